@@ -86,6 +86,13 @@ impl ReadView {
         self.tree.get(key).filter(|pair| !pair.is_expired(self.clock_ms))
     }
 
+    /// Begins to load the pairs of these keys into the processor's cache, all at the same time. In
+    /// a large store, reading or writing them right afterwards is then faster. It has no other
+    /// effect. The cache has room for a few hundred pairs.
+    pub fn prefetch<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) {
+        self.tree.prefetch(&mut keys.into_iter());
+    }
+
     /// The number of stored pairs, including expired ones.
     pub fn len(&self) -> u64 {
         self.tree.total().count

@@ -16,6 +16,9 @@ use crate::outcome::Outcome;
 use crate::pair::{PairRef, Version};
 use crate::planted::{self, Mistake};
 
+/// How many pairs of one op are prefetched at a time.
+const PREFETCHED_PAIRS: usize = 64;
+
 impl Applying<'_> {
     pub(super) fn put(
         &mut self,
@@ -79,9 +82,12 @@ impl Applying<'_> {
     }
 
     fn write_all(&mut self, pairs: &[(&[u8], &[u8])]) {
-        for (key, value) in pairs {
-            let draft = Draft::over(self.live(key), *value);
-            self.write(key, draft.with_deadline(None));
+        for chunk in pairs.chunks(PREFETCHED_PAIRS) {
+            self.store.prefetch(chunk.iter().map(|(key, _)| *key));
+            for (key, value) in chunk {
+                let draft = Draft::over(self.live(key), *value);
+                self.write(key, draft.with_deadline(None));
+            }
         }
     }
 }

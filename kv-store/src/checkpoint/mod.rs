@@ -19,7 +19,7 @@ use thiserror::Error;
 
 pub use format::{BLOB_BYTES_MAX, FORMAT_VERSION};
 pub use reader::read;
-pub use writer::write;
+pub use writer::{write, write_owned};
 
 /// The data of a checkpoint besides the state. See [`write()`] for an example.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -30,6 +30,16 @@ use crate::read_view::ReadView;
 /// Writing failed. Or the blob is longer than [`BLOB_BYTES_MAX`], or the view comes from
 /// [`ReadView::of_pairs`] ([`io::ErrorKind::InvalidInput`]).
 pub fn write(view: &ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io::Result<()> {
+    write_owned(view.clone(), meta, out)
+}
+
+/// As [`write()`], but releases each part of the view as soon as it is written. A store that
+/// changes meanwhile then needs less memory, if no other view shares these parts.
+///
+/// # Errors
+///
+/// As for [`write()`].
+pub fn write_owned(view: ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io::Result<()> {
     let invalid = |why| Err(io::Error::new(io::ErrorKind::InvalidInput, why));
     if meta.blob.len() > BLOB_BYTES_MAX {
         return invalid("the blob of the checkpoint is too long");
@@ -37,7 +47,7 @@ pub fn write(view: &ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io:
     if view.tree.secret().is_none() {
         return invalid("the view is not that of a store");
     }
-    let (header, footer) = (format::header(meta.last, view), format::footer_body(&view.tree.total()));
+    let (header, footer) = (format::header(meta.last, &view), format::footer_body(&view.tree.total()));
     out.write_all(&header)?;
     let mut block = Block::new();
     for piece in meta.blob.chunks(BLOCK_BYTES) {
@@ -47,13 +57,14 @@ pub fn write(view: &ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io:
     let settings = view.settings.as_ref().map_or_else(Vec::new, |settings| settings.encode());
     block.0.extend_from_slice(&settings);
     block.write(Kind::Settings, out)?;
-    for (key, pair) in view.stored() {
+    view.tree.drain(|key, pair| {
         let begin = block.0.len();
         format::write_pair(&mut block.0, key, &pair);
         if block.0.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES || format::ends_block(key, block.0.len() - begin) {
             block.write(Kind::Pairs, out)?;
         }
-    }
+        Ok(())
+    })?;
     block.write(Kind::Pairs, out)?;
     out.write_all(&[Kind::Footer.byte()])?;
     out.write_all(&footer)?;

@@ -142,13 +142,13 @@ impl Checkpoints {
 
     /// Writes the state after the entry `last`. Returns when the file is durable under its final
     /// name.
-    pub(super) fn write(&mut self, view: &ReadView, last: Index, identity: &Identity) -> Result<(), DurableError> {
+    pub(super) fn write(&mut self, view: ReadView, last: Index, identity: &Identity) -> Result<(), DurableError> {
         let (unfinished, path) = (self.unfinished(), self.path(last));
         let file = NewFile::create(self.fs.clone(), unfinished.clone());
         let file = file.map_err(DurableError::checkpoint("create", &unfinished))?;
         let mut out = BufWriter::with_capacity(WRITE_BYTES, file);
         let meta = CheckpointMeta { last: id_of(last), blob: Bytes::copy_from_slice(&identity.encode()) };
-        let written = checkpoint::write(view, &meta, &mut out);
+        let written = checkpoint::write_owned(view, &meta, &mut out);
         let file = written.and_then(|()| out.into_inner().map_err(io::IntoInnerError::into_error));
         let file = file.map_err(DurableError::checkpoint("write", &unfinished))?;
         file.publish(&path).map_err(DurableError::checkpoint("sync and rename", &path))?;

@@ -194,10 +194,11 @@ impl Shared {
         if checkpoints.newest().unwrap_or(Index::ZERO) < last {
             // Taken after the view, so it covers the ops in the view.
             let identity = self.journal()?.as_ref().ok_or(DurableError::Closed)?.identity();
-            checkpoints.write(&view, last, &identity)?;
+            checkpoints.write(view, last, &identity)?;
+        } else {
+            // While the view exists, writes copy the nodes that it shares.
+            drop(view);
         }
-        // While the view exists, writes copy the nodes that it shares. Drop it as soon as possible.
-        drop(view);
         self.truncate_log(checkpoints.covered(), grown_bytes)?;
         checkpoints.remove_old()?;
         Ok(last)

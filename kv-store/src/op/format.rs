@@ -149,6 +149,30 @@ impl<'a> Op<'a> {
         }
     }
 
+    /// The first key in the bytes that [`Op::encode`] returned, for
+    /// [`ReadView::prefetch`](crate::ReadView::prefetch). It decodes nothing after the key. Ranges
+    /// and transactions have `None`. For any other bytes, the result has no meaning.
+    pub fn first_key_of(encoded: &[u8]) -> Option<&[u8]> {
+        let mut reader = Reader::new(encoded.get(1..)?);
+        let mut tag = reader.u8()?;
+        if tag == TAG_UNDER_RULES {
+            reader.varint()?;
+            tag = reader.u8()?;
+        }
+        // Flags are below 128, so they read as numbers.
+        let numbers_before = match tag {
+            TAG_GET | TAG_GET_RANGE | TAG_TAKE | TAG_APPEND | TAG_SET_RANGE => 0,
+            TAG_INCREMENT | TAG_INCREMENT_DECIMAL => 0,
+            TAG_PUT | TAG_DELETE | TAG_SET_DEADLINE | TAG_EXPIRE_IN | TAG_COPY => 1,
+            TAG_PUT_MANY => 2,
+            _ => return None,
+        };
+        for _ in 0..numbers_before {
+            reader.varint()?;
+        }
+        read_key(&mut reader).ok()
+    }
+
     pub(super) fn tag(&self) -> u8 {
         match self {
             Op::Put { .. } => TAG_PUT,

@@ -340,8 +340,24 @@ fn check_round_trip(op: &Op<'_>) {
     let bytes = op.encode().unwrap();
     assert_eq!(Op::decode(&bytes).unwrap(), *op);
     assert_eq!(Op::level_of(&bytes), op.level());
+    assert_eq!(Op::first_key_of(&bytes), first_key(op));
     for cut in 0..bytes.len() {
         assert!(Op::decode(&bytes[..cut]).is_err());
+        assert!(Op::first_key_of(&bytes[..cut]).is_none_or(|key| Some(key) == first_key(op)));
+    }
+}
+
+fn first_key<'a>(op: &Op<'a>) -> Option<&'a [u8]> {
+    match op {
+        Op::Put { key, .. } | Op::Append { key, .. } | Op::SetRange { key, .. } => Some(key),
+        Op::Get { key } | Op::GetRange { key, .. } | Op::Take { key } | Op::Copy { from: key, .. } => Some(key),
+        Op::Increment { key, .. } | Op::IncrementDecimal { key, .. } => Some(key),
+        Op::SetDeadline { key, .. } | Op::ExpireIn { key, .. } => Some(key),
+        Op::Delete { keys } => keys.first().copied(),
+        Op::PutMany { pairs, .. } => pairs.first().map(|(key, _)| *key),
+        Op::UnderRules { op, .. } => first_key(op),
+        Op::DeleteRange { .. } | Op::Scan { .. } | Op::Clear | Op::Clock | Op::Transaction { .. } => None,
+        Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => None,
     }
 }
 

@@ -14,6 +14,9 @@
 //! position.
 
 use std::cmp::Ordering;
+use std::ops::Range;
+
+use super::cache::prefetch;
 
 /// Longest prefix that is left out of the heads, in bytes. With this length a leaf fills its
 /// allocation to the end.
@@ -42,19 +45,8 @@ impl<const N: usize> Heads<N> {
 
     /// Returns the position of `key`, or the position where it would be inserted.
     pub(super) fn find<'a>(&self, key: &[u8], key_at: impl Fn(usize) -> &'a [u8]) -> Result<usize, usize> {
-        let prefix = self.prefix();
-        let head = match key.strip_prefix(prefix) {
-            Some(rest) => head(rest),
-            None if key < prefix => return Err(0),
-            None => return Err(self.count()),
-        };
-        // Comparing all heads takes fewer cycles than one wait for memory. A binary search would
-        // wait three times.
-        let heads = &self.heads[..self.count()];
-        let first: usize = heads.iter().map(|other| usize::from(*other < head)).sum();
-        let equal = heads[first..].iter().take_while(|other| **other == head).count();
         // If keys share more than the longest prefix, all heads may be equal.
-        let (mut from, mut to) = (first, first + equal);
+        let Range { start: mut from, end: mut to } = self.candidates(key);
         while from < to {
             let middle = from + (to - from) / 2;
             match key_at(middle).cmp(key) {
@@ -64,6 +56,29 @@ impl<const N: usize> Heads<N> {
             }
         }
         Err(from)
+    }
+
+    /// The positions that have the prefix and the head of `key`. All keys before them are less than
+    /// `key`, and all after them greater.
+    #[inline]
+    pub(super) fn candidates(&self, key: &[u8]) -> Range<usize> {
+        let prefix = self.prefix();
+        let head = match key.strip_prefix(prefix) {
+            Some(rest) => head(rest),
+            None if key < prefix => return 0..0,
+            None => return self.count()..self.count(),
+        };
+        // Comparing all heads takes fewer cycles than one wait for memory. A binary search would
+        // wait three times.
+        let heads = &self.heads[..self.count()];
+        let first = heads.iter().map(|other| u32::from(*other < head)).sum::<u32>() as usize;
+        first..first + heads[first..].iter().take_while(|other| **other == head).count()
+    }
+
+    /// Prefetches what [`Heads::candidates`] reads.
+    pub(super) fn prefetch(&self) {
+        prefetch(&self.prefix);
+        prefetch(&self.heads);
     }
 
     /// Inserts a key at `at`. Returns `false` if the key lacks the prefix. Then all heads must be

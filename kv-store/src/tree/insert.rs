@@ -86,8 +86,8 @@ fn insert_pair(leaf: &mut Leaf, insertion: &Insertion<'_>) -> Inserted {
 
 fn insert_below(children: &mut Sorted<Subtree, INNER_CHILDREN_MAX>, insertion: &Insertion<'_>) -> Inserted {
     let at = children.child_of(insertion.key);
-    if insertion.key < &*children[at].from {
-        // The first child is the only one that can begin after the key.
+    // The first child is the only one that can begin after the key.
+    if at == 0 && insertion.key < &*children[0].from {
         lower_first(children, insertion.key);
     }
     let Inserted { replaced, right } = children.at_mut(at).insert(insertion);

@@ -12,6 +12,7 @@
 
 use std::mem;
 
+use super::cache::{prefetch, prefetch_start};
 use super::heads::Heads;
 use super::large::Large;
 use super::places::Places;
@@ -74,6 +75,28 @@ impl Leaf {
             return (key, pair.sharing(shared));
         }
         record::read(self.record(at))
+    }
+
+    /// Prefetches what it takes to find a record.
+    pub(super) fn prefetch_heads(&self) {
+        self.heads.prefetch();
+        prefetch(&self.ends);
+        prefetch(&self.large);
+    }
+
+    /// Prefetches the record that is probably that of `key`. Reads no record.
+    pub(super) fn prefetch_record_of(&self, key: &[u8]) {
+        match self.heads.candidates(key).next() {
+            Some(at) if self.is_large(at) => prefetch_start(self.record(at)),
+            Some(at) => prefetch(self.record(at)),
+            None => {}
+        }
+    }
+
+    /// Prefetches all records; of the large ones, only the beginning.
+    pub(super) fn prefetch_records(&self) {
+        prefetch(&self.records);
+        self.large.iter().for_each(|large| prefetch_start(large));
     }
 
     /// The digest of the pair at `at`. Its sum is zero if there is no secret.
@@ -256,7 +279,7 @@ impl Leaf {
             // Memory is returned only when more than half is unused. So the cost of moving the
             // bytes is spread over as many changes.
             if self.records.capacity() > 2 * self.records.len() + SPARE_BYTES {
-                self.records.shrink_to(self.records.len().next_multiple_of(SPARE_BYTES));
+                self.records = tight_copy(&self.records);
             }
         } else {
             return;
@@ -275,13 +298,11 @@ impl Leaf {
         for (to, from) in right.ends.iter_mut().zip(&self.ends[keep..keep + moved]) {
             *to = from - start as u16;
         }
-        right.records.reserve_exact((self.records.len() - start).next_multiple_of(SPARE_BYTES));
-        right.records.extend_from_slice(&self.records[start..]);
+        right.records = tight_copy(&self.records[start..]);
         right.large = self.large.split_off(large);
         self.large.shrink_to_fit();
         right.large_places = self.large_places.split_off(keep);
-        self.records.truncate(start);
-        self.records.shrink_to(start.next_multiple_of(SPARE_BYTES));
+        self.records = tight_copy(&self.records[..start]);
         self.rebuild(keep);
         right.rebuild(moved);
         right
@@ -306,6 +327,14 @@ impl Leaf {
         heads.rebuild(count, |at| self.key(at));
         self.heads = heads;
     }
+}
+
+/// A copy with little spare memory. `Vec::shrink_to` is no way to get that: mimalloc leaves a block
+/// as it is while half of it is used, and a split leaves just that much.
+fn tight_copy(records: &[u8]) -> Vec<u8> {
+    let mut copy = Vec::with_capacity(records.len().next_multiple_of(SPARE_BYTES));
+    copy.extend_from_slice(records);
+    copy
 }
 
 #[cfg(test)]

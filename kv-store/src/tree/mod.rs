@@ -24,6 +24,8 @@
 //! to its size between a split and a merge.
 
 mod build;
+mod cache;
+mod drain;
 mod hashing;
 mod heads;
 mod insert;
@@ -32,6 +34,7 @@ mod invariants;
 mod large;
 mod leaf;
 mod places;
+mod prefetch;
 mod query;
 mod range;
 mod record;

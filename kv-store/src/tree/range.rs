@@ -97,13 +97,20 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Moves down to a leaf, following the outermost child of each node.
+    /// Moves down to a leaf, following the outermost child of each node. Leaves are scattered in
+    /// memory, so this prefetches one more step of this leaf and of the next two.
     fn enter(&mut self, child: &'a Subtree, outermost: impl Fn(&mut slice::Iter<'a, Subtree>) -> Option<&'a Subtree>) {
         let mut node = &*child.node;
         loop {
             match node {
                 Node::Leaf(leaf) => {
                     (self.leaf, self.positions) = (leaf, 0..leaf.count());
+                    leaf.prefetch_records();
+                    let mut later = self.above.last().cloned().unwrap_or_default();
+                    if let Some(Node::Leaf(next)) = outermost(&mut later).map(|next| &*next.node) {
+                        next.prefetch_heads();
+                    }
+                    outermost(&mut later).into_iter().for_each(Subtree::prefetch_node);
                     return;
                 }
                 Node::Inner(children) => {

@@ -32,6 +32,11 @@ impl<T: Keyed, const N: usize> Sorted<T, N> {
         self.heads.find(key, |at| self.all[at].key())
     }
 
+    /// Prefetches what [`Sorted::find`] reads first.
+    pub(super) fn prefetch_heads(&self) {
+        self.heads.prefetch();
+    }
+
     /// An item to change in place. Its key must stay the same.
     pub(super) fn at_mut(&mut self, at: usize) -> &mut T {
         &mut self.all[at]

@@ -142,6 +142,20 @@ proptest! {
     }
 
     #[test]
+    fn prefetching_follows_the_paths_of_lookups(model in model(), keys in vec(key(), 1..100)) {
+        let tree = tree_of(&model);
+        let mut group: Vec<_> = keys.iter().map(|key| (&key[..], &tree.root)).collect();
+        prefetch::descend(&mut group);
+        for (key, subtree) in group {
+            let Node::Leaf(leaf) = &*subtree.node else { panic!("it ends at a leaf") };
+            prop_assert_eq!(leaf.find(key).is_ok(), model.contains_key(key));
+        }
+        let mut rest = keys.iter().map(|key| &key[..]);
+        tree.prefetch(&mut rest);
+        prop_assert!(rest.len() == 0 || model.is_empty());
+    }
+
+    #[test]
     fn ranks_agree_with_positions(model in model(), probe in key()) {
         let tree = tree_of(&model);
         for (rank, key) in (0..).zip(model.keys()) {
@@ -207,4 +221,28 @@ fn only_shared_nodes_are_copied() {
     let (Node::Inner(new), Node::Inner(old)) = (&*tree.root.node, &*view.root.node) else { panic!("a deep tree") };
     let shared = new.iter().zip(old.iter()).filter(|(new, old)| Arc::ptr_eq(&new.node, &old.node)).count();
     assert_eq!(shared, old.len() - 1);
+}
+
+#[test]
+fn a_drained_view_keeps_what_is_ahead_and_releases_what_is_behind() {
+    let key = |number: u64| (number as u16).to_be_bytes();
+    let mut tree = tree_of(&(0..1000).map(|number| (key(number).to_vec(), number)).collect());
+    let view = tree.clone();
+    let mut is_copied_by_write = |number: u64| {
+        let before = tree.get(&key(number)).expect("present").value.as_ptr();
+        // A record of the same length.
+        tree.insert(&key(number), pair(number + 30));
+        tree.get(&key(number)).expect("present").value.as_ptr() != before
+    };
+    let mut next = 0;
+    let drained = view.drain(|found, found_pair| {
+        assert_eq!((found, found_pair), (&key(next)[..], pair(next)));
+        if next == 500 {
+            assert!(!is_copied_by_write(401));
+            assert!(is_copied_by_write(601));
+        }
+        next += 1;
+        Ok(())
+    });
+    assert_eq!((drained.ok(), next), (Some(()), 1000));
 }
