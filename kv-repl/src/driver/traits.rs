@@ -104,6 +104,11 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     /// replicated clock in milliseconds.
     fn apply(&mut self, index: Index, stamp_ms: u64, command: &Bytes) -> Self::Outcome;
 
+    /// Shows the commands that are probably applied next, so that a large state can load what they
+    /// need all at once. This is only a hint: some may be duplicates that are never applied, and
+    /// replicas get different calls. So it must change no outcome. By default, this does nothing.
+    fn prefetch_for<'a>(&self, _commands: impl Iterator<Item = &'a [u8]>) {}
+
     /// Advances the replicated clock to `stamp_ms`, for an entry without a command. A state machine
     /// in which data expires removes it here. By default, this does nothing.
     fn advance_clock(&mut self, _stamp_ms: u64) {}
@@ -143,6 +148,17 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     ///
     /// Any error of writing to `out`.
     fn save(view: &Self::View, out: &mut dyn io::Write) -> io::Result<()>;
+
+    /// Writes the same bytes as [`StateMachine::save`], which it calls by default. Checkpoints are
+    /// written with it. A view that shares memory with the state can release what it has written,
+    /// so that commands need not copy that any more.
+    ///
+    /// # Errors
+    ///
+    /// Any error of writing to `out`.
+    fn save_owned(view: Self::View, out: &mut dyn io::Write) -> io::Result<()> {
+        Self::save(&view, out)
+    }
 
     /// About how many bytes [`StateMachine::save`] writes for `view`. A node does not begin a
     /// checkpoint for which its disk has no room. By default this is unknown, and only a full disk

@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use kv_store::checkpoint::{self, CheckpointError, FORMAT_VERSION};
-use kv_store::{CheckpointMeta, Outcome, ReadView, Store};
+use kv_store::{CheckpointMeta, Op, Outcome, ReadView, Store};
 
 use crate::driver::traits::{BoxError, StateMachine};
 use crate::types::Index;
@@ -28,6 +28,10 @@ impl StateMachine for Store {
         Store::apply(self, index, stamp_ms, command)
     }
 
+    fn prefetch_for<'a>(&self, commands: impl Iterator<Item = &'a [u8]>) {
+        self.prefetch(commands.filter_map(Op::first_key_of));
+    }
+
     fn advance_clock(&mut self, stamp_ms: u64) {
         Store::advance_clock(self, stamp_ms);
     }
@@ -46,6 +50,10 @@ impl StateMachine for Store {
 
     fn save(view: &ReadView, out: &mut dyn io::Write) -> io::Result<()> {
         checkpoint::write(view, &CheckpointMeta::default(), out)
+    }
+
+    fn save_owned(view: ReadView, out: &mut dyn io::Write) -> io::Result<()> {
+        checkpoint::write_owned(view, &CheckpointMeta::default(), out)
     }
 
     fn saved_bytes(view: &ReadView) -> Option<u64> {

@@ -17,7 +17,8 @@ use crate::types::{Entry, EntryId, Index, Term, kind};
 ///
 /// - Replicas that apply the same commands return the same outcomes and have the same digest, even
 ///   if one was restored on the way.
-/// - A view never changes.
+/// - A view never changes, and both ways to save it give the same bytes.
+/// - Prefetching has no effect.
 /// - No command makes it panic, whatever its bytes.
 ///
 /// Pass a few thousand `commands` of all kinds. Each comes with the time of the replicated clock.
@@ -50,6 +51,7 @@ where
     let mut apply = |(at, command): (u64, Bytes), restored: &mut Option<S>| {
         stamp_ms = at.max(stamp_ms);
         index = index.next();
+        first.prefetch_for([&command[..], &command[..]].into_iter());
         let outcome = first.apply(index, stamp_ms, &command);
         // A real replica has the same bytes in other memory.
         assert_eq!(
@@ -81,6 +83,9 @@ where
     }
     for (view, saved_then) in held {
         assert_eq!(bytes_of::<S>(&view), saved_then, "a view does not change");
+        let mut saved = Vec::new();
+        S::save_owned(view, &mut saved).expect("memory takes everything");
+        assert_eq!(saved, saved_then, "`save_owned` writes the same bytes as `save`");
     }
 }
 

@@ -34,6 +34,6 @@ pub fn alter_checkpoint<S: StateMachine>(path: &Path, alter: impl FnOnce(&mut S)
     let (mut machine, meta) = file::read::<S>(&mut BufReader::new(File::open(path)?))?;
     alter(&mut machine);
     let mut altered = Vec::new();
-    file::write::<S>(&machine.view(), &meta, &mut altered)?;
+    file::write::<S>(machine.view(), &meta, &mut altered)?;
     fs::write(path, altered)
 }

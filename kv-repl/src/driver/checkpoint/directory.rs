@@ -220,11 +220,11 @@ impl CheckpointDir {
     /// there is room for it, and takes as much time as the schedule gives.
     pub(crate) fn write<S: StateMachine>(
         &self,
-        view: &S::View,
+        view: S::View,
         meta: &ReplicationState,
         schedule: Option<Schedule<'_>>,
     ) -> io::Result<()> {
-        let needed_bytes = S::saved_bytes(view).unwrap_or(0);
+        let needed_bytes = S::saved_bytes(&view).unwrap_or(0);
         self.check_room(needed_bytes)?;
         let temp_file = self.create()?;
         if self.free_bytes().is_some_and(|free_bytes| free_bytes < 2 * needed_bytes) {
@@ -433,11 +433,11 @@ mod tests {
         disk.set_free_bytes(Some(3 << 20));
         let checkpoints = CheckpointDir::open(dir.path(), Arc::new(disk)).expect("opens");
         let meta = state_at(5).replication_state();
-        let refused = checkpoints.write::<Large>(&(4 << 20), &meta, None).expect_err("no room");
+        let refused = checkpoints.write::<Large>(4 << 20, &meta, None).expect_err("no room");
         assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
         assert_eq!(refused.to_string(), "it needs 4 MiB, and the disk has 3 MiB free");
         assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 0);
-        checkpoints.write::<Large>(&(3 << 20), &meta, None).expect("it fits");
+        checkpoints.write::<Large>(3 << 20, &meta, None).expect("it fits");
         assert_eq!(checkpoints.needed_bytes::<Large>(&(1 << 20)), 1 << 20);
         let newest_bytes = checkpoints.needed_bytes::<Counter>(&0);
         assert!(newest_bytes > 3 << 20, "a counter does not say it, so the newest file does");
@@ -446,7 +446,7 @@ mod tests {
     /// Writes a checkpoint of this many entries, and returns its path.
     fn write(checkpoints: &CheckpointDir, applied: u64) -> PathBuf {
         let state = state_at(applied);
-        checkpoints.write::<Counter>(&state.machine.view(), &state.replication_state(), None).expect("written");
+        checkpoints.write::<Counter>(state.machine.view(), &state.replication_state(), None).expect("written");
         checkpoints.path(state.applied)
     }
 
@@ -464,9 +464,9 @@ mod tests {
         drop(incoming);
         assert_eq!(files(), 1, "the other file is unaffected");
         drop(other);
-        checkpoints.write::<Unwritable>(&(), &meta, None).expect_err("it is refused");
+        checkpoints.write::<Unwritable>((), &meta, None).expect_err("it is refused");
         assert_eq!(files(), 0);
-        checkpoints.write::<Counter>(&5, &meta, None).expect("written");
+        checkpoints.write::<Counter>(5, &meta, None).expect("written");
         assert_eq!(files(), 1);
     }
 

@@ -36,7 +36,7 @@ const PART_BYTES_MIN: usize = 1 << 10;
 const BLOB_BYTES_MAX: usize = 16 << 20;
 
 /// Writes a checkpoint of `view`.
-pub(crate) fn write<S: StateMachine>(view: &S::View, meta: &ReplicationState, out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn write<S: StateMachine>(view: S::View, meta: &ReplicationState, out: &mut dyn Write) -> io::Result<()> {
     out.write_all(NAME)?;
     out.write_all(&VERSION.to_le_bytes())?;
     let mut blocks = BlockWriter { out, block: Vec::with_capacity(BLOCK_HEADER_BYTES + BLOCK_BYTES_MAX), crc: 0 };
@@ -45,7 +45,7 @@ pub(crate) fn write<S: StateMachine>(view: &S::View, meta: &ReplicationState, ou
     blocks.write_all(&meta.last.index.get().to_le_bytes())?;
     blocks.write_all(&(meta.blob.len() as u32).to_le_bytes())?;
     blocks.write_all(&meta.blob)?;
-    S::save(view, &mut blocks)?;
+    S::save_owned(view, &mut blocks)?;
     blocks.finish()
 }
 
@@ -347,7 +347,7 @@ mod tests {
     fn file(state_bytes: usize) -> (Vec<u8>, Vec<u8>) {
         let state: Vec<u8> = (0..state_bytes).map(|at| (at % 251) as u8).collect();
         let mut file = Vec::new();
-        write::<Text>(&state, &meta(), &mut file).expect("memory");
+        write::<Text>(state.clone(), &meta(), &mut file).expect("memory");
         (state, file)
     }
 
@@ -416,7 +416,7 @@ mod tests {
     #[test]
     fn the_format_is_unchanged() {
         let mut file = Vec::new();
-        write::<Text>(&b"state".to_vec(), &meta(), &mut file).expect("memory");
+        write::<Text>(b"state".to_vec(), &meta(), &mut file).expect("memory");
         let mut expected = b"kv-repl checkpoint\x01\x00".to_vec();
         let data = [&3u64.to_le_bytes()[..], &70u64.to_le_bytes(), &[4, 0, 0, 0], b"blobstate"].concat();
         let crc = crc32c::crc32c(&[&[29, 0, 0, 0][..], &data].concat());

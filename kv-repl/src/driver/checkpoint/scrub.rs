@@ -106,7 +106,7 @@ mod tests {
     /// Writes a checkpoint of so many entries.
     fn write(checkpoints: &CheckpointDir, applied: u64) -> EntryId {
         let state = state_at(applied);
-        checkpoints.write::<Counter>(&state.machine.view(), &state.replication_state(), None).expect("written");
+        checkpoints.write::<Counter>(state.machine.view(), &state.replication_state(), None).expect("written");
         state.applied
     }
 

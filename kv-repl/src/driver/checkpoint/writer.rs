@@ -233,7 +233,7 @@ impl<S: StateMachine> Checkpointer<S> {
             let schedule =
                 Schedule { counters, requests: &requests, expected_bytes, log_bytes, grown_bytes: &grown_bytes };
             let schedule = (!is_alone).then_some(schedule);
-            let written = write_checkpoint(&checkpoints, &view, &meta, schedule, &shared, &core);
+            let written = write_checkpoint(&checkpoints, view, &meta, schedule, &shared, &core);
             *latest.lock() = match &written {
                 Ok(()) => Latest::Written { last: meta.last.index, file_bytes: checkpoints.newest_bytes() },
                 Err(_) => Latest::Failed(Instant::now()),
@@ -278,7 +278,7 @@ fn answer(asking: Vec<CheckpointReply>, written: &io::Result<Index>) {
 /// covered.
 pub(crate) fn write_checkpoint<S: StateMachine>(
     checkpoints: &CheckpointDir,
-    view: &S::View,
+    view: S::View,
     meta: &ReplicationState,
     schedule: Option<Schedule<'_>>,
     shared: &Shared<S>,
@@ -287,7 +287,7 @@ pub(crate) fn write_checkpoint<S: StateMachine>(
     if shared.is_short_of_disk.load(Ordering::Acquire) {
         let requests = schedule.as_ref().map(|schedule| schedule.requests);
         let mut pace = |_| !requests.is_some_and(|requests| requests.is_cancelled.load(Ordering::Relaxed));
-        checkpoints.make_room(checkpoints.needed_bytes::<S>(view), shared.applied(), &mut pace)?;
+        checkpoints.make_room(checkpoints.needed_bytes::<S>(&view), shared.applied(), &mut pace)?;
     }
     checkpoints.write::<S>(view, meta, schedule)?;
     shared.counters.checkpoints_written.add(1);

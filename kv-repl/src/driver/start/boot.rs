@@ -388,7 +388,7 @@ mod tests {
         }
         let state = state_at(5);
         let checkpoints = CheckpointDir::open(&config.dir, Arc::new(RealFs)).expect("opens");
-        checkpoints.write::<Counter>(&0, &state.replication_state(), None).expect("written");
+        checkpoints.write::<Counter>(0, &state.replication_state(), None).expect("written");
         boot(&config, open(dir.path()), None, &Machines::plain(), &(Arc::new(RealHost) as Arc<dyn Host>))
             .expect("it can be read")
     }

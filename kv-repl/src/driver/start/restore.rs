@@ -217,7 +217,7 @@ pub(super) fn write<S: StateMachine>(
     let last = EntryId::new(term, begin_after(state.last.index, host.wall_clock_ms()));
     let state = Replicated::founded(state.machine, last, state.clock_ms, record, levels);
     let checkpoints = CheckpointDir::open(&dir.join("checkpoints"), host.fs())?;
-    checkpoints.write::<S>(&state.machine.view(), &state.replication_state(), None)?;
+    checkpoints.write::<S>(state.machine.view(), &state.replication_state(), None)?;
 
     let node = NodeState { hard_state: HardState { term: last.term, voted_for: None }, ..NodeState::new(me) };
     let mut options = kv_wal::Options::default().with_segment_bytes(SEGMENT_BYTES);

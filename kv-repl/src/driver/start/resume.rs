@@ -289,7 +289,7 @@ mod tests {
         };
         assert_eq!(begins_with(false, mark_as_wrong), 0);
         let write_later = |node: &mut Started| {
-            node.checkpoints.write::<Counter>(&0, &state_at(5).replication_state(), None).expect("written");
+            node.checkpoints.write::<Counter>(0, &state_at(5).replication_state(), None).expect("written");
         };
         assert_eq!(begins_with(false, write_later), 5);
     }

@@ -359,7 +359,7 @@ impl<S: StateMachine> SimNode<S> {
     pub(crate) fn checkpoint(&self) -> std::io::Result<()> {
         let state = self.task.shared.state.read();
         let (view, meta) = (state.machine.view(), state.replication_state());
-        write_checkpoint(&self.checkpoints, &view, &meta, None, &self.task.shared, &self.core)
+        write_checkpoint(&self.checkpoints, view, &meta, None, &self.task.shared, &self.core)
     }
 
     /// Verifies a part of the log, and all checkpoints if it was the last part. Has damage

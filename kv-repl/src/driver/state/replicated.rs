@@ -249,6 +249,11 @@ impl<S: StateMachine> Replicated<S> {
         }
     }
 
+    /// Shows the state machine the commands of the entries that are applied next.
+    pub(crate) fn prefetch_for<'a>(&self, entries: impl Iterator<Item = &'a Entry>) {
+        self.machine.prefetch_for(entries.filter_map(command_in));
+    }
+
     fn replace_machine(&mut self, made: Made<S>) {
         self.machine = made.machine;
         let mut former = std::mem::replace(&mut self.home, made.home);
@@ -484,6 +489,11 @@ fn take_command_header(payload: &mut Bytes) -> Option<(u64, u64)> {
     Some((payload.get_u64_le(), payload.get_u64_le()))
 }
 
+/// The command that an entry has for the state machine.
+fn command_in(entry: &Entry) -> Option<&[u8]> {
+    entry.frame().get(kv_wal::record::HEADER_BYTES + COMMAND_HEADER_BYTES..).filter(|_| entry.kind() == kind::COMMAND)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -506,6 +516,14 @@ mod tests {
         let other = FoundingRecord { secret: [8; 32], ..record.clone() };
         assert_eq!(state.apply(&entry(4, kind::FOUNDING, &other.encode())), Effect::Nothing);
         assert_eq!((state.machine.count(), state.founding), (1, Some(record)), "nothing was wiped");
+    }
+
+    #[test]
+    fn the_state_machine_is_shown_only_its_commands() {
+        let payload = SessionCommand::new(kind::COMMAND, 2, 1, "count".into()).payload().concat();
+        assert_eq!(command_in(&entry(3, kind::COMMAND, &payload)), Some(&b"count"[..]));
+        assert_eq!(command_in(&entry(3, kind::MARK, &payload)), None);
+        assert_eq!(command_in(&entry(3, kind::COMMAND, b"short")), None);
     }
 
     #[test]

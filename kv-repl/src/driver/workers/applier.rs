@@ -6,6 +6,7 @@
 //! returns the outcome to a client.
 
 use std::cell::Cell;
+use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -26,6 +27,8 @@ use crate::types::{Entries, Entry, Index, NodeId, kind};
 /// Most entries that are applied under one write lock, and about how many bytes.
 const CHUNK_ENTRIES: usize = 256;
 const CHUNK_BYTES: u64 = 1 << 20;
+/// How many entries the state machine is shown ahead. What they need must fit into a cache.
+const PREFETCHED_ENTRIES: usize = 64;
 /// The bytes of stored entries that are read at once.
 const READ_BYTES: usize = 4 << 20;
 
@@ -170,6 +173,9 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                 && log_bytes < CHUNK_BYTES
                 && let Some(entry) = entries.next()
             {
+                if effects.len().is_multiple_of(PREFETCHED_ENTRIES) {
+                    state.prefetch_for(iter::once(entry).chain(entries.clone()).take(PREFETCHED_ENTRIES));
+                }
                 let effect = match observer {
                     None => state.apply(entry),
                     Some(observer) => observer.apply(&mut state, entry),
@@ -468,7 +474,7 @@ mod tests {
         // One of them ends with the same entry as the received one. Another one was received for
         // later entries, and the log may begin after it.
         for written in [7, 8, 10, 15].map(state_at) {
-            checkpoints.write::<Counter>(&written.machine.view(), &written.replication_state(), None).expect("written");
+            checkpoints.write::<Counter>(written.machine.view(), &written.replication_state(), None).expect("written");
         }
         let wrong = std::fs::read(checkpoints.path(state_at(10).applied)).expect("readable");
         let own = checkpoints.clone();

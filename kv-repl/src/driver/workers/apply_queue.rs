@@ -20,6 +20,10 @@ use crate::types::{Entries, Entry, Index};
 
 /// The measured time to wake a sleeping thread and to get its answer.
 const THREAD_WAKE_COST: Duration = Duration::from_micros(50);
+/// Under load that takes longer, so a few entries may take this long on the event loop. Not more
+/// entries: their time is only an estimate, and each of them may be a slow one.
+const FEW_ENTRIES_TIME_MAX: Duration = Duration::from_micros(400);
+const FEW_ENTRIES: u32 = 64;
 /// Most bytes of committed entries that wait for the thread in memory. Further entries are read
 /// from the log again.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -134,7 +138,8 @@ impl<S: StateMachine, R: LogReader> Timed<S, R> {
     /// Whether this many entries probably take less time than waking a thread.
     fn is_brief(&self, count: usize) -> bool {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
-        self.each.is_some_and(|each| each.saturating_mul(count) <= THREAD_WAKE_COST)
+        let time_max = if count <= FEW_ENTRIES { FEW_ENTRIES_TIME_MAX } else { THREAD_WAKE_COST };
+        self.each.is_some_and(|each| each.saturating_mul(count) <= time_max)
     }
 
     fn work(&mut self, task: ApplyTask<S>) -> Result<(), String> {
@@ -216,7 +221,10 @@ mod tests {
         // The thread cannot work while this lock is held.
         let mut held = running.queue.common.applier.lock();
         assert!(!held.is_brief(1));
-        held.each = Some(THREAD_WAKE_COST / 4);
+        held.each = Some(THREAD_WAKE_COST / 100);
+        assert!(held.is_brief(100));
+        assert!(!held.is_brief(101));
+        held.each = Some(FEW_ENTRIES_TIME_MAX / 4);
         assert!(held.is_brief(4));
         assert!(!held.is_brief(5));
         drop(held);
@@ -235,7 +243,7 @@ mod tests {
             // As if the last batch had taken so long.
             let brief = next % 3 != 0;
             if let Some(mut timed) = running.queue.common.applier.try_lock() {
-                timed.each = Some(if brief { Duration::ZERO } else { THREAD_WAKE_COST });
+                timed.each = Some(if brief { Duration::ZERO } else { FEW_ENTRIES_TIME_MAX });
             }
             running.queue.apply(entries(next..=last), Index::ZERO).expect("applied or queued");
             by_thread += u64::from(running.shared.applied() < Index::new(last));

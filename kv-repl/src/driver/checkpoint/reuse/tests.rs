@@ -74,7 +74,7 @@ impl Node {
         let dir = tempfile::tempdir().expect("temporary directory");
         let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
         let meta = state_at(applied).replication_state();
-        checkpoints.write::<Parts>(&parts.to_vec(), &meta, None).expect("written");
+        checkpoints.write::<Parts>(parts.to_vec(), &meta, None).expect("written");
         let (core, events) = CoreSender::channel();
         let (shared, received) = (Arc::new(Shared::new(Replicated::empty())), ReceivedSlot::default());
         let transfer =

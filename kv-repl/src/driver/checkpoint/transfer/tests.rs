@@ -33,7 +33,7 @@ fn piece_of(message: Message) -> InstallSnapshot {
 
 fn write(checkpoints: &CheckpointDir, applied: u64) {
     let state = state_at(applied);
-    checkpoints.write::<Counter>(&state.machine.view(), &state.replication_state(), None).expect("written");
+    checkpoints.write::<Counter>(state.machine.view(), &state.replication_state(), None).expect("written");
 }
 
 /// The file of a checkpoint of `applied` entries, as a leader sends it.
