@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf, copy, sink};
 use tokio::time::{sleep, timeout};
@@ -59,6 +59,8 @@ const STANDSTILL_TIME_MAX: Duration = Duration::from_secs(10);
 const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
 /// Initial size of the read buffer.
 const READ_BUFFER_BYTES: usize = 16 << 10;
+/// A read buffer that has grown beyond this is released when it is empty.
+const KEPT_BUFFER_BYTES_MAX: usize = 256 << 10;
 
 type Requests<S> = FramedRead<ReadHalf<S>, RequestDecoder>;
 
@@ -151,6 +153,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 if let Some(end) = self.answer(received, stop).await {
                     return end;
                 }
+                rewind(self.requests.read_buffer_mut());
                 if self.is_locked && !self.client.is_locked {
                     self.is_locked = false;
                     self.requests.decoder_mut().lock(false);
@@ -182,7 +185,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                     }
                 }
                 () = stop.cancelled() => return if self.connection.is_killed() { End::Now } else { End::Answered },
-                () = sleep(STANDSTILL_TIME_MAX), if !self.outbox.is_empty() => if self.outbox.is_total_exceeded() {
+                () = standstill(), if !self.outbox.is_empty() => if self.outbox.is_total_exceeded() {
                     self.disconnect(Bound::AllClients);
                     return End::Now;
                 },
@@ -275,7 +278,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 },
                 // A client that sends everything before it reads must be able to finish.
                 never = discard(&mut input) => match never {},
-                () = sleep(STANDSTILL_TIME_MAX) => if outbox.is_total_exceeded() {
+                () = standstill() => if outbox.is_total_exceeded() {
                     return;
                 },
             }
@@ -339,6 +342,19 @@ async fn receive<S: AsyncRead>(requests: &mut Requests<S>, has_ended: bool, coun
             None => return received,
         };
     }
+}
+
+/// Lets the next requests begin at the start of a read buffer that nothing uses any more. That part
+/// is in the processor's cache, and the end of the buffer would cut a batch in two.
+fn rewind(buffer: &mut BytesMut) {
+    if buffer.is_empty() && buffer.try_reclaim(buffer.capacity() + 1) && buffer.capacity() > KEPT_BUFFER_BYTES_MAX {
+        *buffer = BytesMut::with_capacity(READ_BUFFER_BYTES);
+    }
+}
+
+/// Unlike `sleep`, this costs nothing in a branch of `select!` that is disabled.
+async fn standstill() {
+    sleep(STANDSTILL_TIME_MAX).await;
 }
 
 async fn discard<S: AsyncRead>(input: &mut ReadHalf<S>) -> Infallible {

@@ -94,8 +94,8 @@ impl<'a> Batch<'a> {
     pub(super) fn new(requests: &'a [Vec<Bytes>]) -> Batch<'a> {
         Batch {
             requests,
-            replies: Vec::new(),
-            steps: VecDeque::new(),
+            replies: Vec::with_capacity(requests.len()),
+            steps: VecDeque::with_capacity(requests.len()),
             unwanted: Vec::new(),
             counted: 0,
             began: Instant::now(),
@@ -373,6 +373,7 @@ impl<'a> Batch<'a> {
         let mut waiting = reads;
         let mut read_all = |view: &ReadView| {
             if view.rules() == users {
+                view.prefetch(waiting.iter().flat_map(Reading::likely_keys).take(READ_IN_PLACE_KEYS_MAX));
                 let view = CountedView::new(view, &node.counters.lookups);
                 for one in waiting.drain(..) {
                     self.replies[one.slot].frame = one.read.run(&view);
@@ -478,6 +479,13 @@ struct Reading<'a> {
     read: Read,
     request: &'a [Bytes],
     again: Again,
+}
+
+impl Reading<'_> {
+    /// The keys of nearly all reads are their first arguments.
+    fn likely_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.request[1..].iter().take(self.read.keys_count).map(|key| &key[..])
+    }
 }
 
 /// The work for a request that was handled, or its reply.

@@ -117,6 +117,10 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     /// Adds replies. Sends as much as the socket accepts at once, and keeps the rest.
     pub(super) fn put(&mut self, replies: Vec<Reply>) -> io::Result<()> {
         self.send_at = self.bytes() + SEND_BYTES_MIN;
+        if self.is_empty() {
+            let likely_bytes = replies.iter().map(|reply| value_bytes(&reply.frame) + FRAME_OVERHEAD_BYTES);
+            self.tail.reserve(likely_bytes.filter(|bytes| *bytes < SHARED_BYTES_MIN).sum::<usize>().min(PIECE_BYTES));
+        }
         replies.into_iter().try_for_each(|reply| self.encode(reply.frame, reply.protocol))?;
         self.write_ready()?;
         self.count();
@@ -127,8 +131,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         // If the client does not keep up, share more values, so that the waiting replies take less
         // memory.
         let shared_bytes_min = if self.bytes() > SEND_BYTES_MIN { WAITING_SHARED_BYTES_MIN } else { SHARED_BYTES_MIN };
-        let value_bytes = if let Frame::Bulk(value) = &frame { value.len() } else { 0 };
-        if self.tail.len() + value_bytes.min(shared_bytes_min) + FRAME_OVERHEAD_BYTES > PIECE_BYTES {
+        if self.tail.len() + value_bytes(&frame).min(shared_bytes_min) + FRAME_OVERHEAD_BYTES > PIECE_BYTES {
             self.end_tail();
         }
         match frame {
@@ -240,6 +243,11 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) async fn shutdown(&mut self) -> io::Result<()> {
         self.output.shutdown().await
     }
+}
+
+/// The length of the value, if the reply is one.
+fn value_bytes(frame: &Frame) -> usize {
+    if let Frame::Bulk(value) = frame { value.len() } else { 0 }
 }
 
 /// The bytes that wait for all clients together. There is one sum for the whole process, because
