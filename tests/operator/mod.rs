@@ -127,6 +127,24 @@ fn bench_counts_every_request_and_removes_its_keys() {
 }
 
 #[test]
+fn bench_logs_in_as_its_user_and_asks_for_local_reads() {
+    let files = tempfile::tempdir().expect("temporary directory");
+    let file = files.path().join("password").display().to_string();
+    fs::write(&file, "secret\n").expect("written");
+    let mut cluster = Cluster::prepare_one();
+    cluster.run_with(1, &[]);
+    let address = cluster.address(1);
+    eventually("a user that may not send READONLY", || {
+        let mut connection = redis::Client::open(format!("redis://{address}"))?.get_connection()?;
+        redis::cmd("ACL").arg(&["SETUSER", "load", "on", ">secret", "~*", "+@all", "-readonly"]).exec(&mut connection)
+    });
+    let load = ["bench", "--addr", &address, "--user", "load", "--password-file", &file, "--requests", "5", "--json"];
+    assert_eq!(json(&run_kv_node(&load))["requests"], 5);
+    let report = json(&run_kv_node(&[&load[..], &["--readonly"]].concat()));
+    assert_eq!(report["errors"]["NOPERM"], 5, "{report:#}");
+}
+
+#[test]
 fn bench_goes_on_when_the_leader_is_killed() {
     let mut cluster = Cluster::start_with(Setup::default());
     let leader = cluster.leader();

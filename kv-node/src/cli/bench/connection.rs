@@ -67,7 +67,7 @@ impl Connection {
         let mut connection = Connection { stream, received: BytesMut::new(), requests: BytesMut::new() };
         let mut refusal = None;
         for password in access.passwords()? {
-            match connection.call(&[b"AUTH", b"default", &password]).await {
+            match connection.call(&[b"AUTH", access.user().as_bytes(), &password]).await {
                 Ok(()) => return Ok(connection),
                 Err(error) => refusal = Some(error),
             }

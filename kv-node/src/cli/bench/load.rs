@@ -82,6 +82,7 @@ pub(super) struct Load {
     value: Bytes,
     pipeline: u64,
     reads_percent: u8,
+    is_readonly: bool,
     rate: Option<u64>,
     started: Instant,
     /// Requests that clients have taken on.
@@ -100,6 +101,7 @@ impl Load {
             value,
             pipeline: args.pipeline.into(),
             reads_percent: args.reads,
+            is_readonly: args.readonly,
             rate: args.rate,
             started: Instant::now(),
             taken: AtomicU64::new(0),
@@ -132,6 +134,14 @@ impl Load {
         Report { settings: Settings::of(args), took, results }
     }
 
+    async fn connect(&self, address: &str) -> Result<Connection, Failure> {
+        let mut connection = Connection::open(address, &self.access).await?;
+        if self.is_readonly {
+            connection.call(&[b"READONLY"]).await?;
+        }
+        Ok(connection)
+    }
+
     /// How many requests a client sends next, and when; `None` if the goal is reached.
     fn next(&self) -> Option<(u64, Instant)> {
         if self.stop.is_cancelled() {
@@ -155,14 +165,15 @@ pub(super) async fn run(load: Arc<Load>, number: usize, address: String) {
     let mut connection = None;
     let part = &load.parts[number % PARTS];
     while let Some((count, due)) = load.next() {
-        if load.stop.run_until_cancelled(sleep_until(due)).await.is_none() {
+        // Even a timer that is due waits for the next millisecond.
+        if due > Instant::now() && load.stop.run_until_cancelled(sleep_until(due)).await.is_none() {
             return;
         }
         let mut answered = 0;
         let attempt = async {
             let connection = match &mut connection {
                 Some(connection) => connection,
-                none => none.insert(Connection::open(&address, &load.access).await?),
+                none => none.insert(load.connect(&address).await?),
             };
             exchange(&load, connection, part, (count, due), &mut answered).await
         };

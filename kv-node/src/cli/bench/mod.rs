@@ -49,6 +49,9 @@ pub(super) struct BenchArgs {
     /// Share of the requests that are reads; the others are writes
     #[arg(long, value_name = "PERCENT", default_value = "50", value_parser = percent)]
     reads: u8,
+    /// Send READONLY first: a node then answers reads from its own state, which may be old
+    #[arg(long)]
+    readonly: bool,
     /// Number of different keys. Each request uses a random one
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     keys: u64,

@@ -23,6 +23,7 @@ pub(super) struct Settings {
     pipeline: u32,
     value_bytes: usize,
     reads_percent: u8,
+    readonly: bool,
     keys: u64,
     rate: Option<u64>,
 }
@@ -34,6 +35,7 @@ impl Settings {
             pipeline: args.pipeline,
             value_bytes: args.value_size,
             reads_percent: args.reads,
+            readonly: args.readonly,
             keys: args.keys,
             rate: args.rate,
         }
@@ -159,7 +161,15 @@ mod tests {
             results.latencies[1].record(us).unwrap();
         }
         results.errors.insert("OOM".to_owned(), 2);
-        let settings = Settings { clients: 1, pipeline: 1, value_bytes: 3, reads_percent: 0, keys: 9, rate: None };
+        let settings = Settings {
+            clients: 1,
+            pipeline: 1,
+            value_bytes: 3,
+            reads_percent: 0,
+            readonly: false,
+            keys: 9,
+            rate: None,
+        };
         Report { settings, took: Duration::from_secs(2), results }
     }
 
