@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures this store beside Redis and etcd, and prints tables for docs/benchmarks.md.
 
-    benches/peers/servers/run.py                   throughput, and what each request costs
-    benches/peers/servers/run.py --grow clients    how both change with 1 to 1,024 clients
+    benches/peers/servers/run.py                   throughput, latency, and what each request costs
+    benches/peers/servers/run.py --grow clients    how they change with 1 to 1,024 clients
     benches/peers/servers/run.py --grow nodes      ... with 1, 3, 5 and 7 nodes
     benches/peers/servers/run.py --grow keys       ... with ten thousand to ten million keys
 
@@ -24,7 +24,7 @@ import tempfile
 from typing import NamedTuple
 
 import costs
-from servers import ROOT, SERVERS, call
+from servers import ROOT, SERVERS, VALUE, call
 
 KEYS = 1_000_000
 
@@ -37,6 +37,7 @@ class Case(NamedTuple):
     pipeline: int = 1
     nodes: int = 3
     keys: int = KEYS
+    value_bytes: int = len(VALUE)
 
 
 def cases(grow):
@@ -57,12 +58,15 @@ def cases(grow):
         Case("SET, 64 clients, pipeline of 64", "SET", 64, 64),
         Case("GET, 64 clients", "GET", 64),
         Case("GET, 64 clients, pipeline of 16", "GET", 64, 16),
+        Case("SET of 4 KiB, 64 clients", "SET", 64, keys=10_000, value_bytes=4096),
     ]
 
 
 class Sample(NamedTuple):
-    """Requests a second, and what one request costs all processes of the server together."""
+    """Requests a second, their latencies, and what one request costs all processes of the server together."""
     rate: float
+    p50_ms: float
+    p99_ms: float
     cpu_us: float
     written_bytes: float
     system_calls: float
@@ -71,15 +75,15 @@ class Sample(NamedTuple):
 def measure(server, case, seconds, place):
     # Shows how many requests take so many seconds, and warms up.
     at_once = case.clients * case.pipeline
-    rate = server.load(case, max(1000, 10 * at_once))
+    rate, *_ = server.load(case, max(1000, 10 * at_once))
     count = max(int(rate * seconds), 10 * at_once)
     before = costs.used(server.pids(), place)
-    rate = server.load(case, count)
+    speed = server.load(case, count)
     cpu_us, written_bytes = (now - then for now, then in zip(costs.used(server.pids(), place), before))
     # On its own, because counting them takes time.
     few = max(count // 4, at_once)
     calls = costs.system_calls(server.pids(), lambda prefix: server.load(case, few, prefix))
-    return Sample(rate, cpu_us / count, written_bytes / count, calls / few)
+    return Sample(*speed, cpu_us / count, written_bytes / count, calls / few)
 
 
 def run(servers, rows, rounds, seconds, place):
@@ -112,6 +116,17 @@ def print_rates(servers, rows, results):
         print(f"| {case.name} |", " | ".join(cells + [f"{rates[0] / rate:.2f}" for rate in rates[1:]]), "|")
 
 
+def print_latencies(servers, rows, results):
+    """Median and 99th percentile, for the servers whose load generator tells them."""
+    servers = [server for server in servers if not math.isnan(results[server, rows[0]].p50_ms)]
+    if not servers:
+        return
+    print("\n| p50 and p99, ms |", " | ".join(server.title for server in servers), "|\n|---|" + "---|" * len(servers))
+    for case in rows:
+        samples = [results[server, case] for server in servers]
+        print(f"| {case.name} |", " | ".join(f"{one.p50_ms:.2f}, {one.p99_ms:.2f}" for one in samples), "|")
+
+
 def print_costs(servers, rows, results):
     """What one request costs. The figure for system calls is missing if they could not be counted."""
     print("\n| CPU time, bytes written, system calls |", " | ".join(server.title for server in servers), "|")
@@ -119,7 +134,7 @@ def print_costs(servers, rows, results):
     for case in rows:
         cells = []
         for server in servers:
-            _, cpu_us, written_bytes, calls = results[server, case]
+            *_, cpu_us, written_bytes, calls = results[server, case]
             cells.append(f"{cpu_us:.1f} us, {written_bytes:,.0f} B, " + ("-" if math.isnan(calls) else f"{calls:.1f}"))
         print(f"| {case.name} |", " | ".join(cells), "|")
 
@@ -171,6 +186,7 @@ def main():
         print(machine(directory, servers), "\n")
     results = {key: medians(found) for key, found in samples.items()}
     print_rates(servers, rows, results)
+    print_latencies(servers, rows, results)
     print_costs(servers, rows, results)
 
 

@@ -1,7 +1,9 @@
-"""The servers, and how each is started and loaded. Keys have 16 bytes and values 128."""
+"""The servers, and how each is started and loaded. Keys have 16 bytes and values 128 at first."""
 
 import base64
+import csv
 import json
+import math
 import pathlib
 import re
 import shutil
@@ -72,12 +74,13 @@ class RedisLike(Server):
                     raise RuntimeError(f"{self.name} does not take pairs: {reply}")
 
     def load(self, case, count, prefix=()):
-        """Makes `count` requests. Returns how many were answered in a second."""
+        """Makes `count` requests. Returns how many were answered in a second, and p50 and p99 in milliseconds."""
         output = call([
             *prefix, "redis-benchmark", "-p", self.port, "-t", case.command.lower(), "-c", case.clients,
-            "-P", case.pipeline, "-n", count, "-r", case.keys, "-d", len(VALUE), "--csv",
+            "-P", case.pipeline, "-n", count, "-r", case.keys, "-d", case.value_bytes, "--csv",
         ])
-        return float(re.search(rf'^"{case.command}","([\d.]+)"', output, re.MULTILINE)[1])
+        row = next(csv.DictReader(output.splitlines()))
+        return [float(row.get(column, math.nan)) for column in ("rps", "p50_latency_ms", "p99_latency_ms")]
 
 
 class Kv(RedisLike):
@@ -144,7 +147,6 @@ class Etcd(Server):
                     "--quota-backend-bytes", 8 << 30,
                 ))
             self.url = self.leader([clients for clients, _ in urls.values()])
-            self.write_requests()
         except BaseException:
             self.close()
             raise
@@ -163,17 +165,18 @@ class Etcd(Server):
             time.sleep(0.1)
         raise TimeoutError("etcd has no leader")
 
-    def write_requests(self):
+    def write_requests(self, value):
         """Writes a PutRequest and a RangeRequest, each as a message of gRPC, for h2load."""
         def field(number, data):
             length = [len(data)] if len(data) < 128 else [len(data) % 128 + 128, len(data) // 128]
             return bytes([number << 3 | 2, *length]) + data
 
-        for command, message in [("SET", field(1, self.key) + field(2, VALUE)), ("GET", field(1, self.key))]:
+        for command, message in [("SET", field(1, self.key) + field(2, value)), ("GET", field(1, self.key))]:
             with open(f"{self.dir}/{command}", "wb") as file:
                 file.write(b"\0" + len(message).to_bytes(4, "big") + message)
 
     def load(self, case, count, prefix=()):
+        self.write_requests(b"v" * case.value_bytes)
         before = self.writes()
         method = {"SET": "Put", "GET": "Range"}[case.command]
         output = call([
@@ -183,7 +186,7 @@ class Etcd(Server):
         # An error of gRPC would still be a success of HTTP.
         if f" {count} succeeded" not in output or (case.command == "SET" and self.writes() != before + count):
             raise RuntimeError(f"etcd refused requests:\n{output}")
-        return float(re.search(r"([\d.]+) req/s", output)[1])
+        return float(re.search(r"([\d.]+) req/s", output)[1]), math.nan, math.nan
 
     def writes(self):
         """How often the key has been written."""
