@@ -35,6 +35,12 @@ pub trait Backend: Send + Sync + 'static {
     /// Writes a mark to the log, at which every replica records its state hash.
     fn mark(&self) -> BoxFuture<'_, Result<Index, WriteError>>;
 
+    /// Makes every replica drop what it recorded at a mark.
+    fn unmark(&self, index: Index) -> BoxFuture<'_, Result<(), WriteError>> {
+        let _ = index;
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// What this replica recorded at a mark; `None` if it has not applied the mark yet, or has
     /// dropped the record.
     fn marked(&self, index: Index) -> Option<Mark<Store>>;
@@ -236,6 +242,10 @@ impl Backend for Replica<Store> {
 
     fn mark(&self) -> BoxFuture<'_, Result<Index, WriteError>> {
         Box::pin(Replica::mark(self))
+    }
+
+    fn unmark(&self, index: Index) -> BoxFuture<'_, Result<(), WriteError>> {
+        Box::pin(Replica::unmark(self, index))
     }
 
     fn marked(&self, index: Index) -> Option<Mark<Store>> {

@@ -74,6 +74,10 @@ impl Backend for Starting {
         self.or(Backend::mark, || Err(WriteError::NoLeader))
     }
 
+    fn unmark(&self, index: Index) -> BoxFuture<'_, Result<(), WriteError>> {
+        self.or(|replica| Backend::unmark(replica, index), || Err(WriteError::NoLeader))
+    }
+
     fn marked(&self, index: Index) -> Option<Mark<Store>> {
         Backend::marked(self.replica.get()?, index)
     }

@@ -25,6 +25,8 @@ pub(crate) fn verify_says_match() -> String {
         assert_eq!(node["state_hash"], nodes[0]["state_hash"]);
         assert_eq!(node["state_hash"].as_str().map(str::len), Some(64));
     }
+    let kept = redis::cmd("KV.HASH").arg(nodes[0]["hash_index"].to_string()).exec(&mut cluster.client(2));
+    assert_eq!(kept.expect_err("the compared state is released").code(), Some("NOMARK"));
     let text = run_kv_node(&["verify", "--addr", &cluster.address(3)]);
     assert!(String::from_utf8_lossy(&text.stdout).contains("MATCH"), "{text:?}");
     cluster.kill(3);

@@ -7,6 +7,7 @@
 //! 3. Equal hashes, each confirmed by its audit: the states are equal.
 //! 4. Otherwise the state that most nodes hold is the reference, and the keys in which each other
 //!    node differs are found by bisection over the kept states.
+//! 5. The kept states are released, unless they differ: then the operator may want to read them.
 //!
 //! There are three results: equal, different, and "could not tell" if a node did not answer. A node
 //! that does not answer never counts as equal.
@@ -108,7 +109,12 @@ fn verify(address: &str, access: &Access) -> Result<Verdict, ClientError> {
         _ => return Err(client.nonsense("no index for the mark")),
     };
     // After the mark, so that a node that has just come up is among them.
-    Ok(Verdict::of(index, discover(address, access)?, access))
+    let verdict = discover(address, access).map(|nodes| Verdict::of(index, nodes, access));
+    if !verdict.as_ref().is_ok_and(|verdict| verdict.matches() == Some(false)) {
+        // The verdict stands in any case, and an earlier release does not have the command.
+        let _ = client.call(&["KV.UNMARK", &index.to_string()]);
+    }
+    verdict
 }
 
 /// What each node recorded at the mark. All are asked at once, because an audit of a large state

@@ -42,6 +42,14 @@ pub(super) const COMMANDS: &[Command] = &[
         ..OWN
     },
     Command {
+        name: "kv.unmark",
+        arity: 2,
+        summary: "Makes every replica release the state that it keeps for a mark.",
+        arguments: &[Argument::integer("index")],
+        run: unmark,
+        ..OWN
+    },
+    Command {
         name: "kv.hash",
         arity: -2,
         complexity: "O(1); O(bytes stored) with AUDIT",
@@ -92,6 +100,13 @@ fn mark(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     Action::later(async move {
         let index = node.backend.mark().await;
         Ok(index.map_or_else(|error| errors::write_error(&node, error), |index| Frame::count(index.get())))
+    })
+}
+
+fn unmark(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
+    Action::later(async move {
+        Ok(node.backend.unmark(index).await.map_or_else(|error| errors::write_error(&node, error), |()| Frame::OK))
     })
 }
 

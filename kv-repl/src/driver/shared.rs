@@ -489,6 +489,13 @@ impl<S: StateMachine> Shared<S> {
         keep(&mut self.marks.lock(), MARKS_KEPT, mark);
     }
 
+    /// Removes the mark at `index`, if it is kept.
+    pub(crate) fn take_mark(&self, index: Index) -> Option<Mark<S>> {
+        let mut marks = self.marks.lock();
+        let at = marks.iter().position(|mark| mark.index == index)?;
+        marks.remove(at)
+    }
+
     /// Whether this node may answer requests with its state.
     pub(crate) fn may_serve(&self) -> bool {
         !self.is_diverged.load(Ordering::Acquire) || planted::is(Mistake::DifferingNodeServes)

@@ -2,7 +2,7 @@
 
 use futures::StreamExt;
 use kv_repl::types::Index;
-use kv_repl::{ChangesError, ReplicaCheckpointError, Role};
+use kv_repl::{ChangesError, Consistency, ReplicaCheckpointError, Role};
 use kv_store::Op;
 
 use crate::{Cluster, PATIENCE, put, read, write};
@@ -154,4 +154,21 @@ async fn all_methods_work_within_a_look_at_the_state() {
     };
     let both = async { tokio::join!(writing, looking).1 };
     tokio::time::timeout(PATIENCE, both).await.expect("neither waits for the other").expect("no look has failed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_releases_the_state_of_a_mark_and_of_no_other() {
+    let cluster = Cluster::start(u64::MAX).await;
+    let follower = cluster.node((cluster.leader().await + 1) % 3);
+    let released = follower.mark().await.expect("confirmed");
+    let kept = follower.mark().await.expect("confirmed");
+    for index in [released, released, Index::ZERO] {
+        follower.unmark(index).await.expect("confirmed");
+    }
+    for node in (0..3).map(|node| cluster.node(node)) {
+        let last = node.barrier(Consistency::Linearizable).await.expect("confirmed");
+        let marks: Vec<_> = (1..=last.get()).map(Index::new).filter(|index| node.marked(*index).is_some()).collect();
+        assert_eq!(marks, [kept]);
+    }
+    cluster.expect_equal_states().await;
 }

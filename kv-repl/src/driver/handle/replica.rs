@@ -212,13 +212,28 @@ impl<S: StateMachine> Replica<S> {
 
     /// Appends a mark to the log, and returns its position. When a replica applies the mark, it
     /// notes its state hash and the state with that hash: see [`Replica::marked`]. The hash must be
-    /// the same on all nodes.
+    /// the same on all nodes. A kept state can take as much memory as the present one, until
+    /// [`Replica::unmark`].
     ///
     /// # Errors
     ///
     /// As for [`Replica::write`].
     pub async fn mark(&self) -> Result<Index, WriteError> {
-        match self.replicate(vec![(kind::MARK, Bytes::new())]).await?.pop() {
+        self.append_mark(Bytes::new()).await
+    }
+
+    /// Makes every replica release the state that it keeps for the mark at `index`, if it keeps
+    /// one. Nodes of a release without this call keep it.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Replica::write`].
+    pub async fn unmark(&self, index: Index) -> Result<(), WriteError> {
+        self.append_mark(Bytes::copy_from_slice(&index.get().to_le_bytes())).await.map(drop)
+    }
+
+    async fn append_mark(&self, command: Bytes) -> Result<Index, WriteError> {
+        match self.replicate(vec![(kind::MARK, command)]).await?.pop() {
             Some(Answer::Marked(index)) => Ok(index),
             _ => Err(WriteError::Unknown),
         }

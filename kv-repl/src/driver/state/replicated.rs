@@ -102,8 +102,8 @@ pub(crate) enum Effect<O> {
     /// A command was executed.
     Outcome { session: u64, sequence: u64, outcome: O },
     /// A mark: note the state hash. A client waits for it, unless the leader made the mark by
-    /// itself.
-    Mark { waiting: Option<(u64, u64)> },
+    /// itself. It may release the state that is kept for an earlier mark.
+    Mark { waiting: Option<(u64, u64)>, releases: Option<Index> },
     /// The state hash that a majority noted at a mark.
     Agreed(Agreed),
     /// The desired members, the configuration or the epoch of a disk have changed.
@@ -212,10 +212,11 @@ impl<S: StateMachine> Replicated<S> {
                 let outcome = state.machine.apply(entry.index(), stamp_ms, command);
                 Effect::Outcome { session, sequence, outcome }
             }),
-            kind::MARK if payload.is_empty() => Effect::Mark { waiting: None },
-            kind::MARK => {
-                self.admit(&mut payload, |_, session, sequence, _| Effect::Mark { waiting: Some((session, sequence)) })
-            }
+            kind::MARK if payload.is_empty() => Effect::Mark { waiting: None, releases: None },
+            kind::MARK => self.admit(&mut payload, |_, session, sequence, command| {
+                let releases = command[..].try_into().ok().map(u64::from_le_bytes).map(Index::new);
+                Effect::Mark { waiting: Some((session, sequence)), releases }
+            }),
             kind::AGREED => Agreed::decode(&payload).map_or(Effect::Nothing, Effect::Agreed),
             kind::SKIP => self.admit(&mut payload, |_, session, sequence, _| Effect::Skipped { session, sequence }),
             kind::SESSION => self.apply_session(entry.index(), payload),

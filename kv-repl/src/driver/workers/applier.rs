@@ -165,6 +165,8 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         let count = pieces.iter().map(|piece| piece.len()).sum();
         let mut entries = pieces.iter().flatten().peekable();
         let mut effects = Vec::with_capacity(CHUNK_ENTRIES.min(count));
+        // Freeing a state can take long, so it happens after the lock is released.
+        let mut released = Vec::new();
         while entries.peek().is_some() {
             let (mut log_bytes, mut commands) = (0, 0);
             let mut state = self.shared.state.write();
@@ -181,9 +183,10 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                     Some(observer) => observer.apply(&mut state, entry),
                 };
                 match &effect {
-                    Effect::Mark { waiting } => {
+                    Effect::Mark { waiting, releases } => {
                         state.commit()?;
-                        self.note_mark(&state, waiting.is_some());
+                        self.note_mark(&state, waiting.is_some() && releases.is_none());
+                        released.extend(releases.and_then(|index| self.shared.take_mark(index)));
                     }
                     Effect::Agreed(agreed) => self.compare(*agreed),
                     Effect::Membership => self.tell_membership(&state),
@@ -296,7 +299,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             Effect::Outcome { session, sequence, outcome } if Some(session) == self.session => {
                 Some((sequence, if is_wrong { Answer::Lost } else { Answer::Outcome(outcome) }))
             }
-            Effect::Mark { waiting: Some((session, sequence)) } if Some(session) == self.session => {
+            Effect::Mark { waiting: Some((session, sequence)), .. } if Some(session) == self.session => {
                 Some((sequence, Answer::Marked(index)))
             }
             Effect::Skipped { session, sequence } if Some(session) == self.session => Some((sequence, Answer::Lost)),

@@ -16,7 +16,7 @@ use super::applier::{Applier, ApplyTask};
 use crate::driver::events::CoreSender;
 use crate::driver::threads::{Ending, Worker};
 use crate::driver::traits::{LogReader, StateMachine};
-use crate::types::{Entries, Entry, Index};
+use crate::types::{Entries, Entry, Index, kind};
 
 /// The measured time to wake a sleeping thread and to get its answer.
 const THREAD_WAKE_COST: Duration = Duration::from_micros(50);
@@ -83,7 +83,7 @@ impl<S: StateMachine, R: LogReader> ApplyQueue<S, R> {
         }
         if self.common.unfinished.load(Ordering::Acquire) == 0 {
             let mut timed = self.common.applier.lock();
-            if timed.is_brief(count(&pieces)) {
+            if timed.is_brief(count(&pieces)) && !has_requested_mark(&pieces) {
                 return timed.work(ApplyTask::Entries(pieces));
             }
         }
@@ -153,6 +153,11 @@ impl<S: StateMachine, R: LogReader> Timed<S, R> {
     }
 }
 
+/// Such a mark can free the whole state of an earlier one, which takes long.
+fn has_requested_mark(pieces: &[Entries]) -> bool {
+    pieces.iter().flatten().any(|entry| entry.kind() == kind::MARK && !entry.payload().is_empty())
+}
+
 fn count(pieces: &[Entries]) -> usize {
     pieces.iter().map(|piece| piece.len()).sum()
 }
@@ -174,7 +179,7 @@ mod tests {
     use crate::driver::events::NodeEvent;
     use crate::driver::shared::Shared;
     use crate::driver::test_util::{Counter, Reset, entry, state_at};
-    use crate::types::{NodeId, kind};
+    use crate::types::NodeId;
 
     type Queue = ApplyQueue<Counter, Reset>;
 
