@@ -21,9 +21,9 @@ use tokio::sync::{mpsc, watch};
 
 use crate::driver::error::ChangesError;
 use crate::driver::reads::{ReadRequest, catch_up};
-use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
+use crate::driver::state::replicated::command_in;
 use crate::entries::Entries;
-use crate::types::{Entry, Index, kind};
+use crate::types::{Entry, Index};
 
 /// An executed command: see [`Replica::changes`](crate::Replica::changes).
 ///
@@ -237,10 +237,8 @@ impl ChangeStream {
             match self.changes.part_from(self.next) {
                 Ok(Next::Part { entries, passed_over }) => {
                     self.next = entries.last().map_or(self.next, |last| last.index().next());
-                    let is_change = |entry: &&Entry| {
-                        entry.kind() == kind::COMMAND && passed_over.binary_search(&entry.index()).is_err()
-                    };
-                    self.ready.extend(entries.iter().filter(is_change).map(change));
+                    let is_executed = |entry: &&Entry| passed_over.binary_search(&entry.index()).is_err();
+                    self.ready.extend(entries.iter().filter(is_executed).filter_map(change));
                 }
                 Ok(Next::Wait) => {
                     // The sender is in `changes`.
@@ -268,9 +266,9 @@ impl ChangeStream {
 }
 
 /// Copies the command, so that a kept [`Change`] does not keep its whole batch in memory.
-fn change(entry: &Entry) -> Change {
-    let command = Bytes::copy_from_slice(&entry.payload()[COMMAND_HEADER_BYTES..]);
-    Change { index: entry.index(), stamp_ms: entry.stamp_ms(), command }
+fn change(entry: &Entry) -> Option<Change> {
+    let command = Bytes::copy_from_slice(command_in(entry)?);
+    Some(Change { index: entry.index(), stamp_ms: entry.stamp_ms(), command })
 }
 
 /// A stream of all changes from the entry `from` on. `reads` tell whether the cluster has reached
@@ -293,7 +291,7 @@ mod tests {
 
     use super::*;
     use crate::driver::state::replicated::SessionCommand;
-    use crate::types::{EntryId, Term};
+    use crate::types::{EntryId, Term, kind};
 
     /// Applies the entries from `first` to `last`. Every third is a command, and every fifth of
     /// these is not executed.

@@ -485,8 +485,9 @@ impl<S: StateMachine> Shared<S> {
         self.changes.close();
     }
 
-    pub(crate) fn note_mark(&self, mark: Mark<S>) {
-        keep(&mut self.marks.lock(), MARKS_KEPT, mark);
+    /// Keeps a mark. Returns the oldest one if it has to make room.
+    pub(crate) fn note_mark(&self, mark: Mark<S>) -> Option<Mark<S>> {
+        keep(&mut self.marks.lock(), MARKS_KEPT, mark)
     }
 
     /// Removes the mark at `index`, if it is kept.
@@ -563,12 +564,11 @@ impl<O> PendingWrites<O> {
     }
 }
 
-/// Adds an item, and drops the oldest if there are more than `max`.
-fn keep<T>(kept: &mut VecDeque<T>, max: usize, new: T) {
-    if kept.len() == max {
-        kept.pop_front();
-    }
+/// Adds an item, and returns the oldest if there are more than `max`.
+fn keep<T>(kept: &mut VecDeque<T>, max: usize, new: T) -> Option<T> {
+    let oldest = if kept.len() == max { kept.pop_front() } else { None };
     kept.push_back(new);
+    oldest
 }
 
 /// The mark for the present state.

@@ -164,7 +164,8 @@ pub mod kind {
     /// Opens the session of a node's process. An older session of the same node ends.
     pub const SESSION: Kind = Kind(3);
     /// A mark: each replica notes its state hash when it applies this. If it has a command, that is
-    /// the index of an earlier mark whose state is no longer needed: a little-endian `u64`.
+    /// the index of an earlier mark whose state is no longer needed, or zero: a little-endian
+    /// `u64`. No state is kept for such a mark.
     pub const MARK: Kind = Kind(4);
     /// Stands for a command that its client has given up, and takes its sequence number.
     pub const SKIP: Kind = Kind(5);

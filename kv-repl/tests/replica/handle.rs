@@ -162,9 +162,10 @@ async fn every_node_releases_the_state_of_a_mark_and_of_no_other() {
     let follower = cluster.node((cluster.leader().await + 1) % 3);
     let released = follower.mark().await.expect("confirmed");
     let kept = follower.mark().await.expect("confirmed");
-    for index in [released, released, Index::ZERO] {
+    for index in [released, released] {
         follower.unmark(index).await.expect("confirmed");
     }
+    assert!(follower.compare_states().await.expect("confirmed") > kept);
     for node in (0..3).map(|node| cluster.node(node)) {
         let last = node.barrier(Consistency::Linearizable).await.expect("confirmed");
         let marks: Vec<_> = (1..=last.get()).map(Index::new).filter(|index| node.marked(*index).is_some()).collect();

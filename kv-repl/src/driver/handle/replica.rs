@@ -219,7 +219,16 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// As for [`Replica::write`].
     pub async fn mark(&self) -> Result<Index, WriteError> {
-        self.append_mark(Bytes::new()).await
+        self.append_mark(None).await
+    }
+
+    /// As [`Replica::mark`], but the replicas only compare their hashes, and keep no state.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Replica::write`].
+    pub async fn compare_states(&self) -> Result<Index, WriteError> {
+        self.append_mark(Some(Index::ZERO)).await
     }
 
     /// Makes every replica release the state that it keeps for the mark at `index`, if it keeps
@@ -229,10 +238,11 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// As for [`Replica::write`].
     pub async fn unmark(&self, index: Index) -> Result<(), WriteError> {
-        self.append_mark(Bytes::copy_from_slice(&index.get().to_le_bytes())).await.map(drop)
+        self.append_mark(Some(index)).await.map(drop)
     }
 
-    async fn append_mark(&self, command: Bytes) -> Result<Index, WriteError> {
+    async fn append_mark(&self, releases: Option<Index>) -> Result<Index, WriteError> {
+        let command = releases.map_or_else(Bytes::new, |index| Bytes::copy_from_slice(&index.get().to_le_bytes()));
         match self.replicate(vec![(kind::MARK, command)]).await?.pop() {
             Some(Answer::Marked(index)) => Ok(index),
             _ => Err(WriteError::Unknown),

@@ -491,7 +491,7 @@ fn take_command_header(payload: &mut Bytes) -> Option<(u64, u64)> {
 }
 
 /// The command that an entry has for the state machine.
-fn command_in(entry: &Entry) -> Option<&[u8]> {
+pub(crate) fn command_in(entry: &Entry) -> Option<&[u8]> {
     entry.frame().get(kv_wal::record::HEADER_BYTES + COMMAND_HEADER_BYTES..).filter(|_| entry.kind() == kind::COMMAND)
 }
 

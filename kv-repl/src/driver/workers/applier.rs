@@ -16,7 +16,7 @@ use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::pieces::Received;
 use crate::driver::checkpoint::writer::Checkpointer;
 use crate::driver::events::{CheckpointReply, CoreSender, NodeEvent};
-use crate::driver::shared::{Answer, Shared, mark_of};
+use crate::driver::shared::{Answer, Mark, Shared, mark_of};
 use crate::driver::state::founding::short;
 use crate::driver::state::replicated::{Effect, Replicated};
 use crate::driver::traits::{LogReader, StateMachine};
@@ -185,7 +185,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                 match &effect {
                     Effect::Mark { waiting, releases } => {
                         state.commit()?;
-                        self.note_mark(&state, waiting.is_some() && releases.is_none());
+                        released.extend(self.note_mark(&state, waiting.is_some() && releases.is_none()));
                         released.extend(releases.and_then(|index| self.shared.take_mark(index)));
                     }
                     Effect::Agreed(agreed) => self.compare(*agreed),
@@ -226,15 +226,13 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     }
 
     /// Notes the state hash, and tells the core. The state itself is kept only if a client has
-    /// requested the mark.
-    fn note_mark(&self, state: &Replicated<S>, is_wanted: bool) {
-        let hash = if is_wanted {
+    /// requested the mark. Returns the mark that had to make room for it.
+    fn note_mark(&self, state: &Replicated<S>, is_wanted: bool) -> Option<Mark<S>> {
+        let (hash, oldest) = if is_wanted {
             let mark = mark_of(state);
-            let hash = mark.hash;
-            self.shared.note_mark(mark);
-            hash
+            (mark.hash, self.shared.note_mark(mark))
         } else {
-            state.state_hash()
+            (state.state_hash(), None)
         };
         self.shared.note_hash(state.applied.index, hash);
         // A state that differs may be replaced by a copy of the leader's, and a copy is no second
@@ -242,6 +240,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         if !self.shared.is_diverged.load(Ordering::Acquire) {
             self.core.tell(NodeEvent::Marked(state.applied.index, hash));
         }
+        oldest
     }
 
     /// Compares this replica's state hash with the majority's. If they differ, this state is wrong,
