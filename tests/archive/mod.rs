@@ -1,5 +1,6 @@
 //! The archive of a cluster, from which it is restored to any index or time.
 
+mod copies;
 mod damage;
 mod keep;
 mod server;
@@ -24,7 +25,7 @@ fn run(arguments: &[&str], variables: &[(String, String)]) -> Output {
 /// Runs `kv-node`, which must succeed, and returns the JSON that it prints.
 fn json(arguments: &[&str], variables: &[(String, String)]) -> Value {
     let output = run(&[arguments, &["--json"]].concat(), variables);
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
 

@@ -119,9 +119,7 @@ async fn send_parts(
 /// were counted.
 async fn confirm(replica: &Replica<Store>, copied: Index, faults_before: u64) -> Result<(), WriteError> {
     for _ in 0..ATTEMPTS_MAX {
-        let mut next = replica.mark().await.map_err(|_| ReadError::NoLeader)?;
-        // Only the hashes are needed, and the state would take memory on every node.
-        replica.unmark(next).await.map_err(|_| ReadError::NoLeader)?;
+        let mut next = replica.compare_states().await.map_err(|_| ReadError::NoLeader)?;
         let started = Instant::now();
         while started.elapsed() < AGREEMENT_TIME_MAX {
             let entries = read(replica, next, PART_BYTES).await?;

@@ -1,5 +1,6 @@
 //! Writes the archive while it is this node's turn: entries at each interval, and copies of the
-//! state from time to time. Copies are sent beside the entries.
+//! state from time to time. Copies are sent beside the entries, but never ahead of them: the next
+//! writer goes on after the last object, so a gap before a copy would stay.
 //!
 //! ```text
 //!                 +--> nothing there, or the cluster was set back: begin a history with a copy
@@ -12,7 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_repl::types::{Entry, EntryId};
+use kv_repl::types::{Entry, EntryId, kind};
 use kv_repl::{Consistency, EntriesError, ReadError, Replica};
 use kv_store::{Index, Store};
 use thiserror::Error;
@@ -33,8 +34,6 @@ const PIECE_BYTES: usize = 8 << 20;
 const ENTRY_BYTES_MAX: u64 = 1 << 30;
 /// The same, relative to the size of the data.
 const ENTRY_BYTES_FACTOR: u64 = 4;
-/// The entries that a copy itself adds to the log: a mark, and what the majority had there.
-const OWN_ENTRIES: u64 = 2;
 /// The longest pause after failures.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The same for copies of the state.
@@ -100,13 +99,15 @@ async fn write_in_turn(
         }
         had_turn = is_my_turn;
         if is_my_turn {
+            writer.freeze_if_due();
             has_more = writer.write_entries().await?;
+            writer.send_copy_if_reached();
         } else if writer.sending.is_empty() {
             info!("another node writes the archive");
             return Ok(());
         }
         // A copy that was begun is finished: a long one would never be, if each change stopped it.
-        writer.tend_copies(is_my_turn).await?;
+        writer.finish_copy()?;
         *has_written = true;
         archive.succeed();
         archive.advance(writer.position());
@@ -130,8 +131,12 @@ struct Writer<'a> {
     history: HistoryId,
     /// The last entry in the archive, or in the copy that is being made.
     last: EntryId,
+    /// The last entry up to there that may have changed the data.
+    last_change: Index,
     /// The last whole copy from which entries lead here without a gap.
     base: Option<CopyName>,
+    /// The next copy, while the archive lacks entries before it.
+    frozen: Option<copy::Frozen>,
     /// The copy that is being sent.
     sending: JoinSet<Result<CopyName, WriteError>>,
     /// How many copies have failed one after the other, and when the next one may begin.
@@ -162,7 +167,9 @@ impl<'a> Writer<'a> {
             place,
             history,
             last,
+            last_change: last.index,
             base: known.copies.last().copied().filter(|_| is_connected),
+            frozen: None,
             sending: JoinSet::new(),
             failed_copies: 0,
             next_copy: Instant::now(),
@@ -223,11 +230,23 @@ impl<'a> Writer<'a> {
     async fn begin_with_copy(&mut self) -> Result<(), WriteError> {
         // Another copy may be on its way, but it does not lead here.
         self.sending.shutdown().await;
-        self.base = None;
+        (self.base, self.frozen) = (None, None);
         let frozen = copy::freeze(self.replica, self.history.cluster).await?;
-        self.last = frozen.name.last;
+        (self.last, self.last_change) = (frozen.name.last, frozen.name.last.index);
         self.send_copy(frozen);
         Ok(())
+    }
+
+    fn freeze_if_due(&mut self) {
+        if self.frozen.is_none() && self.sending.is_empty() && self.is_copy_due() {
+            self.frozen = copy::try_freeze(self.replica, self.history.cluster);
+        }
+    }
+
+    fn send_copy_if_reached(&mut self) {
+        if let Some(frozen) = self.frozen.take_if(|frozen| frozen.name.last.index <= self.last.index) {
+            self.send_copy(frozen);
+        }
     }
 
     fn send_copy(&mut self, frozen: copy::Frozen) {
@@ -255,6 +274,9 @@ impl<'a> Writer<'a> {
         let Some(last) = entries.last().map(Entry::id) else { return Ok(false) };
         let bytes: usize = entries.iter().map(|entry| entry.frame().len()).sum();
         let clock_ms = entries.iter().map(Entry::stamp_ms).max().unwrap_or(0);
+        // Each copy makes the nodes compare their states. That is no reason for the next copy.
+        let change = entries.iter().rfind(|entry| !matches!(entry.kind(), kind::MARK | kind::AGREED));
+        self.last_change = change.map_or(self.last_change, Entry::index);
         let (first, before, cluster) = (entries[0].index(), self.last, self.history.cluster);
         let encoding = spawn_blocking(move || Piece { cluster, before, entries }.encode());
         let object = encoding.await.map_err(|panic| WriteError::Stopped(panic.to_string()))?;
@@ -265,8 +287,8 @@ impl<'a> Writer<'a> {
         Ok(bytes >= PIECE_BYTES / 2)
     }
 
-    /// Sees to a copy that is finished, and begins another one if it is due.
-    async fn tend_copies(&mut self, may_begin: bool) -> Result<(), WriteError> {
+    /// Takes the result of the copy that was being sent, if it has ended.
+    fn finish_copy(&mut self) -> Result<(), WriteError> {
         if let Some(sent) = self.sending.try_join_next() {
             match sent.map_err(|panic| WriteError::Stopped(panic.to_string()))? {
                 Ok(copy) => self.has_copy(copy),
@@ -280,13 +302,6 @@ impl<'a> Writer<'a> {
             }
         }
         while self.cleaning.try_join_next().is_some() {}
-        if may_begin
-            && self.sending.is_empty()
-            && self.is_copy_due()
-            && let Some(frozen) = copy::try_freeze(self.replica, self.history.cluster)
-        {
-            self.send_copy(frozen);
-        }
         Ok(())
     }
 
@@ -307,7 +322,7 @@ impl<'a> Writer<'a> {
         let Some(base) = &self.base else { return true };
         let age_ms = u128::from(self.replica.clock_ms().saturating_sub(base.clock_ms));
         let data_bytes = self.replica.local(|store, _| store.bytes());
-        self.last.index > base.last.index.plus(OWN_ENTRIES)
+        self.last_change > base.last.index
             && (age_ms >= self.archive.options.copy_interval.as_millis()
                 || self.entry_bytes > ENTRY_BYTES_MAX.max(data_bytes * ENTRY_BYTES_FACTOR))
     }
