@@ -119,7 +119,7 @@ impl Default for Options {
             commit_delay_max: Duration::from_millis(2),
             inflight_messages_max: 32,
             message_bytes_max: 1 << 20,
-            tail_bytes_max: 16 << 20,
+            tail_bytes_max: 4 << 20,
             uncommitted_bytes_max: 64 << 20,
             write_stall_max: Duration::from_secs(5),
             lease: None,
