@@ -59,7 +59,7 @@ fn an_idle_cluster_makes_no_more_copies_and_keeps_no_state_for_them() {
     let () = cluster.client(1).set("key", "value").expect("confirmed");
     eventually("the copies end", || {
         let before = copies(&place);
-        thread::sleep(4 * INTERVAL);
+        thread::sleep(10 * INTERVAL);
         if before > 1 && copies(&place) == before { Ok(()) } else { Err(before) }
     });
     let mut client = cluster.client(1);

@@ -125,6 +125,8 @@ fn entries_that_never_reached_the_archive_are_a_gap() {
     fs::remove_file(&dir).expect("removed");
     fs::rename(&away, &dir).expect("renamed");
     until_expired(&cluster, 1);
+    // The gap ends with the next copy.
+    archived(&cluster, &[1], &inside["index"]);
     let after = state(&cluster, 1);
     archived(&cluster, &[1], &after["index"]);
     assert!(cluster.log(1).contains("the log has removed entries that the archive lacks"));

@@ -34,6 +34,9 @@ const PIECE_BYTES: usize = 8 << 20;
 const ENTRY_BYTES_MAX: u64 = 1 << 30;
 /// The same, relative to the size of the data.
 const ENTRY_BYTES_FACTOR: u64 = 4;
+/// How long the disk of this node may lack an applied entry. Then another node should write.
+const DISK_TIME_MAX: Duration = Duration::from_secs(5);
+const DISK_PAUSE: Duration = Duration::from_millis(10);
 /// The longest pause after failures.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The same for copies of the state.
@@ -50,6 +53,8 @@ pub(super) enum WriteError {
     Entries(#[from] EntriesError),
     #[error("the present state is unknown: {0}")]
     Read(#[from] ReadError),
+    #[error("the disk of this node is too slow: its log lacks entries that it has applied")]
+    SlowDisk,
     #[error("so many keys expire that there was no moment for a copy of the state")]
     Expiring,
     #[error("the state of this node differs from the majority's")]
@@ -63,13 +68,14 @@ pub(super) enum WriteError {
 /// Writes in each turn of this node, until the task is dropped.
 pub(super) async fn run(archive: Arc<Archive>, replica: Replica<Store>) {
     let mut turn = archive.is_my_turn.subscribe();
-    let mut failures = 0;
+    let (mut failures, mut copying) = (0, Copying::default());
     loop {
         if turn.wait_for(|is_mine| *is_mine).await.is_err() {
             return;
         }
         let mut has_written = false;
-        let Err(error) = write_in_turn(&archive, &replica, &mut has_written).await else { continue };
+        let Err(error) = write_in_turn(&archive, &replica, &mut copying, &mut has_written).await else { continue };
+        copying.hand_over().await;
         failures = if has_written { 0 } else { failures + 1 };
         let pause = Duration::from_secs(1 << failures.min(6)).min(PAUSE_MAX);
         archive.fail(error.to_string(), pause);
@@ -82,32 +88,37 @@ pub(super) async fn run(archive: Arc<Archive>, replica: Replica<Store>) {
 async fn write_in_turn(
     archive: &Arc<Archive>,
     replica: &Replica<Store>,
+    copying: &mut Copying,
     has_written: &mut bool,
 ) -> Result<(), WriteError> {
     // Opened anew after each failure: credentials may have changed.
     let address = archive.options.address.clone();
     let opening = spawn_blocking(move || address.open(true));
     let place = opening.await.map_err(|panic| WriteError::Stopped(panic.to_string()))??;
-    let (mut writer, mut had_turn) = (Writer::look(archive, replica, place).await?, true);
+    let (mut writer, mut had_turn) = (Writer::look(archive, replica, place, copying).await?, true);
     info!(archive = %archive.options.address, history = %writer.history, after = writer.last.index.get(), "this node writes the archive");
     loop {
         let is_my_turn = *archive.is_my_turn.borrow();
         let mut has_more = false;
         if is_my_turn && !had_turn {
             // Another node has written meanwhile.
-            writer = writer.look_again().await?;
+            writer = Writer::look(archive, replica, writer.place, writer.copying).await?;
+        } else if !is_my_turn {
+            writer.copying.hand_over().await;
         }
         had_turn = is_my_turn;
         if is_my_turn {
             writer.freeze_if_due();
             has_more = writer.write_entries().await?;
             writer.send_copy_if_reached();
-        } else if writer.sending.is_empty() {
+        } else if writer.copying.sending.is_empty() {
             info!("another node writes the archive");
             return Ok(());
         }
         // A copy that was begun is finished: a long one would never be, if each change stopped it.
-        writer.finish_copy()?;
+        if let Some(copy) = writer.copying.take_finished()? {
+            writer.has_copy(copy);
+        }
         *has_written = true;
         archive.succeed();
         archive.advance(writer.position());
@@ -117,11 +128,63 @@ async fn write_in_turn(
     }
 }
 
-/// Reads applied entries from the log.
+/// Reads applied entries from the log: at least one, if `from` is applied. A node may apply an
+/// entry before its own disk has it.
 pub(super) async fn read(replica: &Replica<Store>, from: Index, bytes_max: usize) -> Result<Vec<Entry>, WriteError> {
-    let replica = replica.clone();
-    let read = spawn_blocking(move || replica.applied_entries(from, bytes_max));
-    Ok(read.await.map_err(|panic| WriteError::Stopped(panic.to_string()))??)
+    let (is_applied, started) = (from <= replica.local(|_, applied| applied), Instant::now());
+    while started.elapsed() < DISK_TIME_MAX {
+        let replica = replica.clone();
+        let read = spawn_blocking(move || replica.applied_entries(from, bytes_max));
+        let entries = read.await.map_err(|panic| WriteError::Stopped(panic.to_string()))??;
+        if !is_applied || !entries.is_empty() {
+            return Ok(entries);
+        }
+        sleep(DISK_PAUSE).await;
+    }
+    Err(WriteError::SlowDisk)
+}
+
+/// The progress of copies. It outlasts a failure to write entries: a long copy would never be
+/// finished, if each of them stopped it.
+#[derive(Default)]
+struct Copying {
+    /// The copy that is being sent.
+    sending: JoinSet<Result<CopyName, WriteError>>,
+    /// Whether the archive has neither the entries before that copy nor any after it.
+    is_isolated: bool,
+    /// How many copies have failed one after the other, and when the next one may begin.
+    failures: u32,
+    retry_at: Option<Instant>,
+    /// The size of the entries that this node has written since its last copy.
+    entry_bytes: u64,
+}
+
+impl Copying {
+    /// Call this when another node may write next. That node would know nothing of an isolated
+    /// copy and begin with a later one, which leaves a gap between the two.
+    async fn hand_over(&mut self) {
+        if self.is_isolated {
+            self.sending.shutdown().await;
+        }
+    }
+
+    /// The copy that was being sent, if it is whole now.
+    fn take_finished(&mut self) -> Result<Option<CopyName>, WriteError> {
+        let Some(sent) = self.sending.try_join_next() else { return Ok(None) };
+        match sent.map_err(|panic| WriteError::Stopped(panic.to_string()))? {
+            Ok(copy) => {
+                (self.failures, self.retry_at) = (0, None);
+                Ok(Some(copy))
+            }
+            Err(error) => {
+                // Entries go on. A copy is expensive, so the next one waits longer each time.
+                let pause = COPY_PAUSE_MAX.min(Duration::from_secs(2 << self.failures.min(11)));
+                (self.failures, self.retry_at) = (self.failures + 1, Some(Instant::now() + pause));
+                warn!(%error, pause_s = pause.as_secs(), "the state cannot be copied to the archive; trying again");
+                Ok(None)
+            }
+        }
+    }
 }
 
 struct Writer<'a> {
@@ -137,20 +200,21 @@ struct Writer<'a> {
     base: Option<CopyName>,
     /// The next copy, while the archive lacks entries before it.
     frozen: Option<copy::Frozen>,
-    /// The copy that is being sent.
-    sending: JoinSet<Result<CopyName, WriteError>>,
-    /// How many copies have failed one after the other, and when the next one may begin.
-    failed_copies: u32,
-    next_copy: Instant,
-    /// The size of the entries since the last copy.
-    entry_bytes: u64,
+    copying: &'a mut Copying,
     /// Removes what is too old.
     cleaning: JoinSet<()>,
 }
 
 impl<'a> Writer<'a> {
     /// Finds out how far the archive is.
-    async fn look(archive: &'a Archive, replica: &'a Replica<Store>, place: Place) -> Result<Self, WriteError> {
+    async fn look(
+        archive: &'a Archive,
+        replica: &'a Replica<Store>,
+        place: Place,
+        copying: &'a mut Copying,
+    ) -> Result<Self, WriteError> {
+        // A copy may have ended long ago. The archive itself shows whether it still counts.
+        copying.take_finished()?;
         let cluster = replica.status().cluster.ok_or(ReadError::NoLeader)?;
         let first = HistoryId { cluster, number: 1 };
         place.create_private(&hex(&cluster))?;
@@ -170,10 +234,7 @@ impl<'a> Writer<'a> {
             last_change: last.index,
             base: known.copies.last().copied().filter(|_| is_connected),
             frozen: None,
-            sending: JoinSet::new(),
-            failed_copies: 0,
-            next_copy: Instant::now(),
-            entry_bytes: 0,
+            copying,
             cleaning: JoinSet::new(),
         };
         if last == EntryId::ZERO {
@@ -199,16 +260,6 @@ impl<'a> Writer<'a> {
         Ok(writer)
     }
 
-    /// The same after a turn of another node. A copy that was begun goes on.
-    async fn look_again(self) -> Result<Self, WriteError> {
-        let mut again = Writer::look(self.archive, self.replica, self.place).await?;
-        if again.sending.is_empty() {
-            again.sending = self.sending;
-        }
-        (again.failed_copies, again.next_copy) = (self.failed_copies, self.next_copy);
-        Ok(again)
-    }
-
     /// Whether the log has another entry where the archive ends. Its whole bytes count: a cluster
     /// that was set back may reach the same term and index again.
     async fn differs(&self, known: &History, last: EntryId) -> Result<bool, WriteError> {
@@ -229,16 +280,17 @@ impl<'a> Writer<'a> {
     /// Copies the state, and goes on after it. What the archive lacks before it is a gap.
     async fn begin_with_copy(&mut self) -> Result<(), WriteError> {
         // Another copy may be on its way, but it does not lead here.
-        self.sending.shutdown().await;
+        self.copying.sending.shutdown().await;
         (self.base, self.frozen) = (None, None);
         let frozen = copy::freeze(self.replica, self.history.cluster).await?;
         (self.last, self.last_change) = (frozen.name.last, frozen.name.last.index);
+        self.copying.is_isolated = true;
         self.send_copy(frozen);
         Ok(())
     }
 
     fn freeze_if_due(&mut self) {
-        if self.frozen.is_none() && self.sending.is_empty() && self.is_copy_due() {
+        if self.frozen.is_none() && self.copying.sending.is_empty() && self.is_copy_due() {
             self.frozen = copy::try_freeze(self.replica, self.history.cluster);
         }
     }
@@ -251,8 +303,8 @@ impl<'a> Writer<'a> {
 
     fn send_copy(&mut self, frozen: copy::Frozen) {
         debug!(last = %frozen.name.last, "copying the state to the archive");
-        self.entry_bytes = 0;
-        self.sending.spawn(copy::send(self.replica.clone(), self.place.clone(), self.history, frozen));
+        self.copying.entry_bytes = 0;
+        self.copying.sending.spawn(copy::send(self.replica.clone(), self.place.clone(), self.history, frozen));
     }
 
     /// Writes the next entries. Returns whether there may be more at once.
@@ -282,49 +334,31 @@ impl<'a> Writer<'a> {
         let object = encoding.await.map_err(|panic| WriteError::Stopped(panic.to_string()))?;
         let name = Object::Piece(PieceName { first, last, clock_ms, hash: short_hash(&object) });
         self.place.put(&format!("{}/{name}", self.history), object).await?;
-        self.last = last;
-        self.entry_bytes += bytes as u64;
+        (self.last, self.copying.is_isolated) = (last, false);
+        self.copying.entry_bytes += bytes as u64;
         Ok(bytes >= PIECE_BYTES / 2)
-    }
-
-    /// Takes the result of the copy that was being sent, if it has ended.
-    fn finish_copy(&mut self) -> Result<(), WriteError> {
-        if let Some(sent) = self.sending.try_join_next() {
-            match sent.map_err(|panic| WriteError::Stopped(panic.to_string()))? {
-                Ok(copy) => self.has_copy(copy),
-                Err(error) => {
-                    // Entries go on. A copy is expensive, so the next one waits longer each time.
-                    let pause = COPY_PAUSE_MAX.min(Duration::from_secs(2 << self.failed_copies.min(11)));
-                    self.failed_copies += 1;
-                    self.next_copy = Instant::now() + pause;
-                    warn!(%error, pause_s = pause.as_secs(), "the state cannot be copied to the archive; trying again");
-                }
-            }
-        }
-        while self.cleaning.try_join_next().is_some() {}
-        Ok(())
     }
 
     fn has_copy(&mut self, copy: CopyName) {
         info!(last = %copy.last, "the archive has another copy of the state");
-        self.failed_copies = 0;
         self.base = Some(copy);
         if let Some(keep) = self.archive.options.keep {
             let oldest_ms = self.replica.clock_ms().saturating_sub(keep.as_millis() as u64);
+            while self.cleaning.try_join_next().is_some() {}
             self.cleaning.spawn(retention::clean(self.place.clone(), self.history, oldest_ms));
         }
     }
 
     fn is_copy_due(&self) -> bool {
-        if Instant::now() < self.next_copy {
-            return false;
+        if let Some(retry_at) = self.copying.retry_at {
+            return Instant::now() >= retry_at;
         }
         let Some(base) = &self.base else { return true };
         let age_ms = u128::from(self.replica.clock_ms().saturating_sub(base.clock_ms));
         let data_bytes = self.replica.local(|store, _| store.bytes());
         self.last_change > base.last.index
             && (age_ms >= self.archive.options.copy_interval.as_millis()
-                || self.entry_bytes > ENTRY_BYTES_MAX.max(data_bytes * ENTRY_BYTES_FACTOR))
+                || self.copying.entry_bytes > ENTRY_BYTES_MAX.max(data_bytes * ENTRY_BYTES_FACTOR))
     }
 
     fn position(&self) -> Position {

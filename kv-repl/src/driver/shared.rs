@@ -45,6 +45,8 @@ pub(crate) struct Shared<S: StateMachine> {
     /// The replicated state. Only the applier writes it.
     pub(crate) state: RwLock<Replicated<S>>,
     applied: AtomicU64,
+    /// The last entry that is both committed and durable on this node.
+    pub(crate) committed_on_disk: AtomicU64,
     /// When data in the state expires next; `NEVER` if none does.
     next_deadline_ms: AtomicU64,
     waiting_reads: Mutex<Vec<WaitingRead>>,
@@ -248,6 +250,7 @@ impl<S: StateMachine> Shared<S> {
         let applied = AtomicU64::new(state.applied.index.get());
         let next_deadline_ms = AtomicU64::new(state.machine.next_deadline_ms().unwrap_or(NEVER));
         Shared {
+            committed_on_disk: AtomicU64::new(state.applied.index.get()),
             state: RwLock::new(state),
             applied,
             next_deadline_ms,

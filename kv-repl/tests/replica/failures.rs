@@ -12,7 +12,7 @@ use kv_store::Store;
 use tempfile::TempDir;
 
 use crate::log::{Disk, DiskSwitch, FaultyLog};
-use crate::{PATIENCE, put, read, write};
+use crate::{PATIENCE, eventually, put, read, write};
 
 struct Alone {
     dir: TempDir,
@@ -37,6 +37,25 @@ impl Alone {
     async fn start<S: StateMachine>(&self) -> Result<Replica<S>, StartError> {
         Replica::start(self.config.clone(), self.log(), MemoryNetwork::new().transport("alone")).await
     }
+}
+
+/// A cluster that has confirmed a write, and the position of a follower.
+async fn three_nodes() -> (Vec<Alone>, Vec<Replica<Store>>, usize) {
+    let (network, peers) = (MemoryNetwork::new(), [(1, "one"), (2, "two"), (3, "three")]);
+    let (mut nodes, mut homes) = (Vec::new(), Vec::new());
+    for (id, address) in peers {
+        let mut home = Alone::new();
+        home.config = ReplicaConfig::new(id, home.dir.path().join("checkpoints"), peers);
+        (home.config.write_timeout, home.config.read_timeout) = (PATIENCE * 10, PATIENCE * 10);
+        home.config.hopeless_timeout = Duration::from_millis(50);
+        nodes.push(
+            Replica::<Store>::start(home.config.clone(), home.log(), network.transport(address)).await.expect("starts"),
+        );
+        homes.push(home);
+    }
+    write(&nodes[0], put("key", "before")).await.expect("confirmed");
+    let follower = (0..3).find(|node| nodes[*node].status().role != kv_repl::Role::Leader).expect("two of them");
+    (homes, nodes, follower)
 }
 
 async fn why_stopped<S: StateMachine>(node: &Replica<S>) -> String {
@@ -163,20 +182,7 @@ async fn a_stopped_node_releases_its_port_and_its_files() {
 /// The other two nodes go on without it. Its clients should turn to them at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_with_a_full_disk_refuses_writes_at_once() {
-    let (network, peers) = (MemoryNetwork::new(), [(1, "one"), (2, "two"), (3, "three")]);
-    let (mut nodes, mut homes) = (Vec::new(), Vec::new());
-    for (id, address) in peers {
-        let mut home = Alone::new();
-        home.config = ReplicaConfig::new(id, home.dir.path().join("checkpoints"), peers);
-        (home.config.write_timeout, home.config.read_timeout) = (PATIENCE * 10, PATIENCE * 10);
-        home.config.hopeless_timeout = Duration::from_millis(50);
-        nodes.push(
-            Replica::<Store>::start(home.config.clone(), home.log(), network.transport(address)).await.expect("starts"),
-        );
-        homes.push(home);
-    }
-    write(&nodes[0], put("key", "before")).await.expect("confirmed");
-    let follower = (0..3).find(|node| nodes[*node].status().role != kv_repl::Role::Leader).expect("two of them");
+    let (homes, nodes, follower) = three_nodes().await;
     homes[follower].disk.set(Disk::Full);
     let refused = async {
         // The node learns that its disk is full with the next write to it.
@@ -191,6 +197,26 @@ async fn a_follower_with_a_full_disk_refuses_writes_at_once() {
     assert_eq!(refused, Err(WriteError::DiskFull));
     homes[follower].disk.set(Disk::Sound);
     tokio::time::timeout(PATIENCE, confirmed(&nodes[follower], "again")).await.expect("it accepts writes again");
+    for node in &nodes {
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_applied_entry_is_read_only_when_the_own_disk_has_it() {
+    let (homes, nodes, follower) = three_nodes().await;
+    for node in &nodes {
+        confirmed(node, "through each node").await;
+    }
+    let slow = &nodes[follower];
+    homes[follower].disk.set(Disk::Hangs);
+    let index = nodes[(follower + 1) % 3].compare_states().await.expect("two are enough");
+    eventually("it is applied", || (slow.status().applied >= index).then_some(())).await;
+    let early = slow.applied_entries(index, 1);
+    homes[follower].disk.set(Disk::Sound);
+    assert_eq!(early, Ok(Vec::new()));
+    let entry = eventually("the disk has it", || slow.applied_entries(index, 1).expect("readable").pop()).await;
+    assert_eq!(entry.index(), index);
     for node in &nodes {
         node.shutdown().await;
     }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::transport::memory::MemoryNetwork;
@@ -18,6 +19,7 @@ pub(crate) enum Disk {
     Sound,
     Panics,
     Full,
+    Hangs,
 }
 
 /// Sets what the disk of a [`FaultyLog`] does.
@@ -48,6 +50,9 @@ impl Log for FaultyLog {
 
     fn append(&mut self, entries: &[Entry], state: Option<&[u8]>) -> Result<(), LogError> {
         assert!(!self.disk.is(Disk::Panics), "told to");
+        while self.disk.is(Disk::Hangs) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         if self.disk.is(Disk::Full) {
             return Err(LogError::disk_full("told to"));
         }

@@ -390,6 +390,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             self.carry_out(now, output);
         }
         self.show_lease();
+        self.show_committed_on_disk();
         self.truncate(now);
         self.see_answers(now);
         if !self.may_take(now) {

@@ -90,7 +90,15 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
     }
 
+    /// Tells how far the log on the disk is final.
+    pub(super) fn show_committed_on_disk(&self) {
+        let last = self.raft.committed().min(self.raft.durable());
+        self.shared.committed_on_disk.fetch_max(last.get(), Ordering::Release);
+    }
+
     fn carry_out_apply(&mut self, apply: Apply) {
+        // Before a caller gets its outcome: it may read its entry next.
+        self.show_committed_on_disk();
         let applied = match apply {
             Apply::Stored { first, last } => self.apply.push(ApplyTask::Stored { first, last }),
             Apply::Entries(pieces) => self.apply.apply(pieces, self.raft.durable()),

@@ -11,8 +11,9 @@ use crate::types::{Entry, EntryId, Index};
 
 impl<S: StateMachine> Replica<S> {
     /// The entries that this node has applied, from `from` on, as its log has them: as many as fit
-    /// in `bytes_max`, but at least one; none if it has not applied that entry yet. They are the
-    /// same on every node. [`Replay`](crate::Replay) applies them elsewhere, and has an example.
+    /// in `bytes_max`, but at least one; none if it has not applied that entry yet, or its own disk
+    /// does not have it yet. They are the same on every node. [`Replay`](crate::Replay) applies
+    /// them elsewhere, and has an example.
     ///
     /// Reads from the disk, so call this where a thread may block. Entry 1 contains the secret of
     /// the cluster: do not give it away.
@@ -29,7 +30,12 @@ impl<S: StateMachine> Replica<S> {
         if let Some(oldest) = gone() {
             return Err(EntriesError::Gone { from, oldest });
         }
-        log.entries(from..applied.next(), bytes_max).map_err(|error| match gone() {
+        // Beyond this, the disk may still have entries of a former leader.
+        let last = applied.min(Index::new(self.inner.shared.committed_on_disk.load(Ordering::Acquire)));
+        if from > last {
+            return Ok(Vec::new());
+        }
+        log.entries(from..last.next(), bytes_max).map_err(|error| match gone() {
             // It was removed meanwhile.
             Some(oldest) => EntriesError::Gone { from, oldest },
             None => EntriesError::Unreadable { from, reason: error.to_string() },

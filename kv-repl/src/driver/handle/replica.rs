@@ -222,7 +222,8 @@ impl<S: StateMachine> Replica<S> {
         self.append_mark(None).await
     }
 
-    /// As [`Replica::mark`], but the replicas only compare their hashes, and keep no state.
+    /// As [`Replica::mark`], but the replicas only compare their hashes, and keep no state. Nodes
+    /// of a release without this call keep one.
     ///
     /// # Errors
     ///
