@@ -7,13 +7,12 @@ use super::hashing::{BATCH_LEAVES, Hashing};
 use super::leaf::Leaf;
 use super::remove::refill;
 use super::sorted::Sorted;
-use super::{INNER_CHILDREN_MAX, LEAF_PAIRS_MAX, Node, Subtree, Tree};
+use super::{INNER_CHILDREN_MAX, LEAF_PAIRS_MAX, Node, Subtree, Tree, fill};
 use crate::digest::{RangeDigest, Secret, Sum};
 use crate::pair::PairRef;
 
-/// New nodes are three quarters full, which leaves room for keys in between.
-const LEAF_PAIRS: usize = LEAF_PAIRS_MAX * 3 / 4;
-const INNER_CHILDREN: usize = INNER_CHILDREN_MAX * 3 / 4;
+const LEAF_PAIRS: usize = fill::usual(LEAF_PAIRS_MAX);
+const INNER_CHILDREN: usize = fill::usual(INNER_CHILDREN_MAX);
 
 /// Receives pairs in key order, and builds a tree from them.
 #[derive(Debug)]

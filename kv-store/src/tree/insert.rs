@@ -28,7 +28,7 @@ pub(crate) struct Replaced {
 /// The result of an insertion below a node.
 struct Inserted {
     replaced: Option<Replaced>,
-    /// The right half of the node, if it had to be split.
+    /// The right part of the node, if it had to be split.
     right: Option<Subtree>,
 }
 

@@ -16,7 +16,7 @@ use super::cache::{prefetch, prefetch_start};
 use super::heads::Heads;
 use super::large::Large;
 use super::places::Places;
-use super::{LEAF_PAIRS_MAX, record, sorted};
+use super::{LEAF_PAIRS_MAX, fill, record, sorted};
 use crate::digest::{RangeDigest, Secret, Sum};
 use crate::pair::PairRef;
 
@@ -154,7 +154,7 @@ impl Leaf {
         }
     }
 
-    /// Inserts a pair at `at`. If the leaf is full, splits it and returns the right half.
+    /// Inserts a pair at `at`. If the leaf is full, splits it and returns the right part.
     pub(super) fn insert_or_split(
         &mut self,
         at: usize,
@@ -166,12 +166,12 @@ impl Leaf {
             self.insert(at, key, pair, contribution);
             return None;
         }
-        let middle = LEAF_PAIRS_MAX / 2;
-        let mut right = self.split_off(middle);
-        if at <= middle {
+        let keep = fill::left_of_split(at, LEAF_PAIRS_MAX);
+        let mut right = self.split_off(keep);
+        if at <= keep {
             self.insert(at, key, pair, contribution);
         } else {
-            right.insert(at - middle, key, pair, contribution);
+            right.insert(at - keep, key, pair, contribution);
         }
         Some(right)
     }
@@ -188,11 +188,10 @@ impl Leaf {
         self.large_places.close(at);
     }
 
-    /// Moves all pairs of `right` to the end of this leaf if they fit. Otherwise both leaves get
-    /// half of the pairs.
+    /// Moves all pairs of `right` to the end of this leaf if room is left. Otherwise both leaves
+    /// get half of the pairs.
     pub(super) fn share_with(&mut self, right: &mut Leaf) {
-        let total = self.count() + right.count();
-        let keep = if total <= LEAF_PAIRS_MAX { total } else { total / 2 };
+        let keep = fill::left_of_refill(self.count() + right.count(), LEAF_PAIRS_MAX);
         if self.count() < keep {
             let rest = right.split_off(keep - self.count());
             self.append(right);

@@ -16,16 +16,12 @@
 //! - All keys of a subtree are at or after its `from`, and before the `from` of its right
 //!   neighbour. The `from` of a subtree is that of its first child.
 //! - The digest of a subtree is the sum of the digests of its pairs.
-//! - A node is never more than full, and at least a quarter full, except the root.
-//!
-//! The lower limit is a quarter, not a half. Nodes split into halves, and two nodes merge when they
-//! fit into one. With a limit of a half, inserting and removing the same key could split and merge
-//! the same nodes again and again. With a quarter, a node needs a number of changes in proportion
-//! to its size between a split and a merge.
+//! - A node is never more than full, and at least a quarter full, except the root (`fill.rs`).
 
 mod build;
 mod cache;
 mod drain;
+mod fill;
 mod hashing;
 mod heads;
 mod insert;
@@ -149,8 +145,8 @@ impl Node {
 
     fn is_underfull(&self) -> bool {
         match self {
-            Node::Leaf(leaf) => leaf.count() < LEAF_PAIRS_MAX / 4,
-            Node::Inner(children) => children.len() < INNER_CHILDREN_MAX / 4,
+            Node::Leaf(leaf) => leaf.count() < fill::least(LEAF_PAIRS_MAX),
+            Node::Inner(children) => children.len() < fill::least(INNER_CHILDREN_MAX),
         }
     }
 }

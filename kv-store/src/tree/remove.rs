@@ -55,8 +55,8 @@ fn refill_child(children: &mut Sorted<Subtree, INNER_CHILDREN_MAX>, at: usize, s
     }
 }
 
-/// Merges two neighbours if they fit into one node. Otherwise both get half, and the new right one
-/// is returned.
+/// Merges two neighbours if that leaves room in the node. Otherwise both get half, and the new
+/// right one is returned.
 pub(super) fn refill(left: &mut Subtree, mut right: Subtree, secret: Option<&Secret>) -> Option<Subtree> {
     match (Arc::make_mut(&mut left.node), Arc::make_mut(&mut right.node)) {
         (Node::Leaf(left), Node::Leaf(right)) => left.share_with(right),

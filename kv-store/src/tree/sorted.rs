@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 
+use super::fill;
 use super::heads::Heads;
 
 /// Extra room for this many items is allocated at once.
@@ -51,20 +52,20 @@ impl<T: Keyed, const N: usize> Sorted<T, N> {
         }
     }
 
-    /// Inserts an item at `at`. If there is no room, splits the node and returns the right half.
+    /// Inserts an item at `at`. If there is no room, splits the node and returns the right part.
     pub(super) fn insert_or_split(&mut self, at: usize, one: T) -> Option<Self> {
         if self.all.len() < N {
             self.insert(at, one);
             return None;
         }
-        let middle = N / 2;
-        let mut right = Sorted::new(self.all.split_off(middle));
+        let keep = fill::left_of_split(at, N);
+        let mut right = Sorted::new(self.all.split_off(keep));
         self.all.shrink_to_fit();
         self.rebuild();
-        if at <= middle {
+        if at <= keep {
             self.insert(at, one)
         } else {
-            right.insert(at - middle, one)
+            right.insert(at - keep, one)
         }
         Some(right)
     }
@@ -74,10 +75,9 @@ impl<T: Keyed, const N: usize> Sorted<T, N> {
         self.all.remove(at)
     }
 
-    /// Moves all items of `right` to the end of this node if they fit. Otherwise both get half.
+    /// Moves all items of `right` to this node if room is left. Otherwise both get half.
     pub(super) fn share_with(&mut self, right: &mut Self) {
-        let total = self.all.len() + right.all.len();
-        let keep = if total <= N { total } else { total / 2 };
+        let keep = fill::left_of_refill(self.all.len() + right.all.len(), N);
         if self.all.len() < keep {
             self.all.extend(right.all.drain(..keep - self.all.len()));
         } else {

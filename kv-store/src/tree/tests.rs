@@ -203,6 +203,44 @@ fn sorted_insertion_and_removal_leave_no_underfull_node() {
     assert_eq!(tree.total(), RangeDigest::default());
 }
 
+/// The number of pairs in each leaf.
+fn leaf_counts(subtree: &Subtree) -> Vec<usize> {
+    match &*subtree.node {
+        Node::Leaf(leaf) => vec![leaf.count()],
+        Node::Inner(children) => children.iter().flat_map(leaf_counts).collect(),
+    }
+}
+
+#[test]
+fn keys_that_arrive_in_order_fill_three_quarters_of_each_leaf() {
+    let mut tree = Tree::new(secret());
+    for number in 0..1000u64 {
+        tree.insert(&number.to_be_bytes(), pair(number));
+    }
+    let mut counts = leaf_counts(&tree.root);
+    counts.pop();
+    counts.dedup();
+    assert_eq!(counts, [LEAF_PAIRS_MAX * 3 / 4]);
+}
+
+#[test]
+fn two_keys_that_come_and_go_do_not_split_and_merge_each_time() {
+    let mut tree = Tree::new(secret());
+    for last in 0..100u64 {
+        tree.insert(&last.to_be_bytes(), pair(last));
+        let (mut tree, keys) = (tree.clone(), [last + 1, last + 2].map(u64::to_be_bytes));
+        let mut leaves = Vec::new();
+        for _ in 0..10 {
+            assert!(keys.iter().all(|key| tree.insert(key, pair(1)).is_none()));
+            leaves.push(leaf_counts(&tree.root).len());
+            assert!(keys.iter().all(|key| tree.remove(key).is_some()));
+            leaves.push(leaf_counts(&tree.root).len());
+        }
+        leaves.dedup();
+        assert_eq!(leaves.len(), 1, "after key {last}");
+    }
+}
+
 /// Without a view no node is copied. With one, one node on each level is.
 #[test]
 fn only_shared_nodes_are_copied() {

@@ -1,0 +1,25 @@
+//! How full nodes are, if they have room for `max` items.
+//!
+//! A split never makes two nodes that would merge, and a merge leaves a quarter of the node free.
+//! So inserting and removing a few keys cannot split and merge the same nodes again and again.
+
+/// A node with fewer items is refilled from a neighbour.
+pub(super) const fn least(max: usize) -> usize {
+    max / 4
+}
+
+/// The items of a node that is filled in key order. There is room for keys in between.
+pub(super) const fn usual(max: usize) -> usize {
+    max - least(max)
+}
+
+/// How many items a full node keeps when it splits for a new item at `at`. An item after all others
+/// suggests that keys arrive in order, and then the left node gets no more.
+pub(super) fn left_of_split(at: usize, max: usize) -> usize {
+    if at == max { usual(max) } else { max / 2 }
+}
+
+/// How many of the `total` items of two neighbours the left one gets, if one of them has too few.
+pub(super) fn left_of_refill(total: usize, max: usize) -> usize {
+    if total <= usual(max) { total } else { total / 2 }
+}
