@@ -5,12 +5,14 @@
     benches/peers/servers/run.py --grow clients    how they change with 1 to 1,024 clients
     benches/peers/servers/run.py --grow nodes      ... with 1, 3, 5 and 7 nodes
     benches/peers/servers/run.py --grow keys       ... with ten thousand to ten million keys
+    benches/peers/servers/run.py --failures        memory, restarts and lost followers
 
-The servers run in turns, each alone on this machine with its load generator, and every write is
+The servers get their load in turns, each while the others are idle, and every write is
 synced before it is confirmed. A server that is not installed is skipped.
 """
 
 import argparse
+import contextlib
 import datetime
 import itertools
 import math
@@ -24,6 +26,7 @@ import tempfile
 from typing import NamedTuple
 
 import costs
+import failures
 from servers import ROOT, SERVERS, VALUE, call
 
 KEYS = 1_000_000
@@ -72,40 +75,56 @@ class Sample(NamedTuple):
     system_calls: float
 
 
-def measure(server, case, seconds, place):
-    # Shows how many requests take so many seconds, and warms up.
+def prepare(server, case, seconds):
+    """Warms up. Returns how many requests take so many seconds, and the system calls for each."""
     at_once = case.clients * case.pipeline
     rate, *_ = server.load(case, max(1000, 10 * at_once))
     count = max(int(rate * seconds), 10 * at_once)
-    before = costs.used(server.pids(), place)
-    speed = server.load(case, count)
-    cpu_us, written_bytes = (now - then for now, then in zip(costs.used(server.pids(), place), before))
-    # On its own, because counting them takes time.
+    # Outside of the turns, because counting them takes time.
     few = max(count // 4, at_once)
     calls = costs.system_calls(server.pids(), lambda prefix: server.load(case, few, prefix))
-    return Sample(*speed, cpu_us / count, written_bytes / count, calls / few)
+    costs.wait_until_idle(server.pids())
+    return count, calls / few
+
+
+def take_turn(server, case, count, calls, place):
+    """Makes `count` requests. Their costs include the work that the server does afterwards."""
+    before = costs.used(server.pids(), place)
+    speed = server.load(case, count)
+    costs.wait_until_idle(server.pids())
+    cpu_us, written_bytes = (now - then for now, then in zip(costs.used(server.pids(), place), before))
+    return Sample(*speed, cpu_us / count, written_bytes / count, calls)
 
 
 def run(servers, rows, rounds, seconds, place):
-    """Returns the samples of each server and row."""
+    """Returns the samples of each server and row. The turns of a row are close in time, because machines drift."""
     samples = {(server, case): [] for server in servers for case in rows}
-    for number in range(rounds):
-        for server in servers:
-            for (nodes, keys), group in itertools.groupby(rows, key=lambda case: (case.nodes, case.keys)):
-                with server(place, nodes, keys) as running:
-                    for case in group:
-                        sample = measure(running, case, seconds, place)
-                        samples[server, case].append(sample)
-                        say(f"round {number + 1}: {server.name}: {case.name}: {sample.rate:,.0f} a second")
+    for (nodes, keys), group in itertools.groupby(rows, key=lambda case: (case.nodes, case.keys)):
+        with contextlib.ExitStack() as stack:
+            running = {server: stack.enter_context(server(place, nodes, keys)) for server in servers}
+            for case in group:
+                plans = {server: prepare(running[server], case, seconds) for server in servers}
+                for number, server in itertools.product(range(rounds), servers):
+                    sample = take_turn(running[server], case, *plans[server], place)
+                    samples[server, case].append(sample)
+                    say(f"{case.name}: round {number + 1}: {server.name}: {sample.rate:,.0f} a second")
     return samples
 
 
-def medians(samples):
-    """One sample with the median of each figure."""
-    return Sample(*map(statistics.median, zip(*samples)))
+def summary(samples):
+    """One sample with the median speed and the mean costs: a checkpoint happens in few turns, and must count."""
+    figures = Sample(*zip(*samples))
+    medians = Sample(*map(statistics.median, figures))
+    return medians._replace(cpu_us=statistics.fmean(figures.cpu_us), written_bytes=statistics.fmean(figures.written_bytes))
 
 
-def print_rates(servers, rows, results):
+def ratio(samples, others):
+    """Median, lowest and highest ratio of the rates in one round."""
+    ratios = [one.rate / other.rate for one, other in zip(samples, others)]
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def print_rates(servers, rows, results, samples):
     """Requests a second, and how the first server compares with the others."""
     first, *others = servers
     heads = [server.title for server in servers] + [f"{first.name} / {other.name}" for other in others]
@@ -113,7 +132,8 @@ def print_rates(servers, rows, results):
     for case in rows:
         rates = [results[server, case].rate for server in servers]
         cells = [f"**{rate:,.0f}**" if rate == max(rates) else f"{rate:,.0f}" for rate in rates]
-        print(f"| {case.name} |", " | ".join(cells + [f"{rates[0] / rate:.2f}" for rate in rates[1:]]), "|")
+        cells += [ratio(samples[first, case], samples[other, case]) for other in others]
+        print(f"| {case.name} |", " | ".join(cells), "|")
 
 
 def print_latencies(servers, rows, results):
@@ -156,9 +176,11 @@ def say(line):
 
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--grow", choices=["clients", "nodes", "keys"], help="what grows from row to row")
+    table = parser.add_mutually_exclusive_group()
+    table.add_argument("--grow", choices=["clients", "nodes", "keys"], help="what grows from row to row")
+    table.add_argument("--failures", action="store_true", help="memory, restarts and lost followers")
     parser.add_argument("--only", nargs="+", choices=[server.name for server in SERVERS], help="only these servers")
-    parser.add_argument("--rounds", type=int, default=3, help="turns of each server; tables show medians (default: 3)")
+    parser.add_argument("--rounds", type=int, default=5, help="turns of each server for each row (default: 5)")
     parser.add_argument("--seconds", type=float, default=3, help="time for each row and turn (default: 3)")
     return parser.parse_args()
 
@@ -172,7 +194,8 @@ def main():
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     wanted = options.only or [server.name for server in SERVERS]
-    servers = [server for server in SERVERS if server.name in wanted and (options.grow or "clients") in server.grows]
+    needed = "keys" if options.failures else options.grow or "clients"
+    servers = [server for server in SERVERS if server.name in wanted and needed in server.grows]
     for server in [server for server in servers if not server.is_installed()]:
         say(f"skipped: {server.name}: apt-get install {server.packages}")
         servers.remove(server)
@@ -180,12 +203,14 @@ def main():
         sys.exit("nothing to measure")
     place = os.environ.get("PEERS_DIR") or ROOT / "target"
     os.makedirs(place, exist_ok=True)
-    rows = cases(options.grow)
+    print(machine(place, servers), "\n")
     with tempfile.TemporaryDirectory(prefix="servers-", dir=place) as directory:
+        if options.failures:
+            return failures.compare(servers, Case("SET", "SET"), options.rounds, options.seconds, directory)
+        rows = cases(options.grow)
         samples = run(servers, rows, options.rounds, options.seconds, directory)
-        print(machine(directory, servers), "\n")
-    results = {key: medians(found) for key, found in samples.items()}
-    print_rates(servers, rows, results)
+    results = {key: summary(found) for key, found in samples.items()}
+    print_rates(servers, rows, results, samples)
     print_latencies(servers, rows, results)
     print_costs(servers, rows, results)
 

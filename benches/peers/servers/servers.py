@@ -1,12 +1,14 @@
 """The servers, and how each is started and loaded. Keys have 16 bytes and values 128 at first."""
 
 import base64
+import contextlib
 import csv
 import json
 import math
 import pathlib
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -94,12 +96,33 @@ class Kv(RedisLike):
     def __init__(self, place, nodes, keys):
         self.cluster = Cluster(ROOT, nodes, place)
         try:
-            self.processes = list(self.cluster.processes.values())
+            self.processes = self.cluster.processes.values()
             self.port = self.cluster.ports[self.cluster.leader()]
             self.fill(keys)
         except BaseException:
             self.close()
             raise
+
+    def follower(self):
+        return self.cluster.leader() % len(self.cluster.ports) + 1
+
+    @contextlib.contextmanager
+    def killed(self, loses_disk=False):
+        """Kills a follower, and starts it again after the `with` statement. Gives its port."""
+        node = self.follower()
+        kill(self.cluster.processes.pop(node))
+        if loses_disk:
+            shutil.rmtree(f"{self.cluster.dir}/node{node}")
+        yield self.cluster.ports[node]
+        self.cluster.start(node)
+
+    @contextlib.contextmanager
+    def hanging(self):
+        """Stops a follower during the `with` statement. Gives its port."""
+        node = self.follower()
+        self.cluster.processes[node].send_signal(signal.SIGSTOP)
+        yield self.cluster.ports[node]
+        self.cluster.processes[node].send_signal(signal.SIGCONT)
 
     def close(self):
         self.cluster.close(keep_logs=False)
@@ -113,16 +136,26 @@ class Redis(RedisLike):
     def __init__(self, place, _nodes, keys):
         self.port = free_port()
         self.dir = tempfile.mkdtemp(prefix="redis-", dir=place)
-        self.processes = [start(
-            self.dir, "redis-server", "--port", self.port, "--bind", "127.0.0.1", "--dir", self.dir,
-            "--appendonly", "yes", "--appendfsync", "always", "--save", "",
-        )]
+        self.start()
         try:
             wait_for(self.port)
             self.fill(keys)
         except BaseException:
             self.close()
             raise
+
+    def start(self):
+        self.processes = [start(
+            self.dir, "redis-server", "--port", self.port, "--bind", "127.0.0.1", "--dir", self.dir,
+            "--appendonly", "yes", "--appendfsync", "always", "--save", "",
+        )]
+
+    @contextlib.contextmanager
+    def killed(self):
+        """Kills the server, and starts it again after the `with` statement. Gives its port."""
+        kill(self.processes.pop())
+        yield self.port
+        self.start()
 
 
 class Etcd(Server):
@@ -202,6 +235,11 @@ def start(directory, *command):
         return subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
 
+def kill(process):
+    process.kill()
+    process.wait()
+
+
 def call(command):
     """Runs a program to its end, and returns its output."""
     done = subprocess.run(list(map(str, command)), stdout=subprocess.PIPE, text=True, timeout=SECONDS_MAX, check=True)
@@ -214,10 +252,12 @@ def ask(url, question):
 
 
 def wait_for(port):
+    """Waits until a GET is answered without an error. A node of kv has then applied all confirmed writes."""
     until = time.monotonic() + 60
     while time.monotonic() < until:
-        try:
-            return socket.create_connection(("127.0.0.1", port), timeout=1).close()
-        except OSError:
-            time.sleep(0.05)
-    raise TimeoutError(f"nothing listens on port {port}")
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=20) as connection:
+            connection.sendall(b"GET absent\r\n")
+            if connection.recv(4096) == b"$-1\r\n":
+                return
+        time.sleep(0.01)
+    raise TimeoutError(f"no server answers on port {port}")
