@@ -1,6 +1,8 @@
 //! How long a follower with an empty disk needs to catch up, from the log and from a checkpoint,
 //! compared with writing a plain file of the same size. Three nodes in this process, with TCP on
 //! loopback, real files and real syncs.
+//!
+//! The checkpoint has 256 MiB. `KV_BENCH_STATE_MIB=1024` chooses another size.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -207,7 +209,9 @@ fn write_file(dir: &Path, bytes: u64) -> Duration {
 
 fn catch_up(criterion: &mut Criterion) {
     let is_brief = std::env::var_os("KV_BENCH_BRIEF").is_some();
-    let (entries, state_mib) = if is_brief { (10_000, 16) } else { (1_000_000, 1024) };
+    let (entries, state_mib) = if is_brief { (10_000, 16) } else { (1_000_000, 256) };
+    let state_mib = std::env::var("KV_BENCH_STATE_MIB").map_or(Ok(state_mib), |text| text.parse::<u64>());
+    let state_mib = state_mib.expect("KV_BENCH_STATE_MIB is a number");
     let mut group = criterion.benchmark_group("catch_up_after_losing_a_disk");
     group.sample_size(10).warm_up_time(Duration::from_millis(1)).measurement_time(Duration::from_secs(1));
 

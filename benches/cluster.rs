@@ -20,11 +20,16 @@ use std::process::ExitCode;
 use clap::Parser;
 use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput};
 use kv_node::cli::{Cli, run};
+use mimalloc::MiMalloc;
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
 use self::kit::{Cluster, Setup};
 use self::load::{Load, Verb, fill};
 use self::timing::timing;
+
+/// As in `kv-node`.
+#[global_allocator]
+static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// Bytes of a value, number of clients, and requests in a pipeline.
 const ROWS: [(usize, usize, usize); 9] = [

@@ -67,8 +67,8 @@ fn row(count: u64) -> String {
         let (nodes, replicas) = start(dir.path(), count).await;
         let start = started.elapsed();
         // Threads end when they have been idle for ten seconds.
-        sleep(Duration::from_secs(if is_brief() { 1 } else { 15 })).await;
-        let idle = idle_share(Duration::from_secs(if is_brief() { 1 } else { 20 })).await;
+        sleep(Duration::from_secs(if is_brief() { 1 } else { 12 })).await;
+        let idle = idle_share(Duration::from_secs(if is_brief() { 1 } else { 5 })).await;
         let (threads, memory_kib) = (status("Threads:"), status("VmRSS:"));
         let (writes, [half, most]) = write(&replicas[..count as usize]).await;
         for node in nodes {
