@@ -217,9 +217,11 @@ impl Store {
         true
     }
 
-    /// Sets the pair of `key`, and updates the digests and the deadlines.
-    pub(crate) fn insert(&mut self, key: &[u8], pair: PairRef<'_>) {
-        let before = self.state.tree.insert(key, pair).and_then(|replaced| replaced.deadline_ms);
+    /// Sets the pair of `key`, and updates the digests and the deadlines. A key that is present
+    /// keeps its creation index.
+    pub(crate) fn overwrite(&mut self, key: &[u8], pair: PairRef<'_>) {
+        let replaced = self.state.tree.overwrite(key, pair, self.state.clock_ms);
+        let before = replaced.and_then(|replaced| replaced.deadline_ms);
         self.expiry.change(key, before, pair.deadline_ms);
     }
 

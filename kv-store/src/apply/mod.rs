@@ -108,8 +108,6 @@ struct Applying<'a> {
 struct Draft<'a> {
     value: Cow<'a, [u8]>,
     deadline_ms: Option<u64>,
-    /// The creation index of the present pair; `None` if the key is absent.
-    created: Option<Index>,
 }
 
 impl<'a> Draft<'a> {
@@ -120,7 +118,7 @@ impl<'a> Draft<'a> {
         if let Cow::Owned(built) = &value {
             crate::work::note_built(built.len());
         }
-        Draft { value, deadline_ms, created: present.map(|pair| pair.created) }
+        Draft { value, deadline_ms }
     }
 
     fn with_deadline(self, deadline_ms: Option<u64>) -> Self {
@@ -192,9 +190,9 @@ impl<'a> Applying<'a> {
             self.store.remove(key);
             return;
         }
-        let Draft { value, deadline_ms, created } = draft;
+        let Draft { value, deadline_ms } = draft;
         self.value_bytes += value.len();
-        self.store.insert(key, PairRef::new(&value, version, created.unwrap_or(self.index), deadline_ms));
+        self.store.overwrite(key, PairRef::new(&value, version, self.index, deadline_ms));
     }
 
     fn has_passed(&self, deadline_ms: Option<u64>) -> bool {

@@ -10,6 +10,8 @@
 //! | `IfValue` | no | if the value is this one |
 //! | `IfVersion` | if it is 0.0 | if the version is this one |
 
+use std::borrow::Cow;
+
 use super::{Applying, Draft, memory};
 use crate::op::{Condition, Deadline, PutManyCondition};
 use crate::outcome::Outcome;
@@ -28,7 +30,9 @@ impl Applying<'_> {
         deadline: Deadline,
         want_previous: bool,
     ) -> Outcome {
-        let present = self.live(key);
+        // Most puts depend on nothing, and save the lookup.
+        let needs_present = condition != Condition::Always || want_previous || deadline == Deadline::Keep;
+        let present = if needs_present { self.live(key) } else { None };
         let done = holds(condition, present);
         let previous = present.filter(|_| want_previous).map(|pair| pair.value_bytes());
         let outcome = match (want_previous, done) {
@@ -85,8 +89,7 @@ impl Applying<'_> {
         for chunk in pairs.chunks(PREFETCHED_PAIRS) {
             self.store.prefetch(chunk.iter().map(|(key, _)| *key));
             for (key, value) in chunk {
-                let draft = Draft::over(self.live(key), *value);
-                self.write(key, draft.with_deadline(None));
+                self.write(key, Draft { value: Cow::Borrowed(value), deadline_ms: None });
             }
         }
     }

@@ -22,6 +22,12 @@ use super::cache::prefetch;
 /// allocation to the end.
 const PREFIX_BYTES_MAX: usize = 26;
 
+/// A search compares so many neighbouring heads.
+const GROUP_HEADS: usize = 8;
+
+/// Fills the places without a key. No head is greater, so a search can compare all places.
+const UNUSED: u32 = u32::MAX;
+
 /// Prefix and heads of at most `N` keys.
 #[derive(Clone, Debug)]
 pub(super) struct Heads<const N: usize> {
@@ -34,8 +40,8 @@ pub(super) struct Heads<const N: usize> {
 impl<const N: usize> Heads<N> {
     /// The heads of an empty node.
     pub(super) fn new() -> Self {
-        const { assert!(N <= u8::MAX as usize) };
-        Heads { prefix: [0; PREFIX_BYTES_MAX], prefix_bytes: 0, count: 0, heads: [0; N] }
+        const { assert!(N <= u8::MAX as usize && N.is_multiple_of(GROUP_HEADS)) };
+        Heads { prefix: [0; PREFIX_BYTES_MAX], prefix_bytes: 0, count: 0, heads: [UNUSED; N] }
     }
 
     /// The number of keys.
@@ -63,16 +69,17 @@ impl<const N: usize> Heads<N> {
     #[inline]
     pub(super) fn candidates(&self, key: &[u8]) -> Range<usize> {
         let prefix = self.prefix();
-        let head = match key.strip_prefix(prefix) {
-            Some(rest) => head(rest),
-            None if key < prefix => return 0..0,
-            None => return self.count()..self.count(),
+        let head = match key.split_at_checked(prefix.len()) {
+            Some((start, rest)) if are_equal(start, prefix) => head(rest),
+            _ if key < prefix => return 0..0,
+            _ => return self.count()..self.count(),
         };
-        // Comparing all heads takes fewer cycles than one wait for memory. A binary search would
-        // wait three times.
-        let heads = &self.heads[..self.count()];
-        let first = heads.iter().map(|other| u32::from(*other < head)).sum::<u32>() as usize;
-        first..first + heads[first..].iter().take_while(|other| **other == head).count()
+        // First the group, then the place within it. No comparison of a step waits for another, as
+        // it would in a binary search, and no branch depends on them.
+        let (groups, _) = self.heads.as_chunks::<GROUP_HEADS>();
+        let group = groups[..groups.len() - 1].iter().filter(|group| group[GROUP_HEADS - 1] < head).count();
+        let first = GROUP_HEADS * group + groups[group].iter().filter(|other| **other < head).count();
+        first..first + self.heads[first..self.count()].iter().take_while(|other| **other == head).count()
     }
 
     /// Prefetches what [`Heads::candidates`] reads.
@@ -96,6 +103,7 @@ impl<const N: usize> Heads<N> {
     pub(super) fn remove(&mut self, at: usize) {
         let count = self.count();
         self.heads.copy_within(at + 1..count, at);
+        self.heads[count - 1] = UNUSED;
         self.count -= 1;
     }
 
@@ -104,6 +112,7 @@ impl<const N: usize> Heads<N> {
     pub(super) fn rebuild<'a>(&mut self, count: usize, key_at: impl Fn(usize) -> &'a [u8]) {
         assert!(count <= N, "there is room");
         self.count = count as u8;
+        self.heads[count..].fill(UNUSED);
         if count == 0 {
             self.prefix_bytes = 0;
             return;
@@ -123,14 +132,23 @@ impl<const N: usize> Heads<N> {
 }
 
 /// The first four bytes as a number with the same order.
+#[inline]
 fn head(rest: &[u8]) -> u32 {
     match rest.first_chunk::<4>() {
         Some(bytes) => u32::from_be_bytes(*bytes),
-        None => {
-            let mut bytes = [0; 4];
-            bytes[..rest.len()].copy_from_slice(rest);
-            u32::from_be_bytes(bytes)
+        None => u32::from_be_bytes([0, 1, 2, 3].map(|at| rest.get(at).copied().unwrap_or(0))),
+    }
+}
+
+/// Compares two short slices of the same length. `==` calls `memcmp`, which takes longer than the
+/// rest of the search.
+#[inline]
+fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    match (one.last_chunk::<8>(), other.last_chunk::<8>()) {
+        (Some(end), Some(other_end)) => {
+            end == other_end && one.as_chunks::<8>().0.iter().zip(other.as_chunks::<8>().0).all(|(a, b)| a == b)
         }
+        _ => one.iter().zip(other).all(|(a, b)| a == b),
     }
 }
 
@@ -138,6 +156,38 @@ fn head(rest: &[u8]) -> u32 {
 mod tests {
     use super::*;
     use std::cell::Cell;
+
+    /// Includes heads that equal [`UNUSED`], and places that have become unused.
+    #[test]
+    fn every_key_is_found_in_a_node_of_any_size() {
+        let all: Vec<[u8; 5]> = (0..48).map(|at| [(6 * at).min(255) as u8, 255, 255, 255, at as u8]).collect();
+        let (mut shrunk, mut rebuilt) = (Heads::<48>::new(), Heads::<48>::new());
+        shrunk.rebuild(all.len(), |at| &all[at]);
+        for count in (0..=all.len()).rev() {
+            let keys = &all[..count];
+            rebuilt.rebuild(count, |at| &keys[at]);
+            for key in &all {
+                let found = [&shrunk, &rebuilt].map(|heads| heads.find(key, |at| &keys[at]));
+                assert_eq!(found, [keys.binary_search(key); 2], "{key:?} among {count}");
+            }
+            if let Some(last) = count.checked_sub(1) {
+                shrunk.remove(last);
+            }
+        }
+    }
+
+    #[test]
+    fn prefixes_that_differ_in_any_byte_are_not_equal() {
+        for bytes in 0..=PREFIX_BYTES_MAX {
+            let prefix = vec![7; bytes];
+            assert!(are_equal(&prefix, &prefix));
+            for at in 0..bytes {
+                let mut other = prefix.clone();
+                other[at] = 8;
+                assert!(!are_equal(&prefix, &other), "byte {at} of {bytes}");
+            }
+        }
+    }
 
     /// Keys that share more than the longest prefix are found by binary search.
     #[test]

@@ -8,91 +8,98 @@ use super::{INNER_CHILDREN_MAX, Node, Subtree, Tree, digest_of};
 use crate::digest::{RangeDigest, Secret};
 use crate::pair::PairRef;
 
-/// The pair to insert.
+/// The pair to insert, and what the leaf has found out.
 struct Insertion<'a> {
     key: &'a [u8],
     pair: PairRef<'a>,
-    /// The digest of the pair.
-    digest: RangeDigest,
+    /// If the present pair has not expired at this time, the key keeps its creation index.
+    clock_ms: Option<u64>,
     secret: Option<&'a Secret>,
+    /// The digest of the new pair.
+    added: RangeDigest,
+    /// The digest of the replaced pair.
+    removed: RangeDigest,
+    replaced: Option<Replaced>,
 }
 
 /// What the caller needs to know of a replaced pair.
 pub(crate) struct Replaced {
     /// Its deadline.
     pub(crate) deadline_ms: Option<u64>,
-    /// Its digest.
-    digest: RangeDigest,
-}
-
-/// The result of an insertion below a node.
-struct Inserted {
-    replaced: Option<Replaced>,
-    /// The right part of the node, if it had to be split.
-    right: Option<Subtree>,
 }
 
 impl Tree {
-    /// Sets the pair of `key`. Returns the deadline and digest of the pair that it replaces.
+    /// Sets the pair of `key`. Returns the deadline of the pair that it replaces.
     pub(crate) fn insert(&mut self, key: &[u8], pair: PairRef<'_>) -> Option<Replaced> {
+        self.set(key, pair, None)
+    }
+
+    /// As [`Tree::insert`], but a key that is present at `clock_ms` keeps its creation index. So a
+    /// write needs no lookup before it.
+    pub(crate) fn overwrite(&mut self, key: &[u8], pair: PairRef<'_>, clock_ms: u64) -> Option<Replaced> {
+        self.set(key, pair, Some(clock_ms))
+    }
+
+    fn set(&mut self, key: &[u8], pair: PairRef<'_>, clock_ms: Option<u64>) -> Option<Replaced> {
         if key < &*self.root.from {
             self.root.from = key.into();
         }
-        let secret = self.secret.as_ref();
-        let insertion = Insertion { key, pair, digest: digest_of(key, &pair, secret), secret };
-        let Inserted { replaced, right } = self.root.insert(&insertion);
-        if let Some(right) = right {
+        let (secret, none) = (self.secret.as_ref(), RangeDigest::default());
+        let mut insertion = Insertion { key, pair, clock_ms, secret, added: none, removed: none, replaced: None };
+        if let Some(right) = self.root.insert(&mut insertion) {
             // The root of an empty tree begins at the empty key. Use the first real key now, so
             // that the heads of the new root can tell its children apart.
             let left = Subtree { from: self.root.node.from(), ..self.root.clone() };
             self.root = Subtree::new(Node::Inner(Sorted::new(vec![left, right])), secret);
         }
-        replaced
+        insertion.replaced
     }
 }
 
 impl Subtree {
-    fn insert(&mut self, insertion: &Insertion<'_>) -> Inserted {
-        let inserted = match Arc::make_mut(&mut self.node) {
+    /// Returns the right part of the node, if it had to be split.
+    fn insert(&mut self, insertion: &mut Insertion<'_>) -> Option<Subtree> {
+        let right = match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => insert_pair(leaf, insertion),
             Node::Inner(children) => insert_below(children, insertion),
         };
-        self.digest += insertion.digest;
-        if let Some(replaced) = &inserted.replaced {
-            self.digest -= replaced.digest;
-        }
-        if let Some(right) = &inserted.right {
-            self.digest -= right.digest;
-        }
-        inserted
+        self.digest += insertion.added;
+        self.digest -= insertion.removed;
+        right.inspect(|right| self.digest -= right.digest)
     }
 }
 
-fn insert_pair(leaf: &mut Leaf, insertion: &Insertion<'_>) -> Inserted {
-    let Insertion { key, pair, digest, secret } = insertion;
+fn insert_pair(leaf: &mut Leaf, insertion: &mut Insertion<'_>) -> Option<Subtree> {
+    let Insertion { key, mut pair, clock_ms, secret, .. } = *insertion;
     match leaf.find(key) {
         Ok(at) => {
-            let deadline_ms = leaf.pair(at).1.deadline_ms;
-            let replaced = Replaced { deadline_ms, digest: leaf.digest_at(at, *secret) };
-            leaf.replace(at, key, pair, digest.sum);
-            Inserted { replaced: Some(replaced), right: None }
+            let (_, present) = leaf.pair(at);
+            if clock_ms.is_some_and(|clock_ms| !present.is_expired(clock_ms)) {
+                pair.created = present.created;
+            }
+            insertion.replaced = Some(Replaced { deadline_ms: present.deadline_ms });
+            insertion.removed = leaf.digest_at(at, secret);
+            insertion.added = digest_of(key, &pair, secret);
+            leaf.replace(at, key, &pair, insertion.added.sum);
+            None
         }
         Err(at) => {
-            let right = leaf.insert_or_split(at, key, pair, digest.sum);
-            Inserted { replaced: None, right: right.map(|leaf| Subtree::new(Node::Leaf(leaf), *secret)) }
+            insertion.added = digest_of(key, &pair, secret);
+            let right = leaf.insert_or_split(at, key, &pair, insertion.added.sum)?;
+            Some(Subtree::new(Node::Leaf(right), secret))
         }
     }
 }
 
-fn insert_below(children: &mut Sorted<Subtree, INNER_CHILDREN_MAX>, insertion: &Insertion<'_>) -> Inserted {
+fn insert_below(children: &mut Sorted<Subtree, INNER_CHILDREN_MAX>, insertion: &mut Insertion<'_>) -> Option<Subtree> {
     let at = children.child_of(insertion.key);
     // The first child is the only one that can begin after the key.
     if at == 0 && insertion.key < &*children[0].from {
         lower_first(children, insertion.key);
     }
-    let Inserted { replaced, right } = children.at_mut(at).insert(insertion);
-    let right = right.and_then(|right| children.insert_or_split(at + 1, right));
-    Inserted { replaced, right: right.map(|children| Subtree::new(Node::Inner(children), insertion.secret)) }
+    let right = children.at_mut(at).insert(insertion)?;
+    let right = children.insert_or_split(at + 1, right)?;
+    Some(Subtree::new(Node::Inner(right), insertion.secret))
 }
 
 fn lower_first(children: &mut Sorted<Subtree, INNER_CHILDREN_MAX>, key: &[u8]) {
