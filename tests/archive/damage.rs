@@ -109,8 +109,10 @@ fn entries_that_never_reached_the_archive_are_a_gap() {
     fs::rename(&dir, &away).expect("renamed");
     fs::write(&dir, "").expect("written");
 
-    let last = cluster.ask(1).expect("it runs")["archive"]["last"].as_u64().expect("a number");
     let mut client = cluster.client(1);
+    redis::cmd("SET").arg("lost").arg(1).exec(&mut client).expect("clients go on");
+    // The copy that ends the gap can be of any state after the log has removed this one.
+    let lost = cluster.ask(1).expect("it runs")["last"].as_u64().expect("a number");
     eventually("the log removes entries", || {
         for number in 0..50 {
             redis::cmd("SET").arg(number).arg(vec![7_u8; 4000]).exec(&mut client).expect("clients go on");
@@ -118,22 +120,22 @@ fn entries_that_never_reached_the_archive_are_a_gap() {
         let info: String = redis::cmd("INFO").arg("raft").query(&mut client).expect("answered");
         let kept = info.lines().find_map(|line| line.strip_prefix("log_entries:")).expect("a field").to_owned();
         let applied = cluster.ask(1).expect("it runs")["last"].as_u64().expect("a number");
-        if applied - kept.parse::<u64>().expect("a number") > last + 1 { Ok(()) } else { Err(kept) }
+        if applied - kept.parse::<u64>().expect("a number") > lost { Ok(()) } else { Err(kept) }
     });
-    let inside = state(&cluster, 1);
+    let removed = state(&cluster, 1);
     write(&cluster, 1, 1);
     fs::remove_file(&dir).expect("removed");
     fs::rename(&away, &dir).expect("renamed");
     until_expired(&cluster, 1);
     // The gap ends with the next copy.
-    archived(&cluster, &[1], &inside["index"]);
+    archived(&cluster, &[1], &removed["index"]);
     let after = state(&cluster, 1);
     archived(&cluster, &[1], &after["index"]);
     assert!(cluster.log(1).contains("the log has removed entries that the archive lacks"));
 
     let said = refusal(&["backup", "inspect", archive], &[]);
     assert!(said.contains("gap      no state between index"), "{said}");
-    let index = inside["index"].to_string();
+    let index = lost.to_string();
     let said = refusal(&["restore", archive, "--dir", "unused", "--to-index", &index], &[]);
     assert!(said.contains("there is a gap in the archive"), "{said}");
     for (number, state) in [before, after].iter().enumerate() {
