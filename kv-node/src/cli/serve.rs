@@ -128,8 +128,8 @@ pub(super) struct ServeArgs {
     /// How long a script may run. Then it is stopped, and has written nothing
     #[arg(long, value_name = "MS", default_value = "5s", value_parser = some_milliseconds)]
     script_timeout_ms: u64,
-    /// Write a checkpoint after this much log, or after half the size of the data if that is more.
-    /// The log takes up to three times as much disk space
+    /// Write a checkpoint after this much log. Large data wait for a log of half their size, or of
+    /// their whole size if the disk has plenty of room. The log takes up to three times as much
     #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = some_bytes)]
     pub(super) checkpoint_log_bytes: u64,
     /// How much of the log and the checkpoints is read from the disk in a second, to find and
@@ -413,14 +413,16 @@ impl ServeArgs {
         newest.map_or(0, |file| file.len())
     }
 
-    /// How much log is kept for two checkpoints of the present data.
+    /// The room that the log needs with the present data.
     pub(super) fn log_bytes(&self) -> u64 {
         self.checkpoint_log_bytes.max(self.data_bytes() / 2).saturating_mul(3)
     }
 
-    /// The files of the log with the present data. One is prepared ahead.
+    /// The files of the log with the present data. One is prepared ahead. On a disk with plenty of
+    /// room, the log may be twice as long.
     pub(super) fn log_files(&self) -> u64 {
-        self.log_bytes() / self.log_segment_bytes.max(1) + 4
+        let bytes = self.checkpoint_log_bytes.max(self.data_bytes()).saturating_mul(3);
+        bytes / self.log_segment_bytes.max(1) + 4
     }
 
     fn node_options(&self) -> Result<NodeOptions, ServeError> {

@@ -67,10 +67,12 @@ pub struct ReplicaConfig {
     /// apply.
     pub hopeless_timeout: Duration,
     /// A checkpoint is written after this many bytes of log have been applied since the last one,
-    /// or after half the size of that one if that is more. The log is kept back to the second
-    /// newest checkpoint, so it takes up to three times as many bytes. On a leader whose followers
-    /// are catching up, it takes up to four times as many, or ten times this setting if that is
-    /// more.
+    /// or after half the size of that one if that is more. If the entries are few and the disk has
+    /// room for four more checkpoints, it waits for the whole size, except in groups.
+    ///
+    /// The log is kept back to the second newest checkpoint, so it takes up to three times as many
+    /// bytes. On a leader whose followers are catching up, it takes up to four times as many, or
+    /// ten times this setting if that is more.
     pub checkpoint_log_bytes: u64,
     /// How fast a leader sends checkpoints to followers while commands arrive, so that commands get
     /// the disks and the network first. Without commands there is no limit. Values below 1 MiB/s

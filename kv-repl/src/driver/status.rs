@@ -101,6 +101,11 @@ impl DiskSpace {
     pub fn is_low(self) -> bool {
         self.free_bytes < self.needed_bytes
     }
+
+    /// Whether there is room for four checkpoints: of the present state, and of this size.
+    pub(crate) fn is_plenty(self, checkpoint_bytes: u64) -> bool {
+        self.free_bytes / 2 >= self.needed_bytes && self.free_bytes / 4 >= checkpoint_bytes
+    }
 }
 
 impl ReplicaStatus {

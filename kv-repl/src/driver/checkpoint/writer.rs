@@ -7,7 +7,14 @@
 //! after each command.
 //!
 //! A checkpoint has the whole state. So a large state waits for more log: otherwise a node would
-//! mostly write checkpoints.
+//! mostly write checkpoints. The log that waits costs room on the disk, and time at the next start.
+//! That time depends on the number of entries more than on their bytes:
+//!
+//! | entries since the last checkpoint | room on the disk | the next is due after a log of |
+//! |---|---|---|
+//! | many | | half the size of the last one |
+//! | few | little, unknown, or shared with other groups | the same |
+//! | few: they are large, or each has its own page | plenty | the whole size |
 //!
 //! A thread writes a read view of the state while more entries are applied. Only one checkpoint is
 //! written at a time. A request that comes meanwhile waits for the next checkpoint, which contains
@@ -40,12 +47,18 @@ const FAILED_PAUSE: Duration = Duration::from_secs(10);
 /// log is asked for its size.
 const AROUND_ENTRY_BYTES_MAX: u64 = 8 << 10;
 
+/// Entries are few if the last checkpoint has more than this many bytes for each. Applying them
+/// then takes about twice as long as loading that checkpoint, unless each makes many changes.
+const FILE_BYTES_PER_ENTRY: u64 = 512;
+
 /// Decides when a checkpoint is due, and starts the thread that writes it.
 pub(crate) struct Checkpointer<S: StateMachine> {
     shared: Arc<Shared<S>>,
     checkpoints: CheckpointDir,
     core: CoreSender,
     log_bytes_min: u64,
+    /// Other groups count on the same free room.
+    pub(crate) shares_disk: bool,
     growth: Growth,
     /// A follower needs a checkpoint that contains this entry.
     wanted: Index,
@@ -63,6 +76,7 @@ pub(crate) struct Checkpointer<S: StateMachine> {
 struct Growth {
     /// The last entry of that checkpoint.
     since: Index,
+    entries: u64,
     /// The bytes of the entries alone.
     entry_bytes: u64,
     /// The disk space of the entries when the log was last asked.
@@ -77,6 +91,7 @@ impl Growth {
     }
 
     fn add(&mut self, entries: u64, entry_bytes: u64) {
+        self.entries += entries;
         self.entry_bytes += entry_bytes;
         let bytes_max = entry_bytes + entries * AROUND_ENTRY_BYTES_MAX;
         self.unmeasured_bytes_max = self.unmeasured_bytes_max.saturating_add(bytes_max);
@@ -117,7 +132,7 @@ impl<S: StateMachine> Checkpointer<S> {
         // with a disk of its own. Then its size is unknown, and the first check measures it.
         let mut growth = Growth::since(shared.checkpoint.lock().index);
         if shared.applied() > growth.since {
-            growth.unmeasured_bytes_max = u64::MAX;
+            (growth.entries, growth.unmeasured_bytes_max) = (shared.applied().since(growth.since), u64::MAX);
         }
         let file_bytes = checkpoints.newest_bytes();
         Checkpointer {
@@ -125,6 +140,7 @@ impl<S: StateMachine> Checkpointer<S> {
             checkpoints,
             core,
             log_bytes_min,
+            shares_disk: false,
             growth,
             wanted: Index::ZERO,
             asking: Vec::new(),
@@ -198,13 +214,19 @@ impl<S: StateMachine> Checkpointer<S> {
         let applied = self.shared.applied();
         // A checkpoint that ends before that entry would not help the follower.
         let is_wanted = self.wanted > written && self.wanted <= applied;
-        let log_bytes = self.log_bytes_for(file_bytes);
+        let log_bytes = self.log_bytes_for(file_bytes, self.may_wait_longer(file_bytes));
         !self.asking.is_empty() || is_wanted || self.growth.has_reached(log_bytes, applied, reader)
     }
 
     /// How much log makes the next checkpoint due after one of this size.
-    fn log_bytes_for(&self, file_bytes: u64) -> u64 {
-        self.log_bytes_min.max(file_bytes / 2)
+    fn log_bytes_for(&self, file_bytes: u64, waits_longer: bool) -> u64 {
+        self.log_bytes_min.max(if waits_longer { file_bytes } else { file_bytes / 2 })
+    }
+
+    /// Whether the last row of the table holds after a checkpoint of this size.
+    fn may_wait_longer(&self, file_bytes: u64) -> bool {
+        let are_few = self.growth.entries < file_bytes / FILE_BYTES_PER_ENTRY;
+        are_few && !self.shares_disk && self.shared.disk.lock().is_some_and(|disk| disk.is_plenty(file_bytes))
     }
 
     /// Starts to write a checkpoint if one is due.
@@ -219,12 +241,16 @@ impl<S: StateMachine> Checkpointer<S> {
         let state = self.shared.state.read();
         let (view, meta) = (state.machine.view(), state.replication_state());
         drop(state);
+        let expected_bytes = self.checkpoints.needed_bytes::<S>(&view);
+        // The next entries will probably be like the last ones.
+        let waits_longer =
+            matches!(*self.latest.lock(), Latest::Written { file_bytes, .. } if self.may_wait_longer(file_bytes));
+        let log_bytes = self.log_bytes_for(expected_bytes, waits_longer);
         self.growth = Growth::since(meta.last.index);
         *self.latest.lock() = Latest::Running;
         let (checkpoints, core, shared) = (self.checkpoints.clone(), self.core.clone(), self.shared.clone());
         let (latest, requests) = (self.latest.clone(), self.requests.clone());
-        let expected_bytes = checkpoints.needed_bytes::<S>(&view);
-        let (reader, log_bytes, is_alone) = (reader.clone(), self.log_bytes_for(expected_bytes), self.is_alone);
+        let (reader, is_alone) = (reader.clone(), self.is_alone);
         let write = move || {
             let counters = &shared.counters;
             let begun_at_bytes = counters.entry_bytes_applied.get();
@@ -303,6 +329,7 @@ mod tests {
     use kv_wal::fs::RealFs;
 
     use super::*;
+    use crate::driver::status::DiskSpace;
     use crate::driver::test_util::{Counter, state_at};
     use crate::driver::traits::LogError;
     use crate::types::{Entry, Term};
@@ -353,5 +380,29 @@ mod tests {
             is_due(1)
         };
         assert_eq!([1801, 1802].map(is_due_after), [true, false]);
+    }
+
+    /// The table at the top.
+    #[test]
+    fn few_entries_wait_longer_for_a_checkpoint_if_the_disk_has_room() {
+        const FILE_BYTES: u64 = 1000 * FILE_BYTES_PER_ENTRY;
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
+        let log_bytes = |entries, disk: Option<(u64, u64)>, shares_disk| {
+            let (core, _events) = CoreSender::channel();
+            let shared = Arc::new(Shared::new(state_at(0)));
+            *shared.disk.lock() = disk.map(|(free_bytes, needed_bytes)| DiskSpace { free_bytes, needed_bytes });
+            let mut checkpointer = Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, 1);
+            checkpointer.applied(entries, 0);
+            checkpointer.shares_disk = shares_disk;
+            checkpointer.log_bytes_for(FILE_BYTES, checkpointer.may_wait_longer(FILE_BYTES))
+        };
+        let (half, free, needed) = (FILE_BYTES / 2, 4 * FILE_BYTES, 2 * FILE_BYTES);
+        assert_eq!(log_bytes(999, Some((free, needed)), false), FILE_BYTES);
+        assert_eq!(log_bytes(1000, Some((free, needed)), false), half, "the entries are many");
+        assert_eq!(log_bytes(999, Some((free, needed + 1)), false), half, "the state has grown");
+        assert_eq!(log_bytes(999, Some((free - 1, 0)), false), half, "the state has shrunk");
+        assert_eq!(log_bytes(999, Some((free, needed)), true), half, "there are other groups");
+        assert_eq!(log_bytes(999, None, false), half, "the room is unknown");
     }
 }

@@ -358,7 +358,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         let (log, log_ending) =
             log_writer::start(self.booted_log, self.node, self.core.clone(), log_thread).map_err(other)?;
         let received = ReceivedSlot::default();
-        let applier = Applier::new(
+        let mut applier = Applier::new(
             self.shared.clone(),
             reader.clone(),
             self.checkpoints.clone(),
@@ -366,6 +366,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
             (self.node.me.id, nonce),
             self.config.checkpoint_log_bytes,
         );
+        applier.checkpointer.shares_disk = self.common.is_some();
         let scrub = Scrub::new(log_scrubber, self.checkpoints.clone(), self.shared.clone(), self.core.clone());
         let (stop_scrubbing, scrub_ending) = scrub::start(scrub, self.config.scrub_bytes_per_second).map_err(other)?;
         let rate = self.config.checkpoint_bytes_per_second.max(1);
