@@ -42,6 +42,11 @@ impl Pace {
         }
     }
 
+    /// How long the last answer took, if it came soon.
+    pub(crate) fn round(&self) -> Option<Duration> {
+        Some(self.answer_time).filter(|time| *time < SOON)
+    }
+
     /// Whether the next request waits for an answer.
     pub(crate) fn must_wait(&self, now: Duration) -> bool {
         self.deadline().is_some_and(|deadline| now < deadline)

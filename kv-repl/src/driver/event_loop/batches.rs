@@ -54,6 +54,11 @@ impl Batches {
         self.pace.must_wait(now) || raft.role() == Role::Leader && is_on_no_disk()
     }
 
+    /// How long the last writes took, if the majority is near.
+    pub(super) fn round(&self) -> Option<Duration> {
+        self.pace.round()
+    }
+
     /// When they wait no longer for an outcome.
     pub(super) fn deadline(&self) -> Option<Duration> {
         self.pace.deadline()

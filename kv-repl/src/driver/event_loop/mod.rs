@@ -19,6 +19,7 @@ pub(crate) mod calls;
 mod clock;
 mod disk_check;
 mod disk_room;
+mod inboxes;
 mod inputs;
 mod introductions;
 mod levels;
@@ -28,6 +29,7 @@ pub(crate) mod origin;
 mod outputs;
 mod peer_set;
 mod removals;
+mod returning;
 mod time;
 
 use std::collections::VecDeque;
@@ -36,20 +38,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, mpsc};
-use tokio::task::yield_now;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::{debug, info};
+
+pub(crate) use self::inboxes::Inboxes;
 
 use self::batches::Batches;
 use self::calls::Calls;
 use self::clock::Clock;
+use self::inboxes::{TURN_EVENTS, Turn, fill};
 use self::introductions::Introductions;
 use self::levels::Raising;
 use self::marks::Marks;
-use self::origin::{Origin, Submission};
+use self::origin::Origin;
 use self::peer_set::Settling;
 use self::removals::Removals;
+use self::returning::Returning;
 use self::time::ClusterTime;
 use crate::driver::checkpoint::pieces::ReceivedSlot;
 use crate::driver::checkpoint::transfer::{PIECES_WAITING_MAX, SnapshotQueue};
@@ -57,8 +62,8 @@ use crate::driver::config::ReplicaConfig;
 use crate::driver::events::{CoreSender, NodeEvent};
 use crate::driver::host::{Host, monotonic};
 use crate::driver::obstacle::Obstacle;
-use crate::driver::peers::connection::{Link, PeerEvent, PeerSet};
-use crate::driver::reads::{ReadRequest, Reads};
+use crate::driver::peers::connection::{Link, PeerSet};
+use crate::driver::reads::Reads;
 use crate::driver::shared::{CoreView, Shared};
 use crate::driver::state::epochs::LastEpochs;
 use crate::driver::state::founding::FoundingRecord;
@@ -73,13 +78,6 @@ use crate::planted::{self, Mistake};
 use crate::raft::{Raft, Role};
 use crate::types::{EntryId, Index, kind};
 
-/// Most events that a turn takes from one queue.
-const TURN_EVENTS: usize = 256;
-/// A turn begins when the other tasks have brought nothing for it so many times in a row. The task
-/// of a client may need several rounds from its socket to the queue.
-const QUIET_ROUNDS: usize = 3;
-/// Most rounds before a turn.
-const ROUNDS_MAX: usize = 64;
 /// The longest sleep of an idle event loop.
 const IDLE: Duration = Duration::from_secs(1);
 /// The bytes of commands in one proposal or Forward message.
@@ -88,44 +86,6 @@ const FORWARD_BYTES: usize = 1 << 20;
 /// A log with more than this many times [`ReplicaConfig::checkpoint_log_bytes`] is kept back to one
 /// only.
 const KEPT_CHECKPOINTS_MAX: usize = 8;
-
-/// The queues that the event loop reads.
-pub(crate) struct Inboxes<O> {
-    pub(crate) peers: mpsc::Receiver<PeerEvent>,
-    pub(crate) events: mpsc::UnboundedReceiver<NodeEvent>,
-    pub(crate) submissions: mpsc::Receiver<Submission<O>>,
-    pub(crate) reads: mpsc::Receiver<ReadRequest>,
-}
-
-impl<O> Inboxes<O> {
-    /// Lets the tasks that are ready run first, as long as they bring more for this turn.
-    async fn gather(&self) {
-        let (mut gathered, mut quiet_rounds) = (0, 0);
-        for _ in 0..ROUNDS_MAX {
-            yield_now().await;
-            let waiting = self.submissions.len() + self.reads.len() + self.peers.len();
-            quiet_rounds = if waiting > gathered { 0 } else { quiet_rounds + 1 };
-            gathered = waiting;
-            if quiet_rounds == QUIET_ROUNDS {
-                return;
-            }
-        }
-    }
-}
-
-/// The events of one turn.
-struct Turn<O> {
-    events: Vec<NodeEvent>,
-    peers: Vec<PeerEvent>,
-    submissions: Vec<Submission<O>>,
-    reads: Vec<ReadRequest>,
-}
-
-/// Adds the results of `next` to `events`, up to the limit of one turn.
-fn fill<T>(events: &mut Vec<T>, next: impl FnMut() -> Option<T>) {
-    let room = TURN_EVENTS.saturating_sub(events.len());
-    events.extend(std::iter::from_fn(next).take(room));
-}
 
 /// What a node gives its event loop when it starts.
 pub(crate) struct Parts<'a, S: StateMachine, R: LogReader> {
@@ -188,6 +148,7 @@ pub(crate) struct Task<S: StateMachine, R: LogReader> {
     origin: Origin,
     reads: Reads,
     batches: Batches,
+    returning: Returning,
     calls: Calls,
     clock: Clock,
     time: ClusterTime,
@@ -225,6 +186,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             origin: Origin::new(node.me.id, nonce),
             reads: Reads::default(),
             batches: Batches::default(),
+            returning: Returning::default(),
             calls: Calls::new(nonce),
             clock: Clock::default(),
             time: ClusterTime::default(),
@@ -236,7 +198,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Runs until the node is stopped or fails. Returns the reason if it was not asked to stop.
     pub(crate) async fn run(mut self, mut inboxes: Inboxes<S::Outcome>) -> Option<String> {
-        let mut turn = Turn { events: vec![], peers: vec![], submissions: vec![], reads: vec![] };
+        let mut turn = Turn::new();
         let sleep = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(sleep);
         let (mut now, mut sleeps_until) = (monotonic(), Duration::ZERO);
@@ -258,9 +220,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 _ = inboxes.reads.recv_many(&mut turn.reads, TURN_EVENTS), if self.reads.has_room() => {}
                 () = &mut sleep => {}
             }
-            if self.batches.are_shared() {
-                inboxes.gather().await;
-            }
+            self.let_requests_gather(monotonic(), &inboxes, &turn).await;
             self.gather(&mut inboxes, &mut turn);
             now = monotonic();
             if let ControlFlow::Break(reason) = self.handle(now, &mut turn, &mut inboxes) {
@@ -269,11 +229,29 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
     }
 
+    /// Lets other tasks run before a turn that may send requests to other nodes. Any other turn
+    /// begins at once: it may bring the answers that clients wait for.
+    async fn let_requests_gather(&mut self, now: Duration, inboxes: &Inboxes<S::Outcome>, turn: &Turn<S::Outcome>) {
+        // The applier's thread may have answered the last writes.
+        self.see_answers(now);
+        let takes_writes = self.may_take(now);
+        if self.batches.are_shared() && (takes_writes || !turn.reads.is_empty()) {
+            inboxes.gather().await;
+        }
+        if takes_writes
+            && inboxes.have_writes(turn)
+            && let Some(round) = self.batches.round()
+            && let Some(wait) = self.returning.wait(now, inboxes.requests(turn), round)
+        {
+            self.returning.waited(inboxes.wait(turn, wait).await);
+        }
+    }
+
     /// One turn with all queued events. Breaks when the node stops, with the reason if it was not
     /// asked to.
     #[cfg(feature = "testing")]
     pub(crate) fn turn(&mut self, now: Duration, inboxes: &mut Inboxes<S::Outcome>) -> ControlFlow<Option<String>> {
-        let mut turn = Turn { events: vec![], peers: vec![], submissions: vec![], reads: vec![] };
+        let mut turn = Turn::new();
         self.gather(inboxes, &mut turn);
         self.handle(now, &mut turn, inboxes)?;
         self.finish_turn(now);
@@ -311,11 +289,14 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if self.may_take(now) {
             fill(&mut turn.submissions, || inboxes.submissions.try_recv().ok());
             self.batches.took(turn.submissions.len());
+            self.returning.took(now, turn.submissions.len());
             for submission in turn.submissions.drain(..) {
                 if let Some(numbers) = self.origin.take(&submission.ticket) {
                     self.shared.expect(numbers, submission.reply);
                 }
             }
+        } else {
+            self.returning.see_queued(inboxes.submissions.len());
         }
         self.batches.took(turn.reads.len());
         self.reads.add(turn.reads.drain(..));
@@ -548,25 +529,5 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 self.link(leader).is_some_and(|link| link.send(forward))
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_turn_takes_queued_events_up_to_its_limit() {
-        let (sender, mut inbox) = mpsc::channel(2 * TURN_EVENTS);
-        for number in 0..TURN_EVENTS + 5 {
-            sender.try_send(number).expect("there is room");
-        }
-        let mut events = Vec::new();
-        events.extend(inbox.try_recv());
-        fill(&mut events, || inbox.try_recv().ok());
-        assert_eq!(events.len(), TURN_EVENTS);
-        events.clear();
-        fill(&mut events, || inbox.try_recv().ok());
-        assert_eq!(events, (TURN_EVENTS..TURN_EVENTS + 5).collect::<Vec<_>>());
     }
 }
