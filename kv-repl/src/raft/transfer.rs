@@ -70,8 +70,8 @@ impl Leader {
     /// has all entries up to `last` and TimeoutNow is to be sent.
     fn transfer_due(&mut self, now: Duration, last: Index) -> Option<Member> {
         let transfer = self.transfer.as_mut()?;
-        // A voter that has just started again may have the whole log, but ignores the order until it
-        // follows this leader. So it must have acknowledged the log on the present connection.
+        // A voter that has just started again may have the whole log, but ignores the order until
+        // it follows this leader. So it must have acknowledged the log on the present connection.
         let is_ready = |peer: &Peer| peer.match_index == last && matches!(peer.progress, Progress::Replicate { .. });
         let has_all = self.peers.get(&transfer.to).is_some_and(is_ready);
         if now >= transfer.until {
