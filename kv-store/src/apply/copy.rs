@@ -15,8 +15,7 @@ use crate::outcome::Outcome;
 impl Applying<'_> {
     pub(super) fn copy(&mut self, from: &[u8], to: &[u8], if_absent: bool, remove_source: bool) -> Outcome {
         let Some(source) = self.live(from) else { return Outcome::NoSource };
-        let target = self.live(to);
-        if if_absent && target.is_some() {
+        if if_absent && self.live(to).is_some() {
             return Outcome::NotDone;
         }
         if from == to {
@@ -28,7 +27,7 @@ impl Applying<'_> {
         if !self.has_memory_for(to, source.value.len(), freed) {
             return Outcome::OutOfMemory;
         }
-        let draft = Draft::over(target, source.value.to_vec()).with_deadline(source.deadline_ms);
+        let draft = Draft::new(source.value.to_vec(), source.deadline_ms);
         if remove_source {
             self.remove(from);
         }

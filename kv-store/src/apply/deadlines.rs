@@ -38,10 +38,7 @@ impl Applying<'_> {
                 self.remove(key);
                 outcome
             }
-            Some(pair) => {
-                let draft = Draft::over(present, pair.value.to_vec()).with_deadline(deadline);
-                self.write_if_allowed(key, draft, outcome)
-            }
+            Some(pair) => self.write_if_allowed(key, Draft::new(pair.value.to_vec(), deadline), outcome),
             None => outcome,
         }
     }

@@ -111,9 +111,8 @@ struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    /// A new value for a key whose present pair is `present`. Keeps the deadline.
-    fn over(present: Option<PairRef<'_>>, value: impl Into<Cow<'a, [u8]>>) -> Self {
-        let (value, deadline_ms) = (value.into(), present.and_then(|pair| pair.deadline_ms));
+    fn new(value: impl Into<Cow<'a, [u8]>>, deadline_ms: Option<u64>) -> Self {
+        let value = value.into();
         #[cfg(test)]
         if let Cow::Owned(built) = &value {
             crate::work::note_built(built.len());
@@ -121,8 +120,9 @@ impl<'a> Draft<'a> {
         Draft { value, deadline_ms }
     }
 
-    fn with_deadline(self, deadline_ms: Option<u64>) -> Self {
-        Draft { deadline_ms, ..self }
+    /// A new value that keeps the deadline of the key's present pair.
+    fn over(present: Option<PairRef<'_>>, value: impl Into<Cow<'a, [u8]>>) -> Self {
+        Draft::new(value, present.and_then(|pair| pair.deadline_ms))
     }
 }
 

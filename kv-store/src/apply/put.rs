@@ -10,8 +10,6 @@
 //! | `IfValue` | no | if the value is this one |
 //! | `IfVersion` | if it is 0.0 | if the version is this one |
 
-use std::borrow::Cow;
-
 use super::{Applying, Draft, memory};
 use crate::op::{Condition, Deadline, PutManyCondition};
 use crate::outcome::Outcome;
@@ -43,15 +41,14 @@ impl Applying<'_> {
         if !done {
             return outcome;
         }
-        let draft = Draft::over(present, value);
         let draft = match deadline {
-            Deadline::None => draft.with_deadline(None),
-            Deadline::Keep => draft,
-            Deadline::At(deadline_ms) => draft.with_deadline(Some(deadline_ms)),
+            Deadline::None => Draft::new(value, None),
+            Deadline::Keep => Draft::over(present, value),
+            Deadline::At(deadline_ms) => Draft::new(value, Some(deadline_ms)),
             Deadline::In(after_ms) => {
                 let is_wrong = planted::is(Mistake::DeadlineInWholeSeconds);
                 let after_ms = if is_wrong { after_ms / 1000 * 1000 } else { after_ms };
-                draft.with_deadline(Some(self.store.clock_ms().saturating_add(after_ms)))
+                Draft::new(value, Some(self.store.clock_ms().saturating_add(after_ms)))
             }
         };
         self.write_if_allowed(key, draft, outcome)
@@ -89,7 +86,7 @@ impl Applying<'_> {
         for chunk in pairs.chunks(PREFETCHED_PAIRS) {
             self.store.prefetch(chunk.iter().map(|(key, _)| *key));
             for (key, value) in chunk {
-                self.write(key, Draft { value: Cow::Borrowed(value), deadline_ms: None });
+                self.write(key, Draft::new(*value, None));
             }
         }
     }

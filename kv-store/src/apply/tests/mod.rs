@@ -165,7 +165,7 @@ fn a_range_above_the_limit_is_not_removed_in_part() {
     let mut store = Store::new([1; 32]);
     let mut entry = Applying::new(&mut store, Index::new(1));
     for number in 0..100u8 {
-        entry.write(&[number], Draft::over(None, &b""[..]));
+        entry.write(&[number], Draft::new(&b""[..], None));
     }
     entry.ranged_pairs = DELETE_RANGE_MAX - 60;
     assert_eq!(entry.delete_range(b"", None), Outcome::TooLarge);
@@ -353,7 +353,7 @@ fn the_scans_of_one_entry_share_a_limit_on_pairs() {
     let mut entry = Applying::new(&mut store, Index::new(1));
     for number in 0..100u8 {
         let deadline_ms = (number < 50).then_some(5);
-        entry.write(&[number], Draft::over(None, &b""[..]).with_deadline(deadline_ms));
+        entry.write(&[number], Draft::new(&b""[..], deadline_ms));
     }
     entry.store.state.clock_ms = 5;
     let count = |outcome| match outcome {
