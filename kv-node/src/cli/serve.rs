@@ -415,14 +415,18 @@ impl ServeArgs {
 
     /// The room that the log needs with the present data.
     pub(super) fn log_bytes(&self) -> u64 {
-        self.checkpoint_log_bytes.max(self.data_bytes() / 2).saturating_mul(3)
+        self.log_bytes_if_due_after(self.data_bytes() / 2)
     }
 
     /// The files of the log with the present data. One is prepared ahead. On a disk with plenty of
     /// room, the log may be twice as long.
     pub(super) fn log_files(&self) -> u64 {
-        let bytes = self.checkpoint_log_bytes.max(self.data_bytes()).saturating_mul(3);
-        bytes / self.log_segment_bytes.max(1) + 4
+        self.log_bytes_if_due_after(self.data_bytes()) / self.log_segment_bytes.max(1) + 4
+    }
+
+    /// The log reaches back to the older of two checkpoints, and grows while a third is written.
+    fn log_bytes_if_due_after(&self, bytes: u64) -> u64 {
+        self.checkpoint_log_bytes.max(bytes).saturating_mul(3)
     }
 
     fn node_options(&self) -> Result<NodeOptions, ServeError> {

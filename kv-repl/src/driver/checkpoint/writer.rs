@@ -76,7 +76,6 @@ pub(crate) struct Checkpointer<S: StateMachine> {
 struct Growth {
     /// The last entry of that checkpoint.
     since: Index,
-    entries: u64,
     /// The bytes of the entries alone.
     entry_bytes: u64,
     /// The disk space of the entries when the log was last asked.
@@ -91,7 +90,6 @@ impl Growth {
     }
 
     fn add(&mut self, entries: u64, entry_bytes: u64) {
-        self.entries += entries;
         self.entry_bytes += entry_bytes;
         let bytes_max = entry_bytes + entries * AROUND_ENTRY_BYTES_MAX;
         self.unmeasured_bytes_max = self.unmeasured_bytes_max.saturating_add(bytes_max);
@@ -132,7 +130,7 @@ impl<S: StateMachine> Checkpointer<S> {
         // with a disk of its own. Then its size is unknown, and the first check measures it.
         let mut growth = Growth::since(shared.checkpoint.lock().index);
         if shared.applied() > growth.since {
-            (growth.entries, growth.unmeasured_bytes_max) = (shared.applied().since(growth.since), u64::MAX);
+            growth.unmeasured_bytes_max = u64::MAX;
         }
         let file_bytes = checkpoints.newest_bytes();
         Checkpointer {
@@ -225,7 +223,7 @@ impl<S: StateMachine> Checkpointer<S> {
 
     /// Whether the last row of the table holds after a checkpoint of this size.
     fn may_wait_longer(&self, file_bytes: u64) -> bool {
-        let are_few = self.growth.entries < file_bytes / FILE_BYTES_PER_ENTRY;
+        let are_few = self.shared.applied().since(self.growth.since) < file_bytes / FILE_BYTES_PER_ENTRY;
         are_few && !self.shares_disk && self.shared.disk.lock().is_some_and(|disk| disk.is_plenty(file_bytes))
     }
 
@@ -390,10 +388,10 @@ mod tests {
         let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
         let log_bytes = |entries, disk: Option<(u64, u64)>, shares_disk| {
             let (core, _events) = CoreSender::channel();
-            let shared = Arc::new(Shared::new(state_at(0)));
+            let shared = Arc::new(Shared::new(state_at(entries)));
+            *shared.checkpoint.lock() = EntryId::ZERO;
             *shared.disk.lock() = disk.map(|(free_bytes, needed_bytes)| DiskSpace { free_bytes, needed_bytes });
             let mut checkpointer = Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, 1);
-            checkpointer.applied(entries, 0);
             checkpointer.shares_disk = shares_disk;
             checkpointer.log_bytes_for(FILE_BYTES, checkpointer.may_wait_longer(FILE_BYTES))
         };
