@@ -92,7 +92,6 @@ fn damage_is_found_and_named() {
     fs::remove_file(&copies[0]).expect("removed");
     let said = refusal(&["restore", archive, "--dir", "unused", "--to-index", &index], &[]);
     assert!(said.contains("is missing"), "{said}");
-    assert!(!Path::new("unused").exists());
 }
 
 #[test]

@@ -7,7 +7,7 @@ mod server;
 mod slow;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 
 use redis::Commands;
 use serde_json::Value;
@@ -17,22 +17,27 @@ use crate::cluster::{Cluster, Setup, eventually, kv_node};
 /// Short, so that the tests need not wait.
 const OPTIONS: [&str; 2] = ["--archive-interval", "100ms"];
 
-/// Runs `kv-node` with these variables.
-fn run(arguments: &[&str], variables: &[(String, String)]) -> Output {
-    Command::new(kv_node()).args(arguments).envs(variables.iter().cloned()).output().expect("kv-node runs")
+/// `kv-node` with these variables.
+fn command(arguments: &[&str], variables: &[(String, String)]) -> Command {
+    let mut command = Command::new(kv_node());
+    command.args(arguments).envs(variables.iter().cloned());
+    command
 }
 
 /// Runs `kv-node`, which must succeed, and returns the JSON that it prints.
 fn json(arguments: &[&str], variables: &[(String, String)]) -> Value {
-    let output = run(&[arguments, &["--json"]].concat(), variables);
+    let output = command(arguments, variables).arg("--json").output().expect("kv-node runs");
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
 
-/// Runs `kv-node`, which must fail, and returns what it prints.
+/// Runs `kv-node`, which must fail and leave no file in its working directory. Returns what it
+/// prints.
 fn refusal(arguments: &[&str], variables: &[(String, String)]) -> String {
-    let output = run(arguments, variables);
+    let place = tempfile::tempdir().expect("temporary directory");
+    let output = command(arguments, variables).current_dir(&place).output().expect("kv-node runs");
     assert!(!output.status.success(), "{arguments:?}");
+    assert_eq!(std::fs::read_dir(&place).expect("listed").count(), 0, "{arguments:?} has left files");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 

@@ -13,7 +13,7 @@ pub fn kv_node() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     let is_kv_node = |(_, path): &(String, PathBuf)| path.file_stem().is_some_and(|name| name == "kv-node");
     BINARY.get_or_init(|| match std::env::var_os("KV_NODE_BINARY") {
-        Some(path) => path.into(),
+        Some(path) => std::path::absolute(path).expect("a path"),
         None => build("--test=binary").into_iter().find(is_kv_node).expect("cargo names the binary").1,
     })
 }
