@@ -45,6 +45,8 @@ pub(crate) struct StoreWorkload {
     /// The latest time that an answer has told.
     time_ms: u64,
     is_simple: bool,
+    /// Whether the keys that never change were set.
+    has_settled: bool,
 }
 
 /// The model of one object.
@@ -226,6 +228,14 @@ fn crowd(random: &mut Random) -> Bytes {
     op.encode().expect("short").into()
 }
 
+/// Sets keys that never change. Their values are so long that the second one is a block of its own
+/// in every checkpoint, which a follower need not receive again.
+fn settled() -> Bytes {
+    let value = [b's'; 8 << 10];
+    let pairs = vec![(&b"settled-1"[..], &value[..]), (b"settled-2", &value)];
+    Op::PutMany { pairs, condition: PutManyCondition::IfNonePresent }.encode().expect("within all limits").into()
+}
+
 /// The request for a change, by this op or as a transaction.
 fn request(random: &mut Random, object: u64, change: Change, op: Option<Bytes>) -> Request<Input> {
     let command = op.unwrap_or_else(|| transaction(object, &change, random.once_in(2)));
@@ -337,6 +347,9 @@ impl Workload for StoreWorkload {
     fn noise(&mut self, random: &mut Random) -> Option<Bytes> {
         if !self.is_simple && random.once_in(CROWD_ONCE_IN) {
             return Some(crowd(random));
+        }
+        if !self.is_simple && !std::mem::replace(&mut self.has_settled, true) {
+            return Some(settled());
         }
         let names = [random.below(NOISE_KEYS), random.below(NOISE_KEYS)].map(|number| format!("noise-{number}"));
         let [key, other] = [0, 1].map(|at| names[at].as_bytes());
