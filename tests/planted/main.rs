@@ -80,35 +80,35 @@ const FOUND: [(Planted, u64); 36] = [
     (Planted::Repl(Mistake::RetriedOutsideSession), 1),
     (Planted::Repl(Mistake::SessionsNotRestored), 1),
     (Planted::Repl(Mistake::DoubledCommandExecuted), 1),
-    (Planted::Repl(Mistake::WipedNodeVotes), 1),
-    (Planted::Repl(Mistake::GapExecuted), 2),
-    (Planted::Repl(Mistake::SyncOfReplacedEntry), 4),
+    (Planted::Repl(Mistake::GapExecuted), 1),
+    (Planted::Repl(Mistake::SyncOfReplacedEntry), 1),
+    (Planted::Repl(Mistake::StampedByOwnClock), 1),
+    (Planted::Repl(Mistake::WipedNodeVotes), 4),
     (Planted::Repl(Mistake::FoundedByMajority), 4),
-    (Planted::Repl(Mistake::FormOfOwnRelease), 4),
+    (Planted::Repl(Mistake::AgreesWithItself), 4),
     (Planted::Repl(Mistake::DifferingNodeServes), 5),
     (Planted::Repl(Mistake::ReplacedStateMixesIndexes), 5),
-    (Planted::Repl(Mistake::AgreesWithItself), 6),
-    (Planted::Repl(Mistake::OlderCopyCounts), 9),
-    (Planted::Repl(Mistake::LeaseKeptOnTransfer), 16),
-    (Planted::Repl(Mistake::StampedByOwnClock), 21),
-    (Planted::Repl(Mistake::UnknownSessionExecuted), 26),
+    (Planted::Repl(Mistake::DamagedAcknowledges), 9),
+    (Planted::Repl(Mistake::ReadWithoutConfirmation), 11),
+    (Planted::Repl(Mistake::SessionRequestSpins), 22),
+    (Planted::Repl(Mistake::FormOfOwnRelease), 30),
+    (Planted::Repl(Mistake::UnknownSessionExecuted), 36),
+    (Planted::Repl(Mistake::SessionOfAnotherProcess), 43),
     (Planted::Repl(Mistake::ConfigurationNotReverted), 52),
-    (Planted::Repl(Mistake::VoteBeforeSync), 55),
-    (Planted::Repl(Mistake::ReadWithoutConfirmation), 68),
-    (Planted::Repl(Mistake::VoteClearedOnStepDown), 70),
-    (Planted::Repl(Mistake::SessionOfAnotherProcess), 72),
-    (Planted::Repl(Mistake::ConflictingSuffixKept), 113),
-    (Planted::Repl(Mistake::DamagedAcknowledges), 114),
-    (Planted::Repl(Mistake::AcknowledgedToAnother), 124),
+    (Planted::Repl(Mistake::OlderCopyCounts), 81),
+    (Planted::Repl(Mistake::LeaseKeptOnTransfer), 96),
+    (Planted::Repl(Mistake::AcknowledgedToAnother), 175),
     (Planted::Repl(Mistake::PreVoteTeachesNothing), 193),
-    (Planted::Repl(Mistake::SessionRequestSpins), 290),
+    (Planted::Repl(Mistake::VoteClearedOnStepDown), 226),
+    (Planted::Repl(Mistake::VoteBeforeSync), 309),
+    (Planted::Repl(Mistake::ConflictingSuffixKept), 699),
     (Planted::Store(StoreMistake::FailedTransactionKept), 1),
     (Planted::Store(StoreMistake::FirstConditionOnly), 1),
-    (Planted::Store(StoreMistake::DeadlineInWholeSeconds), 1),
+    (Planted::Store(StoreMistake::DeadlineInWholeSeconds), 2),
     (Planted::Log(LogMistake::NoSync), 1),
-    (Planted::Log(LogMistake::NewFileNotSynced), 1),
-    (Planted::Log(LogMistake::DamagedTakenForTorn), 61),
-    (Planted::Log(LogMistake::OpenedWithoutWritingAgain), 486),
+    (Planted::Log(LogMistake::NewFileNotSynced), 2),
+    (Planted::Log(LogMistake::DamagedTakenForTorn), 4),
+    (Planted::Log(LogMistake::OpenedWithoutWritingAgain), 39),
 ];
 
 /// The message of the failure that a seed finds with a mistake, if any.
@@ -128,6 +128,15 @@ fn settings(mistake: Planted, seed: u64) -> Settings {
         .map(Planted::Repl);
     if of_wrong_states.contains(&mistake) {
         (settings.wrong_states, settings.clients) = (true, 20);
+    }
+    // These two need a rare fault at a moment when the cluster is otherwise sound.
+    let all_but = |kept: [Fault; 3]| Fault::ALL.into_iter().filter(|fault| !kept.contains(fault)).collect();
+    if mistake == Planted::Repl(Mistake::OlderCopyCounts) {
+        settings.without = all_but([Fault::OlderCopy, Fault::Isolation, Fault::Kill]);
+    }
+    if mistake == Planted::Repl(Mistake::LeaseKeptOnTransfer) {
+        settings.without = all_but([Fault::Transfer, Fault::Isolation, Fault::Delay]);
+        (settings.clients, settings.noise) = (10, false);
     }
     settings
 }

@@ -1,12 +1,15 @@
 //! Linearizable reads that wait for the leader's confirmation. All reads that wait at the same time
 //! share one request.
+//!
+//! While a request is under way, new reads stay in their queue (see [`Pace`]). Otherwise each of
+//! them would cost a turn of the event loop, only to wait here.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::raft::{Pace, Role};
+use crate::raft::Pace;
 use crate::types::Index;
 
 /// The consistency of a read. To read this node's state without any guarantee, use
@@ -32,7 +35,8 @@ pub enum Consistency {
     /// The same guarantee, but a leader with a valid lease answers without asking a majority. This
     /// relies on clocks that run at nearly the same speed (thesis, section 6.4.1). Without
     /// [`raft::Options::lease`](crate::raft::Options::lease), this is the same as
-    /// [`Consistency::Linearizable`].
+    /// [`Consistency::Linearizable`]. The read may still wait for linearizable reads of this node
+    /// that are under way, for 10 ms at most.
     Lease,
 }
 
@@ -86,12 +90,12 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    /// Whether more reads may be added. Reads whose callers have given up are removed first.
-    pub(crate) fn has_room(&mut self) -> bool {
+    /// Whether reads are taken from their queue. Reads whose callers have given up make room.
+    pub(crate) fn may_take(&mut self, now: Duration) -> bool {
         if self.waiting.len() >= WAITING_MAX {
             self.waiting.retain(|request| !request.reply.is_closed());
         }
-        self.waiting.len() < WAITING_MAX
+        self.waiting.len() < WAITING_MAX && !self.pace.must_wait(now)
     }
 
     /// Adds reads.
@@ -104,12 +108,10 @@ impl Reads {
     ///
     /// A read never joins a request that was sent already: it might have to see a write that was
     /// confirmed in between.
-    pub(crate) fn ask(&mut self, now: Duration, role: Role, leader_known: bool) -> Option<u64> {
+    pub(crate) fn ask(&mut self, now: Duration, leader_known: bool) -> Option<u64> {
         self.pace.give_up_late(now);
         self.retry_at = self.retry_at.filter(|at| now < *at);
-        // A leader paces its reads together with those of the followers.
-        let is_early = self.retry_at.is_some() || role != Role::Leader && self.pace.must_wait(now);
-        if self.waiting.is_empty() || !leader_known || is_early {
+        if !leader_known || self.retry_at.is_some() {
             return None;
         }
         self.waiting.retain(|request| !request.reply.is_closed());
@@ -151,9 +153,10 @@ impl Reads {
         self.retry_at = None;
     }
 
-    /// When to ask the core again.
+    /// When to ask the core again, or to take reads although the last ones have no answer.
     pub(crate) fn deadline(&self) -> Option<Duration> {
-        self.retry_at.max(self.pace.deadline()).filter(|_| !self.waiting.is_empty())
+        let retry_at = self.retry_at.filter(|_| !self.waiting.is_empty());
+        [retry_at, self.pace.deadline()].into_iter().flatten().min()
     }
 }
 
@@ -165,17 +168,38 @@ mod tests {
     fn without_a_leader_waiting_reads_are_limited_and_abandoned_ones_make_room() {
         let mut reads = Reads::default();
         let mut patient = Vec::new();
-        while reads.has_room() {
+        while reads.may_take(Duration::ZERO) {
             let (reply, answer) = oneshot::channel();
             reads.add(std::iter::once(ReadRequest { reply, consistency: Consistency::Linearizable }));
             patient.push(answer);
             assert!(patient.len() <= WAITING_MAX);
-            assert_eq!(reads.ask(Duration::ZERO, Role::Follower, false), None);
+            assert_eq!(reads.ask(Duration::ZERO, false), None);
         }
         patient.truncate(10);
-        assert!(reads.has_room());
-        assert!(reads.ask(Duration::ZERO, Role::Follower, true).is_some());
+        assert!(reads.may_take(Duration::ZERO));
+        assert!(reads.ask(Duration::ZERO, true).is_some());
         assert_eq!(reads.answered(Duration::ZERO, 1).len(), 10);
+    }
+
+    #[test]
+    fn reads_stay_in_their_queue_until_the_last_ones_are_answered_or_late() {
+        let (mut reads, now) = (Reads::default(), Duration::from_secs(9));
+        let ask = |reads: &mut Reads| {
+            let (reply, _answer) = oneshot::channel();
+            reads.add(std::iter::once(ReadRequest { reply, consistency: Consistency::Linearizable }));
+            reads.ask(now, true).expect("a read waits")
+        };
+        let token = ask(&mut reads);
+        assert!(!reads.may_take(now));
+        reads.answered(now, token);
+        assert_eq!((reads.may_take(now), reads.deadline()), (true, None));
+
+        ask(&mut reads);
+        let late = reads.deadline().expect("the event loop must wake up for the reads in the queue");
+        assert!(late > now && reads.may_take(late));
+        assert_eq!((reads.ask(late, true), reads.deadline()), (None, None));
+        ask(&mut reads);
+        assert!(reads.may_take(now), "the majority is far away");
     }
 
     #[test]
@@ -192,7 +216,7 @@ mod tests {
         reads.add(std::iter::once(lenient));
         assert!(reads.wants_lease());
         assert_eq!(reads.take_for_lease().map(|taken| taken.consistency).collect::<Vec<_>>(), [Consistency::Lease]);
-        assert!(reads.ask(Duration::ZERO, Role::Follower, true).is_some(), "the other read needs a confirmation");
+        assert!(reads.ask(Duration::ZERO, true).is_some(), "the other read needs a confirmation");
         assert_eq!(reads.answered(Duration::ZERO, 1).len(), 1);
     }
 }

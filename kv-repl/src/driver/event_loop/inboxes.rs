@@ -61,6 +61,11 @@ impl<O> Inboxes<O> {
         !turn.submissions.is_empty() || !self.submissions.is_empty()
     }
 
+    /// Whether there are reads, here or in `turn`.
+    pub(super) fn have_reads(&self, turn: &Turn<O>) -> bool {
+        !turn.reads.is_empty() || !self.reads.is_empty()
+    }
+
     /// The number of writes and reads, here and in `turn`.
     pub(super) fn requests(&self, turn: &Turn<O>) -> usize {
         turn.submissions.len() + turn.reads.len() + self.submissions.len() + self.reads.len()

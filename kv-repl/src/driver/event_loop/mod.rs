@@ -38,7 +38,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -51,7 +51,7 @@ use self::inboxes::{TURN_EVENTS, Turn, fill};
 use self::introductions::Introductions;
 use self::levels::Raising;
 use self::marks::Marks;
-use self::origin::Origin;
+use self::origin::{Origin, Submission};
 use self::peer_set::Settling;
 use self::removals::Removals;
 use self::returning::Returning;
@@ -217,13 +217,13 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                     }
                 }
                 _ = inboxes.submissions.recv_many(&mut turn.submissions, TURN_EVENTS), if self.may_take(now) => {}
-                _ = inboxes.reads.recv_many(&mut turn.reads, TURN_EVENTS), if self.reads.has_room() => {}
+                _ = inboxes.reads.recv_many(&mut turn.reads, TURN_EVENTS), if self.reads.may_take(now) => {}
                 () = &mut sleep => {}
             }
             self.let_requests_gather(monotonic(), &inboxes, &turn).await;
-            self.gather(&mut inboxes, &mut turn);
+            self.gather(monotonic(), &mut inboxes, &mut turn);
             now = monotonic();
-            if let ControlFlow::Break(reason) = self.handle(now, &mut turn, &mut inboxes) {
+            if let ControlFlow::Break(reason) = self.handle(now, &mut turn, &mut inboxes.submissions) {
                 return reason;
             }
         }
@@ -234,11 +234,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     async fn let_requests_gather(&mut self, now: Duration, inboxes: &Inboxes<S::Outcome>, turn: &Turn<S::Outcome>) {
         // The applier's thread may have answered the last writes.
         self.see_answers(now);
-        let takes_writes = self.may_take(now);
-        if self.batches.are_shared() && (takes_writes || !turn.reads.is_empty()) {
+        if self.batches.are_shared() && self.takes_requests(now, inboxes, turn) {
             inboxes.gather().await;
         }
-        if takes_writes
+        if self.may_take(now)
             && inboxes.have_writes(turn)
             && let Some(round) = self.batches.round()
             && let Some(wait) = self.returning.wait(now, inboxes.requests(turn), round)
@@ -247,32 +246,44 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
     }
 
-    /// One turn with all queued events. Breaks when the node stops, with the reason if it was not
-    /// asked to.
+    /// Whether the next turn takes writes or reads.
+    fn takes_requests(&mut self, now: Duration, inboxes: &Inboxes<S::Outcome>, turn: &Turn<S::Outcome>) -> bool {
+        inboxes.have_writes(turn) && self.may_take(now) || inboxes.have_reads(turn) && self.reads.may_take(now)
+    }
+
+    /// One turn with all queued events, and more while there are requests to take. Breaks when the
+    /// node stops, with the reason if it was not asked to.
     #[cfg(feature = "testing")]
     pub(crate) fn turn(&mut self, now: Duration, inboxes: &mut Inboxes<S::Outcome>) -> ControlFlow<Option<String>> {
         let mut turn = Turn::new();
-        self.gather(inboxes, &mut turn);
-        self.handle(now, &mut turn, inboxes)?;
-        self.finish_turn(now);
-        ControlFlow::Continue(())
+        loop {
+            self.gather(now, inboxes, &mut turn);
+            self.handle(now, &mut turn, &mut inboxes.submissions)?;
+            self.finish_turn(now);
+            if !self.takes_requests(now, inboxes, &turn) {
+                return ControlFlow::Continue(());
+            }
+        }
     }
 
     /// Takes the events of all queues, after one of them has woken the event loop. Submissions are
     /// taken after these events, which may make room for them.
-    fn gather(&mut self, inboxes: &mut Inboxes<S::Outcome>, turn: &mut Turn<S::Outcome>) {
+    fn gather(&mut self, now: Duration, inboxes: &mut Inboxes<S::Outcome>, turn: &mut Turn<S::Outcome>) {
         fill(&mut turn.events, || inboxes.events.try_recv().ok());
         fill(&mut turn.peers, || inboxes.peers.try_recv().ok());
-        if self.reads.has_room() {
+        if self.reads.may_take(now) {
             fill(&mut turn.reads, || inboxes.reads.try_recv().ok());
         }
     }
 
+    /// Handles what a turn has gathered. `now` must not be earlier than any of its messages and
+    /// reads: otherwise a follower could vote during a lease, and a leader could answer by a lease
+    /// that has ended. So this takes nothing but submissions from a queue.
     fn handle(
         &mut self,
         now: Duration,
         turn: &mut Turn<S::Outcome>,
-        inboxes: &mut Inboxes<S::Outcome>,
+        submissions: &mut mpsc::Receiver<Submission<S::Outcome>>,
     ) -> ControlFlow<Option<String>> {
         for event in turn.events.drain(..) {
             match event {
@@ -287,7 +298,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.see_answers(now);
         // If these events have ended the session, the submissions wait for the next one.
         if self.may_take(now) {
-            fill(&mut turn.submissions, || inboxes.submissions.try_recv().ok());
+            fill(&mut turn.submissions, || submissions.try_recv().ok());
             self.batches.took(turn.submissions.len());
             self.returning.took(now, turn.submissions.len());
             for submission in turn.submissions.drain(..) {
@@ -296,7 +307,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 }
             }
         } else {
-            self.returning.see_queued(inboxes.submissions.len());
+            self.returning.see_queued(submissions.len());
         }
         self.batches.took(turn.reads.len());
         self.reads.add(turn.reads.drain(..));
@@ -497,7 +508,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         {
             self.shared.answer_when_applied(index, self.reads.take_for_lease());
         }
-        if let Some(token) = self.reads.ask(now, self.raft.role(), self.raft.leader().is_some()) {
+        if let Some(token) = self.reads.ask(now, self.raft.leader().is_some()) {
             self.raft.read(now, token);
         }
     }

@@ -70,8 +70,6 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             Output::ReadReady { token, index } => {
                 let callers = self.reads.answered(now, token);
                 self.shared.answer_when_applied(index, callers.into_iter());
-                // Others may have waited for this answer.
-                self.pump_reads(now);
             }
             Output::ReadRejected { token } => self.reads.rejected(now, token),
             Output::Role(change) => {
