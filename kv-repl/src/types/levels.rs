@@ -14,11 +14,12 @@
 //! | 2 | the commit that `docs/formats.md` names | epochs: older copies of a disk are detected; calls between programs; the clocks of a majority stamp entries |
 //! | 3 | the same | removed nodes are told |
 //! | 4 | the same | nodes of kv-node do not vote while a leader may have a lease |
+//! | 5 | the next release | clocks are measured by round trips, and a TTL is never cut short |
 
 use std::fmt;
 
 /// The highest level of replication that this release knows. The lowest is 1.
-pub(crate) const LEVEL_MAX: u16 = 4;
+pub(crate) const LEVEL_MAX: u16 = 5;
 
 /// Since this level the cluster remembers the last epoch of each disk.
 pub(crate) const EPOCHS_SINCE: u16 = 2;
