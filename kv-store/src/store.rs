@@ -60,7 +60,7 @@ pub(crate) struct Savepoint {
 
 impl Store {
     /// The highest feature level that this release knows.
-    pub const LEVEL_MAX: u16 = 3;
+    pub const LEVEL_MAX: u16 = 4;
 
     /// An empty store. `secret` is the key of the state hash (see [`ReadView::digest`]). All
     /// replicas need the same secret, and clients that choose keys and values must not know it.

@@ -14,13 +14,13 @@ impl Applying<'_> {
     /// Whether the state stays within the limit if it grows by this many bytes.
     pub(super) fn may_grow_by(&self, more_bytes: u64) -> bool {
         let grown = self.store.memory_bytes().saturating_add(more_bytes);
-        self.store.memory_limit_bytes().is_none_or(|limit| grown <= limit)
+        self.memory_limit_bytes.is_none_or(|limit| grown <= limit)
     }
 
     /// Whether the limit allows a value of this length for `key`, if `freed_bytes` become free at
     /// the same time. A write that does not grow the state is always allowed.
     pub(super) fn has_memory_for(&self, key: &[u8], value_bytes: usize, freed_bytes: u64) -> bool {
-        if self.store.memory_limit_bytes().is_none() {
+        if self.memory_limit_bytes.is_none() {
             return true;
         }
         let new = pair_bytes(key, value_bytes);

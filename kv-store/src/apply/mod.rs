@@ -102,6 +102,8 @@ struct Applying<'a> {
     scanned_bytes: usize,
     /// How many bytes of values it has written.
     value_bytes: usize,
+    /// The memory limit that each of its ops must keep.
+    memory_limit_bytes: Option<u64>,
 }
 
 /// A new value for a key, before it has a version.
@@ -128,7 +130,16 @@ impl<'a> Draft<'a> {
 
 impl<'a> Applying<'a> {
     fn new(store: &'a mut Store, index: Index) -> Self {
-        Applying { store, index, changes: 0, ranged_pairs: 0, scanned_pairs: 0, scanned_bytes: 0, value_bytes: 0 }
+        Applying {
+            memory_limit_bytes: store.memory_limit_bytes(),
+            store,
+            index,
+            changes: 0,
+            ranged_pairs: 0,
+            scanned_pairs: 0,
+            scanned_bytes: 0,
+            value_bytes: 0,
+        }
     }
 
     /// Runs an op of a kind that is allowed in a transaction.

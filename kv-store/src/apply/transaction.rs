@@ -40,7 +40,15 @@ impl Applying<'_> {
     }
 
     pub(super) fn transaction(&mut self, held: bool, ops: &[Op<'_>], failure: Failure) -> Outcome {
-        let savepoint = self.store.savepoint();
+        let (savepoint, memory_bytes) = (self.store.savepoint(), self.store.memory_bytes());
+        let final_limit_bytes = match failure {
+            Failure::Undo | Failure::GoOn => None,
+            Failure::GoOnWithinLimits => self.memory_limit_bytes.take(),
+            Failure::UndoWithoutMemoryLimit => {
+                self.memory_limit_bytes = None;
+                None
+            }
+        };
         let mut outcomes = Vec::with_capacity(ops.len());
         let mut bytes = OUTCOME_HEADER_BYTES_MAX;
         for (number, op) in (0..).zip(ops) {
@@ -50,11 +58,15 @@ impl Applying<'_> {
                 self.undo(savepoint);
                 return Outcome::TooLarge;
             }
-            if failure == Failure::Undo && outcome.is_failure() {
+            if undoes(failure, &outcome) {
                 self.undo(savepoint);
                 return Outcome::Failed { op: number, outcome: Box::new(outcome) };
             }
             outcomes.push(outcome);
+        }
+        if final_limit_bytes.is_some_and(|limit| self.store.memory_bytes() > limit.max(memory_bytes)) {
+            self.undo(savepoint);
+            return Outcome::OutOfMemory;
         }
         Outcome::Transaction { held, outcomes }
     }
@@ -65,6 +77,15 @@ impl Applying<'_> {
             self.store.restore(savepoint);
             self.changes = 0;
         }
+    }
+}
+
+/// Whether an op with this outcome undoes its transaction.
+fn undoes(failure: Failure, outcome: &Outcome) -> bool {
+    match failure {
+        Failure::Undo | Failure::UndoWithoutMemoryLimit => outcome.is_failure(),
+        Failure::GoOnWithinLimits => *outcome == Outcome::TooLarge,
+        Failure::GoOn => false,
     }
 }
 

@@ -151,6 +151,14 @@ pub enum Failure {
     /// The whole transaction is undone. The outcome is `Failed`.
     #[default]
     Undo,
-    /// The other ops still run, as in Redis (EXEC). The failure is one of the outcomes.
+    /// The other ops still run. The failure is one of the outcomes.
     GoOn,
+    /// Like `GoOn`, but no limit leaves a part of the transaction (Redis: EXEC). An op that is
+    /// `TooLarge` undoes it, as with `Undo`. The memory limit is checked once, at the end: if the
+    /// state has grown and is above it, the transaction is undone, and the outcome is
+    /// `OutOfMemory`. Since [level 4](crate::Op#levels).
+    GoOnWithinLimits,
+    /// Like `Undo`, but the memory limit does not apply (Redis: a script with `allow-oom`). Since
+    /// [level 4](crate::Op#levels).
+    UndoWithoutMemoryLimit,
 }

@@ -23,7 +23,8 @@
 //! Get              := tag 13  bytes(key)
 //! Scan             := tag 14  flags:u8  bytes(from)  [bytes(to)]  limit:varint   flags: bit 0 has an end
 //! SetMemoryLimit   := tag 15  flags:u8  [bytes:varint]                           flags: bit 0 has a limit
-//! Transaction      := tag 16  failure:u8 (Undo, GoOn)  many(compare)  many(body)  many(body)
+//! Transaction      := tag 16  failure:u8  many(compare)  many(body)  many(body)
+//!                       failure: Undo, GoOn, GoOnWithinLimits, UndoWithoutMemoryLimit
 //! GetRange         := tag 17  bytes(key)  first:signed  last:signed
 //! ExpireIn         := tag 18  flags:u8  bytes(key)  after:signed                 flags: as for SetDeadline, without bit 3
 //! Clock            := tag 19
@@ -137,13 +138,14 @@ impl<'a> Op<'a> {
         out
     }
 
-    /// Like [`Op::level`], but for the bytes that [`Op::encode`] returned. It decodes only
-    /// transactions. For any other bytes, the result has no meaning.
+    /// Like [`Op::level`], but for the bytes that [`Op::encode`] returned. It decodes only ops that
+    /// contain others. For any other bytes, the result has no meaning.
     pub fn level_of(encoded: &[u8]) -> u16 {
         match encoded {
             [_, TAG_PUT, flags, ..] if flags & DEADLINE_BITS == DEADLINE_IN => 2,
             [_, TAG_EXPIRE_IN | TAG_CLOCK, ..] => 2,
-            [_, TAG_SET_SETTING | TAG_UNDER_RULES, ..] => 3,
+            [_, TAG_SET_SETTING, ..] => 3,
+            [_, TAG_UNDER_RULES, ..] => Op::decode(encoded).map_or(3, |op| op.level()),
             [_, TAG_TRANSACTION, ..] => Op::decode(encoded).map_or(1, |op| op.level()),
             _ => 1,
         }
@@ -467,9 +469,11 @@ fn read_set_setting<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
 }
 
 fn read_transaction<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let failure = match read_flags(reader, 1)? {
+    let failure = match read_flags(reader, 0b11)? {
         0 => Failure::Undo,
-        _ => Failure::GoOn,
+        1 => Failure::GoOn,
+        2 => Failure::GoOnWithinLimits,
+        _ => Failure::UndoWithoutMemoryLimit,
     };
     let conditions = read_many(reader, limits::check_condition_count, read_compare)?;
     limits::check_ranges(&conditions)?;

@@ -5,9 +5,10 @@
 //! | 1 | 31b17bd | |
 //! | 2 | d4502a4 | `ExpireIn`, `Clock`, `Deadline::In`, `Target::Range` |
 //! | 3 | d7f150f | `SetSetting`, `UnderRules` |
+//! | 4 | next | `Failure::GoOnWithinLimits`, `Failure::UndoWithoutMemoryLimit` |
 
 use super::Op;
-use super::condition::{Deadline, Target};
+use super::condition::{Deadline, Failure, Target};
 
 impl Op<'_> {
     /// The lowest [feature level](crate::Store::set_level) at which a store knows the op. Below it,
@@ -22,7 +23,9 @@ impl Op<'_> {
     /// ```
     pub fn level(&self) -> u16 {
         match self {
-            Op::SetSetting { .. } | Op::UnderRules { .. } => 3,
+            Op::Transaction { failure: Failure::GoOnWithinLimits | Failure::UndoWithoutMemoryLimit, .. } => 4,
+            Op::UnderRules { op, .. } => op.level().max(3),
+            Op::SetSetting { .. } => 3,
             Op::ExpireIn { .. } | Op::Clock | Op::Put { deadline: Deadline::In(_), .. } => 2,
             Op::Transaction { conditions, then, otherwise, .. } => {
                 let has_range = conditions.iter().any(|compare| matches!(compare.target, Target::Range { .. }));

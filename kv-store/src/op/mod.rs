@@ -31,7 +31,7 @@ use crate::decimal::Decimal;
 ///
 /// # Levels
 ///
-/// Some ops are known since level 2 or 3. A store at a lower level changes nothing, and the outcome
+/// Some ops are known since level 2, 3 or 4. A store at a lower level changes nothing, and the outcome
 /// is [`Invalid`](crate::Outcome::Invalid):
 ///
 /// - `kv_repl::ReplicatedStore` has the level when all nodes of the cluster run a release that

@@ -370,13 +370,13 @@ proptest! {
     }
 
     #[test]
-    fn every_transaction_survives_its_bytes(many in vec(material(), 0..12), split in 0usize..12, flag in any::<bool>()) {
+    fn every_transaction_survives_its_bytes(many in vec(material(), 0..12), split in 0usize..12, failure in 0..4usize) {
         let ops = || many.iter().filter(|one| ![TAG_SET_MEMORY_LIMIT, TAG_SET_SETTING].contains(&one.tag)).map(Material::op);
         check_round_trip(&Op::Transaction {
             conditions: many.iter().map(Material::compare).collect(),
             then: ops().take(split).collect(),
             otherwise: ops().skip(split).collect(),
-            failure: if flag { Failure::Undo } else { Failure::GoOn },
+            failure: [Failure::Undo, Failure::GoOn, Failure::GoOnWithinLimits, Failure::UndoWithoutMemoryLimit][failure],
         });
     }
 

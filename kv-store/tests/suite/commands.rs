@@ -228,7 +228,12 @@ fn transaction(random: &mut Random, place: Place) -> Vec<u8> {
     });
     let conditions = conditions.collect();
     let split = random.below(ops.len() as u64 + 1) as usize;
-    let failure = if random.flag() { Failure::Undo } else { Failure::GoOn };
+    let failure = match (place.level >= 4 && random.flag(), random.flag()) {
+        (false, true) => Failure::Undo,
+        (false, false) => Failure::GoOn,
+        (true, true) => Failure::UndoWithoutMemoryLimit,
+        (true, false) => Failure::GoOnWithinLimits,
+    };
     let (then, otherwise) = (decoded().take(split).collect(), decoded().skip(split).collect());
     Op::Transaction { conditions, then, otherwise, failure }.encode().expect("within the limits")
 }

@@ -102,16 +102,27 @@ impl Twin {
 
     fn transaction(&mut self, held: bool, ops: Vec<Op<'_>>, failure: Failure) -> Outcome {
         let before = self.clone();
+        if ![Failure::Undo, Failure::GoOn].contains(&failure) {
+            self.limit = None;
+        }
         let mut outcomes = Vec::new();
         for (number, op) in (0..).zip(ops) {
             let outcome = self.one(&op);
-            if failure == Failure::Undo && outcome.is_failure() {
+            let undoes = [Failure::Undo, Failure::UndoWithoutMemoryLimit].contains(&failure) && outcome.is_failure()
+                || failure == Failure::GoOnWithinLimits && outcome == Outcome::TooLarge;
+            if undoes {
                 *self = before;
                 return Outcome::Failed { op: number, outcome: Box::new(outcome) };
             }
             outcomes.push(outcome);
         }
-        Outcome::Transaction { held, outcomes }
+        self.limit = before.limit;
+        let outcome = Outcome::Transaction { held, outcomes };
+        if failure != Failure::GoOnWithinLimits {
+            return outcome;
+        }
+        let after = std::mem::replace(self, before);
+        self.within_memory(outcome, |twin| *twin = after)
     }
 
     fn is_expired(&self, pair: &Pair) -> bool {

@@ -30,10 +30,19 @@ fn ops_of_level_3() -> Vec<Op<'static>> {
     vec![set(false), set(true), under(Op::Clear), under(set(true))]
 }
 
+/// Each form of level 4, alone and under rules.
+fn ops_of_level_4() -> Vec<Op<'static>> {
+    let transaction =
+        |failure| Op::Transaction { conditions: vec![], then: vec![Op::Clear], otherwise: vec![], failure };
+    let ops = [Failure::GoOnWithinLimits, Failure::UndoWithoutMemoryLimit].map(transaction);
+    ops.clone().map(|op| Op::UnderRules { rules: Index::ZERO, op: Box::new(op) }).into_iter().chain(ops).collect()
+}
+
 #[test]
 fn ops_above_the_level_are_invalid() {
-    for op in ops_of_level_2().into_iter().chain(ops_of_level_3()) {
-        let level = op.level();
+    let by_level = [(2, ops_of_level_2()), (3, ops_of_level_3()), (4, ops_of_level_4())];
+    for (level, op) in by_level.into_iter().flat_map(|(level, ops)| ops.into_iter().map(move |op| (level, op))) {
+        assert_eq!((op.level(), Op::level_of(&op.encode().unwrap())), (level, level), "{op:?}");
         let mut replica = Replica::new();
         replica.set(b"k", b"v");
         replica.store.set_level(level - 1);

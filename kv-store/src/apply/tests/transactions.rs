@@ -161,6 +161,42 @@ fn every_failure_undoes_the_transaction() {
 }
 
 #[test]
+fn the_memory_limit_is_checked_once_for_the_whole_transaction() {
+    let (grow, shrink) = (put(b"new", &[0; 100], Condition::Always), Op::Delete { keys: vec![b"old"] });
+    let shrink_a_little = put(b"old", &[0; 99], Condition::Always);
+    // With the limit far below the size of the state, and right at it.
+    for limit_bytes in [1, 3 + 100 + crate::PAIR_OVERHEAD_BYTES] {
+        for (ops, failure, keys) in [
+            (vec![shrink_a_little.clone(), grow.clone()], Failure::GoOnWithinLimits, None),
+            (vec![grow.clone(), shrink.clone()], Failure::GoOnWithinLimits, Some(1)),
+            (vec![shrink_a_little.clone(), grow.clone()], Failure::UndoWithoutMemoryLimit, Some(2)),
+        ] {
+            let mut replica = Replica::new();
+            replica.set(b"old", &[0; 100]);
+            replica.run(Op::SetMemoryLimit { bytes: Some(limit_bytes) });
+            let before = replica.store.digest();
+            let outcome = replica.run(all(ops, failure));
+            match keys {
+                None => assert_eq!((outcome, replica.store.digest()), (Outcome::OutOfMemory, before)),
+                Some(keys) => assert_eq!((outcome.is_failure(), replica.store.len()), (false, keys)),
+            }
+            assert_eq!(replica.put(b"later", b"", Condition::Always), Outcome::OutOfMemory, "the limit stays");
+        }
+    }
+}
+
+#[test]
+fn within_limits_only_a_limit_undoes_the_transaction() {
+    let mut replica = Replica::new();
+    let ops = |last| all(vec![put(b"text", b"text", Condition::Always), last], Failure::GoOnWithinLimits);
+    let too_large = Op::SetRange { key: b"text", offset: VALUE_BYTES_MAX as u64, value: b"x" };
+    assert_eq!(replica.run(ops(too_large)), Outcome::Failed { op: 1, outcome: Box::new(Outcome::TooLarge) });
+    assert!(replica.store.is_empty());
+    let outcome = replica.run(ops(Op::Increment { key: b"text", by: 1 }));
+    assert_eq!((outcome, replica.store.len()), (done(true, vec![Outcome::Done, Outcome::NotAnInteger]), 1));
+}
+
+#[test]
 fn the_limit_on_outcomes_holds_for_both_kinds_of_failure() {
     let mut replica = Replica::new();
     replica.set(b"k", &vec![0; VALUE_BYTES_MAX]);

@@ -368,7 +368,7 @@ fn a_directory_of_a_newer_release_is_refused_by_name_and_not_changed() {
     let options = kv_wal::Options::default().with_segment_bytes(64 << 10);
     let (mut log, _) = kv_wal::Log::open(fixture.path(), options).unwrap();
     let mut state = log.state().unwrap().to_vec();
-    state[4] = 4;
+    state[4] = 5;
     log.append(&[], Some(&state)).unwrap();
     log.close().unwrap();
     let files = || {
@@ -379,7 +379,7 @@ fn a_directory_of_a_newer_release_is_refused_by_name_and_not_changed() {
     let before = files();
     for options in [SMALL, DurableOptions { give_up_lost: true, ..SMALL }] {
         let error = fixture.open(options).unwrap_err();
-        assert!(matches!(error, DurableError::Version { found: 4, supported: 3, .. }), "{error}");
+        assert!(matches!(error, DurableError::Version { found: 5, supported: 4, .. }), "{error}");
         assert!(error.to_string().contains("written by a newer release"), "{error}");
         assert!(files() == before, "the files have changed");
     }
