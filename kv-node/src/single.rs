@@ -1,8 +1,8 @@
 //! A store without replication, for tests of the commands, sessions and server.
 
 use std::sync::Mutex;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -24,7 +24,7 @@ pub(crate) struct Single {
     /// The mark of its cluster; `None` while it belongs to none.
     founding_mark: Mutex<Option<[u8; 8]>>,
     /// Whether its disk is full.
-    is_short_of_disk: bool,
+    is_short_of_disk: AtomicBool,
     /// Whether it is a learner.
     is_learner: bool,
     /// Whether it follows a leader, the node with the next id.
@@ -62,7 +62,7 @@ impl Single {
             refusal: None,
             is_loading: false,
             founding_mark: Mutex::new(Some([0; 8])),
-            is_short_of_disk: false,
+            is_short_of_disk: AtomicBool::new(false),
             is_learner: false,
             is_follower: false,
             confirmations: Semaphore::new(1),
@@ -103,7 +103,7 @@ impl Single {
 
     /// A node whose disk is full.
     pub(crate) fn short_of_disk() -> Single {
-        Single { is_short_of_disk: true, ..Single::new() }
+        Single { is_short_of_disk: AtomicBool::new(true), ..Single::new() }
     }
 
     /// A learner.
@@ -119,6 +119,11 @@ impl Single {
     /// A node that confirms no write before [`confirm`](Single::confirm) is called.
     pub(crate) fn unconfirmed() -> Single {
         Single { confirmations: Semaphore::new(0), ..Single::new() }
+    }
+
+    /// From now on the disk has room only for commands that remove data.
+    pub(crate) fn fill_disk(&self) {
+        self.is_short_of_disk.store(true, Relaxed);
     }
 
     pub(crate) fn confirm(&self) {
@@ -221,7 +226,7 @@ impl Backend for Single {
     }
 
     fn is_short_of_disk(&self) -> bool {
-        self.is_short_of_disk
+        self.is_short_of_disk.load(Relaxed)
     }
 
     fn founding_mark(&self) -> Option<[u8; 8]> {

@@ -15,6 +15,8 @@ use crate::resp::Frame;
 /// start.
 pub(crate) const LEVEL_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) const LEVEL_PAUSE: Duration = Duration::from_millis(5);
+/// The feature level of the store from which a transaction says how the memory limit applies to it.
+pub(crate) const LEVEL_OF_WHOLE_UNITS: u16 = 4;
 /// The replicated clock may be so old when a reply tells the time.
 const CLOCK_AGE_MAX_MS: u64 = 5;
 
@@ -48,13 +50,23 @@ impl Node {
         levels.into_iter().map(outcome).collect()
     }
 
+    /// Whether the cluster's store has this feature level.
+    pub(crate) fn has_level(&self, needed: u16) -> bool {
+        self.level.load(Relaxed) >= needed || self.read_level() >= needed
+    }
+
+    fn read_level(&self) -> u16 {
+        let present = self.backend.level();
+        self.level.fetch_max(present, Relaxed);
+        present
+    }
+
     /// The feature level of the cluster's store, as soon as it is the needed one or a moment has
     /// passed.
     async fn wait_for_level(&self, needed: u16) -> u16 {
         let until = Instant::now() + LEVEL_TIME_MAX;
         loop {
-            let present = self.backend.level();
-            self.level.fetch_max(present, Relaxed);
+            let present = self.read_level();
             if present >= needed || Instant::now() >= until {
                 return present;
             }

@@ -9,7 +9,7 @@ use kv_store::{Condition, Deadline, Op, VALUE_BYTES_MAX};
 use super::keys::{self, Keys};
 use super::string::{KEY, READ_ONE, WRITE_ONE};
 use super::table::{Argument, Command, READ, WRITE};
-use super::{Action, CommandError, integer};
+use super::{Action, CommandError, REDIS_VALUE_BYTES_MAX, integer};
 use crate::client::Client;
 use crate::resp::{Frame, parse_integer};
 
@@ -104,8 +104,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
 ];
 
-const OFFSET_ERROR: CommandError =
-    CommandError::Other(std::borrow::Cow::Borrowed("ERR bit offset is not an integer or out of range"));
+const OFFSET_ERROR: &str = "ERR bit offset is not an integer or out of range";
 
 /// Reads the position of a bit. It must be within the longest possible value.
 pub(super) fn offset(text: &[u8]) -> Result<usize, CommandError> {
@@ -113,8 +112,11 @@ pub(super) fn offset(text: &[u8]) -> Result<usize, CommandError> {
 }
 
 pub(super) fn check_offset(offset: Option<i64>) -> Result<usize, CommandError> {
-    let offset = offset.and_then(|offset| usize::try_from(offset).ok());
-    offset.filter(|offset| offset / 8 < VALUE_BYTES_MAX).ok_or(OFFSET_ERROR)
+    match offset.and_then(|offset| usize::try_from(offset).ok()) {
+        Some(offset) if offset / 8 < VALUE_BYTES_MAX => Ok(offset),
+        Some(offset) if offset / 8 < REDIS_VALUE_BYTES_MAX => Err(CommandError::ValueLimit(OFFSET_ERROR)),
+        _ => Err(CommandError::other(OFFSET_ERROR)),
+    }
 }
 
 fn bit_of(value: &[u8], offset: usize) -> bool {

@@ -10,12 +10,12 @@
 //! ```
 
 use bytes::Bytes;
-use kv_store::{Condition, Deadline, Op, Outcome, VALUE_BYTES_MAX};
+use kv_store::{Condition, Deadline, Op, OpError, Outcome, VALUE_BYTES_MAX};
 
 use super::keys::{self, Keys};
 use super::string::{KEY, reply_to_write};
 use super::table::{Argument, Command, READ, WRITE};
-use super::{Action, CommandError, integer};
+use super::{Action, CommandError, REDIS_VALUE_BYTES_MAX, integer};
 use crate::client::Client;
 use crate::resp::Frame;
 
@@ -143,16 +143,30 @@ fn time_and_value(ttl: &[u8], is_absolute: bool, payload: &[u8]) -> Result<(Dead
     let (content, _version) = content.split_last_chunk::<2>().ok_or_else(damaged)?;
     match content.split_first() {
         Some((&STRING, string)) => {
-            let value = decode(string).ok_or(CommandError::other("ERR Bad data format"))?;
+            let value = decode(string).ok_or_else(|| match declared_bytes(string) {
+                Some(bytes) if (VALUE_BYTES_MAX + 1..=REDIS_VALUE_BYTES_MAX).contains(&bytes) => {
+                    OpError::ValueTooLong { bytes }.into()
+                }
+                _ => CommandError::other("ERR Bad data format"),
+            })?;
             Ok((deadline, value))
         }
         _ => Err(CommandError::other("ERR Bad data format: this server has only strings")),
     }
 }
 
+/// The length that an encoded string claims to have.
+fn declared_bytes(mut input: &[u8]) -> Option<usize> {
+    if let [0xc3, rest @ ..] = input {
+        input = rest;
+        take_length(&mut input)?;
+    }
+    take_length(&mut input)
+}
+
 /// Reads a string that takes all of the input.
 fn decode(mut input: &[u8]) -> Option<Vec<u8>> {
-    let input = &mut input;
+    let (input, is_allowed) = (&mut input, |bytes: &usize| *bytes <= VALUE_BYTES_MAX);
     let value = match *input.first()? {
         0xc0 => i8::from_le_bytes(take_after_first(input)?).to_string().into(),
         0xc1 => i16::from_le_bytes(take_after_first(input)?).to_string().into(),
@@ -160,10 +174,10 @@ fn decode(mut input: &[u8]) -> Option<Vec<u8>> {
         0xc3 => {
             input.split_off_first()?;
             let (compressed_bytes, bytes) = (take_length(input)?, take_length(input)?);
-            decompress(input.split_off(..compressed_bytes)?, bytes)?
+            decompress(input.split_off(..compressed_bytes)?, Some(bytes).filter(is_allowed)?)?
         }
         _ => {
-            let bytes = take_length(input)?;
+            let bytes = take_length(input).filter(is_allowed)?;
             input.split_off(..bytes)?.to_vec()
         }
     };
@@ -187,7 +201,7 @@ fn take_length(input: &mut &[u8]) -> Option<usize> {
         high @ 0x40..0x80 => u64::from(high & 0x3f) << 8 | u64::from(take_after_first::<1>(input)?[0]),
         _ => return None,
     };
-    usize::try_from(length).ok().filter(|length| *length <= VALUE_BYTES_MAX)
+    usize::try_from(length).ok()
 }
 
 /// Undoes LZF: a byte below 32 is followed by one more literal byte than it says. Any other one

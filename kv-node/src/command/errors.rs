@@ -74,6 +74,9 @@ pub(crate) enum CommandError {
     /// Above a limit of the store.
     #[error("ERR {0}")]
     Op(#[from] OpError),
+    /// A value would be longer than this server allows, although Redis allows it.
+    #[error("{0}")]
+    ValueLimit(&'static str),
     /// The text of an error that only one command has, with its code.
     #[error("{0}")]
     Other(Cow<'static, str>),
@@ -82,6 +85,25 @@ pub(crate) enum CommandError {
 impl CommandError {
     pub(super) fn other(text: impl Into<Cow<'static, str>>) -> Self {
         CommandError::Other(text.into())
+    }
+
+    /// Whether the command is valid, and a limit of the server refuses it. Unlike a mistake of the
+    /// client, that undoes the whole transaction or script.
+    pub(crate) fn is_limit(&self) -> bool {
+        match self {
+            Self::Loading | Self::NoDiskSpace | Self::NoDiskSpaceAnywhere | Self::Op(_) | Self::ValueLimit(_) => true,
+            Self::Unknown { .. }
+            | Self::UnknownSubcommand { .. }
+            | Self::Arity(_)
+            | Self::Syntax
+            | Self::NotAnInteger
+            | Self::ExpireTime(_)
+            | Self::NoSuchKeys
+            | Self::NoPassword
+            | Self::WrongPassword
+            | Self::Denied(_)
+            | Self::Other(_) => false,
+        }
     }
 
     pub(crate) fn into_frame(self) -> Frame {
@@ -98,6 +120,14 @@ impl CommandError {
             arguments.push_str(&format!("'{}' ", quote(argument, 128 - arguments.len())));
         }
         CommandError::Unknown { name: quote(&request[0], 128), arguments }
+    }
+}
+
+/// The reply to an `EXEC` that has executed nothing because of this error.
+pub(crate) fn aborted(error: Frame) -> Frame {
+    match error {
+        Frame::Error(text) => Frame::error(format!("EXECABORT Transaction discarded because of: {text}")),
+        other => other,
     }
 }
 

@@ -68,6 +68,9 @@ use crate::resp::{Frame, parse_integer};
 use crate::script::Digest;
 use crate::users::Context;
 
+/// The longest value of Redis. A command that asks for more is a mistake of the client.
+const REDIS_VALUE_BYTES_MAX: usize = 512 << 20;
+
 /// What the session has to do for a command.
 pub(crate) enum Action {
     /// Reply at once.
@@ -282,10 +285,11 @@ fn receive_locked(client: &mut Client, request: &[Bytes]) -> Action {
 
 /// Finds the command of a request, which has at least one item, and calls its handler.
 pub(crate) fn dispatch(client: &mut Client, request: &[Bytes]) -> Action {
-    run(client, request).unwrap_or_else(|error| Action::Reply(error.into_frame()))
+    try_dispatch(client, request).unwrap_or_else(|error| Action::Reply(error.into_frame()))
 }
 
-fn run(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+/// The same for callers that tell errors apart.
+pub(crate) fn try_dispatch(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     if http::is_http(&request[0]) {
         return Ok(http::refuse(client));
     }
@@ -293,7 +297,7 @@ fn run(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         Ok(command) => command,
         Err(error @ CommandError::Denied(_)) if client.transaction.is_some() && is_exec(request) => {
             (client.transaction, client.watched) = (None, Vec::new());
-            return Err(CommandError::other(format!("EXECABORT Transaction discarded because of: {error}")));
+            return Ok(Action::Reply(errors::aborted(error.into_frame())));
         }
         Err(error) => {
             client.transaction.iter_mut().for_each(|transaction| transaction.is_refused = true);

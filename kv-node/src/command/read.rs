@@ -10,7 +10,7 @@ use std::ops::Deref;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use kv_store::{KEY_BYTES_MAX, Op, Outcome, PairRef, ReadView};
+use kv_store::{Failure, KEY_BYTES_MAX, Op, Outcome, PairRef, ReadView};
 
 use super::string::reply_to_write;
 use super::table;
@@ -136,7 +136,10 @@ impl LoggedRead {
     /// The ops as one.
     pub(crate) fn op(&self) -> Bytes {
         let mut ops: Vec<Op<'_>> = self.ops().collect();
-        let op = if ops.len() == 1 { ops.remove(0) } else { super::transaction::of(Vec::new(), ops) };
+        let op = match ops.len() {
+            1 => ops.remove(0),
+            _ => Op::Transaction { conditions: Vec::new(), then: ops, otherwise: Vec::new(), failure: Failure::GoOn },
+        };
         op.encode().expect("reads of a few keys are within all limits").into()
     }
 

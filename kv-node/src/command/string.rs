@@ -5,7 +5,7 @@ use kv_store::{Op, Outcome, PutManyCondition};
 
 use super::keys::{self, Keys};
 use super::table::{Argument, Command, READ, READ_FAST, WRITE, WRITE_FAST};
-use super::{Action, CommandError, integer};
+use super::{Action, CommandError, REDIS_VALUE_BYTES_MAX, integer};
 use crate::client::Client;
 use crate::resp::Frame;
 
@@ -139,6 +139,9 @@ fn get_range(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
 
 fn set_range(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let offset = u64::try_from(integer(&request[2])?).map_err(|_| CommandError::other("ERR offset is out of range"))?;
+    if !request[3].is_empty() && offset + request[3].len() as u64 > REDIS_VALUE_BYTES_MAX as u64 {
+        return Ok(Action::Reply(reply_to_write(Outcome::TooLarge)));
+    }
     Action::write(&Op::SetRange { key: &request[1], offset, value: &request[3] }, reply_to_write)
 }
 

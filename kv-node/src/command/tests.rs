@@ -6,6 +6,7 @@ mod clients;
 mod cluster;
 mod documentation;
 mod expiry;
+mod limits;
 mod passwords;
 mod protection;
 mod recipes;

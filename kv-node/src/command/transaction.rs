@@ -4,6 +4,9 @@
 //! replicas apply at once: the watched versions are its conditions, and reads are ops like writes.
 //! If a command has no op, the [executor](crate::executor) runs the transaction instead. A
 //! transaction that only reads is a read.
+//!
+//! As in Redis, a command with a mistake fails alone. A limit of the server discards the whole
+//! transaction.
 
 use std::sync::Arc;
 
@@ -15,11 +18,12 @@ use super::keys::{self, Keys};
 use super::read::{CountedView, LoggedRead, Read, keys_of};
 use super::string::reply_to_write;
 use super::table::{self, Argument, Command};
-use super::{Action, CommandError, Item, Reply, Work, dispatch};
+use super::{Action, CommandError, Item, Reply, Work, errors, try_dispatch};
 use crate::client::Client;
 use crate::counters::Lookups;
 use crate::node::Node;
 use crate::resp::Frame;
+use crate::submit::LEVEL_OF_WHOLE_UNITS;
 
 /// Most bytes of the requests of a transaction. More could not be replicated.
 const BYTES_MAX: usize = kv_repl::COMMAND_BYTES_MAX;
@@ -152,15 +156,24 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     }
     client.is_executing = true;
     let requests = &transaction.requests;
-    let parts: Vec<Part> = requests.iter().map(|request| Part::of(client, request)).collect();
+    let part = |request: &Vec<Bytes>| match Part::of(client, request) {
+        Err(error) if !error.is_limit() || !transaction.writes() => Ok(Part::Ready(error.into_frame())),
+        part => part,
+    };
+    let parts: Result<Vec<Part>, CommandError> = requests.iter().map(part).collect();
     client.is_executing = false;
-    if parts.iter().any(|part| matches!(part, Part::Work(_))) {
+    let parts = match parts {
+        Ok(parts) => parts,
+        Err(limit) => return Ok(Action::Reply(errors::aborted(limit.into_frame()))),
+    };
+    let has_ops = parts.iter().any(|part| matches!(part, Part::Write(..)));
+    if parts.iter().any(|part| matches!(part, Part::Work(_))) || has_ops && may_be_split(&client.node) {
         let items = parts.into_iter().zip(requests).map(|(part, request)| part.into_item(client, request)).collect();
         return Ok(Action::Execute(Box::new(Work { items, watched, is_transaction: true })));
     }
     let keys_count = watched.len() + requests.iter().map(Vec::len).sum::<usize>();
     client.executed = Some(Box::new(Executed { transaction, watched: watched.clone() }));
-    if parts.iter().any(|part| matches!(part, Part::Write(..))) {
+    if has_ops {
         return write(parts, &watched, Arc::clone(&client.node));
     }
     let tells_time = parts.iter().any(|part| matches!(part, Part::Read(read, _) if read.tells_time));
@@ -171,6 +184,16 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
         Frame::Array(parts.into_iter().map(|part| part.read(view)).collect())
     });
     Ok(Action::Read(if tells_time { read.timed() } else { read }))
+}
+
+/// Whether the memory limit could refuse some ops of a transaction and let others pass, because the
+/// cluster is not upgraded yet. The executor decides for all of them at every level.
+fn may_be_split(node: &Node) -> bool {
+    let mut has_limit = false;
+    if !node.has_level(LEVEL_OF_WHOLE_UNITS) {
+        node.backend.read(&mut |view| has_limit = view.memory_limit_bytes().is_some());
+    }
+    has_limit
 }
 
 /// Whether the watched keys have the versions that they had when they were watched.
@@ -195,9 +218,9 @@ enum Part {
 
 impl Part {
     /// Handles a request.
-    fn of(client: &mut Client, request: &[Bytes]) -> Part {
+    fn of(client: &mut Client, request: &[Bytes]) -> Result<Part, CommandError> {
         let work = || Part::Work(Item::Request(request.to_vec()));
-        match dispatch(client, request) {
+        Ok(match try_dispatch(client, request)? {
             Action::Reply(frame) => Part::Ready(frame),
             Action::Write { op, reply } => Part::Write(op, reply),
             Action::Read(read) => keys_of(request).map_or_else(work, |keys| Part::Read(read, keys)),
@@ -205,7 +228,7 @@ impl Part {
             Action::Update(_) => work(),
             Action::Execute(work) => work.items.into_iter().next().map_or(Part::Ready(Frame::Null), Part::Work),
             Action::Watch | Action::Reset(_) | Action::Close(_) | Action::Abort => Part::Ready(not_allowed()),
-        }
+        })
     }
 
     /// What the executor gets of it.
@@ -259,14 +282,9 @@ fn write(parts: Vec<Part>, watched: &[(Bytes, Version)], node: Arc<Node>) -> Res
             Expected::Read(read) => ops.extend(read.ops()),
         }
     }
-    let op = of(conditions, ops).encode()?.into();
+    let failure = if node.has_level(LEVEL_OF_WHOLE_UNITS) { Failure::GoOnWithinLimits } else { Failure::GoOn };
+    let op = Op::Transaction { conditions, then: ops, otherwise: Vec::new(), failure }.encode()?.into();
     Ok(Action::Write { op, reply: Box::new(move |outcome| replies(expected, outcome, &node.counters.lookups)) })
-}
-
-/// An op that runs these if the conditions hold. As in Redis, a command that fails does not stop
-/// the others.
-pub(super) fn of<'a>(conditions: Vec<Compare<'a>>, then: Vec<Op<'a>>) -> Op<'a> {
-    Op::Transaction { conditions, then, otherwise: Vec::new(), failure: Failure::GoOn }
 }
 
 /// The condition that a key has this version.
@@ -278,6 +296,7 @@ fn replies(expected: Vec<Expected>, outcome: Outcome, lookups: &Lookups) -> Fram
     let outcomes = match outcome {
         Outcome::Transaction { held: true, outcomes } => outcomes,
         Outcome::Transaction { held: false, .. } => return Frame::NullArray,
+        limit @ (Outcome::OutOfMemory | Outcome::Failed { .. }) => return errors::aborted(reply_to_write(limit)),
         refused => return reply_to_write(refused),
     };
     let mut outcomes = outcomes.into_iter();

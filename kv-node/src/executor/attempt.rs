@@ -21,6 +21,7 @@ use kv_store::{Deadline, Index, OP_BYTES_MAX, Op, Outcome, ReadView, Store, Sum,
 
 use super::group::{Changed, Group, OPS_AS_THEY_ARE_MAX, Span};
 use crate::command::{KeyUse, version_of};
+use crate::submit::LEVEL_OF_WHOLE_UNITS;
 
 /// A task may make the state so much larger. What it has written cannot be replicated then, and it
 /// must not take all memory before it ends.
@@ -68,6 +69,8 @@ struct Trace {
     changes_count: usize,
     /// The first of them.
     ops: Vec<Bytes>,
+    /// Whether it may leave the state above the memory limit.
+    is_exempt: bool,
 }
 
 impl Attempt {
@@ -98,6 +101,7 @@ impl Attempt {
             clears: false,
             changes_count: 0,
             ops: Vec::new(),
+            is_exempt: false,
         });
     }
 
@@ -110,9 +114,35 @@ impl Attempt {
         self.ops_count
     }
 
+    /// How many ops of the task have changed something.
+    pub(super) fn changes_count(&self) -> usize {
+        self.tasks.last().map_or(0, |task| task.changes_count)
+    }
+
     /// Whether the task has written more than can be replicated.
     pub(super) fn is_too_large(&self) -> bool {
         self.state.memory_bytes() > self.memory_bytes + GROWTH_BYTES_MAX
+    }
+
+    /// The memory limit of the cluster.
+    pub(super) fn memory_limit_bytes(&self) -> Option<u64> {
+        self.base.memory_limit_bytes()
+    }
+
+    /// Sets whether the memory limit refuses single ops from now on.
+    pub(super) fn limit_each_op(&mut self, is_limited: bool) {
+        let bytes = self.memory_limit_bytes().filter(|_| is_limited);
+        if bytes != self.state.memory_limit_bytes() {
+            self.index = self.index.next();
+            self.state.apply(self.index, 0, &Op::SetMemoryLimit { bytes }.encode().expect("it has no limits"));
+        }
+    }
+
+    /// Lets the task exceed the memory limit. Returns whether its entry can say so.
+    pub(super) fn exempt(&mut self) -> bool {
+        let is_possible = self.state.level() >= LEVEL_OF_WHOLE_UNITS;
+        self.task().is_exempt |= is_possible;
+        is_possible
     }
 
     /// The present state.
@@ -228,6 +258,7 @@ impl Attempt {
             group.conditions.extend(task.conditions);
             group.everything = group.everything.or(task.everything);
             group.clears |= task.clears;
+            group.is_exempt |= task.is_exempt;
             group.changes_count += task.changes_count;
             group.ops.extend(task.ops);
         }
@@ -238,7 +269,10 @@ impl Attempt {
                 groups.entry(firsts[writer]).or_default().changed.push(changed);
             }
         }
-        (groups.into_values().collect(), Span { before: self.base, after: self.state.view() })
+        (
+            groups.into_values().collect(),
+            Span { before: self.base, after: self.state.view(), level: self.state.level() },
+        )
     }
 }
 

@@ -14,6 +14,7 @@ use kv_store::{
 };
 
 use crate::command::{unchanged, version_of};
+use crate::submit::LEVEL_OF_WHOLE_UNITS;
 
 /// Up to so many ops of a group may be replicated as they are. The values that they write must be
 /// within the limit of a transaction.
@@ -25,6 +26,8 @@ const PAIR_BYTES_MAX: usize = 32;
 pub(super) struct Span {
     pub(super) before: ReadView,
     pub(super) after: ReadView,
+    /// The feature level of the store.
+    pub(super) level: u16,
 }
 
 /// A key that may have changed.
@@ -46,6 +49,8 @@ pub(super) struct Group {
     pub(super) changed: Vec<Changed>,
     /// Whether all pairs were removed at some time.
     pub(super) clears: bool,
+    /// Whether a task may leave the state above the memory limit.
+    pub(super) is_exempt: bool,
     /// How many ops have changed something.
     pub(super) changes_count: usize,
     /// All of them, if they are few.
@@ -70,10 +75,22 @@ impl Group {
             conditions: self.compares(&span.before),
             then: self.changes(span)?,
             otherwise: Vec::new(),
-            failure: Failure::Undo,
+            failure: self.failure(span),
         };
         let op = op.encode()?;
         if op.len() > COMMAND_BYTES_MAX { Err(OpError::TooLong { bytes: op.len() }) } else { Ok(op.into()) }
+    }
+
+    /// The ops have succeeded on the copy, so under the conditions only the memory limit can refuse
+    /// them.
+    fn failure(&self, span: &Span) -> Failure {
+        if span.before.memory_limit_bytes().is_none() || span.level < LEVEL_OF_WHOLE_UNITS {
+            Failure::Undo
+        } else if self.is_exempt {
+            Failure::UndoWithoutMemoryLimit
+        } else {
+            Failure::GoOnWithinLimits
+        }
     }
 
     fn compares(&self, before: &ReadView) -> Vec<Compare<'_>> {

@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_store::{Condition, Deadline, Op, PutManyCondition};
+use kv_store::{Condition, Deadline, Op, Outcome, PutManyCondition};
 
 use super::Job;
 use super::attempt::Attempt;
+use super::unit::Unit;
 use crate::client::Client;
-use crate::command::{self, Action, CommandError, CountedView, Item, KeyUse, dispatch};
+use crate::command::{self, Action, CommandError, CountedView, Item, KeyUse, Work, errors};
 use crate::login::Login;
 use crate::node::Node;
 use crate::resp::Frame;
-use crate::script::{Engine, Host};
+use crate::script::{Call, Engine, Host};
 use crate::users::Users;
 
 const TOO_LARGE: &str = "ERR Script killed: it has written more than one change may have; nothing was written";
@@ -23,12 +24,9 @@ pub(super) struct Runner {
     engine: Engine,
 }
 
-/// A script had to be stopped. None of its writes may count, so the round starts again without it.
-pub(super) struct Stopped {
-    /// The position of the script in its job.
-    pub(super) item: usize,
-    pub(super) reply: Frame,
-}
+/// A job has met a limit, or its script was stopped. None of its writes may count, so the round
+/// starts again with this reply in its place.
+pub(super) struct Discarded(pub(super) Frame);
 
 impl Runner {
     pub(super) fn new(engine: Engine) -> Runner {
@@ -42,7 +40,7 @@ impl Runner {
         users: &Arc<Users>,
         attempt: &mut Attempt,
         job: &Job,
-    ) -> Result<Frame, Stopped> {
+    ) -> Result<Frame, Discarded> {
         let watched = &job.work.watched;
         attempt.read(watched.iter().map(|(key, _)| key));
         if !command::are_unchanged(watched, attempt.view()) {
@@ -54,38 +52,75 @@ impl Runner {
             return Ok(CommandError::NoPassword.into_frame());
         }
         client.protocol = job.protocol;
-        let mut replies = Vec::with_capacity(job.work.items.len());
-        for (position, item) in job.work.items.iter().enumerate() {
-            let reply = match item {
-                Item::Reply(reply) => Ok(Frame::Encoded(reply.clone())),
-                Item::Request(request) => match command::script_of(request) {
-                    Some(script) => match command::check_rights_to_script(&client, request) {
-                        Ok(()) => self.engine.run(&script, &mut ScriptHost { client: &mut client, attempt }),
-                        Err(error) => Ok(error.into_frame()),
-                    },
-                    None => Ok(call(&mut client, attempt, request).unwrap_or_else(command::not_allowed)),
-                },
-            };
-            replies.push(reply.map_err(|reply| Stopped { item: position, reply })?);
+        match self.run_work(&mut client, attempt, &job.work) {
+            Ok(replies) if job.work.is_transaction => Ok(Frame::Array(replies)),
+            Ok(mut replies) => Ok(replies.remove(0)),
+            Err(error) => Err(Discarded(if job.work.is_transaction { errors::aborted(error) } else { error })),
         }
-        Ok(if job.work.is_transaction { Frame::Array(replies) } else { replies.remove(0) })
+    }
+
+    /// Returns a reply for each item, or the error for which all of them are discarded.
+    fn run_work(&mut self, client: &mut Client, attempt: &mut Attempt, work: &Work) -> Result<Vec<Frame>, Frame> {
+        let mut unit = Unit::begin(attempt, work.is_transaction);
+        let mut replies = Vec::with_capacity(work.items.len());
+        for item in &work.items {
+            replies.push(match item {
+                Item::Reply(reply) => Frame::Encoded(reply.clone()),
+                Item::Request(request) => match command::script_of(request) {
+                    Some(script) => self.run_script(client, &mut unit, request, &script)?,
+                    None => match call(client, unit.attempt, request) {
+                        Ok(reply) => reply.unwrap_or_else(command::not_allowed),
+                        Err(Limit(error)) => unit.meet_limit(error)?,
+                    },
+                },
+            });
+        }
+        unit.end().map(|()| replies)
+    }
+
+    fn run_script(
+        &mut self,
+        client: &mut Client,
+        unit: &mut Unit<'_>,
+        request: &[Bytes],
+        script: &Call<'_>,
+    ) -> Result<Frame, Frame> {
+        if let Err(error) = command::check_rights_to_script(client, request) {
+            return Ok(error.into_frame());
+        }
+        unit.begin_script(script.options());
+        let mut host = ScriptHost { client, unit, limit: None };
+        let reply = self.engine.run(script, &mut host);
+        host.unit.end_script();
+        host.limit.map_or(reply, Err)
     }
 }
 
 /// Runs the commands of a script, in the name of its client.
-struct ScriptHost<'a> {
+struct ScriptHost<'a, 'b> {
     client: &'a mut Client,
-    attempt: &'a mut Attempt,
+    unit: &'a mut Unit<'b>,
+    /// The reply, if a limit has stopped the script.
+    limit: Option<Frame>,
 }
 
-impl Host for ScriptHost<'_> {
+impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, request: &[Bytes], is_read_only: bool) -> Result<Frame, &'static str> {
         let checked = command::check_in_script(request, is_read_only);
-        let reply = match checked.and_then(|()| command::check_rights_in_script(self.client, request)) {
-            Ok(()) => call(self.client, self.attempt, request).unwrap_or(Frame::error(command::NOT_IN_SCRIPT)),
-            Err(refusal) => Frame::error(refusal),
+        if let Err(refusal) = checked.and_then(|()| command::check_rights_in_script(self.client, request)) {
+            return Ok(Frame::error(refusal));
+        }
+        let reply = match call(self.client, self.unit.attempt, request) {
+            Ok(reply) => {
+                self.unit.script_has_run(request);
+                reply.unwrap_or(Frame::error(command::NOT_IN_SCRIPT))
+            }
+            Err(Limit(error)) => self.unit.meet_limit(error).map_err(|error| {
+                self.limit = Some(error);
+                "ERR Script killed: it has met a limit"
+            })?,
         };
-        if self.attempt.is_too_large() { Err(TOO_LARGE) } else { Ok(reply) }
+        if self.unit.attempt.is_too_large() { Err(TOO_LARGE) } else { Ok(reply) }
     }
 
     fn may_call(&self, request: &[Bytes]) -> bool {
@@ -93,27 +128,47 @@ impl Host for ScriptHost<'_> {
     }
 }
 
+/// A limit of the server has refused a command, with this error.
+struct Limit(Frame);
+
 /// Runs a request on the copy of the state. `None` if it cannot be run there.
-fn call(client: &mut Client, attempt: &mut Attempt, request: &[Bytes]) -> Option<Frame> {
-    match dispatch(client, request) {
-        Action::Reply(frame) => Some(frame),
-        Action::Write { op, reply } => {
+fn call(client: &mut Client, attempt: &mut Attempt, request: &[Bytes]) -> Result<Option<Frame>, Limit> {
+    let failed = |error: CommandError| match error.is_limit() {
+        true => Err(Limit(error.into_frame())),
+        false => Ok(Some(error.into_frame())),
+    };
+    Ok(match command::try_dispatch(client, request) {
+        Err(error) => return failed(error),
+        Ok(Action::Reply(frame)) => Some(frame),
+        Ok(Action::Write { op, reply }) => {
             let used = note_keys(attempt, request, &op);
-            Some(reply(attempt.apply(op, &used)))
+            Some(reply(apply(attempt, op, &used)?))
         }
-        Action::Read(read) => {
+        Ok(Action::Read(read)) => {
             note_keys(attempt, request, &[]);
             Some(read.run(&CountedView::new(attempt.view(), &client.node.counters.lookups)))
         }
-        Action::Update(update) => {
+        Ok(Action::Update(update)) => {
             let used = note_keys(attempt, request, &[]);
-            Some(update(attempt.view()).map_or_else(CommandError::into_frame, |(ops, frame)| {
-                let refused = ops.into_iter().map(|op| attempt.apply(op, &used)).find(|outcome| outcome.is_failure());
-                refused.map_or(frame, command::reply_to_write)
-            }))
+            let (ops, reply) = match update(attempt.view()) {
+                Ok(computed) => computed,
+                Err(error) => return failed(error),
+            };
+            // They were computed from this state, so only a limit can refuse them.
+            ops.into_iter().try_for_each(|op| apply(attempt, op, &used).map(drop))?;
+            Some(reply)
         }
-        Action::Later(answer) => answer.now_or_never(),
-        Action::Execute(_) | Action::Watch | Action::Reset(_) | Action::Close(_) | Action::Abort => None,
+        Ok(Action::Later(answer)) => answer.now_or_never(),
+        Ok(Action::Execute(_) | Action::Watch | Action::Reset(_) | Action::Close(_) | Action::Abort) => None,
+    })
+}
+
+fn apply(attempt: &mut Attempt, op: Bytes, used: &KeyUse) -> Result<Outcome, Limit> {
+    match attempt.apply(op, used) {
+        limit @ (Outcome::OutOfMemory | Outcome::TooLarge | Outcome::Invalid) => {
+            Err(Limit(command::reply_to_write(limit)))
+        }
+        outcome => Ok(outcome),
     }
 }
 

@@ -19,6 +19,7 @@ mod attempt;
 mod group;
 mod job;
 mod round;
+mod unit;
 mod wire;
 
 use std::sync::atomic::Ordering::Relaxed;

@@ -12,8 +12,8 @@ use tokio::runtime::Handle;
 use super::Task;
 use super::attempt::Attempt;
 use super::group::{Group, Span};
-use super::job::{Runner, Stopped};
-use crate::command::{Item, errors};
+use super::job::{Discarded, Runner};
+use crate::command::{Item, Work, errors, reply_to_write};
 use crate::node::Node;
 use crate::resp::Frame;
 use crate::script::Engine;
@@ -79,7 +79,7 @@ impl Rounds {
         };
         let users = node.users_of(&state);
         let mut attempt = Attempt::new(state, applied, node.backend.clock_ms());
-        // Without the script that had to be stopped, the next round runs the same tasks again.
+        // Without the job that was discarded, the next round runs the same tasks again.
         let Some(replies) = self.run_tasks(node, &users, &mut attempt) else { return };
         let mut tasks: Vec<Option<(Waiting, Vec<Frame>)>> =
             self.waiting.drain(..replies.len()).zip(replies).map(Some).collect();
@@ -120,8 +120,8 @@ impl Rounds {
         }
     }
 
-    /// Runs waiting tasks in their order. Returns the replies of those that were run; `None` if a
-    /// script had to be stopped.
+    /// Runs waiting tasks in their order. Returns the replies of those that were run; `None` if a job
+    /// was discarded.
     fn run_tasks(&mut self, node: &Arc<Node>, users: &Arc<Users>, attempt: &mut Attempt) -> Option<Vec<Vec<Frame>>> {
         let started = Instant::now();
         let tasks_max = if self.single_rounds > 0 { 1 } else { usize::MAX };
@@ -136,8 +136,8 @@ impl Rounds {
             for job in &mut waiting.task.jobs {
                 match self.runner.run(node, users, attempt, job) {
                     Ok(reply) => answers.push(reply),
-                    Err(Stopped { item, reply }) => {
-                        job.work.items[item] = Item::Reply(reply.to_bytes(job.protocol));
+                    Err(Discarded(reply)) => {
+                        job.work = Work { items: vec![Item::Reply(reply.to_bytes(job.protocol))], ..Work::default() };
                         return None;
                     }
                 }
@@ -191,7 +191,7 @@ async fn confirm(
         for (group, confirmation) in groups.iter().zip(&confirmations) {
             results.push(match confirmation {
                 Confirmation::Barrier => barrier.clone().map(|()| view.rules() == users && group.holds_in(view)),
-                Confirmation::Op(_) => outcomes.next().expect("one outcome for each op").map(has_held),
+                Confirmation::Op(_) => outcomes.next().expect("one outcome for each op").and_then(has_held),
                 Confirmation::None(refusal) => refusal.clone().map_or(Ok(false), Err),
             });
         }
@@ -199,10 +199,14 @@ async fn confirm(
     results
 }
 
-/// Whether the transaction was executed. If one of its ops failed although it had succeeded on the
-/// copy, the state must have changed as well: for example, it has reached its memory limit.
-fn has_held(outcome: Outcome) -> bool {
-    matches!(outcome, Outcome::Transaction { held: true, .. })
+/// Whether the transaction was executed. If it failed although it had succeeded on the copy, the
+/// state must have changed as well: for example, it has reached its memory limit.
+fn has_held(outcome: Outcome) -> Result<bool, Frame> {
+    match outcome {
+        // Before level 4 each op must fit by itself, which another round would not change.
+        Outcome::Failed { outcome, .. } if *outcome == Outcome::OutOfMemory => Err(reply_to_write(*outcome)),
+        outcome => Ok(matches!(outcome, Outcome::Transaction { held: true, .. })),
+    }
 }
 
 impl Waiting {

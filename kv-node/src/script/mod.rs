@@ -41,6 +41,7 @@ use sha1::{Digest as _, Sha1};
 use crate::hex::{hex, parse_byte};
 use crate::resp::Frame;
 use machine::Machine;
+pub(crate) use options::Options;
 pub(crate) use run::KillSwitch;
 pub(crate) use texts::Texts;
 
@@ -90,6 +91,13 @@ pub(crate) struct Call<'a> {
     pub(crate) arguments: &'a [Bytes],
     /// Whether commands that write are refused.
     pub(crate) is_read_only: bool,
+}
+
+impl Call<'_> {
+    /// The flags of the script. It has none if its first line is malformed: it will not run then.
+    pub(crate) fn options(&self) -> Options {
+        Options::take(self.text).map(|(options, _)| options).unwrap_or_default()
+    }
 }
 
 /// What a script can ask of the server.

@@ -4,14 +4,16 @@ use crate::resp::split_words;
 
 /// What the first line says of the script.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Options {
+pub(crate) struct Options {
     /// Whether there is such a line.
-    pub(super) are_given: bool,
+    pub(crate) are_given: bool,
     /// Whether the script must not write.
     pub(super) no_writes: bool,
+    /// Whether the script may exceed the memory limit.
+    pub(crate) allow_oom: bool,
 }
 
-/// The flags that a script may have. All but `no-writes` allow what is always allowed here.
+/// The flags that a script may have. The last three allow what is always allowed here.
 const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 impl Options {
@@ -27,7 +29,7 @@ impl Options {
         if engine != "#!lua" {
             return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
         }
-        let mut options = Options { are_given: true, no_writes: false };
+        let mut options = Options { are_given: true, ..Options::default() };
         for word in words {
             let flags = word.strip_prefix("flags=").ok_or_else(|| format!("ERR Unknown lua shebang option: {word}"))?;
             for flag in flags.split(',').filter(|_| !flags.is_empty()) {
@@ -35,6 +37,7 @@ impl Options {
                     return Err(format!("ERR Unexpected flag in script shebang: {flag}"));
                 }
                 options.no_writes |= flag == "no-writes";
+                options.allow_oom |= flag == "allow-oom";
             }
         }
         Ok((options, &script[end..]))

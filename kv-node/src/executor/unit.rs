@@ -1,0 +1,100 @@
+//! Keeps a transaction or script whole or absent at the limits of the server.
+//!
+//! A command that a limit refuses discards the unit. The exception is a script that has written
+//! nothing yet: it gets the error, and may catch it.
+//!
+//! The memory limit is checked once, at the end: the unit is discarded if the state has grown and
+//! is above the limit. The flags of a script change that, as in Redis:
+//!
+//! | first line | first write | memory limit |
+//! |---|---|---|
+//! | `allow-oom` | | does not apply |
+//! | other flags | | at the end |
+//! | none | can add data (`denyoom`) | that write must fit, and the whole script at the end |
+//! | none | cannot, like `DEL` | does not apply, so that a full queue can be drained |
+
+use bytes::Bytes;
+use kv_store::Outcome;
+
+use super::attempt::Attempt;
+use crate::command::{self, reply_to_write};
+use crate::resp::Frame;
+use crate::script::Options;
+
+/// The requests of one job, while they run.
+pub(super) struct Unit<'a> {
+    pub(super) attempt: &'a mut Attempt,
+    is_transaction: bool,
+    /// The changes of the task before this unit.
+    changes_before: usize,
+    /// The size that the state may have at the end.
+    memory_bytes_max: u64,
+    script: Script,
+}
+
+/// How the memory limit applies to the running script.
+#[derive(Clone, Copy)]
+enum Script {
+    /// Its growth counts, or no script runs.
+    Counted,
+    /// Its first write decides.
+    Undecided,
+    /// It does not apply since the state had this size.
+    Exempt { memory_bytes: u64 },
+}
+
+impl<'a> Unit<'a> {
+    pub(super) fn begin(attempt: &'a mut Attempt, is_transaction: bool) -> Self {
+        attempt.limit_each_op(!is_transaction);
+        let memory_bytes_max = attempt.memory_limit_bytes().unwrap_or(u64::MAX).max(attempt.view().memory_bytes());
+        let changes_before = attempt.changes_count();
+        Unit { attempt, is_transaction, changes_before, memory_bytes_max, script: Script::Counted }
+    }
+
+    pub(super) fn begin_script(&mut self, options: Options) {
+        if options.are_given {
+            self.decide(options.allow_oom);
+        } else if self.attempt.memory_limit_bytes().is_some() {
+            self.script = Script::Undecided;
+        }
+    }
+
+    /// The script has sent this request, and no limit has refused it.
+    pub(super) fn script_has_run(&mut self, request: &[Bytes]) {
+        if let Script::Undecided = self.script
+            && let Ok(command) = command::resolve(request)
+            && command.has_flag("write")
+        {
+            self.decide(!command.has_flag("denyoom"));
+        }
+    }
+
+    fn decide(&mut self, is_exempt: bool) {
+        self.attempt.limit_each_op(false);
+        self.script = match is_exempt && self.attempt.exempt() {
+            true => Script::Exempt { memory_bytes: self.attempt.view().memory_bytes() },
+            false => Script::Counted,
+        };
+    }
+
+    pub(super) fn end_script(&mut self) {
+        if let Script::Exempt { memory_bytes } = std::mem::replace(&mut self.script, Script::Counted) {
+            let growth_bytes = self.attempt.view().memory_bytes().saturating_sub(memory_bytes);
+            self.memory_bytes_max = self.memory_bytes_max.saturating_add(growth_bytes);
+        }
+    }
+
+    /// A limit has refused a command with this error. Returns it as the reply to that command, or
+    /// as the error for which the unit is discarded.
+    pub(super) fn meet_limit(&self, error: Frame) -> Result<Frame, Frame> {
+        if self.is_transaction || self.attempt.changes_count() > self.changes_before { Err(error) } else { Ok(error) }
+    }
+
+    /// An error if the unit does not fit into the memory limit.
+    pub(super) fn end(self) -> Result<(), Frame> {
+        match self.attempt.view().memory_bytes() <= self.memory_bytes_max {
+            true => Ok(()),
+            false => Err(reply_to_write(Outcome::OutOfMemory)),
+        }
+    }
+}
