@@ -110,6 +110,7 @@ tests:
       - { series: 'kv_clients_max{job="kv", instance="a"}', values: 10000x60 }
       - { series: 'kv_clock_ahead_seconds{job="kv", instance="c"}', values: 0x10 -7.25x50 }
       - { series: 'kv_archive_behind{job="kv", instance="a"}', values: 0x10 1x50 }
+      - { series: 'kv_archive_problem{job="kv", instance="a"}', values: 0x10 1x50 }
       - { series: 'kv_entries_repaired_total{job="kv", instance="a"}', values: 0x10 3x50 }
       - { series: 'kv_scrub_flaws_total{job="kv", instance="a"}', values: 0x10 1x50 }
     promql_expr_test:
@@ -118,6 +119,7 @@ tests:
         eval_time: 25m
         exp_samples:
           - { labels: '{alertname="KvArchiveBehind"}', value: 1 }
+          - { labels: '{alertname="KvArchiveProblem"}', value: 1 }
           - { labels: '{alertname="KvClientsNearLimit"}', value: 1 }
           - { labels: '{alertname="KvClockWrong"}', value: 1 }
           - { labels: '{alertname="KvDiskDamaged"}', value: 1 }

@@ -123,6 +123,15 @@ groups:
           summary: "The archive of {{ $labels.job }} lacks writes"
           description: They would be lost together with the cluster. kv-node status says why it cannot be written.
 
+      - alert: KvArchiveProblem
+        expr: kv_archive_problem == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has a problem with the archive"
+          description: Uploads, copies or retention fail, or objects were removed. kv-node status shows the cause.
+
       - alert: KvLogRepaired
         expr: increase(kv_entries_repaired_total[1h]) > 0
         labels:

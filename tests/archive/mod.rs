@@ -1,10 +1,13 @@
 //! The archive of a cluster, from which it is restored to any index or time.
 
+mod bucket;
 mod copies;
 mod damage;
 mod keep;
 mod server;
+mod shutdown;
 mod slow;
+mod status;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,6 +25,33 @@ fn command(arguments: &[&str], variables: &[(String, String)]) -> Command {
     let mut command = Command::new(kv_node());
     command.args(arguments).envs(variables.iter().cloned());
     command
+}
+
+/// A cluster that is not started yet, with these arguments and variables for each node.
+fn prepare(arguments: &[&str], variables: &[(String, String)]) -> Cluster {
+    let arguments = arguments.iter().map(|word| (*word).to_owned()).collect();
+    Cluster::prepare(Setup { arguments, variables: variables.to_vec(), ..Setup::default() })
+}
+
+/// A running cluster of one node.
+fn start_one(arguments: &[&str], variables: &[(String, String)]) -> Cluster {
+    let mut cluster = prepare(arguments, variables);
+    let port = cluster.address(1).rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+    let mut arguments = cluster.arguments(1).to_vec();
+    let peers = arguments.iter().position(|word| word == "--peers").expect("it is there") + 1;
+    arguments[peers] = arguments[peers].split(',').next().expect("node 1").to_owned();
+    cluster.use_arguments(1, port, &arguments.iter().map(String::as_str).collect::<Vec<_>>());
+    cluster.run(1);
+    cluster.leader_among(&[1]);
+    cluster
+}
+
+/// Waits until the status of the archive on a node satisfies a condition, and returns it.
+fn status_when(cluster: &Cluster, id: usize, what: &str, is_reached: impl Fn(&Value) -> bool) -> Value {
+    eventually(what, || {
+        let status = cluster.ask(id).map_or(Value::Null, |mut status| status["archive"].take());
+        if !status.is_null() && is_reached(&status) { Ok(status) } else { Err(status) }
+    })
 }
 
 /// Runs `kv-node`, which must succeed, and returns the JSON that it prints.

@@ -27,5 +27,6 @@ fn seconds(time: &str) -> u64 {
     time.trim_end_matches('s').parse().unwrap_or_else(|error| panic!("{time}: {error}"))
 }
 
-/// The longest stop: 5 seconds for requests, 4 to hand leadership over, 10 for a disk that hangs.
-const STOP_SECONDS: u64 = 5 + 4 + 10;
+/// The longest stop: 5 seconds for requests, 4 to hand leadership over, 10 for a disk that hangs,
+/// 10 for the archive.
+const STOP_SECONDS: u64 = 5 + 4 + 10 + 10;

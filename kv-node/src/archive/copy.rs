@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::format::{Copy, Part};
 use super::names::{CopyName, HistoryId, Object};
-use super::place::Place;
+use super::place::{Place, is_transient};
 use super::writer::{WriteError, read};
 
 /// Size of all parts but the last. One of them is in memory at a time.
@@ -99,7 +99,7 @@ async fn send_parts(
             let part = next_part(&mut backup);
             (backup, part)
         });
-        let (rest, part) = made.await.map_err(|panic| WriteError::Stopped(panic.to_string()))?;
+        let (rest, part) = made.await?;
         backup = rest;
         if part.is_empty() {
             break;
@@ -151,7 +151,9 @@ async fn put(place: &Place, name: &str, object: Bytes) -> Result<(), WriteError>
     let mut attempt = 1;
     loop {
         match place.put(name, object.clone()).await {
-            Err(_) if attempt < ATTEMPTS_MAX => sleep(Duration::from_secs(1 << attempt)).await,
+            Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => {
+                sleep(Duration::from_secs(1 << attempt)).await
+            }
             sent => return Ok(sent?),
         }
         attempt += 1;

@@ -8,7 +8,9 @@
 //! | `catalog` | what can be restored, from the names |
 //! | `turns` | which node writes |
 //! | `writer`, `copy` | entries and copies of the state, on their way to the archive |
-//! | `retention` | removes what is too old |
+//! | `survey` | where the archive ends, and whether its newest state can be restored |
+//! | `upkeep`, `retention` | checks the archive at intervals; removes what is too old |
+//! | `shutdown` | the last entries of a node that stops |
 //! | `target`, `reader` | from an archive to a state |
 //!
 //! The archive has no secrets of the cluster: not the key of the state hash, nor the first entry,
@@ -23,11 +25,14 @@ mod names;
 mod place;
 mod reader;
 mod retention;
+mod shutdown;
+mod survey;
 mod target;
 mod turns;
+mod upkeep;
 mod writer;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,17 +41,19 @@ use kv_store::{Index, Store};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
 pub(crate) use catalog::{History, Point, Span};
 pub(crate) use names::HistoryId;
-pub(crate) use place::{Address, PlaceError};
+pub(crate) use place::{Address, Place, PlaceError};
 pub(crate) use reader::{ReadError, Reader, Seen, summarize};
+pub(crate) use shutdown::Archiving;
 pub(crate) use target::Target;
 use turns::{Answer, Position, REPORT_PAUSE};
 pub(crate) use turns::{Report, Turns};
+use writer::WriteError;
 
 use crate::backend::Backend;
 
@@ -58,6 +65,8 @@ const INTERVALS_BEHIND: u32 = 6;
 const BEHIND_MIN: Duration = Duration::from_secs(10);
 /// How many applied positions are remembered, to tell how old the missing entries are.
 const SEEN_MAX: usize = 10_000;
+/// The pause between reports and between uploads while the node shuts down.
+const HURRIED_PAUSE: Duration = Duration::from_millis(50);
 
 /// How a node keeps an archive.
 #[derive(Clone, Debug)]
@@ -77,18 +86,36 @@ pub(crate) struct Archive {
     pub(crate) options: ArchiveOptions,
     progress: Mutex<Progress>,
     is_my_turn: watch::Sender<bool>,
+    is_stopping: watch::Sender<bool>,
+}
+
+/// What can be wrong with an archive. Each problem begins and ends on its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Problem {
+    /// This node cannot upload entries. The other problems concern the present writer only.
+    Upload,
+    /// Objects that the newest state needs were removed.
+    Loss,
+    Copy,
+    Check,
+    Retention,
 }
 
 #[derive(Debug)]
 struct Progress {
     archived: Position,
+    /// Whether this node has checked that position in its present turn.
+    is_verified: bool,
     /// When the leader last answered.
     answered: Instant,
+    /// Whether the archive could be restored according to that answer.
+    leader_has_copy: bool,
     /// When this node had applied which entry, for entries that the archive may lack.
     seen: VecDeque<(Index, Instant)>,
     is_behind: bool,
-    /// Why this node could not write, and until when it does not try again.
-    problem: Option<(String, Instant)>,
+    problems: BTreeMap<Problem, String>,
+    /// Until when this node leaves the turn to others, because it could not upload.
+    resting_until: Option<Instant>,
     failures_total: u64,
 }
 
@@ -111,7 +138,7 @@ pub struct ArchiveStatus {
     /// Whether this is much longer than it should take.
     #[serde(default)]
     pub behind: bool,
-    /// Why this node cannot write it.
+    /// What is wrong at present: failed uploads, copies, checks or retention, or missing objects.
     #[serde(default)]
     pub problem: Option<String>,
 }
@@ -120,23 +147,27 @@ impl Archive {
     pub(crate) fn new(options: ArchiveOptions) -> Archive {
         let progress = Progress {
             archived: Position::default(),
+            is_verified: false,
             answered: Instant::now(),
+            leader_has_copy: false,
             seen: VecDeque::new(),
             is_behind: false,
-            problem: None,
+            problems: BTreeMap::new(),
+            resting_until: None,
             failures_total: 0,
         };
-        Archive { options, progress: Mutex::new(progress), is_my_turn: watch::Sender::new(false) }
+        let (is_my_turn, is_stopping) = (watch::Sender::new(false), watch::Sender::new(false));
+        Archive { options, progress: Mutex::new(progress), is_my_turn, is_stopping }
     }
 
-    /// Begins to write the archive whenever it is this node's turn. Dropping the tasks ends it.
-    pub(crate) fn start(self: &Arc<Archive>, replica: &Replica<Store>, turns: Arc<Turns>) -> JoinSet<()> {
+    /// Begins to write the archive whenever it is this node's turn.
+    pub(crate) fn start(self: &Arc<Archive>, replica: &Replica<Store>, turns: Arc<Turns>) -> Archiving {
         // Until the leader says how far the archive is, it may lack everything.
         replica.keep_entries_after(Some(Index::ZERO));
         let mut tasks = JoinSet::new();
         tasks.spawn(report(self.clone(), replica.clone(), turns));
         tasks.spawn(writer::run(self.clone(), replica.clone()));
-        tasks
+        Archiving { archive: self.clone(), replica: replica.clone(), tasks }
     }
 
     pub(crate) fn status(&self) -> ArchiveStatus {
@@ -146,33 +177,71 @@ impl Archive {
             last: if progress.archived.is_restorable { progress.archived.last.get() } else { 0 },
             lag_s: progress.lag().as_secs(),
             behind: progress.is_behind,
-            problem: progress.problem.as_ref().map(|(problem, _)| problem.clone()),
+            problem: progress.problem(),
         }
     }
 
-    /// How often this node could not write.
+    /// How often this node has met a problem with the archive.
     pub(crate) fn failures_total(&self) -> u64 {
         self.progress.lock().failures_total
     }
 
+    /// Opens the archive anew: credentials may have changed.
+    async fn open(&self) -> Result<Place, WriteError> {
+        let address = self.options.address.clone();
+        Ok(spawn_blocking(move || address.open(true)).await??)
+    }
+
     /// Notes how far the archive is. Not necessarily further than before: it may have lost a copy.
     fn advance(&self, archived: Position) {
-        self.progress.lock().archived = archived;
+        let mut progress = self.progress.lock();
+        (progress.archived, progress.is_verified) = (archived, true);
+        if archived.is_restorable {
+            progress.problems.remove(&Problem::Loss);
+        }
     }
 
-    /// Notes why this node cannot write, and that it does not try again before this time is over.
-    fn fail(&self, problem: String, pause: Duration) {
+    fn fail(&self, problem: Problem, text: String) {
         let mut progress = self.progress.lock();
         progress.failures_total += 1;
-        progress.problem = Some((problem, Instant::now() + pause));
+        // A copy may end after the turn in which it began. The next writer has taken over by then.
+        if problem == Problem::Upload || *self.is_my_turn.borrow() {
+            progress.problems.insert(problem, text);
+        }
     }
 
-    fn succeed(&self) {
-        self.progress.lock().problem = None;
+    fn clear(&self, problem: Problem) {
+        self.progress.lock().problems.remove(&problem);
+    }
+
+    /// Leaves the turn to other nodes for this long.
+    fn rest(&self, pause: Duration) {
+        self.progress.lock().resting_until = Some(Instant::now() + pause);
     }
 
     fn can_try(&self) -> bool {
-        self.progress.lock().problem.as_ref().is_none_or(|(_, until)| Instant::now() >= *until)
+        self.progress.lock().resting_until.is_none_or(|until| Instant::now() >= until)
+    }
+
+    /// Whether the archive has no copy as far as the leader knows, and nothing keeps it from
+    /// getting one.
+    fn expects_copy(&self) -> bool {
+        let progress = self.progress.lock();
+        !progress.leader_has_copy && !progress.problems.contains_key(&Problem::Upload)
+    }
+
+    /// Sleeps this long, but only briefly once the node shuts down.
+    async fn pause(&self, pause: Duration) {
+        let mut is_stopping = self.is_stopping.subscribe();
+        let hurried = async {
+            // `self` has the sender, so this cannot fail.
+            drop(is_stopping.wait_for(|is| *is).await);
+            sleep(HURRIED_PAUSE).await;
+        };
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = hurried => {}
+        }
     }
 
     /// Notes what the leader has answered, if it has, and the last entry that this node has
@@ -181,16 +250,20 @@ impl Archive {
         let mut progress = self.progress.lock();
         let is_my_turn = match answer {
             Some(answer) => {
-                progress.answered = now;
+                (progress.answered, progress.leader_has_copy) = (now, answer.archived.is_restorable);
                 // The node that writes knows better than the leader.
-                if !*self.is_my_turn.borrow() {
-                    progress.archived = progress.archived.max(answer.archived);
+                if !progress.is_verified && (answer.is_verified || answer.archived > progress.archived) {
+                    progress.archived = answer.archived;
                 }
                 answer.is_your_turn
             }
             None => *self.is_my_turn.borrow() && now.duration_since(progress.answered) < TURN_TIME_MAX,
         };
         self.is_my_turn.send_if_modified(|is| std::mem::replace(is, is_my_turn) != is_my_turn);
+        if !is_my_turn {
+            progress.is_verified = false;
+            progress.problems.retain(|problem, _| *problem == Problem::Upload);
+        }
         progress.see(applied, now);
         let behind = (self.options.interval * INTERVALS_BEHIND).max(BEHIND_MIN);
         let (lag, archived) = (progress.lag_at(now), progress.archived);
@@ -199,7 +272,7 @@ impl Archive {
                 lag_s = lag.as_secs(),
                 archived = archived.last.get(),
                 applied = applied.get(),
-                problem = progress.problem.as_ref().map(|(problem, _)| problem.as_str()),
+                problem = progress.problem(),
                 "the archive is behind: what it lacks would be lost together with the cluster"
             ),
             (true, false) => info!(archived = archived.last.get(), "the archive is up to date again"),
@@ -210,6 +283,11 @@ impl Archive {
 }
 
 impl Progress {
+    fn problem(&self) -> Option<String> {
+        let texts: Vec<&str> = self.problems.values().map(String::as_str).collect();
+        (!texts.is_empty()).then(|| texts.join("; "))
+    }
+
     /// Notes that this node has applied this entry.
     fn see(&mut self, applied: Index, now: Instant) {
         let archived = if self.archived.is_restorable { self.archived.last } else { Index::ZERO };
@@ -230,25 +308,32 @@ impl Progress {
     }
 }
 
+/// Whether the data of this node is fit for the archive.
+fn is_able(replica: &Replica<Store>) -> bool {
+    !matches!(
+        replica.obstacle(),
+        Some(Obstacle::Diverged | Obstacle::Removed | Obstacle::OlderCopy | Obstacle::NoData | Obstacle::NotFounded)
+    )
+}
+
 /// Asks the leader whose turn it is, and keeps in the log what the archive lacks.
 async fn report(archive: Arc<Archive>, replica: Replica<Store>, turns: Arc<Turns>) {
     loop {
-        let (summary, archived) = (replica.summary(), archive.progress.lock().archived);
+        let (archived, is_verified) = {
+            let progress = archive.progress.lock();
+            (progress.archived, progress.is_verified)
+        };
+        let summary = replica.summary();
         let is_leader = summary.role == Role::Leader;
         let status = replica.status();
-        let is_able = !matches!(
-            replica.obstacle(),
-            Some(
-                Obstacle::Diverged | Obstacle::Removed | Obstacle::OlderCopy | Obstacle::NoData | Obstacle::NotFounded
-            )
-        );
         let report = Report {
             id: status.me.id.get(),
-            can_write: is_able && archive.can_try(),
+            can_write: is_able(&replica) && archive.can_try(),
             is_leader,
             applied: summary.applied,
             first_kept: replica.first_kept_entry(),
             archived,
+            is_verified,
         };
         let answer = if is_leader {
             Some(turns.answer(report, status.configuration.all_voters().count() > 1, Instant::now()))
@@ -259,7 +344,7 @@ async fn report(archive: Arc<Archive>, replica: Replica<Store>, turns: Arc<Turns
         };
         archive.hear(answer, summary.applied, Instant::now());
         replica.keep_entries_after(Some(archive.progress.lock().archived.last));
-        sleep(REPORT_PAUSE).await;
+        archive.pause(REPORT_PAUSE).await;
     }
 }
 
@@ -284,7 +369,7 @@ mod tests {
     }
 
     fn archived(last: u64, is_restorable: bool) -> Option<Answer> {
-        Some(Answer { is_your_turn: false, archived: Position { last: Index::new(last), is_restorable } })
+        Some(Answer { archived: Position { last: Index::new(last), is_restorable }, ..Answer::default() })
     }
 
     #[test]
@@ -309,7 +394,7 @@ mod tests {
     #[test]
     fn a_turn_ends_without_a_leader() {
         let (archive, start) = (archive(), Instant::now());
-        let turn = Answer { is_your_turn: true, archived: Position::default() };
+        let turn = Answer { is_your_turn: true, ..Answer::default() };
         for (seconds, answer, expected) in
             [(0, Some(turn), true), (9, None, true), (10, None, false), (11, None, false)]
         {
@@ -319,14 +404,37 @@ mod tests {
     }
 
     #[test]
+    fn a_node_believes_a_lower_position_only_if_it_is_verified() {
+        let archive = archive();
+        for (last, is_verified, expected) in [(9, false, 9), (5, false, 9), (5, true, 5)] {
+            let answer = archived(last, true).map(|answer| Answer { is_verified, ..answer });
+            archive.hear(answer, Index::new(9), Instant::now());
+            assert_eq!(archive.status().last, expected);
+        }
+    }
+
+    #[test]
+    fn each_problem_is_shown_until_it_ends() {
+        let archive = archive();
+        archive.hear(Some(Answer { is_your_turn: true, ..Answer::default() }), Index::ZERO, Instant::now());
+        for (problem, text) in [(Problem::Retention, "locked"), (Problem::Upload, "full"), (Problem::Loss, "gone")] {
+            archive.fail(problem, text.to_owned());
+        }
+        assert_eq!((archive.status().problem.as_deref(), archive.failures_total()), (Some("full; gone; locked"), 3));
+        archive.advance(Position { last: Index::new(1), is_restorable: true });
+        assert_eq!(archive.status().problem.as_deref(), Some("full; locked"));
+        archive.hear(Some(Answer::default()), Index::ZERO, Instant::now());
+        assert_eq!(archive.status().problem.as_deref(), Some("full"), "retention is up to the next writer");
+        archive.clear(Problem::Upload);
+        assert_eq!(archive.status().problem, None);
+    }
+
+    #[test]
     fn a_failure_waits_before_the_next_attempt() {
         let archive = archive();
-        archive.fail("no room".to_owned(), Duration::from_secs(3600));
+        archive.rest(Duration::from_secs(3600));
         assert!(!archive.can_try());
-        assert_eq!((archive.status().problem.as_deref(), archive.failures_total()), (Some("no room"), 1));
-        archive.fail("no room".to_owned(), Duration::ZERO);
+        archive.rest(Duration::ZERO);
         assert!(archive.can_try());
-        archive.succeed();
-        assert_eq!(archive.status().problem, None);
     }
 }

@@ -20,6 +20,9 @@ use crate::hex::{hex, parse_hash};
 
 /// The object that makes a copy whole.
 const WHOLE: &str = "whole";
+/// The folders of a history.
+pub(super) const ENTRIES: &str = "entries";
+pub(super) const COPIES: &str = "copies";
 
 /// A sequence of entries without a contradiction. A cluster begins another one when its data was
 /// set back to an older copy.
@@ -65,6 +68,16 @@ impl HistoryId {
     }
 }
 
+impl CopyName {
+    /// Reads the name of a copy's folder.
+    pub(super) fn parse(folder: &str) -> Option<CopyName> {
+        match Object::parse(&format!("{COPIES}/{folder}/{WHOLE}"))? {
+            Object::Whole(copy) => Some(copy),
+            _ => None,
+        }
+    }
+}
+
 impl Object {
     /// Reads the rest of a name. `None` if the object does not belong to an archive: such objects
     /// are left alone.
@@ -74,12 +87,12 @@ impl Object {
         let mut fields = name.split('-');
         let mut number = |radix| u64::from_str_radix(fields.next()?, radix).ok();
         let object = match (kind, file) {
-            ("entries", None) => {
+            (ENTRIES, None) => {
                 let (first, last, term) = (Index::new(number(10)?), Index::new(number(10)?), Term::new(number(10)?));
                 let (clock_ms, hash) = (number(10)?, number(16)?);
                 Object::Piece(PieceName { first, last: EntryId::new(term, last), clock_ms, hash })
             }
-            ("copies", Some(file)) => {
+            (COPIES, Some(file)) => {
                 let (index, term) = (Index::new(number(10)?), Term::new(number(10)?));
                 let (clock_ms, run) = (number(10)?, number(16)?);
                 let copy = CopyName { last: EntryId::new(term, index), clock_ms, run };
@@ -101,7 +114,7 @@ impl fmt::Display for HistoryId {
 impl fmt::Display for CopyName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let CopyName { last: EntryId { index, term }, clock_ms, run } = self;
-        write!(f, "copies/{:020}-{:010}-{clock_ms:015}-{run:016x}", index.get(), term.get())
+        write!(f, "{COPIES}/{:020}-{:010}-{clock_ms:015}-{run:016x}", index.get(), term.get())
     }
 }
 
@@ -110,7 +123,7 @@ impl fmt::Display for Object {
         match self {
             Object::Piece(PieceName { first, last: EntryId { index, term }, clock_ms, hash }) => {
                 let (first, last, term) = (first.get(), index.get(), term.get());
-                write!(f, "entries/{first:020}-{last:020}-{term:010}-{clock_ms:015}-{hash:016x}")
+                write!(f, "{ENTRIES}/{first:020}-{last:020}-{term:010}-{clock_ms:015}-{hash:016x}")
             }
             Object::Part(copy, number) => write!(f, "{copy}/{number:06}"),
             Object::Whole(copy) => write!(f, "{copy}/{WHOLE}"),

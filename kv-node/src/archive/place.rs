@@ -1,5 +1,6 @@
 //! Where an archive is: a directory, or a bucket of S3 or of a server that speaks its protocol.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::DirBuilder;
 use std::io::ErrorKind;
@@ -47,6 +48,8 @@ pub(crate) enum PlaceError {
     NoS3,
 }
 
+/// The folder for objects that test whether the archive can be written.
+const PROBES: &str = "probes";
 /// Most characters of an error that a server has sent.
 const REASON_CHARACTERS_MAX: usize = 400;
 
@@ -60,6 +63,11 @@ pub(super) fn reason(error: &object_store::Error) -> String {
     };
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     line.chars().take(REASON_CHARACTERS_MAX).collect()
+}
+
+/// Whether the same request may succeed a moment later.
+pub(super) fn is_transient(error: &object_store::Error) -> bool {
+    matches!(error, object_store::Error::Generic { .. } | object_store::Error::NotFound { .. })
 }
 
 impl Address {
@@ -165,9 +173,32 @@ impl Place {
     /// The names of all objects that begin with these parts.
     pub(crate) async fn list(&self, parts: &str) -> Result<Vec<String>, object_store::Error> {
         let under = self.path(parts);
-        let skipped = self.prefix.as_ref().len();
-        let name = |path: Path| path.as_ref()[skipped..].trim_start_matches('/').to_owned();
-        self.store.list(Some(&under)).map_ok(|object| name(object.location)).try_collect().await
+        self.store.list(Some(&under)).map_ok(|object| self.name(&object.location)).try_collect().await
+    }
+
+    /// The names of the objects in a folder whose last part sorts after `after`.
+    pub(super) async fn list_after(&self, folder: &str, after: &str) -> Result<Vec<String>, object_store::Error> {
+        let (under, offset) = (self.path(folder), self.path(&format!("{folder}/{after}")));
+        let objects = self.store.list_with_offset(Some(&under), &offset);
+        objects.map_ok(|object| self.name(&object.location)).try_collect().await
+    }
+
+    /// What is directly in a folder, without the folder's name.
+    pub(super) async fn children(&self, folder: &str) -> Result<BTreeSet<String>, object_store::Error> {
+        let under = self.path(folder);
+        let listed = self.store.list_with_delimiter(Some(&under)).await?;
+        let paths = listed.common_prefixes.iter().chain(listed.objects.iter().map(|object| &object.location));
+        Ok(paths.filter_map(|path| Some(path.prefix_match(&under)?.next()?.as_ref().to_owned())).collect())
+    }
+
+    fn name(&self, path: &Path) -> String {
+        path.as_ref()[self.prefix.as_ref().len()..].trim_start_matches('/').to_owned()
+    }
+
+    /// Writes a small object that belongs to no cluster, and returns its name.
+    pub(crate) async fn put_probe(&self) -> Result<String, object_store::Error> {
+        let name = format!("{PROBES}/{:016x}", fastrand::u64(..));
+        self.put(&name, Bytes::from(name.clone())).await.map(|()| name)
     }
 
     /// Removes objects, if they are there. Servers take many names at a time.

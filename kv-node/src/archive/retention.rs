@@ -11,32 +11,21 @@
 
 use std::collections::BTreeMap;
 
-use tracing::{info, warn};
-
-use super::format::Copy;
+use super::History;
 use super::names::{CopyName, HistoryId, Object};
 use super::place::Place;
-use super::{History, PlaceError};
+use super::survey::is_complete;
+use super::writer::WriteError;
 use crate::hex::hex;
 
-/// Removes what only states before `oldest_ms` need. Another attempt follows the next copy, so an
-/// error is only logged.
-pub(super) async fn clean(place: Place, current: HistoryId, oldest_ms: u64) {
-    match remove(&place, current, oldest_ms).await {
-        Ok(0) => {}
-        Ok(removed) => info!(removed, "removed old objects from the archive"),
-        Err(error) => warn!(%error, "old objects stay in the archive, because they could not be removed"),
-    }
-}
-
-async fn remove(place: &Place, current: HistoryId, oldest_ms: u64) -> Result<usize, PlaceError> {
+/// Removes what only states before `oldest_ms` need. Returns the number of removed objects.
+pub(super) async fn clean(place: Place, current: HistoryId, oldest_ms: u64) -> Result<usize, WriteError> {
     let names = place.list(&hex(&current.cluster)).await?;
     let histories = History::of_names(names.iter().map(String::as_str));
     let Some(history) = histories.get(&current) else { return Ok(0) };
     let Some(base) = base(history, oldest_ms) else { return Ok(0) };
-    if !is_complete(place, current, history, base).await? {
-        warn!(copy = %base, "a copy in the archive lacks parts: nothing is removed");
-        return Ok(0);
+    if !is_complete(&place, current, base).await? {
+        return Err(WriteError::Incomplete(place.full_name(&format!("{current}/{base}"))));
     }
     // First what makes copies whole: if this is interrupted, no copy seems whole that is not.
     let (wholes, rest): (Vec<_>, Vec<_>) =
@@ -51,13 +40,6 @@ async fn remove(place: &Place, current: HistoryId, oldest_ms: u64) -> Result<usi
 /// The copy from which the oldest kept state is restored.
 fn base(history: &History, oldest_ms: u64) -> Option<CopyName> {
     history.copies.iter().rfind(|copy| copy.clock_ms <= oldest_ms).copied()
-}
-
-/// Whether all parts of a copy are there.
-async fn is_complete(place: &Place, id: HistoryId, history: &History, copy: CopyName) -> Result<bool, PlaceError> {
-    let whole = Copy::decode(place.get(&format!("{id}/{}", Object::Whole(copy))).await?);
-    let present = history.parts.iter().filter(|(of, object)| *of == copy && matches!(object, Object::Part(..))).count();
-    Ok(whole.is_ok_and(|whole| whole.parts.len() == present))
 }
 
 /// What is not needed if `base` is the first copy that is.

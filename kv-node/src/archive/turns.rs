@@ -5,9 +5,14 @@
 //! logs. A node that does not report any more loses its turn. For a moment two nodes may write:
 //! that does no harm, because objects are never replaced.
 //!
+//! The position that the writer has found in the archive is *verified*. It replaces what other
+//! nodes remember, even if it is lower: objects may have been removed. Release 18e0686 neither
+//! sends nor reads the two `verified` fields.
+//!
 //! ```text
-//! report := 97:u8  id:u64  flags:u8 (1: can write, 2: leads)  applied:u64  first kept:u64  position
-//! answer := 1:u8   is its turn:u8  position
+//! report := 97:u8  id:u64  flags:u8  applied:u64  first kept:u64  position
+//! flags  := 1: can write, 2: leads, 4: verified
+//! answer := 1:u8   is its turn:u8  position  verified:u8
 //! position := last:u64  is restorable:u8
 //! ```
 //!
@@ -50,12 +55,16 @@ pub(crate) struct Report {
     pub(crate) first_kept: Index,
     /// How far the archive is, as far as it knows.
     pub(crate) archived: Position,
+    /// Whether it has checked that position in its present turn.
+    pub(crate) is_verified: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) is_your_turn: bool,
     pub(crate) archived: Position,
+    /// Whether the position comes from a writer that has checked it.
+    pub(crate) is_verified: bool,
 }
 
 /// What a leader knows of the nodes that have an archive.
@@ -69,6 +78,7 @@ struct Known {
     since: Option<Instant>,
     chosen: Option<u64>,
     archived: Position,
+    is_verified: bool,
 }
 
 impl Turns {
@@ -76,7 +86,7 @@ impl Turns {
     /// there are other nodes that may report.
     pub(crate) fn answer(&self, report: Report, has_peers: bool, now: Instant) -> Answer {
         let known = &mut *self.0.lock();
-        known.archived = known.archived.max(report.archived);
+        known.note_position(&report);
         known.reports.retain(|_, (at, _)| now.duration_since(*at) < REPORT_COUNTS_FOR);
         if known.reports.is_empty() {
             // It has just begun to lead, or nobody has asked for long.
@@ -86,7 +96,11 @@ impl Turns {
         let has_waited = known.since.is_some_and(|since| now.duration_since(since) >= REPORT_COUNTS_FOR);
         let waits = has_peers && !has_waited;
         known.chosen = known.choose(waits);
-        Answer { is_your_turn: known.chosen == Some(report.id), archived: known.archived }
+        Answer {
+            is_your_turn: known.chosen == Some(report.id),
+            archived: known.archived,
+            is_verified: known.is_verified,
+        }
     }
 
     /// This node does not lead: others know better.
@@ -96,6 +110,15 @@ impl Turns {
 }
 
 impl Known {
+    fn note_position(&mut self, report: &Report) {
+        let is_writer = self.chosen == Some(report.id);
+        if is_writer && report.is_verified {
+            (self.archived, self.is_verified) = (report.archived, true);
+        } else if (is_writer || !self.is_verified) && report.archived > self.archived {
+            (self.archived, self.is_verified) = (report.archived, false);
+        }
+    }
+
     fn choose(&self, waits_for_followers: bool) -> Option<u64> {
         let next = self.archived.last.next();
         // A log that no longer has the next entry would leave a gap.
@@ -117,7 +140,7 @@ impl Report {
         let mut out = BytesMut::new();
         out.put_u8(REPORT);
         out.put_u64_le(self.id);
-        out.put_u8(u8::from(self.can_write) | u8::from(self.is_leader) << 1);
+        out.put_u8(u8::from(self.can_write) | u8::from(self.is_leader) << 1 | u8::from(self.is_verified) << 2);
         out.put_u64_le(self.applied.get());
         out.put_u64_le(self.first_kept.get());
         self.archived.put(&mut out);
@@ -138,6 +161,7 @@ impl Report {
             applied: Index::new(applied),
             first_kept: Index::new(first_kept),
             archived: Position::take(&mut from)?,
+            is_verified: flags & 4 != 0,
         })
     }
 }
@@ -148,6 +172,7 @@ impl Answer {
         out.put_u8(ANSWER);
         out.put_u8(self.is_your_turn.into());
         self.archived.put(&mut out);
+        out.put_u8(self.is_verified.into());
         out.freeze()
     }
 
@@ -157,7 +182,8 @@ impl Answer {
             return None;
         }
         let is_your_turn = from.try_get_u8().ok()? != 0;
-        Some(Answer { is_your_turn, archived: Position::take(&mut from)? })
+        let archived = Position::take(&mut from)?;
+        Some(Answer { is_your_turn, archived, is_verified: from.try_get_u8().is_ok_and(|flag| flag != 0) })
     }
 }
 
@@ -180,7 +206,7 @@ mod tests {
     fn report(id: u64, first_kept: u64) -> Report {
         let archived = Position { last: Index::new(50), is_restorable: true };
         let (applied, first_kept) = (Index::new(100), Index::new(first_kept));
-        Report { id, can_write: true, is_leader: id == 1, applied, first_kept, archived }
+        Report { id, can_write: true, is_leader: id == 1, applied, first_kept, archived, is_verified: false }
     }
 
     /// Reports come in this order, each some seconds after the first. The last one is answered with
@@ -215,11 +241,28 @@ mod tests {
     }
 
     #[test]
+    fn only_the_writer_can_lower_the_position() {
+        let (turns, now) = (Turns::default(), Instant::now());
+        let hear = |id, last, is_verified| {
+            let archived = Position { last: Index::new(last), is_restorable: true };
+            turns.answer(Report { archived, is_verified, ..report(id, 1) }, true, now).archived.last.get()
+        };
+        assert_eq!(hear(2, 50, false), 50);
+        assert_eq!(hear(3, 40, true), 50, "it is not the writer");
+        assert_eq!(hear(2, 30, true), 30);
+        assert_eq!(hear(3, 50, false), 30, "an outdated position does not come back");
+        assert_eq!(hear(2, 60, false), 60, "a writer of release 18e0686 never verifies");
+    }
+
+    #[test]
     fn reports_and_answers_arrive_as_they_were() {
-        let answer = Answer { is_your_turn: true, archived: report(2, 1).archived };
-        assert_eq!(Report::decode(&report(2, 7).encode()), Some(report(2, 7)));
+        let answer = Answer { is_your_turn: true, archived: report(2, 1).archived, is_verified: true };
+        let report = Report { is_verified: true, ..report(2, 7) };
+        assert_eq!(Report::decode(&report.encode()), Some(report));
         assert_eq!(Answer::decode(&answer.encode()), Some(answer));
-        for end in 0..answer.encode().len() {
+        let released = answer.encode().len() - 1;
+        assert_eq!(Answer::decode(&answer.encode()[..released]), Some(Answer { is_verified: false, ..answer }));
+        for end in 0..released {
             assert_eq!(
                 (Answer::decode(&answer.encode()[..end]), Report::decode(&answer.encode()[..end])),
                 (None, None)

@@ -17,19 +17,21 @@ use kv_repl::types::{Entry, EntryId, kind};
 use kv_repl::{Consistency, EntriesError, ReadError, Replica};
 use kv_store::{Index, Store};
 use thiserror::Error;
-use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep};
+use tokio::task::{JoinError, JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::format::{Piece, short_hash};
 use super::names::{CopyName, HistoryId, Object, PieceName};
 use super::place::{Place, PlaceError, reason};
-use super::turns::Position;
-use super::{Archive, History, copy, retention};
+use super::survey::Survey;
+use super::turns::{Position, REPORT_PAUSE};
+use super::upkeep::Upkeep;
+use super::{Archive, Problem, copy};
 use crate::hex::hex;
 
 /// Most bytes of entries in an object. A single entry may be longer.
-const PIECE_BYTES: usize = 8 << 20;
+pub(super) const PIECE_BYTES: usize = 8 << 20;
 /// Copies are made sooner if more entries than this would have to be applied again.
 const ENTRY_BYTES_MAX: u64 = 1 << 30;
 /// The same, relative to the size of the data.
@@ -37,6 +39,8 @@ const ENTRY_BYTES_FACTOR: u64 = 4;
 /// How long the disk of this node may lack an applied entry. Then another node should write.
 const DISK_TIME_MAX: Duration = Duration::from_secs(5);
 const DISK_PAUSE: Duration = Duration::from_millis(10);
+/// How long a node waits for its turn after a failure, before it tests the archive without one.
+const PROBE_PAUSE: Duration = REPORT_PAUSE.saturating_mul(2);
 /// The longest pause after failures.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The same for copies of the state.
@@ -61,52 +65,79 @@ pub(super) enum WriteError {
     Differs,
     #[error("a majority of the nodes did not compare its state with that of this node in time")]
     Unconfirmed,
+    #[error("it has no complete copy of the state")]
+    NoCopy,
+    #[error("the copy {0} is damaged or lacks parts")]
+    Incomplete(String),
+    #[error("it has entries that this cluster does not have")]
+    OtherHistory,
+    #[error("the upload did not finish within the time allowed for a shutdown")]
+    ShutdownTimeout,
     #[error("it was interrupted: {0}")]
-    Stopped(String),
+    Stopped(#[from] JoinError),
 }
 
 /// Writes in each turn of this node, until the task is dropped.
 pub(super) async fn run(archive: Arc<Archive>, replica: Replica<Store>) {
     let mut turn = archive.is_my_turn.subscribe();
-    let (mut failures, mut copying) = (0, Copying::default());
+    let (mut failures, mut copying, mut upkeep) = (0, Copying::default(), Upkeep::default());
+    let mut has_failed = false;
     loop {
-        if turn.wait_for(|is_mine| *is_mine).await.is_err() {
-            return;
-        }
         let mut has_written = false;
-        let Err(error) = write_in_turn(&archive, &replica, &mut copying, &mut has_written).await else { continue };
+        let patience = if has_failed { PROBE_PAUSE } else { Duration::MAX };
+        // `archive` has the sender, so only the timeout ends the wait without a turn.
+        let is_my_turn = timeout(patience, turn.wait_for(|is_mine| *is_mine)).await.is_ok();
+        let outcome = if is_my_turn {
+            write_in_turn(&archive, &replica, &mut copying, &mut upkeep, &mut has_written).await
+        } else {
+            probe(&archive, &replica).await
+        };
+        has_failed = outcome.is_err();
+        let Err(error) = outcome else {
+            failures = if has_written { 0 } else { failures };
+            archive.clear(Problem::Upload);
+            continue;
+        };
         copying.hand_over().await;
-        failures = if has_written { 0 } else { failures + 1 };
-        let pause = Duration::from_secs(1 << failures.min(6)).min(PAUSE_MAX);
-        archive.fail(error.to_string(), pause);
+        failures = if has_written { 1 } else { failures + 1 };
+        let pause = Duration::from_secs(1 << (failures - 1).min(6)).min(PAUSE_MAX);
+        archive.fail(Problem::Upload, error.to_string());
+        archive.rest(pause);
         warn!(%error, pause_s = pause.as_secs(), "the archive cannot be written; trying again");
         sleep(pause).await;
     }
 }
 
+/// Tests whether a node that has lost its turn through a failure could write again.
+async fn probe(archive: &Archive, replica: &Replica<Store>) -> Result<(), WriteError> {
+    let place = archive.open().await?;
+    Survey::take(&place, replica.status().cluster.ok_or(ReadError::NoLeader)?).await?;
+    let name = place.put_probe().await?;
+    // Writing needs no permission to delete.
+    let _ = place.delete(&[name]).await;
+    Ok(())
+}
+
 /// Returns when the turn is over.
 async fn write_in_turn(
-    archive: &Arc<Archive>,
+    archive: &Archive,
     replica: &Replica<Store>,
     copying: &mut Copying,
+    upkeep: &mut Upkeep,
     has_written: &mut bool,
 ) -> Result<(), WriteError> {
-    // Opened anew after each failure: credentials may have changed.
-    let address = archive.options.address.clone();
-    let opening = spawn_blocking(move || address.open(true));
-    let place = opening.await.map_err(|panic| WriteError::Stopped(panic.to_string()))??;
-    let (mut writer, mut had_turn) = (Writer::look(archive, replica, place, copying).await?, true);
+    let place = archive.open().await?;
+    let (mut writer, mut is_current) = (Writer::look(archive, replica, place, copying).await?, true);
     info!(archive = %archive.options.address, history = %writer.history, after = writer.last.index.get(), "this node writes the archive");
     loop {
         let is_my_turn = *archive.is_my_turn.borrow();
         let mut has_more = false;
-        if is_my_turn && !had_turn {
-            // Another node has written meanwhile.
+        if is_my_turn && !is_current {
+            // Another node has written meanwhile, or objects are missing.
             writer = Writer::look(archive, replica, writer.place, writer.copying).await?;
         } else if !is_my_turn {
             writer.copying.hand_over().await;
         }
-        had_turn = is_my_turn;
         if is_my_turn {
             writer.freeze_if_due();
             has_more = writer.write_entries().await?;
@@ -116,14 +147,57 @@ async fn write_in_turn(
             return Ok(());
         }
         // A copy that was begun is finished: a long one would never be, if each change stopped it.
-        if let Some(copy) = writer.copying.take_finished()? {
-            writer.has_copy(copy);
+        if let Some(copy) = writer.copying.take_finished(archive)? {
+            info!(last = %copy.last, "the archive has another copy of the state");
+            writer.base = Some(copy);
+            upkeep.schedule_retention();
         }
         *has_written = true;
-        archive.succeed();
-        archive.advance(writer.position());
-        if !has_more {
-            sleep(archive.options.interval).await;
+        archive.clear(Problem::Upload);
+        if is_my_turn {
+            archive.advance(writer.position());
+        }
+        upkeep.retain(archive, &writer.place, writer.history, replica.clock_ms());
+        is_current = is_my_turn && upkeep.check(archive, &writer.place, writer.history, writer.position());
+        if !has_more && is_current == is_my_turn {
+            archive.pause(archive.options.interval).await;
+        }
+    }
+}
+
+/// Uploads the entries that follow `before`, and returns the last of them.
+pub(super) async fn put_piece(
+    place: &Place,
+    history: HistoryId,
+    before: EntryId,
+    entries: Vec<Entry>,
+) -> Result<EntryId, WriteError> {
+    let Some(last) = entries.last().map(Entry::id) else { return Ok(before) };
+    let clock_ms = entries.iter().map(Entry::stamp_ms).max().unwrap_or(0);
+    let object = spawn_blocking(move || Piece { cluster: history.cluster, before, entries }.encode()).await?;
+    let name = Object::Piece(PieceName { first: before.index.next(), last, clock_ms, hash: short_hash(&object) });
+    place.put(&format!("{history}/{name}"), object).await?;
+    Ok(last)
+}
+
+/// Whether the log has another entry than the archive at `last`, where an object ends. Its whole
+/// bytes count: a cluster that was set back may reach the same term and index again.
+pub(super) async fn differs(
+    place: &Place,
+    replica: &Replica<Store>,
+    survey: &Survey,
+    last: EntryId,
+) -> Result<bool, WriteError> {
+    let own = match read(replica, last.index, 1).await {
+        // The next entry decides: the log has it, or there is a gap.
+        Err(WriteError::Entries(EntriesError::Gone { .. })) => return Ok(false),
+        entries => entries?,
+    };
+    match survey.piece_ending_at(last) {
+        None => Ok(own.first().is_some_and(|own| own.id() != last)),
+        Some(piece) => {
+            let object = place.get(&format!("{}/{}", survey.id, Object::Piece(piece))).await?;
+            Ok(Piece::decode(object).is_ok_and(|piece| piece.entries.last() != own.first()))
         }
     }
 }
@@ -135,7 +209,7 @@ pub(super) async fn read(replica: &Replica<Store>, from: Index, bytes_max: usize
     while started.elapsed() < DISK_TIME_MAX {
         let replica = replica.clone();
         let read = spawn_blocking(move || replica.applied_entries(from, bytes_max));
-        let entries = read.await.map_err(|panic| WriteError::Stopped(panic.to_string()))??;
+        let entries = read.await??;
         if !is_applied || !entries.is_empty() {
             return Ok(entries);
         }
@@ -169,11 +243,12 @@ impl Copying {
     }
 
     /// The copy that was being sent, if it is whole now.
-    fn take_finished(&mut self) -> Result<Option<CopyName>, WriteError> {
+    fn take_finished(&mut self, archive: &Archive) -> Result<Option<CopyName>, WriteError> {
         let Some(sent) = self.sending.try_join_next() else { return Ok(None) };
-        match sent.map_err(|panic| WriteError::Stopped(panic.to_string()))? {
+        match sent? {
             Ok(copy) => {
                 (self.failures, self.retry_at) = (0, None);
+                archive.clear(Problem::Copy);
                 Ok(Some(copy))
             }
             Err(error) => {
@@ -181,10 +256,27 @@ impl Copying {
                 let pause = COPY_PAUSE_MAX.min(Duration::from_secs(2 << self.failures.min(11)));
                 (self.failures, self.retry_at) = (self.failures + 1, Some(Instant::now() + pause));
                 warn!(%error, pause_s = pause.as_secs(), "the state cannot be copied to the archive; trying again");
+                archive.fail(Problem::Copy, format!("the state cannot be copied: {error}"));
                 Ok(None)
             }
         }
     }
+}
+
+/// Reports it if less can be restored than the nodes have believed.
+fn note_loss(archive: &Archive, expected: Position, restorable: Option<EntryId>) {
+    let found = restorable.map_or(Index::ZERO, |last| last.index);
+    if !expected.is_restorable || found >= expected.last {
+        return;
+    }
+    warn!(
+        archived = expected.last.get(),
+        restorable = found.get(),
+        "objects are missing from the archive: writing them or a new copy. Has a lifecycle rule removed them, or is its \
+         directory not mounted?"
+    );
+    archive.advance(Position { last: found, is_restorable: restorable.is_some() });
+    archive.fail(Problem::Loss, "objects were removed, so the newest state cannot be restored yet".to_owned());
 }
 
 struct Writer<'a> {
@@ -201,8 +293,6 @@ struct Writer<'a> {
     /// The next copy, while the archive lacks entries before it.
     frozen: Option<copy::Frozen>,
     copying: &'a mut Copying,
-    /// Removes what is too old.
-    cleaning: JoinSet<()>,
 }
 
 impl<'a> Writer<'a> {
@@ -214,39 +304,31 @@ impl<'a> Writer<'a> {
         copying: &'a mut Copying,
     ) -> Result<Self, WriteError> {
         // A copy may have ended long ago. The archive itself shows whether it still counts.
-        copying.take_finished()?;
+        copying.take_finished(archive)?;
         let cluster = replica.status().cluster.ok_or(ReadError::NoLeader)?;
-        let first = HistoryId { cluster, number: 1 };
+        let expected = archive.progress.lock().archived;
         place.create_private(&hex(&cluster))?;
-        let names = place.list(&hex(&cluster)).await?;
-        let (history, known) =
-            History::of_names(names.iter().map(String::as_str)).pop_last().unwrap_or((first, History::default()));
+        let survey = Survey::take(&place, cluster).await?;
+        let (last, restorable) = (survey.last(), survey.restorable());
+        note_loss(archive, expected, restorable);
         // Now this node has all entries that were committed when the archive was read.
         let applied = replica.barrier(Consistency::Linearizable).await?;
-        let last = known.last().unwrap_or(EntryId::ZERO);
-        let is_connected = known.spans().last().is_some_and(|span| span.to.index == last.index);
+        let is_foreign =
+            last != EntryId::ZERO && (last.index > applied || differs(&place, replica, &survey, last).await?);
+        // Entries that are missing after the copy are uploaded again, if the log still has them.
+        let resumed = restorable.filter(|end| *end == last || end.index.next() >= replica.first_kept_entry());
         let mut writer = Writer {
             archive,
             replica,
             place,
-            history,
-            last,
+            history: survey.id,
+            last: resumed.unwrap_or(last),
             last_change: last.index,
-            base: known.copies.last().copied().filter(|_| is_connected),
+            base: resumed.and(survey.tail.copies.last().copied()),
             frozen: None,
             copying,
-            cleaning: JoinSet::new(),
         };
-        if last == EntryId::ZERO {
-            let written = archive.progress.lock().archived.last;
-            if written > Index::ZERO {
-                warn!(
-                    last = written.get(),
-                    "the archive is empty, although it had entries: beginning anew. Is the disk of its directory mounted?"
-                );
-            }
-            writer.begin_with_copy().await?;
-        } else if last.index > applied || writer.differs(&known, last).await? {
+        if is_foreign {
             writer.history.number += 1;
             warn!(
                 archived = last.index.get(),
@@ -255,26 +337,11 @@ impl<'a> Writer<'a> {
                 "the archive has entries that this cluster does not have, as if its data was set back to an older copy: beginning \
                  another history beside them"
             );
+        }
+        if is_foreign || last == EntryId::ZERO {
             writer.begin_with_copy().await?;
         }
         Ok(writer)
-    }
-
-    /// Whether the log has another entry where the archive ends. Its whole bytes count: a cluster
-    /// that was set back may reach the same term and index again.
-    async fn differs(&self, known: &History, last: EntryId) -> Result<bool, WriteError> {
-        let own = match read(self.replica, last.index, 1).await {
-            // The next entry decides: the log has it, or there is a gap.
-            Err(WriteError::Entries(EntriesError::Gone { .. })) => return Ok(false),
-            entries => entries?,
-        };
-        match known.pieces.iter().find(|piece| piece.last == last) {
-            None => Ok(own.first().is_some_and(|own| own.id() != last)),
-            Some(piece) => {
-                let object = self.place.get(&format!("{}/{}", self.history, Object::Piece(*piece))).await?;
-                Ok(Piece::decode(object).is_ok_and(|piece| piece.entries.last() != own.first()))
-            }
-        }
     }
 
     /// Copies the state, and goes on after it. What the archive lacks before it is a gap.
@@ -323,30 +390,17 @@ impl<'a> Writer<'a> {
             }
             entries => entries?,
         };
-        let Some(last) = entries.last().map(Entry::id) else { return Ok(false) };
+        if entries.is_empty() {
+            return Ok(false);
+        }
         let bytes: usize = entries.iter().map(|entry| entry.frame().len()).sum();
-        let clock_ms = entries.iter().map(Entry::stamp_ms).max().unwrap_or(0);
         // Each copy makes the nodes compare their states. That is no reason for the next copy.
         let change = entries.iter().rfind(|entry| !matches!(entry.kind(), kind::MARK | kind::AGREED));
         self.last_change = change.map_or(self.last_change, Entry::index);
-        let (first, before, cluster) = (entries[0].index(), self.last, self.history.cluster);
-        let encoding = spawn_blocking(move || Piece { cluster, before, entries }.encode());
-        let object = encoding.await.map_err(|panic| WriteError::Stopped(panic.to_string()))?;
-        let name = Object::Piece(PieceName { first, last, clock_ms, hash: short_hash(&object) });
-        self.place.put(&format!("{}/{name}", self.history), object).await?;
-        (self.last, self.copying.is_isolated) = (last, false);
+        self.last = put_piece(&self.place, self.history, self.last, entries).await?;
+        self.copying.is_isolated = false;
         self.copying.entry_bytes += bytes as u64;
         Ok(bytes >= PIECE_BYTES / 2)
-    }
-
-    fn has_copy(&mut self, copy: CopyName) {
-        info!(last = %copy.last, "the archive has another copy of the state");
-        self.base = Some(copy);
-        if let Some(keep) = self.archive.options.keep {
-            let oldest_ms = self.replica.clock_ms().saturating_sub(keep.as_millis() as u64);
-            while self.cleaning.try_join_next().is_some() {}
-            self.cleaning.spawn(retention::clean(self.place.clone(), self.history, oldest_ms));
-        }
     }
 
     fn is_copy_due(&self) -> bool {

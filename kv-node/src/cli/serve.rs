@@ -33,7 +33,7 @@ use super::settings::units::{bytes, some_bytes, some_milliseconds};
 use super::settings::unknown_variables;
 use super::signals::Signals;
 use super::{log, print_error, service_manager};
-use crate::archive::Archive;
+use crate::archive::{Archive, Archiving};
 use crate::node::{About, CLIENTS_COUNT_MAX, FollowerMode, Node, NodeOptions};
 use crate::protection::is_loopback;
 use crate::starting::Starting;
@@ -284,7 +284,6 @@ async fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     if args.max_memory > 0 {
         tokio::spawn(set_first_limit(replica.clone(), args.max_memory));
     }
-    // Writes the archive until it is dropped.
     let archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
     info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");
     service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));
@@ -299,9 +298,10 @@ async fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         failure = server.failure() => Some(failure),
     };
     info!("stopping");
-    drop(archiving);
+    // After a failure, the other nodes archive what this one has confirmed.
+    let archiving = archiving.filter(|_| failure.is_none());
     stop.cancel();
-    end(server, &replica, &mut signals).await;
+    end(server, &replica, archiving, &mut signals).await;
     monitoring.shutdown().await;
     match failure {
         None => Ok(()),
@@ -310,11 +310,14 @@ async fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     }
 }
 
-async fn end(mut server: Server, replica: &Replica<Store>, signals: &mut Signals) {
+async fn end(mut server: Server, replica: &Replica<Store>, archiving: Option<Archiving>, signals: &mut Signals) {
     let ending = async {
         // Clients first, because their last requests still need the replica.
         server.end().await;
-        replica.shutdown().await;
+        match archiving {
+            Some(archiving) => archiving.shut_down().await,
+            None => replica.shutdown().await,
+        }
     };
     tokio::select! {
         () = ending => info!("stopped"),

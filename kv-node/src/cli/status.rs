@@ -207,7 +207,7 @@ fn archive(nodes: &[NodeReport]) -> Option<String> {
         (true, _) => {
             format!("behind for {}: what it lacks would be lost together with the cluster", duration(archive.lag_s))
         }
-        (false, 0) => "its first copy is not whole yet".to_owned(),
+        (false, 0) => "the newest state cannot be restored until a copy is complete".to_owned(),
         (false, last) => format!("up to index {last}"),
     };
     Some(format!("archive: {written}, {state}{}", problems.concat()))

@@ -108,10 +108,12 @@ fn archive(page: &mut Page, node: &Node) {
         None => (ArchiveStatus::default(), 0),
     };
     page.gauge("kv_archive_behind", "Whether the archive lacks entries for too long.", u8::from(status.behind));
+    let has_problem = u8::from(status.problem.is_some());
+    page.gauge("kv_archive_problem", "Whether this node has a problem with the archive at present.", has_problem);
     page.gauge("kv_archive_lag_seconds", "How long the archive has lacked entries.", status.lag_s);
     page.gauge("kv_archive_last_index", "The last entry that can be restored from the archive.", status.last);
     page.gauge("kv_archive_is_writer", "Whether this node writes the archive.", u8::from(status.writes));
-    page.counter("kv_archive_failures_total", "How often this node could not write the archive.", failures);
+    page.counter("kv_archive_failures_total", "Failed uploads, copies, checks and retention runs.", failures);
 }
 
 fn requests(page: &mut Page, node: &Node) {

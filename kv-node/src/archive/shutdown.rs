@@ -1,0 +1,102 @@
+//! Uploads the last confirmed writes when a node shuts down.
+//!
+//! ```text
+//! clients are gone --> settle --> the replica stops --> finish
+//! ```
+//!
+//! Every node uploads the entries that it has applied and the archive lacks, whether or not it is
+//! its turn. It does so after its replica has stopped, when it can confirm nothing more. That takes
+//! no leader and no quorum, so the nodes may stop in any order. Their pieces may overlap.
+//!
+//! Entries are useless without a copy of the state, and a copy needs a quorum. So a node whose
+//! archive has no copy yet first keeps running for a moment.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_repl::Replica;
+use kv_repl::types::EntryId;
+use kv_store::{Index, Store};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::{info, warn};
+
+use super::place::Place;
+use super::survey::Survey;
+use super::writer::{PIECE_BYTES, WriteError, differs, put_piece, read};
+use super::{Archive, HURRIED_PAUSE, is_able};
+
+/// How much longer an archive can make a shutdown.
+const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(10);
+/// How much of that time a node waits for a first copy.
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The tasks that write an archive. Dropping this ends them.
+pub(crate) struct Archiving {
+    pub(super) archive: Arc<Archive>,
+    pub(super) replica: Replica<Store>,
+    pub(super) tasks: JoinSet<()>,
+}
+
+impl Archiving {
+    /// Stops the replica, and uploads what the archive lacks. Call this when the clients are gone.
+    pub(crate) async fn shut_down(mut self) {
+        let (started, confirmed) = (Instant::now(), self.replica.summary().applied);
+        // Without a copy, `finish` reports what is missing.
+        let _ = timeout_at(started + SETTLE_TIME_MAX, self.settle(confirmed)).await;
+        self.tasks.shutdown().await;
+        let (is_able, time_left) = (is_able(&self.replica), SHUTDOWN_TIME_MAX.saturating_sub(started.elapsed()));
+        self.replica.shutdown().await;
+        if !is_able {
+            return;
+        }
+        let finished = timeout_at(Instant::now() + time_left, self.finish(confirmed)).await;
+        match finished.unwrap_or(Err(WriteError::ShutdownTimeout)) {
+            Ok(last) => info!(last = last.get(), "the archive has every write that this node has confirmed"),
+            Err(error) => warn!(
+                %error,
+                applied = confirmed.get(),
+                "the archive may lack the last writes. They are in the data directory: keep it until a running node has \
+                 archived them"
+            ),
+        }
+    }
+
+    /// Waits until the local log has the confirmed entries, and the archive has a copy.
+    async fn settle(&self, confirmed: Index) {
+        self.archive.is_stopping.send_replace(true);
+        // `finish` meets the same error.
+        let _ = read(&self.replica, confirmed, 1).await;
+        while is_able(&self.replica) && self.replica.summary().leader.is_some() && self.archive.expects_copy() {
+            sleep(HURRIED_PAUSE).await;
+        }
+    }
+
+    /// Returns the last entry in the archive.
+    async fn finish(&self, confirmed: Index) -> Result<Index, WriteError> {
+        let cluster = self.replica.status().cluster.ok_or(WriteError::NoCopy)?;
+        let place = self.archive.open().await?;
+        let survey = Survey::take(&place, cluster).await?;
+        // From the end of what can be restored: that also fills a gap, if the log still can.
+        let mut last = survey.restorable().ok_or(WriteError::NoCopy)?;
+        let is_ahead = last.index > self.replica.summary().applied;
+        if !is_ahead && differs(&place, &self.replica, &survey, last).await? {
+            return Err(WriteError::OtherHistory);
+        }
+        while let Some(next) = self.upload_after(&place, &survey, last).await? {
+            last = next;
+        }
+        if last.index >= confirmed { Ok(last.index) } else { Err(WriteError::SlowDisk) }
+    }
+
+    /// Uploads one piece, and returns its last entry; `None` at the end of the log.
+    async fn upload_after(&self, place: &Place, survey: &Survey, last: EntryId) -> Result<Option<EntryId>, WriteError> {
+        // The replica has stopped, so there is no point in waiting for its disk.
+        let replica = self.replica.clone();
+        let entries = spawn_blocking(move || replica.applied_entries(last.index.next(), PIECE_BYTES)).await??;
+        if entries.is_empty() {
+            return Ok(None);
+        }
+        put_piece(place, survey.id, last, entries).await.map(Some)
+    }
+}
