@@ -12,6 +12,7 @@ pub mod certificates;
 pub mod http;
 mod ports;
 mod relay;
+mod release;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -24,6 +25,7 @@ use tempfile::TempDir;
 pub use binary::{benches, cargo, kv_node};
 pub use ports::{free_port, free_port_block};
 use relay::Relay;
+pub use release::Release;
 
 /// How long a test waits for an event before it fails.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -37,7 +39,7 @@ pub struct Setup {
     pub arguments: Vec<String>,
     /// How far the system clocks of the three nodes are from the right time, in seconds.
     pub clock_offsets: [i64; 3],
-    /// The program to run instead of [`kv_node`].
+    /// The program to run instead of [`kv_node`], such as that of an earlier [`Release`].
     pub program: Option<PathBuf>,
     /// Additional variables for every node.
     pub variables: Vec<(String, String)>,
@@ -173,11 +175,17 @@ impl Cluster {
 
     /// The same with more arguments.
     pub fn run_with(&mut self, id: usize, more: &[&str]) {
+        let program = self.program.clone().unwrap_or_else(|| kv_node().to_owned());
+        self.run_program(id, &program, more);
+    }
+
+    /// The same with another program, such as that of an earlier [`Release`].
+    pub fn run_program(&mut self, id: usize, program: &Path, more: &[&str]) {
         let log_path = self.dir.path().join(format!("node{id}.log"));
         let log = std::fs::File::options().create(true).append(true).open(log_path).expect("log file");
         let node = &mut self.nodes[id - 1];
         assert!(node.child.is_none(), "node {id} is running");
-        let mut command = Command::new(self.program.as_deref().unwrap_or_else(|| kv_node()));
+        let mut command = Command::new(program);
         command
             .args(&node.arguments)
             .args(more)

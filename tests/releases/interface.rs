@@ -1,8 +1,9 @@
-//! Scripts written for an earlier release still work: its flags, commands, settings and names of
-//! fields exist.
+//! Scripts written for an earlier release still work: its flags, environment variables, commands,
+//! settings, JSON fields and metrics exist.
 //!
 //! `interface.txt` of each release lists them. If the test names a line, add the old name again
-//! beside the new one, and document what to use instead.
+//! beside the new one, and document what to use instead. The test leaves today's list in
+//! `target/tmp/interface.txt`, for a new release.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,56 +11,147 @@ use std::path::Path;
 use redis::Value;
 use serde_json::Value as Json;
 
-use super::Node;
-use crate::cluster::{eventually, run_kv_node};
-
-const SUBCOMMANDS: [&str; 6] = ["cluster", "serve", "status", "verify", "member add", "member remove"];
+use super::file_of;
+use crate::cluster::{Cluster, Setup, eventually, free_port, http, run_kv_node};
 
 #[test]
-fn every_name_in_the_interface_of_31b17bd_still_exists() {
+fn every_name_in_the_interface_of_earlier_releases_still_exists() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
-    let node = Node::start(dir.path());
-    let mut client = node.client();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let (archive, backup) = (path("archive"), path("backup"));
+    let arguments = vec![format!("--archive={archive}"), "--archive-interval=100ms".to_owned()];
+    let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
+    let http_ports = [1, 2, 3].map(|id| {
+        let port = free_port();
+        cluster.run_with(id, &[&format!("--http=127.0.0.1:{port}")]);
+        port
+    });
+    let address = cluster.address(cluster.leader());
+    let mut client = cluster.client(1);
     eventually("a confirmed write", || redis::cmd("SET").arg("k").arg("v").exec(&mut client));
-    let mut offered = BTreeSet::new();
-    SUBCOMMANDS.iter().for_each(|subcommand| offered.extend(flags(subcommand)));
-    let commands: Vec<Value> = redis::cmd("COMMAND").query(&mut client).expect("answered");
-    commands.iter().for_each(|command| offered.extend(names(command).map(|name| format!("command {name}"))));
-    let info: String = redis::cmd("INFO").query(&mut client).expect("answered");
-    offered.extend(info.lines().filter_map(|line| Some(format!("info {}", line.split_once(':')?.0))));
-    let settings: Vec<String> = redis::cmd("CONFIG").arg("GET").arg("*").query(&mut client).expect("answered");
-    offered.extend(settings.iter().step_by(2).map(|name| format!("config {name}")));
-    let status: String = redis::cmd("KV.STATUS").query(&mut client).expect("answered");
-    offered.extend(fields("kv.status", &serde_json::from_str(&status).expect("JSON")));
-    for subcommand in ["status", "verify"] {
-        let output = run_kv_node(&[subcommand, "--addr", &format!("127.0.0.1:{}", node.port), "--json"]);
-        let report: Json = serde_json::from_slice(&output.stdout).expect("JSON");
-        offered.extend(fields(subcommand, &report));
-        offered.extend(fields(&format!("{subcommand} nodes"), &report["nodes"][0]));
+    eventually("a copy in the archive", || {
+        let output = run_kv_node(&["backup", "verify", &archive, "--json"]);
+        let report: Json = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        report["histories"][0]["states"].get(0).map(drop).ok_or("none")
+    });
+
+    let mut offered = Names::default();
+    offered.add_help(&[]);
+    offered.add_report("verify", &["verify", "--addr", &address]);
+    offered.add_report("bench", &["bench", "--addr", &address, "--clients=1", "--requests=50"]);
+    offered.add_report("backup", &["backup", "--addr", &address, "--to", &backup]);
+    for (kind, source) in [("file", &backup), ("archive", &archive)] {
+        offered.add_report(&format!("backup inspect {kind}"), &["backup", "inspect", source]);
+        offered.add_report(&format!("backup verify {kind}"), &["backup", "verify", source]);
+        offered.add_report(&format!("restore {kind}"), &["restore", source, "--dir", &path(&format!("from-{kind}"))]);
     }
-    let list = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/31b17bd/interface.txt");
-    let list = std::fs::read_to_string(list).expect("it is there");
-    let gone: Vec<&str> = list.lines().filter(|line| !offered.contains(*line)).collect();
-    assert!(list.lines().count() > 100 && gone.is_empty(), "gone since 31b17bd: {gone:#?}");
+    // Some metrics appear only on the leader, or after a while.
+    let wanted = ["31b17bd", "18e0686"].map(|commit| std::fs::read_to_string(file_of(commit, "interface.txt")));
+    let wanted = wanted.map(|list| list.expect("it is there")).concat();
+    let is_of_stopped_node = |line: &&str| line.starts_with("recover ") || line.starts_with("doctor ");
+    eventually("all names of a running cluster", || {
+        offered.add_report("status", &["status", "--addr", &address]);
+        (1..=3).for_each(|id| offered.add_replies(&mut cluster.client(id)));
+        http_ports.iter().for_each(|port| offered.add_pages(*port));
+        offered.expect(wanted.lines().filter(|line| !is_of_stopped_node(line)))
+    });
+
+    (1..=3).for_each(|id| cluster.kill(id));
+    let settings = cluster.arguments(1)[1..].iter().map(String::as_str);
+    offered.add_report("doctor", &["doctor"].into_iter().chain(settings).collect::<Vec<_>>());
+    let survivor = cluster.dir(1).display().to_string();
+    offered.add_report("recover plan", &["recover", "plan", "--dir", &survivor]);
+    offered.add_report("recover apply", &["recover", "apply", "--dir", &survivor]);
+    let today: String = offered.0.iter().map(|name| format!("{name}\n")).collect();
+    std::fs::write(Path::new(env!("CARGO_TARGET_TMPDIR")).join("interface.txt"), today).expect("writable");
+    assert!(wanted.lines().count() > 1000, "the lists are whole");
+    offered.expect(wanted.lines()).unwrap_or_else(|gone| panic!("{gone}"));
 }
 
-fn flags(subcommand: &str) -> Vec<String> {
-    let words: Vec<&str> = subcommand.split(' ').chain(["--help"]).collect();
-    let help = String::from_utf8(run_kv_node(&words).stdout).expect("text");
-    // Other lines may mention flags, too.
-    let lines = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
-    let flags = lines.filter_map(|line| line.split(' ').find(|word| word.starts_with("--")));
-    flags.map(|flag| format!("flag {subcommand} {flag}")).collect()
-}
+/// Names as `interface.txt` lists them: where each is found, and the name.
+#[derive(Default)]
+struct Names(BTreeSet<String>);
 
-/// The name of a command, and those of its subcommands.
-fn names(command: &Value) -> Box<dyn Iterator<Item = String> + '_> {
-    let Value::Array(items) = command else { return Box::new(std::iter::empty()) };
-    let name: String = redis::from_redis_value_ref(&items[0]).expect("a name");
-    let subcommands: &[Value] = if let Some(Value::Array(subcommands)) = items.last() { subcommands } else { &[] };
-    Box::new(std::iter::once(name).chain(subcommands.iter().flat_map(names)))
-}
+impl Names {
+    fn expect<'a>(&self, wanted: impl Iterator<Item = &'a str>) -> Result<(), String> {
+        let gone: Vec<&str> = wanted.filter(|line| !self.0.contains(*line)).collect();
+        if gone.is_empty() { Ok(()) } else { Err(format!("gone since an earlier release: {gone:#?}")) }
+    }
 
-fn fields(of: &str, object: &Json) -> Vec<String> {
-    object.as_object().expect("an object").keys().map(|name| format!("{of} {name}")).collect()
+    fn add<'a>(&mut self, place: &str, names: impl IntoIterator<Item = &'a str>) {
+        self.0.extend(names.into_iter().map(|name| format!("{place} {name}")));
+    }
+
+    /// The flags and environment variables of a subcommand, and of all below it.
+    fn add_help(&mut self, words: &[&str]) {
+        let help = String::from_utf8(run_kv_node(&[words, &["--help"]].concat()).stdout).expect("text");
+        let place = |kind: &str| [&[kind], words].concat().join(" ");
+        // Other lines may mention flags, too.
+        let options = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
+        self.add(&place("flag"), options.filter_map(|line| line.split(' ').find(|word| word.starts_with("--"))));
+        self.add(&place("variable"), help.split("[env: ").skip(1).filter_map(|rest| rest.split([']', '=']).next()));
+        let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+        let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        for name in names.filter(|name| !name.is_empty() && *name != "help") {
+            self.add_help(&[words, &[name]].concat());
+        }
+    }
+
+    /// The fields that a subcommand prints with `--json`.
+    fn add_report(&mut self, place: &str, words: &[&str]) {
+        let output = run_kv_node(&[words, &["--json"]].concat());
+        let report = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{words:?}: {output:?}"));
+        self.add_fields(place, &report);
+    }
+
+    fn add_fields(&mut self, place: &str, json: &Json) {
+        match json {
+            Json::Array(items) => items.iter().for_each(|item| self.add_fields(place, item)),
+            // A number is an id or an index, not a name.
+            Json::Object(fields) => fields.iter().filter(|(name, _)| name.parse::<u64>().is_err()).for_each(|field| {
+                self.add(place, [field.0.as_str()]);
+                self.add_fields(&format!("{place} {}", field.0), field.1);
+            }),
+            _ => {}
+        }
+    }
+
+    /// Commands, fields of `INFO`, names of `CONFIG`, and fields of `KV.STATUS`.
+    fn add_replies(&mut self, client: &mut redis::Connection) {
+        let commands: Vec<Value> = redis::cmd("COMMAND").query(client).expect("answered");
+        commands.iter().for_each(|command| self.add_command(command));
+        let info: String = redis::cmd("INFO").arg("everything").query(client).expect("answered");
+        // These depend on what clients have sent.
+        let is_fixed = |name: &&str| !["cmdstat_", "errorstat_", "latency_perc"].iter().any(|of| name.starts_with(of));
+        self.add("info", info.lines().filter_map(|line| Some(line.split_once(':')?.0)).filter(is_fixed));
+        let settings: Vec<String> = redis::cmd("CONFIG").arg("GET").arg("*").query(client).expect("answered");
+        self.add("config", settings.iter().step_by(2).map(String::as_str));
+        let status: String = redis::cmd("KV.STATUS").query(client).expect("answered");
+        self.add_fields("kv.status", &serde_json::from_str(&status).expect("JSON"));
+    }
+
+    /// The name of a command, and those of its subcommands.
+    fn add_command(&mut self, command: &Value) {
+        let Value::Array(items) = command else { return };
+        let name: String = redis::from_redis_value_ref(&items[0]).expect("a name");
+        self.add("command", [name.as_str()]);
+        if let Some(Value::Array(subcommands)) = items.last() {
+            subcommands.iter().for_each(|subcommand| self.add_command(subcommand));
+        }
+    }
+
+    /// Metrics with their types and labels, checks of readiness, and fields of `/cluster.json`.
+    fn add_pages(&mut self, port: u16) {
+        let metrics = http::get(port, "/metrics").1;
+        self.add("metric", metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")));
+        for (name, rest) in
+            metrics.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('{'))
+        {
+            let labels = rest.split("\",").filter_map(|label| Some(label.split_once("=\"")?.0));
+            self.add(&format!("label {name}"), labels);
+        }
+        let checks = metrics.lines().filter_map(|line| line.strip_prefix("kv_healthcheck{name=\"")?.split('"').next());
+        self.add("check", checks);
+        self.add_fields("cluster.json", &serde_json::from_str(&http::get(port, "/cluster.json").1).expect("JSON"));
+    }
 }

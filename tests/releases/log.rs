@@ -9,7 +9,7 @@ use kv_wal::{Entry, EntryId, Index, Kind, Log, Options, Report, Term};
 /// tail written before a kill -9.
 #[test]
 fn a_log_of_31b17bd_opens_completely() {
-    let dir = super::unpack("log");
+    let dir = super::unpack("31b17bd", "log");
     let options = Options::default().with_segment_bytes(64 << 10);
     let tail = [(1, 151..201), (2, 201..301), (4, 301..401), (7, 401..431)];
     let (log, recovery) = Log::open(&dir.path().join("log"), options).expect("it opens");

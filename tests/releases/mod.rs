@@ -3,10 +3,12 @@
 //! how it was made.
 
 mod api;
+mod api_18e0686;
+mod data_18e0686;
 mod interface;
 mod log;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
@@ -17,7 +19,7 @@ use crate::cluster::{eventually, free_port, kv_node};
 /// keys, and writes after the checkpoint.
 #[test]
 fn data_of_a_node_of_31b17bd_is_read_completely() {
-    let dir = unpack("node");
+    let dir = unpack("31b17bd", "node");
     for _ in 0..2 {
         let node = Node::start(&dir.path().join("node"));
         let mut client = node.client();
@@ -46,10 +48,15 @@ fn data_of_a_node_of_31b17bd_is_read_completely() {
     }
 }
 
-/// A temporary directory with what an archive of 31b17bd holds.
-fn unpack(name: &str) -> TempDir {
+/// The path of a file of a release.
+fn file_of(commit: &str, name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases").join(commit).join(name)
+}
+
+/// A temporary directory with the contents of a tar file of a release.
+fn unpack(commit: &str, name: &str) -> TempDir {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/releases/31b17bd/{name}.tar.gz"));
+    let archive = file_of(commit, &format!("{name}.tar.gz"));
     let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status().expect("tar runs");
     assert!(unpacked.success());
     dir

@@ -1,5 +1,7 @@
 //! A client that writes all the time, as a program with a Redis library would: through all nodes in
 //! turn. If a node does not confirm a write, it repeats the write through the next one.
+//!
+//! It uses TTLs, transactions and scripts if the old release has them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,9 +10,32 @@ use std::time::Duration;
 
 use redis::{Commands, Connection, RedisResult};
 
-use crate::cluster::{PATIENCE, eventually};
+use crate::cluster::{PATIENCE, Release, eventually};
+
+/// A TTL that outlasts the test.
+const LONG_TTL_MS: i64 = 24 * 3_600_000;
+/// Computes its write from the state: the number that the write before it has stored, plus one.
+const SCRIPT: &str = "return redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]) + 1)";
+
+/// How a number is written. Each way can be repeated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Way {
+    Set,
+    WithTtl,
+    /// Also writes a key that expires during the test.
+    Transaction,
+    Script,
+}
+
+impl Way {
+    fn of(number: u64, old: Release) -> Way {
+        let all = [Way::Set, Way::WithTtl, Way::Transaction, Way::Script];
+        if old == Release::Of31b17bd { Way::Set } else { all[number as usize % all.len()] }
+    }
+}
 
 pub(crate) struct Writer {
+    old: Release,
     progress: Arc<Progress>,
     thread: Option<JoinHandle<()>>,
 }
@@ -23,7 +48,7 @@ struct Progress {
 }
 
 impl Writer {
-    pub(crate) fn start(addresses: [String; 3]) -> Writer {
+    pub(crate) fn start(addresses: [String; 3], old: Release) -> Writer {
         let progress = Arc::new(Progress::default());
         let shared = progress.clone();
         let thread = std::thread::spawn(move || {
@@ -33,12 +58,12 @@ impl Writer {
                 let mut next = number as usize;
                 eventually(&format!("write {number} confirmed"), || {
                     next += 1;
-                    nodes[next % 3].write(number)
+                    nodes[next % 3].write(number, Way::of(number, old))
                 });
                 shared.confirmed.fetch_add(1, Ordering::Relaxed);
             }
         });
-        Writer { progress, thread: Some(thread) }
+        Writer { old, progress, thread: Some(thread) }
     }
 
     /// Waits until a hundred more writes are confirmed.
@@ -59,7 +84,25 @@ impl Writer {
             let found: Vec<Option<u64>> = connection.mget(&keys).expect("readable");
             let lost: Vec<u64> = (0..confirmed).filter(|number| found[*number as usize] != Some(*number)).collect();
             assert_eq!(lost, Vec::<u64>::new(), "confirmed writes are missing at {address}");
+            self.expect_ttls(&mut connection, confirmed);
         }
+    }
+
+    fn expect_ttls(&self, connection: &mut Connection, confirmed: u64) {
+        let mut pipeline = redis::pipe();
+        (0..confirmed).for_each(|number| _ = pipeline.pttl(key(number)));
+        let ttls_ms: Vec<i64> = pipeline.query(connection).expect("readable");
+        for (number, ttl_ms) in (0..).zip(ttls_ms) {
+            let is_right = match Way::of(number, self.old) {
+                Way::WithTtl => (ttl_ms - LONG_TTL_MS).abs() < 3_600_000,
+                _ => ttl_ms == -1,
+            };
+            assert!(is_right, "write {number} has a TTL of {ttl_ms} ms");
+        }
+        eventually("the expiry of all other keys", || match redis::cmd("DBSIZE").query::<u64>(connection) {
+            Ok(count) if count == confirmed => Ok(()),
+            other => Err(format!("{other:?} keys, not {confirmed}")),
+        });
     }
 }
 
@@ -77,12 +120,19 @@ struct Node {
 }
 
 impl Node {
-    fn write(&mut self, number: u64) -> RedisResult<()> {
+    fn write(&mut self, number: u64, way: Way) -> RedisResult<()> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => connect(&self.address)?,
         };
-        connection.set::<_, _, ()>(key(number), number)?;
+        let mut request = redis::pipe();
+        match way {
+            Way::Set => request.set(key(number), number),
+            Way::WithTtl => request.pset_ex(key(number), number, LONG_TTL_MS as u64),
+            Way::Transaction => request.atomic().pset_ex(format!("brief:{number}"), "", 200).set(key(number), number),
+            Way::Script => request.cmd("EVAL").arg(SCRIPT).arg(2).arg(key(number - 1)).arg(key(number)),
+        };
+        request.exec(&mut connection)?;
         // After an error it connects again.
         self.connection = Some(connection);
         Ok(())

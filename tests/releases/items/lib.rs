@@ -22,3 +22,6 @@
 
 #[doc = include_str!("../31b17bd/items.md")]
 pub mod release_31b17bd {}
+
+#[doc = include_str!("../18e0686/items.md")]
+pub mod release_18e0686 {}
