@@ -1,10 +1,11 @@
-//! Opens a durable store that an earlier release has written. `tests/releases/README.md` in the
-//! repository says how it was written.
+//! Opens durable stores that earlier releases have written. `tests/releases/README.md` in the
+//! repository says how they were written.
 
 use std::path::Path;
 use std::process::Command;
 
 use kv_store::{DurableOptions, DurableStore, Index, ReadView};
+use tempfile::TempDir;
 
 /// No threads, so that only this test changes the directory.
 fn options() -> DurableOptions {
@@ -13,7 +14,7 @@ fn options() -> DurableOptions {
     options
 }
 
-/// The count, bytes and sum of the pairs, and the state hash, as the earlier release computed them.
+/// The count, bytes and sum of the pairs, and the state hash, as 31b17bd computed them.
 const PAIRS: (u64, u64, &str) = (206, 33_907, "7fa531b9a37ffdbc4076638774e5edc53a7bbe3b1b207bc6ec5cc6daa60be8a4");
 const STATE_HASH: &str = "527a7103f05d04d35678ef8074460f24097713d628896e4c6ec9636bf2d8518f";
 
@@ -21,10 +22,7 @@ const STATE_HASH: &str = "527a7103f05d04d35678ef8074460f24097713d628896e4c6ec963
 /// next start.
 #[test]
 fn a_durable_store_of_31b17bd_opens_completely() {
-    let dir = tempfile::tempdir().expect("temporary directory");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/releases/31b17bd/store.tar.gz");
-    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status().expect("tar runs");
-    assert!(unpacked.success());
+    let dir = unpack("31b17bd");
     let dir = dir.path().join("store");
 
     let (store, recovered) = DurableStore::open(&dir, options()).expect("it opens");
@@ -46,6 +44,39 @@ fn a_durable_store_of_31b17bd_opens_completely() {
     let (store, recovered) = DurableStore::open(&dir, options()).expect("it opens from a new checkpoint");
     assert_eq!(recovered.checkpoint, Some(Index::new(430)));
     expect_pairs(&store.view());
+}
+
+/// The store has settings, a memory limit and deadlines, in its checkpoint and in the log after it.
+#[test]
+fn a_durable_store_of_18e0686_opens_completely() {
+    let dir = unpack("18e0686");
+    // The second start reads a checkpoint that today's build has written.
+    for checkpoint in [123, 126] {
+        let (store, recovered) = DurableStore::open(&dir.path().join("store"), options()).expect("it opens");
+        assert!(!recovered.log.is_damaged() && recovered.damaged_checkpoints.is_empty(), "{recovered:?}");
+        assert_eq!((recovered.last, recovered.checkpoint), (Index::new(126), Some(Index::new(checkpoint))));
+        let view = store.view();
+        let hash = crate::hex(&view.digest_with(&view.audit()));
+        assert_eq!(hash, "31f4a1d3ccdde1ba41a0217c52cb2dfa95251e4887eb8dda26d67b0c82cb3cee", "as 18e0686 computed");
+        let deadline_ms = |key: &[u8]| view.get(key).expect("it is there").deadline_ms;
+        assert_eq!(deadline_ms(b"until 2100"), Some(4_102_444_800_000));
+        assert_eq!(deadline_ms(b"for a century"), Some(4_951_856_086_134));
+        assert_eq!(view.get(b"counter").expect("it is there").value, b"40");
+        assert_eq!(view.setting(b"early").expect("it is set"), "in the checkpoint");
+        assert_eq!(view.setting(b"late").expect("it is set"), "in the log");
+        assert_eq!((view.len(), view.rules(), view.memory_limit_bytes()), (64, Index::new(126), Some(1 << 30)));
+        store.checkpoint().expect("the disk works");
+        store.close().expect("the disk works");
+    }
+}
+
+/// A temporary directory that has the store of a release in `store`.
+fn unpack(commit: &str) -> TempDir {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/releases/{commit}/store.tar.gz"));
+    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status().expect("tar runs");
+    assert!(unpacked.success());
+    dir
 }
 
 fn expect_pairs(view: &ReadView) {
