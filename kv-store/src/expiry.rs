@@ -60,6 +60,11 @@ impl Expiry {
         range.into_iter().flatten().map(|(entry, _)| &entry[DEADLINE_BYTES..])
     }
 
+    /// Whether `key` has this deadline.
+    pub(crate) fn has(&self, deadline_ms: u64, key: &[u8]) -> bool {
+        self.deadlines.get(&entry(deadline_ms, key)).is_some()
+    }
+
     /// The number of deadlines.
     pub(crate) fn count(&self) -> u64 {
         self.deadlines.total().count

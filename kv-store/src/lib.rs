@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod apply;
+mod audit;
 pub mod backup;
 mod changes;
 pub mod checkpoint;
@@ -31,6 +32,7 @@ mod wire;
 #[cfg(test)]
 mod work;
 
+pub use audit::{AuditedSlice, Corruption};
 pub use backup::{Backup, BackupError, BackupSummary};
 pub use changes::KeyChange;
 pub use checkpoint::{CheckpointError, CheckpointMeta};

@@ -45,7 +45,7 @@ pub const EXPIRED_REMOVED_MAX: usize = 64;
 #[derive(Debug)]
 pub struct Store {
     pub(crate) state: ReadView,
-    expiry: Expiry,
+    pub(crate) expiry: Expiry,
     level: u16,
     /// Whether ops need not name the rules in force.
     ignores_rules: bool,

@@ -8,12 +8,18 @@ use kv_wal::EntryId;
 
 use super::BackupSummary;
 use super::format::{self, BLOCK_HEADER_BYTES, Content};
+use crate::audit::{Corruption, verify_total};
 use crate::checkpoint::format::{BLOCK_BYTES, write_pair};
+use crate::digest::RangeDigest;
 use crate::read_view::ReadView;
 
 /// The bytes of a backup, as an iterator of pieces. Each has about 64 KiB, or one longer pair. They
 /// are made when they are asked for, so a backup takes no memory but for its view, and may be
 /// written as slowly as its destination is.
+///
+/// Each pair is verified against the state hash on the way. If the memory of the view is corrupt,
+/// the last piece is missing, so that no reader accepts the backup. Check
+/// [`corruption`](Backup::corruption) when the iterator has ended.
 ///
 /// ```
 /// use kv_store::{Backup, EntryId, Index, Op, Store, Term, backup};
@@ -39,6 +45,8 @@ pub struct Backup {
     /// The checksum of the last piece.
     crc: u32,
     content: Content,
+    /// The digest of the stored pairs so far, hashed from their bytes.
+    hashed: RangeDigest,
     next: Next,
 }
 
@@ -48,6 +56,8 @@ enum Next {
     /// The pairs from this key on, or the footer if there are none.
     Pairs(Vec<u8>),
     Nothing,
+    /// Nothing, and the footer was left out.
+    Corrupt(Corruption),
 }
 
 impl Backup {
@@ -63,7 +73,8 @@ impl Backup {
             bytes: 0,
             hash: [0; 32],
         };
-        Backup { view, header, header_crc: 0, crc: 0, content: Content::default(), next: Next::Header }
+        let (content, hashed) = (Content::default(), RangeDigest::default());
+        Backup { view, header, header_crc: 0, crc: 0, content, hashed, next: Next::Header }
     }
 
     /// The last entry that the backup includes.
@@ -76,25 +87,39 @@ impl Backup {
         &self.view
     }
 
+    /// Why the iterator has ended without its last piece, if it has.
+    pub fn corruption(&self) -> Option<Corruption> {
+        if let Next::Corrupt(found) = self.next { Some(found) } else { None }
+    }
+
     /// The next block, which begins with the first pair at or after `from`.
     fn block(&mut self, from: &[u8]) -> Option<Bytes> {
         let (mut block, mut last) = (vec![0; BLOCK_HEADER_BYTES], None);
-        for (key, pair) in self.view.range(from, None) {
+        for (key, pair) in self.view.stored_range(from, None) {
+            self.hashed += self.view.digest_of_one(key, &pair);
+            last = Some(key);
+            if pair.is_expired(self.view.clock_ms()) {
+                continue;
+            }
             write_pair(&mut block, key, &pair);
             self.content.add(key, &pair);
-            last = Some(key);
             if block.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES {
                 break;
             }
         }
-        self.next = Next::Pairs([last?, &[0]].concat());
+        let last = last.filter(|_| block.len() > BLOCK_HEADER_BYTES)?;
+        self.next = Next::Pairs([last, &[0]].concat());
         self.crc = format::seal_block(&mut block, self.crc);
         Some(Bytes::from(block))
     }
 
-    fn footer(&mut self) -> Bytes {
+    fn footer(&mut self) -> Option<Bytes> {
+        if let Err(found) = verify_total(self.hashed, self.view.tree.total()).and(self.view.verify_settings()) {
+            self.next = Next::Corrupt(found);
+            return None;
+        }
         let summary = mem::take(&mut self.content).complete(self.header);
-        Bytes::copy_from_slice(&format::footer(&summary, self.header_crc, self.crc))
+        Some(Bytes::copy_from_slice(&format::footer(&summary, self.header_crc, self.crc)))
     }
 }
 
@@ -109,11 +134,11 @@ impl Iterator for Backup {
                 (self.header_crc, self.crc) = (crc, crc);
                 Some(Bytes::copy_from_slice(&header))
             }
-            Next::Pairs(from) => {
-                let block = self.block(&from);
-                Some(block.unwrap_or_else(|| self.footer()))
+            Next::Pairs(from) => self.block(&from).or_else(|| self.footer()),
+            ended @ (Next::Nothing | Next::Corrupt(_)) => {
+                self.next = ended;
+                None
             }
-            Next::Nothing => None,
         }
     }
 }

@@ -4,7 +4,10 @@ use std::io::{self, Write};
 
 use super::CheckpointMeta;
 use super::format::{self, BLOB_BYTES_MAX, BLOCK_BYTES, BLOCK_HEADER_BYTES, Kind};
+use crate::audit::{Corruption, verify_total};
+use crate::digest::RangeDigest;
 use crate::read_view::ReadView;
+use crate::tree::digest_of;
 
 /// Writes the state of `view` as a checkpoint. `meta.last` must be the last entry that the view
 /// includes.
@@ -28,7 +31,8 @@ use crate::read_view::ReadView;
 /// # Errors
 ///
 /// Writing failed. Or the blob is longer than [`BLOB_BYTES_MAX`], or the view comes from
-/// [`ReadView::of_pairs`] ([`io::ErrorKind::InvalidInput`]).
+/// [`ReadView::of_pairs`] ([`io::ErrorKind::InvalidInput`]). Or the memory of the view is corrupt:
+/// the error is then of the kind [`io::ErrorKind::InvalidData`] and holds a [`Corruption`].
 pub fn write(view: &ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io::Result<()> {
     write_owned(view.clone(), meta, out)
 }
@@ -44,10 +48,13 @@ pub fn write_owned(view: ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -
     if meta.blob.len() > BLOB_BYTES_MAX {
         return invalid("the blob of the checkpoint is too long");
     }
-    if view.tree.secret().is_none() {
+    let Some(secret) = view.tree.secret().cloned() else {
         return invalid("the view is not that of a store");
-    }
-    let (header, footer) = (format::header(meta.last, &view), format::footer_body(&view.tree.total()));
+    };
+    let corrupt = |found: Corruption| io::Error::new(io::ErrorKind::InvalidData, found);
+    view.verify_settings().map_err(corrupt)?;
+    let (total, mut hashed) = (view.tree.total(), RangeDigest::default());
+    let (header, footer) = (format::header(meta.last, &view), format::footer_body(&total));
     out.write_all(&header)?;
     let mut block = Block::new();
     for piece in meta.blob.chunks(BLOCK_BYTES) {
@@ -60,11 +67,14 @@ pub fn write_owned(view: ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -
     view.tree.drain(|key, pair| {
         let begin = block.0.len();
         format::write_pair(&mut block.0, key, &pair);
+        hashed += digest_of(key, &pair, Some(&secret));
         if block.0.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES || format::ends_block(key, block.0.len() - begin) {
             block.write(Kind::Pairs, out)?;
         }
         Ok(())
     })?;
+    // A checkpoint that cannot be loaded must not take the place of an older one and its log.
+    verify_total(hashed, total).map_err(corrupt)?;
     block.write(Kind::Pairs, out)?;
     out.write_all(&[Kind::Footer.byte()])?;
     out.write_all(&footer)?;

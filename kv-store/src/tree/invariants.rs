@@ -13,6 +13,7 @@ impl Tree {
         depth(&self.root, None, &mut keys, self.secret());
         assert!(keys.is_sorted_by(|a, b| a < b), "keys are sorted");
         assert_eq!(keys.len() as u64, self.total().count);
+        assert_eq!(self.audit(b"", u64::MAX, |_, _| Ok(())).map(|slice| slice.next), Ok(None));
     }
 }
 

@@ -108,6 +108,25 @@ impl Leaf {
         }
     }
 
+    /// The contribution of the pair at `at`, if its record stores it.
+    pub(super) fn stored_contribution(&self, at: usize) -> Option<Sum> {
+        record::contribution(self.record(at))
+    }
+
+    /// Flips a bit in the record at `at`, `from_end` bytes before its last one.
+    #[cfg(test)]
+    pub(super) fn flip_bit(&mut self, at: usize, from_end: usize) {
+        let mut record = self.record(at).to_vec();
+        *record.iter_mut().nth_back(from_end).expect("the record is long enough") ^= 1;
+        if self.is_large(at) {
+            let place = self.large_before(at);
+            self.large[place] = Large::of(record.len(), |out| out.copy_from_slice(&record));
+        } else {
+            let start = self.start(at);
+            self.records[start..][..record.len()].copy_from_slice(&record);
+        }
+    }
+
     /// The digest of the pairs at these positions.
     pub(super) fn digest(&self, positions: std::ops::Range<usize>, secret: Option<&Secret>) -> RangeDigest {
         positions.map(|at| self.digest_at(at, secret)).sum()

@@ -18,6 +18,7 @@
 //! - The digest of a subtree is the sum of the digests of its pairs.
 //! - A node is never more than full, and at least a quarter full, except the root (`fill.rs`).
 
+mod audit;
 mod build;
 mod cache;
 mod drain;
