@@ -87,6 +87,8 @@ impl Executor {
 }
 
 fn serve(engine: Engine, node: &Weak<Node>, runtime: &Handle, waiting: &Receiver<Task>) {
+    // Handlers such as that of `WAITAOF` make timers.
+    let _context = runtime.enter();
     let mut rounds = Rounds::new(engine);
     loop {
         if rounds.is_idle() {
