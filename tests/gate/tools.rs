@@ -7,21 +7,24 @@ use redis::Commands;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::PLANTED;
+use crate::cluster::http::get;
 use crate::cluster::{benches, eventually, free_port_block, kv_node};
 
-/// `kv-node cluster` starts three nodes, names ports and leader, stops all with Ctrl-C, and finds
-/// its data again.
+/// `kv-node cluster` starts three nodes, names ports, leader and status page, stops all with
+/// Ctrl-C, and finds its data again.
 pub(crate) fn one_command() -> String {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
-    let port = free_port_block();
+    let (port, http_port) = (free_port_block(), free_port_block());
     for (start, before) in [None, Some("kept".to_owned())].into_iter().enumerate() {
-        let mut cluster = Running::start(&dir.path().join("cluster"), port);
+        let mut cluster = Running::start(&dir.path().join("cluster"), port, http_port);
         let shown = cluster.read_until_leader();
         for number in 0..3 {
             assert!(shown.contains(&(port + number).to_string()), "client port {number} is not shown:\n{shown}");
             assert!(shown.contains(&(port + 100 + number).to_string()), "peer port {number} is not shown:\n{shown}");
         }
         assert!(shown.contains(&format!("redis-cli -p {port}")), "no line to paste:\n{shown}");
+        assert!(shown.contains(&format!("status page: http://127.0.0.1:{http_port}/")), "no page:\n{shown}");
+        assert_eq!(get(http_port, "/").0, 200);
         for number in 0..3 {
             let mut client = connect(port + number);
             assert_eq!(client.get::<_, Option<String>>("greeting").expect("readable"), before, "start {start}");
@@ -39,9 +42,10 @@ pub(crate) fn one_command() -> String {
 struct Running(Child);
 
 impl Running {
-    fn start(dir: &std::path::Path, port: u16) -> Running {
+    fn start(dir: &std::path::Path, port: u16, http_port: u16) -> Running {
         let mut command = Command::new(kv_node());
         command.arg("cluster").arg("--dir").arg(dir).args(["--port", &port.to_string()]);
+        command.args(["--http-port", &http_port.to_string()]);
         Running(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("kv-node starts"))
     }
 

@@ -39,6 +39,9 @@ pub(super) struct ClusterArgs {
     /// on ports 100 higher
     #[arg(long, default_value_t = 7001, value_parser = clap::value_parser!(u16).range(1..=65_400))]
     pub(super) port: u16,
+    /// HTTP port of the first node, for the status page and metrics. The others use the next ports
+    #[arg(long, value_name = "PORT", overrides_with = "http_port", value_parser = clap::value_parser!(u16).range(1..=65_500))]
+    http_port: Option<u16>,
     #[command(flatten)]
     protected_mode: ProtectedMode,
     #[command(flatten)]
@@ -54,8 +57,8 @@ pub(super) struct ClusterArgs {
 /// Why the cluster does not run: one line, which says what to do.
 #[derive(Debug, Error)]
 enum ClusterError {
-    #[error("{address} is taken: {source}; stop the program that listens there, or choose other ports with --port")]
-    PortTaken { address: String, source: std::io::Error },
+    #[error("{address} is taken: {source}; stop the program that listens there, or choose other ports with {option}")]
+    PortTaken { address: String, option: &'static str, source: std::io::Error },
     #[error("cannot use the directory {}: {source}; choose another with --dir", path.display())]
     Directory { path: PathBuf, source: std::io::Error },
     #[error("cannot start a node: {0}")]
@@ -77,6 +80,7 @@ struct NodePlan {
     id: u16,
     clients: String,
     peers: String,
+    http: Option<String>,
     dir: PathBuf,
     program: PathBuf,
     arguments: Vec<OsString>,
@@ -138,6 +142,9 @@ async fn watch(
             leader = &mut leader, if !leading => {
                 leading = true;
                 print_line(format_args!("\nleader: node {} ({})", leader.id, leader.clients));
+                if let Some(http) = &plans[0].http {
+                    print_line(format_args!("status page: http://{http}/"));
+                }
                 print_examples(plans, access);
             }
         }
@@ -205,10 +212,12 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
                 ("--peer-listen", peers.clone()),
                 ("--peers", all.join(",")),
             ];
-            let options = options.into_iter().flat_map(|(option, value)| [option.into(), value.into()]);
+            let http = args.http_port.map(|first| format!("127.0.0.1:{}", first + id - 1));
+            let options = options.into_iter().chain(http.clone().map(|address| ("--http", address)));
+            let options = options.flat_map(|(option, value)| [option.into(), value.into()]);
             let files = [shell::option("dir", &dir)].into_iter().chain(args.protection());
             let arguments = std::iter::once("serve".into()).chain(options).chain(files).collect();
-            Ok(NodePlan { id, clients, peers, dir, program: program.clone(), arguments })
+            Ok(NodePlan { id, clients, peers, http, dir, program: program.clone(), arguments })
         })
         .collect()
 }
@@ -216,12 +225,16 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
 /// Checks that every port is free before any node is started. Each stays bound until all have been
 /// tried, so that a port needed twice is found.
 fn check_ports(plans: &[NodePlan]) -> Result<(), ClusterError> {
-    let addresses = plans.iter().flat_map(|plan| [&plan.clients, &plan.peers]);
-    let held: Result<Vec<TcpListener>, ClusterError> = addresses
-        .map(|address| {
-            TcpListener::bind(address).map_err(|source| ClusterError::PortTaken { address: address.clone(), source })
+    let addresses = plans.iter().flat_map(|plan| [(&plan.clients, "--port"), (&plan.peers, "--port")]);
+    let pages = plans.iter().filter_map(|plan| Some((plan.http.as_ref()?, "--http-port")));
+    let bind = |(address, option): (&String, _)| {
+        TcpListener::bind(address).map_err(|source| ClusterError::PortTaken {
+            address: address.clone(),
+            option,
+            source,
         })
-        .collect();
+    };
+    let held: Result<Vec<TcpListener>, ClusterError> = addresses.chain(pages).map(bind).collect();
     held.map(drop)
 }
 
@@ -316,6 +329,7 @@ mod tests {
             id: 1,
             clients: "127.0.0.1:0".to_owned(),
             peers: format!("127.0.0.1:{port}"),
+            http: None,
             dir: dir.path().to_owned(),
             program: PathBuf::new(),
             arguments: Vec::new(),
