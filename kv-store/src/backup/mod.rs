@@ -17,9 +17,38 @@ use std::io;
 use kv_wal::EntryId;
 use thiserror::Error;
 
+use crate::digest::Secret;
+use crate::read_view::ReadView;
+use crate::tree;
+
 pub use format::FORMAT_VERSION;
 pub use reader::{inspect, read, verify};
 pub use writer::Backup;
+
+impl ReadView {
+    /// The [state hash](ReadView::digest) as it would be under a secret of zeros. It reveals
+    /// nothing of the secret, and compares states that have different ones. O(bytes), or O(1) if
+    /// the secret is zeros.
+    ///
+    /// ```
+    /// use kv_store::{Index, Op, Store};
+    ///
+    /// let [one, other] = [[7; 32], [0; 32]].map(|secret| {
+    ///     let mut store = Store::new(secret);
+    ///     store.apply(Index::new(1), 0, &Op::Append { key: b"k", value: b"v" }.encode().unwrap());
+    ///     store
+    /// });
+    /// assert_ne!(one.digest(), other.digest());
+    /// assert_eq!(one.portable_digest(), other.portable_digest());
+    /// ```
+    pub fn portable_digest(&self) -> [u8; 32] {
+        let zeros = Secret::new([0; 32]);
+        if self.tree.secret().is_some_and(|secret| secret.bytes() == zeros.bytes()) {
+            return self.digest();
+        }
+        self.digest_with(&self.stored().map(|(key, pair)| tree::digest_of(key, &pair, Some(&zeros))).sum())
+    }
+}
 
 /// What a backup contains. See [`Backup`] for an example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,6 +13,7 @@
 
 mod members;
 mod replace;
+mod secret;
 mod survivor;
 
 #[cfg(test)]
