@@ -39,6 +39,7 @@ mod starting;
 mod submit;
 mod units;
 mod users;
+mod witness;
 
 pub mod cli;
 pub mod server;

@@ -9,7 +9,7 @@ use super::{archived, expect_equal, json, refusal, restore, state, sub_dir, unti
 use crate::cluster::{Cluster, eventually};
 
 /// All objects of an archive whose names contain this, in their order.
-fn objects(archive: &Path, kind: &str) -> Vec<PathBuf> {
+pub(super) fn objects(archive: &Path, kind: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut dirs = vec![archive.to_owned()];
     while let Some(dir) = dirs.pop() {

@@ -4,6 +4,7 @@ mod bucket;
 mod copies;
 mod damage;
 mod keep;
+mod replay;
 mod server;
 mod shutdown;
 mod slow;
@@ -55,7 +56,7 @@ fn status_when(cluster: &Cluster, id: usize, what: &str, is_reached: impl Fn(&Va
 }
 
 /// Runs `kv-node`, which must succeed, and returns the JSON that it prints.
-fn json(arguments: &[&str], variables: &[(String, String)]) -> Value {
+pub(crate) fn json(arguments: &[&str], variables: &[(String, String)]) -> Value {
     let output = command(arguments, variables).arg("--json").output().expect("kv-node runs");
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     serde_json::from_slice(&output.stdout).expect("JSON")
@@ -72,14 +73,14 @@ fn refusal(arguments: &[&str], variables: &[(String, String)]) -> String {
 }
 
 /// What a backup says of the present state: index, time and hash.
-fn state(cluster: &Cluster, id: usize) -> Value {
+pub(crate) fn state(cluster: &Cluster, id: usize) -> Value {
     let file = cluster.dir(0).with_file_name("backup");
     let file = file.to_str().expect("a plain path");
     json(&["backup", "--addr", &cluster.address(id), "--to", file, "--force"], &[])
 }
 
 /// Waits until the archive has this entry. Returns the node that writes it.
-fn archived(cluster: &Cluster, ids: &[usize], index: &Value) -> usize {
+pub(crate) fn archived(cluster: &Cluster, ids: &[usize], index: &Value) -> usize {
     eventually("the archive has the entry", || {
         let all: Vec<(usize, Value)> =
             ids.iter().filter_map(|id| Some((*id, cluster.ask(*id)?["archive"].take()))).collect();
@@ -90,12 +91,12 @@ fn archived(cluster: &Cluster, ids: &[usize], index: &Value) -> usize {
 }
 
 /// Restores from an archive, and returns what was printed.
-fn restore(archive: &str, dir: &Path, more: &[&str], variables: &[(String, String)]) -> Value {
+pub(crate) fn restore(archive: &str, dir: &Path, more: &[&str], variables: &[(String, String)]) -> Value {
     let dir = dir.to_str().expect("a plain path");
     json(&[&["restore", archive, "--dir", dir], more].concat(), variables)
 }
 
-fn expect_equal(restored: &Value, original: &Value) {
+pub(crate) fn expect_equal(restored: &Value, original: &Value) {
     for field in ["hash", "pairs", "bytes"] {
         assert_eq!(restored[field], original[field], "{field} of {restored} and {original}");
     }
@@ -132,7 +133,7 @@ fn until_expired(cluster: &Cluster, id: usize) {
     });
 }
 
-fn sub_dir(cluster: &Cluster, name: &str) -> PathBuf {
+pub(crate) fn sub_dir(cluster: &Cluster, name: &str) -> PathBuf {
     cluster.dir(0).with_file_name(name)
 }
 

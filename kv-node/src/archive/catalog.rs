@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use kv_store::Index;
 
-use super::names::{CopyName, HistoryId, Object, PieceName};
+use super::names::{CopyName, HashName, HistoryId, Object, PieceName};
 
 /// The objects of a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub(crate) struct History {
     pub(crate) pieces: Vec<PieceName>,
     /// All objects of copies, whole or not.
     pub(crate) parts: Vec<(CopyName, Object)>,
+    /// Recorded state hashes, in the order of their entries.
+    pub(crate) hashes: Vec<HashName>,
     /// For each piece, the one that leads furthest among it and those before it.
     furthest: Vec<usize>,
 }
@@ -58,6 +60,7 @@ impl History {
             let history = histories.entry(id).or_default();
             match object {
                 Object::Piece(piece) => history.pieces.push(piece),
+                Object::Hash(hash) => history.hashes.push(hash),
                 Object::Part(copy, _) => history.parts.push((copy, object)),
                 Object::Whole(copy) => {
                     history.copies.push(copy);
@@ -68,6 +71,7 @@ impl History {
         for history in histories.values_mut() {
             history.copies.sort();
             history.pieces.sort();
+            history.hashes.sort();
             history.compare_pieces();
         }
         histories

@@ -56,7 +56,8 @@ pub(super) fn try_freeze(replica: &Replica<Store>, cluster: [u8; 32]) -> Option<
     Some(Frozen { name, cluster, backup, state, faults })
 }
 
-fn faults(replica: &Replica<Store>) -> u64 {
+/// How often the state of this node was found wrong or replaced.
+pub(super) fn faults(replica: &Replica<Store>) -> u64 {
     let stats = replica.stats();
     stats.state_differences + stats.states_replaced + u64::from(replica.is_diverged())
 }

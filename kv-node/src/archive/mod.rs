@@ -8,10 +8,12 @@
 //! | `catalog` | what can be restored, from the names |
 //! | `turns` | which node writes |
 //! | `writer`, `copy` | entries and copies of the state, on their way to the archive |
+//! | `hashes` | state hashes, by which a restore checks itself |
 //! | `survey` | where the archive ends, and whether its newest state can be restored |
 //! | `upkeep`, `retention` | checks the archive at intervals; removes what is too old |
 //! | `shutdown` | the last entries of a node that stops |
 //! | `target`, `reader` | from an archive to a state |
+//! | `replay`, `ranges` | applies entries without the cluster's secret, and compares hashes |
 //!
 //! The archive has no secrets of the cluster: not the key of the state hash, nor the first entry,
 //! which contains it. What clients have written is in it as they wrote it.
@@ -21,9 +23,12 @@ mod copy;
 #[cfg(feature = "s3")]
 mod credentials;
 mod format;
+mod hashes;
 mod names;
 mod place;
+mod ranges;
 mod reader;
+mod replay;
 mod retention;
 mod shutdown;
 mod survey;
@@ -48,7 +53,9 @@ use tracing::{info, warn};
 pub(crate) use catalog::{History, Point, Span};
 pub(crate) use names::HistoryId;
 pub(crate) use place::{Address, Place, PlaceError};
-pub(crate) use reader::{ReadError, Reader, Seen, summarize};
+pub(crate) use ranges::{Hints, Undecided};
+pub(crate) use reader::{ReadError, Reader, Restored, Seen, Verified};
+pub(crate) use replay::Findings;
 pub(crate) use shutdown::Archiving;
 pub(crate) use target::Target;
 use turns::{Answer, Position, REPORT_PAUSE};

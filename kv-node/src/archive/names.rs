@@ -5,6 +5,7 @@
 //! CLUSTER/HISTORY/entries/FIRST-LAST-TERM-TIME-HASH
 //! CLUSTER/HISTORY/copies/INDEX-TERM-TIME-RUN/000000 ...   the parts of a backup
 //! CLUSTER/HISTORY/copies/INDEX-TERM-TIME-RUN/whole        written last
+//! CLUSTER/HISTORY/hashes/INDEX-TERM-STATE                 empty: the name has the state hash
 //! ```
 //!
 //! Numbers have leading zeros, so that names sort as numbers do. TIME is the replicated clock in
@@ -23,6 +24,7 @@ const WHOLE: &str = "whole";
 /// The folders of a history.
 pub(super) const ENTRIES: &str = "entries";
 pub(super) const COPIES: &str = "copies";
+const HASHES: &str = "hashes";
 
 /// A sequence of entries without a contradiction. A cluster begins another one when its data was
 /// set back to an older copy.
@@ -52,12 +54,20 @@ pub(crate) struct CopyName {
     pub(crate) run: u64,
 }
 
+/// The [portable hash](kv_store::ReadView::portable_digest) of the state after an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct HashName {
+    pub(crate) last: EntryId,
+    pub(crate) hash: [u8; 32],
+}
+
 /// What a name stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Object {
     Piece(PieceName),
     Part(CopyName, u32),
     Whole(CopyName),
+    Hash(HashName),
 }
 
 impl HistoryId {
@@ -98,6 +108,11 @@ impl Object {
                 let copy = CopyName { last: EntryId::new(term, index), clock_ms, run };
                 if file == WHOLE { Object::Whole(copy) } else { Object::Part(copy, file.parse().ok()?) }
             }
+            (HASHES, None) => {
+                let (index, term) = (Index::new(number(10)?), Term::new(number(10)?));
+                let hash = parse_hash(name.rsplit('-').next()?.as_bytes())?;
+                Object::Hash(HashName { last: EntryId::new(term, index), hash })
+            }
             _ => return None,
         };
         // Another spelling of the same numbers would be another object.
@@ -127,6 +142,9 @@ impl fmt::Display for Object {
             }
             Object::Part(copy, number) => write!(f, "{copy}/{number:06}"),
             Object::Whole(copy) => write!(f, "{copy}/{WHOLE}"),
+            Object::Hash(HashName { last: EntryId { index, term }, hash }) => {
+                write!(f, "{HASHES}/{:020}-{:010}-{}", index.get(), term.get(), hex(hash))
+            }
         }
     }
 }
@@ -147,6 +165,10 @@ mod tests {
             ),
             (Object::Part(copy, 12), "copies/00000000000000000900-0000000003-001700000000000-00000000000000ab/000012"),
             (Object::Whole(copy), "copies/00000000000000000900-0000000003-001700000000000-00000000000000ab/whole"),
+            (
+                Object::Hash(HashName { last, hash: [0xab; 32] }),
+                "hashes/00000000000000000900-0000000003-abababababababababababababababababababababababababababababababab",
+            ),
         ] {
             assert_eq!((object.to_string().as_str(), Object::parse(text)), (text, Some(object)));
         }

@@ -9,14 +9,17 @@ use std::io::{self, Read};
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use kv_repl::types::EntryId;
 use kv_repl::{Replay, ReplayError};
-use kv_store::{Backup, BackupError, BackupSummary, Index, Store, backup};
+use kv_store::{Backup, BackupError, BackupSummary, Index, ReadView, Store, backup};
 use thiserror::Error;
 use tokio::runtime::Runtime;
 
 use super::format::{Copy, FormatError, Part, Piece};
 use super::names::{CopyName, Object, PieceName};
 use super::place::{Address, Place, PlaceError, reason};
+use super::ranges::{Hints, Machine, Undecided};
+use super::replay::{Compared, Findings, Replaying};
 use super::target::{Target, TargetError};
 use super::{History, HistoryId};
 
@@ -47,6 +50,36 @@ pub(crate) enum ReadError {
     Damaged { name: String, reason: String },
     #[error("entry {0} cannot be applied: {1}")]
     Replay(Index, ReplayError),
+    #[error("the state after entry {0} does not have the hash that the cluster has recorded for it")]
+    Differs(Index),
+}
+
+/// A state that was computed from an archive.
+pub(crate) struct Restored {
+    pub(crate) store: Store,
+    pub(crate) summary: BackupSummary,
+    pub(crate) findings: Findings,
+}
+
+/// What is wrong with a history.
+#[derive(Debug, Default)]
+pub(crate) struct Verified {
+    pub(crate) problems: Vec<ReadError>,
+    pub(crate) undecided: Vec<Undecided>,
+    /// The last entry after which the state had the recorded hash.
+    pub(crate) matches_at: Option<Index>,
+}
+
+impl Verified {
+    pub(crate) fn is_well(&self) -> bool {
+        self.problems.is_empty() && self.undecided.is_empty()
+    }
+
+    fn add(&mut self, findings: Findings) {
+        self.problems.extend(findings.differs_at.into_iter().map(ReadError::Differs));
+        self.undecided.extend(findings.undecided.into_values());
+        self.matches_at = self.matches_at.max(findings.matches_at);
+    }
 }
 
 impl ReadError {
@@ -78,48 +111,80 @@ impl Reader {
         id: HistoryId,
         history: &History,
         target: Target,
-        secret: [u8; 32],
+        (secret, hints): ([u8; 32], &Hints),
         seen: &mut Seen,
-    ) -> Result<Replay<Store>, ReadError> {
+    ) -> Result<Restored, ReadError> {
         let mut copies = target.copies(history)?.into_iter().peekable();
-        loop {
+        let replay = loop {
             let copy = copies.next().expect("the last copy returns its error");
-            match self.load(id, copy, secret) {
-                Ok(mut state) => {
-                    self.follow(id, history, &mut state, target, seen)?;
-                    return Ok(state);
-                }
+            match self.load(id, copy, secret, hints) {
                 Err(error) if error.is_damage() && copies.peek().is_some() => seen.problems.push(error),
-                Err(error) => return Err(error),
+                replay => break replay?,
             }
+        };
+        let mut state = Replaying::new(replay, &history.hashes, Compared::Last);
+        self.follow(id, history, &mut state, target, seen)?;
+        let (mut store, last, mut findings) = (state.store().fork(), state.last(), state.findings());
+        // Whatever was assumed before a hash that matches has led to the right state.
+        findings.undecided.retain(|index, _| Some(*index) > findings.matches_at);
+        self.settle(id, history, state, &mut findings);
+        let summary = summarize(&store, last, id);
+        if hints.secret.is_some() {
+            (store, _) = backup::read(&mut Made::of(&store, last, id), secret).expect("a new backup is whole");
+        }
+        Ok(Restored { store, summary, findings })
+    }
+
+    /// Looks for proof of undecided entries in those after the state, and in the next copy. What
+    /// cannot be read proves nothing.
+    fn settle(&self, id: HistoryId, history: &History, mut state: Replaying<'_>, findings: &mut Findings) {
+        if findings.undecided.is_empty() {
+            return;
+        }
+        let next = history.copies.iter().find(|copy| copy.last.index >= state.last().index);
+        let until = next.map_or(Target::Newest, |copy| Target::Index(copy.last.index));
+        let _ = self.follow(id, history, &mut state, until, &mut Seen::default());
+        let later = state.findings();
+        drop(state);
+        findings.undecided.retain(|index, _| later.undecided.contains_key(index));
+        if let Some(Ok(copy)) = next.map(|copy| self.load(id, *copy, [0; 32], &Hints::default())) {
+            findings.settle_by(&copy.machine().store);
         }
     }
 
-    /// Reads every object of a history. Where entries lead to a copy, both must have the same
-    /// state. Returns what is wrong.
-    pub(crate) fn verify(&self, id: HistoryId, history: &History) -> Result<Vec<ReadError>, ReadError> {
-        let (mut seen, mut state) = (Seen::default(), None::<Replay<Store>>);
+    /// Reads every object of a history. Where entries lead to a copy or a recorded hash, both must
+    /// have the same state.
+    pub(crate) fn verify(&self, id: HistoryId, history: &History, hints: &Hints) -> Result<Verified, ReadError> {
+        let (mut seen, mut verified, mut state) = (Seen::default(), Verified::default(), None::<Replaying<'_>>);
         for copy in &history.copies {
+            let mut findings = Findings::default();
             if let Some(earlier) = &mut state {
                 let followed = self.follow(id, history, earlier, Target::Index(copy.last.index), &mut seen);
                 seen.note(followed)?;
+                findings = earlier.findings();
+                if earlier.last() == copy.last && findings.is_certain() {
+                    let Some(summary) = seen.note(self.check(id, *copy))? else { continue };
+                    if summarize(earlier.store(), copy.last, id).hash == summary.hash {
+                        continue;
+                    }
+                    seen.problems.push(self.damaged(
+                        id,
+                        Object::Whole(*copy),
+                        "the entries before it lead to another state",
+                    ));
+                }
             }
-            if let Some(state) = state.as_ref().filter(|state| state.last() == copy.last) {
-                let checked =
-                    self.check(id, *copy).and_then(|summary| match summarize(state, id).hash == summary.hash {
-                        true => Ok(()),
-                        false => {
-                            Err(self.damaged(id, Object::Whole(*copy), "the entries before it lead to another state"))
-                        }
-                    });
-                seen.note(checked)?;
-            } else if let Some(loaded) = seen.note(self.load(id, *copy, [0; 32]))? {
-                state = Some(loaded);
+            // Later states are restored from this copy, so they are verified from it too.
+            if let Some(loaded) = seen.note(self.load(id, *copy, [0; 32], hints))? {
+                findings.settle_by(&loaded.machine().store);
+                verified.add(findings);
+                state = Some(Replaying::new(loaded, &history.hashes, Compared::All));
             }
         }
         if let Some(state) = &mut state {
             let followed = self.follow(id, history, state, Target::Newest, &mut seen);
             seen.note(followed)?;
+            verified.add(state.findings());
         }
         let rest: Vec<PieceName> =
             history.pieces.iter().filter(|piece| !seen.pieces.contains(piece)).copied().collect();
@@ -127,7 +192,8 @@ impl Reader {
         while let Some((_, piece)) = self.runtime.block_on(rest.next()) {
             seen.note(piece)?;
         }
-        Ok(seen.problems)
+        verified.problems.append(&mut seen.problems);
+        Ok(verified)
     }
 
     /// Applies the entries after a state, up to the target or the first gap. Damaged objects must
@@ -136,7 +202,7 @@ impl Reader {
         &self,
         id: HistoryId,
         history: &History,
-        state: &mut Replay<Store>,
+        state: &mut Replaying<'_>,
         target: Target,
         seen: &mut Seen,
     ) -> Result<(), ReadError> {
@@ -185,7 +251,7 @@ impl Reader {
         id: HistoryId,
         name: PieceName,
         piece: Piece,
-        state: &Replay<Store>,
+        state: &Replaying<'_>,
     ) -> Result<Piece, ReadError> {
         let last = state.last();
         let ids = std::iter::once(piece.before).chain(piece.entries.iter().map(kv_repl::types::Entry::id));
@@ -211,17 +277,25 @@ impl Reader {
     }
 
     /// Loads a copy of the state, to which later entries can be applied.
-    fn load(&self, id: HistoryId, name: CopyName, secret: [u8; 32]) -> Result<Replay<Store>, ReadError> {
+    /// It has the secret of the hints, or else this one.
+    fn load(
+        &self,
+        id: HistoryId,
+        name: CopyName,
+        secret: [u8; 32],
+        hints: &Hints,
+    ) -> Result<Replay<Machine>, ReadError> {
         let (mut state, mut settings) = (Bytes::new(), Bytes::new());
         let (mut store, _) = self.read_copy(id, name, |copy, backup| {
             (state, settings) = (copy.state.clone(), copy.settings.clone());
-            backup::read(backup, secret)
+            backup::read(backup, hints.secret.unwrap_or(secret))
         })?;
         let damaged = |reason: &str| self.damaged(id, Object::Whole(name), reason);
         if !store.replace_settings(&settings) {
             return Err(damaged("malformed settings"));
         }
-        Replay::begin(store, name.last, &state).map_err(|error| damaged(&error.to_string()))
+        Replay::begin(Machine::new(store, name.last.index, hints.clone()), name.last, &state)
+            .map_err(|error| damaged(&error.to_string()))
     }
 
     /// Reads a copy, and keeps nothing of it.
@@ -324,16 +398,20 @@ fn take(from: &mut Bytes, out: &mut [u8]) -> io::Result<usize> {
 }
 
 /// What a backup of this state would contain.
-pub(crate) fn summarize(state: &Replay<Store>, id: HistoryId) -> BackupSummary {
-    let mut bytes =
-        Made { backup: Backup::new(state.machine().view(), state.last(), id.cluster), current: Bytes::new() };
-    backup::verify(&mut bytes).expect("a backup that was just made is whole")
+fn summarize(state: &ReadView, last: EntryId, id: HistoryId) -> BackupSummary {
+    backup::verify(&mut Made::of(state, last, id)).expect("a new backup is whole")
 }
 
 /// A backup as a stream, made while it is read.
 struct Made {
     backup: Backup,
     current: Bytes,
+}
+
+impl Made {
+    fn of(state: &ReadView, last: EntryId, id: HistoryId) -> Made {
+        Made { backup: Backup::new(state.clone(), last, id.cluster), current: Bytes::new() }
+    }
 }
 
 impl Read for Made {

@@ -51,6 +51,8 @@ fn unneeded(histories: &BTreeMap<HistoryId, History>, current: HistoryId, base: 
         let parts = history.parts.iter().filter(|(copy, _)| is_past || copy.last.index < base.last.index);
         let pieces = history.pieces.iter().filter(|piece| is_past || piece.last.index <= base.last.index);
         let objects = parts.map(|(_, object)| *object).chain(pieces.map(|piece| Object::Piece(*piece)));
+        let hashes = history.hashes.iter().filter(|hash| is_past || hash.last.index <= base.last.index);
+        let objects = objects.chain(hashes.map(|hash| Object::Hash(*hash)));
         unneeded.extend(objects.map(|object| (*id, object)));
     }
     unneeded

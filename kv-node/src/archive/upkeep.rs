@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::hashes::Hashes;
 use super::names::HistoryId;
 use super::place::Place;
 use super::survey::Survey;
@@ -25,6 +26,7 @@ const RETENTION_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct Upkeep {
+    pub(super) hashes: Hashes,
     /// The running check. It returns the entry that the archive had to have, and what it found.
     checking: JoinSet<Result<(Index, Survey), WriteError>>,
     check_at: Option<Instant>,

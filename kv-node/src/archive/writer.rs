@@ -142,6 +142,8 @@ async fn write_in_turn(
             writer.freeze_if_due();
             has_more = writer.write_entries().await?;
             writer.send_copy_if_reached();
+            upkeep.hashes.upload(&writer.place, writer.history, writer.last.index).await?;
+            upkeep.hashes.begin_if_due(replica, archive.options.interval);
         } else if writer.copying.sending.is_empty() {
             info!("another node writes the archive");
             return Ok(());

@@ -2,21 +2,30 @@
 //! `kv-node restore` do with the address of an archive.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use kv_store::Index;
+use kv_repl::{BoxError, Replica};
+use kv_store::{Index, Store};
 use serde_json::{Value, json};
 
 use super::backup::Utc;
 use super::settings::units::time;
 use super::{print_error, print_line};
-use crate::archive::{Address, ArchiveOptions, History, HistoryId, Point, ReadError, Reader, Span};
+use crate::archive::{Address, ArchiveOptions, Hints, History, HistoryId, Point, Reader, Span, Undecided, Verified};
 use crate::hex::hex;
 
 /// Old objects may be removed while an archive is listed. Then something seems to be missing, and
 /// it is listed again, at most so many times.
 const LISTED_AGAIN_MAX: usize = 3;
+
+/// How many undecided entries are printed. JSON has all of them.
+const UNDECIDED_SHOWN_MAX: usize = 100;
+/// What undecided entries are, and how to decide them.
+pub(super) const ABOUT_UNDECIDED: &str = "An older release has written these entries for transactions or scripts that looked at \
+    all keys, and the archive does not record whether they were applied. Later writes may depend on them. To decide them, \
+    add --secret-from with a data directory of that cluster, of any age";
 
 #[derive(Debug, Args)]
 pub(super) struct ArchiveArgs {
@@ -49,7 +58,7 @@ impl ArchiveArgs {
 }
 
 /// The archive that a path of a backup stands for; `None` if it is a file.
-pub(super) fn address_of(path: &std::path::Path) -> Result<Option<Address>, String> {
+pub(super) fn address_of(path: &Path) -> Result<Option<Address>, String> {
     match path.to_str().filter(|text| text.contains("://")) {
         Some(text) => Address::parse(text).map(Some),
         None => Ok(path.is_dir().then(|| Address::Directory(path.to_owned()))),
@@ -80,9 +89,23 @@ fn is_whole(history: &History) -> bool {
     history.spans().len() == 1 && history.cut().is_none()
 }
 
-/// Shows what can be restored. Reads every object if `verifies` is set. Returns whether all is
-/// well.
-pub(super) fn show(address: &Address, verifies: bool, as_json: bool) -> Result<bool, ReadError> {
+/// The secret of the cluster of a history, from one of its data directories.
+pub(super) fn read_secret(dir: &Path, id: HistoryId) -> Result<[u8; 32], String> {
+    Replica::<Store>::read_secret(dir, id.cluster).map_err(|error| format!("--secret-from {}: {error}", dir.display()))
+}
+
+/// How much of an archive is read.
+#[derive(Clone, Copy)]
+pub(super) enum Depth<'a> {
+    Names,
+    /// Every object. The directory has the secret of one of the clusters.
+    Objects {
+        secret_from: Option<&'a Path>,
+    },
+}
+
+/// Shows what can be restored. Returns whether all is well.
+pub(super) fn show(address: &Address, depth: Depth<'_>, as_json: bool) -> Result<bool, BoxError> {
     let reader = Reader::open(address)?;
     let (mut is_well, mut shown) = (true, Vec::new());
     let mut histories = reader.histories()?;
@@ -92,15 +115,26 @@ pub(super) fn show(address: &Address, verifies: bool, as_json: bool) -> Result<b
         }
         histories = reader.histories()?;
     }
-    for (id, history) in &histories {
-        let problems = if verifies { reader.verify(*id, history)? } else { Vec::new() };
-        let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    let secrets: Vec<Result<[u8; 32], String>> = match depth {
+        Depth::Objects { secret_from: Some(dir) } => histories.keys().map(|id| read_secret(dir, *id)).collect(),
+        _ => Vec::new(),
+    };
+    if let Some(Err(error)) = secrets.first().filter(|_| secrets.iter().all(Result::is_err)) {
+        return Err(error.clone().into());
+    }
+    for (number, (id, history)) in histories.iter().enumerate() {
+        let hints = Hints { secret: secrets.get(number).and_then(|secret| secret.clone().ok()), ..Hints::default() };
+        let verified = match depth {
+            Depth::Names => None,
+            Depth::Objects { .. } => Some(reader.verify(*id, history, &hints)?),
+        };
         let spans = history.spans();
-        is_well &= problems.is_empty() && is_whole(history);
+        is_well &= is_whole(history) && verified.as_ref().is_none_or(Verified::is_well);
         if as_json {
-            shown.push(to_json(*id, history, &spans, &problems));
+            shown.push(to_json(*id, history, &spans, &verified.unwrap_or_default()));
         } else {
-            print(*id, history, &spans, &problems, verifies);
+            print(*id, history, &spans);
+            verified.iter().for_each(print_verified);
         }
     }
     if as_json {
@@ -111,7 +145,7 @@ pub(super) fn show(address: &Address, verifies: bool, as_json: bool) -> Result<b
     Ok(is_well && !histories.is_empty())
 }
 
-fn print(id: HistoryId, history: &History, spans: &[Span], problems: &[String], verifies: bool) {
+fn print(id: HistoryId, history: &History, spans: &[Span]) {
     print_line(format_args!("history  {id}"));
     if spans.is_empty() {
         print_line("states   none yet: a whole copy is missing");
@@ -130,13 +164,43 @@ fn print(id: HistoryId, history: &History, spans: &[Span], problems: &[String], 
         history.copies.len(),
         history.pieces.len()
     ));
+}
+
+fn print_verified(Verified { problems, undecided, matches_at }: &Verified) {
     problems.iter().for_each(|problem| print_line(format_args!("damage   {problem}")));
-    if verifies && problems.is_empty() {
+    if problems.is_empty() {
         print_line("damage   none: every object was read");
+    }
+    print_line(hash_line(*matches_at));
+    if !undecided.is_empty() {
+        print_line(format_args!("{}\n{ABOUT_UNDECIDED}", undecided_lines(undecided)));
     }
 }
 
-fn to_json(id: HistoryId, history: &History, spans: &[Span], problems: &[String]) -> Value {
+/// Says how far the hashes that the cluster has recorded confirm a replay.
+pub(super) fn hash_line(matches_at: Option<Index>) -> String {
+    match matches_at {
+        Some(index) => format!("checked  the state at index {index} has the hash that the cluster recorded"),
+        None => "checked  no recorded hash confirms the entries".to_owned(),
+    }
+}
+
+pub(super) fn undecided_lines<'a>(undecided: impl IntoIterator<Item = &'a Undecided>) -> String {
+    let mut undecided = undecided.into_iter();
+    let mut lines: Vec<String> =
+        undecided.by_ref().take(UNDECIDED_SHOWN_MAX).map(|entry| format!("undecided {entry}")).collect();
+    lines.extend(
+        Some(undecided.count()).filter(|more| *more > 0).map(|more| format!("undecided {more} more: see --json")),
+    );
+    lines.join("\n")
+}
+
+pub(super) fn undecided_to_json<'a>(undecided: impl IntoIterator<Item = &'a Undecided>) -> Value {
+    let entry = |Undecided { at, keys, .. }: &Undecided| json!({ "index": at.index.get(), "clock_ms": at.clock_ms, "keys": keys });
+    undecided.into_iter().map(entry).collect()
+}
+
+fn to_json(id: HistoryId, history: &History, spans: &[Span], verified: &Verified) -> Value {
     let point = |point: Point| json!({ "index": point.index.get(), "clock_ms": point.clock_ms });
     json!({
         "history": id.to_string(),
@@ -145,7 +209,9 @@ fn to_json(id: HistoryId, history: &History, spans: &[Span], problems: &[String]
         "copies": history.copies.iter().map(|copy| point(copy.point())).collect::<Vec<_>>(),
         "entry_objects": history.pieces.len(),
         "cut_off_up_to": history.cut().map(Index::get),
-        "problems": problems,
+        "problems": verified.problems.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "undecided": undecided_to_json(&verified.undecided),
+        "hash_matches_at": verified.matches_at.map(Index::get),
     })
 }
 

@@ -12,9 +12,10 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use kv_store::{BackupError, BackupSummary, backup};
 
-use super::{archive, print_error};
+use super::archive::{self, Depth};
+use super::print_error;
 use save::SaveArgs;
-pub(super) use summary::{Utc, print_summary};
+pub(super) use summary::{Utc, print_summary, to_json as summary_to_json};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -28,10 +29,20 @@ pub(super) struct BackupArgs {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Read every byte of a backup or an archive, and show what is in it. Exits with 1 if something
-    /// is damaged or missing
-    Verify(FileArgs),
+    /// is damaged, missing or undecided
+    Verify(VerifyArgs),
     /// Show what is in a backup or an archive, without reading all of it
     Inspect(FileArgs),
+}
+
+#[derive(Debug, Args)]
+struct VerifyArgs {
+    #[command(flatten)]
+    file: FileArgs,
+    /// For an archive with undecided entries: a data directory of the archived cluster, of any age.
+    /// It is only read
+    #[arg(long, value_name = "DIR")]
+    secret_from: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -46,16 +57,15 @@ struct FileArgs {
 }
 
 pub(super) fn run(args: &BackupArgs) -> ExitCode {
-    let (file, read): (_, fn(&Path) -> _) = match &args.action {
+    let (file, read, depth): (_, fn(&Path) -> _, _) = match &args.action {
         None => return save::run(&args.save),
-        Some(Action::Verify(file)) => (file, verify),
-        Some(Action::Inspect(file)) => (file, inspect),
+        Some(Action::Verify(args)) => (&args.file, verify, Depth::Objects { secret_from: args.secret_from.as_deref() }),
+        Some(Action::Inspect(file)) => (file, inspect, Depth::Names),
     };
     let shown = match archive::address_of(&file.file) {
         Ok(None) => None,
         Ok(Some(address)) => {
-            let verifies = matches!(args.action, Some(Action::Verify(_)));
-            Some(archive::show(&address, verifies, file.json).map_err(|error| format!("{address}: {error}")))
+            Some(archive::show(&address, depth, file.json).map_err(|error| format!("{address}: {error}")))
         }
         Err(error) => Some(Err(error)),
     };

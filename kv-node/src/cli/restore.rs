@@ -11,12 +11,17 @@ use clap::Args;
 use kv_repl::{BoxError, InitialState, Replica, RestoreError};
 use kv_store::{BackupSummary, Index, Store};
 
-use super::archive::{address_of, choose, parse_moment};
-use super::backup::{open, print_summary};
+use super::archive::{
+    ABOUT_UNDECIDED, address_of, choose, hash_line, parse_moment, read_secret, undecided_lines, undecided_to_json,
+};
+use super::backup::{open, print_summary, summary_to_json};
 use super::shell::{program, quote};
 use super::{print_error, print_line};
-use crate::archive::{Address, Reader, Seen, Target, summarize};
+use crate::archive::{Address, Findings, Hints, ReadError, Reader, Restored, Seen, Target};
 use crate::protection::FOUNDING_MARK;
+
+/// The exit status after restoring a state that may be wrong.
+const UNVERIFIED: u8 = 3;
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
@@ -41,6 +46,17 @@ pub(super) struct RestoreArgs {
     /// beginning of a name that `kv-node backup inspect ARCHIVE` shows
     #[arg(long, value_name = "NAME")]
     history: Option<String>,
+    /// From an archive with undecided entries: a data directory of the archived cluster, of any
+    /// age. It decides them all, and is only read
+    #[arg(long, value_name = "DIR")]
+    secret_from: Option<PathBuf>,
+    /// From an archive: restore even a state that may be wrong, and exit with 3 then. Undecided
+    /// entries are applied
+    #[arg(long)]
+    allow_unverified: bool,
+    /// Undecided entries that are not applied
+    #[arg(long, value_name = "INDEX", value_delimiter = ',', requires = "allow_unverified")]
+    skip_entry: Vec<u64>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -48,15 +64,17 @@ pub(super) struct RestoreArgs {
 
 pub(super) fn run(args: &RestoreArgs) -> ExitCode {
     match restore(args) {
-        Ok(summary) => {
-            print_summary(&summary, args.json);
+        Ok((summary, findings)) => {
+            print_restored(&summary, findings.as_ref(), args.json);
             if !args.json {
                 let (program, id, dir) = (program(), args.id, quote(args.dir.as_os_str()));
                 print_line(format_args!(
                     "restored. Start the new cluster with: {program} serve --id {id} --dir {dir} --peers {id}=HOST:PORT ..."
                 ));
             }
-            ExitCode::SUCCESS
+            let Some(doubts) = findings.as_ref().and_then(doubts) else { return ExitCode::SUCCESS };
+            print_error(format_args!("the restored state may be wrong: {doubts}"));
+            ExitCode::from(UNVERIFIED)
         }
         Err(error) => {
             print_error(format_args!("nothing was restored: {error}"));
@@ -65,13 +83,43 @@ pub(super) fn run(args: &RestoreArgs) -> ExitCode {
     }
 }
 
-fn restore(args: &RestoreArgs) -> Result<BackupSummary, RestoreError> {
+/// `findings` are those of an archive's replay.
+fn print_restored(summary: &BackupSummary, findings: Option<&Findings>, as_json: bool) {
+    let Some(findings) = findings else { return print_summary(summary, as_json) };
+    if as_json {
+        let mut json = summary_to_json(summary);
+        json["verified"] = findings.is_certain().into();
+        json["hash_matches_at"] = findings.matches_at.map(Index::get).into();
+        json["undecided"] = undecided_to_json(findings.undecided.values());
+        print_line(json);
+    } else {
+        print_summary(summary, false);
+        print_line(hash_line(findings.matches_at));
+    }
+}
+
+/// Why a replayed state may be wrong; `None` if nothing speaks against it.
+fn doubts(findings: &Findings) -> Option<String> {
+    if !findings.undecided.is_empty() {
+        return Some(format!(
+            "it has undecided entries\n{}\n{ABOUT_UNDECIDED}",
+            undecided_lines(findings.undecided.values())
+        ));
+    }
+    let differs = ReadError::Differs(*findings.differs_at.first()?);
+    Some(format!("{differs}. `kv-node backup verify` shows where the difference begins"))
+}
+
+fn restore(args: &RestoreArgs) -> Result<(BackupSummary, Option<Findings>), RestoreError> {
     let state = |error: BoxError| RestoreError::State(error);
     if let Some(archive) = address_of(&args.file).map_err(|error| state(error.into()))? {
         return restore_from(&archive, args);
     }
     if args.to_index.is_some() || args.to_time.is_some() || args.history.is_some() {
         return Err(state("a backup has one state only: --to-index, --to-time and --history are for archives".into()));
+    }
+    if args.secret_from.is_some() || args.allow_unverified {
+        return Err(state("a backup has no entries: --secret-from and --allow-unverified are for archives".into()));
     }
     let mut file = open(&args.file).map_err(|error| state(error.into()))?;
     let mut summary = None;
@@ -80,10 +128,10 @@ fn restore(args: &RestoreArgs) -> Result<BackupSummary, RestoreError> {
         summary = Some(read);
         Ok(InitialState { machine, last: read.last, clock_ms: read.clock_ms })
     })?;
-    Ok(summary.expect("the backup was read"))
+    Ok((summary.expect("the backup was read"), None))
 }
 
-fn restore_from(archive: &Address, args: &RestoreArgs) -> Result<BackupSummary, RestoreError> {
+fn restore_from(archive: &Address, args: &RestoreArgs) -> Result<(BackupSummary, Option<Findings>), RestoreError> {
     let target = match (args.to_index, args.to_time) {
         (Some(index), _) => Target::Index(Index::new(index)),
         (None, Some(clock_ms)) => Target::Time(clock_ms),
@@ -94,13 +142,23 @@ fn restore_from(archive: &Address, args: &RestoreArgs) -> Result<BackupSummary, 
         let reader = Reader::open(archive)?;
         let (id, history) = choose(reader.histories()?, args.history.as_deref())?;
         let mut seen = Seen::default();
-        let state = reader.restore(id, &history, target, secret, &mut seen)?;
+        let hints = Hints {
+            secret: args.secret_from.as_deref().map(|dir| read_secret(dir, id)).transpose()?,
+            skipped: args.skip_entry.iter().copied().map(Index::new).collect(),
+        };
+        let restored = reader.restore(id, &history, target, (secret, &hints), &mut seen)?;
+        let Restored { store: mut machine, summary: read, findings } = restored;
         for problem in &seen.problems {
             print_error(format_args!("{problem}; nothing is lost, because other objects have the same"));
         }
-        let read = summarize(&state, id);
-        summary = Some(read);
-        let mut machine = state.into_machine();
+        if let Some(index) = hints.skipped.iter().find(|index| !findings.undecided.contains_key(index)) {
+            return Err(format!("--skip-entry: entry {index} is not undecided").into());
+        }
+        if let Some(doubts) = doubts(&findings).filter(|_| !args.allow_unverified) {
+            let advice = "Restore an earlier state with --to-index, or accept this one with --allow-unverified";
+            return Err(format!("the state may be wrong: {doubts}.\n{advice}").into());
+        }
+        summary = Some((read, Some(findings)));
         // As if it was read from a backup: the new cluster raises its level by itself.
         machine.set_level(1);
         // And without its users.

@@ -31,6 +31,8 @@ const GROWTH_BYTES_MAX: u64 = 4 * OP_BYTES_MAX as u64;
 pub(super) struct Attempt {
     /// The state before the first task, to which all conditions refer.
     base: ReadView,
+    /// Its last entry.
+    applied: Index,
     state: Store,
     /// The index of the next op. It means nothing outside of this copy.
     index: Index,
@@ -81,6 +83,7 @@ impl Attempt {
         state.ignore_rules();
         Attempt {
             base: state.view(),
+            applied,
             state,
             index: applied,
             keys: HashMap::new(),
@@ -269,10 +272,9 @@ impl Attempt {
                 groups.entry(firsts[writer]).or_default().changed.push(changed);
             }
         }
-        (
-            groups.into_values().collect(),
-            Span { before: self.base, after: self.state.view(), level: self.state.level() },
-        )
+        let span =
+            Span { before: self.base, applied: self.applied, after: self.state.view(), level: self.state.level() };
+        (groups.into_values().collect(), span)
     }
 }
 

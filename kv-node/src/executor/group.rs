@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{
-    Compare, Condition, Deadline, Failure, Op, OpError, PutManyCondition, ReadView, Relation, Sum,
+    Compare, Condition, Deadline, Failure, Index, Op, OpError, PutManyCondition, ReadView, Relation, Sum,
     TRANSACTION_CONDITIONS_MAX, Target, Version,
 };
 
 use crate::command::{unchanged, version_of};
 use crate::submit::LEVEL_OF_WHOLE_UNITS;
+use crate::witness::Witness;
 
 /// Up to so many ops of a group may be replicated as they are. The values that they write must be
 /// within the limit of a transaction.
@@ -25,9 +26,24 @@ const PAIR_BYTES_MAX: usize = 32;
 /// The state before and after all tasks.
 pub(super) struct Span {
     pub(super) before: ReadView,
+    /// The last entry in `before`.
+    pub(super) applied: Index,
     pub(super) after: ReadView,
     /// The feature level of the store.
     pub(super) level: u16,
+}
+
+impl Span {
+    /// The key of the witness for these conditions, if one of them is on a range.
+    fn witness(&self, conditions: &[Compare<'_>]) -> Option<Vec<u8>> {
+        let count = |compare: &Compare<'_>| match compare.target {
+            Target::Range { to, .. } => Some(self.before.range_digest(compare.key, to).count),
+            _ => None,
+        };
+        let counts: Vec<u64> = conditions.iter().filter_map(count).collect();
+        (!counts.is_empty())
+            .then(|| Witness { applied: self.applied, clock_ms: self.before.clock_ms(), counts }.to_key())
+    }
 }
 
 /// A key that may have changed.
@@ -71,10 +87,12 @@ impl Group {
 
     /// The transaction that makes the changes if the conditions hold.
     pub(super) fn op(&self, span: &Span) -> Result<Bytes, OpError> {
+        let conditions = self.compares(&span.before);
+        let witness = span.witness(&conditions);
         let op = Op::Transaction {
-            conditions: self.compares(&span.before),
+            conditions,
             then: self.changes(span)?,
-            otherwise: Vec::new(),
+            otherwise: witness.iter().map(|key| Op::Get { key }).collect(),
             failure: self.failure(span),
         };
         let op = op.encode()?;
@@ -165,7 +183,7 @@ fn sets_fixed_deadline(op: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kv_store::{DeadlineCondition, Index, Store};
+    use kv_store::{DeadlineCondition, Store};
 
     use super::*;
     use crate::command::KeyUse;

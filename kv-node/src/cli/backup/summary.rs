@@ -13,7 +13,7 @@ pub(in crate::cli) fn print_summary(summary: &BackupSummary, as_json: bool) {
     if as_json { print_line(to_json(summary)) } else { print_line(Shown(summary)) }
 }
 
-pub(super) fn to_json(summary: &BackupSummary) -> Value {
+pub(in crate::cli) fn to_json(summary: &BackupSummary) -> Value {
     json!({
         "index": summary.last.index.get(),
         "term": summary.last.term.get(),
