@@ -5,6 +5,7 @@ mod archive;
 mod backup;
 mod clients;
 mod cluster;
+mod copies;
 mod deploy;
 mod differential;
 mod failover;

@@ -3,11 +3,11 @@
 //!
 //! `KV_DIFFERENTIAL_SEED=n` runs one seed, `KV_DIFFERENTIAL_SEEDS=n` the seeds 1 to n.
 
-mod requests;
+pub(crate) mod requests;
 mod rules;
-mod scripts;
+pub(crate) mod scripts;
 mod table;
-mod wire;
+pub(crate) mod wire;
 
 use std::fmt::Write as _;
 use std::process::{Child, Command, Stdio};

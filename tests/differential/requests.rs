@@ -158,6 +158,13 @@ impl Requests {
 
     fn one(&mut self) -> Request {
         let form = FORMS[self.rng.usize(..FORMS.len())];
+        let mut request = self.of(form);
+        self.spoil(&mut request);
+        if has_no_defined_reply(&request) { self.one() } else { request }
+    }
+
+    /// A request of this form.
+    pub(crate) fn of(&mut self, form: &str) -> Request {
         let mut request: Request = Vec::new();
         for (place, part) in form.split(' ').enumerate() {
             let (part, is_optional) = part.strip_prefix('?').map_or((part, false), |part| (part, true));
@@ -168,8 +175,7 @@ impl Requests {
             let chosen = choices[self.rng.usize(..choices.len())];
             request.extend(chosen.split('=').map(|word| self.word(word, place == 0)));
         }
-        self.spoil(&mut request);
-        if has_no_defined_reply(&request) { self.one() } else { request }
+        request
     }
 
     /// Makes one of twenty requests wrong, but none on numbers that must stay exact.

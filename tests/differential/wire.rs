@@ -39,6 +39,18 @@ impl Connection {
         requests.iter().map(|_| self.receive()).collect()
     }
 
+    /// Sends requests that may have any number of replies, and returns all that the server sends.
+    pub(crate) fn send_and_quit(mut self, requests: &[Request]) -> String {
+        let bytes: Vec<u8> = requests.iter().chain([&words("QUIT")]).flat_map(encode).collect();
+        self.stream.get_mut().write_all(&bytes).expect("requests are taken");
+        let mut replies = Vec::new();
+        // After an earlier `QUIT`, the server may reset the connection.
+        if let Err(error) = self.stream.read_to_end(&mut replies) {
+            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+        }
+        String::from_utf8_lossy(&replies).into_owned()
+    }
+
     /// Sends one request, whose words are separated by blanks.
     pub(crate) fn ask(&mut self, request: &str) -> Reply {
         self.ask_all(&[words(request)]).remove(0)

@@ -1,0 +1,160 @@
+//! Every way to a copy gives the same state: a follower, a checkpoint, a backup, the archive and a
+//! recovery, after a workload with every command.
+//!
+//! `KV_COPIES_SEED=n` runs another seed.
+
+mod workload;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::archive::{archived, expect_equal, json, restore, state, sub_dir};
+use crate::cluster::{Cluster, Setup, eventually, say};
+use crate::differential::wire::{Connection, Reply, words};
+use workload::Unit;
+
+/// The workload has this many parts. Every second one runs at a memory limit.
+const ROUNDS: usize = 8;
+
+/// Value and absolute deadline of each key.
+type Dump = BTreeMap<Reply, Vec<Reply>>;
+
+#[test]
+fn every_copy_has_the_same_state_after_every_command() {
+    let seed = std::env::var("KV_COPIES_SEED").map_or(1, |seed| seed.parse().expect("a number"));
+    say(&format!("KV_COPIES_SEED={seed} cargo test --test system every_copy"));
+    let place = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
+    let archive = place.path().to_str().expect("a plain path");
+    let arguments = ["--archive", archive, "--archive-interval", "100ms", "--checkpoint-log-bytes", "20kb"];
+    let mut cluster = Cluster::start_with(Setup { arguments: arguments.map(str::to_owned).into(), ..Setup::default() });
+    archived(&cluster, &[1, 2, 3], &Value::from(1));
+
+    let states = run_workload(&cluster, seed);
+    let (last, expected) = (states.last().expect("a round"), dump(&cluster, cluster.leader()));
+    for id in 1..=3 {
+        assert_eq!(dump(&cluster, id), expected, "node {id}");
+    }
+    cluster.expect_match();
+
+    let follower = cluster.leader() % 3 + 1;
+    assert_eq!(connect(&cluster, follower).ask("SAVE").text().as_deref(), Some("OK"));
+    cluster.kill(follower);
+    cluster.run(follower);
+    assert_eq!(dump(&cluster, follower), expected, "a checkpoint");
+
+    let backup = sub_dir(&cluster, "backup");
+    let from_backup = dump_of(|dir| drop(restore(backup.to_str().expect("a plain path"), dir, &[], &[])));
+    assert_eq!(from_backup, expected, "a backup");
+
+    archived(&cluster, &[1, 2, 3], &last["index"]);
+    for (round, state) in states.iter().enumerate() {
+        let (dir, index) = (sub_dir(&cluster, &format!("round{round}")), state["index"].to_string());
+        expect_equal(&restore(archive, &dir, &["--to-index", &index], &[]), state);
+    }
+    assert_eq!(dump_of(|dir| drop(restore(archive, dir, &[], &[]))), expected, "the archive");
+    let verified = json(&["backup", "verify", archive], &[]);
+    assert!(verified["histories"][0]["hash_matches_at"].is_u64(), "{verified}");
+
+    (1..=3).for_each(|id| cluster.kill(id));
+    let recovered = dump_of(|dir| {
+        std::fs::rename(cluster.dir(1), dir).expect("moved");
+        json(&["recover", "apply", "--dir", dir.to_str().expect("a plain path")], &[]);
+    });
+    assert_eq!(recovered, expected, "a recovery");
+}
+
+/// Sends the workload through all nodes at once. Returns what a backup says after each round.
+fn run_workload(cluster: &Cluster, seed: u64) -> Vec<Value> {
+    let units = workload::units(seed, &table(cluster));
+    let (mut states, mut refused) = (Vec::new(), 0);
+    for (round, units) in units.chunks(units.len().div_ceil(ROUNDS)).enumerate() {
+        let info = connect(cluster, 1).ask("INFO memory").text().expect("a text");
+        let used = info.lines().find_map(|line| line.strip_prefix("used_memory_dataset:")).expect("a field");
+        let limit = if round % 2 == 0 { used.parse::<u64>().expect("a number") + 500 } else { 0 };
+        confirmed(cluster, &format!("CONFIG SET maxmemory {limit}"));
+        refused += std::thread::scope(|scope| {
+            let client = |id: usize| scope.spawn(move || send(cluster, id, units.iter().skip(id - 1).step_by(3)));
+            [1, 2, 3].map(client).into_iter().map(|client| client.join().expect("it has ended")).sum::<usize>()
+        });
+        // A last FLUSHALL must not leave an empty state to compare.
+        confirmed(cluster, "CONFIG SET maxmemory 0");
+        confirmed(cluster, &format!("SET round:{round} done EX 100000"));
+        await_short_deadlines(cluster);
+        states.push(state(cluster, 1));
+    }
+    assert!(refused > 0, "the memory limit was never reached");
+    states
+}
+
+/// Sends each unit over a connection of its own. Returns how many met the memory limit.
+fn send<'a>(cluster: &Cluster, id: usize, units: impl Iterator<Item = &'a Unit>) -> usize {
+    let is_refused = |unit: &&Unit| connect(cluster, id).send_and_quit(unit).contains("OOM command not allowed");
+    units.filter(is_refused).count()
+}
+
+/// The names of all commands and subcommands that can be run.
+fn table(cluster: &Cluster) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for command in connect(cluster, 1).ask("COMMAND").items() {
+        let (arity, subcommands) = (command.items()[1].integer(), command.items()[9].items());
+        let runs_by_itself = subcommands.is_empty() || arity == Some(-1);
+        let commands = subcommands.iter().chain(runs_by_itself.then_some(command));
+        names.extend(commands.filter_map(|command| command.items()[0].text()));
+    }
+    names
+}
+
+fn connect(cluster: &Cluster, id: usize) -> Connection {
+    eventually("a connection", || Connection::open(&cluster.address(id)))
+}
+
+/// Sends a request until it is no error: the workload also changes the leader.
+fn confirmed(cluster: &Cluster, request: &str) -> Reply {
+    eventually(request, || match connect(cluster, 1).ask(request) {
+        reply if reply.is_error() => Err(format!("{reply:?}")),
+        reply => Ok(reply),
+    })
+}
+
+/// Keys that expire soon would make two copies from different moments differ.
+fn await_short_deadlines(cluster: &Cluster) {
+    eventually("short deadlines pass", || {
+        let mut connection = connect(cluster, 1);
+        let ttls = ask_of_each_key(&mut connection, &confirmed(cluster, "KEYS *"), "PTTL");
+        let is_lasting = |ttl: &Reply| ttl.integer().is_some_and(|ms| ms == -1 || ms > 10_000);
+        if ttls.iter().all(is_lasting) { Ok(()) } else { Err(format!("{ttls:?}")) }
+    });
+}
+
+fn ask_of_each_key(connection: &mut Connection, keys: &Reply, command: &str) -> Vec<Reply> {
+    let request = |key: &Reply| match key {
+        Reply::Bulk(_, key) => [words(command), vec![key.clone()]].concat(),
+        other => panic!("not a key: {other:?}"),
+    };
+    connection.ask_all(&keys.items().iter().map(request).collect::<Vec<_>>())
+}
+
+/// What a node has. It answers each read from its own state, once that is current.
+fn dump(cluster: &Cluster, id: usize) -> Dump {
+    eventually("the keys of a node", || {
+        let mut connection = connect(cluster, id);
+        let keys = connection.ask("KEYS *");
+        let [values, deadlines] =
+            ["GET", "PEXPIRETIME"].map(|command| ask_of_each_key(&mut connection, &keys, command));
+        if let Some(error) = values.iter().chain(&deadlines).chain([&keys]).find(|reply| reply.is_error()) {
+            return Err(format!("{error:?}"));
+        }
+        let fields = values.into_iter().zip(deadlines).map(|(value, deadline)| vec![value, deadline]);
+        Ok(keys.items().iter().cloned().zip(fields).collect())
+    })
+}
+
+/// What a new node has whose directory `make` has made.
+fn dump_of(make: impl FnOnce(&Path)) -> Dump {
+    let mut node = Cluster::prepare_one();
+    make(&node.dir(1));
+    node.run(1);
+    dump(&node, 1)
+}

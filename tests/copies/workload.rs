@@ -1,0 +1,127 @@
+//! A seeded workload with every command of the table, in every way to send it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::differential::requests::{FORMS, Requests};
+use crate::differential::scripts::script;
+use crate::differential::wire::{Request, words};
+
+/// Forms of the commands that are not compared with Redis, and deadlines that pass during the test.
+const MORE_FORMS: &[&str] = &[
+    "SET k v PX 1|5|20 ?NX",
+    "PEXPIRE k 1|5|20",
+    "MSETEX 2 k v k v ?NX|XX ?PX=5|EX=soon|KEEPTTL",
+    "EVAL|EVAL_RO return(redis.pcall('set','random',math.random(1000)..redis.call('time')[2])) 0",
+    "EVAL return(redis.call('set','chosen',redis.call('randomkey')or'none')) 0",
+    "SCRIPT LOAD return(redis.call('incr','loaded'))",
+    "EVALSHA|EVALSHA_RO LOADED_SHA 0",
+    "SCRIPT EXISTS|DEBUG NO",
+    "SCRIPT FLUSH|KILL|HELP",
+    "MULTI|EXEC|DISCARD|UNWATCH",
+    "WATCH k ?k",
+    "ACL SETUSER ada on|off +get|-get",
+    "ACL DELUSER|GETUSER ada",
+    "ACL DRYRUN default GET k",
+    "ACL CAT|GENPASS|HELP|LIST|LOG|USERS|WHOAMI",
+    "AUTH ada secret",
+    "ASKING|READONLY|READWRITE|RESET|QUIT|ROLE|INFO|SAVE|BGSAVE|LASTSAVE",
+    "HELLO 2|3",
+    "CLIENT GETNAME|GETREDIR|HELP|ID|INFO|LIST|TRACKINGINFO|UNPAUSE",
+    "CLIENT KILL=ID|UNBLOCK 999999",
+    "CLIENT NO-EVICT|NO-TOUCH|REPLY ON|OFF",
+    "CLIENT PAUSE 1 ?WRITE",
+    "CLIENT SETNAME|SETINFO=LIB-NAME name",
+    "CLUSTER HELP|INFO|LINKS|MYID|NODES|SHARDS|SLOTS",
+    "CLUSTER KEYSLOT=k|COUNTKEYSINSLOT=15495|GETKEYSINSLOT=15495=9",
+    "COMMAND ?COUNT|HELP|LIST|DOCS=GET|INFO=GET|GETKEYSANDFLAGS=GET=k",
+    "CONFIG GET=maxmemory|HELP|RESETSTAT|REWRITE|SET=protected-mode=no|SET=slowlog-max-len=9",
+    "LATENCY DOCTOR|HELP|HISTOGRAM|HISTORY=write|LATEST|RESET",
+    "MEMORY DOCTOR|HELP|STATS",
+    "MODULE HELP|LIST",
+    "OBJECT HELP",
+    "SLOWLOG GET|HELP|LEN|RESET",
+    "SUBSCRIBE|UNSUBSCRIBE|PSUBSCRIBE|PUNSUBSCRIBE channel",
+    "WAIT 1 10",
+    "WAITAOF 1 1 10",
+    "KV.STATUS|KV.MARK|KV.UPGRADE|KV.TRANSFERLEADER|KV.BACKUP|KV.BACKUPNEXT",
+    "KV.UNMARK|KV.HASH 1",
+    "KV.DIGEST|KV.SPLIT|KV.PAIRS 1 k",
+    "KV.ADDMEMBER 0 nowhere",
+    "KV.REMOVEMEMBER 9",
+    "KV.WATCH k",
+];
+/// The SHA-1 of the script that `SCRIPT LOAD` sends.
+const LOADED_SHA: &str = "d510f482cf910d8a56c69a480c13ebb42beb5b4e";
+/// How often each form is drawn, to meet all of its commands.
+const DRAWS: usize = 120;
+
+/// What one connection sends.
+pub(super) type Unit = Vec<Request>;
+
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Alone,
+    Pipelined,
+    InMulti,
+    InScript,
+}
+
+/// Each command of `table` in each way, in a random order.
+///
+/// # Panics
+///
+/// If no form has one of the commands.
+pub(super) fn units(seed: u64, table: &BTreeSet<String>) -> Vec<Unit> {
+    let (mut requests, mut units) = (Requests::new(seed), Vec::new());
+    for way in [Way::Alone, Way::Pipelined, Way::InMulti, Way::InScript] {
+        for request in one_of_each(&mut requests, table) {
+            units.push(unit(&mut requests, way, request, units.len()));
+        }
+    }
+    requests.rng.shuffle(&mut units);
+    units
+}
+
+fn one_of_each(requests: &mut Requests, table: &BTreeSet<String>) -> Vec<Request> {
+    let mut by_name = BTreeMap::new();
+    let mut drawn: Vec<Request> =
+        FORMS.iter().chain(MORE_FORMS).flat_map(|form| [*form; DRAWS]).map(|form| requests.of(form)).collect();
+    requests.rng.shuffle(&mut drawn);
+    for mut request in drawn {
+        if let Some(word) = request.iter_mut().find(|word| word.eq_ignore_ascii_case(b"LOADED_SHA")) {
+            *word = LOADED_SHA.into();
+        }
+        let name = |count: usize| Some(String::from_utf8_lossy(&request.get(..count)?.join(&b'|')).to_lowercase());
+        let name = [2, 1].into_iter().filter_map(name).find(|name| table.contains(name));
+        by_name.extend(name.map(|name| (name, request)));
+    }
+    let missing: Vec<&String> = table.iter().filter(|name| !by_name.contains_key(*name)).collect();
+    assert!(missing.is_empty(), "the workload lacks these commands; add forms to MORE_FORMS: {missing:?}");
+    by_name.into_values().collect()
+}
+
+/// A unit with other commands around this one. Its own key shows whether it was applied.
+fn unit(requests: &mut Requests, way: Way, request: Request, number: usize) -> Unit {
+    let mut other = || loop {
+        let form = FORMS[requests.rng.usize(..FORMS.len())];
+        // They would hide too many differences.
+        if !form.starts_with("FLUSH") {
+            return requests.of(form);
+        }
+    };
+    let all = vec![other(), request.clone(), words(&format!("SET unit:{number} done")), other()];
+    match way {
+        Way::Alone => vec![request],
+        Way::Pipelined => all,
+        Way::InMulti => {
+            let watch = requests.rng.bool().then(|| requests.of("WATCH k"));
+            watch.into_iter().chain([words("MULTI")]).chain(all).chain([words("EXEC")]).collect()
+        }
+        Way::InScript => {
+            let mut script = script("EVAL", &all);
+            let first_line = ["", "", "#!lua", "#!lua flags=allow-oom"][requests.rng.usize(..4)];
+            script[1].splice(..0, first_line.bytes());
+            vec![script]
+        }
+    }
+}
