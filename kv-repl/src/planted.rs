@@ -65,6 +65,12 @@ pub enum Mistake {
     ExpiryByLocalClock,
     /// A leader stamps entries with its own clock, however far it is from those of the others.
     StampedByOwnClock,
+    /// The clock of a peer counts as current, however long its message was on the way.
+    DelayedClockCountsAsCurrent,
+    /// A leader whose time is behind leaves TTLs as they are.
+    TtlNotExtended,
+    /// The time catches up in one step, although TTLs run that were extended by less.
+    TimeStepsDuringSlew,
     /// A node writes the state in the newest format that it knows, not in that of the cluster's
     /// feature level.
     FormOfOwnRelease,
@@ -84,7 +90,7 @@ pub enum Mistake {
 impl Mistake {
     /// All mistakes.
     #[cfg(feature = "planted")]
-    pub const ALL: [Mistake; 32] = [
+    pub const ALL: [Mistake; 35] = [
         Mistake::VoteClearedOnStepDown,
         Mistake::VoteBeforeSync,
         Mistake::OldTermCommittedByCounting,
@@ -111,6 +117,9 @@ impl Mistake {
         Mistake::FoundedByMajority,
         Mistake::ExpiryByLocalClock,
         Mistake::StampedByOwnClock,
+        Mistake::DelayedClockCountsAsCurrent,
+        Mistake::TtlNotExtended,
+        Mistake::TimeStepsDuringSlew,
         Mistake::FormOfOwnRelease,
         Mistake::OlderCopyCounts,
         Mistake::AgreesWithItself,

@@ -5,10 +5,11 @@
 //! `docs/benchmarks.md` has.
 //!
 //! The other files test nodes that join and leave (`members`), reads by a lease (`lease`), TLS
-//! between nodes (`encrypted`), damage of the disks (`scrub`), and what programs build on a store:
-//! counters, locks and limiters (`guards`).
+//! between nodes (`encrypted`), damage of the disks (`scrub`), a wrong clock (`clocks`), and what
+//! programs build on a store: counters, locks and limiters (`guards`).
 
 mod checker;
+mod clocks;
 mod encrypted;
 mod guards;
 mod lease;

@@ -50,10 +50,15 @@ impl Planted {
     }
 }
 
+/// Mistakes that cut TTLs short.
+const OF_TTLS: [Mistake; 3] =
+    [Mistake::DelayedClockCountsAsCurrent, Mistake::TtlNotExtended, Mistake::TimeStepsDuringSlew];
+
 /// What the clients do that find the mistake.
 fn workload(mistake: Planted) -> StoreWorkload {
     match mistake {
         Planted::Store(_) => StoreWorkload::default(),
+        Planted::Repl(mistake) if OF_TTLS.contains(&mistake) => StoreWorkload::default(),
         Planted::Repl(_) | Planted::Log(_) => StoreWorkload::simple(),
     }
 }
@@ -72,7 +77,7 @@ impl fmt::Debug for Planted {
 const SEEDS: u64 = 3000;
 
 /// The mistakes that are found, each with a seed that finds it.
-const FOUND: [(Planted, u64); 36] = [
+const FOUND: [(Planted, u64); 39] = [
     (Planted::Repl(Mistake::AcknowledgedBeforeSync), 1),
     (Planted::Repl(Mistake::ExpiryByLocalClock), 1),
     (Planted::Repl(Mistake::HashOrder), 1),
@@ -83,6 +88,9 @@ const FOUND: [(Planted, u64); 36] = [
     (Planted::Repl(Mistake::GapExecuted), 1),
     (Planted::Repl(Mistake::SyncOfReplacedEntry), 1),
     (Planted::Repl(Mistake::StampedByOwnClock), 1),
+    (Planted::Repl(Mistake::DelayedClockCountsAsCurrent), 1),
+    (Planted::Repl(Mistake::TtlNotExtended), 1),
+    (Planted::Repl(Mistake::TimeStepsDuringSlew), 1),
     (Planted::Repl(Mistake::WipedNodeVotes), 4),
     (Planted::Repl(Mistake::FoundedByMajority), 4),
     (Planted::Repl(Mistake::AgreesWithItself), 4),
@@ -129,7 +137,7 @@ fn settings(mistake: Planted, seed: u64) -> Settings {
     if of_wrong_states.contains(&mistake) {
         (settings.wrong_states, settings.clients) = (true, 20);
     }
-    // These two need a rare fault at a moment when the cluster is otherwise sound.
+    // These need a rare fault at a moment when the cluster is otherwise sound.
     let all_but = |kept: [Fault; 3]| Fault::ALL.into_iter().filter(|fault| !kept.contains(fault)).collect();
     if mistake == Planted::Repl(Mistake::OlderCopyCounts) {
         settings.without = all_but([Fault::OlderCopy, Fault::Isolation, Fault::Kill]);
@@ -137,6 +145,10 @@ fn settings(mistake: Planted, seed: u64) -> Settings {
     if mistake == Planted::Repl(Mistake::LeaseKeptOnTransfer) {
         settings.without = all_but([Fault::Transfer, Fault::Isolation, Fault::Delay]);
         (settings.clients, settings.noise) = (10, false);
+    }
+    if OF_TTLS.map(Planted::Repl).contains(&mistake) {
+        settings.without = all_but([Fault::ClockJump, Fault::TotalPowerLoss, Fault::Delay]);
+        (settings.clients, settings.noise) = (2, false);
     }
     settings
 }

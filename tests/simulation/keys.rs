@@ -2,8 +2,9 @@
 //! that change several of them under conditions.
 //!
 //! A key expires some time after the entry that has set it. Only an answer tells the time of that
-//! entry, and some operations have none. So the state has the range of times in which such a key
-//! may expire, until a read shows its deadline.
+//! entry, and some operations have none. And a leader whose time is behind extends a TTL, up to
+//! twice its length. So the state has the range of times in which such a key may expire, until a
+//! read shows its deadline.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +95,9 @@ struct Pair {
 enum Deadline {
     Never,
     At(u64),
-    /// So long after a time that is unknown, but not before `since_ms`.
+    /// From the first time to the second.
+    Between(u64, u64),
+    /// A TTL from a time that is unknown, but not before `since_ms`.
     After {
         since_ms: u64,
         after_ms: u64,
@@ -106,7 +109,7 @@ impl Deadline {
     fn earliest_ms(self) -> u64 {
         match self {
             Deadline::Never => u64::MAX,
-            Deadline::At(deadline_ms) => deadline_ms,
+            Deadline::At(deadline_ms) | Deadline::Between(deadline_ms, _) => deadline_ms,
             Deadline::After { since_ms, after_ms } => since_ms.saturating_add(after_ms),
         }
     }
@@ -118,8 +121,9 @@ impl Deadline {
             (Deadline::Never, Some(_)) | (_, None) => false,
             (_, Some(seen_ms)) if seen_ms <= time_ms => false,
             (Deadline::At(deadline_ms), Some(seen_ms)) => deadline_ms == seen_ms,
+            (Deadline::Between(first_ms, last_ms), Some(seen_ms)) => (first_ms..=last_ms).contains(&seen_ms),
             (Deadline::After { after_ms, .. }, Some(seen_ms)) => {
-                (self.earliest_ms()..=time_ms.saturating_add(after_ms)).contains(&seen_ms)
+                (self.earliest_ms()..=time_ms.saturating_add(2 * after_ms)).contains(&seen_ms)
             }
         }
     }
@@ -225,7 +229,10 @@ impl Keys {
 
     fn remove_expired(&mut self) {
         let now_ms = self.time_ms;
-        self.pairs.retain(|_, pair| !matches!(pair.deadline, Deadline::At(deadline_ms) if deadline_ms <= now_ms));
+        self.pairs.retain(|_, pair| match pair.deadline {
+            Deadline::At(last_ms) | Deadline::Between(_, last_ms) => last_ms > now_ms,
+            Deadline::Never | Deadline::After { .. } => true,
+        });
     }
 
     fn may_hold(&self, key: usize, expected: &Expected, time_ms: Option<u64>) -> bool {
@@ -249,7 +256,7 @@ impl Keys {
         let deadline = |expiry| match (expiry, time_ms) {
             (Expiry::Never, _) => Deadline::Never,
             (Expiry::At(deadline_ms), _) => Deadline::At(deadline_ms),
-            (Expiry::After(after_ms), Some(time_ms)) => Deadline::At(time_ms + after_ms),
+            (Expiry::After(after_ms), Some(time_ms)) => Deadline::Between(time_ms + after_ms, time_ms + 2 * after_ms),
             (Expiry::After(after_ms), None) => Deadline::After { since_ms, after_ms },
         };
         match write {

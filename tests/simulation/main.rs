@@ -148,6 +148,7 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
     assert_eq!(all.missing(), [], "kinds of faults that never happened");
     assert!(all.concurrent > all.operations / 20, "too few operations were concurrent");
     assert!(all.leased > 0, "no read was answered by a lease");
+    assert!(all.leases as f64 > simulated / 2.0, "too few TTLs were checked");
     assert!(all.reused_bytes > 0, "every checkpoint was sent in full");
     assert!(all.operations as f64 > simulated * 20.0, "too few operations were answered");
 }

@@ -11,6 +11,7 @@
 mod keys;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::testing::linearizability::Model;
@@ -377,6 +378,15 @@ impl Workload for StoreWorkload {
             },
         };
         Some(op.encode().expect("short").into())
+    }
+
+    fn lease(&mut self, number: u64, ttl: Duration) -> Option<Bytes> {
+        let (key, deadline) = (format!("lease-{number}"), Deadline::In(ttl.as_millis() as u64));
+        (!self.is_simple).then(|| put(key.as_bytes(), b"", deadline).encode().expect("short").into())
+    }
+
+    fn has_lease(store: &Store, number: u64) -> bool {
+        store.get(format!("lease-{number}").as_bytes()).is_some()
     }
 
     fn outcome(outcome: Outcome) -> Output {

@@ -11,8 +11,8 @@ use super::take_bool;
 use crate::message::{
     AppendEntries, AppendEntriesReply, AppendResult, Call, CallRefusal, CallReply, FetchEntries, FetchEntriesReply,
     FetchResult, Forward, HeldBlocks, InstallSnapshot, InstallSnapshotReply, Introduce, IntroduceReply, Marked,
-    Message, Proposal, ReadIndex, ReadIndexReply, Removed, SnapshotResult, TimeoutNow, VoteReply, VoteRequest,
-    WallClock,
+    Message, Proposal, ReadClock, ReadClockReply, ReadIndex, ReadIndexReply, Removed, SnapshotResult, TimeoutNow,
+    VoteReply, VoteRequest, WallClock,
 };
 use crate::types::{Entries, EntryId, Index, Kind, Term};
 
@@ -80,6 +80,8 @@ mod tag {
     pub(super) const CHANGE_MEMBER: u8 = 37;
     pub(super) const HELD_BLOCKS: u8 = 38;
     pub(super) const INSTALL_SNAPSHOT_SHORT: u8 = 39;
+    pub(super) const READ_CLOCK: u8 = 40;
+    pub(super) const READ_CLOCK_REPLY: u8 = 41;
 }
 
 /// Writes the head of `frame` and returns its tag. Entries are not part of the head.
@@ -169,6 +171,17 @@ fn put_message(message: &Message, out: &mut BytesMut) -> u8 {
             out.put_u64_le(told.time_ms.unwrap_or_default());
             tag::WALL_CLOCK
         }
+        Message::ReadClock(request) => {
+            out.put_u64_le(request.token);
+            tag::READ_CLOCK
+        }
+        Message::ReadClockReply(reply) => {
+            out.put_u64_le(reply.token);
+            out.put_u64_le(reply.wall_clock_us);
+            out.put_u64_le(reply.earliest_us);
+            out.put_u64_le(reply.latest_us);
+            tag::READ_CLOCK_REPLY
+        }
         Message::Removed(notice) => {
             put_index(notice.applied, out);
             out.put_slice(&notice.configuration);
@@ -230,6 +243,13 @@ fn take_message(tag: u8, head: &mut Bytes) -> Option<Message> {
         tag::WALL_CLOCK => Message::WallClock(WallClock {
             wall_clock_ms: head.try_get_u64_le().ok()?,
             time_ms: Some(head.try_get_u64_le().ok()?).filter(|ms| *ms != 0),
+        }),
+        tag::READ_CLOCK => Message::ReadClock(ReadClock { token: head.try_get_u64_le().ok()? }),
+        tag::READ_CLOCK_REPLY => Message::ReadClockReply(ReadClockReply {
+            token: head.try_get_u64_le().ok()?,
+            wall_clock_us: head.try_get_u64_le().ok()?,
+            earliest_us: head.try_get_u64_le().ok()?,
+            latest_us: head.try_get_u64_le().ok()?,
         }),
         tag::REMOVED => Message::Removed(Removed { applied: take_index(head)?, configuration: head.split_off(0) }),
         tag::HELD_BLOCKS => Message::HeldBlocks(HeldBlocks {

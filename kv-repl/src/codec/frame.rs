@@ -295,6 +295,8 @@ mod tests {
             }),
             Message::WallClock(WallClock { wall_clock_ms: 81, time_ms: Some(82) }),
             Message::WallClock(WallClock { wall_clock_ms: 81, time_ms: None }),
+            Message::ReadClock(ReadClock { token: 83 }),
+            Message::ReadClockReply(ReadClockReply { token: 83, wall_clock_us: 84, earliest_us: 85, latest_us: 86 }),
             Message::Call(Call { id: 80, request: Bytes::from_static(b"request") }),
             Message::ChangeMember(Call { id: 80, request: Bytes::from_static(b"add node 4") }),
             Message::Removed(Removed { applied: Index::new(83), configuration: Bytes::from_static(b"three nodes") }),
@@ -366,6 +368,12 @@ mod tests {
         let [clock, time] = [[2, 1, 0, 0, 0, 0, 0, 0], [4, 3, 0, 0, 0, 0, 0, 0]];
         assert_eq!(told(Some(0x0304))[PREFIX_BYTES..], [&[35, 16, 0, 0, 0], &clock[..], &time].concat());
         assert_eq!(told(None)[PREFIX_BYTES..], [&[35, 16, 0, 0, 0], &clock[..], &[0; 8]].concat());
+        let request = encoded(&Frame::Message(Message::ReadClock(ReadClock { token: 0x0102 })));
+        assert_eq!(request[PREFIX_BYTES..], [&[40, 8, 0, 0, 0], &clock[..]].concat());
+        let reply = ReadClockReply { token: 1, wall_clock_us: 2, earliest_us: 3, latest_us: 4 };
+        let fields = [1u64, 2, 3, 4].map(u64::to_le_bytes).concat();
+        let reply = encoded(&Frame::Message(Message::ReadClockReply(reply)));
+        assert_eq!(reply[PREFIX_BYTES..], [&[41, 32, 0, 0, 0], &fields[..]].concat());
     }
 
     #[test]

@@ -12,8 +12,16 @@ use crate::driver::traits::BoxError;
 
 /// The services of the machine.
 pub(crate) trait Host: Debug + Send + Sync + 'static {
-    /// The wall clock, in milliseconds since 1970. It may jump.
-    fn wall_clock_ms(&self) -> u64;
+    /// See [`monotonic`].
+    fn monotonic(&self) -> Duration;
+
+    /// The wall clock: time since 1970. It may jump.
+    fn wall_clock(&self) -> Duration;
+
+    /// The same in milliseconds.
+    fn wall_clock_ms(&self) -> u64 {
+        self.wall_clock().as_millis() as u64
+    }
 
     /// A random number that no other process draws.
     fn draw(&self) -> Result<u64, StartError>;
@@ -47,8 +55,12 @@ pub(crate) fn monotonic() -> Duration {
 pub(crate) struct RealHost;
 
 impl Host for RealHost {
-    fn wall_clock_ms(&self) -> u64 {
-        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    fn monotonic(&self) -> Duration {
+        monotonic()
+    }
+
+    fn wall_clock(&self) -> Duration {
+        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
     }
 
     fn draw(&self) -> Result<u64, StartError> {

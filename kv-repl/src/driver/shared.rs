@@ -1,11 +1,13 @@
 //! The data that the handle, the event loop and the applier share. Each lock is held only briefly.
 //! The applier publishes applied entries after it has released the state.
 
+mod time;
+
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::{Notify, oneshot, watch};
 
+use self::time::SharedTime;
 use crate::driver::changes::Changes;
 use crate::driver::lease::ShownLease;
 use crate::driver::observer::Observation;
@@ -186,34 +189,6 @@ pub(crate) struct CoreView {
     pub(crate) level_rise: LevelRise,
     /// Whether this leader knows of different states, and none that a majority has.
     pub(crate) is_undecided: bool,
-}
-
-/// The cluster's time, as the event loop knows it.
-#[derive(Debug, Default)]
-pub(crate) struct SharedTime {
-    /// The time when the monotonic clock was zero, in milliseconds since 1970; zero if not known.
-    began_ms: AtomicU64,
-    clock_ahead_ms: AtomicI64,
-}
-
-impl SharedTime {
-    /// The cluster's time was `time` when the monotonic clock was `now`.
-    pub(crate) fn set(&self, now: Duration, time: Duration, clock_ahead_ms: i64) {
-        let [now_ms, time_ms] = [now, time].map(|time| time.as_millis() as u64);
-        self.began_ms.store(time_ms.wrapping_sub(now_ms), Ordering::Relaxed);
-        self.clock_ahead_ms.store(clock_ahead_ms, Ordering::Relaxed);
-    }
-
-    /// The cluster's time when the monotonic clock is `now`, in milliseconds since 1970.
-    pub(crate) fn at(&self, now: Duration) -> Option<u64> {
-        let began_ms = self.began_ms.load(Ordering::Relaxed);
-        (began_ms != 0).then(|| began_ms.wrapping_add(now.as_millis() as u64))
-    }
-
-    /// How far this node's wall clock is ahead of a majority's; negative if it is behind.
-    pub(crate) fn clock_ahead_ms(&self) -> i64 {
-        self.clock_ahead_ms.load(Ordering::Relaxed)
-    }
 }
 
 /// The answer to a command of this node.

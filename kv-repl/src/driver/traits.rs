@@ -66,12 +66,8 @@ use crate::types::{Entry, EntryId, Index, Term};
 ///     fn load(input: &mut dyn Read) -> Result<Self, BoxError> {
 ///         let mut ledger = Ledger::default();
 ///         for line in std::io::read_to_string(input)?.lines() {
-///             ledger.apply(Index::ZERO, 0, &Bytes::copy_from_slice(line.as_bytes())).ok_or("not an account")?;
-///         }
-///         Ok(ledger)
-///     }
-/// }
-/// ```
+///             ledger.apply(Index::ZERO, 0, &Bytes::copy_from_slice(line.as_bytes())).ok_or("not an
+/// account")?;         }         Ok(ledger)     } } ```
 pub trait StateMachine: Sized + Send + Sync + 'static {
     /// A command that clients send. It is replicated and applied as bytes.
     type Command: Into<Bytes>;
@@ -117,6 +113,16 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     /// command arrives until then, the leader appends an entry that only advances the clock. By
     /// default, nothing expires.
     fn next_deadline_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the encoded command with each TTL replaced by `extend` of it, in milliseconds;
+    /// `None` if it has none. A TTL is a time that counts from the `stamp_ms` of the command.
+    ///
+    /// The replicated clock can be behind, and then catches up: for example, if all nodes restart
+    /// and one clock is wrong. Meanwhile the leader calls this before it appends a command, so that
+    /// no TTL ends early. By default, commands have no TTL.
+    fn extend_ttls(_command: &[u8], _extend: &mut dyn FnMut(u64) -> u64) -> Option<Bytes> {
         None
     }
 
@@ -294,12 +300,10 @@ pub trait Log: Send + 'static {
 /// use kv_repl::Log;
 ///
 /// let dir = tempfile::tempdir()?;
-/// let (log, _) = kv_wal::Log::open(dir.path(), kv_wal::Options::default().with_segment_bytes(1 << 20))?;
-/// let mut scrubber = Log::scrubber(&log).expect("a log on files has one");
-/// while !scrubber.step(1 << 20)?.is_finished {}
-/// assert!(scrubber.suspects(1 << 20).is_none());
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
+/// let (log, _) = kv_wal::Log::open(dir.path(), kv_wal::Options::default().with_segment_bytes(1 <<
+/// 20))?; let mut scrubber = Log::scrubber(&log).expect("a log on files has one"); while
+/// !scrubber.step(1 << 20)?.is_finished {} assert!(scrubber.suspects(1 << 20).is_none()); #
+/// Ok::<(), Box<dyn std::error::Error>>(()) ```
 pub trait LogScrubber: Send + 'static {
     /// Verifies the next part of the log: about `bytes_max` bytes, read from the disk itself. After
     /// the last part, it starts again with the first one.

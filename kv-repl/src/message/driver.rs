@@ -107,6 +107,28 @@ pub struct WallClock {
     pub time_ms: Option<u64>,
 }
 
+/// Asks for the receiver's clock. The time until the answer bounds the error of the reading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReadClock {
+    /// The answer repeats it. It tells the sender when it has asked.
+    pub token: u64,
+}
+
+/// Answer to [`ReadClock`]. Times are in microseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReadClockReply {
+    /// The token of the request.
+    pub token: u64,
+    /// The sender's clock.
+    pub wall_clock_us: u64,
+    /// The earliest that the true time can be, by the clocks that the sender knows.
+    pub earliest_us: u64,
+    /// The latest; `u64::MAX` if the sender knows too few clocks.
+    pub latest_us: u64,
+}
+
 /// Tells a node that it was removed from the cluster. It gets no entries any more, so its own log
 /// may not say so.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,7 +15,8 @@
 //! | Introduce | any node | any node | my state machine's level; what do you know of my disk? |
 //! | Call | any node | any node | a request of my program to yours |
 //! | ChangeMember | any node | leader | make this node a voter, a learner or no member |
-//! | WallClock | any node | any node | my clock, and the time that I would stamp entries with |
+//! | ReadClock | any node | any node | what is your clock, and what do you know of the true time? |
+//! | WallClock | any node | a node of an earlier release | my clock, and the time that I would stamp entries with |
 //! | Removed | any node | a removed node | you are no longer a member |
 //!
 //! Each but TimeoutNow, HeldBlocks, Marked, Forward, WallClock and Removed has an answer,
@@ -27,7 +28,8 @@ mod driver;
 use bytes::Bytes;
 
 pub use self::driver::{
-    CALL_BYTES_MAX, Call, CallRefusal, CallReply, HeldBlocks, Introduce, IntroduceReply, Removed, WallClock,
+    CALL_BYTES_MAX, Call, CallRefusal, CallReply, HeldBlocks, Introduce, IntroduceReply, ReadClock, ReadClockReply,
+    Removed, WallClock,
 };
 use crate::types::{Entries, Entry, EntryId, Index, Kind, Term};
 
@@ -93,13 +95,17 @@ pub enum Message {
     /// [`Message::CallReply`]. Sent to peers that have said in their introduction that they take
     /// it.
     ChangeMember(Call),
-    /// The sender's clock. Sent to peers that support feature level 2.
+    /// The sender's clock. Sent to peers that support feature level 2, but not 5.
     WallClock(WallClock),
     /// The receiver was removed from the cluster. Sent to peers that support feature level 3.
     Removed(Removed),
     /// Parts of a checkpoint that the sender has. Sent to a leader that has said in its
     /// introduction that it makes use of them.
     HeldBlocks(HeldBlocks),
+    /// Asks for the receiver's clock. Sent to peers that support feature level 5.
+    ReadClock(ReadClock),
+    /// Answer to [`Message::ReadClock`].
+    ReadClockReply(ReadClockReply),
 }
 
 /// The fields of RequestVote and PreVote.
@@ -529,6 +535,8 @@ impl Message {
             | Message::CallReply(_)
             | Message::ChangeMember(_)
             | Message::WallClock(_)
+            | Message::ReadClock(_)
+            | Message::ReadClockReply(_)
             | Message::Removed(_)
             | Message::HeldBlocks(_) => Term::ZERO,
         }
@@ -578,6 +586,8 @@ impl Message {
             Message::CallReply(_) => "CallReply",
             Message::ChangeMember(_) => "ChangeMember",
             Message::WallClock(_) => "WallClock",
+            Message::ReadClock(_) => "ReadClock",
+            Message::ReadClockReply(_) => "ReadClockReply",
             Message::Removed(_) => "Removed",
             Message::HeldBlocks(_) => "HeldBlocks",
         }

@@ -146,7 +146,7 @@ pub struct Raft {
     rng: Rng,
     /// The connected nodes, each with the number of its connection.
     connections: BTreeMap<Member, u64>,
-    /// The greatest stamp seen on an entry.
+    /// The stamp of the last entry.
     stamp_ms: u64,
     is_disk_full: bool,
     last_token: u64,
@@ -276,6 +276,8 @@ impl Raft {
             | Message::CallReply(_)
             | Message::ChangeMember(_)
             | Message::WallClock(_)
+            | Message::ReadClock(_)
+            | Message::ReadClockReply(_)
             | Message::Removed(_)
             | Message::HeldBlocks(_) => {}
         }
@@ -527,7 +529,8 @@ impl Raft {
         };
         assert!(first > self.committed, "committed entries are never replaced");
         self.no_longer_lost(first, Index::new(u64::MAX));
-        self.stamp_ms = entries.iter().map(Entry::stamp_ms).fold(self.stamp_ms, u64::max);
+        // Stamps never decrease along a log. Those of replaced entries no longer count.
+        self.stamp_ms = entries.last().map_or(self.stamp_ms, Entry::stamp_ms);
         let may_differ = self.configurations.append(&entries);
         self.writes.append(first, last);
         self.log.append(entries);

@@ -57,7 +57,7 @@ impl Raft {
         match progress {
             SnapshotProgress::Received { last, stamp_ms, configuration } => {
                 self.stamp_ms = self.stamp_ms.max(stamp_ms);
-                self.install(last, configuration, connection);
+                self.install(last, stamp_ms, configuration, connection);
             }
             SnapshotProgress::Continue { last, offset } => {
                 self.reply_if(connection, from, last, SnapshotResult::Continue { offset });
@@ -67,12 +67,13 @@ impl Raft {
     }
 
     /// Installs a durable checkpoint of committed entries; see the table above.
-    fn install(&mut self, last: EntryId, configuration: Configuration, connection: Option<u64>) {
+    fn install(&mut self, last: EntryId, stamp_ms: u64, configuration: Configuration, connection: Option<u64>) {
         if last.index > self.committed {
             let is_kept = self.cover_damage(last, &configuration);
             let is_kept = is_kept || planted::is(Mistake::ConflictingSuffixKept) && last.index <= self.log.last().index;
             if !is_kept {
                 self.log.reset(last);
+                self.stamp_ms = stamp_ms;
                 self.configurations.reset(configuration);
                 self.writes.reset(last);
             }

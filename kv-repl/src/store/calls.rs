@@ -64,8 +64,8 @@ impl ReplicatedStore {
     /// Sets a key that is absent again after this time, which is rounded up to milliseconds.
     /// Returns its new version, which is 0.0 if the time is zero.
     ///
-    /// The time counts from the time stamp of the write: see
-    /// [`Replica::clock_ms`](crate::Replica::clock_ms).
+    /// While a majority's clocks are right, the key lasts at least that long from this call on. It
+    /// can last longer while the nodes disagree on the time.
     ///
     /// # Errors
     ///
@@ -197,8 +197,13 @@ impl ReplicatedStore {
     /// limit; nothing has changed then.
     pub async fn transact(&self, transaction: &Transaction<'_>) -> Result<TransactionOutcome, StoreError> {
         let mut op = transaction.to_op();
-        if op.level() > self.replica.local(|store, _| store.level()) {
-            use_absolute_deadlines(&mut op, self.replica.clock_ms());
+        let is_too_new = |op: &Op<'_>| op.level() > self.replica.local(|store, _| store.level());
+        if is_too_new(&op) {
+            // A node that has just started knows neither the level nor the time.
+            self.replica.barrier(Consistency::Linearizable).await?;
+        }
+        if is_too_new(&op) {
+            use_absolute_deadlines(&mut op, self.replica.latest_clock_ms());
         }
         transaction.outcome(self.apply(&op).await?).map_err(StoreError::Refused)
     }

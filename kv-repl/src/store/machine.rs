@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use kv_store::checkpoint::{self, CheckpointError, FORMAT_VERSION};
-use kv_store::{CheckpointMeta, Op, Outcome, ReadView, Store};
+use kv_store::{CheckpointMeta, Deadline, Op, Outcome, ReadView, Store};
 
 use crate::driver::traits::{BoxError, StateMachine};
 use crate::types::Index;
@@ -40,6 +40,14 @@ impl StateMachine for Store {
         Store::next_deadline_ms(self)
     }
 
+    fn extend_ttls(command: &[u8], extend: &mut dyn FnMut(u64) -> u64) -> Option<Bytes> {
+        let mut op = Op::decode(command).ok()?;
+        if !extend_ttls(&mut op, extend) {
+            return None;
+        }
+        op.encode().ok().map(Bytes::from)
+    }
+
     fn view(&self) -> ReadView {
         Store::view(self)
     }
@@ -69,5 +77,49 @@ impl StateMachine for Store {
             }
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// Returns whether the op has a TTL.
+fn extend_ttls(op: &mut Op<'_>, extend: &mut dyn FnMut(u64) -> u64) -> bool {
+    match op {
+        Op::Put { deadline: Deadline::In(after_ms), .. } => *after_ms = extend(*after_ms),
+        Op::ExpireIn { after_ms: after_ms @ 1.., .. } => {
+            *after_ms = i64::try_from(extend(after_ms.unsigned_abs())).unwrap_or(i64::MAX);
+        }
+        Op::UnderRules { op, .. } => return extend_ttls(op, extend),
+        Op::Transaction { then, otherwise, .. } => {
+            return then.iter_mut().chain(otherwise).fold(false, |has_any, op| extend_ttls(op, extend) | has_any);
+        }
+        _ => return false,
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_store::{Condition, DeadlineCondition, Failure};
+
+    use super::*;
+
+    #[test]
+    fn every_ttl_of_an_op_is_extended_and_nothing_else() {
+        let (key, condition) = (&b"k"[..], DeadlineCondition::IfAny);
+        let put =
+            |deadline| Op::Put { key, value: b"v", condition: Condition::IfAbsent, deadline, want_previous: true };
+        let expire = |after_ms| Op::ExpireIn { key, after_ms, condition, want_value: true };
+        let others = [put(Deadline::At(100)), put(Deadline::Keep), expire(0), expire(-5), Op::Get { key }];
+        let with_ttl = |ms: u64| {
+            let then = others.iter().cloned().chain([put(Deadline::In(ms)), expire(ms as i64)]).collect();
+            let otherwise = vec![put(Deadline::In(ms))];
+            let transaction = Op::Transaction { conditions: Vec::new(), then, otherwise, failure: Failure::Undo };
+            let under_rules = Op::UnderRules { rules: Index::new(3), op: Box::new(transaction.clone()) };
+            [put(Deadline::In(ms)), expire(ms as i64), transaction, under_rules]
+        };
+        let extended = |op: &Op<'_>| Store::extend_ttls(&op.encode().unwrap(), &mut |ms| ms + 50);
+        for (op, expected) in with_ttl(100).iter().zip(with_ttl(150)) {
+            assert_eq!(Op::decode(&extended(op).unwrap()).unwrap(), expected);
+        }
+        others.iter().for_each(|op| assert_eq!(extended(op), None, "{op:?}"));
     }
 }

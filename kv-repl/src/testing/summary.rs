@@ -48,6 +48,10 @@ pub(crate) fn summary(message: &Message) -> String {
             Ok(answer) => format!("{:x}: {} bytes", reply.id, answer.len()),
             Err(refusal) => format!("{:x}: {refusal:?}", reply.id),
         },
+        Message::ReadClock(_) => String::new(),
+        Message::ReadClockReply(reply) => {
+            format!("{} us, time from {} to {}", reply.wall_clock_us, reply.earliest_us, reply.latest_us)
+        }
         Message::WallClock(told) => format!("{} ms, time {:?}", told.wall_clock_ms, told.time_ms),
         Message::HeldBlocks(held) => format!("{} from {} for {}", held.digests.len() / 16, held.first, held.last),
         Message::Removed(notice) => format!("applied {}", notice.applied),

@@ -37,6 +37,10 @@ pub(crate) const REMOVALS_TOLD_SINCE: u16 = 3;
 /// that a leader's lease is safe.
 pub(crate) const LEASES_SINCE: u16 = 4;
 
+/// Nodes that know this level measure each other's clocks by round trips. Since this level the
+/// replicated state says whether the cluster's time may step.
+pub(crate) const TIME_BOUNDS_SINCE: u16 = 5;
+
 /// The feature levels of a cluster: the highest that every member knows. They only rise.
 ///
 /// ```

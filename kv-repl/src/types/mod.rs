@@ -174,8 +174,8 @@ pub mod kind {
     /// The state hash that a majority had at a mark: see [`Agreed`](crate::raft::Agreed).
     pub const AGREED: Kind = Kind(7);
 
-    /// Has only a stamp. The leader appends it when a deadline of the state machine has passed and
-    /// no command came.
+    /// The leader appends it for its stamp, when a deadline of the state machine has passed and no
+    /// command came. With a payload, it limits how fast later stamps catch up with the true time.
     pub const CLOCK: Kind = Kind(8);
     /// The requested role and address of a node.
     pub const SEAT: Kind = Kind(9);

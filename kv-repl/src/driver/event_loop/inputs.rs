@@ -6,6 +6,7 @@ use std::time::Duration;
 use tracing::{debug, info, warn};
 
 use super::Task;
+use super::time::parts_of;
 use crate::driver::checkpoint::transfer::SnapshotTask;
 use crate::driver::events::NodeEvent;
 use crate::driver::peers::connection::PeerEvent;
@@ -96,6 +97,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let (replaces_state, epochs) = {
             let received = self.received.lock();
             let received = received.as_ref().expect("a received state stays until it is restored or dropped");
+            self.time.see_state(received.state.slew(), received.state.stamp_ms());
             (received.file.is_some(), received.state.epochs().clone())
         };
         // Meanwhile a comparison may have shown that the state is right, or is not. The leader asks
@@ -134,6 +136,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.raft.handle_repaired(now, entries);
         self.shared.counters.entries_repaired.add(entries.len() as u64);
         self.introductions.see(entries);
+        self.time.see(entries);
         let (first, last) = (entries.first().map(Entry::index), entries.last().map(Entry::index));
         info!(first = ?first.map(Index::get), last = ?last.map(Index::get), "lost entries were repaired from another node");
         if !self.raft.is_damaged() {
@@ -175,7 +178,11 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             PeerEvent::Message { from, message: Message::IntroduceReply(reply) } => {
                 self.handle_introduce_reply(now, from, &reply);
             }
-            PeerEvent::Message { from, message: Message::WallClock(told) } => self.hear_clock(now, from, told),
+            PeerEvent::Message { from, message: Message::WallClock(told) } => self.handle_wall_clock(from, told),
+            PeerEvent::Message { from, message: Message::ReadClock(request) } => self.handle_read_clock(from, request),
+            PeerEvent::Message { from, message: Message::ReadClockReply(reply) } => {
+                self.handle_read_clock_reply(from, reply)
+            }
             PeerEvent::Message { message: Message::Removed(notice), .. } => self.handle_removal(&notice),
             PeerEvent::Message { from, message: Message::Call(call) } => self.handle_call(from, call),
             PeerEvent::Message { from, message: Message::CallReply(reply) } => self.calls.answered(from, reply),
@@ -198,7 +205,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             PeerEvent::Connected { peer, connection, level_max } => {
                 self.shared.peers.lock().entry(peer.id).or_default().connected(now, peer);
                 self.introductions.connected(now, peer, connection, level_max);
-                self.tell_clock_at_once();
+                self.time.ask_at_once();
                 self.raft.handle_connected(now, peer, connection);
                 self.tell_removal(peer.id);
                 if self.raft.leader() == Some(peer.id) {
@@ -226,8 +233,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         } else if let Some(proposal) = forward.proposals.iter().find(|proposal| !kind::is_forwarded(proposal.kind)) {
             warn!(%from, kind = ?proposal.kind, "ignored a forwarded entry of a kind that clients cannot request");
         } else {
-            let stamp_ms = self.stamp_ms(now);
-            match self.raft.propose(now, stamp_ms, &forward.proposals) {
+            match self.propose_stamped(now, forward.proposals.iter().map(parts_of)) {
                 Ok(last) => self.raft.hurry(from, last.index),
                 Err(error) => debug!(%from, ?error, "could not propose forwarded commands"),
             }

@@ -70,6 +70,7 @@ use crate::driver::state::founding::FoundingRecord;
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::state::node_state::NodeState;
 use crate::driver::state::replicated::SessionCommand;
+use crate::driver::state::slew::Slew;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::driver::workers::apply_queue::ApplyQueue;
 use crate::driver::workers::log_writer::LogQueue;
@@ -160,6 +161,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// yet.
     pub(crate) fn new(parts: Parts<'_, S, R>, now: Duration) -> Self {
         let Parts { config, node, nonce, desired, epochs, .. } = parts;
+        let slew = required_slew(&parts.shared, &parts.reader);
         let mut task = Task {
             raft: parts.raft,
             shared: parts.shared,
@@ -189,7 +191,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             returning: Returning::default(),
             calls: Calls::new(nonce),
             clock: Clock::default(),
-            time: ClusterTime::default(),
+            time: ClusterTime::new(nonce, slew),
             host: parts.host,
         };
         task.connect_on_start(now, desired);
@@ -365,7 +367,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     fn finish_turn(&mut self, now: Duration) {
         // This turn sees all answers by itself.
         self.shared.take_awaited();
-        self.tell_clock(now);
+        self.compare_clocks(now);
         self.introduce(now);
         self.tell_epoch(now);
         self.raise_level(now);
@@ -412,7 +414,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if self.raft.role() == Role::Leader && self.marks.is_due(now, last, is_asked) {
             self.marks.see_undecided(self.raft.undecided_mark());
             let mark = Proposal { kind: kind::MARK, payload: Bytes::new() };
-            let stamp_ms = self.stamp_ms(now);
+            let stamp_ms = self.stamp_ms();
             if let Err(error) = self.raft.propose(now, stamp_ms, &[mark]) {
                 debug!(?error, "could not propose a mark");
             }
@@ -423,18 +425,16 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// Appends an entry if data has expired and no other entry is on its way.
     fn advance_clock(&mut self, now: Duration) {
         self.clock.rest();
-        // Also tells the handle the time.
-        let time = self.time(now);
+        let (stamp_ms, Some(left)) = self.show_time() else { return };
         let is_idle = self.shared.applied() == self.raft.last().index;
-        let Some(deadline_ms) = self.shared.next_deadline_ms() else { return };
         if self.raft.role() != Role::Leader || !is_idle {
             return;
         }
-        if !self.clock.is_due(now, self.time.until(time, deadline_ms)) {
+        if !self.clock.is_due(now, left) {
             return;
         }
         let entry = Proposal { kind: kind::CLOCK, payload: Bytes::new() };
-        if let Err(error) = self.raft.propose(now, time.as_millis() as u64, &[entry]) {
+        if let Err(error) = self.raft.propose(now, stamp_ms, &[entry]) {
             debug!(?error, "could not propose an entry that advances the clock");
             self.clock.failed(now);
         }
@@ -518,9 +518,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         match self.raft.leader() {
             None => false,
             Some(leader) if leader == self.raft.me().id => {
-                let stamp_ms = self.stamp_ms(now);
-                let parts = commands.iter().map(|command| (command.kind, command.payload()));
-                self.raft.propose_parts(now, stamp_ms, parts).is_ok()
+                self.propose_stamped(now, commands.iter().map(|command| (command.kind, command.payload()))).is_ok()
             }
             Some(_) => self.submit(now, SessionCommand::proposals(commands)),
         }
@@ -532,8 +530,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         match self.raft.leader() {
             None => false,
             Some(leader) if leader == self.raft.me().id => {
-                let stamp_ms = self.stamp_ms(now);
-                self.raft.propose(now, stamp_ms, &proposals).is_ok()
+                self.propose_stamped(now, proposals.iter().map(time::parts_of)).is_ok()
             }
             Some(leader) => {
                 let forward = Message::Forward(Forward { term: self.raft.term(), proposals });
@@ -541,4 +538,19 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             }
         }
     }
+}
+
+/// The slew that the state and the readable part of the log require.
+fn required_slew<S: StateMachine>(shared: &Shared<S>, reader: &impl LogReader) -> Slew {
+    let state = shared.look();
+    let (mut slew, mut first) = (state.slew(), state.applied.index.max(reader.base().index).next());
+    let end = reader.last().index.next();
+    while first < end {
+        // Lost entries are seen when they are repaired.
+        let entries = reader.read(first..end, FORWARD_BYTES).or_else(|_| reader.read(first..first.next(), 1));
+        let entries = entries.unwrap_or_default();
+        entries.iter().for_each(|entry| slew.see(entry));
+        first = entries.last().map_or(first, |entry| entry.index()).next();
+    }
+    slew
 }

@@ -29,6 +29,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             Output::Write(write) => {
                 self.keep_epochs(now);
                 self.introductions.see(&write.entries);
+                self.time.see(&write.entries);
                 self.tell_log(now, LogTask::Write(write));
             }
             Output::Apply(apply) => self.carry_out_apply(apply),

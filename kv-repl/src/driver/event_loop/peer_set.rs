@@ -193,7 +193,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             payload: DesiredMembers::payload(id, &wanted),
         };
         let proposals: Vec<Proposal> = known.chain([(id, wanted)]).map(proposal).collect();
-        let stamp_ms = self.stamp_ms(now);
+        let stamp_ms = self.stamp_ms();
         let proposed = self.raft.propose(now, stamp_ms, &proposals);
         self.settling.proposed = proposed.map_err(|_| MembershipError::TryAgain)?;
         Ok(self.settling.proposed)

@@ -2,6 +2,8 @@
 
 mod archive;
 mod calls;
+#[cfg(feature = "store")]
+mod clock;
 mod leadership;
 mod membership;
 pub(crate) mod replica;

@@ -7,3 +7,4 @@ pub(crate) mod node_state;
 pub(crate) mod replay;
 pub(crate) mod replicated;
 mod sessions;
+pub(crate) mod slew;

@@ -13,9 +13,10 @@ use super::epochs::{self, LastEpochs};
 use super::founding::FoundingRecord;
 use super::members::DesiredMembers;
 use super::sessions::{Admission, Sessions};
+use super::slew::Slew;
 use crate::driver::machines::{Home, Machines, Made};
 use crate::driver::traits::{BoxError, StateMachine};
-use crate::levels::{EPOCHS_SINCE, Levels};
+use crate::levels::{EPOCHS_SINCE, Levels, TIME_BOUNDS_SINCE};
 use crate::message::Proposal;
 use crate::planted::{self, Mistake};
 use crate::raft::Agreed;
@@ -24,6 +25,7 @@ use crate::types::{Configuration, Entry, EntryId, Index, Kind, NodeId, Term, kin
 /// The version of the replication state while the cluster is at the first feature level.
 const BLOB_VERSION: u8 = 3;
 const BLOB_VERSION_WITH_EPOCHS: u8 = 4;
+const BLOB_VERSION_WITH_SLEW: u8 = 5;
 
 /// The replicated state of one node.
 pub(crate) struct Replicated<S> {
@@ -38,6 +40,7 @@ pub(crate) struct Replicated<S> {
     stamp_ms: u64,
     sessions: Sessions,
     epochs: LastEpochs,
+    slew: Slew,
 }
 
 /// The encoded replication state: the part of a checkpoint that kv-repl writes before the state
@@ -46,7 +49,7 @@ pub(crate) struct Replicated<S> {
 pub(crate) struct ReplicationState {
     /// The last entry that the state contains.
     pub(crate) last: EntryId,
-    /// Members, sessions, clock, founding record and epochs.
+    /// Members, sessions, clock, founding record, epochs and slew.
     pub(crate) blob: Bytes,
 }
 
@@ -182,6 +185,7 @@ impl<S: StateMachine> Replicated<S> {
             stamp_ms: 0,
             sessions: Sessions::default(),
             epochs: LastEpochs::default(),
+            slew: Slew::default(),
         })
     }
 
@@ -246,6 +250,10 @@ impl<S: StateMachine> Replicated<S> {
                 told.into_iter().for_each(|(member, epoch)| self.epochs.note(member, epoch));
                 Effect::Membership
             }
+            kind::CLOCK if self.knows_slew() => {
+                self.slew.see(entry);
+                Effect::Nothing
+            }
             _ => Effect::Nothing,
         }
     }
@@ -303,6 +311,10 @@ impl<S: StateMachine> Replicated<S> {
         planted::level(self.configuration.levels().replication) >= EPOCHS_SINCE
     }
 
+    fn knows_slew(&self) -> bool {
+        planted::level(self.configuration.levels().replication) >= TIME_BOUNDS_SINCE
+    }
+
     /// Runs `fresh` if this is the next command of its session.
     fn admit(
         &mut self,
@@ -353,6 +365,11 @@ impl<S: StateMachine> Replicated<S> {
         self.stamp_ms
     }
 
+    /// How the clock may catch up.
+    pub(crate) fn slew(&self) -> Slew {
+        self.slew
+    }
+
     /// Encodes the replication state. The bytes are the same on every node.
     pub(crate) fn blob(&self) -> Bytes {
         self.blob_with(self.founding.as_ref())
@@ -366,7 +383,11 @@ impl<S: StateMachine> Replicated<S> {
 
     fn blob_with(&self, founding: Option<&FoundingRecord>) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_u8(if self.knows_epochs() { BLOB_VERSION_WITH_EPOCHS } else { BLOB_VERSION });
+        out.put_u8(match (self.knows_epochs(), self.knows_slew()) {
+            (_, true) => BLOB_VERSION_WITH_SLEW,
+            (true, false) => BLOB_VERSION_WITH_EPOCHS,
+            (false, false) => BLOB_VERSION,
+        });
         out.put_u64_le(self.stamp_ms);
         let record = founding.map(FoundingRecord::encode).unwrap_or_default();
         put_bytes(&record, &mut out);
@@ -376,6 +397,9 @@ impl<S: StateMachine> Replicated<S> {
         self.sessions.encode(&mut out);
         if self.knows_epochs() {
             self.epochs.encode(&mut out);
+        }
+        if self.knows_slew() {
+            self.slew.encode(&mut out);
         }
         out.freeze()
     }
@@ -396,7 +420,7 @@ impl<S: StateMachine> Replicated<S> {
     ///
     /// As for `checkpoint::file::read`.
     pub(crate) fn restore(made: Made<S>, meta: &ReplicationState, machines: &Arc<Machines<S>>) -> io::Result<Self> {
-        let newer = meta.blob.first().filter(|version| **version > BLOB_VERSION_WITH_EPOCHS);
+        let newer = meta.blob.first().filter(|version| **version > BLOB_VERSION_WITH_SLEW);
         if let Some(version) = newer {
             // The checksums are valid, so this is no damage.
             return Err(newer_version(format!("replication state of version {version}")));
@@ -415,9 +439,10 @@ impl<S: StateMachine> Replicated<S> {
 
     fn restore_known(made: Made<S>, meta: &ReplicationState, machines: &Arc<Machines<S>>) -> Option<Self> {
         let mut blob = &meta.blob[..];
-        let has_epochs = match blob.try_get_u8().ok()? {
-            BLOB_VERSION => false,
-            BLOB_VERSION_WITH_EPOCHS => true,
+        let (has_epochs, has_slew) = match blob.try_get_u8().ok()? {
+            BLOB_VERSION => (false, false),
+            BLOB_VERSION_WITH_EPOCHS => (true, false),
+            BLOB_VERSION_WITH_SLEW => (true, true),
             _ => return None,
         };
         let stamp_ms = blob.try_get_u64_le().ok()?;
@@ -431,6 +456,7 @@ impl<S: StateMachine> Replicated<S> {
         let sessions = Sessions::decode(&mut blob)?;
         let sessions = if planted::is(Mistake::SessionsNotRestored) { Sessions::default() } else { sessions };
         let epochs = if has_epochs { LastEpochs::decode(&mut blob)? } else { LastEpochs::default() };
+        let slew = if has_slew { Slew::decode(&mut blob)? } else { Slew::default() };
         blob.is_empty().then_some(Replicated {
             machine: made.machine,
             home: made.home,
@@ -442,6 +468,7 @@ impl<S: StateMachine> Replicated<S> {
             stamp_ms,
             sessions,
             epochs,
+            slew,
         })
     }
 }

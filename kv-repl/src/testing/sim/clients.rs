@@ -112,7 +112,7 @@ impl<W: Workload> Simulation<W> {
         self.run_turns_unless_paused(node);
     }
 
-    fn run_turns_unless_paused(&mut self, node: usize) {
+    pub(super) fn run_turns_unless_paused(&mut self, node: usize) {
         if self.machines[node].paused_until <= self.now {
             self.run_turns(node);
         }

@@ -220,7 +220,7 @@ impl<W: Workload> Simulation<W> {
     }
 
     /// A node that is the leader, or still believes so.
-    fn leader(&self) -> Option<usize> {
+    pub(super) fn leader(&self) -> Option<usize> {
         let leads = |node: &SimNode<W::Machine>| node.core().role() == Role::Leader;
         self.machines.iter().position(|machine| machine.node.as_deref().is_some_and(leads))
     }
@@ -248,7 +248,7 @@ impl<W: Workload> Simulation<W> {
 
     /// Requests a role from the leader. Returns false if the leader does not accept the request at
     /// once.
-    fn request_member(&mut self, leader: usize, id: NodeId, place: Place) -> bool {
+    pub(super) fn request_member(&mut self, leader: usize, id: NodeId, place: Place) -> bool {
         let mut answer = self.machines[leader].node.as_ref().expect("the leader runs").request_member(id, place);
         self.run_turns(leader);
         let requested = answer.try_recv().ok().and_then(Result::ok);

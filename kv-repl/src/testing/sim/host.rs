@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use kv_wal::fs::Fs;
 use kv_wal::testing::SimFs;
@@ -17,7 +17,8 @@ type BlockingWork = Box<dyn FnOnce() + Send>;
 
 /// The services of a simulated machine.
 pub(super) struct SimHost {
-    pub(super) clock_ms: AtomicU64,
+    /// The monotonic clock and the wall clock.
+    clocks: Mutex<(Duration, Duration)>,
     random: Mutex<Random>,
     blocking_work: Mutex<Vec<BlockingWork>>,
     /// The disk of the checkpoints.
@@ -27,11 +28,15 @@ pub(super) struct SimHost {
 impl SimHost {
     pub(super) fn new(seed: u64) -> SimHost {
         SimHost {
-            clock_ms: AtomicU64::new(0),
+            clocks: Mutex::default(),
             random: Mutex::new(Random::new(seed)),
             blocking_work: Mutex::default(),
             disk: Mutex::new(SimFs::new(seed)),
         }
+    }
+
+    pub(super) fn set_clocks(&self, monotonic: Duration, wall_clock: Duration) {
+        *self.clocks.lock() = (monotonic, wall_clock);
     }
 
     /// Sets the disk of the checkpoints, for the next process.
@@ -55,8 +60,12 @@ impl fmt::Debug for SimHost {
 }
 
 impl Host for SimHost {
-    fn wall_clock_ms(&self) -> u64 {
-        self.clock_ms.load(Ordering::Relaxed)
+    fn monotonic(&self) -> Duration {
+        self.clocks.lock().0
+    }
+
+    fn wall_clock(&self) -> Duration {
+        self.clocks.lock().1
     }
 
     fn draw(&self) -> Result<u64, StartError> {

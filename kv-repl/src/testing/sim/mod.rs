@@ -18,18 +18,22 @@
 //!
 //! Some checks run all the time: the core's invariants hold, a term has one leader, committed
 //! entries are on the disks of a majority, states with the same applied index have the same hash,
-//! and no node is told that its state is wrong. A failed check panics.
+//! no node is told that its state is wrong, and no TTL ends early. A failed check panics.
 
 mod clients;
 mod commitment;
 mod disk;
+mod event;
 mod faults;
 mod founding;
 mod host;
+mod leases;
 mod network;
 mod node;
 mod random;
 mod report;
+#[cfg(all(test, feature = "store"))]
+mod scenarios;
 mod settings;
 mod shrink;
 mod time;
@@ -42,16 +46,16 @@ use std::io;
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tempfile::TempDir;
 use tracing::debug;
 
 use self::clients::{Client, Objects};
+use self::event::Event;
+use self::leases::Leases;
 use self::network::Network;
-use self::node::Machine;
+use self::node::{Clock, Machine};
 pub use self::random::Random;
 pub use self::report::{Fault, Report};
 pub use self::settings::Settings;
@@ -85,43 +89,6 @@ const SCRUB_WITHIN: Duration = Duration::from_millis(300);
 /// leadership, while its work is incomplete.
 const FAULTS_OF_LEADER: &[Fault] =
     &[Fault::Isolation, Fault::OneWayCut, Fault::Pause, Fault::Kill, Fault::PowerLoss, Fault::HungDisk];
-
-/// An event of the simulation. The `life` is that of the machine when the event was planned; the
-/// event is void if the machine has started or ended a process since.
-enum Event {
-    /// The node runs its event loop, because a timer is due.
-    Turn { node: usize, life: u64 },
-    /// The node's disk carries out the queued writes, and syncs.
-    Disk { node: usize, life: u64 },
-    /// A message or a change of connection reaches the node.
-    Arrive { node: usize, life: u64, event: Box<PeerEvent> },
-    /// The node's process starts.
-    Start { node: usize },
-    /// A client sends its next operation.
-    Client { client: usize },
-    /// A node gets a burst of commands.
-    Noise,
-    /// A client stops waiting for the answer to this operation.
-    GiveUp { client: usize, operation: u64 },
-    /// A random fault happens, at a random node or the leader.
-    Fault,
-    /// The state of a random node becomes wrong.
-    WrongState,
-    /// One of these faults hits this node, at a moment when its work is incomplete.
-    TargetedFault { node: usize, faults: &'static [Fault] },
-    /// A node without a founding record greets the others.
-    Greet { node: usize, life: u64 },
-    /// A node without a founding record receives one from a peer.
-    ReceiveRecord { from: Member, node: usize, life: u64, record: Bytes },
-    /// Messages pass from one node to the other again.
-    Heal { from: usize, to: usize },
-    /// A random node writes a checkpoint.
-    Checkpoint,
-    /// A random node verifies a part of its disk.
-    Scrub,
-    /// The leader is asked to make every node a voter.
-    RestoreVoters,
-}
 
 /// Simulates a cluster from one seed.
 ///
@@ -159,6 +126,7 @@ struct Simulation<W: Workload> {
     machines: Vec<Machine<W::Machine>>,
     network: Network,
     clocks: Clocks,
+    leases: Leases,
     clients: Vec<Client<W>>,
     objects: Objects<W>,
     is_calm: bool,
@@ -215,6 +183,7 @@ impl<W: Workload> Simulation<W> {
             machines,
             network: Network::new(seed),
             clocks: Clocks::default(),
+            leases: Leases::new(seed),
             clients: (0..settings.clients).map(|_| Client::default()).collect(),
             objects: Objects::default(),
             is_calm: false,
@@ -231,6 +200,10 @@ impl<W: Workload> Simulation<W> {
         };
         for machine in &mut simulation.machines {
             (machine.has_versions, machine.scrubs) = (simulation.settings.versions, simulation.settings.scrubs);
+            // Drift tests the leader's lease. Without it, TTLs can be checked to the millisecond.
+            if simulation.options.lease.is_none() {
+                machine.clock = Clock::EXACT;
+            }
         }
         simulation.start_all();
         Ok(simulation)
@@ -259,6 +232,7 @@ impl<W: Workload> Simulation<W> {
         self.plan_within(Duration::from_secs(2), Event::Checkpoint);
         self.plan_within(Duration::from_secs(2), Event::Noise);
         self.plan_wrong_state();
+        self.plan(Duration::ZERO, Event::Lease);
         if self.settings.scrubs {
             self.plan(SCRUB_WITHIN, Event::Scrub);
         }
@@ -345,6 +319,7 @@ impl<W: Workload> Simulation<W> {
             Event::Start { node } => self.start(node),
             Event::Client { client } => self.send_next(client),
             Event::Noise => self.submit_noise(),
+            Event::Lease => self.send_lease(),
             Event::GiveUp { client, operation } => self.give_up(client, operation),
             Event::Fault => self.fault(),
             Event::WrongState => self.attempt_wrong_state(),
@@ -420,12 +395,12 @@ impl<W: Workload> Simulation<W> {
     /// Runs a node's event loop until its queues are empty. Then sends its messages, and plans its
     /// next disk access and its next timer.
     fn run_turns(&mut self, node: usize) {
-        let (now, wall_clock_ms) = (self.now, self.wall_clock_ms(node));
+        let (now, wall_clock) = (self.now, self.wall_clock(node));
         trace::set_context(now, Some(node));
         let machine = &mut self.machines[node];
         let local_now = machine.clock.local(now);
-        machine.host.clock_ms.store(wall_clock_ms, Ordering::Relaxed);
-        planted::set_running_node(wall_clock_ms, machine.level_max);
+        machine.host.set_clocks(local_now, wall_clock);
+        planted::set_running_node(wall_clock.as_millis() as u64, machine.level_max);
         let Some(running) = &mut machine.node else { return };
         loop {
             if let ControlFlow::Break(reason) = running.turn(local_now) {
@@ -492,6 +467,7 @@ impl<W: Workload> Simulation<W> {
             machine.must_reach = None;
         }
         self.watch_wrong_state(node);
+        self.check_leases(node);
         if is_new {
             self.deliver_outdated(node);
         }

@@ -84,7 +84,7 @@ impl<W: Workload> Simulation<W> {
         }
         // What happens to messages with clocks has random choices of its own. They are sent every
         // second, and would change everything else that a seed does.
-        let has_clock = matches!(message, Message::WallClock(_));
+        let has_clock = matches!(message, Message::WallClock(_) | Message::ReadClock(_) | Message::ReadClockReply(_));
         if has_clock {
             std::mem::swap(&mut self.random, &mut self.network.random);
         }
@@ -99,7 +99,7 @@ impl<W: Workload> Simulation<W> {
         self.report.messages += 1;
         if self.network.cuts.contains(&(from, to)) {
             self.report.cut_off += 1;
-            if self.network.queues_at_cuts && !matches!(message, Message::WallClock(_)) {
+            if self.network.queues_at_cuts {
                 let event = self.arrival(me, to, message);
                 self.network.queued.push(QueuedMessage { from, to, event });
             }

@@ -90,12 +90,14 @@ struct Copy {
 }
 
 /// The rate of a machine's monotonic clock. Its timers expire early or late.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Clock {
     per_mille: u32,
 }
 
 impl Clock {
+    pub(super) const EXACT: Clock = Clock { per_mille: 1000 };
+
     /// Converts simulated time to the machine's.
     pub(super) fn local(self, now: Duration) -> Duration {
         now * self.per_mille / 1000

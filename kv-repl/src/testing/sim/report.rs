@@ -103,6 +103,9 @@ pub struct Report {
     pub concurrent: u64,
     /// Reads that the leader answered by its lease, without asking other nodes.
     pub leased: u64,
+    /// Leases that were granted, and have not expired before their TTL had passed; see
+    /// [`Workload::lease`](super::Workload::lease).
+    pub leases: u64,
     /// Messages sent.
     pub messages: u64,
     /// Messages lost to cuts.
@@ -150,6 +153,7 @@ impl Report {
             (&mut self.unknown, other.unknown),
             (&mut self.concurrent, other.concurrent),
             (&mut self.leased, other.leased),
+            (&mut self.leases, other.leases),
             (&mut self.messages, other.messages),
             (&mut self.cut_off, other.cut_off),
             (&mut self.ended, other.ended),
@@ -181,12 +185,14 @@ impl fmt::Display for Report {
         )?;
         writeln!(
             f,
-            "{} operations ({:.0} a second), {} concurrent on one object, {} of unknown outcome, {} reads by lease",
+            "{} operations ({:.0} a second), {} concurrent on one object, {} of unknown outcome, {} reads by lease, \
+             {} TTLs checked",
             self.operations,
             self.operations as f64 / seconds.max(1.0),
             self.concurrent,
             self.unknown,
-            self.leased
+            self.leased,
+            self.leases
         )?;
         writeln!(
             f,

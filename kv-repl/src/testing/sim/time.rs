@@ -1,9 +1,12 @@
 //! The wall clocks of the machines, and the check that the cluster's time stays right.
 //!
-//! One clock of each run can be wrong, by hours, and jumps. All others are right, so a majority is.
+//! One clock of each run can be wrong, by seconds or by hours, and jumps. All others are right, so
+//! a majority is.
 
+use std::ops::Range;
 use std::time::Duration;
 
+use super::node::Clock;
 use super::{Simulation, Workload};
 use crate::levels::CLOCKS_SINCE;
 use crate::raft::Role;
@@ -12,28 +15,37 @@ use crate::raft::Role;
 pub const CLOCK_BEGIN_MS: u64 = 1_000_000 * HOUR_MS;
 
 const HOUR_MS: u64 = 3_600_000;
-/// Wrong clocks are wrong by at least so much.
-const WRONG_BY_MS_MIN: u64 = 5 * HOUR_MS;
-/// The stamp of an entry may differ from the right time by so much: the clocks of others are known
-/// only roughly, and some nodes have been down.
-const TOLERANCE_MS: u64 = HOUR_MS / 60;
+/// Wrong clocks are wrong by a time in one of these ranges.
+const WRONG_BY_MS: [Range<u64>; 2] = [100..60_000, 5 * HOUR_MS..1000 * HOUR_MS];
+/// The last stamps of a run may be behind the right time by so much: nodes have been down, and the
+/// time may still be catching up.
+const BEHIND_MAX: Duration = Duration::from_secs(30);
+/// Stamps have whole milliseconds, and a leader ignores an uncertainty of two.
+const RESOLUTION: Duration = Duration::from_millis(3);
 
 /// What is known of the clocks in a run.
 #[derive(Default)]
 pub(super) struct Clocks {
     /// The machine whose clock can be wrong.
     wrong: Option<usize>,
-    /// The greatest stamp that a leader has made with its own clock, at the first feature level.
-    stamped_alone_ms: u64,
+    /// How far ahead a leader has stamped entries with its own clock, at the first feature level.
+    stamped_ahead_ms: u64,
 }
 
 impl<W: Workload> Simulation<W> {
     /// The wall clock of a machine.
-    pub(super) fn wall_clock_ms(&self, node: usize) -> u64 {
-        self.right_clock_ms().saturating_add_signed(self.machines[node].clock_ahead_ms)
+    pub(super) fn wall_clock(&self, node: usize) -> Duration {
+        Duration::from_millis(CLOCK_BEGIN_MS.saturating_add_signed(self.machines[node].clock_ahead_ms)) + self.now
     }
 
-    fn right_clock_ms(&self) -> u64 {
+    /// How far the cluster's time may get ahead. Nodes rely on their monotonic clocks, which in
+    /// some runs are up to a tenth apart.
+    pub(super) fn time_tolerance(&self) -> Duration {
+        let drifts = self.machines.iter().any(|machine| machine.clock != Clock::EXACT);
+        if drifts { RESOLUTION + self.now / 10 } else { RESOLUTION }
+    }
+
+    pub(super) fn right_clock_ms(&self) -> u64 {
         CLOCK_BEGIN_MS + self.now.as_millis() as u64
     }
 
@@ -41,14 +53,15 @@ impl<W: Workload> Simulation<W> {
     /// was wrong before.
     pub(super) fn clock_jump(&mut self, node: usize) {
         let draw = self.random.below(1 << 32);
-        let by_ms = (WRONG_BY_MS_MIN + draw) as i64;
+        let range = &WRONG_BY_MS[(draw / 4 % 2) as usize];
+        let by_ms = (range.start + draw % (range.end - range.start)) as i64;
         let wrong = *self.clocks.wrong.get_or_insert(node);
         self.machines[wrong].clock_ahead_ms = [by_ms, by_ms, -by_ms, 0][(draw % 4) as usize];
     }
 
     /// Checks the stamps of a leader after its turn.
     pub(super) fn check_stamps(&mut self, node: usize) {
-        let right_ms = self.right_clock_ms();
+        let (right_ms, tolerance_ms) = (self.right_clock_ms(), self.time_tolerance().as_millis() as u64);
         let machine = &mut self.machines[node];
         let Some(core) = machine.node.as_ref().map(|node| node.core()).filter(|core| core.role() == Role::Leader)
         else {
@@ -59,9 +72,10 @@ impl<W: Workload> Simulation<W> {
         // lost again.
         let was_first_level = std::mem::replace(&mut machine.stamps_alone, is_first_level);
         if was_first_level || is_first_level {
-            self.clocks.stamped_alone_ms = self.clocks.stamped_alone_ms.max(core.stamp_ms());
+            let ahead_ms = core.stamp_ms().saturating_sub(right_ms);
+            self.clocks.stamped_ahead_ms = self.clocks.stamped_ahead_ms.max(ahead_ms);
         }
-        let latest_ms = right_ms.max(self.clocks.stamped_alone_ms + self.now.as_millis() as u64) + TOLERANCE_MS;
+        let latest_ms = right_ms + self.clocks.stamped_ahead_ms + tolerance_ms;
         let ahead = Duration::from_millis(core.stamp_ms().saturating_sub(right_ms));
         assert!(core.stamp_ms() <= latest_ms, "node {} stamps entries {ahead:?} ahead of the right time", node + 1);
     }
@@ -70,9 +84,6 @@ impl<W: Workload> Simulation<W> {
     pub(super) fn check_time(&self) {
         let stamp_ms = self.running().map(|node| node.core().stamp_ms()).max().unwrap_or_default();
         let behind = Duration::from_millis(self.right_clock_ms().saturating_sub(stamp_ms));
-        assert!(
-            behind <= Duration::from_millis(TOLERANCE_MS),
-            "the last entries are stamped {behind:?} behind the right time"
-        );
+        assert!(behind <= BEHIND_MAX, "the last entries are stamped {behind:?} behind the right time");
     }
 }

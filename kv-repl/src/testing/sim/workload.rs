@@ -1,6 +1,7 @@
 //! The interface between the simulator and a state machine: client operations and their model.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -26,6 +27,18 @@ pub trait Workload {
     /// commands, and their results are ignored. By default there are none.
     fn noise(&mut self, _random: &mut Random) -> Option<Bytes> {
         None
+    }
+
+    /// A command that stores something under this number, which expires after `ttl` and affects
+    /// none of the objects. The simulator checks that it never expires earlier, in true time from
+    /// when the command was sent. By default there are no such commands.
+    fn lease(&mut self, _number: u64, _ttl: Duration) -> Option<Bytes> {
+        None
+    }
+
+    /// Whether the state has what that command has stored.
+    fn has_lease(_machine: &Self::Machine, _number: u64) -> bool {
+        false
     }
 
     /// Makes the state machines of a node that starts. By default, the functions of the type do.

@@ -1,0 +1,298 @@
+//! Bounds on the true time, from the clocks of the voters.
+//!
+//! A round trip bounds the clock of a peer: it shows at least what the reply says, and at most a
+//! round trip more. So a delayed message gives wide bounds, never wrong ones. Bounds advance with
+//! the monotonic clock and widen by its drift, so a voter that is away still counts.
+//!
+//! Every majority has a right clock. So the true time is no earlier than what a majority has
+//! reached, and no later than what a majority has not passed:
+//!
+//! | voters | all clocks are known | one is not | two are not |
+//! |---|---|---|---|
+//! | 1 | its clock | | |
+//! | 2 | between the two | any time | |
+//! | 3 | the middle one | between the two known | any time |
+//!
+//! Earlier results and those of the peers hold the true time too, and narrow these bounds.
+//!
+//! All times are in microseconds. `now` is of the monotonic clock.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::types::{Configuration, Member};
+
+/// A monotonic clock gains or loses at most one part in so many.
+const DRIFT_ONE_IN: u64 = 5000;
+/// This node's clock counts as right if it is within the bounds, and so close to both.
+const AGREEMENT: u64 = 50_000;
+/// The clock of an earlier release is taken to arrive within this time.
+const ONE_WAY_DELAY_MAX: u64 = 5_000_000;
+/// Such a clock has whole milliseconds.
+const ONE_WAY_RESOLUTION: u64 = 1000;
+
+/// The earliest and the latest that a time can be when the monotonic clock is `at`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Bounds {
+    pub(super) at: u64,
+    pub(super) earliest: u64,
+    pub(super) latest: u64,
+}
+
+impl Bounds {
+    pub(super) const UNKNOWN: Bounds = Bounds { at: 0, earliest: 0, latest: u64::MAX };
+
+    /// For a time that was between `earliest` and `latest` at some moment from `since` to `now`.
+    pub(super) fn measured(since: u64, now: u64, earliest: u64, latest: u64) -> Bounds {
+        Bounds { earliest, ..Bounds { at: since, earliest, latest }.aged(now) }
+    }
+
+    pub(super) fn is_bounded(self) -> bool {
+        self.latest != u64::MAX
+    }
+
+    /// The bounds at a later moment.
+    pub(super) fn aged(self, now: u64) -> Bounds {
+        let passed = now.saturating_sub(self.at);
+        let drift = passed.div_ceil(DRIFT_ONE_IN);
+        let earliest = self.earliest.saturating_add(passed - drift);
+        Bounds { at: now, earliest, latest: self.latest.saturating_add(passed + drift) }
+    }
+
+    /// What is within both these and the `newer` bounds; `None` if they contradict each other.
+    fn and(self, newer: Bounds) -> Option<Bounds> {
+        let older = self.aged(newer.at);
+        let (earliest, latest) = (older.earliest.max(newer.earliest), older.latest.min(newer.latest));
+        (earliest <= latest).then_some(Bounds { at: newer.at, earliest, latest })
+    }
+}
+
+/// What is known of the clock of a peer.
+#[derive(Clone, Copy)]
+struct Heard {
+    clock: Bounds,
+    /// The peer is of an earlier release, which tells its clock unasked. The delay of such a
+    /// message is unknown, so `clock.latest` may be too early.
+    is_one_way: bool,
+}
+
+/// What a node knows of the true time.
+pub(super) struct Clocks {
+    heard: BTreeMap<Member, Heard>,
+    known: Bounds,
+    /// When a majority of the clocks was set ahead, and what they showed before. The earliest bound
+    /// follows them at double speed, so a mistake that is soon corrected expires little.
+    catch_up: Option<(u64, u64)>,
+    /// How far this node's clock is ahead of the true time; negative if it is behind.
+    ahead: i64,
+}
+
+impl Default for Clocks {
+    fn default() -> Clocks {
+        Clocks { heard: BTreeMap::new(), known: Bounds::UNKNOWN, catch_up: None, ahead: 0 }
+    }
+}
+
+impl Clocks {
+    /// Notes the result of a round trip: the clock of the peer, and its bounds on the true time.
+    pub(super) fn hear(&mut self, peer: Member, clock: Bounds, time: Bounds) {
+        let before = self.heard.get(&peer).filter(|heard| !heard.is_one_way);
+        let clock = before.and_then(|before| before.clock.and(clock)).unwrap_or(clock);
+        self.heard.insert(peer, Heard { clock, is_one_way: false });
+        self.known = self.known.and(time).unwrap_or(self.known);
+    }
+
+    /// Notes the clock of an earlier release. The message with the least delay counts.
+    pub(super) fn hear_one_way(&mut self, now: u64, peer: Member, told: u64) {
+        let before = self.heard.get(&peer).map(|heard| heard.clock.aged(now).earliest);
+        let earliest = before.filter(|before| is_delayed(told, *before)).unwrap_or(told);
+        let clock = Bounds { at: now, earliest, latest: earliest.saturating_add(ONE_WAY_RESOLUTION) };
+        self.heard.insert(peer, Heard { clock, is_one_way: true });
+    }
+
+    pub(super) fn has_measured(&self, peer: Member) -> bool {
+        self.heard.get(&peer).is_some_and(|heard| !heard.is_one_way)
+    }
+
+    /// Forgets the clocks of other nodes than these.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(Member) -> bool) {
+        self.heard.retain(|member, _| is_kept(*member));
+    }
+
+    /// The narrowest bounds on the true time, as of the last update or round trip.
+    pub(super) fn known(&self) -> Bounds {
+        self.known
+    }
+
+    pub(super) fn ahead_ms(&self) -> i64 {
+        self.ahead / 1000
+    }
+
+    /// Takes a reading of the clock of this node. Returns the bounds by which to stamp entries.
+    pub(super) fn update(&mut self, me: Member, own: Bounds, configuration: &Configuration) -> Bounds {
+        let now = own.at;
+        let (before, majority) = (self.known.aged(now), self.of_majority(me, own, configuration));
+        if majority.earliest > before.latest {
+            self.catch_up.get_or_insert((now, before.latest));
+        }
+        let known = before.and(majority).unwrap_or(majority);
+        self.known = known;
+        let behind = known.earliest.saturating_sub(own.latest);
+        self.ahead = (own.earliest.saturating_sub(known.latest) as i64).saturating_sub_unsigned(behind);
+        // With right clocks, a slow network or a busy machine is no reason to extend TTLs.
+        let is_near = own.earliest.abs_diff(known.earliest).max(own.earliest.abs_diff(known.latest)) <= AGREEMENT;
+        let mut bounds = if self.ahead == 0 && is_near { known.and(own).unwrap_or(own) } else { known };
+        if let Some((since, from)) = self.catch_up {
+            let reached = from.saturating_add(now.saturating_sub(since) * 2);
+            self.catch_up = self.catch_up.filter(|_| reached < bounds.earliest);
+            bounds.earliest = bounds.earliest.min(reached);
+        }
+        bounds
+    }
+
+    fn of_majority(&self, me: Member, own: Bounds, configuration: &Configuration) -> Bounds {
+        let now = own.at;
+        if configuration.voters().is_empty() {
+            return Bounds { at: now, ..Bounds::UNKNOWN };
+        }
+        let clock_of = |member: Member| match self.heard.get(&member) {
+            _ if member == me => own,
+            None => Bounds::UNKNOWN,
+            Some(heard) => {
+                let clock = heard.clock.aged(now);
+                let may_be_own = heard.is_one_way && is_delayed(clock.latest, own.latest);
+                Bounds { latest: if may_be_own { own.latest } else { clock.latest }, ..clock }
+            }
+        };
+        let earliest = configuration.reached(|voter| clock_of(voter).earliest);
+        let Reverse(latest) = configuration.reached(|voter| Reverse(clock_of(voter).latest));
+        Bounds { at: now, earliest, latest }
+    }
+}
+
+/// Whether a clock that was told one way may be at `time`, and its message was late.
+fn is_delayed(told: u64, time: u64) -> bool {
+    (1..ONE_WAY_DELAY_MAX).contains(&time.saturating_sub(told))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Incarnation, NodeId};
+
+    const HOUR: i64 = 3_600_000;
+    /// What a right clock shows when a test begins.
+    const BEGIN: i64 = 1000 * HOUR;
+
+    fn member(id: u64) -> Member {
+        Member::new(NodeId::new(id), Incarnation::new(id))
+    }
+
+    /// Node 1 of a cluster. Times are in milliseconds, and relative to the true time.
+    struct Node {
+        clocks: Clocks,
+        configuration: Configuration,
+        now: i64,
+        ahead: i64,
+    }
+
+    impl Node {
+        fn of(voters: u64, ahead: i64) -> Node {
+            let configuration = Configuration::new((1..=voters).map(member).collect());
+            Node { clocks: Clocks::default(), configuration, now: 10_000, ahead }
+        }
+
+        /// A reading of a clock that is ahead by so much, and arrives now with this delay.
+        fn reading(&self, ahead: i64, delay: i64) -> Bounds {
+            let [since, now, told] =
+                [self.now - delay, self.now, BEGIN + self.now - delay + ahead].map(|ms| ms as u64 * 1000);
+            Bounds::measured(since, now, told, told)
+        }
+
+        fn hear(&mut self, id: u64, ahead: i64, delay: i64) {
+            let clock = self.reading(ahead, delay);
+            self.clocks.hear(member(id), clock, Bounds { at: clock.at, ..Bounds::UNKNOWN });
+        }
+
+        fn hear_one_way(&mut self, id: u64, delay: i64) {
+            let clock = self.reading(0, delay);
+            self.clocks.hear_one_way(clock.at, member(id), clock.earliest);
+        }
+
+        /// The bounds after so much time; `None` if there is no upper one.
+        fn after(&mut self, ms: i64) -> Option<(i64, i64)> {
+            self.now += ms;
+            let bounds = self.clocks.update(member(1), self.reading(self.ahead, 0), &self.configuration);
+            let relative = |time: u64| (time / 1000) as i64 - BEGIN - self.now;
+            bounds.is_bounded().then(|| (relative(bounds.earliest), relative(bounds.latest)))
+        }
+    }
+
+    /// The table at the head of this file.
+    #[test]
+    fn the_true_time_is_where_every_majority_allows_it() {
+        let h = HOUR;
+        for (voters, clocks, expected) in [
+            (1, &[5 * h][..], Some((5 * h, 5 * h))),
+            (2, &[5 * h, 0], Some((0, 5 * h))),
+            (2, &[0], None),
+            (3, &[5 * h, 0, 1], Some((1, 1))),
+            (3, &[-5 * h, 0, 1], Some((0, 0))),
+            (3, &[-h, 0], Some((-h, 0))),
+            (3, &[5 * h], None),
+            (5, &[5 * h, 7 * h, 0, 1, 2], Some((2, 2))),
+            (5, &[5 * h, 1, 0], Some((0, 5 * h))),
+        ] {
+            let mut node = Node::of(voters, clocks[0]);
+            (2..).zip(&clocks[1..]).for_each(|(id, ahead)| node.hear(id, *ahead, 0));
+            assert_eq!(node.after(0), expected, "{clocks:?} of {voters}");
+        }
+    }
+
+    #[test]
+    fn a_delay_widens_the_bounds_and_does_not_move_them() {
+        let mut node = Node::of(3, 0);
+        [2, 3].into_iter().for_each(|id| node.hear(id, 0, 700));
+        assert_eq!(node.after(0), Some((-700, 0)));
+        node.hear(2, 0, 30);
+        assert_eq!(node.after(0), Some((0, 0)), "its own clock agrees");
+        [2, 3].into_iter().for_each(|id| node.hear(id, 0, 3000));
+        assert_eq!(node.after(0), Some((0, 0)), "the best round trip counts");
+    }
+
+    #[test]
+    fn delayed_clocks_of_an_earlier_release_do_not_outvote_a_right_one() {
+        let mut node = Node::of(3, 0);
+        [2, 3].into_iter().for_each(|id| node.hear_one_way(id, 700));
+        assert_eq!(node.after(0), Some((-700, 0)));
+        node.hear_one_way(2, 1);
+        node.hear_one_way(2, 3000);
+        assert_eq!(node.after(0), Some((0, 0)));
+    }
+
+    #[test]
+    fn what_was_known_outlasts_a_voter() {
+        let mut node = Node::of(3, -HOUR);
+        [2, 3].into_iter().for_each(|id| node.hear(id, 0, 0));
+        assert_eq!((node.after(0), node.clocks.ahead_ms()), (Some((0, 0)), -HOUR));
+        node.configuration = Configuration::new(vec![member(1), member(2)]);
+        assert_eq!(node.after(10_000), Some((-2, 2)), "only drift widens the bounds");
+    }
+
+    #[test]
+    fn a_new_process_learns_the_time_from_a_peer() {
+        let mut node = Node::of(3, HOUR);
+        node.clocks.hear(member(2), node.reading(0, 0), node.reading(0, 0));
+        assert_eq!((node.after(0), node.clocks.ahead_ms()), (Some((0, 0)), HOUR));
+    }
+
+    #[test]
+    fn a_majority_that_is_set_ahead_is_followed_at_double_speed() {
+        let mut node = Node::of(1, 0);
+        node.after(0);
+        node.ahead = 100_000;
+        assert_eq!(node.after(0), Some((0, 100_000)));
+        assert_eq!(node.after(60_000), Some((60_000, 100_000)));
+        assert_eq!(node.after(60_000), Some((100_000, 100_000)));
+    }
+}

@@ -1,0 +1,272 @@
+//! The time that a leader stamps entries with. Data expires by these stamps.
+//!
+//! While a majority's clocks are right, a TTL may run long, but never short:
+//!
+//! 1. Each node has [bounds] on the true time.
+//! 2. The cluster's time [gains](stamps) on the monotonic clock only up to the earliest bound.
+//! 3. A leader whose time may be behind extends each TTL by that lag, but at most doubles it.
+//! 4. While a TTL runs that is extended by less than the lag, the time gains at double speed at
+//!    most. The log [says so](Slew) before it has that TTL.
+//!
+//! `docs/decisions/0025-a-ttl-never-runs-short.md` has the proof.
+
+mod bounds;
+mod stamps;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tracing::{info, warn};
+
+use self::bounds::{Bounds, Clocks};
+use self::stamps::{Reading, Stamps};
+use crate::driver::event_loop::Task;
+use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
+use crate::driver::state::slew::Slew;
+use crate::driver::traits::{LogReader, StateMachine};
+use crate::levels::{CLOCKS_SINCE, TIME_BOUNDS_SINCE};
+use crate::message::{Message, Proposal, ReadClock, ReadClockReply, WallClock};
+use crate::planted::{self, Mistake};
+use crate::raft::{ProposeError, Role};
+use crate::types::{Entry, EntryId, Kind, Member, kind};
+
+/// The first pause between two requests for the clocks of the peers. It doubles up to the maximum.
+const ASK_PAUSE: Duration = Duration::from_millis(25);
+const ASK_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The wall clock is read again after so many microseconds.
+const UPDATE_AFTER: u64 = 10_000;
+/// A clock that is wrong by more is reported in the log, and again only after it was nearly right.
+const FAR_MS: u64 = 10_000;
+const NEAR_MS: u64 = 5000;
+
+/// The cluster's time, as far as this node knows it.
+pub(crate) struct ClusterTime {
+    clocks: Clocks,
+    stamps: Stamps,
+    /// The bounds of the last update, unless there is news of a clock.
+    bounds: Option<Bounds>,
+    /// Whether these are of this node's clock alone.
+    is_alone: bool,
+    /// Is added to the tokens of this process, so that it takes no reply to an earlier one.
+    token_base: u64,
+    ask_at: Duration,
+    ask_pause: Duration,
+    /// Whether the log says that this node's clock is wrong.
+    is_reported: bool,
+}
+
+/// Why commands were not proposed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotProposed {
+    #[error(transparent)]
+    Refused(#[from] ProposeError),
+    #[error("a command has a TTL, and the clocks of a majority are not known yet")]
+    TimeUnknown,
+}
+
+impl ClusterTime {
+    /// For a process with this nonce, whose state and log require this slew.
+    pub(super) fn new(nonce: u64, slew: Slew) -> ClusterTime {
+        ClusterTime {
+            clocks: Clocks::default(),
+            stamps: Stamps::new(slew),
+            bounds: None,
+            is_alone: false,
+            token_base: nonce.rotate_left(32),
+            ask_at: Duration::ZERO,
+            ask_pause: ASK_PAUSE,
+            is_reported: false,
+        }
+    }
+
+    /// These entries go into the log.
+    pub(super) fn see(&mut self, entries: &[Entry]) {
+        entries.iter().for_each(|entry| self.stamps.slew.see(entry));
+    }
+
+    /// A state with this slew and stamp was received.
+    pub(super) fn see_state(&mut self, slew: Slew, stamp_ms: u64) {
+        self.stamps.slew.add(slew, stamp_ms);
+    }
+
+    /// Asks the peers for their clocks at once, and a few times soon after: the first replies may
+    /// be lost or slow.
+    pub(super) fn ask_at_once(&mut self) {
+        (self.ask_at, self.ask_pause) = (Duration::ZERO, ASK_PAUSE);
+    }
+
+    /// Reports in the log that this node's clock is wrong, or right again.
+    fn report(&mut self) {
+        let ahead_ms = self.clocks.ahead_ms();
+        if ahead_ms.unsigned_abs() > FAR_MS && !self.is_reported {
+            self.is_reported = true;
+            let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+            warn!(
+                "the clock of this machine is {} s {direction} those of a majority of the nodes: correct it. Data expires by the \
+                 time of the majority",
+                ahead_ms.unsigned_abs() / 1000
+            );
+        } else if ahead_ms.unsigned_abs() < NEAR_MS && self.is_reported {
+            self.is_reported = false;
+            info!("the clock of this machine agrees with those of a majority of the nodes again");
+        }
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    time.as_micros() as u64
+}
+
+impl<S: StateMachine, R: LogReader> Task<S, R> {
+    /// The cluster's time now. The start of the turn is too early for a stamp: a client may have
+    /// sent its command since.
+    fn read_time(&mut self) -> Reading {
+        let now = micros(self.host.monotonic());
+        let bounds = match self.time.bounds {
+            Some(bounds) if now < bounds.at + UPDATE_AFTER => bounds.aged(now),
+            _ => self.update_bounds(now),
+        };
+        let is_stamping = self.raft.role() == Role::Leader && !self.time.is_alone;
+        self.time.stamps.read(bounds, self.raft.stamp_ms(), is_stamping)
+    }
+
+    /// Reads the wall clock. The monotonic clock was `since` just before.
+    fn update_bounds(&mut self, since: u64) -> Bounds {
+        let clock = micros(self.host.wall_clock());
+        // Both clocks were rounded down.
+        let own = Bounds::measured(since, micros(self.host.monotonic()), clock.saturating_sub(1), clock + 1);
+        let configuration = self.raft.configuration();
+        let bounds = self.time.clocks.update(self.raft.me(), own, configuration);
+        self.time.report();
+        // Peers of the first release never tell their clocks.
+        let is_silent = |peer| self.common_level(peer) < CLOCKS_SINCE;
+        let is_alone = configuration.levels().replication < CLOCKS_SINCE
+            && !bounds.is_bounded()
+            && self.raft.connected().any(is_silent);
+        self.time.is_alone = is_alone || planted::is(Mistake::StampedByOwnClock);
+        *self.time.bounds.insert(if self.time.is_alone { own } else { bounds })
+    }
+
+    /// The highest replication level that both this node and a connected peer know.
+    fn common_level(&self, peer: Member) -> u16 {
+        self.introductions.own_levels().common(self.introductions.levels_of(peer)).replication
+    }
+
+    /// The stamp for an entry without a command.
+    pub(super) fn stamp_ms(&mut self) -> u64 {
+        self.read_time().stamp_ms()
+    }
+
+    /// Tells the handle the time. Returns the stamp, and how long it takes until the next deadline
+    /// of the state machine. It may take longer, so look again then.
+    pub(super) fn show_time(&mut self) -> (u64, Option<Duration>) {
+        let reading = self.read_time();
+        let Reading { time, bounds } = reading;
+        let latest = bounds.is_bounded().then_some(bounds.latest);
+        self.shared.time.set(bounds.at, time, latest, self.time.clocks.ahead_ms());
+        let left = self.shared.next_deadline_ms().map(|deadline_ms| {
+            let left = Duration::from_millis(deadline_ms).saturating_sub(Duration::from_micros(time));
+            if reading.is_catching_up() { left / 2 } else { left }
+        });
+        (reading.stamp_ms(), left)
+    }
+
+    /// Stamps and appends what clients have asked for: the kind of each entry, and its payload in
+    /// two parts. Returns the last entry.
+    pub(super) fn propose_stamped<'a>(
+        &mut self,
+        now: Duration,
+        entries: impl Iterator<Item = (Kind, [&'a [u8]; 2])> + Clone,
+    ) -> Result<EntryId, NotProposed> {
+        let reading = self.read_time();
+        let stamp_ms = reading.stamp_ms();
+        if reading.lag_ms() == 0 || planted::is(Mistake::TtlNotExtended) {
+            return Ok(self.raft.propose_parts(now, stamp_ms, entries)?);
+        }
+        let mut needed = Slew::default();
+        let mut extend = |ttl_ms| reading.extend(ttl_ms, &mut needed);
+        let extended = entries.clone().map(|(kind, [_, command])| match kind {
+            kind::COMMAND => S::extend_ttls(command, &mut extend),
+            _ => None,
+        });
+        let extended: Vec<Option<Bytes>> = extended.collect();
+        if !reading.bounds.is_bounded() && extended.iter().any(Option::is_some) {
+            return Err(NotProposed::TimeUnknown);
+        }
+        let slew = self.time.stamps.missing(needed);
+        let first = slew.map(Slew::proposal);
+        let commands = entries
+            .zip(&extended)
+            .map(|((kind, [header, command]), extended)| (kind, [header, extended.as_deref().unwrap_or(command)]));
+        let last = self.raft.propose_parts(now, stamp_ms, first.iter().map(parts_of).chain(commands))?;
+        self.time.stamps.slew.add(slew.unwrap_or_default(), stamp_ms);
+        Ok(last)
+    }
+
+    pub(super) fn handle_read_clock(&mut self, from: Member, request: ReadClock) {
+        let known = self.time.clocks.known().aged(micros(self.host.monotonic()));
+        let reply = ReadClockReply {
+            token: request.token,
+            wall_clock_us: micros(self.host.wall_clock()),
+            earliest_us: known.earliest,
+            latest_us: known.latest,
+        };
+        self.send(from, Message::ReadClockReply(reply));
+        // The peer may have had no connection for its last reply.
+        if !self.time.clocks.has_measured(from) {
+            self.time.ask_at = Duration::ZERO;
+        }
+    }
+
+    pub(super) fn handle_read_clock_reply(&mut self, from: Member, reply: ReadClockReply) {
+        let (asked, now) = (reply.token.wrapping_sub(self.time.token_base), micros(self.host.monotonic()));
+        if asked > now {
+            return;
+        }
+        let asked = if planted::is(Mistake::DelayedClockCountsAsCurrent) { now } else { asked };
+        let measured = |earliest, latest| Bounds::measured(asked, now, earliest, latest);
+        let clock = measured(reply.wall_clock_us, reply.wall_clock_us.saturating_add(1));
+        self.time.clocks.hear(from, clock, measured(reply.earliest_us, reply.latest_us));
+        self.time.bounds = None;
+    }
+
+    pub(super) fn handle_wall_clock(&mut self, from: Member, told: WallClock) {
+        self.time.clocks.hear_one_way(micros(self.host.monotonic()), from, told.wall_clock_ms.saturating_mul(1000));
+        self.time.bounds = None;
+    }
+
+    /// When clocks are compared again.
+    pub(super) fn clock_deadline(&self) -> Option<Duration> {
+        self.raft.connected().next().map(|_| self.time.ask_at)
+    }
+
+    /// Asks the peers for their clocks, if that is due. Those of earlier releases are told this
+    /// node's clock instead, and do the same.
+    pub(super) fn compare_clocks(&mut self, now: Duration) {
+        if self.clock_deadline().is_none_or(|at| now < at) {
+            return;
+        }
+        self.time.ask_at = now + self.time.ask_pause;
+        self.time.ask_pause = ASK_PAUSE_MAX.min(self.time.ask_pause * 2);
+        let raft = &self.raft;
+        let is_kept = |peer| raft.configuration().is_member(peer) || raft.connected().any(|other| other == peer);
+        self.time.clocks.retain(is_kept);
+        let reading = self.read_time();
+        let request = ReadClock { token: self.time.token_base.wrapping_add(reading.bounds.at) };
+        let time_ms = (reading.lag_ms() < NEAR_MS).then(|| reading.stamp_ms());
+        let told = WallClock { wall_clock_ms: self.host.wall_clock_ms(), time_ms };
+        for peer in self.raft.connected() {
+            match self.common_level(peer) {
+                TIME_BOUNDS_SINCE.. => self.send(peer, Message::ReadClock(request)),
+                CLOCKS_SINCE.. => self.send(peer, Message::WallClock(told)),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// A proposal as [`Task::propose_stamped`] takes it: a command is the second part.
+pub(super) fn parts_of(proposal: &Proposal) -> (Kind, [&[u8]; 2]) {
+    let (header, command) = proposal.payload.split_at(COMMAND_HEADER_BYTES.min(proposal.payload.len()));
+    (proposal.kind, [header, command])
+}

@@ -1,0 +1,160 @@
+//! The cluster's time: it goes on from the last stamp in the log, towards the true time.
+//!
+//! | the time is | it |
+//! |---|---|
+//! | within the bounds | runs with the monotonic clock |
+//! | after them | runs at half speed |
+//! | before them | steps to the earliest bound |
+//! | before them, during a [`Slew`] | runs at double speed |
+//!
+//! So it gains on the monotonic clock only where it is certainly behind. Times without a unit are
+//! in microseconds. `now` is of the monotonic clock.
+
+use super::bounds::Bounds;
+use crate::driver::state::slew::Slew;
+use crate::planted::{self, Mistake};
+
+/// A time that may be behind by no more counts as right: clocks cannot be compared much better.
+const LAG_IGNORED: u64 = 2000;
+/// A [`Slew`] asks for so much more than is needed, so that few entries have one.
+const SLEW_SPARE_MS: u64 = 1000;
+
+/// The cluster's time at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Reading {
+    pub(super) time: u64,
+    /// The bounds on the true time at that moment.
+    pub(super) bounds: Bounds,
+}
+
+impl Reading {
+    pub(super) fn stamp_ms(self) -> u64 {
+        self.time / 1000
+    }
+
+    /// How far the stamp may be behind the true time.
+    pub(super) fn lag_ms(self) -> u64 {
+        let is_right = self.bounds.latest.saturating_sub(self.time) <= LAG_IGNORED;
+        if is_right { 0 } else { self.bounds.latest.div_ceil(1000) - self.stamp_ms() }
+    }
+
+    /// Whether the time runs at double speed.
+    pub(super) fn is_catching_up(self) -> bool {
+        self.time < self.bounds.earliest
+    }
+
+    /// What a TTL has to be in an entry with this stamp, so that it lasts while the time catches
+    /// up. Adds to `needed` what that relies on.
+    pub(super) fn extend(self, ttl_ms: u64, needed: &mut Slew) -> u64 {
+        let lag_ms = self.lag_ms();
+        let extended_ms = ttl_ms.saturating_add(lag_ms.min(ttl_ms));
+        if (1..lag_ms).contains(&ttl_ms) {
+            needed.add(Slew { until_ms: self.stamp_ms().saturating_add(extended_ms), lag_ms }, self.stamp_ms());
+        }
+        extended_ms
+    }
+}
+
+/// What the time goes on from.
+#[derive(Default)]
+pub(super) struct Stamps {
+    /// A moment of the monotonic clock, and the time then.
+    anchor: Option<(u64, u64)>,
+    /// The last stamp in the log, at the last reading.
+    stamped_ms: u64,
+    /// Whether new stamps in the log are earlier readings.
+    was_stamping: bool,
+    /// What the state and the log require.
+    pub(super) slew: Slew,
+}
+
+impl Stamps {
+    pub(super) fn new(slew: Slew) -> Stamps {
+        Stamps { slew, ..Stamps::default() }
+    }
+
+    /// The time at the moment of `bounds`.
+    ///
+    /// Only a node that stamps entries goes on from its own readings. Any other goes on from when
+    /// it got the last stamp, so that it has gained nothing on the log when it becomes the leader.
+    pub(super) fn read(&mut self, bounds: Bounds, stamped_ms: u64, is_stamping: bool) -> Reading {
+        let now = bounds.at;
+        if stamped_ms != self.stamped_ms && !(self.was_stamping && is_stamping) {
+            self.anchor = None;
+        }
+        (self.stamped_ms, self.was_stamping) = (stamped_ms, is_stamping);
+        let (since, from) = *self.anchor.get_or_insert((now, stamped_ms.saturating_mul(1000)));
+        let passed = now.saturating_sub(since);
+        let [slow, steady, fast] = [passed / 2, passed, passed * 2].map(|gone| from.saturating_add(gone));
+        let mut time = steady.min(bounds.latest).max(bounds.earliest).max(slow);
+        if time > fast && !planted::is(Mistake::TimeStepsDuringSlew) {
+            let slewed = fast.max(bounds.earliest.saturating_sub(self.slew.lag_ms.saturating_mul(1000)));
+            if slewed / 1000 < self.slew.until_ms {
+                time = slewed;
+            }
+        }
+        if is_stamping {
+            self.anchor = Some((now, time));
+        }
+        Reading { time, bounds }
+    }
+
+    /// What has to be appended before entries that rely on `needed`, unless the log has it.
+    pub(super) fn missing(&self, needed: Slew) -> Option<Slew> {
+        let [until_ms, lag_ms] = [needed.until_ms, needed.lag_ms].map(|ms| ms.saturating_add(SLEW_SPARE_MS));
+        (!self.slew.covers(needed)).then_some(Slew { until_ms, lag_ms })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A reading when the monotonic clock is `now`. All in milliseconds.
+    fn read(stamps: &mut Stamps, now: u64, (earliest, latest): (u64, u64), stamped: u64, leads: bool) -> Reading {
+        stamps.read(Bounds { at: now * 1000, earliest: earliest * 1000, latest: latest * 1000 }, stamped, leads)
+    }
+
+    /// The table at the head of this file, 100 ms after a stamp of 1000.
+    #[test]
+    fn the_time_moves_towards_the_bounds() {
+        let slew = |until_ms, lag_ms| Slew { until_ms, lag_ms };
+        for (bounds, slew, expected) in [
+            ((500, 9000), Slew::default(), 1100),
+            ((500, 600), Slew::default(), 1050),
+            ((5000, 9000), Slew::default(), 5000),
+            ((5000, 9000), slew(2000, 8000), 1200),
+            ((1150, 9000), slew(2000, 8000), 1150),
+            ((5000, 9000), slew(2000, 3500), 1500),
+            ((5000, 9000), slew(2000, 3000), 5000),
+            ((5000, 9000), slew(1200, 8000), 5000),
+        ] {
+            let mut stamps = Stamps::new(slew);
+            read(&mut stamps, 0, bounds, 1000, false);
+            assert_eq!(read(&mut stamps, 100, bounds, 1000, true).stamp_ms(), expected, "{bounds:?} {slew:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_leader_goes_on_from_the_log_and_not_from_what_it_knew() {
+        let mut stamps = Stamps::default();
+        assert_eq!(read(&mut stamps, 0, (5000, 5000), 900, true).stamp_ms(), 5000);
+        // Another leader, which knew less, has granted a TTL.
+        stamps.slew = Slew { until_ms: 2000, lag_ms: 8000 };
+        read(&mut stamps, 100, (5100, 5100), 1000, false);
+        assert_eq!(read(&mut stamps, 200, (5200, 5200), 1000, true).stamp_ms(), 1200);
+    }
+
+    #[test]
+    fn a_ttl_is_extended_by_the_lag_but_at_most_doubled() {
+        let (mut stamps, mut needed) = (Stamps::default(), Slew::default());
+        let reading = read(&mut stamps, 0, (0, 1500), 1000, true);
+        assert_eq!([0, 500, 9000].map(|ttl_ms| reading.extend(ttl_ms, &mut needed)), [0, 1000, 9500]);
+        assert_eq!(stamps.missing(needed), None, "these last whatever the time does");
+        assert_eq!(reading.extend(200, &mut needed), 400);
+        assert_eq!(needed, Slew { until_ms: 1400, lag_ms: 500 });
+        stamps.slew = stamps.missing(needed).unwrap();
+        assert_eq!(stamps.missing(needed), None);
+        assert_eq!(read(&mut stamps, 0, (999, 1002), 1000, true).extend(200, &mut needed), 200);
+    }
+}

@@ -1,0 +1,47 @@
+//! The cluster's time, as the event loop shows it to the handle.
+
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// The cluster's time after the last turn of the event loop.
+#[derive(Debug, Default)]
+pub(crate) struct SharedTime {
+    /// The time when the monotonic clock was zero, in microseconds since 1970; zero if not known.
+    began_us: AtomicU64,
+    /// The same for the latest that the true time can be.
+    latest_began_us: AtomicU64,
+    clock_ahead_ms: AtomicI64,
+}
+
+impl SharedTime {
+    /// When the monotonic clock was `now_us`, the cluster's time was `time_us`, and the true time
+    /// no later than `latest_us`.
+    pub(crate) fn set(&self, now_us: u64, time_us: u64, latest_us: Option<u64>, clock_ahead_ms: i64) {
+        self.began_us.store(time_us.wrapping_sub(now_us), Ordering::Relaxed);
+        let latest_began_us = latest_us.map_or(0, |latest_us| latest_us.max(time_us).wrapping_sub(now_us));
+        self.latest_began_us.store(latest_began_us, Ordering::Relaxed);
+        self.clock_ahead_ms.store(clock_ahead_ms, Ordering::Relaxed);
+    }
+
+    /// The cluster's time when the monotonic clock is `now`, in milliseconds since 1970.
+    pub(crate) fn at(&self, now: Duration) -> Option<u64> {
+        continued_ms(&self.began_us, now)
+    }
+
+    /// A time that neither the cluster's nor the true time has passed when the monotonic clock is
+    /// `now`, in milliseconds since 1970.
+    #[cfg(feature = "store")]
+    pub(crate) fn latest_at(&self, now: Duration) -> Option<u64> {
+        continued_ms(&self.latest_began_us, now)
+    }
+
+    /// How far this node's wall clock is ahead of a majority's; negative if it is behind.
+    pub(crate) fn clock_ahead_ms(&self) -> i64 {
+        self.clock_ahead_ms.load(Ordering::Relaxed)
+    }
+}
+
+fn continued_ms(began_us: &AtomicU64, now: Duration) -> Option<u64> {
+    let began_us = began_us.load(Ordering::Relaxed);
+    (began_us != 0).then(|| began_us.wrapping_add(now.as_micros() as u64) / 1000)
+}
