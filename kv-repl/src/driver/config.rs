@@ -29,7 +29,7 @@ pub(crate) const VOTERS_MAX: usize = 7;
 /// | `changes_bytes_max`, `watch_bytes_max` | 16 MiB |
 /// | `compare_interval` | 10 s |
 /// | `raises_level` | `true` |
-/// | `own_runtime`, `trusts_older_copy` | `false` |
+/// | `own_runtime`, `trusts_older_copy`, `ignores_other_clusters` | `false` |
 ///
 /// ```
 /// use std::time::Duration;
@@ -111,6 +111,10 @@ pub struct ReplicaConfig {
     /// this only if all nodes of the cluster were restored from copies, so that no newer data
     /// exists. Writes confirmed after the copies were made are lost.
     pub trusts_older_copy: bool,
+    /// Serves clients although nodes in `peers` belong to another cluster: see
+    /// [`Obstacle::OtherCluster`](crate::Obstacle::OtherCluster). Both clusters may then confirm
+    /// writes that the other never sees.
+    pub ignores_other_clusters: bool,
     /// Bytes that a cluster keeps for ever if this node founds it. They tell your program later, on
     /// every node, how it was founded: see
     /// [`Replica::founding_mark`](crate::Replica::founding_mark).
@@ -154,6 +158,7 @@ impl ReplicaConfig {
             raises_level: true,
             own_runtime: false,
             trusts_older_copy: false,
+            ignores_other_clusters: false,
             founding_mark: None,
             level_max: LEVEL_MAX,
             machine_level_max: None,
@@ -289,4 +294,13 @@ pub enum StartError {
     /// An operation of the operating system failed.
     #[error("{0}")]
     Other(#[from] BoxError),
+    /// The directory has the files of a restore, and this node cannot begin with them. They are
+    /// unchanged.
+    #[error("{path} has the files of a restore, which cannot be used: {reason}", path = path.display())]
+    Restored {
+        /// The directory of the node.
+        path: PathBuf,
+        /// Why not, and what to do.
+        reason: &'static str,
+    },
 }

@@ -31,12 +31,24 @@ pub enum Obstacle {
     NoLeader,
     /// The node has stopped. Only [`Replica::wait_ready`](crate::Replica::wait_ready) reports this.
     Stopped,
+    /// Nodes in the list of peers belong to another cluster, and this node's cluster has no
+    /// majority of the list. Clients would take both for one. See
+    /// [`ReplicaConfig::ignores_other_clusters`](crate::ReplicaConfig::ignores_other_clusters).
+    OtherCluster,
+    /// The node has just started, its cluster has no majority of the list of peers, and it does not
+    /// know yet whether the others belong to another cluster.
+    CheckingPeers,
+    /// The node was [restored](crate::Replica::restore), and waits until its peers run and have the
+    /// data.
+    Restoring,
+    /// The node was restored from another state than one of its peers, so they form no cluster.
+    OtherBackup,
 }
 
 impl Obstacle {
     /// Whether the obstacle lasts until an operator acts, so that waiting does not help.
     pub fn is_lasting(self) -> bool {
-        !matches!(self, Obstacle::CatchingUp | Obstacle::NoLeader)
+        !matches!(self, Obstacle::CatchingUp | Obstacle::NoLeader | Obstacle::CheckingPeers)
     }
 }
 
@@ -50,6 +62,14 @@ impl fmt::Display for Obstacle {
             Obstacle::Diverged => "the state of this node differs from the majority's",
             Obstacle::OlderCopy => "the data directory of this node is an older copy; its log says what to do",
             Obstacle::CatchingUp => "this node is still catching up with the leader",
+            Obstacle::OtherCluster => {
+                "peers of this node belong to another cluster; correct the list of peers, or the data directories"
+            }
+            Obstacle::CheckingPeers => "this node is still checking whether its peers belong to another cluster",
+            Obstacle::Restoring => "this node was restored; it waits until all of its peers run and have the data",
+            Obstacle::OtherBackup => {
+                "this node and its peers were restored from different backups; restore the same one on every node"
+            }
             Obstacle::Stopped => "this node has stopped",
             Obstacle::NoLeader => "this node knows no leader; it cannot reach a majority of the nodes",
         })

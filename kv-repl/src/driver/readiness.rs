@@ -46,7 +46,16 @@ pub(crate) enum LevelRise {
 
 impl NotReady {
     pub(crate) fn new(obstacle: Obstacle, peers: Vec<PeerStatus>) -> NotReady {
-        let waits_for_peers = matches!(obstacle, Obstacle::NotFounded | Obstacle::NoData | Obstacle::NoLeader);
+        let waits_for_peers = matches!(
+            obstacle,
+            Obstacle::NotFounded
+                | Obstacle::NoData
+                | Obstacle::NoLeader
+                | Obstacle::OtherCluster
+                | Obstacle::CheckingPeers
+                | Obstacle::Restoring
+                | Obstacle::OtherBackup
+        );
         let missing = peers.into_iter().filter(|peer| waits_for_peers && !peer.connected).collect();
         NotReady { obstacle, missing }
     }

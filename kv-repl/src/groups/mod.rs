@@ -48,6 +48,12 @@ const LOG_ENDS_WITHIN: Duration = Duration::from_secs(10);
 /// If the log fails, for example because of its disk, all groups stop
 /// ([`Replica::stopped`] has the reason). Then call [`Groups::shutdown`], and open them again.
 ///
+/// # Restoring a group
+///
+/// [Remove](Groups::remove) the group from every node. Then [restore](Replica::restore) its state
+/// into the directory `groups/NUMBER`, on one node or on each, and start the group as usual. A group
+/// that still has other data on a node refuses to start there.
+///
 /// # Damaged disks
 ///
 /// A group that has lost a record of the log, or may have, begins again on this node as a new

@@ -11,6 +11,7 @@ use std::ops::Deref;
 
 use futures::future::BoxFuture;
 use kv_store::{Backup, Store};
+use sha2::{Digest, Sha256};
 
 pub use self::error::StoreError;
 pub use self::history::Update;
@@ -135,13 +136,12 @@ impl ReplicatedStore {
         Some((Backup::new(view?, last, cluster), state))
     }
 
-    /// Makes the directory of a node that is a new cluster by itself, with the data of a backup:
+    /// Makes the directory of a node of a new cluster, with the data of a backup:
     /// see [`Replica::restore`]. The whole backup is verified before the directory is touched.
     /// Returns what is in it.
     ///
-    /// To restore a service of three nodes, restore one directory, and give the other nodes empty
-    /// ones. Start all of them as usual, and add the others before you let clients in. Until then,
-    /// there is one copy of the data:
+    /// To restore a service of three nodes, restore the same backup on each, and start them as
+    /// usual. It is enough to restore one of them: the others can have empty directories.
     ///
     /// ```
     #[doc = include_str!("../doc/store.md")]
@@ -150,15 +150,12 @@ impl ReplicatedStore {
     /// # let (home, network) = (tempfile::tempdir()?, MemoryNetwork::new());
     /// # let dir = home.path();
     /// let peers = [(1, "one"), (2, "two"), (3, "three")];
-    /// ReplicatedStore::restore(&dir.join("one"), 1, &mut &backup[..])?;
-    ///
     /// let mut nodes = Vec::new();
     /// for (id, address) in peers {
+    ///     ReplicatedStore::restore(&dir.join(address), id, &mut &backup[..])?;
     ///     let config = ReplicaConfig::new(id, dir.join(address), peers);
     ///     nodes.push(ReplicatedStore::open(config, network.transport(address)).await?);
     /// }
-    /// nodes[0].add_member(2, "two").await?;
-    /// nodes[0].add_member(3, "three").await?;
     /// assert_eq!(nodes[2].get(b"greeting").await?.unwrap(), "hello");
     /// # for node in nodes { node.shutdown().await; }
     #[doc = include_str!("../doc/store_end.md")]
@@ -174,12 +171,25 @@ impl ReplicatedStore {
         backup: &mut dyn std::io::Read,
     ) -> Result<kv_store::BackupSummary, crate::RestoreError> {
         let mut summary = None;
-        Replica::restore(dir, id, |secret| {
+        Replica::restore_saved(dir, id, None, |secret| {
             let (machine, read) = kv_store::backup::read(backup, secret)?;
             summary = Some(read);
-            Ok(crate::InitialState { machine, last: read.last, clock_ms: read.clock_ms })
+            Ok(crate::SavedState::of_backup(machine, &read))
         })?;
         Ok(summary.expect("the backup was read"))
+    }
+}
+
+impl crate::SavedState<Store> {
+    /// The state of a backup, from what [`kv_store::backup::read`] returns. See
+    /// [`Replica::restore_saved`].
+    pub fn of_backup(machine: Store, backup: &kv_store::BackupSummary) -> Self {
+        let mut hash = Sha256::new();
+        hash.update(backup.hash);
+        hash.update(backup.cluster);
+        let state = crate::InitialState { machine, last: backup.last, clock_ms: backup.clock_ms };
+        // A backup has nothing that needs a higher level.
+        crate::SavedState { state, level: Some(1), fingerprint: Some(hash.finalize().into()) }
     }
 }
 

@@ -1,5 +1,9 @@
 //! A new cluster begins with the backup of another one.
 
+mod every_node;
+mod other_cluster;
+mod state;
+
 use std::fs;
 use std::path::Path;
 

@@ -16,7 +16,7 @@ use kv_repl::{BoxError, MachineFactory, StateMachine};
 use self::machine::{Outcome, Scores};
 
 #[path = "../../examples/upgrade/machine.rs"]
-mod machine;
+pub(crate) mod machine;
 
 /// The state machine of a node that runs one version or the other.
 #[derive(Clone)]

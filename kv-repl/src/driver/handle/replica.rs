@@ -19,6 +19,7 @@ use crate::driver::event_loop::origin::{Submission, Ticket};
 use crate::driver::events::{CoreSender, NodeEvent};
 use crate::driver::host::{Host, RealHost, monotonic};
 use crate::driver::obstacle::Obstacle;
+use crate::driver::peers::gate::Gate;
 use crate::driver::reads::{Consistency, ReadRequest, Ready};
 use crate::driver::shared::{Answer, Looking, Mark, Shared};
 use crate::driver::state::founding::FoundingRecord;
@@ -73,6 +74,7 @@ pub(crate) struct Inner<S: StateMachine> {
     pub(crate) me: Member,
     pub(crate) cluster: watch::Receiver<Option<[u8; 32]>>,
     pub(crate) shared: Arc<Shared<S>>,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) submissions: mpsc::Sender<Submission<S::Outcome>>,
     /// Memory for writes that have not been sent: see [`room`].
     pub(crate) room: Arc<Semaphore>,
@@ -268,6 +270,7 @@ impl<S: StateMachine> Replica<S> {
         // Also gives up the submission if the caller drops this future.
         let abandon = AbandonOnDrop(ticket.clone());
         let answers = async {
+            self.pass_gate().await.ok_or(WriteError::Stopped)?;
             self.inner.submissions.send(submission).await.map_err(|_| WriteError::Stopped)?;
             answers.await.map_err(|_| WriteError::Stopped)
         };
@@ -315,6 +318,7 @@ impl<S: StateMachine> Replica<S> {
         }
         let (reply, ready) = oneshot::channel();
         let ready = async {
+            self.pass_gate().await.ok_or(ReadError::Stopped)?;
             self.inner.reads.send(ReadRequest { reply, consistency }).await.map_err(|_| ReadError::Stopped)?;
             ready.await.map_err(|_| ReadError::Stopped)
         };
@@ -335,7 +339,8 @@ impl<S: StateMachine> Replica<S> {
     /// needs no [`Replica::barrier`] before it. False if the node does not know.
     pub fn is_current(&self) -> bool {
         let shared = &self.inner.shared;
-        shared.lease.needed(monotonic()).is_some_and(|index| index <= shared.applied()) && shared.may_serve()
+        let has_lease = shared.lease.needed(monotonic()).is_some_and(|index| index <= shared.applied());
+        has_lease && shared.may_serve() && self.inner.gate.is_open()
     }
 
     /// Reads this node's own state, with the index of the last entry in it. The state may be older

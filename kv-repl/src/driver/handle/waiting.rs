@@ -111,8 +111,9 @@ impl<S: StateMachine> Replica<S> {
         if self.is_diverged() {
             return Some(Obstacle::Diverged);
         }
+        let closed = self.inner.gate.obstacle();
         if self.inner.cluster.borrow().is_none() {
-            return Some(Obstacle::NotFounded);
+            return closed.or(Some(Obstacle::NotFounded));
         }
         let core = self.inner.shared.core.borrow();
         let (obstacle, has_leader) = (core.obstacle, core.leader.is_some());
@@ -121,7 +122,23 @@ impl<S: StateMachine> Replica<S> {
             false => Some(Obstacle::NoLeader),
             true => self.inner.shared.is_behind().then_some(Obstacle::CatchingUp),
         };
-        obstacle.or_else(passing)
+        obstacle.or(closed).or_else(passing)
+    }
+
+    /// Waits while the peers of this node keep it from serving. `None` if it stops meanwhile.
+    pub(crate) async fn pass_gate(&self) -> Option<()> {
+        if self.inner.gate.is_open() {
+            return Some(());
+        }
+        // In a box, so that the future of each request stays small.
+        Box::pin(async {
+            let mut stopped = self.inner.shared.stopped.subscribe();
+            tokio::select! {
+                () = self.inner.gate.opened() => Some(()),
+                _ = stopped.wait_for(Option::is_some) => None,
+            }
+        })
+        .await
     }
 
     /// Waits for an answer until `deadline`. While this node has a lasting obstacle, it waits only

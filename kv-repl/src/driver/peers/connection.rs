@@ -21,6 +21,7 @@ use tokio_util::codec::Framed;
 use tracing::{debug, info, warn};
 
 use super::dialer::dial;
+use super::gate::Gate;
 use super::handshake::{Identity, Relation, waits_to_be_let_in};
 use super::presence::Presence;
 use super::problems::PeerProblems;
@@ -56,7 +57,7 @@ pub(crate) enum PeerEvent {
     Unreachable { peer: NodeId },
     /// A peer has greeted, and has announced this address.
     Greeted { peer: Greeting, address: String },
-    /// The peer has no data yet, like this node.
+    /// The peer has no cluster yet, like this node.
     Empty { peer: Member },
     /// A peer has sent the founding record.
     Found { from: Member, record: Bytes },
@@ -91,6 +92,7 @@ pub(crate) struct Context {
     /// Called for peers that count as members. The core judges the peers that dial a founded node.
     pub(crate) on_greeting: OnGreeting,
     pub(crate) on_problem: OnProblem,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) presence: Presence,
     pub(crate) problems: PeerProblems,
     /// How long a peer may take to receive [`PATIENCE_BYTES`].
@@ -134,6 +136,7 @@ impl PeerSet for Arc<Context> {
 
     fn set_members(&self, desired: &DesiredMembers) {
         self.identity.write().desired = desired.clone();
+        desired.iter().filter(|(id, _)| desired.is_removed(*id)).for_each(|(id, _)| self.gate.forget(id));
     }
 
     fn set_level(&self, level: u16) {
@@ -245,10 +248,11 @@ async fn serve(context: &Context, stream: AnyStream, number: u64, stranger: Owne
     let _incoming = context.presence.dialed_by(from.id);
     let (refusal, refused) = oneshot::channel();
     if matches!(relation, Relation::Members | Relation::PeerEmpty) {
-        let (is_empty, Hello { client_address, peer_address, .. }) = (hello.cluster.is_none(), hello);
+        let (is_empty, Hello { client_address, peer_address, .. }) = (relation == Relation::PeerEmpty, hello);
         let peer = Greeting { member: from, is_empty, client_address, refusal };
         context.tell(PeerEvent::Greeted { peer, address: peer_address }).await;
-    } else {
+    } else if !context.identity.read().is_waiting() {
+        // A waiting node also answers peers that refuse it, and its status keeps their reason.
         (context.on_greeting)(&hello, None);
     }
     // A member no longer counts as a stranger; all others do.
@@ -339,6 +343,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, DuplexStream};
 
     use super::*;
+    use crate::driver::peers::gate::{Answers, Phase};
     use crate::driver::state::founding::FoundingRecord;
     use crate::message::{Forward, Proposal};
     use crate::transport::Transport;
@@ -382,6 +387,10 @@ mod tests {
             arrivals: Notify::new(),
             on_greeting: Box::new(|_, _| {}),
             on_problem: Box::new(|_, _| {}),
+            gate: Arc::new(Gate::new(
+                Answers::new(member(1).id, &[], Phase::Complete, false),
+                &Configuration::default(),
+            )),
             presence: Presence::default(),
             problems: PeerProblems::default(),
             patience: Duration::from_millis(100),

@@ -15,7 +15,8 @@ use tokio_util::codec::Framed;
 use tracing::{info, warn};
 
 use super::connection::{Context, GREETING_TIMEOUT, Link, PeerEvent, REDIAL_WAIT};
-use super::handshake::{Relation, waits_to_be_let_in};
+use super::gate::Answer;
+use super::handshake::{Relation, answer_in, waits_to_be_let_in};
 use super::route::{Announced, Route};
 use crate::codec::pieces::LongMessages;
 use crate::codec::{Frame, FrameCodec, Hello, WireError};
@@ -109,6 +110,8 @@ impl Dialer {
             if matches!(ended, Ended::Regreet) {
                 continue;
             }
+            let answer = if let Ended::Refused(reason) = &ended { answer_in(reason) } else { Answer::Silent };
+            self.context.gate.note(self.peer, answer);
             if greeted.is_none() && !matches!(ended, Ended::Founded) {
                 self.context.tell(PeerEvent::Unreachable { peer: self.peer }).await;
             }
@@ -160,7 +163,7 @@ impl Dialer {
         let mut founded = self.context.founded.subscribe();
         founded.mark_unchanged();
         let greeting = timeout(GREETING_TIMEOUT, self.greet());
-        let (mut stream, hello, was_empty) = match greeting.await {
+        let (mut stream, hello, greeted_as) = match greeting.await {
             Ok(Ok(greeted)) => greeted,
             Ok(Err(ended)) => return ended,
             Err(_) => return Ended::Failed(std::io::Error::from(std::io::ErrorKind::TimedOut).into()),
@@ -168,10 +171,12 @@ impl Dialer {
         if expected.is_some_and(|expected| expected != hello.from) {
             return Ended::NotTheMember(hello.from);
         }
-        if was_empty != self.context.identity.read().cluster().is_none() {
-            // This node was founded meanwhile, but has greeted as an empty one.
+        if greeted_as != self.context.identity.read().cluster() {
+            // This node was founded meanwhile, but has greeted as one without a cluster.
             return Ended::Regreet;
         }
+        let answer = self.context.identity.read().classify(&hello);
+        self.context.gate.note(self.peer, answer);
         let relation = match self.context.identity.read().judge(&hello) {
             Ok(relation) => relation,
             Err(reason) => return Ended::Refused(format!("this node refuses the connection: {reason}")),
@@ -201,16 +206,15 @@ impl Dialer {
         }
     }
 
-    /// Connects and exchanges greetings. Also returns whether this node has greeted as an empty
-    /// one.
-    async fn greet(&self) -> Result<(Framed<AnyStream, FrameCodec>, Hello, bool), Ended> {
+    /// Connects and exchanges greetings. Also returns the cluster in this node's greeting.
+    async fn greet(&self) -> Result<(Framed<AnyStream, FrameCodec>, Hello, Option<[u8; 32]>), Ended> {
         let stream = self.context.transport.connect(&self.address).await.map_err(|e| Ended::Failed(e.into()))?;
         let mut stream = Framed::new(stream, FrameCodec::greeting());
         let hello = self.context.identity.read().hello(self.peer);
-        let was_empty = hello.cluster.is_none();
+        let greeted_as = hello.cluster;
         stream.send(Frame::Hello(hello)).await.map_err(Ended::Failed)?;
         match stream.next().await {
-            Some(Ok(Frame::Hello(hello))) if hello.from.id == self.peer => Ok((stream, hello, was_empty)),
+            Some(Ok(Frame::Hello(hello))) if hello.from.id == self.peer => Ok((stream, hello, greeted_as)),
             Some(Ok(Frame::Hello(hello))) => {
                 Err(Ended::Refused(format!("{} is node {}; check --peers", self.address, hello.from.id)))
             }

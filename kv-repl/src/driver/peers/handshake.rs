@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use super::gate::Answer;
 use crate::codec::Hello;
 use crate::driver::state::founding::{FoundingRecord, short};
 use crate::driver::state::members::DesiredMembers;
@@ -13,6 +14,12 @@ use crate::types::{Incarnation, Member, NodeId, Place};
 /// The end of a refusal that `member add` resolves. Other releases use the same words, so they must
 /// not change.
 const NOT_LET_IN: &str = "it has to be added first";
+/// In the refusal of a node that belongs to another cluster, after its id. The same in all releases.
+const IN_CLUSTER: &str = " belongs to cluster ";
+/// In the refusal of a node that was restored from another backup, after its id.
+const OTHER_BACKUP: &str = " was restored from another backup";
+/// The first bytes of an origin. They tell it from the id of a cluster, which is a hash.
+const ORIGIN_PREFIX: [u8; 8] = *b"restored";
 
 /// What a node tells its peers in a greeting, and compares with theirs.
 #[derive(Clone, Debug)]
@@ -23,6 +30,9 @@ pub(crate) struct Identity {
     pub(crate) peer_address: String,
     pub(crate) client_address: String,
     pub(crate) founding: Option<FoundingRecord>,
+    /// Names the state that this node was restored from, until its new cluster is complete. Without
+    /// a founding record, the node greets with it in place of a cluster id.
+    pub(crate) origin: Option<[u8; 32]>,
     /// The members that were added or removed since the founding.
     pub(crate) desired: DesiredMembers,
     /// The supported protocol versions, which are the feature levels from the cluster's up to the
@@ -38,7 +48,7 @@ pub(crate) struct Identity {
 pub(crate) enum Relation {
     /// Both are members of the cluster: they exchange messages.
     Members,
-    /// Both are empty: the cluster may be founded.
+    /// Neither has a cluster: one may be founded.
     BothEmpty,
     /// The peer may be a member, but has no founding record yet. This node sends it.
     PeerEmpty,
@@ -60,6 +70,7 @@ impl Identity {
             peer_address,
             client_address,
             founding,
+            origin: None,
             desired: DesiredMembers::default(),
             levels: 1..=LEVEL_MAX,
             told_empty: BTreeMap::new(),
@@ -89,8 +100,24 @@ impl Identity {
         is_valid
     }
 
+    /// The cluster in this node's greeting.
     pub(crate) fn cluster(&self) -> Option<[u8; 32]> {
-        self.founding.as_ref().map(FoundingRecord::cluster_id)
+        self.founding.as_ref().map(FoundingRecord::cluster_id).or(self.origin)
+    }
+
+    /// Whether this node was restored, and has no cluster yet.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.founding.is_none() && self.origin.is_some()
+    }
+
+    /// What the greeting of a dialed peer says about its cluster.
+    pub(crate) fn classify(&self, hello: &Hello) -> Answer {
+        match hello.cluster {
+            None => Answer::Empty { has_same_peers: hello.listed == self.listed },
+            Some(_) if self.is_waiting() && hello.cluster == self.origin => Answer::Restored,
+            // A node of another cluster refuses this one instead.
+            Some(_) => Answer::Harmless,
+        }
     }
 
     pub(crate) fn hello(&self, to: NodeId) -> Hello {
@@ -115,11 +142,16 @@ impl Identity {
     /// | founded | founded | same cluster: the core decides which members count | `Members` |
     /// | founded | empty | the peer was removed, or is neither a founder nor added yet | refused |
     /// | founded | empty | a founder or an added node; it may have lost its disk | `PeerEmpty` |
-    /// | empty | founded | | `PeerFounded` |
+    /// | founded | waiting | this cluster is not forming from the same backup, or the peer has its founder's id | refused |
+    /// | founded | waiting | | as for an empty peer |
+    /// | waiting | founded | the peer decides whether it sends its record | `PeerFounded` |
+    /// | waiting | waiting | other backups, or other lists of peers | refused |
+    /// | waiting | waiting, empty | | `BothEmpty` |
+    /// | empty | founded, waiting | | `PeerFounded` |
     /// | empty | empty | other lists of peers | refused |
     /// | empty | empty | | `BothEmpty` |
     ///
-    /// The peer shows the error to its operator.
+    /// A waiting node was restored, and has no cluster yet. The peer shows the error to its operator.
     pub(crate) fn judge(&self, hello: &Hello) -> Result<Relation, String> {
         let id = hello.from.id;
         if hello.version_min > *self.levels.end() || hello.version_max < *self.levels.start() {
@@ -140,21 +172,24 @@ impl Identity {
         }
         match (&self.founding, hello.cluster) {
             (Some(record), theirs) => self.judge_founded(record, hello.from, theirs),
-            (None, Some(_)) => Ok(Relation::PeerFounded),
-            (None, None) if hello.listed != self.listed => Err(format!(
+            (None, None) if self.is_waiting() => Ok(Relation::BothEmpty),
+            (None, Some(theirs)) if !self.is_waiting() || !is_origin(&theirs) => Ok(Relation::PeerFounded),
+            (None, theirs) if theirs != self.origin => {
+                Err(format!("node {}{OTHER_BACKUP} than you; restore the same one on every node", self.me.id))
+            }
+            (None, _) if hello.listed != self.listed => Err(format!(
                 "node {} was started with peers {:?}, you with {:?}; give every node the same list",
                 self.me.id,
                 numbers(&self.listed),
                 numbers(&hello.listed)
             )),
-            (None, None) => Ok(Relation::BothEmpty),
+            (None, _) => Ok(Relation::BothEmpty),
         }
     }
 
-    /// The difference between the lists of two empty nodes, which keeps them from founding a
-    /// cluster.
+    /// The difference between the lists of two nodes, which keeps them from founding a cluster.
     pub(crate) fn other_peers(&self, hello: &Hello) -> Option<PeerProblem> {
-        let are_empty = self.founding.is_none() && hello.cluster.is_none();
+        let are_empty = self.founding.is_none() && hello.cluster == self.origin;
         let differ = are_empty && hello.to == self.me.id && hello.listed != self.listed;
         differ.then(|| PeerProblem::OtherPeers { here: self.listed.clone(), there: hello.listed.clone() })
     }
@@ -166,15 +201,19 @@ impl Identity {
         theirs: Option<[u8; 32]>,
     ) -> Result<Relation, String> {
         let mine = record.cluster_id();
-        if let Some(theirs) = theirs.filter(|theirs| *theirs != mine) {
-            return Err(format!(
-                "node {} belongs to cluster {}, you belong to {}; check --dir and --peers",
-                self.me.id,
-                short(&mine),
-                short(&theirs)
-            ));
-        }
         let is_founder = record.configuration.voter(from.id).is_some();
+        // The founder's state would be lost if it joined its own cluster.
+        let theirs = theirs.filter(|_| theirs != self.origin || is_founder);
+        if let Some(theirs) = theirs.filter(|theirs| *theirs != mine) {
+            let yours = if is_origin(&theirs) {
+                "you were restored from a backup; to replace that cluster, stop and restore all of its nodes, and to \
+                 join it, start with an empty directory"
+                    .to_owned()
+            } else {
+                format!("you belong to {}; check --dir and --peers", short(&theirs))
+            };
+            return Err(format!("node {}{IN_CLUSTER}{}, {yours}", self.me.id, short(&mine)));
+        }
         match self.desired.get(from.id).map(|wanted| wanted.place) {
             _ if theirs.is_some() => Ok(Relation::Members),
             Some(Place::Removed) => Err(format!("node {} was removed from cluster {}", from.id, short(&mine))),
@@ -190,6 +229,25 @@ impl Identity {
 /// and wait.
 pub(crate) fn waits_to_be_let_in(refusal: &str) -> bool {
     refusal.ends_with(NOT_LET_IN)
+}
+
+/// What a refusal that this node has received says about the peer's cluster.
+pub(crate) fn answer_in(refusal: &str) -> Answer {
+    match refusal.strip_prefix("node ").map(|rest| rest.trim_start_matches(|digit: char| digit.is_ascii_digit())) {
+        Some(rest) if rest.starts_with(IN_CLUSTER) => Answer::OtherCluster,
+        Some(rest) if rest.starts_with(OTHER_BACKUP) => Answer::OtherBackup,
+        _ => Answer::Silent,
+    }
+}
+
+/// The origin of the restored state that has this hash.
+pub(crate) fn origin_of(mut hash: [u8; 32]) -> [u8; 32] {
+    hash[..ORIGIN_PREFIX.len()].copy_from_slice(&ORIGIN_PREFIX);
+    hash
+}
+
+fn is_origin(cluster: &[u8; 32]) -> bool {
+    cluster.starts_with(&ORIGIN_PREFIX)
 }
 
 fn numbers(ids: &[NodeId]) -> Vec<u64> {
@@ -260,6 +318,37 @@ mod tests {
         for (cluster, relation) in [(None, Relation::PeerEmpty), (founded.cluster(), Relation::Members)] {
             assert_eq!(founded.judge(&Hello { from: wiped, cluster, ..says(None) }), Ok(relation));
         }
+    }
+
+    /// The rows with a waiting node.
+    #[test]
+    fn a_restored_node_meets_only_nodes_of_its_backup() {
+        let to = NodeId::new(1);
+        let restored =
+            |id, backup, founding| Identity { origin: Some(origin_of([backup; 32])), ..identity(id, founding) };
+        let (waiting, same, other) =
+            (restored(1, 5, None), restored(2, 5, None).hello(to), restored(2, 6, None).hello(to));
+        assert_eq!((waiting.judge(&same), waiting.classify(&same)), (Ok(Relation::BothEmpty), Answer::Restored));
+        assert_eq!(waiting.judge(&identity(2, None).hello(to)), Ok(Relation::BothEmpty));
+        assert_eq!(waiting.judge(&identity(2, Some(record(7))).hello(to)), Ok(Relation::PeerFounded));
+        assert_eq!(identity(1, None).judge(&same), Ok(Relation::PeerFounded), "it must found no empty cluster");
+        assert_eq!(answer_in(&waiting.judge(&other).unwrap_err()), Answer::OtherBackup);
+        assert!(waiting.judge(&Hello { listed: vec![to], ..same.clone() }).unwrap_err().contains("same list"));
+
+        let alone = FoundingRecord { configuration: Configuration::new(vec![member(1)]), secret: [7; 32] };
+        let mut forming = restored(1, 5, Some(alone));
+        assert!(waits_to_be_let_in(&forming.judge(&same).unwrap_err()));
+        let voter = DesiredMember { place: Place::Voter, address: String::new() };
+        forming.desired.apply(&DesiredMembers::payload(NodeId::new(2), &voter));
+        assert_eq!(forming.judge(&same), Ok(Relation::PeerEmpty));
+        let complete = Identity { origin: None, ..forming.clone() };
+        for (identity, hello) in [(&forming, &other), (&complete, &same), (&restored(1, 5, Some(record(7))), &same)] {
+            assert_eq!(answer_in(&identity.judge(hello).unwrap_err()), Answer::OtherCluster);
+        }
+        let of_first_release =
+            "node 12 belongs to cluster 0123456789ab, you belong to ba9876543210; check --dir and --peers";
+        assert_eq!(answer_in(of_first_release), Answer::OtherCluster);
+        assert_eq!(answer_in(&format!("this node refuses the connection: {of_first_release}")), Answer::Silent);
     }
 
     /// A delayed record of a node that has lost its disk since, and founds a new cluster, would

@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod dialer;
+pub(crate) mod gate;
 pub(crate) mod handshake;
 mod presence;
 pub(crate) mod problems;

@@ -8,6 +8,7 @@ use parking_lot::RwLock;
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::connection::{self, Context, Link, PeerEvent, PeerSet};
+use super::gate::Gate;
 use super::handshake::Identity;
 use super::presence::Presence;
 use super::problems::PeerProblems;
@@ -38,6 +39,7 @@ pub(crate) fn connect<S: StateMachine>(
     transport: AnyTransport,
     events: mpsc::Sender<PeerEvent>,
     shared: &Arc<Shared<S>>,
+    gate: Arc<Gate>,
     tasks: Tasks,
 ) -> (Arc<Context>, Vec<Link>) {
     let (me, greeted, failed) = (identity.me, shared.clone(), shared.clone());
@@ -59,6 +61,7 @@ pub(crate) fn connect<S: StateMachine>(
                 view.failed(problem);
             }
         }),
+        gate,
         presence: Presence::default(),
         problems: PeerProblems::default(),
         patience: config.raft.election_timeout_max * 2,

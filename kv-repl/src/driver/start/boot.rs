@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 use tracing::{info, warn};
 
+use super::bootstrap;
+use super::restored::Restored;
 use super::resume::{Unused, founding_entry, resume};
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::file::is_unloadable;
@@ -46,6 +48,17 @@ pub(crate) struct Booted<S, L> {
     pub(crate) known: Known,
     /// Logs of this node that were set aside.
     pub(crate) given_up: Vec<PathBuf>,
+    /// The note of a restore whose cluster is not complete.
+    pub(crate) restored: Option<Restored>,
+}
+
+impl<S: StateMachine, L> Booted<S, L> {
+    /// The configuration in force. It has no members if the node has no cluster.
+    pub(crate) fn configuration(&self) -> Configuration {
+        let known = self.known.configuration(&self.state);
+        let founders = self.founding.as_ref().filter(|_| known.voters().is_empty());
+        founders.map_or(known, |record| &record.configuration).clone()
+    }
 }
 
 /// The members and epochs in the state and the log, including entries that are not committed.
@@ -161,8 +174,10 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
         id = %config.id, incarnation = %node.me.incarnation, term = %node.hard_state.term,
         checkpoint = %state.applied, last = %log.reader().last(), "disk read"
     );
-    let given_up = Vec::new();
-    Ok(Boot::Ready(Box::new(Booted { log, state, node, checkpoints, checkpoint, founding, lost, known, given_up })))
+    let (given_up, restored) = (Vec::new(), None);
+    let mut booted = Booted { log, state, node, checkpoints, checkpoint, founding, lost, known, given_up, restored };
+    booted.restored = bootstrap::unfinished(config, &booted).map_err(failed)?;
+    Ok(Boot::Ready(Box::new(booted)))
 }
 
 fn checkpoints_failed(dir: &Path, source: io::Error) -> StartError {
@@ -287,7 +302,12 @@ pub(crate) fn store_record<L: Log>(log: &mut L, node: &mut NodeState, record: &F
 impl Known {
     /// The feature levels in force, from the last configuration in the log or the state.
     pub(crate) fn levels<S: StateMachine>(&self, state: &Replicated<S>) -> Levels {
-        self.configurations.last().map_or(state.configuration(), |(_, last)| last).levels()
+        self.configuration(state).levels()
+    }
+
+    /// The configuration in force: the last one in the log or the state.
+    fn configuration<'a, S: StateMachine>(&'a self, state: &'a Replicated<S>) -> &'a Configuration {
+        self.configurations.last().map_or(state.configuration(), |(_, last)| last)
     }
 
     /// Reads the log after the applied entries.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use super::adopt::adopt;
 use super::in_use::wait_for_earlier;
 use crate::driver::checkpoint::reserve::Reserve;
 use crate::driver::workers::log_thread::LogThread;
@@ -65,8 +66,9 @@ impl<S: StateMachine> Replica<S> {
         config.validate()?;
         let home = config.dir.clone();
         wait_for_earlier(&home, machines.have_homes()).await;
-        let old = log.clone();
-        let part = blocking(move || old(false)).await?;
+        let (old, dir) = (log.clone(), home.clone());
+        let open = move || adopt(&dir, &old).and_then(|()| Ok(old(false)?));
+        let part = spawn_blocking(open).await.map_err(|panic| StartError::Other(panic.into()))??;
         let interrupted = interrupted(&home, &part);
         let mut booted = match read_disk(&config, part, interrupted, &machines).await? {
             Boot::Ready(booted) => booted,

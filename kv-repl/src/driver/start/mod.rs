@@ -3,11 +3,13 @@
 //! 1. `boot` reads the disk.
 //! 2. Without a founding record, the node waits until the cluster is founded (see
 //!    `state::founding`), or until a member sends it the record: then the node is new, or has lost
-//!    its disk.
+//!    its disk. A restored node waits for its peers instead (see `bootstrap`).
 //! 3. The event loop runs.
 
 mod addresses;
+mod adopt;
 mod boot;
+mod bootstrap;
 mod disk;
 mod file_log;
 mod given_up;
@@ -16,8 +18,10 @@ mod in_use;
 mod open;
 pub(crate) mod recover;
 pub(crate) mod restore;
+mod restored;
 mod resume;
 mod runtime;
+pub(crate) mod saved;
 #[cfg(feature = "testing")]
 pub(crate) mod simulated;
 
@@ -35,6 +39,7 @@ use tracing::{Instrument, error, info, warn};
 use self::boot::{Boot, Booted, Known, last_stamp_ms, store_record};
 use self::group::Common;
 use self::in_use::{InUse, MayEnd, wait_for_earlier};
+use self::restored::Restored;
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::pieces::ReceivedSlot;
 use crate::driver::checkpoint::reserve::Reserve;
@@ -47,6 +52,7 @@ use crate::driver::handle::replica::{Inner, Replica, room};
 use crate::driver::host::{Host, RealHost, monotonic};
 use crate::driver::machines::{MachineFactory, Machines};
 use crate::driver::peers::connection::{Context, Link, PeerEvent};
+use crate::driver::peers::gate::{self, Answers, Gate, Phase};
 use crate::driver::peers::setup::{connect, identify};
 use crate::driver::peers::tasks::Tasks;
 use crate::driver::shared::Shared;
@@ -79,6 +85,7 @@ struct Node<S: StateMachine, L: Log> {
     lost: Vec<Lost>,
     known: Known,
     node: NodeState,
+    restored: Option<Restored>,
     checkpoints: CheckpointDir,
     shared: Arc<Shared<S>>,
     context: Arc<Context>,
@@ -132,6 +139,7 @@ impl<S: StateMachine> Replica<S> {
         let own_runtime = config.own_runtime;
         let opening = async move {
             wait_for_earlier(&config.dir, machines.have_homes()).await;
+            adopt::refuse_with_own_log(&config.dir, &log)?;
             let booted = boot::read_disk(&config, log, None, &machines).await?;
             match booted {
                 Boot::Ready(booted) => Ok(Replica::run(config, *booted, transport, None)),
@@ -158,13 +166,21 @@ impl<S: StateMachine> Replica<S> {
         let inboxes = Inboxes { peers, events, submissions: submitted, reads: read };
 
         let level = booted.known.levels(&booted.state).replication;
+        let configuration = booted.configuration();
+        let phase = bootstrap::phase(booted.restored.as_ref());
+        // A restored node may still give up its own cluster.
+        let founding = booted.founding.filter(|_| phase != Phase::Waiting);
         let shared = Arc::new(Shared::new(booted.state).keeping_changes(config.changes_bytes_max));
         shared.is_diverged.store(booted.node.is_diverged, Ordering::Release);
         *shared.checkpoint.lock() = booted.checkpoint;
-        let (cluster, cluster_seen) = watch::channel(booted.founding.as_ref().map(FoundingRecord::cluster_id));
+        let (cluster, cluster_seen) = watch::channel(founding.as_ref().map(FoundingRecord::cluster_id));
         let tasks = Tasks::of(core.clone());
-        let identity = identify(&config, booted.node.me, booted.founding, level);
-        let (context, links) = connect(&config, identity, transport, peer_events, &shared, tasks);
+        let mut identity = identify(&config, booted.node.me, founding, level);
+        identity.origin = booted.restored.as_ref().map(|note| note.origin);
+        let answers = Answers::new(config.id, &identity.listed, phase, config.ignores_other_clusters);
+        let gate = Arc::new(Gate::new(answers, &configuration));
+        tasks.spawn(gate::keep(gate.clone(), shared.clone(), configuration));
+        let (context, links) = connect(&config, identity, transport, peer_events, &shared, gate.clone(), tasks);
         let reserve = common.as_ref().map_or_else(|| Reserve::new(&config.dir), |common| common.reserve.clone());
         shared.is_short_of_disk.store(reserve.released.lock().is_some(), Ordering::Release);
         let (checkpoints, segment_bytes) = (booted.checkpoints.clone(), config.log_segment_bytes);
@@ -175,6 +191,7 @@ impl<S: StateMachine> Replica<S> {
             me: booted.node.me,
             cluster: cluster_seen,
             shared: shared.clone(),
+            gate,
             submissions,
             room: room(),
             reads,
@@ -196,6 +213,7 @@ impl<S: StateMachine> Replica<S> {
             lost: booted.lost,
             known: booted.known,
             node: booted.node,
+            restored: booted.restored,
             checkpoints: booted.checkpoints,
             shared,
             context,
@@ -260,13 +278,15 @@ impl<S: StateMachine, L: Log> Node<S, L> {
 
     async fn run_to_end(mut self, mut inboxes: Inboxes<S::Outcome>) -> Option<String> {
         let founding = self.context.identity.read().founding.clone();
-        match founding {
-            Some(record) => self.run_core(record, inboxes).await,
-            None => match self.found(&mut inboxes).await {
-                Ok(Some(record)) => self.run_core(record, inboxes).await,
-                Ok(None) => None,
-                Err(error) => Some(error.to_string()),
-            },
+        let record = match (self.restored.take(), founding) {
+            (Some(note), _) => self.bootstrap(note, &mut inboxes).await,
+            (None, Some(record)) => Ok(Some(record)),
+            (None, None) => self.found(&mut inboxes).await,
+        };
+        match record {
+            Ok(Some(record)) => self.run_core(record, inboxes).await,
+            Ok(None) => None,
+            Err(error) => Some(error.to_string()),
         }
     }
 
@@ -284,23 +304,20 @@ impl<S: StateMachine, L: Log> Node<S, L> {
             }
             tokio::select! {
                 event = inboxes.peers.recv() => match event {
-                    Some(PeerEvent::Empty { peer }) => {
-                        founding.heard_empty(peer);
-                        self.shared.peers.lock().entry(peer.id).or_default().connected = Some(peer);
-                    }
-                    Some(PeerEvent::Disconnected { peer }) => {
-                        founding.forget(peer.id);
-                        self.shared.peers.lock().entry(peer.id).or_default().connected = None;
-                    }
                     Some(PeerEvent::Found { from, record }) => {
                         let record = FoundingRecord::decode(&record);
                         if let Some(record) = record.filter(|record| self.context.identity.write().accept(from, record)) {
                             return self.store_founding(record).map(Some);
                         }
                     }
-                    Some(PeerEvent::Unreachable { peer }) => self.shared.count_failed_connection(peer),
-                    // Only the event loop needs the others.
-                    Some(_) => {}
+                    Some(event) => {
+                        match event {
+                            PeerEvent::Empty { peer } => founding.heard_empty(peer),
+                            PeerEvent::Disconnected { peer } => founding.forget(peer.id),
+                            _ => {}
+                        }
+                        self.show_connection(&event);
+                    }
                     None => return Ok(None),
                 },
                 event = inboxes.events.recv() => match event {
@@ -312,6 +329,17 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         }
     }
 
+    /// Keeps the status of the peers up to date while this node has no cluster.
+    fn show_connection(&self, event: &PeerEvent) {
+        match *event {
+            PeerEvent::Empty { peer } => self.shared.peers.lock().entry(peer.id).or_default().connected = Some(peer),
+            PeerEvent::Disconnected { peer } => self.shared.peers.lock().entry(peer.id).or_default().connected = None,
+            PeerEvent::Unreachable { peer } => self.shared.count_failed_connection(peer),
+            // Only the event loop needs the others.
+            _ => {}
+        }
+    }
+
     /// Stores the founding record. It is durable before this node tells others that it has it. This
     /// happens once for each disk.
     fn store_founding(&mut self, record: FoundingRecord) -> Result<FoundingRecord, StartError> {
@@ -320,10 +348,16 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         // A node that has lost its disk gets the record too, but another disk is in it.
         self.shared.has_founded.store(record.configuration.is_voter(self.node.me), Ordering::Release);
         info!(cluster = %short(&cluster), voters = record.configuration.voters().len(), "founded");
-        self.context.identity.write().founding = Some(record.clone());
+        self.announce(record.clone());
+        Ok(record)
+    }
+
+    /// Tells the peers and the handle that this node belongs to this cluster.
+    fn announce(&self, record: FoundingRecord) {
+        let cluster = record.cluster_id();
+        self.context.identity.write().founding = Some(record);
         self.context.founded.send_replace(true);
         self.cluster.send_replace(Some(cluster));
-        Ok(record)
     }
 
     async fn run_core(self, record: FoundingRecord, inboxes: Inboxes<S::Outcome>) -> Option<String> {

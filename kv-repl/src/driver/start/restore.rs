@@ -1,4 +1,4 @@
-//! Makes a data directory from a state, for the first node of a new cluster.
+//! Makes a data directory from a state, for a node of a new cluster.
 //!
 //! ```text
 //!   load the state | marker | checkpoint, log | remove the marker
@@ -11,7 +11,8 @@
 //! Each step is durable before the next one begins. The directory is like that of a node that
 //! founded a cluster alone and has written a checkpoint. The identity and the secret are new, so
 //! nodes and data of the former cluster do not mix with it. Terms go on after those of the state,
-//! and indexes far after them: see [`begin_after`].
+//! and indexes far after them: see [`begin_after`]. A note (see `restored`) lets several such
+//! directories become one cluster at their first start: see `bootstrap`.
 
 use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
@@ -22,6 +23,8 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use super::draw_secret;
+use super::restored::Restored;
+use super::saved::{InitialState, Prepared, SavedState};
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::handle::replica::Replica;
 use crate::driver::host::{Host, RealHost};
@@ -42,24 +45,11 @@ const INDEXES_SKIPPED: u64 = 1_000_000_000_000;
 /// The log has no entries yet. The node chooses its own size for the next segment.
 const SEGMENT_BYTES: u64 = 64 << 10;
 
-/// The state with which a new cluster begins: see [`Replica::restore`].
-#[derive(Clone, Debug)]
-pub struct InitialState<S> {
-    /// The state machine. It must be at feature level 1, as [`StateMachine::create`] and
-    /// [`StateMachine::load`] return it.
-    pub machine: S,
-    /// The last entry that the state contains. The entries of the new cluster have later terms, and
-    /// indexes that no earlier one has used.
-    pub last: EntryId,
-    /// The replicated clock, in milliseconds since 1970. It does not go back.
-    pub clock_ms: u64,
-}
-
 /// Why a directory was not made. See [`Replica::restore`] for an example.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// The state could not be loaded. The directory is unchanged.
+    /// The state could not be loaded, or not be saved without a loss. The directory is unchanged.
     #[error("{0}")]
     State(BoxError),
     /// The directory has files, or another restore writes to it. It is unchanged.
@@ -81,9 +71,20 @@ pub enum RestoreError {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Makes the directory of a node that is a new cluster by itself, and begins with the state
-    /// that `load` returns. Start it with [`Replica::open`] and the same `id`. Other nodes then
-    /// [join](Replica::join) it with empty directories.
+    /// Makes the directory of a node of a new cluster, which begins with the state that `load`
+    /// returns. Start it with [`Replica::open`] and the same `id`. For a group, `dir` is
+    /// `groups/NUMBER` in the directory of [`Groups`](crate::Groups).
+    ///
+    /// | [`peers`](crate::ReplicaConfig::peers) at the first start | the new cluster |
+    /// |---|---|
+    /// | only this node | is this node, at once. Others [join](Replica::join) with empty directories |
+    /// | several nodes, each restored from the same state or empty | has all of them as voters. It serves when all have been started, in any order, and have the data |
+    ///
+    /// Nodes that were restored from different states form no cluster: see
+    /// [`Obstacle::OtherBackup`](crate::Obstacle::OtherBackup).
+    ///
+    /// The cluster begins at the lowest [feature level](StateMachine::set_level) at which the state
+    /// machine saves all of the state: see [`SavedState::level`].
     ///
     /// `load` gets the secret of the new cluster, as [`StateMachine::create`] does. The directory
     /// must be missing or empty. If this call is interrupted, the node does not start from it, and
@@ -135,11 +136,40 @@ impl<S: StateMachine> Replica<S> {
         mark: Option<[u8; 8]>,
         load: impl FnOnce([u8; 32]) -> Result<InitialState<S>, BoxError>,
     ) -> Result<(), RestoreError> {
+        Self::restore_saved(dir, id, mark, |secret| load(secret).map(SavedState::from))
+    }
+
+    /// The same for a program that knows the feature level of the state, or a hash of it.
+    ///
+    /// ```
+    #[doc = include_str!("../../doc/ledger.md")]
+    /// # let dir = tempfile::tempdir()?;
+    /// # let dir = dir.path().join("new");
+    /// Replica::restore_saved(&dir, 1, None, |_secret| {
+    ///     let machine = Ledger::load(&mut &b"alice 5\n"[..])?;
+    ///     let last = EntryId::new(Term::new(7), Index::new(900));
+    ///     let mut saved = kv_repl::SavedState::from(InitialState { machine, last, clock_ms: 0 });
+    ///     saved.level = Some(1);
+    ///     Ok(saved)
+    /// })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// See [`RestoreError`].
+    pub fn restore_saved(
+        dir: &Path,
+        id: impl Into<NodeId>,
+        mark: Option<[u8; 8]>,
+        load: impl FnOnce([u8; 32]) -> Result<SavedState<S>, BoxError>,
+    ) -> Result<(), RestoreError> {
         let failed = |source| RestoreError::Directory { path: dir.to_owned(), source };
         // Before the state is loaded, which may take long.
         check_empty(dir)?;
         let secret = marked(draw_secret().map_err(|error| failed(error.into()))?, mark);
-        let state = load(secret).map_err(RestoreError::State)?;
+        let prepared = load(secret).and_then(|saved| saved.prepare(mark));
+        let Prepared { state, levels, origin } = prepared.map_err(RestoreError::State)?;
         kv_wal::directory::create(dir).map_err(|error| failed(error.into()))?;
         let locked = File::open(dir).map_err(|error| failed(error.into()))?;
         // Some network file systems cannot lock a directory. That is no reason to refuse them.
@@ -147,7 +177,7 @@ impl<S: StateMachine> Replica<S> {
             return Err(RestoreError::NotEmpty { path: dir.to_owned(), found: MARKER.into() });
         }
         check_empty(dir)?;
-        write(dir, id.into(), secret, state, Levels::FIRST).map_err(failed)
+        write(dir, id.into(), secret, state, levels, Some(origin)).map_err(failed)
     }
 }
 
@@ -193,13 +223,15 @@ fn first_file(dir: &Path) -> io::Result<Option<OsString>> {
 }
 
 /// Writes the directory, which is empty or unfinished. `levels` are the feature levels of the new
-/// cluster. The state machine must be at its level.
+/// cluster. The state machine must be at its level. Without an `origin`, the node begins its
+/// cluster alone, whatever its peers are.
 pub(super) fn write<S: StateMachine>(
     dir: &Path,
     id: NodeId,
     secret: [u8; 32],
     state: InitialState<S>,
     levels: Levels,
+    origin: Option<[u8; 32]>,
 ) -> Result<(), BoxError> {
     let marker = dir.join(MARKER);
     File::create(&marker)?.sync_all()?;
@@ -218,6 +250,9 @@ pub(super) fn write<S: StateMachine>(
     let state = Replicated::founded(state.machine, last, state.clock_ms, record, levels);
     let checkpoints = CheckpointDir::open(&dir.join("checkpoints"), host.fs())?;
     checkpoints.write::<S>(state.machine.view(), &state.replication_state(), None)?;
+    if let Some(origin) = origin {
+        Restored { origin, last: last.index, awaits: None }.store(&dir.join("checkpoints"))?;
+    }
 
     let node = NodeState { hard_state: HardState { term: last.term, voted_for: None }, ..NodeState::new(me) };
     let mut options = kv_wal::Options::default().with_segment_bytes(SEGMENT_BYTES);

@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 
 use super::survivor::Survivor;
 use super::{RecoverError, Recovered};
-use crate::driver::start::restore::{self, InitialState};
-use crate::driver::start::{addresses, draw_secret};
+use crate::driver::start::saved::InitialState;
+use crate::driver::start::{addresses, draw_secret, restore};
 use crate::driver::state::founding::{FoundingRecord, marked};
 use crate::driver::state::node_state::NodeState;
 use crate::driver::traits::{BoxError, StateMachine};
@@ -81,7 +81,8 @@ pub(super) fn write_new<S: StateMachine>(dir: &Path, survivor: Survivor<S>) -> R
         let (levels, clock_ms) = (state.configuration().levels(), state.stamp_ms());
         // The new cluster counts as founded like the old one.
         let secret = marked(draw_secret()?, state.founding.as_ref().map(FoundingRecord::mark));
-        restore::write(&new, plan.id, secret, InitialState { machine: state.machine, last, clock_ms }, levels)?;
+        let state = InitialState { machine: state.machine, last, clock_ms };
+        restore::write(&new, plan.id, secret, state, levels, None)?;
         addresses::store(&new, &[])?;
         fs::create_dir(new.join(OLD))?;
         kv_wal::directory::sync(&new)?;

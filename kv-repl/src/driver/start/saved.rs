@@ -1,0 +1,122 @@
+//! The state that a restore begins with: its feature level, and the origin by which restored nodes
+//! recognize each other.
+
+use sha2::{Digest, Sha256};
+
+use crate::driver::peers::handshake::origin_of;
+use crate::driver::traits::{BoxError, StateMachine};
+use crate::levels::{EPOCHS_SINCE, Levels};
+use crate::types::EntryId;
+
+/// The state with which a new cluster begins: see [`Replica::restore`](crate::Replica::restore).
+#[derive(Clone, Debug)]
+pub struct InitialState<S> {
+    /// The state machine, as [`StateMachine::create`] and [`StateMachine::load`] return it. It may
+    /// have been saved at any feature level.
+    pub machine: S,
+    /// The last entry that the state contains. The entries of the new cluster have later terms, and
+    /// indexes that no earlier one has used.
+    pub last: EntryId,
+    /// The replicated clock, in milliseconds since 1970. It does not go back.
+    pub clock_ms: u64,
+}
+
+/// An [`InitialState`], with what else the program knows of it: see
+/// [`Replica::restore_saved`](crate::Replica::restore_saved) for an example.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SavedState<S> {
+    /// The state.
+    pub state: InitialState<S>,
+    /// The [feature level](StateMachine::set_level) at which the new cluster begins. It must be one
+    /// at which [`StateMachine::save`] writes all of the state, such as the one it was saved at.
+    ///
+    /// By default, the restore finds the lowest such level, by saving and loading the state. That
+    /// takes memory for some more copies of it, if the state machine has several levels.
+    pub level: Option<u16>,
+    /// A hash of the state that does not depend on the secret. Nodes form a cluster only if they
+    /// were restored with the same fingerprint, last entry and clock.
+    ///
+    /// By default, this is [`StateMachine::digest`]. A state machine whose digest depends on the
+    /// secret has no default: only its last entry and its clock are compared then.
+    pub fingerprint: Option<[u8; 32]>,
+}
+
+impl<S> From<InitialState<S>> for SavedState<S> {
+    fn from(state: InitialState<S>) -> Self {
+        SavedState { state, level: None, fingerprint: None }
+    }
+}
+
+/// A state that is ready to be written. Its state machine is at its level.
+pub(super) struct Prepared<S> {
+    pub(super) state: InitialState<S>,
+    pub(super) levels: Levels,
+    pub(super) origin: [u8; 32],
+}
+
+impl<S: StateMachine> SavedState<S> {
+    pub(super) fn prepare(self, mark: Option<[u8; 8]>) -> Result<Prepared<S>, BoxError> {
+        let SavedState { state: InitialState { mut machine, last, clock_ms }, level, fingerprint } = self;
+        let (machine, level) = match level.or((S::LEVEL_MAX == 1).then_some(1)) {
+            Some(level) if (1..=S::LEVEL_MAX).contains(&level) => {
+                raise(&mut machine, level);
+                (machine, level)
+            }
+            Some(level) => return Err(format!("this version of the state machine has no level {level}").into()),
+            None => at_lowest_level(machine)?,
+        };
+        let has_plain_digest = || S::create([0; 32]).digest() == S::create([0xff; 32]).digest();
+        let fingerprint = fingerprint.or_else(|| has_plain_digest().then(|| machine.digest()));
+
+        let mut hash = Sha256::new();
+        hash.update(b"kv-repl origin 1");
+        for number in [last.term.get(), last.index.get(), clock_ms] {
+            hash.update(number.to_le_bytes());
+        }
+        hash.update(mark.unwrap_or_default());
+        hash.update(fingerprint.unwrap_or_default());
+        // Only since this level do nodes tell each other the levels of their state machines.
+        let replication = if level > 1 { EPOCHS_SINCE } else { Levels::FIRST.replication };
+        Ok(Prepared {
+            state: InitialState { machine, last, clock_ms },
+            levels: Levels { replication, machine: level },
+            origin: origin_of(hash.finalize().into()),
+        })
+    }
+}
+
+/// The state machine at the lowest level at which saving it loses nothing. Nodes of earlier
+/// versions can join the new cluster as long as its level allows.
+fn at_lowest_level<S: StateMachine>(mut machine: S) -> Result<(S, u16), BoxError> {
+    let view_at = |level| {
+        raise(&mut machine, level);
+        machine.view()
+    };
+    let views: Vec<S::View> = (1..=S::LEVEL_MAX).map(view_at).collect();
+    let whole = machine.digest();
+    drop(machine);
+    for (view, level) in views.into_iter().zip(1..) {
+        // The second copy is what a node gets from a checkpoint of the first.
+        let candidate = reload::<S>(view, level)?;
+        if reload::<S>(candidate.view(), S::LEVEL_MAX)?.digest() == whole {
+            return Ok((candidate, level));
+        }
+    }
+    Err("the state machine does not load the state that it has saved: the digests differ".into())
+}
+
+fn reload<S: StateMachine>(view: S::View, level: u16) -> Result<S, BoxError> {
+    let mut bytes = Vec::new();
+    S::save_owned(view, &mut bytes)?;
+    let mut machine = S::load(&mut &bytes[..])?;
+    raise(&mut machine, level);
+    Ok(machine)
+}
+
+/// A state machine is at level 1 without a call.
+fn raise<S: StateMachine>(machine: &mut S, level: u16) {
+    if level > Levels::FIRST.machine {
+        machine.set_level(level);
+    }
+}
