@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use redis::{Commands, Connection};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, eventually, run_kv_node};
+use crate::cluster::http::expect_not_ready;
+use crate::cluster::{Cluster, Setup, eventually, free_port, run_kv_node};
 
 /// Far in the future, so that nothing expires while the test runs.
 const DEADLINE_S: u64 = 4_102_444_800;
@@ -150,6 +151,87 @@ fn a_backup_becomes_a_new_cluster() {
     assert_eq!(client.exists("gone"), Ok(false));
     let _: () = client.set("new", "value").expect("confirmed");
     assert!(version_of(&mut client, "new") > last, "versions stay unique");
+}
+
+/// A backup of a cluster in which `key` has this value. The cluster has the file.
+fn backup_with(value: &str) -> (Cluster, String) {
+    let mut old = Cluster::start_one();
+    let _: () = old.client(1).set("key", value).expect("confirmed");
+    let file = old.dir(0).with_file_name("backup").display().to_string();
+    backup(&old, 1, &file);
+    old.stop(1);
+    (old, file)
+}
+
+fn restore(cluster: &Cluster, id: usize, file: &str) {
+    run(&["restore", file, "--dir", &cluster.dir(id).display().to_string(), "--id", &id.to_string()]);
+}
+
+/// Starts a node, and returns its port for HTTP.
+fn run_monitored(cluster: &mut Cluster, id: usize) -> u16 {
+    let port = free_port();
+    cluster.run_with(id, &["--http", &format!("127.0.0.1:{port}")]);
+    port
+}
+
+/// Expects that a node refuses a write and a read with this error.
+fn expect_error(cluster: &Cluster, id: usize, code: &str, reason: &str) {
+    for command in [redis::cmd("SET").arg("key").arg("refused"), redis::cmd("GET").arg("key")] {
+        let error = command.exec(&mut cluster.client(id)).expect_err("refused");
+        assert!(error.code() == Some(code) && error.to_string().contains(reason), "node {id}: {error}");
+    }
+}
+
+fn wait_for_value(cluster: &Cluster, id: usize, value: &str) {
+    let found: String = eventually("the node serves", || cluster.client(id).get("key"));
+    assert_eq!(found, value, "node {id}");
+}
+
+#[test]
+fn one_backup_restored_on_every_node_becomes_one_cluster() {
+    let ((_old, file), (_other, other_file)) = (backup_with("saved"), backup_with("other"));
+    let mut new = Cluster::prepare(Setup::default());
+    restore(&new, 1, &other_file);
+    restore(&new, 2, &file);
+    restore(&new, 3, &file);
+    let port = run_monitored(&mut new, 3);
+    new.run(2);
+    expect_error(&new, 2, "LOADING", "start every node");
+    expect_not_ready(port, &new.address(3), "data", "this node was restored");
+
+    new.run(1);
+    expect_not_ready(port, &new.address(3), "member", "this node and its peers were restored from different backups");
+    expect_error(&new, 3, "CLUSTERDOWN", "different backups");
+    new.kill(1);
+    std::fs::remove_dir_all(new.dir(1)).expect("removed");
+    restore(&new, 1, &file);
+    new.run(1);
+    (1..=3).for_each(|id| wait_for_value(&new, id, "saved"));
+    new.expect_match();
+    let _: () = new.client(1).set("key", "later").expect("confirmed");
+    new.kill(1);
+    wait_for_value(&new, 3, "later");
+}
+
+#[test]
+fn nodes_whose_peers_are_another_cluster_serve_only_if_told_to() {
+    let (_old, file) = backup_with("saved");
+    let mut split = Cluster::prepare(Setup::default());
+    for id in [1, 2] {
+        restore(&split, id, &file);
+        // Without this file, which earlier releases do not write, each node is a cluster of its own.
+        let _ = std::fs::remove_file(split.dir(id).join("checkpoints/restored"));
+    }
+    let port = run_monitored(&mut split, 1);
+    wait_for_value(&split, 1, "saved");
+    split.run(2);
+    expect_error(&split, 2, "CLUSTERDOWN", "another cluster");
+    expect_not_ready(port, &split.address(1), "member", "peers of this node belong to another cluster");
+    expect_error(&split, 1, "CLUSTERDOWN", "another cluster");
+    eventually("the log says so", || match split.log(1) {
+        log if log.contains("this node refuses all requests: peers of this node belong to another cluster") => Ok(()),
+        log => Err(log),
+    });
 }
 
 /// What is left of a cluster can be saved.

@@ -10,6 +10,10 @@ use crate::node::Node;
 /// healthy follower lacks some thousands at most.
 const LAG_ENTRIES_MAX: u64 = 100_000;
 
+/// The obstacles that fail the check `member`.
+const OF_MEMBERSHIP: [Obstacle; 5] =
+    [Obstacle::NotFounded, Obstacle::Removed, Obstacle::OtherCluster, Obstacle::CheckingPeers, Obstacle::OtherBackup];
+
 /// One condition for serving clients.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Check {
@@ -50,14 +54,14 @@ fn check(status: &ReplicaStatus, is_stopping: bool, is_loading: bool) -> Vec<Che
     } else if lag_entries > LAG_ENTRIES_MAX {
         Some(format!("this node is still catching up with the leader: it lacks {lag_entries} entries"))
     } else {
-        obstacle(&[Obstacle::NoData])
+        obstacle(&[Obstacle::NoData, Obstacle::Restoring])
     };
     let no_leader = || obstacle(&[Obstacle::NoLeader]).unwrap_or_else(|| "this node knows no leader".to_owned());
     let lost = || "entries of this node's log are lost; it waits for the other nodes to send them".to_owned();
     let checks = [
         ("process", is_stopping.then(|| "this node is stopping".to_owned())),
         ("data", data),
-        ("member", obstacle(&[Obstacle::NotFounded, Obstacle::Removed])),
+        ("member", obstacle(&OF_MEMBERSHIP)),
         ("leader", status.leader.is_none().then(no_leader)),
         ("disk", obstacle(&[Obstacle::DiskFull])),
         ("log", status.is_damaged.then(lost)),
@@ -94,6 +98,10 @@ mod tests {
             (Obstacle::NotFounded, "member"),
             (Obstacle::NoData, "data"),
             (Obstacle::Removed, "member"),
+            (Obstacle::OtherCluster, "member"),
+            (Obstacle::CheckingPeers, "member"),
+            (Obstacle::OtherBackup, "member"),
+            (Obstacle::Restoring, "data"),
             (Obstacle::DiskFull, "disk"),
             (Obstacle::Diverged, "state"),
             (Obstacle::OlderCopy, "state"),

@@ -53,7 +53,9 @@ fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
 fn has_data(node: &Node) -> Result<(), ReadError> {
     match node.backend.obstacle() {
         Some(Obstacle::Diverged) => Err(ReadError::Diverged),
-        Some(Obstacle::NotFounded | Obstacle::NoData) => Err(ReadError::NoLeader),
+        Some(Obstacle::NotFounded | Obstacle::NoData | Obstacle::Restoring | Obstacle::OtherBackup) => {
+            Err(ReadError::NoLeader)
+        }
         _ => Ok(()),
     }
 }

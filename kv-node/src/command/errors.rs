@@ -198,6 +198,17 @@ pub(super) fn obstacle(node: &Node) -> Cow<'static, str> {
         Some(Obstacle::OlderCopy) => {
             "CLUSTERDOWN the data directory of this node is an older copy (its log says what to do): use another node"
         }
+        Some(Obstacle::Restoring) => {
+            "LOADING this node was restored, and its new cluster is not complete: start every node of its --peers list"
+        }
+        Some(Obstacle::OtherBackup) => {
+            "CLUSTERDOWN the nodes were restored from different backups: restore the same one on every node"
+        }
+        Some(Obstacle::OtherCluster) => {
+            "CLUSTERDOWN nodes in the --peers list of this node belong to another cluster (its log names them): correct \
+             --peers or --dir"
+        }
+        Some(Obstacle::CheckingPeers) => "LOADING this node is still checking its --peers: try again",
         _ => "CLUSTERDOWN no leader: no majority of the nodes could be reached in time",
     };
     reason.into()
