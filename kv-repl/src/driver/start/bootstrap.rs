@@ -160,7 +160,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         let nodes: Vec<u64> = added.iter().map(|id| id.get()).collect();
         note.awaits = Some(added);
         note.store(&self.config.dir).map_err(|source| self.failed(source))?;
-        info!(cluster = %short(&record.cluster_id()), ?nodes, "this node begins the restored cluster, and adds its peers");
+        info!(cluster = %short(&record.cluster_id()), ?nodes, "this node begins the restored cluster");
         self.announce(record);
         Ok(())
     }

@@ -78,8 +78,9 @@ impl<S: StateMachine> Replica<S> {
     /// | [`peers`](crate::ReplicaConfig::peers) at the first start | the new cluster |
     /// |---|---|
     /// | only this node | is this node, at once. Others [join](Replica::join) with empty directories |
-    /// | several nodes, each restored from the same state or empty | has all of them as voters. It serves when all have been started, in any order, and have the data |
+    /// | several nodes, each restored from the same state or empty | has all of them as voters |
     ///
+    /// Several nodes can start in any order, and serve when all of them have the data.
     /// Nodes that were restored from different states form no cluster: see
     /// [`Obstacle::OtherBackup`](crate::Obstacle::OtherBackup).
     ///
