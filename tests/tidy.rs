@@ -130,7 +130,7 @@ const DRIVER: [(&str, &[&str]); 24] = [
     ),
     ("checkpoint", &["error", "events", "host", "machines", "shared", "state", "stats", "threads", "traits"]),
     ("workers", &["checkpoint", "events", "shared", "state", "threads", "traits"]),
-    ("peers", &["config", "events", "shared", "state", "status", "threads", "traits"]),
+    ("peers", &["config", "events", "obstacle", "shared", "state", "status", "threads", "traits"]),
     (
         "event_loop",
         &[
@@ -160,6 +160,7 @@ const DRIVER: [(&str, &[&str]); 24] = [
             "events",
             "host",
             "obstacle",
+            "peers",
             "readiness",
             "reads",
             "shared",

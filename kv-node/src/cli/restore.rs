@@ -1,5 +1,5 @@
-//! `kv-node restore`: makes a data directory from a backup or an archive, for the first node of a
-//! new cluster.
+//! `kv-node restore`: makes a data directory from a backup or an archive, for a node of a new
+//! cluster.
 //!
 //! The cluster begins in protected mode, whatever the old one had: it has no users, so its data
 //! would otherwise be open to all who reach the port.
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use kv_repl::{BoxError, InitialState, Replica, RestoreError};
+use kv_repl::{BoxError, Replica, RestoreError, SavedState};
 use kv_store::{BackupSummary, Index, Store};
 
 use super::archive::{
@@ -69,7 +69,8 @@ pub(super) fn run(args: &RestoreArgs) -> ExitCode {
             if !args.json {
                 let (program, id, dir) = (program(), args.id, quote(args.dir.as_os_str()));
                 print_line(format_args!(
-                    "restored. Start the new cluster with: {program} serve --id {id} --dir {dir} --peers {id}=HOST:PORT ..."
+                    "restored. Restore the same state on the other nodes, or leave their directories empty. Then start \
+                     all nodes, this one with: {program} serve --id {id} --dir {dir} --peers {id}=HOST:PORT ..."
                 ));
             }
             let Some(doubts) = findings.as_ref().and_then(doubts) else { return ExitCode::SUCCESS };
@@ -123,10 +124,10 @@ fn restore(args: &RestoreArgs) -> Result<(BackupSummary, Option<Findings>), Rest
     }
     let mut file = open(&args.file).map_err(|error| state(error.into()))?;
     let mut summary = None;
-    Replica::<Store>::restore_marked(&args.dir, args.id, Some(FOUNDING_MARK), |secret| {
+    Replica::<Store>::restore_saved(&args.dir, args.id, Some(FOUNDING_MARK), |secret| {
         let (machine, read) = kv_store::backup::read(&mut *file, secret)?;
         summary = Some(read);
-        Ok(InitialState { machine, last: read.last, clock_ms: read.clock_ms })
+        Ok(SavedState::of_backup(machine, &read))
     })?;
     Ok((summary.expect("the backup was read"), None))
 }
@@ -138,7 +139,7 @@ fn restore_from(archive: &Address, args: &RestoreArgs) -> Result<(BackupSummary,
         (None, None) => Target::Newest,
     };
     let mut summary = None;
-    Replica::<Store>::restore_marked(&args.dir, args.id, Some(FOUNDING_MARK), |secret| {
+    Replica::<Store>::restore_saved(&args.dir, args.id, Some(FOUNDING_MARK), |secret| {
         let reader = Reader::open(archive)?;
         let (id, history) = choose(reader.histories()?, args.history.as_deref())?;
         let mut seen = Seen::default();
@@ -163,7 +164,7 @@ fn restore_from(archive: &Address, args: &RestoreArgs) -> Result<(BackupSummary,
         machine.set_level(1);
         // And without its users.
         machine.replace_settings(b"");
-        Ok(InitialState { machine, last: read.last, clock_ms: read.clock_ms })
+        Ok(SavedState::of_backup(machine, &read))
     })?;
     Ok(summary.expect("the archive was read"))
 }
