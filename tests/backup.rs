@@ -219,7 +219,7 @@ fn nodes_whose_peers_are_another_cluster_serve_only_if_told_to() {
     let mut split = Cluster::prepare(Setup::default());
     for id in [1, 2] {
         restore(&split, id, &file);
-        // Without this file, which earlier releases do not write, each node is a cluster of its own.
+        // Earlier releases do not write this file, and each node is a cluster of its own.
         let _ = std::fs::remove_file(split.dir(id).join("checkpoints/restored"));
     }
     let port = run_monitored(&mut split, 1);

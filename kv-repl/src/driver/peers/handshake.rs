@@ -14,7 +14,7 @@ use crate::types::{Incarnation, Member, NodeId, Place};
 /// The end of a refusal that `member add` resolves. Other releases use the same words, so they must
 /// not change.
 const NOT_LET_IN: &str = "it has to be added first";
-/// In the refusal of a node that belongs to another cluster, after its id. The same in all releases.
+/// In the refusal of a node that belongs to another cluster, after its id, in all releases.
 const IN_CLUSTER: &str = " belongs to cluster ";
 /// In the refusal of a node that was restored from another backup, after its id.
 const OTHER_BACKUP: &str = " was restored from another backup";
@@ -151,7 +151,8 @@ impl Identity {
     /// | empty | empty | other lists of peers | refused |
     /// | empty | empty | | `BothEmpty` |
     ///
-    /// A waiting node was restored, and has no cluster yet. The peer shows the error to its operator.
+    /// A waiting node was restored, and has no cluster yet. The peer shows the error to its
+    /// operator.
     pub(crate) fn judge(&self, hello: &Hello) -> Result<Relation, String> {
         let id = hello.from.id;
         if hello.version_min > *self.levels.end() || hello.version_max < *self.levels.start() {
