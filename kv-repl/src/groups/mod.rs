@@ -51,8 +51,8 @@ const LOG_ENDS_WITHIN: Duration = Duration::from_secs(10);
 /// # Restoring a group
 ///
 /// [Remove](Groups::remove) the group from every node. Then [restore](Replica::restore) its state
-/// into the directory `groups/NUMBER`, on one node or on each, and start the group as usual. A group
-/// that still has other data on a node refuses to start there.
+/// into the directory `groups/NUMBER`, on one node or on each, and start the group as usual. A
+/// group that still has other data on a node refuses to start there.
 ///
 /// # Damaged disks
 ///
