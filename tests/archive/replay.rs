@@ -15,7 +15,7 @@ use crate::cluster::{Cluster, eventually};
 fn start() -> (Cluster, String) {
     let mut cluster = Cluster::prepare_one();
     let archive = sub_dir(&cluster, "archive").display().to_string();
-    cluster.run_with(1, &["--archive", &archive, "--archive-interval", "100ms"]);
+    cluster.run_with(1, &["--archive", &archive, "--archive-interval", "100ms", "--script-timeout-ms", "600000"]);
     archived(&cluster, &[1], &Value::from(1));
     (cluster, archive)
 }
