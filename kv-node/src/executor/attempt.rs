@@ -148,6 +148,17 @@ impl Attempt {
         is_possible
     }
 
+    /// A copy of the present state, for [`go_back_to`](Attempt::go_back_to).
+    pub(super) fn fork(&self) -> Store {
+        self.state.fork()
+    }
+
+    /// Takes back the writes since this copy, but not what was noted of them: the attempt can go on
+    /// running tasks, and must not become groups.
+    pub(super) fn go_back_to(&mut self, state: Store) {
+        self.state = state;
+    }
+
     /// The present state.
     pub(super) fn view(&self) -> &ReadView {
         &self.state

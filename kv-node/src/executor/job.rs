@@ -18,6 +18,7 @@ use crate::script::{Call, Engine, Host};
 use crate::users::Users;
 
 const TOO_LARGE: &str = "ERR Script killed: it has written more than one change may have; nothing was written";
+const TRANSACTION_TOO_LARGE: &str = "ERR it has written more than one change may have";
 
 /// What jobs share while the thread lives.
 pub(super) struct Runner {
@@ -74,6 +75,9 @@ impl Runner {
                     },
                 },
             });
+            if unit.attempt.is_too_large() {
+                return Err(Frame::error(TRANSACTION_TOO_LARGE));
+            }
         }
         unit.end().map(|()| replies)
     }

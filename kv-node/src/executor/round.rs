@@ -35,6 +35,9 @@ pub(super) struct Rounds {
     waiting: VecDeque<Waiting>,
     /// So many of the next rounds have one task only.
     single_rounds: usize,
+    /// Whether the last round has discarded a job. The next one then finds all such jobs at once,
+    /// which takes a copy of the state for each job.
+    has_discarded: bool,
     /// Until then a round waits for the highest feature level. The first round sets it.
     level_until: Option<Instant>,
     runner: Runner,
@@ -58,7 +61,13 @@ enum Confirmation {
 
 impl Rounds {
     pub(super) fn new(engine: Engine) -> Rounds {
-        Rounds { waiting: VecDeque::new(), single_rounds: 0, level_until: None, runner: Runner::new(engine) }
+        Rounds {
+            waiting: VecDeque::new(),
+            single_rounds: 0,
+            has_discarded: false,
+            level_until: None,
+            runner: Runner::new(engine),
+        }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -79,7 +88,7 @@ impl Rounds {
         };
         let users = node.users_of(&state);
         let mut attempt = Attempt::new(state, applied, node.backend.clock_ms());
-        // Without the job that was discarded, the next round runs the same tasks again.
+        // Without the jobs that were discarded, the next round runs the same tasks again.
         let Some(replies) = self.run_tasks(node, &users, &mut attempt) else { return };
         let mut tasks: Vec<Option<(Waiting, Vec<Frame>)>> =
             self.waiting.drain(..replies.len()).zip(replies).map(Some).collect();
@@ -126,7 +135,7 @@ impl Rounds {
         let started = Instant::now();
         let tasks_max = if self.single_rounds > 0 { 1 } else { usize::MAX };
         self.single_rounds = self.single_rounds.saturating_sub(1);
-        let mut replies = Vec::new();
+        let (mut replies, goes_on) = (Vec::new(), std::mem::take(&mut self.has_discarded));
         for waiting in self.waiting.iter_mut().take(tasks_max) {
             if started.elapsed() >= RUN_TIME_MAX || attempt.ops_count() >= OPS_MAX {
                 break;
@@ -134,17 +143,19 @@ impl Rounds {
             attempt.begin_task();
             let mut answers = Vec::with_capacity(waiting.task.jobs.len());
             for job in &mut waiting.task.jobs {
+                let before = goes_on.then(|| attempt.fork());
                 match self.runner.run(node, users, attempt, job) {
                     Ok(reply) => answers.push(reply),
                     Err(Discarded(reply)) => {
                         job.work = Work { items: vec![Item::Reply(reply.to_bytes(job.protocol))], ..Work::default() };
-                        return None;
+                        self.has_discarded = true;
+                        attempt.go_back_to(before?);
                     }
                 }
             }
             replies.push(answers);
         }
-        Some(replies)
+        (!self.has_discarded).then_some(replies)
     }
 
     fn confirmation(&mut self, group: &Group, span: &Span, tasks: &[Option<(Waiting, Vec<Frame>)>]) -> Confirmation {

@@ -202,3 +202,22 @@ fn a_script_that_is_stopped_discards_its_transaction() {
     assert!(replies.contains(&format!("{ABORTED}ERR Script killed")), "{replies}");
     assert_eq!(state(&backend), UNCHANGED);
 }
+
+#[test]
+fn a_transaction_is_discarded_before_it_takes_all_memory() {
+    let backend = full_node(Store::LEVEL_MAX);
+    let commands: Vec<String> = (0..10_000).map(|number| format!("SETRANGE {number} 16000000 x")).collect();
+    let reply = send(&backend, Way::MultiWithDbSize, &commands.iter().map(String::as_str).collect::<Vec<_>>());
+    assert!(reply.starts_with(&format!("{ABORTED}ERR it has written more")), "{reply}");
+}
+
+/// Every run of the first script looks up one key.
+#[test]
+fn discarded_scripts_do_not_each_repeat_those_before_them() {
+    let refused = request(["EVAL", "redis.call('DECR', 'alice') redis.call('SET', 'bob', 1)", "0"]);
+    let first = request(["EVAL", "return redis.call('GET', 'todo')", "0"]);
+    let sent = format!("{first}{}INFO stats\r\n", refused.repeat(50));
+    let replies = talk_to(full_node(Store::LEVEL_MAX), sent.as_bytes());
+    assert_eq!(replies.matches(OOM).count(), 50);
+    assert!(replies.contains("keyspace_hits:3\r\n"), "{replies}");
+}
