@@ -93,15 +93,20 @@ fn a_state_without_the_recorded_hash_is_refused() {
     assert_eq!((status, &forced["hash"], &forced["verified"]), (Some(3), &last["hash"], &json!(false)));
 }
 
-/// `tests/releases/README.md` lists the entries of this archive.
-#[test]
-fn an_archive_of_18e0686_is_restored_as_far_as_it_can_be_decided() {
+/// An archive and its data directory. `tests/releases/README.md` lists its entries.
+fn archive_of_18e0686() -> (TempDir, String, String) {
     let place = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
     let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/18e0686/undecided.tar.gz");
     assert!(
         Command::new("tar").arg("-xzf").arg(packed).arg("-C").arg(place.path()).status().expect("tar runs").success()
     );
     let [archive, node] = ["archive", "node"].map(|name| place.path().join(name).display().to_string());
+    (place, archive, node)
+}
+
+#[test]
+fn an_archive_of_18e0686_is_restored_as_far_as_it_can_be_decided() {
+    let (place, archive, node) = archive_of_18e0686();
     let dir = |name: &str| place.path().join(name);
     let hash = "9a51538ab789b7698d08620fb2b9a52a7720bf74a4dc494ebd12deb9bf9804f3";
 
@@ -124,4 +129,19 @@ fn an_archive_of_18e0686_is_restored_as_far_as_it_can_be_decided() {
     assert_eq!((status, &assumed["pairs"], &assumed["undecided"][1]["index"]), (Some(3), &json!(8), &json!(16)));
     let (status, chosen) = restore_unverified(&archive, &dir("chosen"), &["--skip-entry", "16"]);
     assert_eq!((status, &chosen["hash"]), (Some(3), &json!(hash)));
+}
+
+/// A hash that is recorded after the upgrade proves the operator's choice.
+#[test]
+fn a_later_hash_confirms_that_an_entry_was_skipped() {
+    let (place, archive, node) = archive_of_18e0686();
+    let mut upgraded = Cluster::prepare_one();
+    std::fs::rename(node, upgraded.dir(1)).expect("moved");
+    upgraded.run_with(1, &["--archive", &archive, "--archive-interval", "100ms", "--archive-copy-interval", "36500d"]);
+    eventually("a hash", || objects(Path::new(&archive), "/hashes/").pop().ok_or("none yet"));
+    upgraded.kill(1);
+    let said = refusal(&["backup", "verify", &archive], &[]);
+    assert!(said.contains("damage   none") && said.contains("index 16 ("), "{said}");
+    let (status, chosen) = restore_unverified(&archive, &place.path().join("chosen"), &["--skip-entry", "16"]);
+    assert_eq!((status, &chosen["pairs"]), (Some(0), &json!(7)));
 }

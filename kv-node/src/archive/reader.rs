@@ -52,6 +52,8 @@ pub(crate) enum ReadError {
     Replay(Index, ReplayError),
     #[error("the state after entry {0} does not have the hash that the cluster has recorded for it")]
     Differs(Index),
+    #[error("entry {0} cannot be skipped: it is not undecided")]
+    NotUndecided(Index),
 }
 
 /// A state that was computed from an archive.
@@ -76,7 +78,9 @@ impl Verified {
     }
 
     fn add(&mut self, findings: Findings) {
-        self.problems.extend(findings.differs_at.into_iter().map(ReadError::Differs));
+        // After an undecided entry, another hash only shows that the replay has guessed wrong.
+        let is_unexplained = |index: &Index| findings.undecided.range(..=*index).next().is_none();
+        self.problems.extend(findings.differs_at.iter().copied().filter(is_unexplained).map(ReadError::Differs));
         self.undecided.extend(findings.undecided.into_values());
         self.matches_at = self.matches_at.max(findings.matches_at);
     }
@@ -125,6 +129,9 @@ impl Reader {
         let mut state = Replaying::new(replay, &history.hashes, Compared::Last);
         self.follow(id, history, &mut state, target, seen)?;
         let (mut store, last, mut findings) = (state.store().fork(), state.last(), state.findings());
+        if let Some(index) = hints.skipped.iter().find(|index| !findings.undecided.contains_key(index)) {
+            return Err(ReadError::NotUndecided(*index));
+        }
         // Whatever was assumed before a hash that matches has led to the right state.
         findings.undecided.retain(|index, _| Some(*index) > findings.matches_at);
         self.settle(id, history, state, &mut findings);

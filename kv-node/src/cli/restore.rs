@@ -152,9 +152,6 @@ fn restore_from(archive: &Address, args: &RestoreArgs) -> Result<(BackupSummary,
         for problem in &seen.problems {
             print_error(format_args!("{problem}; nothing is lost, because other objects have the same"));
         }
-        if let Some(index) = hints.skipped.iter().find(|index| !findings.undecided.contains_key(index)) {
-            return Err(format!("--skip-entry: entry {index} is not undecided").into());
-        }
         if let Some(doubts) = doubts(&findings).filter(|_| !args.allow_unverified) {
             let advice = "Restore an earlier state with --to-index, or accept this one with --allow-unverified";
             return Err(format!("the state may be wrong: {doubts}.\n{advice}").into());
