@@ -6,15 +6,20 @@ use std::net::{TcpListener, TcpStream};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 /// Keys in one page of a listing.
 const PAGE_KEYS: usize = 1000;
+/// The step and the pause of a slow transfer: 1 Mbit/s.
+const SLOW: (usize, Duration) = (6250, Duration::from_millis(50));
 
 /// The bucket `archive`.
 pub(super) struct Bucket {
     port: u16,
+    scheme: &'static str,
     state: Arc<Mutex<State>>,
 }
 
@@ -44,25 +49,40 @@ pub(super) enum Fault {
     Refuse(u16, &'static str),
     /// Never answers.
     Hang,
+    /// Closes the connection after this many bytes of the answer's body.
+    Cut(usize),
+    /// Sends this many bytes of the answer's body, and then nothing.
+    Stall(usize),
+    /// Moves both bodies in small steps, with pauses.
+    Slow,
 }
 
 impl Bucket {
     pub(super) fn start() -> Bucket {
+        Bucket::start_with(None)
+    }
+
+    pub(super) fn start_with(tls: Option<Arc<ServerConfig>>) -> Bucket {
+        let scheme = if tls.is_some() { "https" } else { "http" };
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let (port, state) = (listener.local_addr().expect("bound").port(), Arc::<Mutex<State>>::default());
         let shared = Arc::downgrade(&state);
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 let Some(state) = shared.upgrade() else { return };
-                thread::spawn(move || serve(stream, &state));
+                let tls = tls.clone().map(|tls| ServerConnection::new(tls).expect("a valid configuration"));
+                thread::spawn(move || match tls {
+                    Some(tls) => serve(StreamOwned::new(tls, stream), &state),
+                    None => serve(stream, &state),
+                });
             }
         });
-        Bucket { port, state }
+        Bucket { port, scheme, state }
     }
 
     /// The endpoint and dummy credentials.
     pub(super) fn variables(&self) -> Vec<(String, String)> {
-        let endpoint = format!("http://127.0.0.1:{}", self.port);
+        let endpoint = format!("{}://127.0.0.1:{}", self.scheme, self.port);
         let variables = [("AWS_ENDPOINT_URL", &*endpoint), ("AWS_ACCESS_KEY_ID", "k"), ("AWS_SECRET_ACCESS_KEY", "s")];
         variables.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec()
     }
@@ -94,19 +114,33 @@ fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
         state.rule.as_mut().and_then(|rule| rule(&request))
     };
     let mut body = vec![0; request.headers.get("content-length").map_or(0, |bytes| bytes.parse().expect("a number"))];
-    stream.read_exact(&mut body)?;
+    let (step, pause) = if matches!(fault, Some(Fault::Slow)) { SLOW } else { (usize::MAX, Duration::ZERO) };
+    for chunk in body.chunks_mut(step) {
+        stream.read_exact(chunk)?;
+        thread::sleep(pause);
+    }
     let (status, headers, body) = match fault {
         Some(Fault::Refuse(status, code)) => refusal(status, code),
         Some(Fault::Hang) => return io::copy(&mut stream, &mut io::sink()).map(drop),
-        None => state.lock().answer(&request, body),
+        _ => state.lock().answer(&request, body),
     };
-    let stream = stream.get_mut();
+    let out = stream.get_mut();
     let head = format!("HTTP/1.1 {status} -\r\nContent-Length: {}\r\nETag: \"1\"\r\n{headers}", body.len());
-    stream.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes())?;
-    if request.method != "HEAD" {
-        stream.write_all(&body)?;
+    out.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes())?;
+    let sent = match fault {
+        _ if request.method == "HEAD" => 0,
+        Some(Fault::Cut(bytes) | Fault::Stall(bytes)) => bytes.min(body.len()),
+        _ => body.len(),
+    };
+    for chunk in body[..sent].chunks(step) {
+        out.write_all(chunk)?;
+        thread::sleep(pause);
     }
-    stream.flush()
+    out.flush()?;
+    if matches!(fault, Some(Fault::Stall(_))) {
+        io::copy(&mut stream, &mut io::sink())?;
+    }
+    Ok(())
 }
 
 fn read_head(stream: &mut impl BufRead) -> io::Result<Request> {

@@ -3,12 +3,14 @@
 mod bucket;
 mod copies;
 mod damage;
+mod doctor;
 mod keep;
 mod replay;
 mod server;
 mod shutdown;
 mod slow;
 mod status;
+mod stores;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,26 +1,49 @@
-//! Opens a bucket with the settings and credentials that tools for S3 share: variables such as
-//! `AWS_ACCESS_KEY_ID`, or a file of credentials.
+//! The settings and credentials that tools for S3 share: variables such as `AWS_ACCESS_KEY_ID`, or
+//! a file of credentials. Nothing here sends a request.
 //!
-//! The credentials of a virtual machine are asked for only if `AWS_METADATA_ENDPOINT` says where.
-//! So a program without credentials fails at once, and connects to nothing that it was not told of.
+//! `object_store` asks the metadata service of a virtual machine whenever it has no complete
+//! credentials. So this file chooses the source, and that service is used only if
+//! `AWS_METADATA_ENDPOINT` names it and no other source is set, not even in part.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use thiserror::Error;
 
-/// Short, because the archive itself tries again after longer pauses.
-const RETRIES: RetryConfig = RetryConfig {
-    backoff: BackoffConfig { init_backoff: Duration::from_millis(200), max_backoff: Duration::from_secs(2), base: 2.0 },
-    max_retries: 2,
-    retry_timeout: Duration::from_secs(30),
-};
+/// How long a server may send nothing, unless `AWS_READ_TIMEOUT` is set.
+const STALL_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Why there are no credentials. The text never contains any.
+/// Variables that say where credentials come from.
+#[derive(Debug, PartialEq, Eq)]
+struct Source {
+    /// Any of these selects the source.
+    selected_by: &'static [&'static str],
+    /// All of these must be set then.
+    needs: &'static [&'static str],
+    /// These may be set, too.
+    takes: &'static [&'static str],
+}
+
+const KEYS: &[&str] = &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+const METADATA: Source = Source { selected_by: &["AWS_METADATA_ENDPOINT"], needs: &[], takes: &[] };
+/// In the order of precedence. Without any of them, the file of credentials is read.
+const SOURCES: [Source; 5] = [
+    Source { selected_by: KEYS, needs: KEYS, takes: &["AWS_SESSION_TOKEN", "AWS_TOKEN"] },
+    Source { selected_by: &["AWS_WEB_IDENTITY_TOKEN_FILE"], needs: &["AWS_ROLE_ARN"], takes: &[] },
+    Source { selected_by: &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"], needs: &[], takes: &[] },
+    Source {
+        selected_by: &["AWS_CONTAINER_CREDENTIALS_FULL_URI"],
+        needs: &["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+        takes: &[],
+    },
+    METADATA,
+];
+
+/// Why the settings of S3 cannot be used. The text never contains credentials.
 #[derive(Debug, Error)]
 pub(crate) enum CredentialsError {
     #[error(
@@ -28,6 +51,10 @@ pub(crate) enum CredentialsError {
          AWS_METADATA_ENDPOINT for those of a virtual machine"
     )]
     Missing,
+    #[error("the credentials for S3 are incomplete: {set} is set, but {missing} is empty or not set")]
+    Incomplete { set: &'static str, missing: &'static str },
+    #[error("{name} cannot be used: {reason}")]
+    Variable { name: &'static str, reason: String },
     #[error("cannot read the credentials in {}: {source}", path.display())]
     File { path: PathBuf, source: std::io::Error },
     #[error("{} has no access key for the profile {profile}", path.display())]
@@ -35,39 +62,46 @@ pub(crate) enum CredentialsError {
 }
 
 /// What this process knows of S3.
-struct Settings {
+pub(super) struct Settings {
     variables: BTreeMap<String, String>,
 }
 
-pub(super) fn open_bucket(bucket: &str) -> Result<AmazonS3, super::place::PlaceError> {
-    #[expect(deprecated, reason = "as for the connections between nodes")]
-    let provider = rustls::crypto::ring::default_provider();
-    // The HTTP client takes the cryptography of the process. An error means that it has one
-    // already.
-    let _ = provider.install_default();
-    let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
-    let settings = Settings { variables: std::env::vars_os().filter_map(text).collect() };
-    Ok(settings.builder(bucket)?.build()?)
+impl Source {
+    fn variables(&self) -> impl Iterator<Item = &'static str> {
+        [self.selected_by, self.needs, self.takes].into_iter().flatten().copied()
+    }
 }
 
 impl Settings {
-    fn get(&self, name: &str) -> Option<&str> {
-        self.variables.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    pub(super) fn of_process() -> Settings {
+        let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
+        Settings { variables: std::env::vars_os().filter_map(text).collect() }
     }
 
-    fn builder(&self, bucket: &str) -> Result<AmazonS3Builder, CredentialsError> {
-        let mut builder = AmazonS3Builder::new().with_retry(RETRIES);
-        let variables = self.variables.iter().filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty());
-        for (name, value) in variables {
-            if let Ok(key) = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>() {
-                builder = builder.with_config(key, value);
+    /// A value without the line break that it may have brought from a file.
+    fn get(&self, name: &str) -> Option<&str> {
+        self.variables.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn builder(&self, bucket: &str) -> Result<AmazonS3Builder, CredentialsError> {
+        let source = self.source()?;
+        let is_of = |source: &Source, name: &str| source.variables().any(|own| own == name);
+        let is_used = |name: &str| {
+            source.is_some_and(|source| is_of(source, name)) || !SOURCES.iter().any(|other| is_of(other, name))
+        };
+        let mut builder = AmazonS3Builder::new().with_client_options(self.client_options()?);
+        for name in self.variables.keys().filter(|name| name.starts_with("AWS_") && is_used(name)) {
+            match (name.to_ascii_lowercase().parse(), self.get(name)) {
+                // reqwest would apply it to a whole upload: see `stall_time_max`.
+                (Ok(AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout)), _) => {}
+                (Ok(key), Some(value)) => builder = builder.with_config(key, value),
+                _ => {}
             }
         }
-        let endpoint = self.get("AWS_ENDPOINT_URL_S3").or(self.get("AWS_ENDPOINT_URL")).or(self.get("AWS_ENDPOINT"));
-        if endpoint.is_some_and(|endpoint| endpoint.to_ascii_lowercase().starts_with("http://")) {
-            builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp), "true");
+        if self.has_plain_endpoint()? {
+            builder = builder.with_allow_http(true);
         }
-        if !self.has_credentials() {
+        if source.is_none() {
             let (key, secret, token) = self.credentials_in_file()?;
             builder = builder.with_access_key_id(key).with_secret_access_key(secret);
             builder = token.into_iter().fold(builder, AmazonS3Builder::with_token);
@@ -75,25 +109,69 @@ impl Settings {
         Ok(builder.with_bucket_name(bucket))
     }
 
-    /// Whether the variables say how to get credentials.
-    fn has_credentials(&self) -> bool {
-        [
-            "AWS_ACCESS_KEY_ID",
-            "AWS_SECRET_ACCESS_KEY",
-            "AWS_WEB_IDENTITY_TOKEN_FILE",
-            "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-            "AWS_METADATA_ENDPOINT",
-        ]
-        .iter()
-        .any(|name| self.get(name).is_some())
+    /// How long a server may send nothing before a request fails.
+    pub(super) fn stall_time_max(&self) -> Result<Duration, CredentialsError> {
+        let name = "AWS_READ_TIMEOUT";
+        let time = self.get(name).map_or(Ok(STALL_TIME_MAX), humantime::parse_duration);
+        time.map_err(|error| CredentialsError::Variable { name, reason: error.to_string() })
+    }
+
+    /// Where the credentials come from; `None` for the file.
+    fn source(&self) -> Result<Option<&'static Source>, CredentialsError> {
+        let is_set = |name: &&'static str| self.get(name).is_some();
+        let selector = |source: &Source| source.selected_by.iter().copied().find(is_set);
+        let Some((source, set)) = SOURCES.iter().find_map(|source| Some((source, selector(source)?))) else {
+            return Ok(None);
+        };
+        match source.needs.iter().copied().find(|name| !is_set(name)) {
+            Some(missing) => Err(CredentialsError::Incomplete { set, missing }),
+            None if *source == METADATA => self.leftover().map_or(Ok(Some(source)), Err),
+            None => Ok(Some(source)),
+        }
+    }
+
+    /// The error for a variable of a source that is not selected, if there is one.
+    fn leftover(&self) -> Option<CredentialsError> {
+        SOURCES.iter().find_map(|source| {
+            let set = source.needs.iter().chain(source.takes).find(|name| self.get(name).is_some())?;
+            Some(CredentialsError::Incomplete { set, missing: source.selected_by[0] })
+        })
+    }
+
+    fn client_options(&self) -> Result<ClientOptions, CredentialsError> {
+        // A deadline for a whole request would end each large transfer on a slow link.
+        let options = ClientOptions::new().with_timeout_disabled();
+        let name = "AWS_CA_BUNDLE";
+        let Some(path) = self.get(name) else { return Ok(options) };
+        let failed = |reason: String| CredentialsError::Variable { name, reason: format!("{path}: {reason}") };
+        let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+        let certificates = Certificate::from_pem_bundle(text.trim_start_matches('\u{feff}').as_bytes());
+        match certificates.map_err(|error| failed(super::place::reason(&error)))? {
+            none if none.is_empty() => Err(failed("it has no certificate in PEM format".to_owned())),
+            certificates => Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate)),
+        }
+    }
+
+    /// Whether the endpoint is set, and has no TLS.
+    fn has_plain_endpoint(&self) -> Result<bool, CredentialsError> {
+        let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+        let Some((name, endpoint)) = names.into_iter().find_map(|name| Some((name, self.get(name)?))) else {
+            return Ok(false);
+        };
+        let is_url = endpoint.parse::<hyper::Uri>().is_ok();
+        match reqwest::Url::parse(endpoint).as_ref().map(reqwest::Url::scheme) {
+            Ok(scheme @ ("http" | "https")) if is_url => Ok(scheme == "http"),
+            _ => {
+                Err(CredentialsError::Variable { name, reason: "expected a URL such as https://HOST:PORT".to_owned() })
+            }
+        }
     }
 
     /// The access key, its secret and perhaps a token, from the file that other tools use.
     fn credentials_in_file(&self) -> Result<(String, String, Option<String>), CredentialsError> {
         let named = self.get("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
         let usual = || Some(PathBuf::from(self.get("HOME")?).join(".aws/credentials")).filter(|path| path.exists());
-        let path = named.or_else(usual).ok_or(CredentialsError::Missing)?;
+        let path = named.or_else(usual).ok_or_else(|| self.leftover().unwrap_or(CredentialsError::Missing))?;
         let profile = self.get("AWS_PROFILE").unwrap_or("default").to_owned();
         let text =
             std::fs::read_to_string(&path).map_err(|source| CredentialsError::File { path: path.clone(), source })?;
@@ -156,6 +234,63 @@ mod tests {
     fn without_credentials_nothing_is_asked_for_them() {
         let error = settings(&[("AWS_ENDPOINT_URL", "http://127.0.0.1:9")]).builder("kv").expect_err("there are none");
         assert!(error.to_string().contains("AWS_ACCESS_KEY_ID"), "{error}");
+    }
+
+    /// No client is built, so no test here can send a request.
+    #[test]
+    fn half_set_credentials_are_an_error_and_never_lead_to_the_metadata_service() {
+        for (set, missing) in [
+            ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
+            ("AWS_SECRET_ACCESS_KEY", "AWS_ACCESS_KEY_ID"),
+            ("AWS_SESSION_TOKEN", "AWS_ACCESS_KEY_ID"),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"),
+            ("AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"),
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_FULL_URI"),
+        ] {
+            for more in [(missing, ""), (missing, " \n"), ("AWS_METADATA_ENDPOINT", "http://127.0.0.1:9")] {
+                let error = settings(&[(set, "x"), more]).builder("kv").expect_err(set).to_string();
+                assert!(error.contains(&format!("{set} is set, but {missing} is")), "{error}");
+            }
+        }
+    }
+
+    /// The conditions are those under which `object_store` does not use its default endpoint.
+    #[test]
+    fn each_combination_of_variables_gives_complete_credentials_or_an_error() {
+        use AmazonS3ConfigKey::*;
+        let names: std::collections::BTreeSet<&str> = SOURCES.iter().flat_map(Source::variables).collect();
+        let mut accepted = 0;
+        for bits in 0..1_u32 << names.len() {
+            let chosen = names.iter().zip(0..).filter(|(_, bit)| bits >> bit & 1 == 1);
+            let variables: Vec<_> = chosen.map(|(name, _)| (*name, "x")).collect();
+            let Ok(builder) = settings(&variables).builder("kv") else { continue };
+            let complete = [
+                &[AccessKeyId, SecretAccessKey][..],
+                &[WebIdentityTokenFile, RoleArn],
+                &[ContainerCredentialsRelativeUri],
+                &[ContainerCredentialsFullUri, ContainerAuthorizationTokenFile],
+                &[MetadataEndpoint],
+            ];
+            let is_given = |keys: &&[_]| keys.iter().all(|key| builder.get_config_value(key).is_some());
+            assert_eq!(complete.into_iter().filter(is_given).count(), 1, "{variables:?}");
+            accepted += 1;
+        }
+        assert!(accepted > 256, "whole keys always count");
+    }
+
+    #[test]
+    fn a_wrong_variable_is_named() {
+        let empty = tempfile::NamedTempFile::new().expect("a file");
+        for (name, value, cause) in [
+            ("AWS_ENDPOINT_URL", "localhost:9000", "expected a URL"),
+            ("AWS_CA_BUNDLE", "/no/such/file", "No such file"),
+            ("AWS_CA_BUNDLE", empty.path().to_str().expect("a plain path"), "no certificate"),
+        ] {
+            let settings = settings(&[("AWS_ACCESS_KEY_ID", "k"), ("AWS_SECRET_ACCESS_KEY", "s"), (name, value)]);
+            let error = settings.builder("kv").expect_err(value).to_string();
+            assert!(error.contains(name) && error.contains(cause), "{error}");
+        }
     }
 
     #[test]

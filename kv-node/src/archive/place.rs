@@ -1,19 +1,24 @@
 //! Where an archive is: a directory, or a bucket of S3 or of a server that speaks its protocol.
 
+#[cfg(feature = "s3")]
+mod bucket;
+mod directory;
+#[cfg(feature = "s3")]
+mod http;
+
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::fmt;
-use std::fs::DirBuilder;
-use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
-use object_store::local::LocalFileSystem;
-use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 use thiserror::Error;
+
+#[cfg(feature = "s3")]
+use self::bucket::Bucket;
+use self::directory::Directory;
+use crate::hex::parse_hash;
 
 /// An address of an archive, as users write it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,12 +30,24 @@ pub(crate) enum Address {
 /// An open archive.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
-    store: Arc<dyn ObjectStore>,
-    /// Before all names.
-    prefix: Path,
-    /// `None` for a bucket.
-    directory: Option<PathBuf>,
+    store: Arc<Store>,
     shown: String,
+}
+
+#[derive(Debug)]
+enum Store {
+    Directory(Directory),
+    #[cfg(feature = "s3")]
+    Bucket(Bucket),
+}
+
+/// For how long a failed request to a bucket is retried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Patience {
+    /// Twice. A node reports the error, lets another node write, and tries again later.
+    Short,
+    /// For minutes. A command that gives up has to begin anew.
+    Long,
 }
 
 /// Why an archive cannot be used.
@@ -48,21 +65,52 @@ pub(crate) enum PlaceError {
     NoS3,
 }
 
-/// The folder for objects that test whether the archive can be written.
-const PROBES: &str = "probes";
 /// Most characters of an error that a server has sent.
 const REASON_CHARACTERS_MAX: usize = 400;
 
-/// An error as one line. Servers send pages of XML; only their message helps.
+/// An error with its causes, as one line.
 pub(super) fn reason(error: &object_store::Error) -> String {
-    let text = error.to_string();
+    describe(error)
+}
+
+fn describe(error: &(dyn Error + 'static)) -> String {
+    let mut text = error.to_string();
+    for cause in causes(error).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    // Servers send pages of XML; only their message helps.
     let between = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once("</")?.0);
     let text = match (between("Code"), between("Message")) {
         (Some(code), Some(message)) => format!("the server says {code}: {message}"),
+        (Some(code), None) => format!("the server says {code}"),
         _ => text,
     };
-    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    line.chars().take(REASON_CHARACTERS_MAX).collect()
+    let mut line: Vec<char> = text.split_whitespace().collect::<Vec<_>>().join(" ").chars().collect();
+    if line.len() > REASON_CHARACTERS_MAX {
+        // The cause is at the end, after a long URL.
+        let half = REASON_CHARACTERS_MAX / 2;
+        line.splice(half - 1..line.len() - half, ['…']);
+    }
+    line.into_iter().collect()
+}
+
+/// An error, its cause, the cause of that, and so on.
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |error| (*error).source())
+}
+
+/// Whether a folder is named after a cluster.
+fn is_cluster(folder: &str) -> bool {
+    parse_hash(folder.as_bytes()).is_some()
+}
+
+/// Whether a path looks like a mistyped URL, such as `s3:/bucket`.
+fn is_mistyped_url(path: &str) -> bool {
+    let path = path.trim_start().to_ascii_lowercase();
+    let is_scheme = |scheme: &str| !scheme.is_empty() && scheme.chars().all(|c| c.is_ascii_alphanumeric());
+    path.starts_with("s3:") || path.starts_with("s3//") || path.split_once(":/").is_some_and(|(it, _)| is_scheme(it))
 }
 
 /// Whether the same request may succeed a moment later.
@@ -76,6 +124,8 @@ impl Address {
         let Some((scheme, rest)) = text.split_once("://") else {
             return if text.is_empty() {
                 Err("expected a directory or s3://BUCKET/PREFIX".into())
+            } else if is_mistyped_url(text) {
+                Err(format!("expected s3://BUCKET/PREFIX; for a directory of this name, write ./{text}"))
             } else {
                 Ok(Address::Directory(text.into()))
             };
@@ -99,25 +149,27 @@ impl Address {
         }
     }
 
-    /// Opens the archive. Nothing is read or written yet, except that a missing directory is
-    /// created if `creates` is set.
-    pub(crate) fn open(&self, creates: bool) -> Result<Place, PlaceError> {
-        let (store, prefix): (Arc<dyn ObjectStore>, _) = match self {
-            Address::Directory(path) => {
-                let failed = |source| PlaceError::Directory { path: path.clone(), source };
-                if creates {
-                    kv_wal::directory::create(path).map_err(failed)?;
-                }
-                std::fs::read_dir(path).map_err(failed)?;
-                (Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true)), "")
-            }
+    /// Opens the archive, for a node if `writes` is set and otherwise for a command that reads it.
+    /// Nothing is read or written yet, except that a node creates a missing directory.
+    pub(crate) fn open(&self, writes: bool) -> Result<Place, PlaceError> {
+        self.open_with(writes, if writes { Patience::Short } else { Patience::Long })
+    }
+
+    /// Opens the archive for a quick test, and creates nothing.
+    pub(crate) fn open_for_test(&self) -> Result<Place, PlaceError> {
+        self.open_with(false, Patience::Short)
+    }
+
+    #[cfg_attr(not(feature = "s3"), expect(unused_variables, reason = "only buckets retry"))]
+    fn open_with(&self, creates: bool, patience: Patience) -> Result<Place, PlaceError> {
+        let store = match self {
+            Address::Directory(path) => Store::Directory(Directory::open(path, creates)?),
             #[cfg(feature = "s3")]
-            Address::Bucket { bucket, prefix } => (Arc::new(super::credentials::open_bucket(bucket)?), prefix),
+            Address::Bucket { bucket, prefix } => Store::Bucket(Bucket::open(bucket, prefix, patience)?),
             #[cfg(not(feature = "s3"))]
             Address::Bucket { .. } => return Err(PlaceError::NoS3),
         };
-        let directory = if let Address::Directory(path) = self { Some(path.clone()) } else { None };
-        Ok(Place { store, prefix: Path::from(prefix), directory, shown: self.to_string() })
+        Ok(Place { store: Arc::new(store), shown: self.to_string() })
     }
 }
 
@@ -131,17 +183,13 @@ impl fmt::Display for Address {
 }
 
 impl Place {
-    fn path(&self, name: &str) -> Path {
-        self.prefix.parts().chain(Path::from(name).parts()).collect()
-    }
-
     /// In a directory, creates this folder for the present user only: what clients have written
     /// will be in it. A bucket has its own rules.
     pub(crate) fn create_private(&self, folder: &str) -> Result<(), PlaceError> {
-        let Some(path) = self.directory.as_ref().map(|directory| directory.join(folder)) else { return Ok(()) };
-        match DirBuilder::new().mode(0o700).create(&path) {
-            Err(source) if source.kind() != ErrorKind::AlreadyExists => Err(PlaceError::Directory { path, source }),
-            _ => Ok(()),
+        match &*self.store {
+            Store::Directory(directory) => Ok(directory.create_private(folder)?),
+            #[cfg(feature = "s3")]
+            Store::Bucket(_) => Ok(()),
         }
     }
 
@@ -150,69 +198,79 @@ impl Place {
         format!("{}/{name}", self.shown.trim_end_matches('/'))
     }
 
-    /// Writes an object that does not exist yet. If it does, it is left as it is: equal names mean
-    /// equal bytes.
+    /// Writes an object that does not exist yet. It is no error if it does: equal names mean equal
+    /// bytes.
     pub(crate) async fn put(&self, name: &str, object: Bytes) -> Result<(), object_store::Error> {
-        let path = self.path(name);
-        let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
-        match self.store.put_opts(&path, object.clone().into(), options).await {
-            // Servers also say so while an earlier request for the object is under way, so look.
-            Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
-                self.store.head(&path).await.map(drop)
-            }
-            // A server without conditional writes: no harm, for the same reason.
-            Err(object_store::Error::NotImplemented { .. }) => self.store.put(&path, object.into()).await.map(drop),
-            written => written.map(drop),
+        match &*self.store {
+            Store::Directory(directory) => directory.put(name, object).await,
+            #[cfg(feature = "s3")]
+            Store::Bucket(bucket) => bucket.put(name, object).await,
         }
     }
 
-    pub(crate) async fn get(&self, name: &str) -> Result<Bytes, object_store::Error> {
-        self.store.get(&self.path(name)).await?.bytes().await
+    /// Writes a small object that belongs to no cluster. Returns its name, which is also its
+    /// content.
+    pub(crate) async fn put_probe(&self) -> Result<String, object_store::Error> {
+        let name = format!("probe-{:016x}", fastrand::u64(..));
+        self.put(&name, Bytes::from(name.clone())).await.map(|()| name)
     }
 
-    /// The names of all objects that begin with these parts.
-    pub(crate) async fn list(&self, parts: &str) -> Result<Vec<String>, object_store::Error> {
-        let under = self.path(parts);
-        self.store.list(Some(&under)).map_ok(|object| self.name(&object.location)).try_collect().await
+    pub(crate) async fn get(&self, name: &str) -> Result<Bytes, object_store::Error> {
+        match &*self.store {
+            Store::Directory(directory) => directory.get(name).await,
+            #[cfg(feature = "s3")]
+            Store::Bucket(bucket) => bucket.get(name).await,
+        }
+    }
+
+    /// The names of all objects below a folder. For the empty name, those of all clusters: foreign
+    /// folders beside them may be huge or unreadable.
+    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<String>, object_store::Error> {
+        if !folder.is_empty() {
+            return self.list_from(folder, None).await;
+        }
+        let mut names = Vec::new();
+        for cluster in self.clusters().await? {
+            names.extend(self.list_from(&cluster, None).await?);
+        }
+        Ok(names)
     }
 
     /// The names of the objects in a folder whose last part sorts after `after`.
     pub(super) async fn list_after(&self, folder: &str, after: &str) -> Result<Vec<String>, object_store::Error> {
-        let (under, offset) = (self.path(folder), self.path(&format!("{folder}/{after}")));
-        let objects = self.store.list_with_offset(Some(&under), &offset);
-        objects.map_ok(|object| self.name(&object.location)).try_collect().await
+        self.list_from(folder, Some(after)).await
+    }
+
+    async fn list_from(&self, folder: &str, after: Option<&str>) -> Result<Vec<String>, object_store::Error> {
+        match &*self.store {
+            Store::Directory(directory) => directory.list(folder, after).await,
+            #[cfg(feature = "s3")]
+            Store::Bucket(bucket) => bucket.list(folder, after).await,
+        }
+    }
+
+    /// The folders of the clusters that have written here.
+    pub(crate) async fn clusters(&self) -> Result<Vec<String>, object_store::Error> {
+        Ok(self.children("").await?.into_iter().filter(|name| is_cluster(name)).collect())
     }
 
     /// What is directly in a folder, without the folder's name.
     pub(super) async fn children(&self, folder: &str) -> Result<BTreeSet<String>, object_store::Error> {
-        let under = self.path(folder);
-        let listed = self.store.list_with_delimiter(Some(&under)).await?;
-        let paths = listed.common_prefixes.iter().chain(listed.objects.iter().map(|object| &object.location));
-        Ok(paths.filter_map(|path| Some(path.prefix_match(&under)?.next()?.as_ref().to_owned())).collect())
+        let children = match &*self.store {
+            Store::Directory(directory) => directory.children(folder).await?,
+            #[cfg(feature = "s3")]
+            Store::Bucket(bucket) => bucket.children(folder).await?,
+        };
+        Ok(children.into_iter().collect())
     }
 
-    fn name(&self, path: &Path) -> String {
-        path.as_ref()[self.prefix.as_ref().len()..].trim_start_matches('/').to_owned()
-    }
-
-    /// Writes a small object that belongs to no cluster, and returns its name.
-    pub(crate) async fn put_probe(&self) -> Result<String, object_store::Error> {
-        let name = format!("{PROBES}/{:016x}", fastrand::u64(..));
-        self.put(&name, Bytes::from(name.clone())).await.map(|()| name)
-    }
-
-    /// Removes objects, if they are there. Servers take many names at a time.
+    /// Removes objects, if they are there.
     pub(crate) async fn delete(&self, names: &[String]) -> Result<(), object_store::Error> {
-        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
-        let mut removed = self.store.delete_stream(stream::iter(paths).boxed());
-        while let Some(removed) = removed.next().await {
-            if let Err(error) = removed
-                && !matches!(error, object_store::Error::NotFound { .. })
-            {
-                return Err(error);
-            }
+        match &*self.store {
+            Store::Directory(directory) => directory.delete(names).await,
+            #[cfg(feature = "s3")]
+            Store::Bucket(bucket) => bucket.delete(names).await,
         }
-        Ok(())
     }
 }
 
@@ -226,6 +284,8 @@ mod tests {
         for (text, expected) in [
             ("/backup/kv", Address::Directory("/backup/kv".into())),
             ("archive", Address::Directory("archive".into())),
+            ("./s3:/kv", Address::Directory("./s3:/kv".into())),
+            ("/mnt/c:/kv", Address::Directory("/mnt/c:/kv".into())),
             ("FILE:///backup", Address::Directory("/backup".into())),
             ("s3://kv", bucket("kv", "")),
             ("S3://kv.example/a/b/", bucket("kv.example", "a/b")),
@@ -235,6 +295,9 @@ mod tests {
         for text in ["", "s3://", "s3:///a", "s3://b?x=1", "s3://key:secret@b/a", "gs://b/a", "file://host/a"] {
             assert!(Address::parse(text).is_err(), "{text}");
         }
+        for text in ["s3:/kv", "S3:kv/a", "s3//kv", "s3:\\\\kv", " s3:/kv", "file:/kv", "host:/backup"] {
+            assert!(Address::parse(text).is_err_and(|error| error.contains("s3://BUCKET")), "{text}");
+        }
     }
 
     #[test]
@@ -243,7 +306,8 @@ mod tests {
         let xml = "404: <?xml?>\n<Error><Code>NoSuchBucket</Code><Message>It does\nnot exist</Message></Error>";
         assert_eq!(reason(&error(xml)), "the server says NoSuchBucket: It does not exist");
         assert_eq!(reason(&error("no\n  answer")), "Generic S3 error: no answer");
-        assert_eq!(reason(&error(&"é".repeat(1000))).chars().count(), REASON_CHARACTERS_MAX);
+        let long = reason(&error(&format!("{}: refused", "é".repeat(1000))));
+        assert_eq!((long.chars().count(), long.ends_with(": refused")), (REASON_CHARACTERS_MAX, true));
     }
 
     #[tokio::test]
@@ -261,5 +325,21 @@ mod tests {
             place.delete(&["a/b/1".to_owned(), "a/c".to_owned()]).await.expect("removed, or nothing to do");
         }
         assert!(place.get("a/b/1").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn foreign_files_are_passed_over_and_a_removed_folder_comes_back_private() {
+        use std::os::unix::ffi::OsStrExt;
+        use std::os::unix::fs::{PermissionsExt, symlink};
+
+        let (dir, cluster) = (tempfile::tempdir().expect("a directory"), "07".repeat(32));
+        let place = Address::Directory(dir.path().into()).open(true).expect("opened");
+        let (name, folder) = (format!("{cluster}/1/entries/a"), dir.path().join(&cluster));
+        place.put(&name, Bytes::new()).await.expect("written");
+        assert_eq!(folder.metadata().expect("it is there").permissions().mode() & 0o777, 0o700);
+        std::fs::write(folder.join(std::ffi::OsStr::from_bytes(b"latin-\xe9")), "").expect("written");
+        std::fs::write(dir.path().join("line\nbreak"), "").expect("written");
+        symlink(dir.path(), dir.path().join("cycle")).expect("linked");
+        assert_eq!(place.list("").await.expect("listed"), [name]);
     }
 }

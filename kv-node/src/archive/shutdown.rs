@@ -79,8 +79,10 @@ impl Archiving {
         let survey = Survey::take(&place, cluster).await?;
         // From the end of what can be restored: that also fills a gap, if the log still can.
         let mut last = survey.restorable().ok_or(WriteError::NoCopy)?;
+        // A position comes from a writer that has compared the history. That saves a download.
+        let is_known = self.archive.progress.lock().archived.is_restorable;
         let is_ahead = last.index > self.replica.summary().applied;
-        if !is_ahead && differs(&place, &self.replica, &survey, last).await? {
+        if !is_known && !is_ahead && differs(&place, &self.replica, &survey, last).await? {
             return Err(WriteError::OtherHistory);
         }
         while let Some(next) = self.upload_after(&place, &survey, last).await? {

@@ -2,8 +2,10 @@
 //! finding.
 //!
 //! It takes the settings of `kv-node serve`. It changes nothing: the file that it writes to test
-//! the disk has no name while it is used. It connects only to addresses that the user gave.
+//! the disk has no name while it is used, and the object that tests the archive is deleted again.
+//! It connects only to addresses that the user gave.
 
+mod archive;
 mod certificates;
 mod cluster;
 mod disk;
@@ -25,6 +27,9 @@ use super::{print_error, print_line};
 
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
+    // Before `settings`, which takes the values away.
+    #[command(flatten)]
+    archive: archive::Options,
     #[command(flatten)]
     settings: ServeArgs,
     /// Client addresses of running nodes, to compare clocks and versions with
@@ -132,6 +137,9 @@ async fn examine(args: &DoctorArgs) -> Vec<Finding> {
     findings.extend(network::ports(settings, running).await);
     findings.extend(certificates::check(settings, args.tls.authority()));
     findings.extend(network::peers(settings).await);
+    if let Some(options) = args.archive.0.options() {
+        findings.push(archive::check(&options).await);
+    }
     let access = Access::new(args.tls.clone(), settings.password_file.clone());
     let own = running.and_then(|_| settings.listen.local());
     findings.extend(cluster::check(own.iter().chain(&args.addr), &access));
