@@ -26,6 +26,10 @@ use crate::submit::LEVEL_OF_WHOLE_UNITS;
 /// A task may make the state so much larger. What it has written cannot be replicated then, and it
 /// must not take all memory before it ends.
 const GROWTH_BYTES_MAX: u64 = 4 * OP_BYTES_MAX as u64;
+/// A task may hold so much in replies, and in notes of the keys that it has used.
+const HELD_BYTES_MAX: usize = 512 << 20;
+/// About what the notes of a key take, beside its name.
+const KEY_NOTE_BYTES: usize = 200;
 
 /// The state while tasks run on it.
 pub(super) struct Attempt {
@@ -42,6 +46,23 @@ pub(super) struct Attempt {
     ops_count: usize,
     /// Memory of the state when the present task began.
     memory_bytes: u64,
+    /// What the present task holds beside the state.
+    held_bytes: usize,
+}
+
+/// A moment of an [`Attempt`] to go back to.
+pub(super) struct Savepoint {
+    state: Store,
+    held_bytes: usize,
+}
+
+/// What a task has too much of.
+#[derive(Clone, Copy)]
+pub(super) enum Excess {
+    /// More than can be replicated.
+    Written,
+    /// Replies and keys.
+    Held,
 }
 
 /// The tasks that have used a key.
@@ -90,12 +111,13 @@ impl Attempt {
             tasks: Vec::new(),
             ops_count: 0,
             memory_bytes: 0,
+            held_bytes: 0,
         }
     }
 
     /// Everything that follows belongs to a new task.
     pub(super) fn begin_task(&mut self) {
-        self.memory_bytes = self.state.memory_bytes();
+        (self.memory_bytes, self.held_bytes) = (self.state.memory_bytes(), 0);
         self.tasks.push(Trace {
             link: self.tasks.len(),
             conditions: BTreeMap::new(),
@@ -122,9 +144,18 @@ impl Attempt {
         self.tasks.last().map_or(0, |task| task.changes_count)
     }
 
-    /// Whether the task has written more than can be replicated.
-    pub(super) fn is_too_large(&self) -> bool {
-        self.state.memory_bytes() > self.memory_bytes + GROWTH_BYTES_MAX
+    /// The task keeps a reply of this size until its round ends.
+    pub(super) fn hold(&mut self, bytes: usize) {
+        self.held_bytes += bytes;
+    }
+
+    /// The limit of memory that the task has exceeded, if any.
+    pub(super) fn excess(&self) -> Option<Excess> {
+        if self.state.memory_bytes() > self.memory_bytes + GROWTH_BYTES_MAX {
+            Some(Excess::Written)
+        } else {
+            (self.held_bytes > HELD_BYTES_MAX).then_some(Excess::Held)
+        }
     }
 
     /// The memory limit of the cluster.
@@ -148,15 +179,14 @@ impl Attempt {
         is_possible
     }
 
-    /// A copy of the present state, for [`go_back_to`](Attempt::go_back_to).
-    pub(super) fn fork(&self) -> Store {
-        self.state.fork()
+    pub(super) fn savepoint(&self) -> Savepoint {
+        Savepoint { state: self.state.fork(), held_bytes: self.held_bytes }
     }
 
-    /// Takes back the writes since this copy, but not what was noted of them: the attempt can go on
+    /// Takes back the writes since a savepoint, but not what was noted of them: the attempt can go on
     /// running tasks, and must not become groups.
-    pub(super) fn go_back_to(&mut self, state: Store) {
-        self.state = state;
+    pub(super) fn go_back_to(&mut self, savepoint: Savepoint) {
+        (self.state, self.held_bytes) = (savepoint.state, savepoint.held_bytes);
     }
 
     /// The present state.
@@ -192,7 +222,10 @@ impl Attempt {
     }
 
     fn users(&mut self, key: &Bytes) -> &mut Users {
-        self.keys.entry(key.clone()).or_default()
+        self.keys.entry(key.clone()).or_insert_with(|| {
+            self.held_bytes += key.len() + KEY_NOTE_BYTES;
+            Users::default()
+        })
     }
 
     /// The task uses keys that it does not name.

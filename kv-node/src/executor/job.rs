@@ -7,7 +7,7 @@ use futures::FutureExt;
 use kv_store::{Condition, Deadline, Op, Outcome, PutManyCondition};
 
 use super::Job;
-use super::attempt::Attempt;
+use super::attempt::{Attempt, Excess};
 use super::unit::Unit;
 use crate::client::Client;
 use crate::command::{self, Action, CommandError, CountedView, Item, KeyUse, Work, errors};
@@ -16,9 +16,6 @@ use crate::node::Node;
 use crate::resp::Frame;
 use crate::script::{Call, Engine, Host};
 use crate::users::Users;
-
-const TOO_LARGE: &str = "ERR Script killed: it has written more than one change may have; nothing was written";
-const TRANSACTION_TOO_LARGE: &str = "ERR it has written more than one change may have";
 
 /// What jobs share while the thread lives.
 pub(super) struct Runner {
@@ -65,18 +62,25 @@ impl Runner {
         let mut unit = Unit::begin(attempt, work.is_transaction);
         let mut replies = Vec::with_capacity(work.items.len());
         for item in &work.items {
-            replies.push(match item {
-                Item::Reply(reply) => Frame::Encoded(reply.clone()),
-                Item::Request(request) => match command::script_of(request) {
-                    Some(script) => self.run_script(client, &mut unit, request, &script)?,
-                    None => match call(client, unit.attempt, request) {
-                        Ok(reply) => reply.unwrap_or_else(command::not_allowed),
-                        Err(Limit(error)) => unit.meet_limit(error)?,
-                    },
+            let request = match item {
+                Item::Reply(reply) => {
+                    replies.push(Frame::Encoded(reply.clone()));
+                    continue;
+                }
+                Item::Request(request) => request,
+            };
+            let reply = match command::script_of(request) {
+                Some(script) => self.run_script(client, &mut unit, request, &script)?,
+                None => match call(client, unit.attempt, request) {
+                    Ok(reply) => reply.unwrap_or_else(command::not_allowed),
+                    Err(Limit(error)) => unit.meet_limit(error)?,
                 },
-            });
-            if unit.attempt.is_too_large() {
-                return Err(Frame::error(TRANSACTION_TOO_LARGE));
+            };
+            unit.attempt.hold(reply.size_bytes());
+            match unit.attempt.excess() {
+                None => replies.push(reply),
+                Some(Excess::Written) => return Err(Frame::error("ERR it has written more than one change may have")),
+                Some(Excess::Held) => return Err(Frame::error("ERR its keys and replies take too much memory")),
             }
         }
         unit.end().map(|()| replies)
@@ -124,7 +128,13 @@ impl Host for ScriptHost<'_, '_> {
                 "ERR Script killed: it has met a limit"
             })?,
         };
-        if self.unit.attempt.is_too_large() { Err(TOO_LARGE) } else { Ok(reply) }
+        match self.unit.attempt.excess() {
+            None => Ok(reply),
+            Some(Excess::Written) => {
+                Err("ERR Script killed: it has written more than one change may have; nothing was written")
+            }
+            Some(Excess::Held) => Err("ERR Script killed: it has used too many keys; nothing was written"),
+        }
     }
 
     fn may_call(&self, request: &[Bytes]) -> bool {

@@ -143,7 +143,7 @@ impl Rounds {
             attempt.begin_task();
             let mut answers = Vec::with_capacity(waiting.task.jobs.len());
             for job in &mut waiting.task.jobs {
-                let before = goes_on.then(|| attempt.fork());
+                let before = goes_on.then(|| attempt.savepoint());
                 match self.runner.run(node, users, attempt, job) {
                     Ok(reply) => answers.push(reply),
                     Err(Discarded(reply)) => {

@@ -155,6 +155,20 @@ impl Frame {
         }
     }
 
+    /// About how much memory it takes.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let content = match self {
+            Frame::Integer(_) | Frame::Null | Frame::NullArray | Frame::Boolean(_) => 0,
+            Frame::Simple(text) | Frame::Error(text) | Frame::Double(text) | Frame::BigNumber(text) => text.len(),
+            Frame::Bulk(bytes) | Frame::Encoded(bytes) | Frame::Verbatim { text: bytes, .. } => bytes.len(),
+            Frame::Array(items) | Frame::Set(items) | Frame::Push(items) | Frame::Several(items) => {
+                items.iter().map(Frame::size_bytes).sum()
+            }
+            Frame::Map(pairs) => pairs.iter().map(|(key, value)| key.size_bytes() + value.size_bytes()).sum(),
+        };
+        size_of::<Frame>() + content
+    }
+
     /// The encoded frame.
     pub(crate) fn to_bytes(&self, protocol: Protocol) -> Bytes {
         let mut out = BytesMut::new();

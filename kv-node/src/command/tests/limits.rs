@@ -221,3 +221,13 @@ fn discarded_scripts_do_not_each_repeat_those_before_them() {
     assert_eq!(replies.matches(OOM).count(), 50);
     assert!(replies.contains("keyspace_hits:3\r\n"), "{replies}");
 }
+
+#[test]
+fn the_replies_of_a_unit_are_limited_together() {
+    let backend = node(Store::LEVEL_MAX);
+    talk_to(Arc::clone(&backend), b"SETRANGE large 16000000 x\r\n");
+    let commands = [&["DEL todo"][..], &["GET large"; 40]].concat();
+    let reply = send(&backend, Way::MultiWithDbSize, &commands);
+    assert!(reply.starts_with(&format!("{ABORTED}ERR its keys and replies")), "{reply:.100}");
+    assert_eq!(state(&backend), UNCHANGED);
+}
