@@ -13,7 +13,7 @@
 //! | 2 | between the two | any time | |
 //! | 3 | the middle one | between the two known | any time |
 //!
-//! Earlier results and those of the peers hold the true time too, and narrow these bounds.
+//! Earlier results and those of other voters hold the true time too, and narrow these bounds.
 //!
 //! All times are in microseconds. `now` is of the monotonic clock.
 
@@ -152,7 +152,9 @@ impl Clocks {
 
     fn of_majority(&self, me: Member, own: Bounds, configuration: &Configuration) -> Bounds {
         let now = own.at;
-        if configuration.voters().is_empty() {
+        // A node that catches up passes through old configurations, such as the single voter that a
+        // restored cluster began with. It learns the time from the voters.
+        if !configuration.is_voter(me) {
             return Bounds { at: now, ..Bounds::UNKNOWN };
         }
         let clock_of = |member: Member| match self.heard.get(&member) {
@@ -284,6 +286,14 @@ mod tests {
         let mut node = Node::of(3, HOUR);
         node.clocks.hear(member(2), node.reading(0, 0), node.reading(0, 0));
         assert_eq!((node.after(0), node.clocks.ahead_ms()), (Some((0, 0)), HOUR));
+    }
+
+    #[test]
+    fn a_node_that_does_not_vote_takes_no_clock_for_the_majority() {
+        let mut node = Node::of(1, 0);
+        node.configuration = Configuration::new(vec![member(2)]).with_learner(member(1));
+        node.hear(2, HOUR, 0);
+        assert_eq!((node.after(0), node.clocks.known().is_bounded()), (None, false));
     }
 
     #[test]

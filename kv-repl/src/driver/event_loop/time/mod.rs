@@ -193,13 +193,13 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if !reading.bounds.is_bounded() && extended.iter().any(Option::is_some) {
             return Err(NotProposed::TimeUnknown);
         }
-        let slew = self.time.stamps.missing(needed);
+        let slew = self.time.stamps.missing(self.raft.term(), needed);
         let first = slew.map(Slew::proposal);
         let commands = entries
             .zip(&extended)
             .map(|((kind, [header, command]), extended)| (kind, [header, extended.as_deref().unwrap_or(command)]));
         let last = self.raft.propose_parts(now, stamp_ms, first.iter().map(parts_of).chain(commands))?;
-        self.time.stamps.slew.add(slew.unwrap_or_default(), stamp_ms);
+        slew.into_iter().for_each(|slew| self.time.stamps.note_appended(last.term, slew, stamp_ms));
         Ok(last)
     }
 
@@ -226,7 +226,11 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let asked = if planted::is(Mistake::DelayedClockCountsAsCurrent) { now } else { asked };
         let measured = |earliest, latest| Bounds::measured(asked, now, earliest, latest);
         let clock = measured(reply.wall_clock_us, reply.wall_clock_us.saturating_add(1));
-        self.time.clocks.hear(from, clock, measured(reply.earliest_us, reply.latest_us));
+        let time = match self.raft.configuration().is_voter(from) {
+            true => measured(reply.earliest_us, reply.latest_us),
+            false => Bounds { at: now, ..Bounds::UNKNOWN },
+        };
+        self.time.clocks.hear(from, clock, time);
         self.time.bounds = None;
     }
 

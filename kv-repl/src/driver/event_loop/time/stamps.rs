@@ -13,6 +13,7 @@
 use super::bounds::Bounds;
 use crate::driver::state::slew::Slew;
 use crate::planted::{self, Mistake};
+use crate::types::Term;
 
 /// A time that may be behind by no more counts as right: clocks cannot be compared much better.
 const LAG_IGNORED: u64 = 2000;
@@ -64,8 +65,10 @@ pub(super) struct Stamps {
     stamped_ms: u64,
     /// Whether new stamps in the log are earlier readings.
     was_stamping: bool,
-    /// What the state and the log require.
+    /// What the state and the log require, or have required before entries were replaced.
     pub(super) slew: Slew,
+    /// What this node has appended as the leader of a term. Only that is certainly in its log.
+    appended: (Term, Slew),
 }
 
 impl Stamps {
@@ -100,9 +103,20 @@ impl Stamps {
     }
 
     /// What has to be appended before entries that rely on `needed`, unless the log has it.
-    pub(super) fn missing(&self, needed: Slew) -> Option<Slew> {
+    pub(super) fn missing(&self, term: Term, needed: Slew) -> Option<Slew> {
         let [until_ms, lag_ms] = [needed.until_ms, needed.lag_ms].map(|ms| ms.saturating_add(SLEW_SPARE_MS));
-        (!self.slew.covers(needed)).then_some(Slew { until_ms, lag_ms })
+        (!self.appended_in(term).covers(needed)).then_some(Slew { until_ms, lag_ms })
+    }
+
+    /// This node has appended a slew with this stamp, as the leader of `term`.
+    pub(super) fn note_appended(&mut self, term: Term, slew: Slew, stamp_ms: u64) {
+        self.appended = (term, self.appended_in(term));
+        self.appended.1.add(slew, stamp_ms);
+        self.slew.add(slew, stamp_ms);
+    }
+
+    fn appended_in(&self, term: Term) -> Slew {
+        if self.appended.0 == term { self.appended.1 } else { Slew::default() }
     }
 }
 
@@ -147,14 +161,15 @@ mod tests {
 
     #[test]
     fn a_ttl_is_extended_by_the_lag_but_at_most_doubled() {
-        let (mut stamps, mut needed) = (Stamps::default(), Slew::default());
+        let (mut stamps, mut needed, term) = (Stamps::default(), Slew::default(), Term::new(1));
         let reading = read(&mut stamps, 0, (0, 1500), 1000, true);
         assert_eq!([0, 500, 9000].map(|ttl_ms| reading.extend(ttl_ms, &mut needed)), [0, 1000, 9500]);
-        assert_eq!(stamps.missing(needed), None, "these last whatever the time does");
+        assert_eq!(stamps.missing(term, needed), None, "these last whatever the time does");
         assert_eq!(reading.extend(200, &mut needed), 400);
         assert_eq!(needed, Slew { until_ms: 1400, lag_ms: 500 });
-        stamps.slew = stamps.missing(needed).unwrap();
-        assert_eq!(stamps.missing(needed), None);
+        stamps.note_appended(term, stamps.missing(term, needed).unwrap(), 1000);
+        assert_eq!(stamps.missing(term, needed), None);
+        assert!(stamps.missing(Term::new(3), needed).is_some(), "another leader may have replaced that entry");
         assert_eq!(read(&mut stamps, 0, (999, 1002), 1000, true).extend(200, &mut needed), 200);
     }
 }
