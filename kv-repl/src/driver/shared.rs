@@ -59,6 +59,8 @@ pub(crate) struct Shared<S: StateMachine> {
     marks: Mutex<VecDeque<Mark<S>>>,
     /// Whether the state differs from the majority's.
     pub(crate) is_diverged: AtomicBool,
+    /// Whether this node was restored, and its new cluster is not complete.
+    pub(crate) is_forming: AtomicBool,
     /// Whether this node has founded its cluster since it was started.
     pub(crate) has_founded: AtomicBool,
     /// Whether this node was removed from the cluster, as far as it knows.
@@ -234,6 +236,7 @@ impl<S: StateMachine> Shared<S> {
             is_awaited: AtomicBool::new(false),
             marks: Mutex::new(VecDeque::new()),
             is_diverged: AtomicBool::new(false),
+            is_forming: AtomicBool::new(false),
             has_founded: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),

@@ -1,6 +1,7 @@
 //! Handles the events from this node's threads, its handle and its peers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tracing::{debug, info, warn};
@@ -232,6 +233,11 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             debug!(%from, "ignored forwarded commands: this node is not the leader of their term");
         } else if let Some(proposal) = forward.proposals.iter().find(|proposal| !kind::is_forwarded(proposal.kind)) {
             warn!(%from, kind = ?proposal.kind, "ignored a forwarded entry of a kind that clients cannot request");
+        } else if self.shared.is_forming.load(Ordering::Acquire)
+            && forward.proposals.iter().any(|proposal| proposal.kind == kind::COMMAND)
+        {
+            // A peer that began with an empty directory does not know that.
+            debug!(%from, "ignored forwarded commands: the restored cluster is not complete");
         } else {
             match self.propose_stamped(now, forward.proposals.iter().map(parts_of)) {
                 Ok(last) => self.raft.hurry(from, last.index),

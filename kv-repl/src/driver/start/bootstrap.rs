@@ -105,6 +105,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         }
         let awaits = note.awaits.unwrap_or_default();
         self.context.gate.set_phase(Phase::Forming);
+        self.shared.is_forming.store(true, Ordering::Release);
         let forming = Forming {
             me: self.config.id,
             awaits: self.config.peers.iter().filter(|(id, _)| awaits.contains(id)).cloned().collect(),
@@ -238,6 +239,7 @@ impl<S: StateMachine> Forming<S> {
             return self.core.tell(NodeEvent::Failed(format!("the note of the restore cannot be removed: {error}")));
         }
         info!("the restored cluster is complete");
+        self.shared.is_forming.store(false, Ordering::Release);
         self.context.gate.set_phase(Phase::Complete);
     }
 

@@ -223,6 +223,21 @@ async fn a_cluster_forms_after_a_crash_at_each_step() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_confirms_no_write_before_the_cluster_is_complete() {
+    let ((_dir, backup), site) = (backup_of_one().await, Site::new());
+    site.restore(&[1, 3], &backup);
+    // Node 3 has answered, and is away now.
+    let text = fs::read_to_string(note(&site.home(1))).expect("readable");
+    fs::write(note(&site.home(1)), format!("{text}awaits 2 3\n")).expect("writable");
+    let mut config = site.config(2, &ALL);
+    config.write_timeout = std::time::Duration::from_secs(2);
+    let early = [site.open(1).await, site.open_with(config).await];
+    eventually("node 2 votes", || (early[1].status().configuration.voters().len() == 2).then_some(())).await;
+    assert!(early[1].put(b"early", b"").await.is_err());
+    stop(early).await;
+}
+
 /// The node was started alone, or by a release that does not know the note.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_served_never_gives_up_its_state() {
