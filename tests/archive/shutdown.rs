@@ -1,7 +1,8 @@
 //! A clean shutdown uploads the last confirmed writes.
 
+use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::thread;
+use std::{fs, thread};
 
 use redis::{Commands, InfoDict};
 use rustix::process::{Pid, Signal, kill_process};
@@ -102,4 +103,33 @@ fn an_archive_that_hangs_does_not_keep_a_node_from_stopping() {
     cluster.stop(1);
     let log = cluster.log(1);
     assert!(log.contains("the archive may lack the last writes") && log.contains("time allowed"), "{log}");
+}
+
+/// The archive has more entries than the older copy, but not its last write.
+#[test]
+fn a_node_that_was_set_back_does_not_claim_that_its_writes_are_archived() {
+    let place = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
+    let [archive, away, older] = ["archive", "away", "older"].map(|name| place.path().join(name));
+    let mut cluster = start_one(&[&format!("--archive={}", archive.display()), NEVER], &[]);
+    cluster.stop(1);
+    assert!(Command::new("cp").arg("-a").arg(cluster.dir(1)).arg(&older).status().expect("cp runs").success());
+    cluster.run(1);
+    let mut client = cluster.client(1);
+    (0..50).for_each(|count| client.set::<_, _, ()>("count", count).expect("confirmed"));
+    cluster.stop(1);
+
+    fs::remove_dir_all(cluster.dir(1)).expect("removed");
+    fs::rename(older, cluster.dir(1)).expect("renamed");
+    fs::rename(&archive, &away).expect("renamed");
+    fs::write(&archive, "").expect("written");
+    cluster.run(1);
+    let () = cluster.client(1).set("count", 777).expect("confirmed");
+    status_when(&cluster, 1, "a failed upload", |status| status["problem"].is_string());
+    fs::remove_file(&archive).expect("removed");
+    fs::rename(&away, &archive).expect("renamed");
+    cluster.stop(1);
+    // The writer may have begun another history in time.
+    let shown = super::command(&["backup", "inspect"], &[]).arg(&archive).output().expect("kv-node runs");
+    let has_another = String::from_utf8_lossy(&shown.stdout).matches("history  ").count() == 2;
+    assert!(has_another || cluster.log(1).contains("may lack the last writes"), "{}", cluster.log(1));
 }

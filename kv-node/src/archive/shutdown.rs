@@ -81,14 +81,23 @@ impl Archiving {
         let mut last = survey.restorable().ok_or(WriteError::NoCopy)?;
         // A position comes from a writer that has compared the history. That saves a download.
         let is_known = self.archive.progress.lock().archived.is_restorable;
-        let is_ahead = last.index > self.replica.summary().applied;
-        if !is_known && !is_ahead && differs(&place, &self.replica, &survey, last).await? {
+        if !is_known && self.has_other_history(&place, &survey, last).await? {
             return Err(WriteError::OtherHistory);
         }
         while let Some(next) = self.upload_after(&place, &survey, last).await? {
             last = next;
         }
         if last.index >= confirmed { Ok(last.index) } else { Err(WriteError::SlowDisk) }
+    }
+
+    /// Whether the archive, which ends with `last`, has other entries than this node.
+    async fn has_other_history(&self, place: &Place, survey: &Survey, last: EntryId) -> Result<bool, WriteError> {
+        let (clock_ms, applied) = self.replica.local(|store, applied| (store.clock_ms(), applied));
+        if last.index <= applied {
+            return differs(place, &self.replica, survey, last).await;
+        }
+        // Stamps never go back: a node that only lags has no later one than the archive.
+        Ok(survey.tail.spans().last().is_some_and(|span| clock_ms > span.to.clock_ms))
     }
 
     /// Uploads one piece, and returns its last entry; `None` at the end of the log.
