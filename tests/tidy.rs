@@ -107,8 +107,9 @@ fn no_function_is_too_long() {
 
 /// The files and folders of kv-repl's driver, each with those that it may import. A row names only
 /// rows above it, so that there are no circles. To read the driver, read it in this order.
-const DRIVER: [(&str, &[&str]); 24] = [
-    ("traits", &[]),
+const DRIVER: [(&str, &[&str]); 26] = [
+    ("audit", &[]),
+    ("traits", &["audit"]),
     ("obstacle", &[]),
     ("lease", &[]),
     ("reads", &[]),
@@ -128,7 +129,11 @@ const DRIVER: [(&str, &[&str]); 24] = [
         "shared",
         &["changes", "lease", "observer", "obstacle", "readiness", "reads", "state", "stats", "status", "traits"],
     ),
-    ("checkpoint", &["error", "events", "host", "machines", "shared", "state", "stats", "threads", "traits"]),
+    ("auditor", &["audit", "events", "shared", "threads", "traits"]),
+    (
+        "checkpoint",
+        &["audit", "auditor", "error", "events", "host", "machines", "shared", "state", "stats", "threads", "traits"],
+    ),
     ("workers", &["checkpoint", "events", "shared", "state", "threads", "traits"]),
     ("peers", &["config", "events", "obstacle", "shared", "state", "status", "threads", "traits"]),
     (
@@ -153,6 +158,8 @@ const DRIVER: [(&str, &[&str]); 24] = [
     (
         "handle",
         &[
+            "audit",
+            "auditor",
             "changes",
             "config",
             "error",
@@ -173,6 +180,7 @@ const DRIVER: [(&str, &[&str]); 24] = [
     (
         "start",
         &[
+            "auditor",
             "checkpoint",
             "config",
             "error",

@@ -113,6 +113,7 @@ tests:
       - { series: 'kv_archive_problem{job="kv", instance="a"}', values: 0x10 1x50 }
       - { series: 'kv_entries_repaired_total{job="kv", instance="a"}', values: 0x10 3x50 }
       - { series: 'kv_scrub_flaws_total{job="kv", instance="a"}', values: 0x10 1x50 }
+      - { series: 'kv_memory_corruptions_total{job="kv", instance="a"}', values: 0x10 1x50 }
     promql_expr_test:
       - { expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 4m, exp_samples: [] }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -128,6 +129,7 @@ tests:
           - { labels: '{alertname="KvFollowerBehind"}', value: 1 }
           - { labels: '{alertname="KvLogRepaired"}', value: 1 }
           - { labels: '{alertname="KvManyElections"}', value: 1 }
+          - { labels: '{alertname="KvMemoryCorrupt"}', value: 1 }
           - { labels: '{alertname="KvRequestsRefused"}', value: 1 }
           - { labels: '{alertname="KvSlowDisk"}', value: 1 }
           - { labels: '{alertname="KvStateDiffers"}', value: 1 }

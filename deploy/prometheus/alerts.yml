@@ -140,6 +140,14 @@ groups:
           summary: "{{ $labels.instance }} had lost entries of its log, and fetched them from other nodes"
           description: No data is lost. Check the disk.
 
+      - alert: KvMemoryCorrupt
+        expr: increase(kv_memory_corruptions_total[1h]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} found its data in memory corrupt, and loaded it from its disk again"
+          description: Clients may have read a wrong value. Test the memory of the machine, or move the node.
+
       - alert: KvDiskDamaged
         expr: increase(kv_scrub_flaws_total[1h]) > 0
         labels:

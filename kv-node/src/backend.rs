@@ -10,9 +10,9 @@ use futures::future::BoxFuture;
 use kv_repl::types::Levels;
 use kv_repl::{
     CallError, Consistency, LevelError, Mark, MembershipError, NodeId, Obstacle, ReadError, Replica, ReplicaStatus,
-    ReplicatedStore, Role, Stats, TransferError, Watch, WriteError,
+    ReplicatedStore, Role, StateCorruption, Stats, TransferError, Watch, WriteError,
 };
-use kv_store::{Backup, Index, Outcome, ReadView, Store};
+use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
 
 /// A replicated store. [`Replica<Store>`](Replica) implements it; [`Node`](crate::Node) runs on it.
 pub trait Backend: Send + Sync + 'static {
@@ -161,6 +161,11 @@ pub trait Backend: Send + Sync + 'static {
     fn transfer_leadership(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, TransferError>> {
         let _ = to;
         Box::pin(std::future::ready(Err(TransferError::Stopped)))
+    }
+
+    /// Tells the node that its state in memory is corrupt, so that it stops serving it.
+    fn report_corruption(&self, found: Corruption) {
+        let _ = found;
     }
 
     /// Whether the disk is full, and its last room is kept for commands that remove data. The same
@@ -345,6 +350,10 @@ impl Backend for Replica<Store> {
                 None => self.transfer_to_successor().await,
             }
         })
+    }
+
+    fn report_corruption(&self, found: Corruption) {
+        Replica::report_corruption(self, &StateCorruption::new(found));
     }
 
     fn is_short_of_disk(&self) -> bool {

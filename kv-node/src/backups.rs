@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError, TryLockError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use kv_store::Backup;
+use kv_store::{Backup, Corruption};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
@@ -43,16 +43,17 @@ impl OpenBackup {
     }
 
     /// The next piece, which is empty after the last one; `None` if no backup is open. May take
-    /// milliseconds.
-    pub(crate) fn next_piece(&self) -> Option<Bytes> {
+    /// milliseconds. An error ends the backup.
+    pub(crate) fn next_piece(&self) -> Option<Result<Bytes, Corruption>> {
         let mut open = self.source.lock().unwrap_or_else(PoisonError::into_inner);
         let source = open.as_mut()?;
         let piece = source.next_piece();
         source.last_used = Instant::now();
-        if piece.is_empty() {
+        let corruption = source.backup.corruption();
+        if piece.is_empty() || corruption.is_some() {
             *open = None;
         }
-        Some(piece)
+        Some(corruption.map_or(Ok(piece), Err))
     }
 
     /// Ends the backup if it was not used for this time. Returns whether it is still open.
@@ -111,7 +112,8 @@ mod tests {
         assert!(open.next_piece().is_none());
         assert!(open.begin(state(), Arc::clone(&permits)));
         assert!(!Arc::new(OpenBackup::default()).begin(state(), Arc::clone(&permits)), "only one may be open");
-        let pieces: Vec<Bytes> = std::iter::from_fn(|| open.next_piece().filter(|piece| !piece.is_empty())).collect();
+        let pieces: Vec<Bytes> =
+            std::iter::from_fn(|| open.next_piece()?.ok().filter(|piece| !piece.is_empty())).collect();
         assert_eq!(pieces.iter().map(|piece| piece.len() / PIECE_BYTES).collect::<Vec<_>>(), [1, 1, 1, 1, 0]);
         let file = pieces.concat();
         assert_eq!(backup::verify(&mut &file[..]).expect("it is whole").pairs_count, 3);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use kv_repl::Stats;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::resp::Frame;
@@ -12,6 +13,15 @@ use crate::resp::Frame;
 const ERROR_CODES_MAX: usize = 128;
 /// Most bytes of a kind. Further ones are cut off.
 const ERROR_CODE_BYTES_MAX: usize = 32;
+
+/// How often earlier nodes of this process have found their state in memory corrupt. Each time, the
+/// node was started again with new counters.
+pub(crate) static EARLIER_CORRUPTIONS: AtomicU64 = AtomicU64::new(0);
+
+/// How often this process has found the state in memory corrupt.
+pub(crate) fn memory_corruptions(stats: &Stats) -> u64 {
+    EARLIER_CORRUPTIONS.load(Relaxed) + stats.state_corruptions
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Counters {

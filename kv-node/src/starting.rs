@@ -11,7 +11,7 @@ use kv_repl::{
     LevelError, Mark, MembershipError, NodeId, Obstacle, ReadError, Replica, ReplicaStatus, Role, Stats, TransferError,
     Watch, WriteError,
 };
-use kv_store::{Backup, Index, Outcome, ReadView, Store};
+use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 
 use crate::backend::{AnswerCall, Backend, CallRefused, MakeCall, Membership, wall_clock_ms};
@@ -173,6 +173,12 @@ impl Backend for Starting {
 
     fn is_current(&self) -> bool {
         self.replica.get().is_some_and(Backend::is_current)
+    }
+
+    fn report_corruption(&self, found: Corruption) {
+        if let Some(replica) = self.replica.get() {
+            Backend::report_corruption(replica, found);
+        }
     }
 
     fn is_short_of_disk(&self) -> bool {

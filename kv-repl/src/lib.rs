@@ -20,6 +20,7 @@ pub mod testing;
 pub mod transport;
 pub mod types;
 
+pub use driver::audit::{Audit, AuditedSlice, StateCorruption};
 pub use driver::changes::Change;
 pub use driver::config::{COMMAND_BYTES_MAX, ReplicaConfig, StartError};
 pub use driver::error::{

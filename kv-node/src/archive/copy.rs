@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kv_repl::raft::Agreed;
 use kv_repl::types::kind;
-use kv_repl::{ReadError, Replica, ReplicatedStore};
+use kv_repl::{ReadError, Replica, ReplicatedStore, StateCorruption};
 use kv_store::{Backup, Index, Store};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -102,6 +102,10 @@ async fn send_parts(
         });
         let (rest, part) = made.await?;
         backup = rest;
+        if let Some(found) = backup.corruption() {
+            replica.report_corruption(&StateCorruption::new(found));
+            return Err(WriteError::Differs);
+        }
         if part.is_empty() {
             break;
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_repl::Mark;
 use kv_store::diff::{DigestSource, KeyRange, PairSummary};
-use kv_store::{Index, ReadView, Store};
+use kv_store::{Corruption, Index, ReadView, Store};
 
 use super::table::{ADMIN, Argument, Command};
 use super::{Action, CommandError, errors, integer};
@@ -147,7 +147,13 @@ fn hash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         // runtime's own threads.
         let audited = tokio::task::spawn_blocking(move || {
             let mut fields = hash_fields(&mark);
-            fields.push((Frame::text("audit"), Frame::text(hex(&mark.view.digest_with(&mark.view.audit())))));
+            let pairs = mark.view.audit();
+            let hash = mark.view.digest_with(&pairs);
+            if hash != mark.view.digest() {
+                let are_pairs_intact = pairs == mark.view.range_digest(b"", None);
+                node.backend.report_corruption(if are_pairs_intact { Corruption::Settings } else { Corruption::Pairs });
+            }
+            fields.push((Frame::text("audit"), Frame::text(hex(&hash))));
             Frame::Map(fields)
         });
         audited.await.map_err(|error| CommandError::other(format!("ERR the audit failed: {error}")))

@@ -78,11 +78,15 @@ fn next(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let ended =
         || CommandError::other("ERR no backup is open: begin one with KV.BACKUP, and continue it within a minute");
     let open = client.backup.clone().ok_or_else(ended)?;
+    let node = Arc::clone(&client.node);
     Action::later(async move {
         // Copies and hashes up to a few megabytes, which must not delay other clients.
         let piece = tokio::task::spawn_blocking(move || open.next_piece());
         let piece = piece.await.map_err(|error| CommandError::other(format!("ERR the backup failed: {error}")))?;
-        let piece = piece.ok_or_else(ended)?;
+        let piece = piece.ok_or_else(ended)?.map_err(|found| {
+            node.backend.report_corruption(found);
+            CommandError::other(format!("ERR the backup failed: {found}. This node reloads its data: try again"))
+        })?;
         if piece.is_empty() {
             info!("a backup was read to its end");
             return Ok(Frame::Null);

@@ -17,6 +17,7 @@ use super::table::{ANY_TIME, Argument, Command};
 use super::{Action, CommandError, names};
 use crate::blocking::block;
 use crate::client::Client;
+use crate::counters::memory_corruptions;
 use crate::hex::hex;
 use crate::node::{Node, split_address};
 use crate::node_status::role_name;
@@ -319,6 +320,9 @@ fn raft_log(text: &mut String, Facts { node, status, stats, .. }: &Facts<'_>) {
     field(text, "scrub_bytes", stats.scrub_bytes);
     field(text, "scrub_flaws", stats.scrub_flaws);
     field(text, "scrub_repairs", stats.scrub_repairs);
+    field(text, "audits", stats.audits);
+    field(text, "audit_bytes", stats.audit_bytes);
+    field(text, "memory_corruptions", memory_corruptions(stats));
     field(text, "peer_address", &node.about.peer_address);
     let log_bytes: u64 = files(node, "log", "wal").iter().map(|(_, file)| file.len()).sum();
     field(text, "file_size", log_bytes);

@@ -9,6 +9,7 @@ use super::Source;
 use super::text::Page;
 use crate::archive::ArchiveStatus;
 use crate::command;
+use crate::counters::memory_corruptions;
 use crate::health::{checks, is_disk_full, lag_entries};
 use crate::node::Node;
 
@@ -91,6 +92,10 @@ fn log(page: &mut Page, stats: &Stats) {
         "Entries of the log that were repaired because of that.",
         stats.scrub_repairs,
     );
+    page.counter("kv_audits_total", "How often all data in memory was verified.", stats.audits);
+    page.counter("kv_audit_bytes_total", "Bytes of the data in memory that were verified.", stats.audit_bytes);
+    let help = "How often this process has found its data in memory corrupt, and loaded it from the disk again.";
+    page.counter("kv_memory_corruptions_total", help, memory_corruptions(stats));
 }
 
 fn data(page: &mut Page, node: &Node) {

@@ -82,6 +82,10 @@ pub struct ReplicaConfig {
     /// them over and over, so that damage is found and repaired while other copies exist. Zero
     /// turns this off.
     pub scrub_bytes_per_second: u64,
+    /// How fast a node verifies its state in memory, over and over: see
+    /// [`StateMachine::audit`](crate::StateMachine::audit). The groups of a process share this
+    /// rate. Zero turns this off.
+    pub audit_bytes_per_second: u64,
     /// How many bytes of the newest commands are kept for
     /// [`Replica::changes`](crate::Replica::changes). Zero keeps none.
     pub changes_bytes_max: usize,
@@ -149,6 +153,7 @@ impl ReplicaConfig {
             checkpoint_log_bytes: 64 << 20,
             checkpoint_bytes_per_second: 64 << 20,
             scrub_bytes_per_second: 256 << 10,
+            audit_bytes_per_second: 4 << 20,
             changes_bytes_max: 16 << 20,
             watch_bytes_max: 16 << 20,
             compare_interval: Duration::from_secs(10),

@@ -13,6 +13,8 @@
 //!
 //! The files beside them are shared by the folders. Start with `traits`, `events` and `event_loop`.
 
+pub(crate) mod audit;
+mod auditor;
 pub(crate) mod changes;
 pub(crate) mod checkpoint;
 pub(crate) mod config;

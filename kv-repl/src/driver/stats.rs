@@ -69,6 +69,12 @@ pub struct Stats {
     pub scrub_flaws: u64,
     /// Entries that were stored again because of that.
     pub scrub_repairs: u64,
+    /// How often all of the state in memory was [verified](crate::StateMachine::audit).
+    pub audits: u64,
+    /// Bytes of the state that were verified.
+    pub audit_bytes: u64,
+    /// 1 if the state in memory was found to be corrupt, which stops the node. Otherwise 0.
+    pub state_corruptions: u64,
 }
 
 /// Ranges in [`Stats::log_sync_ranges`]. The last one begins after 4 seconds.
@@ -112,6 +118,9 @@ pub(crate) struct Counters {
     pub(crate) scrub_bytes: Counter,
     pub(crate) scrub_flaws: Counter,
     pub(crate) scrub_repairs: Counter,
+    pub(crate) audits: Counter,
+    pub(crate) audit_bytes: Counter,
+    pub(crate) state_corruptions: Counter,
 }
 
 /// A count that only grows.
@@ -170,6 +179,9 @@ impl Counters {
             scrub_bytes: self.scrub_bytes.get(),
             scrub_flaws: self.scrub_flaws.get(),
             scrub_repairs: self.scrub_repairs.get(),
+            audits: self.audits.get(),
+            audit_bytes: self.audit_bytes.get(),
+            state_corruptions: self.state_corruptions.get(),
         }
     }
 }

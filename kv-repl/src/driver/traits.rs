@@ -9,6 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
+use crate::driver::audit::Audit;
 use crate::types::{Entry, EntryId, Index, Term};
 
 /// The data that is replicated, and its commands. This is the one trait that every embedder
@@ -142,6 +143,18 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
         hash.0.finalize().into()
     }
 
+    /// Prepares to verify about `bytes_max` of the state in memory, for example against checksums.
+    /// The default, `None`, means that there is no audit. Implement this if
+    /// [`StateMachine::digest`] does not read the state: a flipped bit does not change such a hash.
+    ///
+    /// `from` is empty, or the `next` of the last slice; commands were applied since. The state is
+    /// locked during this call, so take a view here, and do the work in the returned [`Audit`]. If
+    /// that fails, the node stops and [should be opened again](crate::Replica::starts_again).
+    fn audit(&self, from: &[u8], bytes_max: u64) -> Option<Audit> {
+        let _ = (from, bytes_max);
+        None
+    }
+
     /// Writes `view` in the form that [`StateMachine::load`] reads. Equal states must give equal
     /// bytes.
     ///
@@ -152,7 +165,8 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Any error of writing to `out`.
+    /// Any error of writing to `out`. An error made from a
+    /// [`StateCorruption`](crate::StateCorruption) stops the node, as a failed audit does.
     fn save(view: &Self::View, out: &mut dyn io::Write) -> io::Result<()>;
 
     /// Writes the same bytes as [`StateMachine::save`], which it calls by default. Checkpoints are

@@ -4,8 +4,9 @@ use std::io;
 
 use bytes::Bytes;
 use kv_store::checkpoint::{self, CheckpointError, FORMAT_VERSION};
-use kv_store::{CheckpointMeta, Deadline, Op, Outcome, ReadView, Store};
+use kv_store::{CheckpointMeta, Corruption, Deadline, Op, Outcome, ReadView, Store};
 
+use crate::driver::audit::{Audit, AuditedSlice, StateCorruption};
 use crate::driver::traits::{BoxError, StateMachine};
 use crate::types::Index;
 
@@ -56,12 +57,22 @@ impl StateMachine for Store {
         ReadView::digest(self)
     }
 
+    fn audit(&self, from: &[u8], bytes_max: u64) -> Option<Audit> {
+        let (store, from) = (self.fork(), from.to_vec());
+        Some(Box::new(move || {
+            let slice = store.audit_slice(&from, bytes_max).map_err(StateCorruption::new)?;
+            Ok(AuditedSlice::new(slice.bytes, slice.next))
+        }))
+    }
+
     fn save(view: &ReadView, out: &mut dyn io::Write) -> io::Result<()> {
-        checkpoint::write(view, &CheckpointMeta::default(), out)
+        Self::save_owned(view.clone(), out)
     }
 
     fn save_owned(view: ReadView, out: &mut dyn io::Write) -> io::Result<()> {
-        checkpoint::write_owned(view, &CheckpointMeta::default(), out)
+        checkpoint::write_owned(view, &CheckpointMeta::default(), out).map_err(|error| {
+            error.downcast::<Corruption>().map_or_else(|other| other, |found| StateCorruption::new(found).into())
+        })
     }
 
     fn saved_bytes(view: &ReadView) -> Option<u64> {

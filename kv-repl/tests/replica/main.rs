@@ -1,6 +1,7 @@
 //! Three nodes in one process, each with its log and checkpoints on disk. Their network is in
 //! memory, and its cables can be cut.
 
+mod audit;
 mod calls;
 mod databases;
 mod disks;

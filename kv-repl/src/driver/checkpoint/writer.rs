@@ -33,6 +33,8 @@ use tracing::{error, info};
 
 use super::directory::CheckpointDir;
 use super::paced_file::{Requests, Schedule};
+use crate::driver::audit::StateCorruption;
+use crate::driver::auditor::stop_corrupt;
 use crate::driver::error::ReplicaCheckpointError;
 use crate::driver::events::{CheckpointReply, CoreSender, NodeEvent};
 use crate::driver::shared::Shared;
@@ -313,7 +315,11 @@ pub(crate) fn write_checkpoint<S: StateMachine>(
         let mut pace = |_| !requests.is_some_and(|requests| requests.is_cancelled.load(Ordering::Relaxed));
         checkpoints.make_room(checkpoints.needed_bytes::<S>(&view), shared.applied(), &mut pace)?;
     }
-    checkpoints.write::<S>(view, meta, schedule)?;
+    checkpoints.write::<S>(view, meta, schedule).inspect_err(|error| {
+        if let Some(corruption) = StateCorruption::within(error) {
+            stop_corrupt(shared, core, corruption);
+        }
+    })?;
     shared.counters.checkpoints_written.add(1);
     shared.has_checkpoint(meta.last);
     if let Some(upto) = checkpoints.prune(shared.applied())? {

@@ -5,11 +5,20 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::replica::Replica;
+use crate::driver::audit::StateCorruption;
+use crate::driver::auditor::stop_corrupt;
 use crate::driver::error::EntriesError;
 use crate::driver::traits::StateMachine;
 use crate::types::{Entry, EntryId, Index};
 
 impl<S: StateMachine> Replica<S> {
+    /// Tells the node that its state in memory is corrupt, for example because a backup has found
+    /// that. As after a failed [audit](StateMachine::audit), it refuses all requests, stops, and
+    /// [should be opened again](Replica::starts_again).
+    pub fn report_corruption(&self, corruption: &StateCorruption) {
+        stop_corrupt(&self.inner.shared, &self.inner.core, corruption);
+    }
+
     /// The entries that this node has applied, from `from` on, as its log has them: as many as fit
     /// in `bytes_max`, but at least one; none if it has not applied that entry yet, or its own disk
     /// does not have it yet. They are the same on every node. [`Replay`](crate::Replay) applies

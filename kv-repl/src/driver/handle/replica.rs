@@ -558,9 +558,9 @@ impl<S: StateMachine> Replica<S> {
         reason.filter(|reason| !reason.is_empty())
     }
 
-    /// Whether the node has stopped because it can no longer use its data directory, and should be
-    /// opened again. It then joins the cluster as a new member, or waits until the other nodes have
-    /// a majority without its disk.
+    /// Whether the node has stopped because it can no longer use its data directory or its state in
+    /// memory, and should be opened again. It then loads a corrupt state from its disk. Otherwise
+    /// it joins as a new member, or waits until the other nodes have a majority without its disk.
     pub fn starts_again(&self) -> bool {
         self.inner.shared.starts_again.load(Ordering::Acquire)
     }

@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 
 use super::adopt::adopt;
 use super::in_use::wait_for_earlier;
+use crate::driver::auditor::Turn;
 use crate::driver::checkpoint::reserve::Reserve;
 use crate::driver::workers::log_thread::LogThread;
 use {
@@ -36,13 +37,14 @@ const COPIED_AT_ONCE: usize = 4 << 20;
 pub(crate) struct Common {
     pub(super) log_thread: LogThread,
     pub(super) reserve: Arc<Reserve>,
+    pub(super) audit_turn: Turn,
 }
 
 impl Common {
     /// Starts the thread for the log. `dir` is for the reserve.
     pub(crate) fn start(dir: &Path) -> io::Result<(Common, JoinHandle<()>)> {
         let (log_thread, thread) = LogThread::start()?;
-        Ok((Common { log_thread, reserve: Reserve::new(dir) }, thread))
+        Ok((Common { log_thread, reserve: Reserve::new(dir), audit_turn: Turn::default() }, thread))
     }
 }
 

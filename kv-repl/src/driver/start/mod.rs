@@ -40,6 +40,7 @@ use self::boot::{Boot, Booted, Known, last_stamp_ms, store_record};
 use self::group::Common;
 use self::in_use::{InUse, MayEnd, wait_for_earlier};
 use self::restored::Restored;
+use crate::driver::auditor;
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::pieces::ReceivedSlot;
 use crate::driver::checkpoint::reserve::Reserve;
@@ -186,6 +187,8 @@ impl<S: StateMachine> Replica<S> {
         let (checkpoints, segment_bytes) = (booted.checkpoints.clone(), config.log_segment_bytes);
         let watching = disk::watch(shared.clone(), checkpoints, core.clone(), reserve, segment_bytes);
         context.tasks.spawn(watching);
+        let turn = common.as_ref().map(|common| common.audit_turn.clone()).unwrap_or_default();
+        context.tasks.spawn(auditor::run(shared.clone(), core.clone(), config.audit_bytes_per_second, turn));
         context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()));
         let inner = Inner {
             me: booted.node.me,

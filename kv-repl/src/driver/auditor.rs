@@ -1,0 +1,89 @@
+//! Verifies the state in memory while the node runs, at a bounded rate, and stops a node whose
+//! state is corrupt.
+//!
+//! The checkpoints and the log on the disk are the repair: a node that is opened again builds its
+//! state from them. That needs no other node, so it also works on a leader and in a cluster of one.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{debug, error};
+
+use crate::driver::audit::{AuditedSlice, StateCorruption};
+use crate::driver::events::{CoreSender, NodeEvent};
+use crate::driver::shared::Shared;
+use crate::driver::threads::panicked;
+use crate::driver::traits::StateMachine;
+
+/// The pause before each pass.
+const PAUSE: Duration = Duration::from_secs(1);
+const SLICES_PER_SECOND: u64 = 32;
+/// While a slice is verified, commands copy the parts of the state that they change.
+const SLICE_BYTES_MAX: u64 = 16 << 20;
+/// Limits how often a process with many small groups wakes up.
+const SLICE_TIME_MIN: Duration = Duration::from_millis(10);
+
+/// The groups of a process take turns, so that the rate holds for all of them together.
+pub(crate) type Turn = Arc<Mutex<()>>;
+
+/// Verifies the state over and over, until the node ends. Returns early if the rate is 0 or the
+/// state machine has no audit.
+pub(crate) async fn run<S: StateMachine>(shared: Arc<Shared<S>>, core: CoreSender, bytes_per_second: u64, turn: Turn) {
+    if bytes_per_second == 0 {
+        return;
+    }
+    let bytes_max = bytes_per_second.div_ceil(SLICES_PER_SECOND).min(SLICE_BYTES_MAX);
+    loop {
+        sleep(PAUSE).await;
+        let (mut next, began) = (Some(Vec::new()), Instant::now());
+        while let Some(from) = next {
+            let _turn = turn.lock().await;
+            let (state, slice_began) = (shared.clone(), Instant::now());
+            let slice = match spawn_blocking(move || verify(&state, &from, bytes_max)).await {
+                Ok(Some(Ok(slice))) => slice,
+                Ok(Some(Err(corruption))) => return stop_corrupt(&shared, &core, &corruption),
+                // An error means that the runtime is shutting down.
+                Ok(None) | Err(_) => return,
+            };
+            shared.counters.audit_bytes.add(slice.bytes);
+            next = slice.next;
+            let time = Duration::from_secs_f64(slice.bytes as f64 / bytes_per_second as f64);
+            sleep_until(slice_began + time.max(SLICE_TIME_MIN)).await;
+        }
+        shared.counters.audits.add(1);
+        debug!(took = ?began.elapsed(), "the state in memory was verified");
+    }
+}
+
+/// Verifies one slice. The state is locked only while the state machine takes a view of it.
+fn verify<S: StateMachine>(
+    shared: &Shared<S>,
+    from: &[u8],
+    bytes_max: u64,
+) -> Option<Result<AuditedSlice, StateCorruption>> {
+    let verified = catch_unwind(AssertUnwindSafe(|| {
+        let audit = shared.look().machine.audit(from, bytes_max)?;
+        Some(audit())
+    }));
+    // A corrupt length, for example, fails a bounds check.
+    verified.unwrap_or_else(|panic| Some(Err(StateCorruption::new(format!("its audit: {}", panicked(&*panic))))))
+}
+
+/// Refuses all requests from now on, and stops the node so that it is opened again.
+pub(crate) fn stop_corrupt<S: StateMachine>(shared: &Shared<S>, core: &CoreSender, corruption: &StateCorruption) {
+    shared.is_diverged.store(true, Ordering::Release);
+    shared.starts_again.store(true, Ordering::Release);
+    // An audit, a checkpoint and a backup may all find the same fault.
+    shared.counters.state_corruptions.raise(1);
+    core.tell(NodeEvent::Failed(corruption.to_string()));
+    error!(
+        %corruption,
+        "memory corruption: this node stops, and loads its state from its disk when it starts again. No confirmed write is \
+         lost, but clients may have read a wrong value. Test the memory of this machine"
+    );
+}
