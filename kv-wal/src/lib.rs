@@ -6,6 +6,7 @@
 pub mod directory;
 mod limit;
 pub mod record;
+pub mod text;
 
 // The public face: `log` is the place to start reading.
 #[cfg(feature = "file")]

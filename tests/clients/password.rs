@@ -73,3 +73,33 @@ fn a_password_protects_the_client_port_and_metrics() {
     write_with(&cluster, "second-secret").expect("it stays in force");
     assert!(!cluster.log(1).contains("secret"), "{}", cluster.log(1));
 }
+
+#[test]
+fn a_password_file_may_be_saved_in_any_encoding() {
+    let files = tempfile::tempdir().expect("temporary directory");
+    let file = files.path().join("password");
+    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+    fs::write(&file, utf16("\u{feff}first-secret\r\n")).expect("written");
+    let mut cluster = Cluster::prepare_one();
+    cluster.run_with(1, &["--password-file", &file.display().to_string()]);
+    let logged = |text: &str| {
+        eventually(text, || Some(cluster.log(1)).filter(|log| log.contains(text)).ok_or_else(|| cluster.log(1)))
+    };
+    eventually("a client with the password", || write_with(&cluster, "first-secret"));
+    assert!(write_with(&cluster, "%00").is_err());
+    assert!(ask(&cluster, &["health"], &file).0);
+
+    fs::write(&file, "\u{feff}second-secret\r\n \r\n#old-secret\r\n").expect("written");
+    eventually("the second password", || write_with(&cluster, "second-secret"));
+    write_with(&cluster, "%23old-secret").expect("the file has no comments");
+    assert!(write_with(&cluster, "%20").is_err());
+    logged("line 3 is a second password");
+    logged("line 3 begins with '#'");
+
+    fs::write(&file, "third-secret\n\0\n").expect("written");
+    logged("line 2 has a NUL byte");
+    write_with(&cluster, "second-secret").expect("it stays in force");
+    let (is_done, output) = ask(&cluster, &["health"], &file);
+    assert!(!is_done && output.contains("line 2 has a NUL byte"), "{output}");
+    assert!(!cluster.log(1).contains("secret"), "{}", cluster.log(1));
+}

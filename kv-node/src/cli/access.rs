@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::shell::{join, option, quote};
 use crate::node::split_address;
-use crate::passwords;
+use crate::passwords::PasswordFile;
 
 const DEFAULT_USER: &str = "default";
 
@@ -140,7 +140,7 @@ impl Access {
         let Some(path) = &self.password_file else { return Ok(Vec::new()) };
         let text = read(path)?;
         let invalid = |error| io::Error::other(format!("cannot use the password file {}: {error}", path.display()));
-        Ok(passwords::lines(&text).map_err(invalid)?.into_iter().map(<[u8]>::to_vec).collect())
+        Ok(PasswordFile::parse(&text).map_err(invalid)?.passwords)
     }
 
     /// Encrypts a connection to the node at `address`, if that is wanted. The handshake is part of

@@ -96,7 +96,8 @@ impl Paths {
 }
 
 fn read(path: &Path) -> Result<String, CertError> {
-    fs::read_to_string(path).map_err(|source| CertError::File { path: path.to_owned(), source })
+    let text = fs::read(path).and_then(|file| kv_wal::text::decode_utf8(&file).map_err(io::Error::other));
+    text.map_err(|source| CertError::File { path: path.to_owned(), source })
 }
 
 /// Writes a file that does not exist yet.

@@ -49,24 +49,8 @@ pub(in crate::cli) fn read(path: &Path, serve: &Command) -> Result<Values, FileE
     values.map_err(|problems| FileError { path: path.to_owned(), problems })
 }
 
-/// The text of a file in UTF-8 or UTF-16, with `\n` at the end of its lines.
 fn decode(bytes: &[u8]) -> Result<String, Vec<Problem>> {
-    let utf_16 = |unit: fn([u8; 2]) -> u16| {
-        let units = bytes[2..].chunks(2).map(|pair| unit([pair[0], *pair.get(1).unwrap_or(&0)]));
-        char::decode_utf16(units).map(|one| one.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
-    };
-    let text: String = match bytes {
-        [0xff, 0xfe, ..] => utf_16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf_16(u16::from_be_bytes),
-        _ => match std::str::from_utf8(bytes) {
-            Ok(text) => text.trim_start_matches('\u{feff}').to_owned(),
-            Err(error) => {
-                let line = 1 + bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
-                return Err(vec![Problem { line, cause: "this is not UTF-8; save the file in that encoding".into() }]);
-            }
-        },
-    };
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+    kv_wal::text::decode_utf8(bytes).map_err(|error| vec![Problem { line: 0, cause: error.to_string() }])
 }
 
 /// Typographic quotes and spaces as plain ones. Each has one character, so lines stay the same.
@@ -201,6 +185,8 @@ mod tests {
             format!("\u{feff}{PLAIN}").into_bytes(),
             utf_16('\u{feff}', u16::to_le_bytes),
             utf_16('\u{feff}', u16::to_be_bytes),
+            utf_16('\n', u16::to_le_bytes),
+            utf_16('\n', u16::to_be_bytes),
             PLAIN.replace('\n', "\r\n").into_bytes(),
             PLAIN.replace('\n', "\r").into_bytes(),
             PLAIN.replace(" = ", "\t=\t").into_bytes(),
@@ -223,7 +209,8 @@ mod tests {
             (b"MAX_CLIENTS = 1\nmax-clients = 2", "2: max-clients is set twice"),
             (b"\n[serve]\nid = 1", "2: settings stand in no section such as [serve]"),
             (b"config = 'x'", "1: there is no setting config"),
-            (b"id = 1\n\ndir = caf\xe9", "3: this is not UTF-8"),
+            (b"id = 1\n\ndir = caf\xe9", "0: line 3 is not UTF-8"),
+            (b"id = 1\n\0", "0: line 2 has a NUL byte"),
             (b"id = 1\ndir = /data", "2: "),
             (b"id = 1\nid = 2", "2: duplicate key"),
             (b"write-timeout-ms = '10x'", "1: invalid value '10x' for '--write-timeout-ms <MS>': expected a time"),

@@ -3,8 +3,9 @@
 use std::error::Error;
 use std::sync::Arc;
 
+use kv_wal::text::{self, TextError};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -38,7 +39,7 @@ pub fn server_config(certificates: &[u8], key: &[u8], authorities: Option<&[u8]>
         }
         None => builder.with_no_client_auth(),
     };
-    builder.with_single_cert(read_certificates("certificates", certificates)?, read_key(key)?).map_err(refused)
+    builder.with_single_cert(read_chain(certificates)?, read_key(key)?).map_err(refused)
 }
 
 /// The configuration of a client that trusts servers with a certificate of these authorities. `own`
@@ -61,9 +62,9 @@ pub fn client_config(authorities: &[u8], own: Option<(&[u8], &[u8])>) -> Result<
         .map_err(refused)?
         .with_root_certificates(read_authorities(authorities)?);
     match own {
-        Some((certificates, key)) => builder
-            .with_client_auth_cert(read_certificates("certificates", certificates)?, read_key(key)?)
-            .map_err(refused),
+        Some((certificates, key)) => {
+            builder.with_client_auth_cert(read_chain(certificates)?, read_key(key)?).map_err(refused)
+        }
         None => Ok(builder.with_no_client_auth()),
     }
 }
@@ -86,10 +87,90 @@ fn read_authorities(pem: &[u8]) -> Result<RootCertStore, TlsError> {
     if authorities.is_empty() { Err(TlsError::NoAuthority) } else { Ok(authorities) }
 }
 
-fn read_certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|source| TlsError::Pem { what, source })
+fn read_chain(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let what = "certificates";
+    let chain = read_certificates(what, file)?;
+    if chain.is_empty() { Err(TlsError::Pem { what, source: pem::Error::NoItemsFound }) } else { Ok(chain) }
 }
 
-fn read_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(|source| TlsError::Pem { what: "key", source })
+fn read_certificates(what: &'static str, file: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let pem = normalize(what, file)?;
+    CertificateDer::pem_slice_iter(pem.as_bytes())
+        .collect::<Result<_, _>>()
+        .map_err(|source| TlsError::Pem { what, source })
+}
+
+fn read_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let pem = normalize("key", file)?;
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|source| {
+        if pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED") {
+            TlsError::Refused("key: it is encrypted; remove its passphrase with `openssl pkey`".to_owned())
+        } else {
+            TlsError::Pem { what: "key", source }
+        }
+    })
+}
+
+/// PEM in the form that rustls reads. It would silently skip a section whose first line is indented,
+/// has a byte order mark, or continues the last line of the section before it.
+fn normalize(what: &str, file: &[u8]) -> Result<String, TlsError> {
+    // Programs in C may write the terminator of their string, too.
+    let unterminated = file.strip_suffix(b"\0").unwrap_or(file);
+    let text = text::decode(file).or_else(|error| text::decode(unterminated).map_err(|_| error));
+    let text = text.map_err(|error| match (error, file) {
+        (TextError::Nul { .. }, [0x30, 0x80..=0x84, ..]) => {
+            TlsError::Refused(format!("{what}: the file is DER or PKCS #12; convert it to PEM with `openssl`"))
+        }
+        _ => TlsError::Refused(format!("{what}: {error}")),
+    })?;
+    let text = String::from_utf8_lossy(&text).replace('\u{feff}', "").replace('\u{a0}', " ");
+    let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
+    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A file in the forms in which editors and shells save it.
+    fn as_saved(clean: &str) -> Vec<Vec<u8>> {
+        let texts = [
+            format!("\u{feff}{}", clean.replace('\n', "\r\n")),
+            clean.replace('\n', "\r"),
+            format!("\n \n  {}", clean.replace('\n', " \t\n\n  ")),
+            clean.trim_end().to_owned(),
+        ];
+        let utf16 = |text: &String, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+        let encode = |text| [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()];
+        texts.into_iter().flat_map(encode).collect()
+    }
+
+    #[test]
+    fn a_file_means_the_same_however_it_is_saved() {
+        let own = rcgen::generate_simple_self_signed(["db1".to_owned()]).unwrap();
+        let der = own.cert.der().clone();
+        for file in as_saved(&own.cert.pem()) {
+            let chain = read_certificates("certificates", &file.repeat(2));
+            assert_eq!(chain.unwrap(), [der.clone(), der.clone()], "{}", file.escape_ascii());
+        }
+        assert_eq!(read_certificates("certificates", (own.cert.pem() + "\0").as_bytes()).unwrap(), [der]);
+        for file in as_saved(&own.signing_key.serialize_pem()) {
+            assert_eq!(read_key(&file).unwrap().secret_der(), own.signing_key.serialize_der());
+        }
+    }
+
+    #[test]
+    fn errors_name_the_cause() {
+        let own = rcgen::generate_simple_self_signed(["db1".to_owned()]).unwrap();
+        let (certificate, key) = (own.cert.pem(), own.signing_key.serialize_pem());
+        for (certificate, key, cause) in [
+            (own.cert.der().to_vec(), key.clone(), "certificates: the file is DER"),
+            (key.clone().into(), key.clone(), "certificates: no items found"),
+            (certificate.clone().into(), key.replace("PRIVATE", "ENCRYPTED PRIVATE"), "key: it is encrypted"),
+            (certificate.into(), key.replacen('\n', "\n\0", 1), "key: line 2 has a NUL byte"),
+        ] {
+            let error = server_config(&certificate, key.as_bytes(), None).unwrap_err().to_string();
+            assert!(error.starts_with(cause), "{error}");
+        }
+    }
 }
