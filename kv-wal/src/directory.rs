@@ -1,24 +1,58 @@
-//! Creates and syncs directories.
+//! Creates and syncs directories, and keeps them private.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 /// "Bad file descriptor" on every Unix. Some network file systems return it when a directory is
 /// synced.
 const EBADF: i32 = 9;
 
-/// Creates `dir` and its missing parents.
+/// The permissions of the group and of all other users.
+const NOT_OWNER: u32 = 0o077;
+/// Marks a directory that several users share, such as `/tmp`.
+const STICKY: u32 = 0o1000;
+
+/// Creates `dir` and its missing parents, with access for their owner only. Existing directories
+/// keep their permissions.
 ///
 /// # Errors
 ///
 /// The error of the system. If `dir` exists but cannot be used, the error says why, and not only
 /// that it exists.
 pub fn create(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir).map_err(|error| match fs::metadata(dir) {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| match fs::metadata(dir) {
         Err(reason) if error.kind() == io::ErrorKind::AlreadyExists => reason,
         _ => error,
     })
+}
+
+/// Whether only the owner has access to `dir`.
+///
+/// # Errors
+///
+/// The error of the system.
+pub fn is_private(dir: &Path) -> io::Result<bool> {
+    Ok(fs::metadata(dir)?.permissions().mode() & NOT_OWNER == 0)
+}
+
+/// Removes the permissions of the group and of other users from `dir`.
+///
+/// # Errors
+///
+/// `dir` belongs to another user, is shared (it has the sticky bit), or is on a file system that
+/// does not store permissions.
+pub fn make_private(dir: &Path) -> io::Result<()> {
+    let mode = fs::metadata(dir)?.permissions().mode();
+    if mode & NOT_OWNER == 0 {
+        return Ok(());
+    }
+    if mode & STICKY != 0 {
+        return Err(io::Error::other("it has the sticky bit of a shared directory"));
+    }
+    fs::set_permissions(dir, Permissions::from_mode(mode & !NOT_OWNER))?;
+    if is_private(dir)? { Ok(()) } else { Err(io::Error::other("its file system ignores permissions")) }
 }
 
 /// Makes the names in `dir` durable. Some file systems cannot sync directories (squashfs, autofs,
@@ -54,6 +88,22 @@ mod tests {
         if Path::new("/proc/self").exists() {
             assert!(File::open("/proc/self").unwrap().sync_all().is_err());
             sync(Path::new("/proc/self")).unwrap();
+        }
+    }
+
+    #[test]
+    fn the_real_file_system_keeps_data_private() {
+        use crate::fs::{Fs, RealFs};
+        let home = tempfile::tempdir().unwrap();
+        let mode = |name: &str| fs::metadata(home.path().join(name)).unwrap().permissions().mode() & 0o7777;
+        RealFs.create_dir_all(&home.path().join("data/log")).unwrap();
+        RealFs.create(&home.path().join("data/log/segment")).unwrap();
+        RealFs.lock(&home.path().join("data/log/lock")).unwrap();
+        assert_eq!(["data", "data/log", "data/log/segment", "data/log/lock"].map(mode), [0o700, 0o700, 0o600, 0o600]);
+        for (before, after) in [(0o755, 0o700), (0o2770, 0o2700), (0o1777, 0o1777)] {
+            fs::set_permissions(home.path().join("data"), Permissions::from_mode(before)).unwrap();
+            RealFs.create_dir_all(&home.path().join("data")).unwrap();
+            assert_eq!(mode("data"), after, "{before:o}");
         }
     }
 

@@ -6,7 +6,7 @@
 use std::fmt::Debug;
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -172,12 +172,24 @@ pub trait Region: Debug + Send + Sync {
 pub trait Lock: Debug + Send + Sync {}
 
 /// The real file system.
+///
+/// Only their owner has access to the files and directories that it creates. If the directory given
+/// to [`Fs::create_dir_all`] exists, it is [made private](directory::make_private) where possible.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFs;
+
+/// Opens a file for writing. If it is missing, it is created for its owner only.
+fn private_file() -> fs::OpenOptions {
+    let mut options = fs::File::options();
+    options.create(true).write(true).mode(0o600);
+    options
+}
 
 impl Fs for RealFs {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         directory::create(dir)?;
+        // A volume may belong to another user or have no permissions. It must be usable all the same.
+        let _ = directory::make_private(dir);
         // A directory is only found after a crash if its name in each parent directory is durable.
         // One with files was not created here. But it may be a copy, whose own name is not durable.
         let count = if fs::read_dir(dir)?.next().is_some() { 1 } else { usize::MAX };
@@ -190,7 +202,7 @@ impl Fs for RealFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        let file = fs::File::options().create(true).truncate(false).write(true).open(path)?;
+        let file = private_file().truncate(false).open(path)?;
         file.try_lock()?;
         Ok(Box::new(file))
     }
@@ -207,7 +219,7 @@ impl Fs for RealFs {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(fs::File::options().create(true).truncate(true).read(true).write(true).open(path)?))
+        Ok(Arc::new(private_file().truncate(true).read(true).open(path)?))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
@@ -221,7 +233,6 @@ impl Fs for RealFs {
     fn open_direct(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         #[cfg(any(target_os = "linux", target_os = "android"))]
         {
-            use std::os::unix::fs::OpenOptionsExt;
             // Some file systems do not support direct reads. Then read through the cache.
             let flags = rustix::fs::OFlags::DIRECT.bits().cast_signed();
             if let Ok(file) = fs::File::options().read(true).custom_flags(flags).open(path) {

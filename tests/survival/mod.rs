@@ -9,6 +9,7 @@ mod healing;
 mod loading;
 mod logging;
 mod memory;
+mod permissions;
 mod places;
 #[path = "../cluster/wrong_state.rs"]
 mod wrong_state;

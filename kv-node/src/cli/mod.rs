@@ -10,6 +10,7 @@ mod client_tls;
 mod cluster;
 mod completions;
 mod config;
+mod data_directory;
 mod doctor;
 mod health;
 mod leader;
@@ -109,6 +110,10 @@ pub fn main() -> ExitCode {
         && let Some(print) = matches.subcommand().and_then(|(_, config)| config.subcommand_matches("print"))
     {
         args.show(settings::effective(print, &line.from_file));
+    }
+    // Manual pages and certificates are for other users, too.
+    if !matches!(cli.command, Command::Man(_) | Command::Cert(_)) {
+        data_directory::restrict_new_files();
     }
     run(cli)
 }

@@ -15,6 +15,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -256,7 +257,7 @@ impl<S: StateMachine> Machines<S> {
 impl<S> Factory<S> {
     fn make(&self, make: impl FnOnce(&Path) -> Result<S, BoxError>) -> Result<Made<S>, BoxError> {
         let path = self.dir.join(self.next.fetch_add(1, Ordering::Relaxed).to_string());
-        fs::create_dir(&path)?;
+        fs::DirBuilder::new().mode(0o700).create(&path)?;
         // Removes the directory if the factory fails.
         let home = Home { path: Some(path.clone()), is_present: false };
         Ok(Made { machine: make(&path)?, home })
