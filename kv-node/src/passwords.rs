@@ -100,7 +100,8 @@ impl PasswordFile {
         let mut passwords = Vec::new();
         for &(number, line) in &lines {
             passwords.push(line.to_vec());
-            // `echo secret > file` in cmd.exe writes the space, but a password may also end with one.
+            // `echo secret > file` in cmd.exe writes the space, but a password may also end with
+            // one.
             let trimmed = str::from_utf8(line).map_or(line.trim_ascii(), |line| line.trim().as_bytes());
             if trimmed != line {
                 passwords.push(trimmed.to_vec());

@@ -188,7 +188,8 @@ fn private_file() -> fs::OpenOptions {
 impl Fs for RealFs {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         directory::create(dir)?;
-        // A volume may belong to another user or have no permissions. It must be usable all the same.
+        // A volume may belong to another user or have no permissions. It must be usable all the
+        // same.
         let _ = directory::make_private(dir);
         // A directory is only found after a crash if its name in each parent directory is durable.
         // One with files was not created here. But it may be a copy, whose own name is not durable.

@@ -351,7 +351,7 @@ impl Server {
 }
 
 fn make_directory(dir: &Path) -> Result<(), ServeError> {
-    kv_wal::directory::create(dir).map_err(|source| ServeError::Directory { path: dir.to_owned(), source })
+    super::data_directory::prepare(dir).map_err(|source| ServeError::Directory { path: dir.to_owned(), source })
 }
 
 async fn listen(option: &'static str, address: &ListenAddress) -> Result<Vec<TcpListener>, ServeError> {

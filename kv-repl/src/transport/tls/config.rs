@@ -111,8 +111,8 @@ fn read_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     })
 }
 
-/// PEM in the form that rustls reads. It would silently skip a section whose first line is indented,
-/// has a byte order mark, or continues the last line of the section before it.
+/// PEM in the form that rustls reads. It would silently skip a section whose first line is
+/// indented, has a byte order mark, or continues the last line of the section before it.
 fn normalize(what: &str, file: &[u8]) -> Result<String, TlsError> {
     // Programs in C may write the terminator of their string, too.
     let unterminated = file.strip_suffix(b"\0").unwrap_or(file);
