@@ -75,7 +75,7 @@ fn a_script_that_runs_too_long_is_stopped() {
 fn a_script_that_needs_too_much_memory_is_stopped() {
     let cluster = start(&["--script-timeout-ms", "600000", "--write-timeout-ms", "600000"]);
     for (script, error) in [
-        ("local text = 'x' while true do text = text .. text end", "not enough memory"),
+        ("redis.call('SET', 'half', 1) local text = 'x' while true do text = text .. text end", "not enough memory"),
         (
             "local text, all = string.rep('x', 1e7), {} for i = 1, 100 do all[i] = {text} end return all",
             "not enough memory",
@@ -87,6 +87,23 @@ fn a_script_that_needs_too_much_memory_is_stopped() {
     ] {
         expect_error(eval(&cluster, 1, script), error);
         assert_eq!(eval(&cluster, 1, "return redis.call('DBSIZE')"), Ok(Value::Int(0)));
+    }
+}
+
+/// Each of these is one call of a library function, or none at all.
+#[test]
+fn a_library_function_cannot_end_or_hang_the_node() {
+    let mut cluster = Cluster::prepare_one();
+    cluster.run_with(1, &["--script-timeout-ms", "500", "--write-timeout-ms", "600000"]);
+    eventually("a first script", || eval(&cluster, 1, "return redis.call('SET', 'key', 1)"));
+    for script in [
+        "return string.find(string.rep('a', 2e6), string.rep('a?', 2e6))",
+        "return string.find(string.rep('a', 60), string.rep('a?', 60) .. string.rep('a', 60) .. 'b')",
+        "table.insert({}, -2^31, 1)",
+        &format!("return {}a", "a or ".repeat(1 << 20)),
+    ] {
+        assert!(eval(&cluster, 1, script).is_err_and(|error| error.code() == Some("ERR")), "{script:.100}");
+        assert_eq!(eval(&cluster, 1, "return redis.call('STRLEN', 'key')"), Ok(Value::Int(1)));
     }
 }
 

@@ -144,7 +144,7 @@ fn keys_count(request: &[Bytes]) -> Result<usize, CommandError> {
 
 fn eval(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     keys_count(request)?;
-    client.node.scripts.add(&request[1]).map_err(CommandError::other)?;
+    client.node.scripts.add(&request[1], client.node.options.script_time_max).map_err(CommandError::other)?;
     Ok(Action::Execute(Box::new(Work::one(request.to_vec()))))
 }
 
@@ -197,7 +197,8 @@ pub(crate) fn is_command(request: &[Bytes]) -> bool {
 }
 
 fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let digest = client.node.scripts.add(&request[2]).map_err(CommandError::other)?;
+    let digest =
+        client.node.scripts.add(&request[2], client.node.options.script_time_max).map_err(CommandError::other)?;
     Ok(Action::Reply(Frame::text(digest.to_string())))
 }
 

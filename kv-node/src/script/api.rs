@@ -3,15 +3,16 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use mlua::{FromLua, Lua, Result, Table, Value, Variadic};
+use mlua::{Lua, MultiValue, Result, Table, Value, Variadic};
 use sha1::{Digest, Sha1};
 use tracing::{debug, info, warn};
 
 use super::Host;
-use super::error::raise_reply;
-use super::number;
+use super::arguments::Arguments;
+use super::error::{lossy, raise_reply};
 use super::reply::{Names, line};
 use super::run::Run;
+use super::{number, pace};
 use crate::command::is_command;
 use crate::hex::hex;
 use crate::resp::{Frame, Protocol};
@@ -22,52 +23,47 @@ const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNIN
 const REPLICATION: [(&str, i64); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
 
+/// A longer message of `redis.log` is cut off.
+const LOG_BYTES_MAX: usize = 16 << 10;
+
 /// Runs a command. If it returns an error, the script has to end.
 pub(super) type RunCommand<'a> = dyn FnMut(&[Bytes]) -> std::result::Result<Frame, &'static str> + 'a;
 
 /// A word of a command; `None` if the script gave something else than a string or number.
-pub(super) struct Word(Option<Bytes>);
-
-impl FromLua for Word {
-    fn from_lua(value: Value, _: &Lua) -> Result<Word> {
-        Ok(Word(match value {
-            Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
-            Value::Integer(number) if number.unsigned_abs() < 100_000_000_000_000_000 => {
-                Some(number.to_string().into())
-            }
-            Value::Integer(number) => Some(number::argument(number as f64).into()),
-            Value::Number(number) => Some(number::argument(number).into()),
-            _ => None,
-        }))
+fn word(value: &Value) -> Option<Bytes> {
+    match *value {
+        Value::String(ref text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
+        Value::Integer(number) if number.unsigned_abs() < 100_000_000_000_000_000 => Some(number.to_string().into()),
+        Value::Integer(number) => Some(number::argument(number as f64).into()),
+        Value::Number(number) => Some(number::argument(number).into()),
+        _ => None,
     }
 }
 
 /// The request that a script has given word by word.
-fn request(words: Variadic<Word>) -> std::result::Result<Vec<Bytes>, &'static str> {
+fn request(words: &MultiValue) -> std::result::Result<Vec<Bytes>, &'static str> {
     if words.is_empty() {
         return Err("ERR Please specify at least one argument for this redis lib call");
     }
-    let words: Option<Vec<Bytes>> = words.into_iter().map(|word| word.0).collect();
+    let words: Option<Vec<Bytes>> = words.iter().map(word).collect();
     words.ok_or("ERR Lua redis lib command arguments must be strings or integers")
 }
 
 /// `redis.call(command, ...)`, which raises errors, and `redis.pcall`, which returns them.
-pub(super) fn call(
-    lua: &Lua,
-    (run, names): (&Run, &Names),
-    words: Variadic<Word>,
-    command: &mut RunCommand<'_>,
-    raises: bool,
-) -> Result<Value> {
-    run.still_runs()?;
-    let reply = match request(words) {
+pub(super) fn call(words: &Arguments<'_>, names: &Names, command: &mut RunCommand<'_>, raises: bool) -> Result<Value> {
+    let (lua, run) = (words.lua, words.run);
+    // One command can take as long as millions of instructions.
+    run.check()?;
+    let _reservation = run.memory.reserve(lua, words.string_bytes())?;
+    let reply = match request(&words.values) {
         Ok(request) => command(&request).map_err(|reason| run.stop(reason))?,
         Err(refusal) => Frame::error(refusal),
     };
-    match reply {
-        Frame::Error(text) if raises => Err(raise_reply(text)),
-        reply => names.to_lua(lua, reply, run.protocol.get()),
-    }
+    let value = match reply {
+        Frame::Error(text) if raises => return Err(raise_reply(text)),
+        reply => names.to_lua(lua, reply, run)?,
+    };
+    pace::adjust(lua, run).map(|()| value)
 }
 
 /// The table without `call`, `pcall` and `acl_check_cmd`, which are made for each script.
@@ -108,14 +104,14 @@ fn sha1hex(lua: &Lua, values: Variadic<Value>) -> Result<String> {
     let [value] = &values[..] else { return Err(raise_reply("ERR wrong number of arguments")) };
     // Anything else than a string or number counts as an empty string.
     let text = lua.coerce_string(value.clone()).ok().flatten();
-    Ok(hex(&Sha1::digest(text.map_or_else(Vec::new, |text| text.as_bytes().to_vec()))))
+    Ok(hex(&Sha1::digest(text.map(|text| text.as_bytes()).as_deref().unwrap_or_default())))
 }
 
 /// A table with one field, from the only argument, which must be a string.
 fn one_field(lua: &Lua, name: &str, values: &[Value], convert: impl Fn(String) -> String) -> Result<Table> {
     let table = lua.create_table()?;
     match values {
-        [Value::String(text)] => table.raw_set(name, convert(text.to_string_lossy()))?,
+        [Value::String(text)] => table.raw_set(name, convert(lossy(&text.as_bytes())))?,
         _ => table.raw_set("err", "ERR wrong number or type of arguments")?,
     }
     Ok(table)
@@ -141,7 +137,12 @@ fn log(lua: &Lua, values: Variadic<Value>) -> Result<()> {
         return Err(raise_reply("ERR First argument must be a number (log level)."));
     };
     let texts = values[1..].iter().filter_map(|value| lua.coerce_string(value.clone()).ok().flatten());
-    let text = texts.map(|text| text.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    let mut message = Vec::new();
+    for text in texts.map(|text| text.as_bytes()) {
+        message.extend(text.iter().chain(b" ").take(LOG_BYTES_MAX + 1 - message.len()));
+    }
+    message.pop();
+    let text = lossy(&message);
     match level {
         0 | 1 => debug!(text, "a script says"),
         2 => info!(text, "a script says"),
@@ -160,8 +161,10 @@ fn set_repl(lua: &Lua, values: Variadic<Value>) -> Result<()> {
 }
 
 /// `redis.acl_check_cmd(command, ...)`: whether the user of the script may run a command.
-pub(super) fn acl_check_cmd(words: Variadic<Word>, host: &dyn Host) -> Result<bool> {
-    let request = request(words).map_err(raise_reply)?;
+pub(super) fn acl_check_cmd(words: &Arguments<'_>, host: &dyn Host) -> Result<bool> {
+    let _reservation = words.run.memory.reserve(words.lua, words.string_bytes())?;
+    words.run.check()?;
+    let request = request(&words.values).map_err(raise_reply)?;
     if is_command(&request) {
         Ok(host.may_call(&request))
     } else {

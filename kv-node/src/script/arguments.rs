@@ -1,31 +1,45 @@
 //! Arguments of native functions, checked with the error texts of Lua.
 
-use mlua::{Error, Lua, LuaString, Result, Value, Variadic};
+use std::rc::Rc;
+
+use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::error::raise;
+use super::number::truncated;
+use super::run::Run;
 
-/// The arguments of a call. They are counted from 1.
-pub(super) struct Arguments<'a> {
-    lua: &'a Lua,
-    function: &'static str,
-    values: Variadic<Value>,
+/// Most values that a native function may return: they must fit on Lua's stack.
+pub(super) const RESULTS_MAX: usize = 7997;
+
+/// Makes a function that scripts can call.
+pub(super) fn native<R: IntoLuaMulti>(
+    lua: &Lua,
+    run: &Rc<Run>,
+    function: impl Fn(&Arguments<'_>) -> Result<R> + 'static,
+) -> Result<Function> {
+    let run = Rc::clone(run);
+    lua.create_function(move |lua, values| function(&Arguments { lua, run: &run, values }))
 }
 
-impl<'a> Arguments<'a> {
-    pub(super) fn new(lua: &'a Lua, function: &'static str, values: Variadic<Value>) -> Arguments<'a> {
-        Arguments { lua, function, values }
-    }
+/// A call of a native function. Its arguments are counted from 1.
+pub(super) struct Arguments<'a> {
+    pub(super) lua: &'a Lua,
+    pub(super) run: &'a Rc<Run>,
+    pub(super) values: MultiValue,
+}
 
-    pub(super) fn lua(&self) -> &'a Lua {
-        self.lua
-    }
-
+impl Arguments<'_> {
     pub(super) fn count(&self) -> usize {
         self.values.len()
     }
 
     pub(super) fn get(&self, number: usize) -> Option<&Value> {
         self.values.get(number - 1)
+    }
+
+    /// Whether an optional argument is there and not nil.
+    pub(super) fn has(&self, number: usize) -> bool {
+        self.get(number).is_some_and(|value| !value.is_nil())
     }
 
     /// A string, or a number as a string.
@@ -44,7 +58,8 @@ impl<'a> Arguments<'a> {
         match self.get(number) {
             Some(Value::Integer(integer)) => Ok(*integer as f64),
             Some(Value::Number(value)) => Ok(*value),
-            Some(value @ Value::String(_)) => {
+            Some(value @ Value::String(text)) => {
+                self.run.spend(text.as_bytes().len())?;
                 self.lua.coerce_number(value.clone())?.ok_or_else(|| self.expected(number, "number"))
             }
             _ => Err(self.expected(number, "number")),
@@ -56,9 +71,38 @@ impl<'a> Arguments<'a> {
         Ok(self.number(number)? as i64)
     }
 
-    /// An error about one argument.
+    /// A number as Lua's own libraries read an `int`: only the lowest 32 bits count.
+    pub(super) fn int(&self, number: usize) -> Result<i64> {
+        Ok((truncated(self.number(number)?) as i32).into())
+    }
+
+    pub(super) fn table(&self, number: usize) -> Result<&Table> {
+        self.get(number).and_then(Value::as_table).ok_or_else(|| self.expected(number, "table"))
+    }
+
+    pub(super) fn function(&self, number: usize) -> Result<&Function> {
+        self.get(number).and_then(Value::as_function).ok_or_else(|| self.expected(number, "function"))
+    }
+
+    /// The length of all strings together. It can far exceed the memory in use, because one string
+    /// can be passed thousands of times.
+    pub(super) fn string_bytes(&self) -> usize {
+        self.values.iter().filter_map(Value::as_string).map(|text| text.as_bytes().len()).sum()
+    }
+
+    /// An error about one argument. It names the function as the script has called it.
     pub(super) fn refuse(&self, number: usize, problem: &str) -> Error {
-        raise(self.lua, format_args!("bad argument #{number} to '{}' ({problem})", self.function))
+        let called = self.lua.inspect_stack(0, |function| {
+            let names = function.names();
+            Some((names.name?.into_owned(), names.name_what == Some("method")))
+        });
+        match called.flatten().unwrap_or_else(|| ("?".to_owned(), false)) {
+            (name, true) if number == 1 => raise(self.lua, format_args!("calling '{name}' on bad self ({problem})")),
+            (name, is_method) => {
+                let number = number as i64 - i64::from(is_method);
+                raise(self.lua, format_args!("bad argument #{number} to '{name}' ({problem})"))
+            }
+        }
     }
 
     /// An error about an argument of a wrong type.

@@ -1,8 +1,11 @@
 //! The library `bit`: operations on 32-bit integers.
 
-use mlua::{Lua, Result, Table, Value, Variadic};
+use std::rc::Rc;
 
-use super::arguments::Arguments;
+use mlua::{Lua, Result, Table};
+
+use super::arguments::{Arguments, native};
+use super::run::Run;
 
 /// Added to a number, this moves its lowest 32 bits to the end of the mantissa, rounded to even.
 const TO_MANTISSA: f64 = 6_755_399_441_055_744.0;
@@ -33,33 +36,31 @@ const OPERATIONS: [(&str, Operation); 11] = [
     ("ror", Operation::Shift(u32::rotate_right)),
 ];
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(super) fn library(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
     let library = lua.create_table()?;
     for (name, operation) in OPERATIONS {
-        let function = move |lua: &Lua, values: Variadic<Value>| {
-            let arguments = Arguments::new(lua, name, values);
-            let first = bits(&arguments, 1)?;
+        let function = move |arguments: &Arguments<'_>| {
+            let first = bits(arguments, 1)?;
             let result = match operation {
                 Operation::One(run) => run(first),
-                Operation::Shift(run) => run(first, bits(&arguments, 2)? % 32),
+                Operation::Shift(run) => run(first, bits(arguments, 2)? % 32),
                 Operation::All(run) => {
-                    let rest = (2..=arguments.count()).map(|number| bits(&arguments, number));
+                    let rest = (2..=arguments.count()).map(|number| bits(arguments, number));
                     rest.collect::<Result<Vec<u32>>>()?.into_iter().fold(first, run)
                 }
             };
             Ok(result as i32)
         };
-        library.raw_set(name, lua.create_function(function)?)?;
+        library.raw_set(name, native(lua, run, function)?)?;
     }
-    library.raw_set("tohex", lua.create_function(to_hex)?)?;
+    library.raw_set("tohex", native(lua, run, to_hex)?)?;
     Ok(library)
 }
 
 /// `bit.tohex(x [, digits])`; a negative count gives capitals.
-fn to_hex(lua: &Lua, values: Variadic<Value>) -> Result<String> {
-    let arguments = Arguments::new(lua, "tohex", values);
-    let value = bits(&arguments, 1)?;
-    let count = if arguments.count() > 1 { bits(&arguments, 2)? as i32 } else { 8 };
+fn to_hex(arguments: &Arguments<'_>) -> Result<String> {
+    let value = bits(arguments, 1)?;
+    let count = if arguments.count() > 1 { bits(arguments, 2)? as i32 } else { 8 };
     let all = if count < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
     let digits = count.unsigned_abs().min(8) as usize;
     Ok(all[8 - digits..].to_owned())

@@ -2,6 +2,11 @@
 
 use mlua::{Error, Lua, Value};
 
+use super::machine::PRELUDE_NAME;
+
+/// Longer errors and status replies are cut off.
+const TEXT_BYTES_MAX: usize = 1 << 20;
+
 /// What a native function raises.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Raised {
@@ -14,6 +19,9 @@ pub(super) enum Raised {
     /// The script has to end.
     #[error("{0}")]
     Stopped(String),
+    /// Stands for an error of a [callback](super::callbacks).
+    #[error("error in a callback")]
+    Thrown,
 }
 
 /// An error that names the line of the script which has called the native function.
@@ -26,13 +34,31 @@ pub(super) fn raise_reply(text: impl Into<String>) -> Error {
     Error::external(Raised::Reply(text.into()))
 }
 
-/// Where the running native function was called.
+/// A string of a script as the text of an error or a status.
+pub(super) fn lossy(text: &[u8]) -> String {
+    String::from_utf8_lossy(&text[..text.len().min(TEXT_BYTES_MAX)]).into_owned()
+}
+
+/// Where the running native function was called. Functions of the prelude count as part of it.
 fn position(lua: &Lua) -> String {
-    let place = lua.inspect_stack(1, |caller| {
-        let line = caller.current_line()?;
-        Some(format!("{}:{line}: ", caller.source().short_src?))
-    });
-    place.flatten().unwrap_or_default()
+    let place_at = |level| {
+        lua.inspect_stack(level, |caller| {
+            let source = caller.source();
+            let place = || Some(format!("{}:{}: ", source.short_src.as_ref()?, caller.current_line()?));
+            (source.source.as_deref() != Some(PRELUDE_NAME)).then(|| place().unwrap_or_default())
+        })
+    };
+    (1..).map_while(place_at).flatten().next().unwrap_or_default()
+}
+
+/// About how much memory an error takes.
+pub(super) fn size_of_error(error: &Error) -> usize {
+    let own = match (error, error.downcast_ref()) {
+        (Error::CallbackError { traceback, cause }, _) => traceback.len() + size_of_error(cause),
+        (_, Some(Raised::Text(text) | Raised::Reply(text))) | (Error::RuntimeError(text), _) => text.len(),
+        _ => 0,
+    };
+    own + 2 * size_of::<Error>()
 }
 
 /// The text for the client of an error that the script has not caught, with its code.
@@ -40,9 +66,10 @@ pub(super) fn text_for_client(value: &Value) -> String {
     match value {
         Value::Error(error) => error_for_client(error),
         Value::Table(table) => match table.raw_get::<Value>("err") {
-            Ok(Value::String(text)) => text.to_string_lossy(),
+            Ok(Value::String(text)) => lossy(&text.as_bytes()),
             _ => "ERR unknown error".to_owned(),
         },
+        Value::String(text) => format!("ERR {}", lossy(&text.as_bytes())),
         other => format!("ERR {}", other.to_string().unwrap_or_default()),
     }
 }
@@ -52,7 +79,7 @@ pub(super) fn error_for_client(error: &Error) -> String {
     match error.downcast_ref::<Raised>() {
         Some(Raised::Text(text)) => format!("ERR {text}"),
         Some(Raised::Reply(text) | Raised::Stopped(text)) => text.clone(),
-        None => format!("ERR {}", plain_text(error)),
+        Some(Raised::Thrown) | None => format!("ERR {}", plain_text(error)),
     }
 }
 
@@ -71,21 +98,20 @@ pub(super) fn plain_text(error: &Error) -> String {
 /// The first uncaught error of a script.
 pub(super) struct Failure {
     pub(super) text: String,
-    /// The chunk and line of the script in which it happened.
-    pub(super) place: Option<(String, usize)>,
+    pub(super) place: Option<Place>,
 }
 
-impl Failure {
-    /// Made by the message handler, which runs on top of the stack of the error.
-    pub(super) fn new(lua: &Lua, value: &Value) -> Failure {
-        // The functions in between are native, or the prelude's.
-        let place = (1..8).find_map(|level| {
-            lua.inspect_stack(level, |function| {
-                let source = function.source().source?.into_owned();
-                let line = function.current_line()?;
-                (source != super::machine::PRELUDE_NAME).then_some((source, line))
-            })?
-        });
-        Failure { text: text_for_client(value), place }
-    }
+/// A chunk and a line.
+pub(super) type Place = (String, usize);
+
+/// Where an error has happened. Called by a message handler, which runs on top of its stack.
+pub(super) fn place_of_error(lua: &Lua) -> Option<Place> {
+    // The functions in between are native, or the prelude's.
+    (1..12).find_map(|level| {
+        lua.inspect_stack(level, |function| {
+            let source = function.source().source?.into_owned();
+            let line = function.current_line()?;
+            (source != PRELUDE_NAME).then_some((source, line))
+        })?
+    })
 }

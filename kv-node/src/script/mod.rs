@@ -11,22 +11,32 @@
 //! ```
 //!
 //! A script has a limit of time and of memory, and another thread can stop it ([`KillSwitch`]).
-//! Nothing that it changes in the interpreter is left for the next script.
+//! [`pace`] and [`memory`] say how the limits hold within library functions, and
+//! `tests/inventory.rs` lists every function with the reason why it obeys them.
+//!
+//! Nothing that a script changes in the interpreter is left for the next script.
 
 mod api;
 mod arguments;
 mod bits;
 mod builtin;
+mod callbacks;
+mod compiler;
 mod error;
 mod json;
 mod machine;
+mod memory;
 mod msgpack;
 mod number;
 mod options;
+mod pace;
 mod packing;
+mod pattern;
 mod random;
 mod reply;
 mod run;
+mod strings;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod texts;

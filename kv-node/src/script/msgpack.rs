@@ -2,11 +2,12 @@
 
 use std::rc::Rc;
 
-use mlua::{Lua, MultiValue, Result, Table, Value, Variadic};
+use mlua::{Lua, MultiValue, Result, Table, Value};
 
-use super::arguments::Arguments;
+use super::arguments::{Arguments, RESULTS_MAX, native};
 use super::error::raise;
-use super::run::Run;
+use super::memory::Buffer;
+use super::run::{Run, VALUE_WORK};
 
 /// Tables that are nested deeper are packed as nil.
 const PACK_DEPTH_MAX: usize = 16;
@@ -19,78 +20,55 @@ pub(super) fn library(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
     library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     library.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;
     library.raw_set("_DESCRIPTION", "MessagePack C implementation for Lua")?;
-    let run = Rc::clone(run);
-    library.raw_set("pack", lua.create_function(move |lua, values| pack(lua, &run, values))?)?;
-    library.raw_set(
-        "unpack",
-        lua.create_function(|lua, values| unpack(&Arguments::new(lua, "unpack", values), None, 0))?,
-    )?;
-    library.raw_set(
-        "unpack_one",
-        lua.create_function(|lua, values| {
-            let arguments = Arguments::new(lua, "unpack_one", values);
-            unpack(&arguments, Some(1), optional(&arguments, 2)?)
-        })?,
-    )?;
-    library.raw_set(
-        "unpack_limit",
-        lua.create_function(|lua, values| {
-            let arguments = Arguments::new(lua, "unpack_limit", values);
-            unpack(&arguments, Some(arguments.integer(2)?), optional(&arguments, 3)?)
-        })?,
-    )?;
+    library.raw_set("pack", native(lua, run, pack)?)?;
+    library.raw_set("unpack", native(lua, run, |call| unpack(call, None, 0))?)?;
+    library.raw_set("unpack_one", native(lua, run, |call| unpack(call, Some(1), optional(call, 2)?))?)?;
+    let unpack_limit = |call: &Arguments<'_>| unpack(call, Some(call.integer(2)?), optional(call, 3)?);
+    library.raw_set("unpack_limit", native(lua, run, unpack_limit)?)?;
     Ok(library)
 }
 
 fn optional(arguments: &Arguments<'_>, number: usize) -> Result<i64> {
-    match arguments.get(number) {
-        None | Some(Value::Nil) => Ok(0),
-        Some(_) => arguments.integer(number),
-    }
+    if arguments.has(number) { arguments.integer(number) } else { Ok(0) }
 }
 
 /// `cmsgpack.pack(...)`: all values, one after another.
-fn pack(lua: &Lua, run: &Run, values: Variadic<Value>) -> Result<Value> {
-    if values.is_empty() {
-        return Err(Arguments::new(lua, "pack", values).refuse(0, "MessagePack pack needs input."));
+fn pack(arguments: &Arguments<'_>) -> Result<Value> {
+    if arguments.count() == 0 {
+        return Err(arguments.refuse(0, "MessagePack pack needs input."));
     }
-    let mut out = Vec::new();
-    values.iter().try_for_each(|value| put(run, &mut out, value, 0))?;
-    lua.create_string(out).map(Value::String)
+    let mut out = Buffer::new(arguments.lua, arguments.run);
+    arguments.values.iter().try_for_each(|value| put(arguments.run, &mut out, value, 0))?;
+    out.finish()
 }
 
-fn put(run: &Run, out: &mut Vec<u8>, value: &Value, depth: usize) -> Result<()> {
+fn put(run: &Run, out: &mut Buffer<'_>, value: &Value, depth: usize) -> Result<()> {
     match value {
-        Value::Boolean(value) => out.push(if *value { 0xC3 } else { 0xC2 }),
+        Value::Boolean(value) => out.push(&[if *value { 0xC3 } else { 0xC2 }]),
         Value::Integer(number) => put_integer(out, *number),
-        Value::Number(number) if *number == 0.0 => out.push(0),
+        Value::Number(number) if *number == 0.0 => out.push(&[0]),
         Value::Number(number) if f64::from(*number as f32) == *number => {
-            out.push(0xCA);
-            out.extend_from_slice(&(*number as f32).to_be_bytes());
+            put_number(out, 0xCA, &(*number as f32).to_be_bytes())
         }
-        Value::Number(number) => {
-            out.push(0xCB);
-            out.extend_from_slice(&number.to_be_bytes());
-        }
+        Value::Number(number) => put_number(out, 0xCB, &number.to_be_bytes()),
         Value::String(text) => {
             let text = text.as_bytes();
             match text.len() {
-                length @ 0..32 => out.push(0xA0 | length as u8),
-                length @ 32..256 => out.extend_from_slice(&[0xD9, length as u8]),
-                length => put_length(out, [0xDA, 0xDB], length),
+                length @ 0..32 => out.push(&[0xA0 | length as u8])?,
+                length @ 32..256 => out.push(&[0xD9, length as u8])?,
+                length => put_length(out, [0xDA, 0xDB], length)?,
             }
-            out.extend_from_slice(&text);
+            out.push(&text)
         }
-        Value::Table(table) if depth < PACK_DEPTH_MAX => put_table(run, out, table, depth + 1)?,
-        _ => out.push(0xC0),
+        Value::Table(table) if depth < PACK_DEPTH_MAX => put_table(run, out, table, depth + 1),
+        _ => out.push(&[0xC0]),
     }
-    Ok(())
 }
 
-fn put_integer(out: &mut Vec<u8>, number: i64) {
+fn put_integer(out: &mut Buffer<'_>, number: i64) -> Result<()> {
     match number {
-        -32..=127 => out.push(number as u8),
-        128..=0xFF => out.extend_from_slice(&[0xCC, number as u8]),
+        -32..=127 => out.push(&[number as u8]),
+        128..=0xFF => out.push(&[0xCC, number as u8]),
         0x100..=0xFFFF => put_number(out, 0xCD, &(number as u16).to_be_bytes()),
         0x1_0000..=0xFFFF_FFFF => put_number(out, 0xCE, &(number as u32).to_be_bytes()),
         0x1_0000_0000.. => put_number(out, 0xCF, &number.to_be_bytes()),
@@ -101,21 +79,22 @@ fn put_integer(out: &mut Vec<u8>, number: i64) {
     }
 }
 
-fn put_number(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
-    out.push(tag);
-    out.extend_from_slice(bytes);
+fn put_number(out: &mut Buffer<'_>, tag: u8, bytes: &[u8]) -> Result<()> {
+    out.push(&[tag])?;
+    out.push(bytes)
 }
 
 /// A length of 16 or 32 bits, each with its tag.
-fn put_length(out: &mut Vec<u8>, [short, long]: [u8; 2], length: usize) {
+fn put_length(out: &mut Buffer<'_>, [short, long]: [u8; 2], length: usize) -> Result<()> {
     match u16::try_from(length) {
         Ok(length) => put_number(out, short, &length.to_be_bytes()),
         Err(_) => put_number(out, long, &(length as u32).to_be_bytes()),
     }
 }
 
-fn put_table(run: &Run, out: &mut Vec<u8>, table: &Table, depth: usize) -> Result<()> {
-    run.check_output(out.len())?;
+fn put_table(run: &Run, out: &mut Buffer<'_>, table: &Table, depth: usize) -> Result<()> {
+    // Even a table without items can have millions of slots to walk.
+    run.check()?;
     let (mut max, mut count, mut is_list) = (0, 0, true);
     table.for_each(|key: Value, _: Value| {
         match key {
@@ -123,16 +102,16 @@ fn put_table(run: &Run, out: &mut Vec<u8>, table: &Table, depth: usize) -> Resul
             _ => is_list = false,
         }
         count += 1;
-        Ok(())
+        run.spend(VALUE_WORK)
     })?;
-    let header = |out: &mut Vec<u8>, small: u8, tags| {
-        if count < 16 { out.push(small | count as u8) } else { put_length(out, tags, count) }
+    let header = |out: &mut Buffer<'_>, small: u8, tags| {
+        if count < 16 { out.push(&[small | count as u8]) } else { put_length(out, tags, count) }
     };
     if is_list && max == count as i64 {
-        header(out, 0x90, [0xDC, 0xDD]);
+        header(out, 0x90, [0xDC, 0xDD])?;
         return (1..=max).try_for_each(|place| put(run, out, &table.raw_get::<Value>(place)?, depth));
     }
-    header(out, 0x80, [0xDE, 0xDF]);
+    header(out, 0x80, [0xDE, 0xDF])?;
     table.pairs::<Value, Value>().try_for_each(|pair| {
         let (key, value) = pair?;
         put(run, out, &key, depth)?;
@@ -143,7 +122,7 @@ fn put_table(run: &Run, out: &mut Vec<u8>, table: &Table, depth: usize) -> Resul
 /// Values from an offset on. With a limit, the offset of the next value goes first; it is -1 after
 /// the last.
 fn unpack(arguments: &Arguments<'_>, limit: Option<i64>, offset: i64) -> Result<MultiValue> {
-    let (lua, text) = (arguments.lua(), arguments.string(1)?);
+    let (lua, text) = (arguments.lua, arguments.string(1)?);
     let text = text.as_bytes();
     let length = text.len();
     if limit.is_some_and(|limit| limit < 0) || offset < 0 {
@@ -154,9 +133,13 @@ fn unpack(arguments: &Arguments<'_>, limit: Option<i64>, offset: i64) -> Result<
         return Err(raise(lua, format_args!("Start offset {offset} greater than input length {length}.")));
     };
     let limit = limit.filter(|limit| *limit > 0 || offset > 0);
-    let mut input = Input { lua, rest };
+    let mut input = Input { lua, run: arguments.run, rest };
     let mut values = Vec::new();
     while !input.rest.is_empty() && limit.is_none_or(|limit| (values.len() as i64) < limit) {
+        if values.len() == RESULTS_MAX {
+            let advice = "use unpack_one or unpack_limit instead.";
+            return Err(raise(lua, format_args!("stack overflow (too many return values at once; {advice})")));
+        }
         values.push(input.value(0)?);
     }
     if limit.is_some() {
@@ -168,6 +151,7 @@ fn unpack(arguments: &Arguments<'_>, limit: Option<i64>, offset: i64) -> Result<
 
 struct Input<'a> {
     lua: &'a Lua,
+    run: &'a Run,
     rest: &'a [u8],
 }
 
@@ -184,6 +168,7 @@ impl<'a> Input<'a> {
     }
 
     fn value(&mut self, depth: usize) -> Result<Value> {
+        self.run.spend(VALUE_WORK)?;
         let [tag] = self.array()?;
         Ok(match tag {
             0..0x80 | 0xE0.. => Value::Integer((tag as i8).into()),

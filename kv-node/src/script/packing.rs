@@ -1,20 +1,24 @@
 //! The library `struct`: values in the layout of C structures.
 
-use mlua::{Lua, MultiValue, Result, Table, Value, Variadic};
+use std::rc::Rc;
 
-use super::arguments::Arguments;
+use mlua::{BorrowedBytes, Lua, MultiValue, Result, Table, Value};
+
+use super::arguments::{Arguments, RESULTS_MAX, native};
 use super::error::raise;
+use super::memory::Buffer;
+use super::run::{Run, VALUE_WORK};
 
 /// Longest integer, in bytes.
 const INTEGER_BYTES_MAX: usize = 32;
 /// Alignment that `!` sets.
 const ALIGNMENT_DEFAULT: usize = 8;
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(super) fn library(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
     let library = lua.create_table()?;
-    library.raw_set("pack", lua.create_function(pack)?)?;
-    library.raw_set("unpack", lua.create_function(unpack)?)?;
-    library.raw_set("size", lua.create_function(size)?)?;
+    library.raw_set("pack", native(lua, run, pack)?)?;
+    library.raw_set("unpack", native(lua, run, unpack)?)?;
+    library.raw_set("size", native(lua, run, size)?)?;
     Ok(library)
 }
 
@@ -29,7 +33,7 @@ struct Item {
 /// A format that is read item by item.
 struct Format<'a> {
     arguments: &'a Arguments<'a>,
-    rest: Vec<u8>,
+    rest: BorrowedBytes,
     position: usize,
     is_big_endian: bool,
     alignment: usize,
@@ -37,7 +41,7 @@ struct Format<'a> {
 
 impl<'a> Format<'a> {
     fn new(arguments: &'a Arguments<'a>) -> Result<Format<'a>> {
-        let rest = arguments.string(1)?.as_bytes().to_vec();
+        let rest = arguments.string(1)?.as_bytes();
         Ok(Format { arguments, rest, position: 0, is_big_endian: false, alignment: 1 })
     }
 
@@ -48,9 +52,10 @@ impl<'a> Format<'a> {
         while let Some(digit @ b'0'..=b'9') = self.rest.get(self.position) {
             number = number * 10 + usize::from(digit - b'0');
             if number > i32::MAX as usize {
-                return Err(raise(self.arguments.lua(), "integral size overflow"));
+                return Err(raise(self.arguments.lua, "integral size overflow"));
             }
             self.position += 1;
+            self.arguments.run.spend(1)?;
         }
         Ok(if self.position == start { default } else { number })
     }
@@ -61,6 +66,7 @@ impl<'a> Format<'a> {
             return Ok(None);
         };
         self.position += 1;
+        self.arguments.run.spend(VALUE_WORK)?;
         let size = match option {
             b'b' | b'B' | b'x' => 1,
             b'h' | b'H' => 2,
@@ -72,7 +78,7 @@ impl<'a> Format<'a> {
         };
         if matches!(option, b'i' | b'I') && size > INTEGER_BYTES_MAX {
             let problem = format_args!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}");
-            return Err(raise(self.arguments.lua(), problem));
+            return Err(raise(self.arguments.lua, problem));
         }
         let unit = if option == b'c' { 0 } else { size.min(self.alignment) };
         Ok(Some(Item { option, size, padding: if unit == 0 { 0 } else { before.next_multiple_of(unit) - before } }))
@@ -88,7 +94,7 @@ impl<'a> Format<'a> {
                 let alignment = self.number(ALIGNMENT_DEFAULT)?;
                 if !alignment.is_power_of_two() {
                     let problem = format_args!("alignment {alignment} is not a power of 2");
-                    return Err(raise(self.arguments.lua(), problem));
+                    return Err(raise(self.arguments.lua, problem));
                 }
                 self.alignment = alignment;
             }
@@ -110,23 +116,21 @@ impl<'a> Format<'a> {
 }
 
 /// `struct.pack(format, ...)`
-fn pack(lua: &Lua, mut values: Variadic<Value>) -> Result<Value> {
-    if !values.is_empty() {
-        // As in the original, one argument too few counts as nil.
-        values.push(Value::Nil);
-    }
-    let arguments = Arguments::new(lua, "pack", values);
-    let mut format = Format::new(&arguments)?;
-    let (mut out, mut argument) = (Vec::new(), 1);
-    while let Some(Item { option, size, padding }) = format.next(out.len())? {
-        out.resize(out.len() + padding, 0);
+fn pack(given: &Arguments<'_>) -> Result<Value> {
+    // As in the original, one argument too few counts as nil.
+    let values = given.values.iter().cloned().chain((given.count() > 0).then_some(Value::Nil)).collect();
+    let arguments = &Arguments { values, ..*given };
+    let mut format = Format::new(arguments)?;
+    let (mut out, mut argument) = (Buffer::new(arguments.lua, arguments.run), 1);
+    while let Some(Item { option, size, padding }) = format.next(out.as_bytes().len())? {
+        out.push(&[0; INTEGER_BYTES_MAX][..padding])?;
         let takes_argument =
             matches!(option, b'b'..=b'd' | b'f' | b'h' | b'i' | b'l' | b's' | b'B' | b'H' | b'I' | b'L' | b'T');
         argument += usize::from(takes_argument);
         match option {
-            b'x' => out.push(0),
-            b'f' => out.extend(format.ordered((arguments.number(argument)? as f32).to_le_bytes().to_vec())),
-            b'd' => out.extend(format.ordered(arguments.number(argument)?.to_le_bytes().to_vec())),
+            b'x' => out.push(&[0])?,
+            b'f' => out.push(&format.ordered((arguments.number(argument)? as f32).to_le_bytes().to_vec()))?,
+            b'd' => out.push(&format.ordered(arguments.number(argument)?.to_le_bytes().to_vec()))?,
             b'c' | b's' => {
                 let text = arguments.string(argument)?;
                 let text = text.as_bytes();
@@ -134,26 +138,26 @@ fn pack(lua: &Lua, mut values: Variadic<Value>) -> Result<Value> {
                 let Some(text) = text.get(..length) else {
                     return Err(arguments.refuse(argument + 1, "string too short"));
                 };
-                out.extend_from_slice(text);
-                out.extend((option == b's').then_some(0));
+                out.push(text)?;
+                out.push(if option == b's' { &[0] } else { &[] })?;
             }
             _ if takes_argument => {
                 let number = arguments.number(argument)?;
                 let bits = if number < 0.0 { number as i64 as u64 } else { number as u64 };
                 let mut bytes = bits.to_le_bytes().to_vec();
                 bytes.resize(size, 0);
-                out.extend(format.ordered(bytes));
+                out.push(&format.ordered(bytes))?;
             }
             _ => format.control(option)?,
         }
     }
-    lua.create_string(out).map(Value::String)
+    out.finish()
 }
 
 /// `struct.unpack(format, data [, position])`: the values, and the position after them.
-fn unpack(lua: &Lua, values: Variadic<Value>) -> Result<MultiValue> {
-    let arguments = Arguments::new(lua, "unpack", values);
-    let mut format = Format::new(&arguments)?;
+fn unpack(arguments: &Arguments<'_>) -> Result<MultiValue> {
+    let lua = arguments.lua;
+    let mut format = Format::new(arguments)?;
     let data = arguments.string(2)?;
     let data = data.as_bytes();
     let start = if arguments.get(3).is_some_and(|value| !value.is_nil()) { arguments.integer(3)? } else { 1 };
@@ -167,6 +171,9 @@ fn unpack(lua: &Lua, values: Variadic<Value>) -> Result<MultiValue> {
         bytes.ok_or_else(|| arguments.refuse(2, "data string too short"))
     };
     while let Some(Item { option, size, padding }) = format.next(position)? {
+        if results.len() >= RESULTS_MAX {
+            return Err(raise(lua, "stack overflow (too many results)"));
+        }
         position += padding;
         let mut bytes = slice(position, size)?;
         match option {
@@ -214,9 +221,8 @@ fn integer(bytes: &[u8], is_signed: bool) -> f64 {
 }
 
 /// `struct.size(format)`
-fn size(lua: &Lua, values: Variadic<Value>) -> Result<usize> {
-    let arguments = Arguments::new(lua, "size", values);
-    let mut format = Format::new(&arguments)?;
+fn size(arguments: &Arguments<'_>) -> Result<usize> {
+    let mut format = Format::new(arguments)?;
     let mut total = 0;
     while let Some(Item { option, size, padding }) = format.next(total)? {
         match option {

@@ -10,7 +10,27 @@ local globals, native = ...
 local error, getmetatable, next, rawget, rawset, select, setmetatable, tostring, type =
   error, getmetatable, next, rawget, rawset, select, setmetatable, tostring, type
 local raw_pcall, raw_resume, raw_unpack, raw_xpcall = pcall, coroutine.resume, unpack, xpcall
-local failed, reason = native.failed, native.reason
+local newproxy = newproxy
+local failed, native_reason = native.failed, native.reason
+
+-- Tells pace.rs of each cycle of the collector, through an object that is always garbage.
+local prototype, sentinel = newproxy(true), setmetatable({}, { __mode = 'v' })
+
+local function watch_collector()
+  sentinel[1] = sentinel[1] or newproxy(prototype)
+end
+
+getmetatable(prototype).__gc = function()
+  watch_collector()
+  native.collected()
+end
+
+-- The error may have ended the finalizer before it made the next object.
+local function reason(value)
+  value = native_reason(value)
+  watch_collector()
+  return value
+end
 
 -- The fields of each table that must not change.
 local fields = {}
@@ -117,10 +137,6 @@ end
 for _, name in ipairs { 'dofile', 'getfenv', 'loadfile', 'module', 'newproxy', 'print', 'require', 'setfenv' } do
   globals[name] = nil
 end
-for _, name in ipairs { 'collectgarbage', 'gcinfo', 'load', 'loadstring' } do
-  globals[name] = native[name]
-end
-globals.math.random, globals.math.randomseed = native.random, native.randomseed
 globals.os = { clock = os.clock }
 globals.coroutine.resume = function(...)
   return settle(raw_resume(...))
@@ -145,16 +161,14 @@ setmetatable(globals, {
 })
 
 local function run(script)
+  watch_collector()
   return raw_xpcall(script, failed)
 end
 
--- Some functions of the library 'table' write to tables directly.
-local function clean()
-  for table in next, fields do
-    while next(table) ~= nil do
-      rawset(table, next(table), nil)
-    end
-  end
+-- table.insert ignores metatables, so it must know these.
+local read_only = {}
+for table in next, fields do
+  read_only[#read_only + 1] = table
 end
 
-return shown, run, clean
+return shown, run, read_only

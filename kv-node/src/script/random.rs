@@ -2,11 +2,10 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use mlua::{Lua, Result, Value, Variadic};
+use mlua::{Result, Value};
 
 use super::arguments::Arguments;
 use super::error::raise;
-use super::run::Run;
 
 /// The generator of `drand48`: 48 bits of state, of which each number has the upper 31.
 pub(super) struct Random(u64);
@@ -30,14 +29,13 @@ impl Random {
 }
 
 /// `math.random([m [, n]])`
-pub(super) fn random(lua: &Lua, run: &Run, values: Variadic<Value>) -> Result<Value> {
-    let arguments = Arguments::new(lua, "random", values);
-    let part = run.random.borrow_mut().get_or_insert_with(Random::fresh).next();
+pub(super) fn random(arguments: &Arguments<'_>) -> Result<Value> {
+    let part = arguments.run.random.borrow_mut().get_or_insert_with(Random::fresh).next();
     let (low, high) = match arguments.count() {
         0 => return Ok(Value::Number(part)),
         1 => (1.0, arguments.integer(1)? as f64),
         2 => (arguments.integer(1)? as f64, arguments.integer(2)? as f64),
-        _ => return Err(raise(lua, "wrong number of arguments")),
+        _ => return Err(raise(arguments.lua, "wrong number of arguments")),
     };
     if low > high {
         return Err(arguments.refuse(arguments.count(), "interval is empty"));
@@ -46,8 +44,8 @@ pub(super) fn random(lua: &Lua, run: &Run, values: Variadic<Value>) -> Result<Va
 }
 
 /// `math.randomseed(seed)`
-pub(super) fn seed(lua: &Lua, run: &Run, values: Variadic<Value>) -> Result<Value> {
-    let seed = Arguments::new(lua, "randomseed", values).integer(1)?;
-    *run.random.borrow_mut() = Some(Random::seeded(seed as u32));
+pub(super) fn seed(arguments: &Arguments<'_>) -> Result<Value> {
+    let seed = arguments.integer(1)?;
+    *arguments.run.random.borrow_mut() = Some(Random::seeded(seed as u32));
     Ok(Value::Nil)
 }

@@ -15,8 +15,10 @@ use std::cell::Cell;
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Result, Table, Value};
 
+use super::error::lossy;
+use super::memory::out_of_memory;
 use super::number;
-use super::run::Run;
+use super::run::{Run, VALUE_WORK};
 use crate::resp::{Frame, Protocol};
 
 /// The deepest tables that a reply may have.
@@ -34,8 +36,27 @@ struct Place<'a> {
 impl Place<'_> {
     /// Within a table at this place.
     fn inner(self) -> Result<Self> {
-        self.run.check_output(self.bytes.get())?;
+        self.run.check()?;
         Ok(Place { depth: self.depth + 1, ..self })
+    }
+
+    /// The reply grows by so many bytes.
+    fn add(self, bytes: usize) -> Result<()> {
+        self.bytes.update(|total| total + bytes);
+        if self.bytes.get() > self.run.memory.output_bytes_max() {
+            return Err(out_of_memory());
+        }
+        self.run.spend(bytes)
+    }
+
+    fn copy(self, text: &LuaString) -> Result<Bytes> {
+        let text = text.as_bytes();
+        self.add(text.len()).map(|()| Bytes::copy_from_slice(&text))
+    }
+
+    fn text(self, text: &LuaString) -> Result<String> {
+        let text = lossy(&text.as_bytes());
+        self.add(text.len()).map(|()| text)
     }
 }
 
@@ -68,12 +89,13 @@ impl Names {
     }
 
     /// The reply to a command.
-    pub(super) fn to_lua(&self, lua: &Lua, reply: Frame, protocol: Protocol) -> Result<Value> {
-        let is_new = protocol == Protocol::Resp3;
+    pub(super) fn to_lua(&self, lua: &Lua, reply: Frame, run: &Run) -> Result<Value> {
+        run.spend(VALUE_WORK)?;
+        let is_new = run.protocol.get() == Protocol::Resp3;
         let list = |items: Vec<Frame>| {
             let table = lua.create_table_with_capacity(items.len(), 0)?;
             for (position, item) in items.into_iter().enumerate() {
-                table.raw_seti(position + 1, self.to_lua(lua, item, protocol)?)?;
+                table.raw_seti(position + 1, self.to_lua(lua, item, run)?)?;
             }
             Ok(Value::Table(table))
         };
@@ -87,7 +109,7 @@ impl Names {
             Frame::Set(items) if is_new => {
                 let set = lua.create_table()?;
                 for item in items {
-                    set.raw_set(self.to_lua(lua, item, protocol)?, true)?;
+                    set.raw_set(self.to_lua(lua, item, run)?, true)?;
                 }
                 self.wrap(lua, &self.set, set)
             }
@@ -95,7 +117,7 @@ impl Names {
             Frame::Map(pairs) if is_new => {
                 let map = lua.create_table()?;
                 for (key, value) in pairs {
-                    map.raw_set(self.to_lua(lua, key, protocol)?, self.to_lua(lua, value, protocol)?)?;
+                    map.raw_set(self.to_lua(lua, key, run)?, self.to_lua(lua, value, run)?)?;
                 }
                 self.wrap(lua, &self.map, map)
             }
@@ -129,10 +151,9 @@ impl Names {
     }
 
     fn to_frame(&self, value: &Value, at: Place<'_>) -> Result<Frame> {
-        let text_bytes = if let Value::String(text) = value { text.as_bytes().len() } else { 0 };
-        at.bytes.set(at.bytes.get() + size_of::<Frame>() + text_bytes);
+        at.add(size_of::<Frame>())?;
         Ok(match value {
-            Value::String(text) => Frame::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
+            Value::String(text) => Frame::Bulk(at.copy(text)?),
             Value::Integer(number) => Frame::Integer(*number),
             Value::Number(number) => Frame::Integer(number::truncated(*number)),
             Value::Boolean(value) if at.run.protocol.get() == Protocol::Resp3 => Frame::Boolean(*value),
@@ -171,10 +192,10 @@ impl Names {
             _ => None,
         };
         if let Some(text) = text(&self.err) {
-            return Ok(Some(Frame::error(line(&text.to_string_lossy()))));
+            return Ok(Some(Frame::error(line(&at.text(&text)?))));
         }
         if let Some(text) = text(&self.ok) {
-            return Ok(Some(Frame::Simple(line(&text.to_string_lossy()).into())));
+            return Ok(Some(Frame::Simple(line(&at.text(&text)?).into())));
         }
         if let Value::Integer(_) | Value::Number(_) = table.raw_get::<Value>(&self.double)? {
             let double: f64 = table.raw_get(&self.double)?;
@@ -193,7 +214,7 @@ impl Names {
             return Ok(Some(Frame::Set(items.collect::<Result<_>>()?)));
         }
         if let Some(number) = text(&self.big_number) {
-            let number = number.to_string_lossy().replace(['\r', '\n'], " ");
+            let number = at.text(&number)?.replace(['\r', '\n'], " ");
             return Ok(Some(Frame::BigNumber(number.into())));
         }
         let Some(verbatim) = inner(&self.verbatim) else { return Ok(None) };
@@ -201,7 +222,7 @@ impl Names {
         let (Value::String(name), Value::String(text)) = parts else { return Ok(None) };
         let mut format = *b"   ";
         format.iter_mut().zip(name.as_bytes().iter()).for_each(|(to, from)| *to = *from);
-        Ok(Some(Frame::Verbatim { format, text: Bytes::copy_from_slice(&text.as_bytes()) }))
+        Ok(Some(Frame::Verbatim { format, text: at.copy(&text)? }))
     }
 }
 

@@ -1,20 +1,26 @@
 //! The state of the script that runs, which its native functions share.
 
 use std::cell::{Cell, RefCell};
+use std::ffi::c_void;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use mlua::{Error, Result};
+use mlua::{Error, Lua, Result, Table};
 
-use super::error::{Failure, Raised};
-use super::json;
+use super::callbacks::Thrown;
+use super::error::{Failure, Raised, size_of_error};
+use super::memory::Memory;
 use super::random::Random;
+use super::{Limits, json};
 use crate::resp::Protocol;
 
-/// Most bytes that native functions make of a table.
-const OUTPUT_BYTES_MAX: usize = 256 << 20;
+/// The work between two checks of the clock. The unit is about that of looking at one byte.
+const WORK_PER_CHECK: usize = 1 << 14;
+/// The work of creating or converting one value. It is rated high because Lua compares a new string
+/// with all strings that have the same hash.
+pub(super) const VALUE_WORK: usize = 1 << 8;
 
 /// Stops the running script from another thread.
 #[derive(Default)]
@@ -46,6 +52,14 @@ pub(super) struct Run {
     runs_count: Cell<u64>,
     started: Cell<Instant>,
     time_max: Duration,
+    /// The work until the next check of the clock.
+    work_left: Cell<usize>,
+    /// The instructions between two calls of the hook.
+    pub(super) interval: Cell<u32>,
+    pub(super) memory: Memory,
+    /// The addresses of the global table and the libraries, as scripts see them.
+    pub(super) read_only: RefCell<Vec<*const c_void>>,
+    pub(super) thrown: RefCell<Thrown>,
     /// Why the script has to end.
     stopped: RefCell<Option<Raised>>,
     /// The first error that the script has not caught.
@@ -57,12 +71,17 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(switch: Arc<KillSwitch>, time_max: Duration) -> Run {
+    pub(super) fn new(switch: Arc<KillSwitch>, limits: Limits) -> Run {
         Run {
             switch,
             runs_count: Cell::new(0),
             started: Cell::new(Instant::now()),
-            time_max,
+            time_max: limits.time_max,
+            work_left: Cell::new(WORK_PER_CHECK),
+            interval: Cell::new(0),
+            memory: Memory::new(limits.memory_bytes_max),
+            read_only: RefCell::default(),
+            thrown: RefCell::default(),
             stopped: RefCell::new(None),
             failure: RefCell::new(None),
             protocol: Cell::new(Protocol::Resp2),
@@ -77,6 +96,7 @@ impl Run {
         *self.stopped.borrow_mut() = None;
         *self.failure.borrow_mut() = None;
         self.protocol.set(Protocol::Resp2);
+        self.memory.reset();
         self.json.reset();
         *self.random.borrow_mut() = None;
         self.runs_count.set(self.runs_count.get() + 1);
@@ -86,6 +106,7 @@ impl Run {
     /// The script has ended. Returns why it had to, if it did not end by itself.
     pub(super) fn end(&self) -> Option<Raised> {
         self.switch.running.store(0, SeqCst);
+        self.thrown.take();
         self.stopped.borrow_mut().take()
     }
 
@@ -105,13 +126,22 @@ impl Run {
         self.still_runs()
     }
 
-    /// The same within a native function that converts a table. It also fails if so many bytes are
-    /// too many: a small table can make an endless text, if it holds the same table many times.
-    pub(super) fn check_output(&self, bytes: usize) -> Result<()> {
-        if bytes > OUTPUT_BYTES_MAX {
-            return Err(Error::MemoryError("not enough memory".to_owned()));
-        }
-        self.check()
+    /// Counts work of a native function, during which no hook runs. Fails if the script has to end.
+    #[inline]
+    pub(super) fn spend(&self, work: usize) -> Result<()> {
+        let left = self.work_left.get().checked_sub(work);
+        self.work_left.set(left.unwrap_or(WORK_PER_CHECK));
+        if left.is_some() { Ok(()) } else { self.check() }
+    }
+
+    /// Counts the memory of an error that has been caught. If that is too much, the script ends.
+    pub(super) fn note_error(&self, lua: &Lua, error: &Error) -> Result<()> {
+        let noted = self.memory.note_error(lua, size_of_error(error));
+        noted.map_err(|_| self.stop("ERR Script killed: not enough memory for its errors; nothing was written"))
+    }
+
+    pub(super) fn is_read_only(&self, table: &Table) -> bool {
+        self.read_only.borrow().contains(&table.to_pointer())
     }
 
     /// The script has to end for this reason.

@@ -1,12 +1,15 @@
 //! The scripts that a node knows by their SHA-1.
 
 use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mlua::{Lua, LuaOptions, StdLib};
+use mlua::{Error, Lua, LuaOptions, StdLib};
 use parking_lot::Mutex;
 
-use super::{Digest, machine};
+use super::compiler::{Compiler, SHORT_BYTES_MAX};
+use super::{Digest, Limits};
+use crate::blocking::block;
 
 /// Most scripts that a node remembers.
 const COUNT_MAX: usize = 10_000;
@@ -30,12 +33,12 @@ impl Texts {
     }
 
     /// Remembers a script. An error says why it cannot be compiled.
-    pub(crate) fn add(&self, text: &[u8]) -> Result<Digest, String> {
+    pub(crate) fn add(&self, text: &[u8], time_max: Duration) -> Result<Digest, String> {
         let digest = Digest::of(text);
         if self.0.lock().texts.contains_key(&digest) {
             return Ok(digest);
         }
-        check(text)?;
+        check(text, Limits::of(time_max))?;
         let mut known = self.0.lock();
         // A copy, because a slice would keep the whole read buffer in memory.
         if known.texts.insert(digest, Bytes::copy_from_slice(text)).is_none() {
@@ -54,13 +57,35 @@ impl Texts {
     }
 }
 
-/// Whether a script can be compiled.
-fn check(text: &[u8]) -> Result<(), String> {
+/// Whether a script can be compiled within its limits.
+fn check(text: &[u8], limits: Limits) -> Result<(), String> {
     thread_local! {
-        static COMPILER: Option<Lua> = Lua::new_with(StdLib::NONE, LuaOptions::new()).ok();
+        static FOR_SHORT: Option<(Lua, Compiler)> = interpreter().ok();
     }
-    COMPILER.with(|lua| {
-        let lua = lua.as_ref().ok_or("ERR no memory to compile the script")?;
-        machine::compile(lua, text).map(drop)
+    /// Long scripts are compiled one at a time, so that the limit of memory holds for all clients.
+    static TURN: Mutex<()> = Mutex::new(());
+    const NO_MEMORY: &str = "ERR no memory to compile the script";
+
+    if text.len() <= SHORT_BYTES_MAX {
+        return FOR_SHORT.with(|made| {
+            let (lua, compiler) = made.as_ref().ok_or(NO_MEMORY)?;
+            compiler.script(lua, text, &|| Ok(())).map(drop)
+        });
+    }
+    let started = Instant::now();
+    let is_in_time = || match started.elapsed() < limits.time_max {
+        true => Ok(()),
+        false => Err(Error::runtime(format!("it took more than {} ms", limits.time_max.as_millis()))),
+    };
+    block(|| {
+        let _turn = TURN.lock();
+        let (lua, compiler) = interpreter().map_err(|_| NO_MEMORY)?;
+        lua.set_memory_limit(limits.memory_bytes_max).map_err(|_| NO_MEMORY)?;
+        compiler.script(&lua, text, &is_in_time).map(drop)
     })
+}
+
+fn interpreter() -> mlua::Result<(Lua, Compiler)> {
+    let lua = Lua::new_with(StdLib::NONE, LuaOptions::new())?;
+    Compiler::new(&lua).map(|compiler| (lua, compiler))
 }

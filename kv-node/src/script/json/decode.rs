@@ -5,17 +5,20 @@
 
 use mlua::{Error, Lua, Result, Value};
 
-use super::Settings;
+use super::{DEPTH_MAX, Settings};
 use crate::script::arguments::Arguments;
 use crate::script::error::raise;
+use crate::script::run::{Run, VALUE_WORK};
 
 pub(super) fn decode(settings: &Settings, arguments: &Arguments<'_>) -> Result<Value> {
     let text = arguments.string(1)?;
     let text = text.as_bytes();
     if matches!(&text[..], [0, _, ..] | [_, 0, ..]) {
-        return Err(raise(arguments.lua(), "JSON parser does not support UTF-16 or UTF-32"));
+        return Err(raise(arguments.lua, "JSON parser does not support UTF-16 or UTF-32"));
     }
-    let mut decoder = Decoder { lua: arguments.lua(), settings, text: &text, position: 0, depth: 0 };
+    // For the strings, before they become values.
+    let _reservation = arguments.run.memory.reserve(arguments.lua, text.len())?;
+    let mut decoder = Decoder { lua: arguments.lua, run: arguments.run, settings, text: &text, position: 0, depth: 0 };
     let first = decoder.next();
     let value = decoder.value(first)?;
     match decoder.next() {
@@ -65,6 +68,7 @@ type Found = (Token, usize);
 
 struct Decoder<'a> {
     lua: &'a Lua,
+    run: &'a Run,
     settings: &'a Settings,
     text: &'a [u8],
     position: usize,
@@ -162,6 +166,7 @@ impl Decoder<'_> {
     }
 
     fn value(&mut self, found: Found) -> Result<Value> {
+        self.run.spend(VALUE_WORK)?;
         match found.0 {
             Token::String(text) => self.lua.create_string(text).map(Value::String),
             Token::Number(number) => Ok(Value::Number(number)),
@@ -175,7 +180,7 @@ impl Decoder<'_> {
 
     fn nested(&mut self, parse: fn(&mut Self) -> Result<Value>) -> Result<Value> {
         self.depth += 1;
-        if self.depth > self.settings.decode_depth_max.get() {
+        if self.depth > self.settings.decode_depth_max.get().min(DEPTH_MAX) {
             let (depth, position) = (self.depth, self.position);
             let problem = format_args!("Found too many nested data structures ({depth}) at character {position}");
             return Err(raise(self.lua, problem));

@@ -2,23 +2,25 @@
 
 use mlua::{Lua, Result, Table, Value};
 
-use super::{Invalid, Settings};
+use super::{DEPTH_MAX, Invalid, Settings};
 use crate::script::arguments::{Arguments, type_name};
 use crate::script::error::raise;
+use crate::script::memory::Buffer;
 use crate::script::number;
-use crate::script::run::Run;
+use crate::script::run::{Run, VALUE_WORK};
 
-pub(super) fn encode(run: &Run, settings: &Settings, arguments: &Arguments<'_>) -> Result<Value> {
-    let mut encoder = Encoder { lua: arguments.lua(), run, settings, out: Vec::new() };
+pub(super) fn encode(settings: &Settings, arguments: &Arguments<'_>) -> Result<Value> {
+    let (lua, run) = (arguments.lua, arguments.run);
+    let mut encoder = Encoder { lua, run, settings, out: Buffer::new(lua, run) };
     encoder.value(arguments.get(1).unwrap_or(&Value::Nil), 0)?;
-    arguments.lua().create_string(encoder.out).map(Value::String)
+    encoder.out.finish()
 }
 
 struct Encoder<'a> {
     lua: &'a Lua,
     run: &'a Run,
     settings: &'a Settings,
-    out: Vec<u8>,
+    out: Buffer<'a>,
 }
 
 impl Encoder<'_> {
@@ -28,79 +30,61 @@ impl Encoder<'_> {
 
     fn value(&mut self, value: &Value, depth: i64) -> Result<()> {
         match value {
-            Value::Nil => self.out.extend_from_slice(b"null"),
-            value if value.is_null() => self.out.extend_from_slice(b"null"),
-            Value::Boolean(value) => self.out.extend_from_slice(if *value { b"true" } else { b"false" }),
-            Value::Integer(integer) => self.number(value, *integer as f64)?,
-            Value::Number(number) => self.number(value, *number)?,
+            value if value.is_nil() || value.is_null() => self.out.push(b"null"),
+            Value::Boolean(value) => self.out.push(if *value { b"true" } else { b"false" }),
+            Value::Integer(integer) => self.number(value, *integer as f64),
+            Value::Number(number) => self.number(value, *number),
             Value::String(text) => self.string(&text.as_bytes()),
-            Value::Table(table) => self.table(table, depth + 1)?,
-            other => return self.refuse(other, "type not supported"),
+            Value::Table(table) => self.table(table, depth + 1),
+            other => self.refuse(other, "type not supported"),
         }
-        Ok(())
     }
 
     fn number(&mut self, value: &Value, number: f64) -> Result<()> {
         if !number.is_finite() {
             match self.settings.encode_invalid.get() {
                 Invalid::Refuse => return self.refuse(value, "must not be NaN or Inf"),
-                Invalid::Null => {
-                    self.out.extend_from_slice(b"null");
-                    return Ok(());
-                }
-                Invalid::Accept if number.is_nan() => {
-                    self.out.extend_from_slice(b"nan");
-                    return Ok(());
-                }
+                Invalid::Null => return self.out.push(b"null"),
+                Invalid::Accept if number.is_nan() => return self.out.push(b"nan"),
                 Invalid::Accept => {}
             }
         }
-        let digits = self.settings.digits.get() as usize;
-        self.out.extend_from_slice(number::general(number, digits).as_bytes());
-        Ok(())
+        self.out.push(number::general(number, self.settings.digits.get() as usize).as_bytes())
     }
 
-    fn string(&mut self, text: &[u8]) {
-        self.out.push(b'"');
-        for byte in text {
-            let escaped = match byte {
-                b'"' | b'\\' | b'/' => *byte,
-                0x08 => b'b',
-                0x0C => b'f',
-                b'\n' => b'n',
-                b'\r' => b'r',
-                b'\t' => b't',
-                0..0x20 | 0x7F => {
-                    self.out.extend_from_slice(format!("\\u{byte:04x}").as_bytes());
-                    continue;
-                }
-                _ => {
-                    self.out.push(*byte);
-                    continue;
-                }
-            };
-            self.out.extend_from_slice(&[b'\\', escaped]);
+    fn string(&mut self, mut text: &[u8]) -> Result<()> {
+        self.out.push(b"\"")?;
+        while let Some(plain) = text.iter().position(|byte| matches!(byte, b'"' | b'\\' | b'/' | 0..0x20 | 0x7F)) {
+            self.out.push(&text[..plain])?;
+            match text[plain] {
+                byte @ (b'"' | b'\\' | b'/') => self.out.push(&[b'\\', byte]),
+                0x08 => self.out.push(b"\\b"),
+                0x0C => self.out.push(b"\\f"),
+                b'\n' => self.out.push(b"\\n"),
+                b'\r' => self.out.push(b"\\r"),
+                b'\t' => self.out.push(b"\\t"),
+                byte => self.out.push(format!("\\u{byte:04x}").as_bytes()),
+            }?;
+            text = &text[plain + 1..];
         }
-        self.out.push(b'"');
+        self.out.push(text)?;
+        self.out.push(b"\"")
     }
 
     fn table(&mut self, table: &Table, depth: i64) -> Result<()> {
-        self.run.check_output(self.out.len())?;
-        if depth > self.settings.encode_depth_max.get() {
+        // Even a table without items can have millions of slots to walk.
+        self.run.check()?;
+        if depth > self.settings.encode_depth_max.get().min(DEPTH_MAX) {
             return Err(raise(self.lua, format_args!("Cannot serialise, excessive nesting ({depth})")));
         }
         match self.places(table)? {
             0 => self.object(table, depth),
             places => {
-                self.out.push(b'[');
                 for place in 1..=places {
-                    if place > 1 {
-                        self.out.push(b',');
-                    }
+                    self.out.push(if place == 1 { b"[" } else { b"," })?;
                     self.value(&table.raw_get::<Value>(place)?, depth)?;
                 }
-                self.out.push(b']');
-                Ok(())
+                self.out.push(b"]")
             }
         }
     }
@@ -113,7 +97,7 @@ impl Encoder<'_> {
                 Value::Integer(key) if key >= 1 => (max, items) = (key.max(max), items + 1),
                 _ => is_array = false,
             }
-            Ok(())
+            self.run.spend(VALUE_WORK)
         })?;
         let ratio = self.settings.sparse_ratio.get();
         if !is_array {
@@ -130,26 +114,25 @@ impl Encoder<'_> {
     }
 
     fn object(&mut self, table: &Table, depth: i64) -> Result<()> {
-        self.out.push(b'{');
+        self.out.push(b"{")?;
         let mut is_first = true;
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;
             if !std::mem::take(&mut is_first) {
-                self.out.push(b',');
+                self.out.push(b",")?;
             }
             match &key {
-                Value::String(text) => self.string(&text.as_bytes()),
+                Value::String(text) => self.string(&text.as_bytes())?,
                 Value::Integer(_) | Value::Number(_) => {
-                    self.out.push(b'"');
+                    self.out.push(b"\"")?;
                     self.value(&key, depth)?;
-                    self.out.push(b'"');
+                    self.out.push(b"\"")?;
                 }
                 _ => return self.refuse(&key, "table key must be a number or string"),
             }
-            self.out.push(b':');
+            self.out.push(b":")?;
             self.value(&value, depth)?;
         }
-        self.out.push(b'}');
-        Ok(())
+        self.out.push(b"}")
     }
 }

@@ -6,10 +6,15 @@ mod encode;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{Lua, MultiValue, Result, Table, Value, Variadic};
+use mlua::{Lua, MultiValue, Result, Table, Value};
 
-use super::arguments::Arguments;
+use super::arguments::{Arguments, native};
+use super::error::lossy;
 use super::run::Run;
+
+/// The deepest nesting, whatever a script sets. Each level takes stack, and references to Lua
+/// values of which there are 8000.
+const DEPTH_MAX: i64 = 2000;
 
 /// What to do with numbers that JSON does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +86,8 @@ impl Settings {
     }
 }
 
+type Converter = fn(&Settings, &Arguments<'_>) -> Result<Value>;
+
 /// Gets or sets something, and returns the present values.
 type Setter = fn(&Settings, &Arguments<'_>) -> Result<Vec<Value>>;
 
@@ -107,7 +114,7 @@ const SETTERS: [(&str, usize, Setter); 7] = [
             s.encode_invalid.set(if accepts.get() { Invalid::Accept } else { Invalid::Refuse });
         }
         Ok(vec![match s.encode_invalid.get() {
-            Invalid::Null => Value::String(arguments.lua().create_string("null")?),
+            Invalid::Null => Value::String(arguments.lua.create_string("null")?),
             other => Value::Boolean(other == Invalid::Accept),
         }])
     }),
@@ -119,34 +126,25 @@ pub(super) fn library(lua: &Lua, run: &Rc<Run>, settings: &Rc<Settings>) -> Resu
     cjson.raw_set("_NAME", "cjson")?;
     cjson.raw_set("_VERSION", "2.1.0")?;
     cjson.raw_set("null", Value::NULL)?;
-    let with_settings = |name: &'static str, convert: fn(&Run, &Settings, &Arguments<'_>) -> Result<Value>| {
-        let (run, settings) = (Rc::clone(run), Rc::clone(settings));
-        cjson.raw_set(
-            name,
-            lua.create_function(move |lua, values: Variadic<Value>| {
-                let arguments = Arguments::new(lua, name, values);
-                if arguments.count() != 1 {
-                    return Err(arguments.refuse(1, "expected 1 argument"));
-                }
-                convert(&run, &settings, &arguments)
-            })?,
-        )
-    };
-    with_settings("encode", encode::encode)?;
-    with_settings("decode", |_, settings, arguments| decode::decode(settings, arguments))?;
+    for (name, convert) in [("encode", encode::encode as Converter), ("decode", decode::decode)] {
+        let settings = Rc::clone(settings);
+        let function = move |arguments: &Arguments<'_>| match arguments.count() {
+            1 => convert(&settings, arguments),
+            _ => Err(arguments.refuse(1, "expected 1 argument")),
+        };
+        cjson.raw_set(name, native(lua, run, function)?)?;
+    }
     for (name, arguments_max, set) in SETTERS {
         let settings = Rc::clone(settings);
-        let function = lua.create_function(move |lua, values: Variadic<Value>| {
-            let arguments = Arguments::new(lua, name, values);
+        let function = move |arguments: &Arguments<'_>| {
             if arguments.count() > arguments_max {
                 return Err(arguments.refuse(arguments_max + 1, "found too many arguments"));
             }
-            set(&settings, &arguments).map(MultiValue::from_vec)
-        })?;
-        cjson.raw_set(name, function)?;
+            set(&settings, arguments).map(MultiValue::from_vec)
+        };
+        cjson.raw_set(name, native(lua, run, function)?)?;
     }
-    let run = Rc::clone(run);
-    cjson.raw_set("new", lua.create_function(move |lua, ()| library(lua, &run, &Rc::default()))?)?;
+    cjson.raw_set("new", native(lua, run, |call| library(call.lua, call.run, &Rc::default()))?)?;
     Ok(cjson)
 }
 
@@ -172,7 +170,7 @@ impl Arguments<'_> {
                 b"on" => setting.set(true),
                 b"off" => setting.set(false),
                 other => {
-                    let problem = format!("invalid option '{}'", String::from_utf8_lossy(other));
+                    let problem = format!("invalid option '{}'", lossy(other));
                     return Err(self.refuse(number, &problem));
                 }
             },

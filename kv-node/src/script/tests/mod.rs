@@ -1,6 +1,9 @@
 //! The engine by itself: limits, and what scripts may leave behind. The replies of scripts are
 //! compared with those of Redis in `command/tests/scripts.rs`.
 
+mod inventory;
+mod stock;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,7 +106,7 @@ fn a_command_can_end_its_script() {
 /// Each of these tables has few bytes, and holds another one many times, which does the same.
 #[test]
 fn a_small_table_cannot_make_an_endless_text() {
-    let mut echo = Echo::new(Limits { time_max: Duration::from_millis(20), ..PATIENT });
+    let mut echo = Echo::new(Limits::of(Duration::from_millis(20)));
     let tables = "local all = {} for _ = 1, 15 do local one = all all = {} for i = 1, 100 do all[i] = one end end";
     for result in ["all", "cjson.encode(all)", "cmsgpack.pack(all)"] {
         let reply = echo.run(&format!("{tables} return {result}")).unwrap_err();
@@ -111,7 +114,7 @@ fn a_small_table_cannot_make_an_endless_text() {
     }
     let mut echo = Echo::new(PATIENT);
     let reply = echo.run("local text, all = string.rep('x', 1e7), {} for i = 1, 100 do all[i] = {text} end return all");
-    expect_error(&reply.unwrap(), "ERR not enough memory");
+    expect_error(&reply.unwrap_err(), "ERR not enough memory");
 }
 
 #[test]
@@ -124,7 +127,7 @@ fn a_script_that_needs_too_much_memory_fails() {
         "return cjson.encode(string.rep('/', 50000000))",
         "return cjson.decode('[' .. string.rep('[],', 2000000) .. '1]')",
     ] {
-        let reply = echo.run(script).expect("what it has written stays, as after every error");
+        let reply = echo.run(script).expect_err("what it has written is discarded");
         assert!(matches!(&reply, Frame::Error(text) if text.contains("not enough memory")), "{script}: {reply:?}");
         echo.check("return #string.rep('x', 5000000)", Frame::Integer(5_000_000));
     }

@@ -1,0 +1,177 @@
+//! Memory that native functions allocate outside of Lua's allocator.
+//!
+//! A small value can make a huge output, because a table or an argument list can hold the same
+//! string many times. So native functions reserve memory before they take it. A reservation must
+//! fit in the script's limit together with the heap, and all of them in half of the limit.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use mlua::{Error, Lua, Result, Value};
+
+use super::pace;
+use super::run::Run;
+
+/// A buffer of this size needs no reservation: native functions nest only 200 deep.
+const SMALL_BYTES: usize = 4096;
+/// Caught errors are collected whenever they have taken this much.
+const ERRORS_BYTES_MAX: usize = 16 << 20;
+const STEPS_PER_CYCLE: usize = 16;
+
+/// The text of Lua's own error.
+pub(super) const OUT_OF_MEMORY: &str = "not enough memory";
+
+pub(super) fn out_of_memory() -> Error {
+    Error::MemoryError(OUT_OF_MEMORY.to_owned())
+}
+
+/// What the running script has taken.
+pub(super) struct Memory {
+    bytes_max: usize,
+    reserved_bytes: Cell<usize>,
+    /// Caught errors since the last full collection.
+    errors_bytes: Cell<usize>,
+    /// All caught errors that are not small.
+    large_errors_bytes: Cell<usize>,
+    steps_count: Cell<usize>,
+}
+
+impl Memory {
+    pub(super) fn new(bytes_max: usize) -> Memory {
+        let zero = || Cell::new(0);
+        Memory {
+            bytes_max,
+            reserved_bytes: zero(),
+            errors_bytes: zero(),
+            large_errors_bytes: zero(),
+            steps_count: zero(),
+        }
+    }
+
+    /// A new script starts.
+    pub(super) fn reset(&self) {
+        self.large_errors_bytes.set(0);
+        self.steps_count.set(0);
+    }
+
+    /// `collectgarbage('step')`: returns whether a cycle has ended. The collector runs only whole
+    /// cycles, so every so many steps make one.
+    pub(super) fn step(&self, lua: &Lua) -> Result<bool> {
+        self.steps_count.update(|count| (count + 1) % STEPS_PER_CYCLE);
+        if self.steps_count.get() == 0 { lua.gc_collect().map(|()| true) } else { Ok(false) }
+    }
+
+    /// The limit of all reservations, and that of a reply.
+    pub(super) fn output_bytes_max(&self) -> usize {
+        self.bytes_max / 2
+    }
+
+    pub(super) fn reserve(&self, lua: &Lua, bytes: usize) -> Result<Reservation<'_>> {
+        let mut reservation = Reservation { memory: self, bytes: 0 };
+        if bytes > SMALL_BYTES {
+            reservation.grow(lua, bytes, bytes)?;
+        }
+        Ok(reservation)
+    }
+
+    fn available_bytes(&self, lua: &Lua) -> usize {
+        let beside_heap = self.bytes_max.saturating_sub(lua.used_memory());
+        beside_heap.min(self.output_bytes_max()).saturating_sub(self.reserved_bytes.get())
+    }
+
+    /// Notes an error of a native function that the script has caught. Lua sees only a few of its
+    /// bytes, so it would collect it too late; and never, while a dead coroutine holds it.
+    pub(super) fn note_error(&self, lua: &Lua, bytes: usize) -> Result<()> {
+        self.errors_bytes.update(|total| total + bytes);
+        if self.errors_bytes.get() > ERRORS_BYTES_MAX {
+            self.errors_bytes.set(0);
+            lua.gc_collect()?;
+        }
+        if bytes > SMALL_BYTES {
+            self.large_errors_bytes.update(|total| total + bytes);
+        }
+        if self.large_errors_bytes.get() > self.output_bytes_max() { Err(out_of_memory()) } else { Ok(()) }
+    }
+}
+
+/// Counts against the script's limit until it is dropped.
+pub(super) struct Reservation<'a> {
+    memory: &'a Memory,
+    bytes: usize,
+}
+
+impl Reservation<'_> {
+    /// Grows to `wanted` bytes, or as far as the limit allows, which must be `needed` at least.
+    fn grow(&mut self, lua: &Lua, needed: usize, wanted: usize) -> Result<()> {
+        if self.bytes + self.memory.available_bytes(lua) < needed {
+            lua.gc_collect()?;
+        }
+        let bytes = wanted.min(self.bytes + self.memory.available_bytes(lua));
+        if bytes < needed {
+            return Err(out_of_memory());
+        }
+        self.memory.reserved_bytes.update(|total| total + bytes - self.bytes);
+        self.bytes = bytes;
+        Ok(())
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.memory.reserved_bytes.update(|total| total - self.bytes);
+    }
+}
+
+/// The output of a native function. Writing to it obeys the limits of both memory and time.
+pub(super) struct Buffer<'a> {
+    lua: &'a Lua,
+    run: &'a Rc<Run>,
+    bytes: Vec<u8>,
+    reservation: Reservation<'a>,
+}
+
+impl<'a> Buffer<'a> {
+    pub(super) fn new(lua: &'a Lua, run: &'a Rc<Run>) -> Buffer<'a> {
+        Buffer { lua, run, bytes: Vec::new(), reservation: Reservation { memory: &run.memory, bytes: 0 } }
+    }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub(super) fn push(&mut self, bytes: &[u8]) -> Result<()> {
+        self.make_room(bytes.len())?;
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Repeats the contents until they have this length.
+    pub(super) fn repeat_to(&mut self, length: usize) -> Result<()> {
+        self.make_room(length - self.bytes.len())?;
+        while (1..length).contains(&self.bytes.len()) {
+            self.bytes.extend_from_within(..self.bytes.len().min(length - self.bytes.len()));
+        }
+        Ok(())
+    }
+
+    fn make_room(&mut self, bytes: usize) -> Result<()> {
+        self.run.spend(1 + bytes / 8)?;
+        let needed = self.bytes.len() + bytes;
+        if needed > self.bytes.capacity() {
+            let mut capacity = needed.max(2 * self.bytes.capacity()).max(64);
+            if capacity > SMALL_BYTES {
+                self.reservation.grow(self.lua, needed, capacity)?;
+                capacity = self.reservation.bytes;
+            }
+            self.bytes.reserve_exact(capacity - self.bytes.len());
+        }
+        Ok(())
+    }
+
+    /// The contents as a string of the script.
+    pub(super) fn finish(&self) -> Result<Value> {
+        let text = self.lua.create_string(&self.bytes)?;
+        pace::adjust(self.lua, self.run)?;
+        Ok(Value::String(text))
+    }
+}
