@@ -232,6 +232,9 @@ fn nodes_whose_peers_are_another_cluster_serve_only_if_told_to() {
         log if log.contains("this node refuses all requests: peers of this node belong to another cluster") => Ok(()),
         log => Err(log),
     });
+    split.stop(2);
+    split.run_with(2, &["--ignore-other-clusters"]);
+    wait_for_value(&split, 2, "saved");
 }
 
 /// What is left of a cluster can be saved.

@@ -149,6 +149,10 @@ pub(super) struct ServeArgs {
     /// copies and no newer data is left: writes confirmed after the copy are lost
     #[arg(long)]
     trust_older_copy: bool,
+    /// Serve clients although nodes in --peers belong to another cluster. Both clusters may then
+    /// confirm writes that the other never sees
+    #[arg(long)]
+    ignore_other_clusters: bool,
     /// Size of each log file: a multiple of 4096, from 64 KiB to 1 GiB
     #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = bytes)]
     pub(super) log_segment_bytes: u64,
@@ -387,6 +391,7 @@ async fn start_replica(
     config.raft.lease = Some(config.raft.election_timeout_min * 4 / 5);
     config.founding_mark = args.protected_mode.founding_mark();
     config.trusts_older_copy = args.trust_older_copy;
+    config.ignores_other_clusters = args.ignore_other_clusters;
     // No command subscribes to changes yet, so none are kept.
     config.changes_bytes_max = 0;
     let transport = Tcp::new(listener.into_std()?)?;
