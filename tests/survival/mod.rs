@@ -2,6 +2,7 @@
 //! its terminal closes, its memory is full, or its data takes long to read. Tested with one or
 //! three real processes.
 
+mod corruption;
 mod files;
 mod full_disk;
 mod full_disks;

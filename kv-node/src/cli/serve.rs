@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ use super::settings::unknown_variables;
 use super::signals::Signals;
 use super::{log, print_error, service_manager};
 use crate::archive::{Archive, Archiving};
+use crate::counters::EARLIER_CORRUPTIONS;
 use crate::node::{About, CLIENTS_COUNT_MAX, FollowerMode, Node, NodeOptions};
 use crate::protection::is_loopback;
 use crate::starting::Starting;
@@ -136,6 +138,10 @@ pub(super) struct ServeArgs {
     /// repair damage while the node runs. 0 turns this off
     #[arg(long, value_name = "BYTES", default_value = "256kb", value_parser = bytes)]
     scrub_bytes_per_second: u64,
+    /// How much of the data in memory is verified in a second, to find and repair corruption such
+    /// as a flipped bit. 0 turns this off
+    #[arg(long, value_name = "BYTES", default_value = "4mb", value_parser = bytes)]
+    audit_bytes_per_second: u64,
     #[command(flatten)]
     archive: ArchiveArgs,
     /// How log lines look: text for people, or JSON for programs, one object a line
@@ -181,8 +187,8 @@ enum ServeError {
     System(#[from] std::io::Error),
     #[error("stopped: {0}")]
     Stopped(String),
-    /// The node cannot go on with its disk as it is, and has to be opened again. It may come back
-    /// as a new member.
+    /// The node cannot go on with its disk or its state in memory as it is, and has to be opened
+    /// again. It may come back as a new member.
     #[error("stopped: {0}")]
     MustRestart(String),
 }
@@ -307,6 +313,7 @@ async fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     stop.cancel();
     end(server, &replica, archiving, &mut signals).await;
     monitoring.shutdown().await;
+    EARLIER_CORRUPTIONS.fetch_add(replica.stats().state_corruptions, Relaxed);
     match failure {
         None => Ok(()),
         Some(reason) if replica.starts_again() => Err(ServeError::MustRestart(reason)),
@@ -386,6 +393,7 @@ async fn start_replica(
     config.checkpoint_log_bytes = args.checkpoint_log_bytes;
     config.log_segment_bytes = args.log_segment_bytes;
     config.scrub_bytes_per_second = args.scrub_bytes_per_second;
+    config.audit_bytes_per_second = args.audit_bytes_per_second;
     config.raises_level = !args.hold_upgrade;
     // On every node, whether it answers reads by its lease or not: see `Options::lease`.
     config.raft.lease = Some(config.raft.election_timeout_min * 4 / 5);

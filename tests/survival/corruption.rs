@@ -1,0 +1,175 @@
+//! A bit flips in the memory of a running node. The node finds it, stops serving that state, and
+//! loads it from its disk again. The wrong value gets into no checkpoint, backup or archive.
+
+#![cfg(target_os = "linux")]
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+use redis::Commands;
+
+use crate::cluster::{Cluster, Setup, eventually, free_port, http, run_kv_node};
+
+const NO_AUDIT: &str = "--audit-bytes-per-second=0";
+const KEY: &str = "balance:ada";
+const MARKER: &str = "<1000 euros>";
+
+/// A value that begins with the marker. The store keeps short and long ones differently.
+fn value(padding: usize) -> String {
+    format!("{MARKER}{}", ".".repeat(padding))
+}
+
+/// Flips a bit in the stored value of [`KEY`]. Only the store has a key directly before its value,
+/// so buffers and entries of the log stay intact.
+fn flip_bit(cluster: &Cluster, id: usize) {
+    let pid = cluster.ask(id).expect("it runs")["pid"].as_u64().expect("a number");
+    let memory = File::options().read(true).write(true).open(format!("/proc/{pid}/mem")).expect("it is a child");
+    let (record, mut flipped) = (format!("{KEY}{MARKER}"), 0);
+    cluster.pause(id);
+    for line in std::fs::read_to_string(format!("/proc/{pid}/maps")).expect("it is a child").lines() {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (start, end) = fields[0].split_once('-').expect("a range");
+        let [start, end] = [start, end].map(|address| u64::from_str_radix(address, 16).expect("an address"));
+        let is_heap = fields[1] == "rw-p" && fields[4] == "0";
+        // Parts overlap, so that each record is whole in one of them.
+        let mut part = vec![0; (1 << 20) + record.len() - 1];
+        for at in (start..end).step_by(1 << 20).filter(|_| is_heap) {
+            let length = part.len().min((end - at) as usize);
+            let Ok(read) = memory.read_at(&mut part[..length], at) else { continue };
+            if !part[..read].contains(&b'<') {
+                continue;
+            }
+            for (offset, _) in part[..read].windows(record.len()).enumerate().filter(|(_, is)| *is == record.as_bytes())
+            {
+                memory.write_all_at(&[b'1' ^ 8], at + (offset + KEY.len() + 1) as u64).expect("writable");
+                flipped += 1;
+            }
+        }
+    }
+    cluster.resume(id);
+    assert!(flipped > 0, "the value is in the memory of node {id}");
+}
+
+/// What the node has in its own memory.
+fn stored(cluster: &Cluster, id: usize) -> redis::RedisResult<String> {
+    let mut client = cluster.client(id);
+    redis::cmd("READONLY").exec(&mut client)?;
+    client.get(KEY)
+}
+
+fn write(cluster: &Cluster, id: usize, value: &str) {
+    eventually("a confirmed write", || cluster.client(id).set::<_, _, ()>(KEY, value));
+    expect_value(cluster, id, value);
+}
+
+fn expect_value(cluster: &Cluster, id: usize, value: &str) {
+    eventually(&format!("the right value on node {id}"), || match stored(cluster, id) {
+        Ok(found) if found == value => Ok(()),
+        other => Err(format!("{:.40}", format!("{other:?}"))),
+    });
+}
+
+/// Waits until the node has been repaired so many times, and has this value.
+fn expect_repaired(cluster: &Cluster, id: usize, count: usize, value: &str) {
+    expect_value(cluster, id, value);
+    let info: String = eventually("an answer", || redis::cmd("INFO").arg("raft").query(&mut cluster.client(id)));
+    assert!(info.contains(&format!("memory_corruptions:{count}\r\n")), "{info}");
+    assert!(cluster.log(id).contains("memory corruption: this node stops"));
+}
+
+/// One node that has a value with a flipped bit, and does not find it by itself.
+fn corrupt_node(arguments: &[&str]) -> Cluster {
+    let mut cluster = Cluster::prepare_one();
+    cluster.run_with(1, &[&[NO_AUDIT], arguments].concat());
+    write(&cluster, 1, MARKER);
+    flip_bit(&cluster, 1);
+    assert_eq!(stored(&cluster, 1).expect("it serves"), "<9000 euros>");
+    cluster
+}
+
+#[test]
+fn a_flipped_bit_on_a_follower_and_on_the_leader_is_repaired() {
+    let cluster = Cluster::start_with(Setup::default());
+    let leader = cluster.leader();
+    write(&cluster, leader, MARKER);
+    for id in [leader % 3 + 1, leader] {
+        expect_value(&cluster, id, MARKER);
+        flip_bit(&cluster, id);
+        expect_repaired(&cluster, id, 1, MARKER);
+        cluster.leader();
+    }
+    cluster.expect_match();
+}
+
+#[test]
+fn a_single_node_repairs_itself_from_its_checkpoint_and_its_log() {
+    let (mut cluster, http_port) = (Cluster::prepare_one(), free_port());
+    cluster.run_with(1, &[&format!("--http=127.0.0.1:{http_port}")]);
+    for (count, padding) in [(1, 0), (2, 100_000)] {
+        write(&cluster, 1, &value(padding));
+        redis::cmd("SAVE").exec(&mut cluster.client(1)).expect("a checkpoint is written");
+        let _: () = cluster.client(1).set("after the checkpoint", count).expect("confirmed");
+        flip_bit(&cluster, 1);
+        expect_repaired(&cluster, 1, count, &value(padding));
+        assert_eq!(eventually("an answer", || cluster.client(1).get::<_, usize>("after the checkpoint")), count);
+    }
+    assert!(http::get(http_port, "/metrics").1.contains("\nkv_memory_corruptions_total 2\n"));
+}
+
+#[test]
+fn a_corrupt_value_is_not_written_to_a_checkpoint_after_it_was_appended_to() {
+    let mut cluster = corrupt_node(&[]);
+    let _: () = cluster.client(1).append(KEY, ".").expect("confirmed");
+    redis::cmd("SAVE").exec(&mut cluster.client(1)).expect_err("the state is corrupt");
+    expect_repaired(&cluster, 1, 1, &value(1));
+    eventually("a checkpoint", || redis::cmd("SAVE").exec(&mut cluster.client(1)));
+    cluster.kill(1);
+    cluster.run(1);
+    expect_value(&cluster, 1, &value(1));
+}
+
+#[test]
+fn a_backup_of_a_corrupt_state_fails() {
+    let cluster = corrupt_node(&[]);
+    let file = cluster.dir(1).with_extension("backup");
+    let backup = || run_kv_node(&["backup", "--addr", &cluster.address(1), "--to", &file.display().to_string()]);
+    let failed = backup();
+    assert!(!failed.status.success() && !file.exists(), "{failed:?}");
+    expect_repaired(&cluster, 1, 1, MARKER);
+    assert!(backup().status.success());
+}
+
+#[test]
+fn verify_has_a_corrupt_state_repaired() {
+    let cluster = corrupt_node(&[]);
+    assert!(!run_kv_node(&["verify", "--addr", &cluster.address(1)]).status.success());
+    expect_repaired(&cluster, 1, 1, MARKER);
+    cluster.expect_match();
+}
+
+#[test]
+fn an_archive_gets_no_copy_of_a_corrupt_state() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
+    let archive = dir.path().join("archive").display().to_string();
+    let mut cluster = Cluster::prepare_one();
+    let often = ["--archive-interval=100ms", "--archive-copy-interval=1s"];
+    cluster.run_with(1, &[&[NO_AUDIT, "--archive", &archive][..], &often].concat());
+    write(&cluster, 1, MARKER);
+    flip_bit(&cluster, 1);
+    // A copy is made only after a write.
+    eventually("a copy that finds the fault", || {
+        let _ = cluster.client(1).incr::<_, _, u64>("writes", 1);
+        if cluster.log(1).contains("memory corruption") { Ok(()) } else { Err("none yet") }
+    });
+    expect_repaired(&cluster, 1, 1, MARKER);
+    eventually("a sound archive", || {
+        let verified = run_kv_node(&["backup", "verify", &archive]);
+        if verified.status.success() { Ok(()) } else { Err(format!("{verified:?}")) }
+    });
+    cluster.stop(1);
+    let mut restored = Cluster::prepare_one();
+    let output = run_kv_node(&["restore", &archive, "--dir", &restored.dir(1).display().to_string()]);
+    assert!(output.status.success(), "{output:?}");
+    restored.run(1);
+    expect_value(&restored, 1, MARKER);
+}
