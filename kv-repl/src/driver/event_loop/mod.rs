@@ -99,6 +99,8 @@ pub(crate) struct Parts<'a, S: StateMachine, R: LogReader> {
     pub(crate) address: String,
     pub(crate) desired: &'a DesiredMembers,
     pub(crate) epochs: LastEpochs,
+    /// What the state and the readable part of the log require.
+    pub(crate) slew: Slew,
     pub(crate) raft: Raft,
     pub(crate) shared: Arc<Shared<S>>,
     pub(crate) reader: R,
@@ -160,8 +162,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// An event loop that has dialed the members that the node knows of, and has done nothing else
     /// yet.
     pub(crate) fn new(parts: Parts<'_, S, R>, now: Duration) -> Self {
-        let Parts { config, node, nonce, desired, epochs, .. } = parts;
-        let slew = required_slew(&parts.shared, &parts.reader);
+        let Parts { config, node, nonce, desired, epochs, slew, .. } = parts;
         let mut task = Task {
             raft: parts.raft,
             shared: parts.shared,
@@ -538,19 +539,4 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             }
         }
     }
-}
-
-/// The slew that the state and the readable part of the log require.
-fn required_slew<S: StateMachine>(shared: &Shared<S>, reader: &impl LogReader) -> Slew {
-    let state = shared.look();
-    let (mut slew, mut first) = (state.slew(), state.applied.index.max(reader.base().index).next());
-    let end = reader.last().index.next();
-    while first < end {
-        // Lost entries are seen when they are repaired.
-        let entries = reader.read(first..end, FORWARD_BYTES).or_else(|_| reader.read(first..first.next(), 1));
-        let entries = entries.unwrap_or_default();
-        entries.iter().for_each(|entry| slew.see(entry));
-        first = entries.last().map_or(first, |entry| entry.index()).next();
-    }
-    slew
 }

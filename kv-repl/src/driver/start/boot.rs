@@ -27,6 +27,7 @@ use crate::driver::state::founding::FoundingRecord;
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::state::node_state::NodeState;
 use crate::driver::state::replicated::Replicated;
+use crate::driver::state::slew::Slew;
 use crate::driver::traits::{Log, LogDamage, LogError, LogReader, StateMachine, term_at};
 use crate::levels::{EPOCHS_SINCE, Levels};
 use crate::raft::Lost;
@@ -67,6 +68,8 @@ pub(crate) struct Known {
     /// The requested members, which are dialed.
     pub(crate) desired: DesiredMembers,
     pub(crate) epochs: LastEpochs,
+    /// How fast the cluster's time may catch up.
+    pub(crate) slew: Slew,
     /// The configurations in the log after the state, with their positions. The core needs them
     /// before they are applied. It gets lost ones when they are repaired.
     pub(crate) configurations: Vec<(Index, Configuration)>,
@@ -319,6 +322,7 @@ impl Known {
         let mut known = Known {
             desired: state.desired_members().clone(),
             epochs: state.epochs().clone(),
+            slew: state.slew(),
             configurations: Vec::new(),
         };
         let mut first = state.applied.index.max(reader.base().index).next();
@@ -340,6 +344,7 @@ impl Known {
         match entry.kind() {
             kind::SEAT => self.desired.apply(&entry.payload()),
             kind::EPOCH => self.epochs.see(entry),
+            kind::CLOCK => self.slew.see(entry),
             kind::CONFIGURATION => {
                 let configuration = Configuration::decode(&entry.payload());
                 let configuration =

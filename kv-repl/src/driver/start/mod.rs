@@ -385,7 +385,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         let host: Arc<dyn Host> = Arc::new(RealHost);
         let nonce = draw_nonce(&self.node, &*host)?;
         let own_address = self.context.identity.read().peer_address.clone();
-        let Known { desired, epochs, configurations } = self.known;
+        let Known { desired, epochs, slew, configurations } = self.known;
         let boot = core_boot(&self.node, &*self.shared.state.read(), &reader, founders, self.lost, configurations)?;
         let options = crate::raft::Options { seed: host.draw()?, ..self.config.raft.clone() };
         let raft = Raft::new(self.node.me, options, boot, monotonic());
@@ -417,6 +417,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
             address: own_address,
             desired: &desired,
             epochs,
+            slew,
             raft,
             shared: self.shared,
             reader,

@@ -178,7 +178,7 @@ impl<S: StateMachine> SimNode<S> {
         let reader = Log::reader(&booted.log);
         let nonce = draw_nonce(&booted.node, &**host)?;
         let founders = record.configuration.clone();
-        let Known { desired, epochs, configurations } = booted.known;
+        let Known { desired, epochs, slew, configurations } = booted.known;
         let begin = core_boot(&booted.node, &booted.state, &reader, founders, booted.lost, configurations)?;
         let options = raft::Options { seed: host.draw()?, ..config.raft.clone() };
         let raft = Raft::new(booted.node.me, options, begin, now);
@@ -208,6 +208,7 @@ impl<S: StateMachine> SimNode<S> {
             address: address_of(config.id),
             desired: &desired,
             epochs,
+            slew,
             raft,
             shared: shared.clone(),
             reader,
