@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -144,8 +144,8 @@ impl Settings {
         let name = "AWS_CA_BUNDLE";
         let Some(path) = self.get(name) else { return Ok(options) };
         let failed = |reason: String| CredentialsError::Variable { name, reason: format!("{path}: {reason}") };
-        let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
-        let certificates = Certificate::from_pem_bundle(text.trim_start_matches('\u{feff}').as_bytes());
+        let text = read_text(path.as_ref()).map_err(|error| failed(error.to_string()))?;
+        let certificates = Certificate::from_pem_bundle(text.as_bytes());
         match certificates.map_err(|error| failed(super::place::reason(&error)))? {
             none if none.is_empty() => Err(failed("it has no certificate in PEM format".to_owned())),
             certificates => Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate)),
@@ -173,8 +173,7 @@ impl Settings {
         let usual = || Some(PathBuf::from(self.get("HOME")?).join(".aws/credentials")).filter(|path| path.exists());
         let path = named.or_else(usual).ok_or_else(|| self.leftover().unwrap_or(CredentialsError::Missing))?;
         let profile = self.get("AWS_PROFILE").unwrap_or("default").to_owned();
-        let text =
-            std::fs::read_to_string(&path).map_err(|source| CredentialsError::File { path: path.clone(), source })?;
+        let text = read_text(&path).map_err(|source| CredentialsError::File { path: path.clone(), source })?;
         let mut found = section(&text, &profile);
         match (found.remove("aws_access_key_id"), found.remove("aws_secret_access_key")) {
             (Some(key), Some(secret)) => Ok((key, secret, found.remove("aws_session_token"))),
@@ -196,6 +195,11 @@ fn section(text: &str, section: &str) -> BTreeMap<String, String> {
         }
     }
     values
+}
+
+/// Reads a file in whichever encoding an editor has saved it.
+fn read_text(path: &Path) -> std::io::Result<String> {
+    kv_wal::text::decode_utf8(&std::fs::read(path)?).map_err(std::io::Error::other)
 }
 
 #[cfg(test)]

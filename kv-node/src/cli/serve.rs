@@ -143,7 +143,7 @@ pub(super) struct ServeArgs {
     #[arg(long, value_name = "BYTES", default_value = "4mb", value_parser = bytes)]
     audit_bytes_per_second: u64,
     #[command(flatten)]
-    archive: ArchiveArgs,
+    pub(super) archive: ArchiveArgs,
     /// How log lines look: text for people, or JSON for programs, one object a line
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
     log_format: LogFormat,

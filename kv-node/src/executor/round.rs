@@ -129,8 +129,8 @@ impl Rounds {
         }
     }
 
-    /// Runs waiting tasks in their order. Returns the replies of those that were run; `None` if a job
-    /// was discarded.
+    /// Runs waiting tasks in their order. Returns the replies of those that were run; `None` if a
+    /// job was discarded.
     fn run_tasks(&mut self, node: &Arc<Node>, users: &Arc<Users>, attempt: &mut Attempt) -> Option<Vec<Vec<Frame>>> {
         let started = Instant::now();
         let tasks_max = if self.single_rounds > 0 { 1 } else { usize::MAX };

@@ -31,8 +31,8 @@ use crate::decimal::Decimal;
 ///
 /// # Levels
 ///
-/// Some ops are known since level 2, 3 or 4. A store at a lower level changes nothing, and the outcome
-/// is [`Invalid`](crate::Outcome::Invalid):
+/// Some ops are known since level 2, 3 or 4. A store at a lower level changes nothing, and the
+/// outcome is [`Invalid`](crate::Outcome::Invalid):
 ///
 /// - `kv_repl::ReplicatedStore` has the level when all nodes of the cluster run a release that
 ///   knows it. On a new cluster, that is when `wait_ready` has returned.

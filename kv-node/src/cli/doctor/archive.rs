@@ -4,40 +4,14 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use clap::{ArgMatches, Args, Command, FromArgMatches};
 use rustix::fs::{Access, access};
 use tokio::time::timeout;
 
 use super::Finding;
 use crate::archive::{Address, ArchiveOptions, PlaceError};
-use crate::cli::archive::ArchiveArgs;
 
 const CHECK: &str = "archive";
 const TEST_TIME_MAX: Duration = Duration::from_secs(30);
-
-/// Reads the archive's flags, which the settings of `serve` declare.
-#[derive(Debug)]
-pub(super) struct Options(pub(super) ArchiveArgs);
-
-impl FromArgMatches for Options {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Options, clap::Error> {
-        ArchiveArgs::from_arg_matches(matches).map(Options)
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.0.update_from_arg_matches(matches)
-    }
-}
-
-impl Args for Options {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
-}
 
 pub(super) async fn check(options: &ArchiveOptions) -> Finding {
     let address = &options.address;

@@ -27,9 +27,6 @@ use super::{print_error, print_line};
 
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
-    // Before `settings`, which takes the values away.
-    #[command(flatten)]
-    archive: archive::Options,
     #[command(flatten)]
     settings: ServeArgs,
     /// Client addresses of running nodes, to compare clocks and versions with
@@ -137,7 +134,7 @@ async fn examine(args: &DoctorArgs) -> Vec<Finding> {
     findings.extend(network::ports(settings, running).await);
     findings.extend(certificates::check(settings, args.tls.authority()));
     findings.extend(network::peers(settings).await);
-    if let Some(options) = args.archive.0.options() {
+    if let Some(options) = settings.archive.options() {
         findings.push(archive::check(&options).await);
     }
     let access = Access::new(args.tls.clone(), settings.password_file.clone());
