@@ -75,7 +75,7 @@ spec:
       containers:
         - name: kv-node
           # Built with deploy/docker/Dockerfile. Put the name in your registry here.
-          image: kv-node:0.1.0
+          image: kv-node:0.1.2
           args: [serve]
           env:
             # The name of the pod is a host in KV_PEERS, and so stands for the id.

@@ -6,7 +6,7 @@
 //! that does no harm, because objects are never replaced.
 //!
 //! The position that the writer has found in the archive is *verified*. It replaces what other
-//! nodes remember, even if it is lower: objects may have been removed. Release 18e0686 neither
+//! nodes remember, even if it is lower: objects may have been removed. Release 0.1.1 neither
 //! sends nor reads the two `verified` fields.
 //!
 //! ```text
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(hear(3, 40, true), 50, "it is not the writer");
         assert_eq!(hear(2, 30, true), 30);
         assert_eq!(hear(3, 50, false), 30, "an outdated position does not come back");
-        assert_eq!(hear(2, 60, false), 60, "a writer of release 18e0686 never verifies");
+        assert_eq!(hear(2, 60, false), 60, "a writer of release 0.1.1 never verifies");
     }
 
     #[test]

@@ -334,7 +334,7 @@ mod tests {
             .prop_filter_map("valid", |((a, b, c), levels)| Some(configuration(a, b, c)?.with_levels(levels)))
     }
 
-    /// What 31b17bd wrote. A cluster at the first level still writes it.
+    /// What 0.1.0 wrote. A cluster at the first level still writes it.
     #[test]
     fn at_the_first_level_the_bytes_are_those_of_the_first_release() {
         let one = Configuration::new(vec![member(1)]).with_learner(member(2));

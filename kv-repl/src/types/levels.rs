@@ -10,11 +10,11 @@
 //!
 //! | level | first in | what it brings |
 //! |---|---|---|
-//! | 1 | 31b17bd | |
-//! | 2 | the commit that `docs/formats.md` names | epochs: older copies of a disk are detected; calls between programs; the clocks of a majority stamp entries |
-//! | 3 | the same | removed nodes are told |
-//! | 4 | the same | nodes of kv-node do not vote while a leader may have a lease |
-//! | 5 | the next release | clocks are measured by round trips, and a TTL is never cut short |
+//! | 1 | 0.1.0 | |
+//! | 2 | 0.1.1 | epochs: older copies of a disk are detected; calls between programs; the clocks of a majority stamp entries |
+//! | 3 | 0.1.1 | removed nodes are told |
+//! | 4 | 0.1.1 | nodes of kv-node do not vote while a leader may have a lease |
+//! | 5 | 0.1.2 | clocks are measured by round trips, and a TTL is never cut short |
 
 use std::fmt;
 

@@ -85,7 +85,7 @@ impl std::fmt::Debug for Identity {
 mod tests {
     use super::*;
 
-    /// Release 31b17bd reads these bytes too. It accepts only version 1, and checks the version
+    /// Release 0.1.0 reads these bytes too. It accepts only version 1, and checks the version
     /// before it changes anything on the disk.
     #[test]
     fn the_version_is_the_level_of_the_ops() {

@@ -2,10 +2,10 @@
 //!
 //! | level | first in | what it brings |
 //! |---|---|---|
-//! | 1 | 31b17bd | |
-//! | 2 | d4502a4 | `ExpireIn`, `Clock`, `Deadline::In`, `Target::Range` |
-//! | 3 | d7f150f | `SetSetting`, `UnderRules` |
-//! | 4 | next | `Failure::GoOnWithinLimits`, `Failure::UndoWithoutMemoryLimit` |
+//! | 1 | 0.1.0 | |
+//! | 2 | 0.1.1 | `ExpireIn`, `Clock`, `Deadline::In`, `Target::Range` |
+//! | 3 | 0.1.1 | `SetSetting`, `UnderRules` |
+//! | 4 | 0.1.2 | `Failure::GoOnWithinLimits`, `Failure::UndoWithoutMemoryLimit` |
 
 use super::Op;
 use super::condition::{Deadline, Failure, Target};

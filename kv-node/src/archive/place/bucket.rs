@@ -35,7 +35,7 @@ pub(super) struct Bucket {
     /// The form of PUT that has worked last.
     put_form: AtomicUsize,
     prefix: Path,
-    /// Release 18e0686 percent-encodes `~`, non-ASCII letters and some punctuation in a prefix.
+    /// Release 0.1.1 percent-encodes `~`, non-ASCII letters and some punctuation in a prefix.
     encoded_prefix: Path,
     /// The clusters whose archives have begun under the encoded prefix. They stay there.
     encoded_clusters: OnceCell<BTreeSet<String>>,

@@ -1,7 +1,7 @@
 //! The questions that nodes ask each other after connecting: which feature levels the peer
 //! supports, and which epoch it knows of this node's disk (see `state::epochs` and `disk_check`).
 //!
-//! A peer of release 31b17bd cannot answer, and need not: while one is a member, no node remembers
+//! A peer of release 0.1.0 cannot answer, and need not: while one is a member, no node remembers
 //! epochs.
 
 use std::collections::{BTreeMap, BTreeSet};

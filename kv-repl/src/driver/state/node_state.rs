@@ -6,7 +6,7 @@ use super::epochs::OwnEpochs;
 use crate::configuration::{put_member, take_member};
 use crate::types::{HardState, Member, Term};
 
-/// The older version is written until the cluster's level is raised, so that release 31b17bd can
+/// The older version is written until the cluster's level is raised, so that release 0.1.0 can
 /// still read it.
 const BLOB_VERSION: u8 = 4;
 const BLOB_VERSION_WITH_EPOCHS: u8 = 5;

@@ -320,7 +320,7 @@ fn versions(fixture: &Fixture) -> (u8, Vec<u8>) {
     (log.state().unwrap()[4], fixture.checkpoints().into_iter().map(of_checkpoint).collect())
 }
 
-/// Release 31b17bd refuses every version but 1. It opens a directory as long as it knows all ops.
+/// Release 0.1.0 refuses every version but 1. It opens a directory as long as it knows all ops.
 #[test]
 fn the_first_op_of_a_feature_level_raises_the_version_of_the_directory() {
     let fixture = Fixture::new();
