@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::cluster::{eventually, installed, say};
 
-/// Logs in like the first command under "Start a cluster", which every machine needs.
+/// Logs in like the first command under "Bootstrap a cluster", which every machine needs.
 const WITH_PASSWORD: &str = "export KV_PASSWORD_FILE=/etc/kv/password";
 
 fn home() -> TempDir {
@@ -61,13 +61,15 @@ fn hash(terminal: &mut Terminal<'_>) -> Value {
     summary["hash"].clone()
 }
 
-/// Starts the cluster of the page, uses it, and makes a backup. Returns the hash of its data.
-fn run_a_cluster(page: &mut Page, site: &Site, password: &mut String) -> Value {
+/// Starts the cluster of the manual, uses it, and makes a backup. Returns the hash of its data.
+fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value {
+    let [mut setup, mut configuration, mut monitoring] =
+        ["setup.md", "configuration.md", "monitoring.md"].map(Page::read);
     let mut one = Terminal::open(site, 1);
-    one.run(&page.next("Start a cluster"));
+    one.run(&setup.next("Bootstrap a cluster"));
     *password = std::fs::read_to_string(site.home(1).join("settings/password")).expect("the page has made it");
     (1..=4).for_each(|number| equip(site, number, password));
-    let start = page.next("Start a cluster");
+    let start = setup.next("Bootstrap a cluster");
     assert!(start.contains(WITH_PASSWORD), "{start}");
     let [mut two, mut three, mut four] = [2, 3, 4].map(|number| Terminal::open(site, number));
     one.run(&start);
@@ -77,22 +79,25 @@ fn run_a_cluster(page: &mut Page, site: &Site, password: &mut String) -> Value {
     assert_eq!(ask(&mut one, "set greeting hello"), "OK");
 
     one.stop_nodes();
-    let printed = one.run(&page.next("Start a cluster"));
+    let printed = one.run(&configuration.next("Flags, environment variables and the configuration file"));
     assert!(printed.contains("password-file = "), "{printed}");
     wait_until_ready(&mut one, 1);
-    let findings = one.run(&page.next("Check a machine"));
+    let findings = one.run(&setup.next("Check a machine"));
     assert!(findings.contains("this node runs as process") && !findings.contains("PROBLEM"), "{findings}");
 
     four.run(WITH_PASSWORD);
-    four.run(&page.next("Add, replace and remove a node"));
+    four.run(&setup.next("Add, replace and remove a node"));
     two.stop_nodes();
     let verified = one.run("kv-node verify --addr 10.0.0.1:7001");
     assert!(verified.contains("3 of 3 nodes hold the same state"), "{verified}");
 
-    let load = page.next("Load tests").replace("--duration 1m", "--duration 1s");
+    let load = monitoring.next("Load tests").replace("--duration 1m", "--duration 1s");
     // Node 2 was removed.
     one.run(&load.replace("10.0.0.2", "10.0.0.3"));
-    one.run(&page.next("Backups"));
+    one.run(&backup.next("Backups"));
+    for page in [setup, configuration, monitoring] {
+        page.expect_end();
+    }
     hash(&mut one)
 }
 
@@ -101,7 +106,7 @@ fn the_procedures_of_operations_work() {
     if !is_ready("the_procedures_of_operations_work") {
         return;
     }
-    let (home, mut page, mut password) = (home(), Page::read("operations.md"), String::new());
+    let (home, mut page, mut password) = (home(), Page::read("backup.md"), String::new());
     let first = Site::new(home.path(), "first");
     let expected = run_a_cluster(&mut page, &first, &mut password);
 
@@ -110,7 +115,7 @@ fn the_procedures_of_operations_work() {
     {
         let mut one = Terminal::open(&second, 1);
         one.run(WITH_PASSWORD);
-        one.run(&page.next("Backups"));
+        one.run(&page.next("Restore a backup"));
         wait_until_ready(&mut one, 1);
         assert_eq!(hash(&mut one), expected, "the new cluster has the same data");
     }
@@ -123,7 +128,7 @@ fn the_procedures_of_operations_work() {
     for lost in [2, 3] {
         std::fs::remove_dir_all(third.home(lost).join("data")).expect("removed");
     }
-    machines[0].run(&page.next("If a majority of the disks is lost"));
+    machines[0].run(&page.next("Disaster recovery"));
     wait_until_ready(&mut machines[0], 1);
     assert_eq!(hash(&mut machines[0]), expected, "the surviving disk has all data");
     page.expect_end();
@@ -171,12 +176,19 @@ fn restore_a_time(page: &mut Page, home: &Path, one: &mut Terminal<'_>, password
     equip(&site, 1, password);
     let mut new = Terminal::open(&site, 1);
     new.run(WITH_PASSWORD);
-    let restore = page.next("Archive");
+    let restore = page.next("Point-in-time recovery");
     assert!(restore.contains("2026-05-01 12:00:00"), "{restore}");
     new.run(&restore.replace("2026-05-01 12:00:00", time.trim()));
     wait_until_ready(&mut new, 1);
     assert_eq!(ask(&mut new, "keys '*'"), "greeting", "what was written later is not there");
     assert_eq!(ask(&mut new, "get greeting"), "hello");
+}
+
+#[test]
+fn the_other_pages_for_operators_have_no_commands() {
+    for name in ["consistency.md", "troubleshooting.md", "upgrade.md"] {
+        Page::read(name).expect_end();
+    }
 }
 
 #[test]
@@ -198,9 +210,9 @@ fn the_procedures_of_security_work() {
         assert!(refused.contains("NOAUTH") && refused.contains("NOPERM"), "{refused}");
     }
     let (mut one, mut other) = (Terminal::open(&site, 1), Terminal::open(&site, 1));
-    let printed = one.run(&page.next("A trial with TLS"));
+    let printed = one.run(&page.next("Set up TLS"));
     assert!(printed.contains("authority.pem"), "{printed}");
-    let printed = other.run(&page.next("A trial with TLS"));
+    let printed = other.run(&page.next("Set up TLS"));
     assert!(printed.starts_with("OK\n") && printed.contains("leader"), "{printed}");
     page.expect_end();
 }

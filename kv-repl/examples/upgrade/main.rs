@@ -4,7 +4,7 @@
 //! cargo run -p kv-repl --example upgrade
 //! ```
 //!
-//! `docs/upgrade.md` has the steps.
+//! `docs/state-machine-upgrade.md` has the steps.
 
 #![expect(clippy::print_stdout, reason = "it shows what happens")]
 

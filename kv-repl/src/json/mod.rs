@@ -2,7 +2,7 @@
 //! counters of a node can be written by any format of serde.
 //!
 //! JSON tells the names of fields, so a later version of a type can have more of them: give them
-//! `#[serde(default)]`, and see `docs/upgrade.md` for the other changes.
+//! `#[serde(default)]`, and see `docs/state-machine-upgrade.md` for the other changes.
 
 mod status;
 #[cfg(feature = "store")]
