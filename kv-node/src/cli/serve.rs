@@ -104,7 +104,7 @@ pub(super) struct ServeArgs {
     #[arg(long, value_name = "MODE", value_enum, default_value_t)]
     follower_mode: FollowerMode,
     /// While this node leads, answer reads without asking the others each time. That is faster, but
-    /// relies on clocks that run at the same speed: see docs/operations.md
+    /// relies on clocks that run at the same speed: see docs/configuration.md
     #[arg(long)]
     lease_reads: bool,
     /// Most clients at a time; fewer if the limit of open files does not allow so many
