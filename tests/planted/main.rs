@@ -101,20 +101,20 @@ const FOUND: [(Planted, u64); 37] = [
     (Planted::Repl(Mistake::UnknownSessionExecuted), 97),
     (Planted::Repl(Mistake::SessionOfAnotherProcess), 83),
     (Planted::Repl(Mistake::ConfigurationNotReverted), 52),
-    (Planted::Repl(Mistake::OlderCopyCounts), 81),
-    (Planted::Repl(Mistake::LeaseKeptOnTransfer), 96),
-    (Planted::Repl(Mistake::AcknowledgedToAnother), 175),
-    (Planted::Repl(Mistake::PreVoteTeachesNothing), 193),
-    (Planted::Repl(Mistake::VoteClearedOnStepDown), 226),
-    (Planted::Repl(Mistake::VoteBeforeSync), 309),
-    (Planted::Repl(Mistake::ConflictingSuffixKept), 699),
-    (Planted::Store(StoreMistake::FailedTransactionKept), 1),
+    (Planted::Repl(Mistake::OlderCopyCounts), 425),
+    (Planted::Repl(Mistake::LeaseKeptOnTransfer), 166),
+    (Planted::Repl(Mistake::AcknowledgedToAnother), 100),
+    (Planted::Repl(Mistake::PreVoteTeachesNothing), 129),
+    (Planted::Repl(Mistake::VoteClearedOnStepDown), 2181),
+    (Planted::Repl(Mistake::VoteBeforeSync), 37),
+    (Planted::Repl(Mistake::ConflictingSuffixKept), 765),
+    (Planted::Store(StoreMistake::FailedTransactionKept), 2),
     (Planted::Store(StoreMistake::FirstConditionOnly), 1),
     (Planted::Store(StoreMistake::DeadlineInWholeSeconds), 2),
     (Planted::Log(LogMistake::NoSync), 1),
     (Planted::Log(LogMistake::NewFileNotSynced), 2),
     (Planted::Log(LogMistake::DamagedTakenForTorn), 4),
-    (Planted::Log(LogMistake::OpenedWithoutWritingAgain), 39),
+    (Planted::Log(LogMistake::OpenedWithoutWritingAgain), 133),
 ];
 
 /// The message of the failure that a seed finds with a mistake, if any.
@@ -134,6 +134,20 @@ fn settings(mistake: Planted, seed: u64) -> Settings {
         .map(Planted::Repl);
     if of_wrong_states.contains(&mistake) {
         (settings.wrong_states, settings.clients) = (true, 20);
+    }
+    // These take hundreds of seeds, and a run with few clients is four times faster.
+    let of_elections = [
+        Mistake::AcknowledgedToAnother,
+        Mistake::OlderCopyCounts,
+        Mistake::PreVoteTeachesNothing,
+        Mistake::VoteBeforeSync,
+        Mistake::VoteClearedOnStepDown,
+    ];
+    if of_elections.map(Planted::Repl).contains(&mistake) {
+        (settings.clients, settings.noise) = (3, false);
+    }
+    if mistake == Planted::Repl(Mistake::ConflictingSuffixKept) {
+        settings.clients = 3;
     }
     // These need a rare fault at a moment when the cluster is otherwise sound.
     let all_but = |kept: [Fault; 3]| Fault::ALL.into_iter().filter(|fault| !kept.contains(fault)).collect();
