@@ -183,8 +183,8 @@ impl Attempt {
         Savepoint { state: self.state.fork(), held_bytes: self.held_bytes }
     }
 
-    /// Takes back the writes since a savepoint, but not what was noted of them: the attempt can go on
-    /// running tasks, and must not become groups.
+    /// Takes back the writes since a savepoint, but not what was noted of them: the attempt can
+    /// go on running tasks, and must not become groups.
     pub(super) fn go_back_to(&mut self, savepoint: Savepoint) {
         (self.state, self.held_bytes) = (savepoint.state, savepoint.held_bytes);
     }
