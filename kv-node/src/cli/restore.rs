@@ -70,7 +70,7 @@ pub(super) fn run(args: &RestoreArgs) -> ExitCode {
                 let (program, id, dir) = (program(), args.id, quote(args.dir.as_os_str()));
                 print_line(format_args!(
                     "restored. Restore the same state on the other nodes, or leave their directories empty. Then start \
-                     all nodes, this one with: {program} serve --id {id} --dir {dir} --peers {id}=HOST:PORT ..."
+                     all nodes, this one with: {program} serve --id {id} --dir {dir} --peers ALL_NODES ..."
                 ));
             }
             let Some(doubts) = findings.as_ref().and_then(doubts) else { return ExitCode::SUCCESS };

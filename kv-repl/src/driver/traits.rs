@@ -67,8 +67,12 @@ use crate::types::{Entry, EntryId, Index, Term};
 ///     fn load(input: &mut dyn Read) -> Result<Self, BoxError> {
 ///         let mut ledger = Ledger::default();
 ///         for line in std::io::read_to_string(input)?.lines() {
-///             ledger.apply(Index::ZERO, 0, &Bytes::copy_from_slice(line.as_bytes())).ok_or("not an
-/// account")?;         }         Ok(ledger)     } } ```
+///             ledger.apply(Index::ZERO, 0, &Bytes::copy_from_slice(line.as_bytes())).ok_or("not an account")?;
+///         }
+///         Ok(ledger)
+///     }
+/// }
+/// ```
 pub trait StateMachine: Sized + Send + Sync + 'static {
     /// A command that clients send. It is replicated and applied as bytes.
     type Command: Into<Bytes>;
@@ -314,10 +318,12 @@ pub trait Log: Send + 'static {
 /// use kv_repl::Log;
 ///
 /// let dir = tempfile::tempdir()?;
-/// let (log, _) = kv_wal::Log::open(dir.path(), kv_wal::Options::default().with_segment_bytes(1 <<
-/// 20))?; let mut scrubber = Log::scrubber(&log).expect("a log on files has one"); while
-/// !scrubber.step(1 << 20)?.is_finished {} assert!(scrubber.suspects(1 << 20).is_none()); #
-/// Ok::<(), Box<dyn std::error::Error>>(()) ```
+/// let (log, _) = kv_wal::Log::open(dir.path(), kv_wal::Options::default().with_segment_bytes(1 << 20))?;
+/// let mut scrubber = Log::scrubber(&log).expect("a log on files has one");
+/// while !scrubber.step(1 << 20)?.is_finished {}
+/// assert!(scrubber.suspects(1 << 20).is_none());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub trait LogScrubber: Send + 'static {
     /// Verifies the next part of the log: about `bytes_max` bytes, read from the disk itself. After
     /// the last part, it starts again with the first one.
