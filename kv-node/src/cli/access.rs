@@ -22,20 +22,20 @@ const DEFAULT_USER: &str = "default";
 pub(super) struct Access {
     #[command(flatten)]
     tls: TlsAccess,
-    /// File with the password of the nodes. If it has two, either is used
+    /// Password file. If it has two passwords, both are tried
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// User whose password is in --password-file
+    /// User to authenticate as, with the password in --password-file
     #[arg(long, value_name = "NAME", default_value = DEFAULT_USER, requires = "password_file")]
     user: String,
 }
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct TlsAccess {
-    /// Encrypt the connection. Authority that issued the certificates of the nodes (PEM)
+    /// Connect over TLS, and verify the nodes' certificates with this CA (PEM)
     #[arg(long, value_name = "FILE")]
     tls_authority: Option<PathBuf>,
-    /// Certificate to show, if the nodes ask clients for one (PEM)
+    /// Client certificate, if the nodes require one (PEM)
     #[arg(long, value_name = "FILE", requires = "tls_key", requires = "tls_authority")]
     tls_cert: Option<PathBuf>,
     /// Private key of --tls-cert (PEM)
@@ -157,12 +157,12 @@ pub(super) fn explain_tls(error: io::Error) -> io::Error {
     use rustls::{AlertDescription, CertificateError, Error};
     let cause = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Error::AlertReceived(AlertDescription::CertificateRequired)) => {
-            "it asks for a certificate: use --tls-cert and --tls-key"
+            "the node requires a client certificate: use --tls-cert and --tls-key"
         }
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            "its certificate is not from the authority in --tls-authority"
+            "the node's certificate is not signed by the CA in --tls-authority"
         }
-        Some(Error::InvalidMessage(_)) => "it does not use TLS: leave out --tls-authority",
+        Some(Error::InvalidMessage(_)) => "the node does not use TLS: omit --tls-authority",
         _ => return error,
     };
     io::Error::new(error.kind(), cause)

@@ -23,25 +23,25 @@ const LISTED_AGAIN_MAX: usize = 3;
 /// How many undecided entries are printed. JSON has all of them.
 const UNDECIDED_SHOWN_MAX: usize = 100;
 /// What undecided entries are, and how to decide them.
-pub(super) const ABOUT_UNDECIDED: &str = "An older release has written these entries for transactions or scripts that looked at \
-    all keys, and the archive does not record whether they were applied. Later writes may depend on them. To decide them, \
-    add --secret-from with a data directory of that cluster, of any age";
+pub(super) const ABOUT_UNDECIDED: &str = "An older release wrote these entries for transactions or scripts that read \
+    the whole keyspace, and the archive does not record whether they were applied. Later writes may depend on them. \
+    To decide them, add --secret-from with a data directory of that cluster, of any age";
 
 #[derive(Debug, Args)]
 pub(super) struct ArchiveArgs {
-    /// Keep an archive of the cluster there, from which it can be restored to any time: a directory
-    /// that all nodes share, or s3://BUCKET/PREFIX. Set it on every node
+    /// Archive for point-in-time recovery: a directory that all nodes share, or s3://BUCKET/PREFIX.
+    /// Set it on every node
     #[arg(long, value_name = "ADDRESS", value_parser = Address::parse)]
     archive: Option<Address>,
-    /// How long a write may wait until it is sent to the archive
+    /// How long a write may wait until it is uploaded to the archive
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
     archive_interval: Duration,
-    /// The time between two copies of all data in the archive. A state is restored from the copy
-    /// before it
+    /// Time between full copies in the archive. A restore starts from the last full copy before its
+    /// target
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = time)]
     archive_copy_interval: Duration,
-    /// Remove from the archive what only older states than this need, such as 7d. By default,
-    /// nothing is removed
+    /// Retention period of the archive, such as 7d. Objects that only older states need are
+    /// deleted. By default, nothing is deleted
     #[arg(long, value_name = "TIME", value_parser = time)]
     archive_keep: Option<Duration>,
 }
@@ -74,7 +74,7 @@ pub(super) fn choose(
     let mut chosen: Vec<(HistoryId, History)> = histories.into_iter().filter(|(id, _)| is_chosen(id)).collect();
     match (chosen.len(), name) {
         (1, _) => Ok(chosen.remove(0)),
-        (0, None) => Err("there is no archive of a cluster here".to_owned()),
+        (0, None) => Err("no archive found".to_owned()),
         (0, Some(name)) => Err(format!("the archive has no history {name}")),
         _ => {
             let names: Vec<String> =
@@ -140,7 +140,7 @@ pub(super) fn show(address: &Address, depth: Depth<'_>, as_json: bool) -> Result
     if as_json {
         print_line(json!({ "histories": shown }));
     } else if histories.is_empty() {
-        print_error(format_args!("{address}: there is no archive of a cluster here"));
+        print_error(format_args!("{address}: no archive found"));
     }
     Ok(is_well && !histories.is_empty())
 }
@@ -148,19 +148,22 @@ pub(super) fn show(address: &Address, depth: Depth<'_>, as_json: bool) -> Result
 fn print(id: HistoryId, history: &History, spans: &[Span]) {
     print_line(format_args!("history  {id}"));
     if spans.is_empty() {
-        print_line("states   none yet: a whole copy is missing");
+        print_line("states   none yet: no complete full copy");
     }
     for (number, span) in spans.iter().enumerate() {
         if let Some(before) = number.checked_sub(1).map(|before| spans[before].to) {
-            print_line(format_args!("gap      no state between {before} and {}", span.from));
+            print_line(format_args!("gap      no restorable state between {before} and {}", span.from));
         }
         print_line(format_args!("states   from {}\n         to   {}", span.from, span.to));
     }
     if let Some((last, end)) = history.cut().zip(spans.last()) {
-        print_line(format_args!("gap      no state after {}, but later entries up to {last}", end.to));
+        print_line(format_args!(
+            "gap      no restorable state after {}, although there are entries up to {last}",
+            end.to
+        ));
     }
     print_line(format_args!(
-        "objects  {} copies of all data, {} with entries",
+        "objects  {} full copies, {} with log entries",
         history.copies.len(),
         history.pieces.len()
     ));
@@ -180,7 +183,7 @@ fn print_verified(Verified { problems, undecided, matches_at }: &Verified) {
 /// Says how far the hashes that the cluster has recorded confirm a replay.
 pub(super) fn hash_line(matches_at: Option<Index>) -> String {
     match matches_at {
-        Some(index) => format!("checked  the state at index {index} has the hash that the cluster recorded"),
+        Some(index) => format!("checked  the state at index {index} matches the hash that the cluster recorded"),
         None => "checked  no recorded hash confirms the entries".to_owned(),
     }
 }
@@ -219,7 +222,7 @@ fn range(history: &History) -> String {
     let spans = history.spans();
     match (spans.first(), spans.last()) {
         (Some(first), Some(last)) => format!("from {} to {}", Utc(first.from.clock_ms), Utc(last.to.clock_ms)),
-        _ => "nothing that can be restored".to_owned(),
+        _ => "no restorable state".to_owned(),
     }
 }
 

@@ -28,10 +28,10 @@ pub(super) struct BackupArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Read every byte of a backup or an archive, and show what is in it. Exits with 1 if something
-    /// is damaged, missing or undecided
+    /// Verify every byte of a backup or an archive, and show its contents. Exits with 1 if anything
+    /// is corrupt, missing or undecided
     Verify(VerifyArgs),
-    /// Show what is in a backup or an archive, without reading all of it
+    /// Show the contents of a backup or an archive without reading all of it
     Inspect(FileArgs),
 }
 
@@ -47,8 +47,8 @@ struct VerifyArgs {
 
 #[derive(Debug, Args)]
 struct FileArgs {
-    /// A file that `kv-node backup` has written, or - for standard input. Or an archive: the
-    /// address that `kv-node serve --archive` had
+    /// Backup file written by `kv-node backup`, - for standard input, or an archive address as
+    /// given to `kv-node serve --archive`
     #[arg(value_name = "FILE|ARCHIVE")]
     file: PathBuf,
     /// Print JSON

@@ -22,15 +22,14 @@ const OF_THIS_MACHINE: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 #[derive(Debug, Args)]
 pub(super) struct CertArgs {
-    /// Host names and IP addresses of the nodes, as clients and other nodes use them. Those of this
-    /// machine are always included: localhost, 127.0.0.1 and ::1
+    /// Host names and IP addresses at which clients and peers reach the nodes. localhost, 127.0.0.1
+    /// and ::1 are always included
     #[arg(value_name = "HOST", value_delimiter = ',', value_parser = issue::host)]
     hosts: Vec<String>,
-    /// Directory for the files. If it has an authority from an earlier call, that one issues the
-    /// certificate
+    /// Output directory. If it has a CA from an earlier run, that CA signs the certificate
     #[arg(long, default_value = "./kv-certs")]
     dir: PathBuf,
-    /// Name of the files: NAME.pem and NAME.key. Existing files are never changed
+    /// Base name of the files NAME.pem and NAME.key. Existing files are never overwritten
     #[arg(long, default_value = "node", value_parser = files::name)]
     name: String,
 }
@@ -66,9 +65,9 @@ fn make(args: &CertArgs) -> Result<Paths, CertError> {
     paths.write_certificate(&issued)?;
     let authority = paths.authority.display();
     print_line(format_args!("{} is a certificate for {}", paths.certificate.display(), hosts.join(", ")));
-    print_line(format_args!("{} is its key: keep it secret", paths.key.display()));
+    print_line(format_args!("{} is its private key: keep it secret", paths.key.display()));
     print_line(format_args!(
-        "{authority} is the authority that clients and nodes trust. All are valid for {DAYS} days"
+        "{authority} is the CA certificate for clients and nodes to trust. All are valid for {DAYS} days"
     ));
     Ok(paths)
 }
@@ -84,6 +83,6 @@ fn print_commands(paths: &Paths) {
         ("tls-authority", &paths.authority),
     ];
     let options = shell::join(files.map(|(name, file)| shell::option(name, file)));
-    print_line("\nTo start a cluster on this machine that encrypts all connections, and shows how to connect:");
+    print_line("\nTo start a local cluster with TLS on all connections (it prints how to connect):");
     print_line(format_args!("  {} cluster {options}", shell::program()));
 }

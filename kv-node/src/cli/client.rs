@@ -101,7 +101,7 @@ impl Client {
         access: &Access,
     ) -> Result<Client, ClientError> {
         let failed = |source| ClientError::Connection { address: address.to_owned(), source };
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
         for resolved in address.to_socket_addrs().map_err(failed)? {
             match TcpStream::connect_timeout(&resolved, CONNECT_TIME_MAX) {
                 Ok(stream) => {
@@ -173,7 +173,7 @@ impl Client {
         let line = self.line()?;
         let (mark, rest) = line.split_first().ok_or(ReplyError::Nonsense("an empty line"))?;
         let text = || String::from_utf8_lossy(rest).into_owned();
-        let number = || parse_integer(rest).ok_or(ReplyError::Nonsense("a number is missing"));
+        let number = || parse_integer(rest).ok_or(ReplyError::Nonsense("expected an integer"));
         match mark {
             b'+' => Ok(Frame::Simple(text().into())),
             b'-' => Ok(Frame::Error(text().into())),
@@ -191,16 +191,16 @@ impl Client {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed").into());
         }
         if line[0] == TLS_ALERT {
-            let cause = "it takes only encrypted connections: use --tls-authority";
+            let cause = "the node requires TLS: use --tls-authority";
             return Err(ReplyError::Connection(io::Error::new(io::ErrorKind::InvalidData, cause)));
         }
-        line.strip_suffix(b"\r\n").map(<[u8]>::to_vec).ok_or(ReplyError::Nonsense("a line has no end"))
+        line.strip_suffix(b"\r\n").map(<[u8]>::to_vec).ok_or(ReplyError::Nonsense("unterminated line"))
     }
 
     fn bulk(&mut self, bytes_count: i64) -> Result<Frame, ReplyError> {
         let Ok(bytes_count) = usize::try_from(bytes_count) else { return Ok(Frame::Null) };
         if bytes_count > BULK_BYTES_MAX {
-            return Err(ReplyError::Nonsense("a string is above the limit"));
+            return Err(ReplyError::Nonsense("bulk string too long"));
         }
         let mut bytes = vec![0; bytes_count + 2];
         self.stream.read_exact(&mut bytes)?;
@@ -211,7 +211,7 @@ impl Client {
     fn array(&mut self, count: i64, depth: usize) -> Result<Frame, ReplyError> {
         let Ok(count) = usize::try_from(count) else { return Ok(Frame::Null) };
         if count > ITEMS_COUNT_MAX {
-            return Err(ReplyError::Nonsense("an array is above the limit"));
+            return Err(ReplyError::Nonsense("array too long"));
         }
         (0..count).map(|_| self.reply(depth + 1)).collect::<Result<_, _>>().map(Frame::Array)
     }
@@ -226,7 +226,7 @@ impl From<io::Error> for ReplyError {
     fn from(error: io::Error) -> Self {
         // The system's text for a timeout is "Resource temporarily unavailable", which misleads.
         let timed_out = matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
-        let silent = || io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+        let silent = || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a reply");
         ReplyError::Connection(if timed_out { silent() } else { explain_tls(error) })
     }
 }

@@ -13,14 +13,14 @@ use crate::client_tls::ClientTls;
 
 #[derive(Debug, Args)]
 pub(super) struct ClientTlsArgs {
-    /// Accept only encrypted connections of clients, also for --http. Certificate of this node, for
-    /// the host by which clients reach it (PEM). It is read again when it changes
+    /// Require TLS for clients and --http, with this certificate (PEM). It must be valid for the
+    /// host that clients connect to, and is reloaded when it changes
     #[arg(long, value_name = "FILE", required = false, requires = "client_key")]
     client_cert: PathBuf,
     /// Private key of --client-cert (PEM)
     #[arg(long, value_name = "FILE", required = false, requires = "client_cert")]
     client_key: PathBuf,
-    /// Accept only clients with a certificate of this authority (PEM). --http asks for none
+    /// Require a client certificate signed by this CA (PEM). Does not apply to --http
     #[arg(long, value_name = "FILE", requires = "client_cert")]
     client_authority: Option<PathBuf>,
 }
@@ -30,7 +30,7 @@ pub(super) struct ClientTlsArgs {
 pub(super) enum ClientTlsError {
     #[error("{0}")]
     Unreadable(#[from] Unreadable),
-    #[error("cannot use the certificates for clients: {0}")]
+    #[error("cannot use the TLS certificates for the client port: {0}")]
     Invalid(#[from] TlsError),
 }
 
@@ -64,7 +64,7 @@ impl ClientTlsArgs {
         let authority = |files: &[Vec<u8>]| files.get(2).cloned();
         let tls = ClientTls::new(&files.contents[0], &files.contents[1], authority(&files.contents).as_deref())?;
         let in_force = tls.clone();
-        files.follow("the certificates for clients", move |files| {
+        files.follow("the TLS certificates for the client port", move |files| {
             in_force.replace(&files[0], &files[1], authority(files).as_deref())
         });
         Ok(tls)

@@ -32,11 +32,11 @@ pub(super) struct ClusterArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=7))]
     pub(super) nodes: u16,
-    /// Directory for the data of all nodes; a later start with the same directory continues with it
+    /// Data directory for all nodes; a later start with the same directory keeps the data
     #[arg(long, default_value = "./kv-cluster")]
     pub(super) dir: PathBuf,
-    /// Client port of the first node. The others use the next ports, and the nodes reach each other
-    /// on ports 100 higher
+    /// Client port of the first node. The others use the next ports, and each peer port is 100
+    /// higher
     #[arg(long, default_value_t = 7001, value_parser = clap::value_parser!(u16).range(1..=65_400))]
     pub(super) port: u16,
     /// HTTP port of the first node, for the status page and metrics. The others use the next ports
@@ -57,7 +57,10 @@ pub(super) struct ClusterArgs {
 /// Why the cluster does not run: one line, which says what to do.
 #[derive(Debug, Error)]
 enum ClusterError {
-    #[error("{address} is taken: {source}; stop the program that listens there, or choose other ports with {option}")]
+    #[error(
+        "cannot listen on {address}: {source}; stop the process that uses the address, or choose other ports \
+         with {option}"
+    )]
     PortTaken { address: String, option: &'static str, source: std::io::Error },
     #[error("cannot use the directory {}: {source}; choose another with --dir", path.display())]
     Directory { path: PathBuf, source: std::io::Error },
@@ -66,11 +69,11 @@ enum ClusterError {
     #[error("operating system error: {0}")]
     System(#[from] std::io::Error),
     #[error(
-        "--client-cert needs --tls-authority, too: the authority that issued it, so that this command can connect to \
+        "--client-cert also requires --tls-authority with the CA that signed it, so that this command can connect to \
          the nodes"
     )]
     NoAuthority,
-    #[error("all nodes have ended")]
+    #[error("all nodes have exited")]
     AllEnded,
 }
 
@@ -162,7 +165,7 @@ async fn wait_for_leader(plans: &[NodePlan], access: &Access) -> NodePlan {
                 Ok(Ok(status)) if status.role == "leader" => return plan.clone(),
                 // Such as a wrong certificate. The nodes run nevertheless.
                 Ok(Err(error)) if !error.is_unreachable() && !has_failed => {
-                    print_error(format_args!("cannot ask the nodes which one leads: {error}"));
+                    print_error(format_args!("cannot determine the leader: {error}"));
                     has_failed = true;
                 }
                 _ => {}
@@ -335,7 +338,7 @@ mod tests {
             arguments: Vec::new(),
         };
         let error = check_ports(&[plan]).unwrap_err().to_string();
-        assert!(error.starts_with(&format!("127.0.0.1:{port} is taken")), "{error}");
+        assert!(error.starts_with(&format!("cannot listen on 127.0.0.1:{port}: ")), "{error}");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::{Cli, print_bytes};
 
 #[derive(Debug, Args)]
 pub(super) struct CompletionsArgs {
-    /// The shell that reads the script
+    /// Shell to generate completions for
     #[arg(value_enum, ignore_case = true)]
     shell: Shell,
 }

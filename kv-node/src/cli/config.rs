@@ -17,13 +17,14 @@ pub(super) struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Check a file with settings. Exits with 1 if it has errors, and names their lines
+    /// Validate a configuration file. Reports errors with their line numbers, and exits with 1 if
+    /// there are any
     Check {
-        /// The file that `kv-node serve --config` would read
+        /// Configuration file, as for `kv-node serve --config`
         file: PathBuf,
     },
-    /// Print the settings that `kv-node serve` would use with the same options, and where each
-    /// comes from
+    /// Print the settings that `kv-node serve` would use with the same options, and the source of
+    /// each
     Print(Box<PrintArgs>),
 }
 

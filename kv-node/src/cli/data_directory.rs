@@ -39,8 +39,12 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     let closed = has_only_own_files(dir).and_then(|()| kv_wal::directory::make_private(dir));
     let dir = dir.display();
     match closed {
-        Ok(()) => info!(%dir, "the data directory was open to other users; now only its owner has access"),
-        Err(reason) => warn!(%dir, %reason, "the data directory stays open to other users; close it with chmod 700"),
+        Ok(()) => {
+            info!(%dir, "the data directory was accessible to other users; restricted its permissions to the owner")
+        }
+        Err(reason) => {
+            warn!(%dir, %reason, "the data directory is accessible to other users; run chmod 700 on it")
+        }
     }
     Ok(())
 }
@@ -49,7 +53,7 @@ fn has_only_own_files(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         if !OWN_NAMES.iter().any(|own| name.as_encoded_bytes().starts_with(own.as_bytes())) {
-            return Err(io::Error::other(format!("it also holds {}", name.display())));
+            return Err(io::Error::other(format!("it contains an unrelated file: {}", name.display())));
         }
     }
     Ok(())

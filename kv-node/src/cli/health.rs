@@ -27,7 +27,7 @@ pub(super) fn run(args: &HealthArgs) -> ExitCode {
     };
     // Older releases do not send their problems.
     let has_no_leader = status.leader.is_none() && status.problems.is_empty();
-    let no_leader = has_no_leader.then(|| "this node knows no leader".to_owned());
+    let no_leader = has_no_leader.then(|| "this node has no known leader".to_owned());
     let problems: Vec<String> = status.problems.into_iter().chain(no_leader).collect();
     if problems.is_empty() {
         print_line(format_args!("node {} can serve clients", status.id));

@@ -17,9 +17,9 @@ pub(super) struct LeaderArgs {
 
 #[derive(Debug, Subcommand)]
 enum Change {
-    /// Give leadership to another node, for example before maintenance of the leader's machine
+    /// Transfer leadership to another node, for example before maintenance on the leader's machine
     Transfer {
-        /// Id of the node that is to lead. Without it, the follower with the newest data is chosen
+        /// Id of the new leader. Defaults to the most up-to-date follower
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         id: Option<u64>,
         /// Client address of any node of the cluster
@@ -36,11 +36,11 @@ pub(super) fn run(args: &LeaderArgs) -> ExitCode {
         std::iter::once("KV.TRANSFERLEADER".to_owned()).chain(id.map(|id| id.to_string())).collect();
     match ask_the_leader(addr, access, &request) {
         Ok(Frame::Integer(leader)) => {
-            print_line(format_args!("node {leader} leads the cluster"));
+            print_line(format_args!("node {leader} is the leader"));
             ExitCode::SUCCESS
         }
         Ok(_) => {
-            print_error("the leader has not said which node leads now: see kv-node status");
+            print_error("the reply does not name the new leader: check kv-node status");
             ExitCode::FAILURE
         }
         Err(error) => {

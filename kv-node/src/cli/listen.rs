@@ -93,7 +93,7 @@ impl ListenAddress {
             addresses.truncate(1);
         }
         let mut listeners = Vec::new();
-        let mut missing = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        let mut missing = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
         for address in addresses {
             // The IPv6 wildcard means all interfaces, and so accepts IPv4, too.
             match bind(address, !address.ip().is_unspecified()) {

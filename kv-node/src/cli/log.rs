@@ -27,11 +27,11 @@ const PARTS: [&str; 5] = ["tokio", "mio", "rustls", "tracing", "log"];
 #[derive(Debug, Error)]
 pub(super) enum LogError {
     #[error(
-        "{VARIABLE}={value:?} is not valid, because {word:?} is not a log level; use error, warn, info, debug, trace \
-         or off, or set levels for parts of the program, for example info,kv_repl=debug"
+        "invalid {VARIABLE}={value:?}: {word:?} is not a log level; use error, warn, info, debug, trace or off, or \
+         set levels per module, for example info,kv_repl=debug"
     )]
     Level { value: String, word: String },
-    #[error("cannot start the thread that writes the log: {0}")]
+    #[error("cannot start the logging thread: {0}")]
     Thread(#[from] io::Error),
 }
 

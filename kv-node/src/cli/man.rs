@@ -11,7 +11,7 @@ use super::{Cli, print_bytes, print_error, print_line};
 
 #[derive(Debug, Args)]
 pub(super) struct ManArgs {
-    /// Write a page for each command to this directory, such as ~/.local/share/man/man1. It is
+    /// Write a man page for each command to this directory, such as ~/.local/share/man/man1. It is
     /// created if it does not exist
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
@@ -25,7 +25,7 @@ pub(super) fn run(args: &ManArgs) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            print_error(format_args!("cannot write the manual pages: {error}"));
+            print_error(format_args!("cannot write the man pages: {error}"));
             ExitCode::FAILURE
         }
     }

@@ -30,17 +30,17 @@ pub(super) struct MemberArgs {
 
 #[derive(Debug, Subcommand)]
 enum Change {
-    /// Add a node that was started with --join. Returns when it has the log and votes. A learner
-    /// becomes a voter
+    /// Add a node that was started with --join, or promote a learner. Returns when the node has
+    /// caught up and is a voter
     Add {
-        /// Its id, and its address for the other nodes
+        /// The node's id and peer address
         #[arg(value_name = "ID=ADDR", value_parser = parse_peer)]
         node: (u64, String),
         /// Client address of any node of the cluster
         #[arg(long, value_name = "ADDR")]
         addr: String,
-        /// Add it as a learner: it replicates the log and serves clients, but never votes. A voter
-        /// becomes a learner
+        /// Add the node as a learner, or demote a voter. A learner replicates the log and serves
+        /// clients, but never votes
         #[arg(long)]
         learner: bool,
         #[command(flatten)]
@@ -48,7 +48,7 @@ enum Change {
     },
     /// Remove a node; stop it afterwards
     Remove {
-        /// Its id
+        /// The node's id
         id: u64,
         /// Client address of any node of the cluster
         #[arg(long, value_name = "ADDR")]
@@ -73,8 +73,8 @@ pub(super) fn run(args: &MemberArgs) -> ExitCode {
         Change::Add { node: (id, address), addr, learner, access } => {
             let mut request = vec!["KV.ADDMEMBER".to_owned(), id.to_string(), address.clone()];
             request.extend(learner.then(|| "LEARNER".to_owned()));
-            let role = if *learner { "replicates the log" } else { "votes" };
-            (addr, access, request, format!("node {id} belongs to the cluster and {role}"))
+            let role = if *learner { "learner" } else { "voter" };
+            (addr, access, request, format!("node {id} is a {role} in the cluster"))
         }
         Change::Remove { id, addr, access } => {
             let request = vec!["KV.REMOVEMEMBER".to_owned(), id.to_string()];

@@ -16,7 +16,7 @@ pub(super) async fn set_first_limit(replica: Replica<Store>, bytes: u64) {
         return;
     }
     if !replica.has_founded() {
-        info!("--max-memory has no effect: it is for new clusters. Use CONFIG SET maxmemory");
+        info!("--max-memory has no effect: it applies at bootstrap only. Use CONFIG SET maxmemory");
         return;
     }
     let op = Op::SetMemoryLimit { bytes: Some(bytes) }.encode().expect("within all limits");
@@ -34,5 +34,5 @@ pub(super) async fn set_first_limit(replica: Replica<Store>, bytes: u64) {
             return;
         }
     }
-    warn!("the cluster has no memory limit yet, as no leader was found in time: use CONFIG SET maxmemory");
+    warn!("could not apply --max-memory: timed out waiting for a leader. Use CONFIG SET maxmemory");
 }

@@ -55,41 +55,43 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start a whole cluster on this machine, with one process per node
+    /// Start a local cluster, with one process per node
     Cluster(cluster::ClusterArgs),
     /// Run one node
     Serve(Box<serve::ServeArgs>),
-    /// Check a file with settings, or print the settings in force
+    /// Validate a configuration file, or print the settings in effect
     Config(config::ConfigArgs),
-    /// Put load on a running cluster, and print throughput and latencies
+    /// Benchmark a running cluster, and print throughput and latency
     Bench(Box<bench::BenchArgs>),
-    /// Check what a node needs on this machine, and say what to do about it. Exits with 1 if
-    /// something keeps the node from working
+    /// Check this machine and the node's configuration, and suggest fixes. Exits with 1 if a
+    /// problem would prevent the node from running
     Doctor(Box<doctor::DoctorArgs>),
     /// Show the role, log positions and state hash of every node
     Status(status::StatusArgs),
-    /// Check whether one node can serve clients, and say why not. Exits with 0 or 1
+    /// Check whether a node can serve clients. If not, prints why and exits with 1
     Health(health::HealthArgs),
-    /// Add a node to the cluster, remove one, or change whether it votes
+    /// Add, remove, promote or demote a cluster member
     Member(member::MemberArgs),
-    /// Give leadership to another node
+    /// Transfer leadership to another node
     Leader(leader::LeaderArgs),
-    /// Finish an upgrade: the cluster uses everything that its nodes support. Older releases cannot
-    /// read its data afterwards
+    /// Finalize a rolling upgrade: enable all features that the nodes support. Older releases
+    /// cannot read the data afterwards
     Upgrade(upgrade::UpgradeArgs),
-    /// Write the data of a running cluster to a file
+    /// Back up a running cluster to a file
     Backup(backup::BackupArgs),
-    /// Make a data directory from a backup or an archive, for the first node of a new cluster
+    /// Restore a backup or an archive (point-in-time recovery) to a data directory for a new
+    /// cluster
     Restore(restore::RestoreArgs),
-    /// Begin a new cluster with a surviving data directory, after a majority of the disks was lost
+    /// Disaster recovery: create a new cluster from a surviving data directory after a majority of
+    /// the disks is lost
     Recover(recover::RecoverArgs),
     /// Check that all nodes hold the same state, or list the keys that differ
     Verify(verify::VerifyArgs),
-    /// Make certificates for a trial of TLS, with an authority of their own
+    /// Generate a test CA and TLS certificates
     Cert(cert::CertArgs),
-    /// Print a script that completes commands and options in a shell
+    /// Print a shell completion script
     Completions(completions::CompletionsArgs),
-    /// Print the manual page, or write those of all commands
+    /// Print the man page, or write man pages for all commands
     Man(man::ManArgs),
 }
 

@@ -57,9 +57,10 @@ pub(super) struct NodeReport {
 pub(super) fn ask(address: &str, access: &Access) -> Result<NodeStatus, ClientError> {
     let mut client = Client::connect_with(address, STATUS_TIME_MAX, access)?;
     match client.call(&["KV.STATUS"])? {
-        Frame::Bulk(json) => serde_json::from_slice(&json)
-            .map_err(|_| client.nonsense("its status is not in the format of this release")),
-        _ => Err(client.nonsense("its status is not text")),
+        Frame::Bulk(json) => {
+            serde_json::from_slice(&json).map_err(|_| client.nonsense("status format not recognized by this release"))
+        }
+        _ => Err(client.nonsense("the status is not a string")),
     }
 }
 

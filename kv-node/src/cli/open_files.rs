@@ -16,8 +16,8 @@ const LIMIT_MIN: u64 = 64;
 
 #[derive(Debug, Error)]
 #[error(
-    "only {limit} open files are allowed, and a node needs at least {LIMIT_MIN}; raise the limit (`ulimit -n`, or \
-     LimitNOFILE= in a systemd unit)"
+    "the open file limit is {limit}, but a node needs at least {LIMIT_MIN}; raise it (`ulimit -n`, or LimitNOFILE= \
+     in a systemd unit)"
 )]
 pub(super) struct TooFewFiles {
     limit: u64,
@@ -35,10 +35,10 @@ pub(super) fn make_room(clients: usize, log_files: u64) -> Result<usize, TooFewF
         warn!(
             limit,
             clients = room,
-            "fewer clients can connect than --max-clients allows: raise the limit of open files"
+            "the open file limit allows fewer clients than --max-clients: raise it (ulimit -n)"
         );
     } else if before.current != Some(limit) {
-        info!(before = before.current, now = limit, "raised the limit of open files");
+        info!(before = before.current, now = limit, "raised the open file limit");
     }
     Ok(usize::try_from(room).map_or(clients, |room| room.min(clients)))
 }

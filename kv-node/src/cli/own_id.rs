@@ -17,9 +17,9 @@ pub(super) enum OwnId {
 /// Why a host stands for no id.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub(super) enum OwnIdError {
-    #[error("--id {host}: this is neither a number nor the host of an address in --peers, which has {known}")]
+    #[error("--id {host}: neither a number nor the host of an address in --peers, which has {known}")]
     Unknown { host: String, known: String },
-    #[error("--id {host}: several addresses in --peers have this host; give the number instead")]
+    #[error("--id {host}: several addresses in --peers have this host; use the numeric id instead")]
     Ambiguous { host: String },
 }
 
@@ -30,10 +30,10 @@ impl OwnId {
         let digits = text.trim_start_matches(['-', '+']);
         if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
             let number = text.parse().ok().filter(|id| *id > 0);
-            return number.map(OwnId::Number).ok_or_else(|| "ids are numbers from 1".to_owned());
+            return number.map(OwnId::Number).ok_or_else(|| "node ids start at 1".to_owned());
         }
         if text.is_empty() || text.contains(char::is_whitespace) {
-            return Err("expected a number from 1, or the host of this node's address in --peers".to_owned());
+            return Err("expected a number (1 or higher), or this node's host in --peers".to_owned());
         }
         Ok(OwnId::Host(text.to_owned()))
     }
@@ -95,8 +95,8 @@ mod tests {
     #[test]
     fn other_values_are_refused_with_their_cause() {
         for (text, cause) in [
-            ("0", "numbers from 1"),
-            ("-1", "numbers from 1"),
+            ("0", "ids start at 1"),
+            ("-1", "ids start at 1"),
             ("", "expected a number"),
             ("kv", "which has kv-0.kv-nodes, kv-1.kv-nodes"),
             ("kv-10", "neither a number nor the host"),

@@ -14,14 +14,14 @@ use super::watched_files::{Unreadable, WatchedFiles};
 /// The three options are given together, or none of them.
 #[derive(Debug, Args)]
 pub(super) struct PeerTlsArgs {
-    /// Encrypt connections between nodes. Certificate of this node, for the host in its address in
-    /// --peers (PEM)
+    /// Use mutual TLS between nodes, with this certificate (PEM). It must be valid for this node's
+    /// host in --peers
     #[arg(long, value_name = "FILE", required = false, requires_all = ["peer_key", "peer_authority"])]
     peer_cert: PathBuf,
     /// Private key of --peer-cert (PEM)
     #[arg(long, value_name = "FILE", required = false, requires = "peer_cert")]
     peer_key: PathBuf,
-    /// Authority that issued the certificates of all nodes (PEM)
+    /// CA that signed the certificates of all nodes (PEM)
     #[arg(long, value_name = "FILE", required = false, requires = "peer_cert")]
     peer_authority: PathBuf,
 }
@@ -31,7 +31,7 @@ pub(super) struct PeerTlsArgs {
 pub(super) enum PeerTlsError {
     #[error("{0}")]
     Unreadable(#[from] Unreadable),
-    #[error("cannot use the certificates for connections between nodes: {0}")]
+    #[error("cannot use the peer TLS certificates: {0}")]
     Invalid(#[from] TlsError),
 }
 
@@ -53,9 +53,7 @@ impl PeerTlsArgs {
         let files = self.read()?;
         let tls = Tls::new(inner, &as_tls_files(&files.contents))?;
         let certificates = tls.certificates();
-        files.follow("the certificates for connections between nodes", move |files| {
-            certificates.replace(&as_tls_files(files))
-        });
+        files.follow("the peer TLS certificates", move |files| certificates.replace(&as_tls_files(files)));
         Ok(tls)
     }
 

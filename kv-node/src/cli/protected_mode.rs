@@ -20,9 +20,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 // A comment for documentation would replace what the help says of the command.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ProtectedMode {
-    /// Whether a new cluster refuses clients of other machines as long as there is no password.
-    /// Only if this start founds the cluster: afterwards, CONFIG SET protected-mode changes it on
-    /// all nodes
+    /// Whether the cluster refuses remote clients while it has no password. Applies at bootstrap
+    /// only; later, CONFIG SET protected-mode changes it on all nodes
     #[arg(long, value_name = "yes|no", default_value = "yes", action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     protected_mode: bool,
 }
@@ -52,12 +51,12 @@ pub(super) async fn warn_if_open(node: Arc<Node>, replica: Replica<Store>) {
     match node.open_to() {
         Some(OpenTo::Anyone) => warn!(
             "any machine that reaches the client port can change all data and remove members: set --password-file or \
-             --client-authority, or keep the port in a private network and set CONFIG SET protected-mode yes \
+             --client-authority, or keep the port on a private network and run CONFIG SET protected-mode yes \
              (docs/security.md)"
         ),
         Some(OpenTo::Loopback) => warn!(
-            "the cluster is in protected mode and has no password: only clients on this machine are served, at a \
-             loopback address such as 127.0.0.1. To admit others, set --password-file or --client-authority \
+            "the cluster is in protected mode and has no password: only local clients on a loopback address such as \
+             127.0.0.1 are served. To allow remote clients, set --password-file or --client-authority \
              (docs/security.md)"
         ),
         Some(OpenTo::Nobody) | None => {}

@@ -27,16 +27,16 @@ pub(super) struct RecoverArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show what a data directory has, and what would be lost. Changes nothing
+    /// Show what a data directory contains and what a recovery would lose. Changes nothing
     Plan(DirArgs),
-    /// Make a new cluster of one node from a data directory. The old files are kept beside the new
-    /// ones
+    /// Create a new single-node cluster from a data directory. The old files are kept in a
+    /// subdirectory
     Apply(ApplyArgs),
 }
 
 #[derive(Debug, Args)]
 struct DirArgs {
-    /// Data directory of a node that does not run
+    /// Data directory of a stopped node
     #[arg(long)]
     dir: PathBuf,
     /// Print JSON
@@ -48,10 +48,10 @@ struct DirArgs {
 struct ApplyArgs {
     #[command(flatten)]
     dir: DirArgs,
-    /// If the log is damaged: give up this entry and all later ones. `recover plan` says which one
+    /// If the log is corrupt: discard this entry and all later ones. `recover plan` shows the index
     #[arg(long, value_name = "INDEX")]
     give_up_from: Option<u64>,
-    /// Addresses of the old nodes, if `recover plan` does not show them
+    /// Peer addresses of the old nodes, if `recover plan` does not show them
     #[arg(long, value_name = "ID=ADDR,...", value_delimiter = ',', value_parser = parse_peer)]
     peers: Vec<(u64, String)>,
     #[command(flatten)]
@@ -101,7 +101,7 @@ fn apply(args: &ApplyArgs) -> Result<(), ApplyError> {
         return Ok(());
     }
     print_line(format_args!(
-        "recovered: {} is a new cluster of one node, with every entry up to index {}, term {}\n\
+        "recovered: {} is a new single-node cluster, with every entry up to index {}, term {}\n\
          the old files are in {}\n\
          start it with: kv-node serve --id {id} --dir {} --peers {id}=HOST:PORT ...\n\
          then add other nodes, each with an empty directory: kv-node serve --join, kv-node member add",
@@ -130,8 +130,8 @@ async fn recover(args: &ApplyArgs) -> Result<Recovered, ApplyError> {
 fn advice(error: &ApplyError) -> String {
     match error {
         ApplyError::Recover(RecoverError::Damaged { lost, log_last, .. }) => format!(
-            ". Use another surviving directory if there is one. To give up entry {first} and all later ones (the log goes up \
-             to {last}), add --give-up-from {first}",
+            ". Use another surviving directory if there is one. To discard entry {first} and all later ones (the log \
+             goes up to {last}), add --give-up-from {first}",
             first = lost.first,
             last = log_last.index.max(lost.first),
         ),

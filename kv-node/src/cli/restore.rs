@@ -25,36 +25,36 @@ const UNVERIFIED: u8 = 3;
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// A file that `kv-node backup` has written, or - for standard input. Or an archive: the
-    /// address that `kv-node serve --archive` had
+    /// Backup file written by `kv-node backup`, - for standard input, or an archive address as
+    /// given to `kv-node serve --archive`
     #[arg(value_name = "FILE|ARCHIVE")]
     file: PathBuf,
-    /// Directory for the data of the new node: an empty one, or one that does not exist
+    /// Data directory of the new node; must be empty or not exist
     #[arg(long)]
     dir: PathBuf,
     /// Id of the new node
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
-    /// From an archive: the state after this entry. By default, the newest state
+    /// Archives only: restore up to and including this log index. Defaults to the latest state
     #[arg(long, value_name = "INDEX", conflicts_with = "to_time")]
     to_index: Option<u64>,
-    /// From an archive: the state at this time, such as "2026-05-01 12:00:00" (UTC) or
+    /// Archives only: restore to this point in time, such as "2026-05-01 12:00:00" (UTC) or
     /// 2026-05-01T14:00:00+02:00
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     to_time: Option<u64>,
-    /// From an archive of several clusters, or of one that was set back to older data: the
-    /// beginning of a name that `kv-node backup inspect ARCHIVE` shows
+    /// History to restore, if the archive holds several clusters or one that was rolled back: a
+    /// prefix of a name that `kv-node backup inspect ARCHIVE` shows
     #[arg(long, value_name = "NAME")]
     history: Option<String>,
-    /// From an archive with undecided entries: a data directory of the archived cluster, of any
-    /// age. It decides them all, and is only read
+    /// For an archive with undecided entries: a data directory of the archived cluster, of any age.
+    /// It decides all of them, and is only read
     #[arg(long, value_name = "DIR")]
     secret_from: Option<PathBuf>,
-    /// From an archive: restore even a state that may be wrong, and exit with 3 then. Undecided
-    /// entries are applied
+    /// Archives only: restore the state even if it may be wrong, and exit with 3 in that case.
+    /// Undecided entries are applied
     #[arg(long)]
     allow_unverified: bool,
-    /// Undecided entries that are not applied
+    /// Undecided entries to skip
     #[arg(long, value_name = "INDEX", value_delimiter = ',', requires = "allow_unverified")]
     skip_entry: Vec<u64>,
     /// Print JSON
@@ -117,10 +117,14 @@ fn restore(args: &RestoreArgs) -> Result<(BackupSummary, Option<Findings>), Rest
         return restore_from(&archive, args);
     }
     if args.to_index.is_some() || args.to_time.is_some() || args.history.is_some() {
-        return Err(state("a backup has one state only: --to-index, --to-time and --history are for archives".into()));
+        return Err(state(
+            "a backup file holds a single state: --to-index, --to-time and --history are for archives".into(),
+        ));
     }
     if args.secret_from.is_some() || args.allow_unverified {
-        return Err(state("a backup has no entries: --secret-from and --allow-unverified are for archives".into()));
+        return Err(state(
+            "a backup file has no log entries: --secret-from and --allow-unverified are for archives".into(),
+        ));
     }
     let mut file = open(&args.file).map_err(|error| state(error.into()))?;
     let mut summary = None;
@@ -150,7 +154,7 @@ fn restore_from(archive: &Address, args: &RestoreArgs) -> Result<(BackupSummary,
         let restored = reader.restore(id, &history, target, (secret, &hints), &mut seen)?;
         let Restored { store: mut machine, summary: read, findings } = restored;
         for problem in &seen.problems {
-            print_error(format_args!("{problem}; nothing is lost, because other objects have the same"));
+            print_error(format_args!("{problem}; nothing is lost, because other objects hold the same data"));
         }
         if let Some(doubts) = doubts(&findings).filter(|_| !args.allow_unverified) {
             let advice = "Restore an earlier state with --to-index, or accept this one with --allow-unverified";

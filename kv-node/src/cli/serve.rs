@@ -41,7 +41,7 @@ use crate::protection::is_loopback;
 use crate::starting::Starting;
 use crate::{history, http, server};
 
-const AFTER_HELP: &str = "Sizes may have kb, mb or gb, and times ms, s, m or h: 64MiB, 10s.";
+const AFTER_HELP: &str = "Sizes accept kb, mb or gb, and durations ms, s, m or h: 64MiB, 10s.";
 
 /// If the data is read within this time, clients first connect to a node that is ready.
 const QUIET_START_MAX: Duration = Duration::from_millis(250);
@@ -55,111 +55,110 @@ const HOPELESS_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub(super) struct ServeArgs {
-    /// Read settings from this file (TOML). Flags and variables go before it; docs/kv-node.toml is
-    /// an example
+    /// Configuration file (TOML). Flags and environment variables override it; see
+    /// docs/kv-node.toml for an example
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Id of this node, one of those in --peers; or the host that its address has there, so that
-    /// all nodes can have the same settings
+    /// This node's id in --peers, or its host there, which lets all nodes share one configuration
     #[arg(long, value_parser = OwnId::parse)]
     pub(super) id: OwnId,
-    /// Directory for this node's data; created if it does not exist
+    /// Data directory; created if it does not exist
     #[arg(long)]
     pub(super) dir: PathBuf,
     /// Address for clients: HOST:PORT, or PORT for all interfaces
     #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
     pub(super) listen: ListenAddress,
-    /// Address at which clients and `kv-node status` on other machines reach this node, if it
-    /// differs from --listen. If --listen is all interfaces, the default host is that of this node
-    /// in --peers
+    /// Address at which remote clients and `kv-node status` reach this node, if it differs from
+    /// --listen. If --listen is all interfaces, the host defaults to this node's host in --peers
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: Option<String>,
-    /// Address for the other nodes: HOST:PORT, or PORT for all interfaces
+    /// Address for peers: HOST:PORT, or PORT for all interfaces
     #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
     pub(super) peer_listen: ListenAddress,
-    /// Address for monitoring over HTTP: a page that shows the cluster, /livez, /readyz and
-    /// /metrics. HOST:PORT, or PORT for all interfaces. Off by default
+    /// Address for monitoring over HTTP: the status page, /livez, /readyz and /metrics. HOST:PORT,
+    /// or PORT for all interfaces. Off by default
     #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
     pub(super) http: Option<ListenAddress>,
-    /// Every node, including this one, with its address for the other nodes: 1=ADDR,2=ADDR,3=ADDR
+    /// Every node, including this one, with its peer address: 1=ADDR,2=ADDR,3=ADDR
     #[arg(long, value_name = "ID=ADDR,...", required = true, value_delimiter = ',', value_parser = parse_peer)]
     pub(super) peers: Vec<(u64, String)>,
-    /// Join an existing cluster: wait until `kv-node member add` adds this node. --peers names this
-    /// node and at least one node of the cluster. Has no effect on later starts
+    /// Join an existing cluster: wait until `kv-node member add` adds this node. --peers must list
+    /// this node and at least one member. Has no effect on later starts
     #[arg(long)]
     join: bool,
     #[command(flatten)]
     pub(super) peer_tls: Option<PeerTlsArgs>,
     #[command(flatten)]
     pub(super) client_tls: Option<ClientTlsArgs>,
-    /// Clients must give the password in this file, with AUTH. It may have two lines, both valid,
-    /// while the password is being changed. It is read again when it changes
+    /// File with the password that clients must send with AUTH. During a password rotation it may
+    /// have two lines, both valid. It is reloaded when it changes
     #[arg(long, value_name = "FILE")]
     pub(super) password_file: Option<PathBuf>,
-    /// How long a write or read waits for a leader before the client gets an error. Keep it below
-    /// the timeout of the clients, which is often 5 seconds: after that they send the request again
+    /// How long a write or read waits for a leader before it fails. Keep it below the clients'
+    /// timeout (often 5 seconds), after which they retry the request
     #[arg(long, value_name = "MS", default_value = "4s", value_parser = some_milliseconds)]
     write_timeout_ms: u64,
-    /// What a follower does with a request that needs the leader. Use the same on every node
+    /// What a follower does with a request that needs the leader. Use the same value on all nodes
     #[arg(long, value_name = "MODE", value_enum, default_value_t)]
     follower_mode: FollowerMode,
-    /// While this node leads, answer reads without asking the others each time. That is faster, but
-    /// relies on clocks that run at the same speed: see docs/configuration.md
+    /// As leader, serve reads under a lease, without a round trip to a quorum. This is faster, but
+    /// relies on clocks that run at the same rate: see docs/configuration.md
     #[arg(long)]
     lease_reads: bool,
-    /// Most clients at a time; fewer if the limit of open files does not allow so many
+    /// Maximum number of client connections; fewer if the open file limit is too low
     #[arg(long, value_name = "COUNT", default_value_t = CLIENTS_COUNT_MAX as u32, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) max_clients: u32,
-    /// Threads that serve clients and the other nodes. Log, checkpoints and scripts have their own.
-    /// Default: half as many as there are processors
+    /// Threads that serve clients and peers. The log, checkpoints and scripts have their own.
+    /// Defaults to half the number of CPUs
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=THREADS_MAX))]
     threads: Option<u16>,
-    /// Most memory for the data, such as 100mb or 1gb, if this start founds the cluster; 0 for no
-    /// limit. Afterwards, CONFIG SET maxmemory changes it on all nodes
+    /// Memory limit for the data, such as 100mb or 1gb; 0 for no limit. Applies at bootstrap only;
+    /// later, CONFIG SET maxmemory changes it on all nodes
     #[arg(long, value_name = "SIZE", default_value = "0", value_parser = bytes)]
     pub(super) max_memory: u64,
     #[command(flatten)]
     pub(super) protected_mode: ProtectedMode,
-    /// Most bytes of replies that wait for one client to read them. A client that keeps sending
-    /// beyond that is disconnected
+    /// Output buffer limit: maximum bytes of unread replies per client. A client that keeps sending
+    /// requests beyond it is disconnected
     #[arg(long, value_name = "BYTES", default_value = "256mb", value_parser = bytes)]
     max_unread_bytes: u64,
-    /// The same for all clients together
+    /// Output buffer limit for all clients together
     #[arg(long, value_name = "BYTES", default_value = "1gb", value_parser = bytes)]
     max_unread_bytes_total: u64,
-    /// How long a script may run. Then it is stopped, and has written nothing
+    /// Script timeout. A script that exceeds it is aborted and writes nothing
     #[arg(long, value_name = "MS", default_value = "5s", value_parser = some_milliseconds)]
     script_timeout_ms: u64,
-    /// Write a checkpoint after this much log. Large data wait for a log of half their size, or of
-    /// their whole size if the disk has plenty of room. The log takes up to three times as much
+    /// Write a checkpoint after this much log. A large data set waits for a log of half its size,
+    /// or of its full size if the disk has plenty of space. The log takes up to three times as much
     #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = some_bytes)]
     pub(super) checkpoint_log_bytes: u64,
-    /// How much of the log and the checkpoints is read from the disk in a second, to find and
-    /// repair damage while the node runs. 0 turns this off
+    /// Rate at which the log and the checkpoints are scrubbed, to detect and repair disk corruption
+    /// while the node runs. 0 disables scrubbing
     #[arg(long, value_name = "BYTES", default_value = "256kb", value_parser = bytes)]
     scrub_bytes_per_second: u64,
-    /// How much of the data in memory is verified in a second, to find and repair corruption such
-    /// as a flipped bit. 0 turns this off
+    /// Rate at which the data in memory is audited, to detect and repair corruption such as a
+    /// flipped bit. 0 disables the audit
     #[arg(long, value_name = "BYTES", default_value = "4mb", value_parser = bytes)]
     audit_bytes_per_second: u64,
     #[command(flatten)]
     pub(super) archive: ArchiveArgs,
-    /// How log lines look: text for people, or JSON for programs, one object a line
+    /// Log format: text, or JSON with one object per line
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
     log_format: LogFormat,
-    /// Write nothing that the previous release cannot read until `kv-node upgrade` is called, so
-    /// that each node can go back to it until then. Set it on every node
+    /// Keep a rollback possible during a rolling upgrade: write nothing that the previous release
+    /// cannot read until `kv-node upgrade` is run. Set it on every node
     #[arg(long)]
     hold_upgrade: bool,
-    /// Use this data directory although it is an older copy. Only if all nodes were restored from
-    /// copies and no newer data is left: writes confirmed after the copy are lost
+    /// Use this data directory although it is a stale copy. Only use this if all nodes were
+    /// restored from copies and no newer data exists: writes acknowledged after the copy was taken
+    /// are lost
     #[arg(long)]
     trust_older_copy: bool,
-    /// Serve clients although nodes in --peers belong to another cluster. Both clusters may then
-    /// confirm writes that the other never sees
+    /// Serve clients although nodes in --peers belong to another cluster. This risks split brain:
+    /// each cluster may acknowledge writes that the other never sees
     #[arg(long)]
     ignore_other_clusters: bool,
-    /// Size of each log file: a multiple of 4096, from 64 KiB to 1 GiB
+    /// Size of each log segment: a multiple of 4096, from 64 KiB to 1 GiB
     #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = bytes)]
     pub(super) log_segment_bytes: u64,
 }
@@ -169,7 +168,7 @@ pub(super) struct ServeArgs {
 enum ServeError {
     #[error("cannot create the directory {}: {source}; choose another with --dir", path.display())]
     Directory { path: PathBuf, source: std::io::Error },
-    #[error("cannot listen on {address}: {source}; stop the program that listens there, or set another {option}")]
+    #[error("cannot listen on {address}: {source}; stop the process that uses the address, or set another {option}")]
     Listen { option: &'static str, address: String, source: std::io::Error },
     #[error("{0}")]
     OwnId(#[from] OwnIdError),
@@ -195,11 +194,7 @@ enum ServeError {
 
 pub(super) fn parse_peer(text: &str) -> Result<(u64, String), String> {
     let (id, address) = text.split_once('=').ok_or("expected ID=ADDR, for example 1=127.0.0.1:7101")?;
-    let id = id
-        .parse()
-        .ok()
-        .filter(|id| *id > 0)
-        .ok_or_else(|| format!("{id:?} is not a node id: ids are numbers from 1"))?;
+    let id = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| format!("{id:?} is not a node id: ids start at 1"))?;
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     port.ok_or_else(|| format!("{address:?} has no port"))?;
     Ok((id, address.to_owned()))
@@ -214,15 +209,15 @@ pub(super) fn run(args: ServeArgs) -> ExitCode {
         }
     };
     if let Some(path) = &args.config {
-        info!(path = %path.display(), "settings that no flag or variable sets are from this file");
+        info!(path = %path.display(), "loaded the configuration file; flags and environment variables override it");
     }
     let unknown = unknown_variables();
     if !unknown.is_empty() {
-        warn!(variables = unknown.join(" "), "these variables are no settings, and have no effect");
+        warn!(variables = unknown.join(" "), "ignoring unknown environment variables");
     }
     let ended = loop {
         match run_once(&args) {
-            Err(ServeError::MustRestart(reason)) => warn!(%reason, "the node stopped and starts again"),
+            Err(ServeError::MustRestart(reason)) => warn!(%reason, "the node stopped and is restarting"),
             ended => break ended,
         }
     };
@@ -270,7 +265,7 @@ async fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     monitoring.spawn(history::record(node.clone()));
     let stop = CancellationToken::new();
     monitoring.spawn(service_manager::feed_watchdog());
-    service_manager::show("reading the data from the disk");
+    service_manager::show("loading data from disk");
     let mut opening = pin!(start_replica(args, id, node.client_address(), peers));
     // If the data takes longer to read, clients may connect meanwhile and get `-LOADING`.
     let opened = timeout(QUIET_START_MAX, &mut opening).await;
@@ -280,7 +275,7 @@ async fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         Err(_) => tokio::select! {
             opened = &mut opening => opened?,
             () = signals.stop() => {
-                info!("stopped before all data was read");
+                info!("stopped before the data was fully loaded");
                 return Ok(());
             }
             failure = server.failure() => return Err(ServeError::Stopped(failure)),
@@ -304,7 +299,7 @@ async fn serve(args: &ServeArgs) -> Result<(), ServeError> {
             service_manager::stopping();
             None
         }
-        failure = replica.stopped() => Some(failure.unwrap_or_else(|| "the replica ended".to_owned())),
+        failure = replica.stopped() => Some(failure.unwrap_or_else(|| "the replica exited".to_owned())),
         failure = server.failure() => Some(failure),
     };
     info!("stopping");
@@ -332,7 +327,7 @@ async fn end(mut server: Server, replica: &Replica<Store>, archiving: Option<Arc
     };
     tokio::select! {
         () = ending => info!("stopped"),
-        () = signals.stop() => info!("stopped at once after a second signal"),
+        () = signals.stop() => info!("stopped immediately after a second signal"),
     }
 }
 
@@ -347,15 +342,15 @@ impl Server {
     /// Waits until one of them ends, which only a defect causes.
     async fn failure(&mut self) -> String {
         match self.0.join_next().await {
-            Some(Err(panic)) => format!("the server for clients panicked: {panic}"),
-            _ => "the server for clients ended".to_owned(),
+            Some(Err(panic)) => format!("the client listener panicked: {panic}"),
+            _ => "the client listener exited".to_owned(),
         }
     }
 
     async fn end(&mut self) {
         while let Some(ended) = self.0.join_next().await {
             if let Err(panic) = ended {
-                error!(%panic, "the server for clients panicked while it stopped");
+                error!(%panic, "the client listener panicked during shutdown");
             }
         }
     }

@@ -37,7 +37,7 @@ impl Signals {
                 _ = self.terminated.recv() => return,
                 _ = self.interrupted.recv() => return,
                 _ = self.hung_up.recv() => {
-                    info!("SIGHUP: certificates and passwords are read again. The log goes to standard error");
+                    info!("SIGHUP: reloading certificates and passwords. The log goes to standard error");
                     // In a task, because a disk that hangs must not keep the node from stopping.
                     match self.is_ready {
                         true => self.reloads.spawn(service_manager::reload()),

@@ -154,8 +154,8 @@ fn problems(node: &NodeReport) -> Option<String> {
 /// Says that nothing tells which state is the right one.
 fn undecided(nodes: &[NodeReport]) -> Option<&'static str> {
     (leader(nodes)?.states_undecided == Some(true)).then_some(
-        "the nodes have different states, and no majority has the same one: start the nodes that are down. kv-node verify \
-         shows the keys",
+        "the nodes have different states, and no majority agrees: start the nodes that are down. kv-node verify \
+         lists the keys",
     )
 }
 
@@ -171,7 +171,7 @@ fn upgrade(nodes: &[NodeReport]) -> Option<String> {
     let holding: Vec<String> = holding.iter().map(u64::to_string).collect();
     let reason = match &holding[..] {
         [] if leader.upgrade_on_request == Some(false) => "the leader is raising it".to_owned(),
-        [] => "all nodes support more; run kv-node upgrade to use it".to_owned(),
+        [] => "all nodes support a higher level; run kv-node upgrade to enable it".to_owned(),
         [one] => format!("node {one} is unreachable or runs an older release"),
         several => format!("nodes {} are unreachable or run older releases", several.join(", ")),
     };
@@ -183,7 +183,7 @@ fn wrong_clock(node: &NodeReport) -> Option<String> {
     let ahead_ms = node.clock_ahead_ms.filter(|ahead_ms| ahead_ms.abs() > CLOCK_DIFFERENCE_MS_MAX)?;
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
     let seconds = ahead_ms.unsigned_abs() as f64 / 1000.0;
-    Some(format!("the clock of node {} is {seconds:.1} s {direction} those of a majority: correct it", node.id))
+    Some(format!("the clock of node {} is {seconds:.1} s {direction} the majority's: correct it", node.id))
 }
 
 /// Says that a node refuses writes for lack of room, or may soon do so.
@@ -202,12 +202,15 @@ fn archive(nodes: &[NodeReport]) -> Option<String> {
     let (id, archive) = known.max_by_key(|(_, archive)| (archive.writes, archive.last))?;
     let problems = nodes.iter().filter_map(|node| Some((node.id, node.archive.as_ref()?.problem.as_ref()?)));
     let problems: Vec<String> = problems.map(|(id, problem)| format!("\n  node {id}: {problem}")).collect();
-    let written = if archive.writes { format!("written by node {id}") } else { "no node writes it".to_owned() };
+    let written = if archive.writes { format!("uploaded by node {id}") } else { "no node is uploading".to_owned() };
     let state = match (archive.behind, archive.last) {
         (true, _) => {
-            format!("behind for {}: what it lacks would be lost together with the cluster", duration(archive.lag_s))
+            format!(
+                "behind for {}: writes not yet uploaded would be lost if the cluster is lost",
+                duration(archive.lag_s)
+            )
         }
-        (false, 0) => "the newest state cannot be restored until a copy is complete".to_owned(),
+        (false, 0) => "the latest state cannot be restored until a full copy completes".to_owned(),
         (false, last) => format!("up to index {last}"),
     };
     Some(format!("archive: {written}, {state}{}", problems.concat()))
@@ -222,11 +225,10 @@ fn without_password(nodes: &[NodeReport]) -> Option<String> {
         return None;
     }
     let text = if is_open_to("anyone") {
-        "no password: any machine that reaches the client ports can change all data. Set --password-file, or CONFIG SET \
-         protected-mode yes"
+        "no password: any machine that reaches the client ports can change all data. Set --password-file, or run \
+         CONFIG SET protected-mode yes"
     } else if is_open_to("loopback") {
-        "protected mode: without a password, each node serves and answers only clients on its own machine. Set \
-         --password-file"
+        "protected mode: without a password, each node serves only local clients. Set --password-file"
     } else {
         return None;
     };
@@ -272,8 +274,8 @@ mod tests {
         (node.feature_level, node.feature_level_known) = (Some(1), Some(3));
         for (on_request, advice) in [
             (Some(false), "the leader is raising it"),
-            (Some(true), "all nodes support more; run kv-node upgrade to use it"),
-            (None, "all nodes support more; run kv-node upgrade to use it"),
+            (Some(true), "all nodes support a higher level; run kv-node upgrade to enable it"),
+            (None, "all nodes support a higher level; run kv-node upgrade to enable it"),
         ] {
             node.upgrade_on_request = on_request;
             assert_eq!(upgrade(&[node.clone()]), Some(format!("feature level 1 of 3: {advice}")));
@@ -321,7 +323,7 @@ mod tests {
         };
         check(None, None);
         check(Some(-1000), None);
-        check(Some(3_600_040), Some("the clock of node 3 is 3600.0 s ahead of those of a majority: correct it"));
-        check(Some(-1500), Some("the clock of node 3 is 1.5 s behind those of a majority: correct it"));
+        check(Some(3_600_040), Some("the clock of node 3 is 3600.0 s ahead of the majority's: correct it"));
+        check(Some(-1500), Some("the clock of node 3 is 1.5 s behind the majority's: correct it"));
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct UpgradeArgs {
 pub(super) fn run(args: &UpgradeArgs) -> ExitCode {
     match ask_the_leader(&args.addr, &args.access, &["KV.UPGRADE".to_owned()]) {
         Ok(_) => {
-            print_line("the upgrade is finished: the cluster uses everything that its nodes support");
+            print_line("the upgrade is finished: all features that the nodes support are enabled");
             ExitCode::SUCCESS
         }
         Err(LeaderError::Client(ClientError::Refused { address, text })) if text.starts_with("ERR unknown command") => {

@@ -106,7 +106,7 @@ fn verify(address: &str, access: &Access) -> Result<Verdict, ClientError> {
     let mut client = Client::connect_with(address, ANSWER_TIME_MAX, access)?;
     let index = match client.call(&["KV.MARK"])? {
         Frame::Integer(index) => Index::new(index.unsigned_abs()),
-        _ => return Err(client.nonsense("no index for the mark")),
+        _ => return Err(client.nonsense("KV.MARK returned no index")),
     };
     // After the mark, so that a node that has just come up is among them.
     let verdict = discover(address, access).map(|nodes| Verdict::of(index, nodes, access));
@@ -231,10 +231,7 @@ impl fmt::Display for Difference {
                 write!(f, "node {node}: more than the {listed} listed keys may differ")
             }
             Difference::Settings { node, reference } => {
-                write!(
-                    f,
-                    "node {node}: its keys are equal to those of node {reference}, but its users or limits differ"
-                )
+                write!(f, "node {node}: its keys match those of node {reference}, but its users or limits differ")
             }
             Difference::ReplicationState { node, reference } => {
                 write!(f, "node {node}: its replication state differs from that of node {reference}")

@@ -78,14 +78,14 @@ impl WatchedFiles {
                         let applied = apply(&contents).map_err(|error| error.to_string());
                         self.contents = contents;
                         if applied.is_ok() {
-                            info!("{what} changed: new connections use the new ones");
+                            info!("reloaded {what}: the change applies to new connections");
                         }
                         applied.err()
                     }
                     Err(error) => Some(error.to_string()),
                 };
                 if let Some(reason) = failure.as_ref().filter(|_| failure != logged) {
-                    warn!(%reason, "{what} changed and cannot be used: the former ones stay in force");
+                    warn!(%reason, "cannot reload {what}: the previous version stays in effect");
                 }
                 logged = failure;
             }

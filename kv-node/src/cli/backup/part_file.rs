@@ -60,7 +60,7 @@ impl PartFile {
 }
 
 fn exists() -> io::Error {
-    io::Error::new(io::ErrorKind::AlreadyExists, "it exists; --force replaces it")
+    io::Error::new(io::ErrorKind::AlreadyExists, "the file exists; use --force to overwrite it")
 }
 
 /// The temporary name of a file that this process writes.

@@ -44,17 +44,17 @@ pub(super) struct SaveArgs {
     /// Client address of any node, for example 127.0.0.1:7001
     #[arg(long, value_name = "ADDR", required = true)]
     addr: Option<String>,
-    /// File to write, or - for standard output. It appears when it is whole
+    /// Output file, or - for standard output. The file appears only once it is complete
     #[arg(long, value_name = "FILE", required = true)]
     to: Option<PathBuf>,
-    /// Replace the file if it exists
+    /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
-    /// Take what this node has, which may be old. Works also if no majority of the nodes is left
+    /// Back up this node's local state, which may be stale. Works without a quorum
     #[arg(long)]
     stale: bool,
-    /// Copy no more than this in a second, such as 20mb, so that clients notice nothing. By default
-    /// as fast as possible
+    /// Throttle the backup to this rate, such as 20mb, to limit its impact on clients. Unlimited by
+    /// default
     #[arg(long, value_name = "BYTES", value_parser = some_bytes)]
     bytes_per_second: Option<u64>,
     /// Print JSON
@@ -68,13 +68,13 @@ pub(super) struct SaveArgs {
 enum SaveError {
     #[error("{0}")]
     Client(#[from] ClientError),
-    #[error("{address} runs a release that cannot make backups: upgrade it, or use the address of another node")]
+    #[error("{address} runs a release that does not support backups: upgrade it, or use the address of another node")]
     Older { address: String },
-    #[error("{0}. To take what this node has, add --stale")]
+    #[error("{0}. To back up this node's local state, add --stale")]
     NoLeader(ClientError),
     #[error("cannot write {path}: {source}", path = path.display())]
     Write { path: PathBuf, source: io::Error },
-    #[error("what the node sent is not valid: {0}")]
+    #[error("the node sent an invalid backup: {0}")]
     Invalid(#[from] BackupError),
 }
 
@@ -223,7 +223,7 @@ impl Transfer<'_> {
                 self.has_ended = true;
                 Ok(Bytes::new())
             }
-            _ => Err(Failure::Node(self.client.nonsense("not a piece of a backup"))),
+            _ => Err(Failure::Node(self.client.nonsense("not a backup chunk"))),
         }
     }
 }
@@ -233,7 +233,7 @@ impl Read for Transfer<'_> {
         if self.piece.is_empty() && !self.has_ended {
             self.piece = self.next_piece().map_err(|failure| {
                 self.failure = Some(failure);
-                io::Error::other("the transfer has failed")
+                io::Error::other("the transfer failed")
             })?;
         }
         let count = buffer.len().min(self.piece.len());

@@ -32,7 +32,7 @@ impl fmt::Display for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Shown(BackupSummary { last, clock_ms, pairs_count, bytes, hash, cluster, .. }) = self;
         writeln!(f, "state    index {}, term {}, {}", last.index, last.term, Utc(*clock_ms))?;
-        writeln!(f, "pairs    {pairs_count}, with {bytes} bytes of keys and values")?;
+        writeln!(f, "keys     {pairs_count}, with {bytes} bytes of keys and values")?;
         writeln!(f, "hash     {}", hex(hash))?;
         write!(f, "cluster  {}", hex(cluster))
     }

@@ -25,7 +25,7 @@ pub(super) enum Failure {
     /// The first word of the reply, which says what is wrong, and the whole reply.
     #[error("{text}")]
     Refused { code: String, text: String },
-    #[error("no answer in time")]
+    #[error("timed out waiting for a reply")]
     NoAnswer,
     #[error("{0}")]
     Connection(#[from] io::Error),
@@ -140,7 +140,7 @@ fn take_reply(received: &mut BytesMut) -> io::Result<Option<Result<(), Failure>>
             Some(bytes) => line_bytes + 2 + bytes as usize + 2,
             None => return Err(nonsense("the reply is not RESP2")),
         },
-        _ => return Err(nonsense("the reply is not RESP2, or needs --tls-authority")),
+        _ => return Err(nonsense("the reply is not RESP2; if the node uses TLS, add --tls-authority")),
     };
     if received.len() < reply_bytes {
         received.reserve(reply_bytes - received.len());

@@ -34,35 +34,35 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(super) struct BenchArgs {
-    /// Client address of a node, or of several: the clients are spread over them
+    /// Client addresses of one or more nodes. Connections are spread over them
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',', required = true)]
     addr: Vec<String>,
     /// Number of connections
     #[arg(long, value_name = "COUNT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: u32,
-    /// Requests that a client sends before it waits for their replies
+    /// Pipeline depth: requests that a client sends before it waits for the replies
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pipeline: u32,
     /// Size of each value, such as 100 or 4kb
     #[arg(long, value_name = "SIZE", default_value = "100", value_parser = value_bytes)]
     value_size: usize,
-    /// Share of the requests that are reads; the others are writes
+    /// Percentage of requests that are reads; the rest are writes
     #[arg(long, value_name = "PERCENT", default_value = "50", value_parser = percent)]
     reads: u8,
-    /// Send READONLY first: a node then answers reads from its own state, which may be old
+    /// Send READONLY first, so that nodes serve reads from their local state, which may be stale
     #[arg(long)]
     readonly: bool,
-    /// Number of different keys. Each request uses a random one
+    /// Number of distinct keys. Each request uses a random one
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     keys: u64,
-    /// How long to run, such as 30s or 5m; a number alone is seconds
+    /// How long to run, such as 30s or 5m; a bare number means seconds
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = seconds)]
     duration: u64,
-    /// Send so many requests, however long it takes
+    /// Total number of requests to send, instead of running for --duration
     #[arg(long, value_name = "COUNT", conflicts_with = "duration", value_parser = clap::value_parser!(u64).range(1..))]
     requests: Option<u64>,
-    /// Most requests a second of all clients. Each is due at its time, and latencies count
-    /// from then
+    /// Maximum requests per second, across all clients. Latency is measured from each request's
+    /// scheduled time
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     rate: Option<u64>,
     /// Print JSON
@@ -75,7 +75,7 @@ pub(super) struct BenchArgs {
 fn value_bytes(text: &str) -> Result<usize, String> {
     let max = crate::resp::BULK_BYTES_MAX;
     let count = bytes(text)? as usize;
-    if count <= max { Ok(count) } else { Err(format!("values have at most {max} bytes")) }
+    if count <= max { Ok(count) } else { Err(format!("the maximum value size is {max} bytes")) }
 }
 
 fn percent(text: &str) -> Result<u8, String> {
@@ -86,7 +86,7 @@ fn percent(text: &str) -> Result<u8, String> {
 fn seconds(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let has_unit = text.ends_with(|last: char| !last.is_ascii_digit());
-    let error = |_| "expected a time, such as 30 or 30s, 5m".to_owned();
+    let error = |_| "expected a duration, such as 30, 30s or 5m".to_owned();
     some_milliseconds(&if has_unit { text.to_owned() } else { format!("{text}s") }).map_err(error)
 }
 
@@ -95,7 +95,7 @@ pub(super) fn run(args: &BenchArgs) -> ExitCode {
     let report = match runtime.map_err(Failure::from).and_then(|runtime| runtime.block_on(bench(args))) {
         Ok(report) => report,
         Err(error) => {
-            print_error(format_args!("the cluster cannot be used: {error}"));
+            print_error(format_args!("cannot run the benchmark: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -170,7 +170,7 @@ async fn remove(args: &BenchArgs, keys: &Keys) {
     };
     bar.finish_and_clear();
     if let Err(error) = removed {
-        print_error(format_args!("the keys that begin with {} are not deleted: {error}", keys.prefix()));
+        print_error(format_args!("could not delete the keys with prefix {}: {error}", keys.prefix()));
     }
 }
 

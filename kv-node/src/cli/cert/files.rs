@@ -14,15 +14,15 @@ const AUTHORITY: &str = "authority";
 /// Why there is no certificate. Existing files are as they were.
 #[derive(Debug, Error)]
 pub(super) enum CertError {
-    #[error("{} exists, and stays as it is: choose another --name or --dir", path.display())]
+    #[error("{} already exists and was not changed: choose another --name or --dir", path.display())]
     Exists { path: PathBuf },
-    #[error("{} is there without {}: move it away, or choose another --dir", present.display(), missing.display())]
+    #[error("{} exists without {}: move it away, or choose another --dir", present.display(), missing.display())]
     HalfAuthority { present: PathBuf, missing: PathBuf },
-    #[error("the authority in {} cannot be used ({reason}): choose another --dir to make a new one", path.display())]
+    #[error("cannot use the CA in {} ({reason}): choose another --dir to generate a new one", path.display())]
     Authority { path: PathBuf, reason: String },
     #[error("cannot use {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot generate a certificate: {0}")]
     Issue(#[from] rcgen::Error),
 }
 
@@ -39,10 +39,10 @@ pub(super) struct Paths {
 pub(super) fn name(text: &str) -> Result<String, String> {
     let name = text.trim().trim_end_matches(".pem");
     if name.is_empty() || name.starts_with('.') || name.contains(['/', '\0']) {
-        return Err("expected the name of a file, without a directory".to_owned());
+        return Err("expected a file name without a directory".to_owned());
     }
     if name == AUTHORITY {
-        return Err("this is the name of the authority's own files".to_owned());
+        return Err("this name is reserved for the CA's files".to_owned());
     }
     Ok(name.to_owned())
 }

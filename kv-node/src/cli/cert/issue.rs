@@ -36,14 +36,14 @@ pub(super) fn host(text: &str) -> Result<String, String> {
         return Err("expected a host name or an IP address, without port or scheme".to_owned());
     }
     if !text.is_ascii() {
-        return Err("certificates have names in ASCII: write it as in DNS, where it begins with xn--".to_owned());
+        return Err("host names in certificates must be ASCII: use the Punycode form (xn--...)".to_owned());
     }
     let is_label = |label: &str| {
         let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         label == "*" || (1..=63).contains(&label.len()) && label.bytes().all(is_valid)
     };
     if text.len() > NAME_BYTES_MAX || !text.split('.').all(is_label) {
-        return Err("this is no host name".to_owned());
+        return Err("not a valid host name".to_owned());
     }
     Ok(text.to_ascii_lowercase())
 }

@@ -113,7 +113,7 @@ impl Ended {
 
 impl fmt::Display for Ended {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node {} (pid {}) ended: ", self.id, self.pid)?;
+        write!(f, "node {} (pid {}) exited: ", self.id, self.pid)?;
         match &self.status {
             Ok(status) => write!(f, "{status}")?,
             Err(error) => write!(f, "{error}")?,

@@ -19,7 +19,7 @@ pub(super) async fn check(options: &ArchiveOptions) -> Finding {
         Address::Directory(path) if path.metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) => {
             return missing_directory(path);
         }
-        Address::Directory(_) => "mount the directory, and let the user of the node write to it",
+        Address::Directory(_) => "mount the directory, and give the node's user write permission",
         Address::Bucket { .. } => {
             "check the bucket, AWS_REGION, AWS_ENDPOINT_URL and the credentials, which need permission to list, read and \
              write objects"
@@ -28,7 +28,7 @@ pub(super) async fn check(options: &ArchiveOptions) -> Finding {
     match timeout(TEST_TIME_MAX, test(options)).await {
         Ok(Ok(finding)) => finding,
         Ok(Err(failure)) => Finding::problem(CHECK, format!("{address} {failure}"), advice),
-        Err(_) => Finding::problem(CHECK, format!("{address} does not answer"), advice),
+        Err(_) => Finding::problem(CHECK, format!("{address} does not respond"), advice),
     }
 }
 
@@ -40,7 +40,7 @@ async fn test(options: &ArchiveOptions) -> Result<Finding, String> {
     let probe = place.put_probe().await.map_err(|error| failed("written", error))?;
     let (read, deleted) = (place.get(&probe).await, place.delete(std::slice::from_ref(&probe)).await);
     if read.map_err(|error| failed("read", error))? != probe {
-        return Err("returns other bytes than were written".to_owned());
+        return Err("returns data that differs from what was written".to_owned());
     }
     let Err(error) = deleted else {
         return Ok(Finding::ok(CHECK, format!("{address}: objects can be listed, written, read and deleted")));
@@ -66,7 +66,7 @@ fn missing_directory(path: &Path) -> Finding {
         Err(error) => Finding::problem(
             CHECK,
             format!("{shown} does not exist, and cannot be created in {}: {error}", parent.display()),
-            "create or mount the directory, and let the user of the node write to it",
+            "create or mount the directory, and give the node's user write permission",
         ),
     }
 }

@@ -27,11 +27,7 @@ pub(super) fn check(args: &ServeArgs, client_authority: Option<&Path>) -> Vec<Fi
 }
 
 fn unusable(error: impl ToString) -> Finding {
-    Finding::problem(
-        CHECK,
-        error.to_string(),
-        "correct the file: it must be PEM, and readable for the user of the node",
-    )
+    Finding::problem(CHECK, error.to_string(), "fix the file: it must be in PEM format and readable by the node's user")
 }
 
 /// The certificate for connections between nodes. It is shown and checked on both sides.
@@ -54,11 +50,11 @@ fn of_clients(args: &ServeArgs, authority: Option<&Path>) -> Option<Finding> {
     };
     // With the authority of clients, if there is one, as its file may be wrong, too.
     if let Err(error) = server_config(&files[0], &files[1], files.get(2).map(Vec::as_slice)) {
-        return Some(unusable(format!("cannot use the certificates for clients: {error}")));
+        return Some(unusable(format!("cannot use the TLS certificates for the client port: {error}")));
     }
     let Some(authority) = authority else {
-        let found = "--client-cert fits its key; its address and its date are not checked";
-        return Some(Finding::skipped(CHECK, found, "add --tls-authority, with the authority that clients trust"));
+        let found = "--client-cert matches its key; host name and validity period were not checked";
+        return Some(Finding::skipped(CHECK, found, "add --tls-authority with the CA that clients trust"));
     };
     let authority = match std::fs::read(authority) {
         Ok(authority) => authority,
@@ -80,15 +76,17 @@ fn judge(
         handshake(server, client, host, later).map_err(|error| error.to_string())
     };
     if let Err(error) = shake(Duration::ZERO) {
-        let found = format!("{option} is refused for {host}: {error}");
-        let advice = format!("use a certificate for {host}, for servers and clients, that {authority} has issued");
+        let found = format!("{option} is not valid for {host}: {error}");
+        let advice = format!(
+            "use a certificate for {host} that allows server and client authentication and is signed by {authority}"
+        );
         return Finding::problem(CHECK, found, advice);
     }
     match shake(DAY * renewal_days) {
         Ok(()) => Finding::ok(CHECK, format!("{option} is valid for {host}")),
         Err(_) => {
             let found = format!("{option} is valid for {host}, but expires within {renewal_days} days");
-            Finding::warning(CHECK, found, "replace the files: a running node reads them again")
+            Finding::warning(CHECK, found, "renew the certificate: a running node reloads the files")
         }
     }
 }
@@ -117,7 +115,7 @@ fn handshake(mut server: ServerConfig, mut client: ClientConfig, host: &str, lat
             return Ok(());
         }
     }
-    Err(io::Error::other("the handshake does not end"))
+    Err(io::Error::other("the TLS handshake did not complete"))
 }
 
 fn pass(from: &mut Connection, to: &mut Connection) -> io::Result<()> {

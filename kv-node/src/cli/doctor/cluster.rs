@@ -21,8 +21,8 @@ pub(super) fn check<'a>(addresses: impl Iterator<Item = &'a String>, access: &Ac
     if !findings.is_empty() {
         return findings;
     }
-    let advice = "add --addr, with the client address of a running node";
-    vec![Finding::skipped("clock", "clock and version are not compared with other nodes", advice)]
+    let advice = "add --addr with the client address of a running node";
+    vec![Finding::skipped("clock", "clock and version were not compared with other nodes", advice)]
 }
 
 fn of_node(address: &str, access: &Access) -> Vec<Finding> {
@@ -31,12 +31,12 @@ fn of_node(address: &str, access: &Access) -> Vec<Finding> {
             let name = format!("node {} ({address})", status.id);
             let clock = match ahead_ms(address, access) {
                 Ok(ahead_ms) => judge_clock(&name, ahead_ms),
-                Err(error) => Finding::skipped("clock", error.to_string(), "try again when the cluster has a leader"),
+                Err(error) => Finding::skipped("clock", error.to_string(), "retry when the cluster has a leader"),
             };
             [clock, judge_version(&name, &status)].into_iter().chain(judge_access(&name, &status)).collect()
         }
         Err(error) => {
-            let advice = "use the options --tls-authority and --password-file as for kv-node status, or another --addr";
+            let advice = "pass --tls-authority and --password-file as for kv-node status, or try another --addr";
             vec![Finding::warning("clock", format!("no status from {error}"), advice)]
         }
     }
@@ -62,15 +62,19 @@ fn ahead_ms(address: &str, access: &Access) -> Result<i64, ClientError> {
         },
         _ => None,
     };
-    Ok(now_ms - time_ms.ok_or_else(|| client.nonsense("its time is no time"))?)
+    Ok(now_ms - time_ms.ok_or_else(|| client.nonsense("invalid TIME reply"))?)
 }
 
 fn judge_clock(name: &str, ahead_ms: i64) -> Finding {
     let seconds = ahead_ms.unsigned_abs() as f64 / 1000.0;
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
-    let found = format!("this machine is {seconds:.2} s {direction} the cluster of {name}");
+    let found = format!("the local clock is {seconds:.2} s {direction} the cluster time of {name}");
     if ahead_ms.abs() > CLOCK_DIFFERENCE_MS_MAX {
-        Finding::warning("clock", found, "correct the clock, and keep it right with chrony or another client of NTP")
+        Finding::warning(
+            "clock",
+            found,
+            "correct the clock, and keep it synchronized with an NTP client such as chrony",
+        )
     } else {
         Finding::ok("clock", found)
     }
@@ -78,10 +82,10 @@ fn judge_clock(name: &str, ahead_ms: i64) -> Finding {
 
 fn judge_version(name: &str, status: &NodeStatus) -> Finding {
     let own = env!("CARGO_PKG_VERSION");
-    let found = format!("{name} runs {}, and this program is {own}", status.version);
+    let found = format!("{name} runs {}, and this binary is {own}", status.version);
     if status.feature_level > Levels::REPLICATION_MAX {
         let found = format!("{found}, which cannot read what the cluster writes");
-        return Finding::problem("version", found, "use the release of the other nodes");
+        return Finding::problem("version", found, "use the same release as the other nodes");
     }
     Finding::ok("version", found)
 }
@@ -93,14 +97,14 @@ fn judge_access(name: &str, status: &NodeStatus) -> Option<Finding> {
         return None;
     }
     let (found, advice) = match status.open_to.as_deref()? {
-        "nobody" => return Some(Finding::ok(ACCESS, format!("{name} asks clients for a password or a certificate"))),
+        "nobody" => return Some(Finding::ok(ACCESS, format!("{name} requires a password or a client certificate"))),
         "loopback" => (
-            format!("{name} has no password, and is in protected mode: it serves only clients on its own machine"),
+            format!("{name} has no password and is in protected mode: it serves only local clients"),
             "set --password-file or --client-authority",
         ),
         _ => (
             format!("{name} has no password: any machine that reaches it can change all data"),
-            "set --password-file or --client-authority, or send CONFIG SET protected-mode yes",
+            "set --password-file or --client-authority, or run CONFIG SET protected-mode yes",
         ),
     };
     Some(Finding::warning(ACCESS, found, advice))

@@ -24,18 +24,18 @@ const TOO_FAST: Duration = Duration::from_micros(10);
 const DOUBTFUL: [(&[&str], &str, &str); 3] = [
     (
         &["tmpfs", "ramfs", "devtmpfs"],
-        "is in memory: the data is gone when the machine restarts",
+        "is in memory: the data is lost on reboot",
         "choose a directory on a disk with --dir",
     ),
     (
         &["overlay", "aufs"],
-        "is the layer of a container: the data is gone when the container is removed",
-        "mount a volume, and choose it with --dir",
+        "is a container's writable layer: the data is lost when the container is removed",
+        "mount a volume, and point --dir at it",
     ),
     (
         &["nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "virtiofs", "ceph", "glusterfs", "lustre", "afs", "vboxsf"],
-        "is shared over a network: each write waits for it, and a lost connection can stop the node",
-        "use a disk of this machine: the nodes replicate the data themselves",
+        "is a network file system: every write waits for the network, and a lost connection can stop the node",
+        "use a local disk: the nodes replicate the data themselves",
     ),
 ];
 
@@ -44,11 +44,7 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
         Ok(place) => place,
         Err((path, error)) => {
             let found = format!("cannot use {}: {error}", path.display());
-            return vec![Finding::problem(
-                "directory",
-                found,
-                "correct its path or its owner, or choose another --dir",
-            )];
+            return vec![Finding::problem("directory", found, "fix its path or ownership, or choose another --dir")];
         }
     };
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
@@ -60,7 +56,7 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
             return vec![Finding::problem(
                 "directory",
                 found,
-                "let the user of the node write there, or choose another --dir",
+                "give the node's user write permission, or choose another --dir",
             )];
         }
     };
@@ -71,8 +67,8 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
     if let Some(option) = mount.and_then(|mount| mount.without_barriers) {
         findings.push(Finding::warning(
             "sync",
-            format!("the file system is mounted with {option}: a power loss can take confirmed writes"),
-            "mount it without that option",
+            format!("the file system is mounted with {option}: a power loss can lose acknowledged writes"),
+            "remount it without that option",
         ));
     }
     findings
@@ -122,12 +118,12 @@ impl Mount {
 fn kind(place: &Path, mount: Option<&Mount>) -> Finding {
     let place = place.display();
     let Some(Mount { kind, .. }) = mount else {
-        return Finding::ok("directory", format!("{place} can be written to"));
+        return Finding::ok("directory", format!("{place} is writable"));
     };
     let is_remote = |names: &[&str]| names.contains(&&**kind) || (names.contains(&"nfs") && kind.starts_with("fuse."));
     match DOUBTFUL.iter().find(|(names, ..)| is_remote(names)) {
         Some((_, meaning, advice)) => Finding::warning("directory", format!("{place} ({kind}) {meaning}"), *advice),
-        None => Finding::ok("directory", format!("{place} ({kind}) can be written to")),
+        None => Finding::ok("directory", format!("{place} ({kind}) is writable")),
     }
 }
 
@@ -147,7 +143,7 @@ fn space(args: &ServeArgs, place: &Path) -> Option<Finding> {
 
 fn judge_space(free: u64, needed: u64, segment: u64) -> Finding {
     let found = format!("{} free", in_mib(free));
-    let advice = "free space, or choose a directory on a larger disk with --dir";
+    let advice = "free disk space, or choose a directory on a larger disk with --dir";
     if free < segment.min(needed) {
         Finding::problem("space", format!("{found}, and the log needs {} more", in_mib(needed)), advice)
     } else if free < needed {
@@ -178,14 +174,14 @@ fn time_syncs(dir: &Path) -> Result<Vec<Duration>, Unusable> {
     let file = RealFs.create(&path).map_err(failed("cannot create a file"))?;
     // At once, so that nothing is left if this process is killed.
     RealFs.remove(&path).map_err(failed("cannot remove a file"))?;
-    let write = failed("cannot write and sync a file");
+    let write = failed("cannot write and fsync a file");
     file.write_at(&vec![0; FILE_PAGES * PAGE_BYTES], 0).and_then(|()| file.sync()).map_err(write)?;
-    let map = file.map().map_err(failed("memory maps, which the log needs, do not work"))?;
+    let map = file.map().map_err(failed("mmap, which the log requires, does not work"))?;
     let times = measure(&*file).map_err(write)?;
     let last = (times.len() - 1) % FILE_PAGES * PAGE_BYTES;
     if map.whole()[last..last + PAGE_BYTES] != page(times.len() - 1) {
-        let error = io::Error::other("they do not show what was written");
-        return Err(Unusable { what: "memory maps, which the log needs, do not work", error });
+        let error = io::Error::other("the mapping does not reflect writes");
+        return Err(Unusable { what: "mmap, which the log requires, does not work", error });
     }
     let mut times = times;
     times.sort();
@@ -211,14 +207,13 @@ fn measure(file: &dyn File) -> io::Result<Vec<Duration>> {
 fn judge_syncs(sorted: &[Duration], is_in_memory: bool) -> Finding {
     let (median, longest) = (sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
     let in_ms = |time: Duration| format!("{:.2} ms", time.as_secs_f64() * 1000.0);
-    let found = format!("a sync takes {}, the longest of {} took {}", in_ms(median), sorted.len(), in_ms(longest));
+    let found = format!("fsync latency: median {}, max {} over {} calls", in_ms(median), in_ms(longest), sorted.len());
     if median > SLOW {
-        let advice = "each write waits for a sync on a majority: use an SSD, or a disk that others do not load";
+        let advice = "every write waits for an fsync on a quorum: use an SSD or a dedicated disk";
         Finding::warning("sync", found, advice)
     } else if median < TOO_FAST && !is_in_memory {
-        let found = format!("{found}: no disk is that fast, so a power loss can take confirmed writes");
-        let advice =
-            "find what confirms syncs too early: a setting of the virtual disk or file system, or libeatmydata";
+        let found = format!("{found}: no disk is that fast, so a power loss can lose acknowledged writes");
+        let advice = "check what makes fsync return early: a virtual disk or file system setting, or libeatmydata";
         Finding::warning("sync", found, advice)
     } else {
         Finding::ok("sync", found)

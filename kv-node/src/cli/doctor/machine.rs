@@ -31,20 +31,16 @@ pub(super) fn open_files(args: &ServeArgs) -> Finding {
     match open_files::possible_clients(wanted, args.log_files()) {
         Err(error) => Finding::problem("open files", error.to_string(), advice),
         Ok(room) if room < wanted => {
-            let found = format!("the limit has room for {room} clients, and --max-clients is {wanted}");
+            let found = format!("the limit allows {room} clients, but --max-clients is {wanted}");
             Finding::warning("open files", found, advice)
         }
-        Ok(_) => Finding::ok("open files", format!("the limit has room for {wanted} clients")),
+        Ok(_) => Finding::ok("open files", format!("the limit allows {wanted} clients")),
     }
 }
 
 pub(super) fn memory(args: &ServeArgs) -> Finding {
     let Some(total) = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| total_bytes(&text)) else {
-        return Finding::skipped(
-            "memory",
-            "the system does not say how much there is",
-            "look at it with the system's tools",
-        );
+        return Finding::skipped("memory", "cannot determine the amount of memory", "check it manually");
     };
     // Version 2 of control groups, then version 1. Both are as a container sees them.
     let limits = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
@@ -58,12 +54,14 @@ fn total_bytes(meminfo: &str) -> Option<u64> {
 }
 
 fn judge_memory(limit: u64, data: u64) -> Finding {
-    let found = format!("{} for this node, and {} of data", in_mib(limit), in_mib(data));
+    let found = format!("{} available to this node, for {} of data", in_mib(limit), in_mib(data));
     let advice = "add memory, or limit the data with CONFIG SET maxmemory";
     if data > limit {
-        Finding::problem("memory", format!("{found}, which must fit"), advice)
+        Finding::problem("memory", format!("{found}: the data does not fit in memory"), advice)
     } else if data.saturating_mul(2) > limit {
-        let found = format!("{found}: a node that gets a checkpoint from the leader holds the data twice for a moment");
+        let found = format!(
+            "{found}: a node briefly holds two copies of the data when it receives a checkpoint from the leader"
+        );
         Finding::warning("memory", found, advice)
     } else {
         Finding::ok("memory", found)

@@ -29,7 +29,7 @@ use super::{print_error, print_line};
 pub(super) struct DoctorArgs {
     #[command(flatten)]
     settings: ServeArgs,
-    /// Client addresses of running nodes, to compare clocks and versions with
+    /// Client addresses of running nodes, to check for clock skew and version differences
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',')]
     addr: Vec<String>,
     #[command(flatten)]
@@ -118,9 +118,9 @@ pub(super) fn run(args: &DoctorArgs) -> ExitCode {
 fn summary(problems: usize, warnings: usize) -> String {
     let counted = |count: usize, word: &str| format!("{count} {word}{}", if count == 1 { "" } else { "s" });
     match (problems, warnings) {
-        (0, 0) => "nothing keeps this node from working".to_owned(),
-        (0, _) => format!("{}; nothing keeps this node from working", counted(warnings, "warning")),
-        _ => format!("{}, {}: this node cannot work", counted(problems, "problem"), counted(warnings, "warning")),
+        (0, 0) => "no problems found".to_owned(),
+        (0, _) => format!("{}; no problems that prevent this node from running", counted(warnings, "warning")),
+        _ => format!("{}, {}: this node cannot run", counted(problems, "problem"), counted(warnings, "warning")),
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
         let shown = Finding::warning("sync", "slow", "use an SSD").to_string();
         assert_eq!(shown, "WARNING  sync         slow\n                      -> use an SSD");
         assert_eq!(Finding::ok("sync", "fast").to_string(), "ok       sync         fast");
-        assert_eq!(summary(0, 1), "1 warning; nothing keeps this node from working");
-        assert_eq!(summary(1, 0), "1 problem, 0 warnings: this node cannot work");
+        assert_eq!(summary(0, 1), "1 warning; no problems that prevent this node from running");
+        assert_eq!(summary(1, 0), "1 problem, 0 warnings: this node cannot run");
     }
 }

@@ -35,7 +35,7 @@ pub(super) async fn ports(args: &ServeArgs, running: Option<u32>) -> Vec<Finding
             (Err(error), Some(process)) if error.kind() == io::ErrorKind::AddrInUse => {
                 findings.push(Finding::ok(
                     PORTS,
-                    format!("{option} {address} is used, and this node runs as process {process}"),
+                    format!("{option} {address} is in use, and this node is running (pid {process})"),
                 ));
             }
             (Err(error), _) => {
@@ -50,9 +50,9 @@ pub(super) async fn ports(args: &ServeArgs, running: Option<u32>) -> Vec<Finding
 
 fn advice(error: &io::Error, option: &str) -> String {
     match error.kind() {
-        io::ErrorKind::AddrInUse => format!("stop the program that listens there, or set another {option}"),
+        io::ErrorKind::AddrInUse => format!("stop the process that uses the address, or set another {option}"),
         io::ErrorKind::PermissionDenied => format!("only root may use ports below 1024: set another {option}"),
-        _ => format!("set {option} to an address of this machine, or to a port for all its addresses"),
+        _ => format!("set {option} to an address of this machine, or to a bare port for all interfaces"),
     }
 }
 
@@ -62,13 +62,17 @@ pub(super) async fn peers(args: &ServeArgs) -> Vec<Finding> {
     let transport = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(Tcp::new);
     let transport = match transport {
         Ok(transport) => transport,
-        Err(error) => return vec![Finding::problem(PEERS, error.to_string(), "correct the network of this machine")],
+        Err(error) => {
+            return vec![Finding::problem(PEERS, error.to_string(), "check this machine's network configuration")];
+        }
     };
     match &args.peer_tls {
         None => knock_at_all(args, &transport).await,
         Some(files) => match files.encrypt(transport) {
             Ok(transport) => knock_at_all(args, &transport).await,
-            Err(_) => vec![Finding::skipped(PEERS, "not tried without valid certificates", "first correct these")],
+            Err(_) => {
+                vec![Finding::skipped(PEERS, "not checked without valid certificates", "fix the certificates first")]
+            }
         },
     }
 }
@@ -92,12 +96,13 @@ fn judge(id: u64, address: &str, knocked: io::Result<()>) -> Finding {
     match knocked {
         Ok(()) => Finding::ok(PEERS, format!("node {id} accepts connections at {address}")),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            let advice = "all nodes need --peer-cert for their address in --peers, of an authority in --peer-authority";
-            Finding::problem(PEERS, format!("no encrypted connection to node {id} at {address}: {error}"), advice)
+            let advice =
+                "every node needs a --peer-cert for its address in --peers, signed by a CA in --peer-authority";
+            Finding::problem(PEERS, format!("TLS handshake with node {id} at {address} failed: {error}"), advice)
         }
         Err(error) => {
-            let advice = format!("start node {id}, correct its address in --peers, or let the firewall pass it");
-            Finding::warning(PEERS, format!("node {id} does not answer at {address}: {error}"), advice)
+            let advice = format!("start node {id}, correct its address in --peers, or open the port in the firewall");
+            Finding::warning(PEERS, format!("node {id} is unreachable at {address}: {error}"), advice)
         }
     }
 }

@@ -12,12 +12,12 @@ const CHECK: &str = "settings";
 pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
     let mut findings = match args.id.find(&args.peers) {
         Ok((id, _)) => peers(id, &args.peers),
-        Err(error) => vec![Finding::problem(CHECK, error.to_string(), "give --id the number of this node in --peers")],
+        Err(error) => vec![Finding::problem(CHECK, error.to_string(), "set --id to this node's id in --peers")],
     };
     let unknown = unknown_variables();
     if !unknown.is_empty() {
-        let found = format!("these variables are no settings, and have no effect: {}", unknown.join(" "));
-        findings.push(Finding::warning(CHECK, found, "kv-node serve --help has the names of all settings"));
+        let found = format!("unknown environment variables are ignored: {}", unknown.join(" "));
+        findings.push(Finding::warning(CHECK, found, "kv-node serve --help lists all settings"));
     }
     let is_protected = args.password_file.is_some() || args.client_tls.as_ref().is_some_and(|tls| tls.asks_clients());
     if !is_protected && !args.listen.is_loopback() {
@@ -28,7 +28,7 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
     if is_loopback(&announced) && args.peers.iter().any(is_elsewhere) {
         findings.push(Finding::warning(
             CHECK,
-            format!("clients and commands on other machines are told the address {announced}, which they cannot reach"),
+            format!("the advertised address {announced} is unreachable for clients and commands on other machines"),
             "set --advertise to an address of this machine",
         ));
     }
@@ -40,11 +40,11 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
 fn without_password(args: &ServeArgs) -> Finding {
     let open = format!("any machine that reaches {} can change all data and remove members", args.listen);
     if args.protected_mode.is_on() {
-        let found = "there is no password, so a new cluster serves only clients on the machine of a node";
+        let found = "no password is set, so a new cluster serves only local clients";
         let advice = "set --password-file or --client-authority";
         return Finding::warning(CHECK, format!("{found}; in an older one, {open}"), advice);
     }
-    Finding::warning(CHECK, open, "set --password-file or --client-authority, or keep the port in a private network")
+    Finding::warning(CHECK, open, "set --password-file or --client-authority, or keep the port on a private network")
 }
 
 /// Whether only this machine reaches an address.
@@ -60,14 +60,14 @@ fn peers(id: u64, peers: &[(u64, String)]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (peer, address) in peers {
         if !ids.insert(peer) {
-            findings.push(problem(format!("--peers names node {peer} twice")));
+            findings.push(problem(format!("--peers lists node {peer} twice")));
         }
         if !addresses.insert(address) {
-            findings.push(problem(format!("--peers gives the address {address} to two nodes")));
+            findings.push(problem(format!("--peers lists the address {address} for two nodes")));
         }
     }
     if !ids.contains(&id) {
-        findings.push(problem(format!("--peers does not name this node, {id}")));
+        findings.push(problem(format!("--peers does not list this node (id {id})")));
     }
     if findings.is_empty() {
         findings.push(Finding::ok(CHECK, format!("node {id} of {}", peers.len())));

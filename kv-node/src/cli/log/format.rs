@@ -8,10 +8,10 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 /// The form of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(in crate::cli) enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// For programs: one object a line.
+    /// One JSON object per line.
     Json,
 }
 

@@ -84,7 +84,7 @@ fn write_all(lines: &Receiver<Message>, mut out: impl Write, format: LogFormat, 
         let written = match missing {
             0 => Ok(()),
             count => {
-                let text = format!("{count} log lines are missing here: they could not be written");
+                let text = format!("{count} log lines were dropped: they could not be written");
                 out.write_all(format.line(&text).as_bytes())
             }
         };
@@ -157,7 +157,7 @@ mod tests {
         gate.set(State::Open);
         lines.finish(Some("last".to_owned()));
         let all: String = received.try_iter().collect();
-        assert_eq!(all, "first\n5 log lines are missing here: they could not be written\nlast\n");
+        assert_eq!(all, "first\n5 log lines were dropped: they could not be written\nlast\n");
     }
 
     #[test]

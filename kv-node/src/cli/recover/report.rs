@@ -61,8 +61,8 @@ impl fmt::Display for Shown<'_> {
         self.show_losses(f)?;
         write!(
             f,
-            "If other directories survive, run this for each, and recover the one with the newest last entry: the highest term, \
-             then the highest index."
+            "If other directories survive, run this command on each, and recover the one with the newest last entry: \
+             the highest term, then the highest index."
         )
     }
 }
@@ -74,8 +74,9 @@ impl Shown<'_> {
         if let Some(lost) = lost.first() {
             writeln!(
                 f,
-                "The log is damaged after that. Entry {first} and all later ones have to be given up, with --give-up-from {first}. \
-                 The log goes up to entry {}. Some of these entries {} confirmed to clients.",
+                "The log is corrupt after that. Entry {first} and all later ones must be discarded with \
+                 --give-up-from {first}. The log goes up to entry {}. Some of these entries {} acknowledged to \
+                 clients.",
                 log_last.index.max(lost.first),
                 if *committed > last.index { "were" } else { "may have been" },
                 first = lost.first,
@@ -84,22 +85,22 @@ impl Shown<'_> {
         if *committed < last.index {
             writeln!(
                 f,
-                "Entries {} to {} may or may not have been confirmed to clients. They are kept.",
+                "Entries {} to {} may or may not have been acknowledged to clients. They are kept.",
                 committed.next(),
                 last.index
             )?;
         }
-        writeln!(f, "What other nodes had after entry {} is lost.", log_last.index.max(last.index))?;
+        writeln!(f, "Entries after {} that only other nodes had are lost.", log_last.index.max(last.index))?;
         for log in given_up_logs {
             writeln!(
                 f,
-                "{} may have later entries: the node has set it aside. To use it, move the directory log away, and give it \
-                 that name.",
+                "{} may have later entries: the node set this log aside. To use it, move the `log` directory away \
+                 and rename this one to `log`.",
                 log.display()
             )?;
         }
         if *is_diverged {
-            writeln!(f, "The state of this node differed from that of the majority. Prefer another directory.")?;
+            writeln!(f, "This node's state had diverged from the majority's. Prefer another directory.")?;
         }
         Ok(())
     }

@@ -106,15 +106,16 @@ fn value_of(name: &str, value: &Spanned<DeValue<'_>>, serve: &Command) -> Result
     let Some(setting) = settings(serve).find(|setting| setting.get_long() == Some(name)) else {
         let is_section = value.get_ref().is_table();
         return Err(if is_section {
-            format!("settings stand in no section such as [{name}]")
+            format!("unexpected section [{name}]: settings must be at the top level")
         } else {
             unknown(name, serve)
         });
     };
-    let text = text_of(value.get_ref()).ok_or_else(|| format!("{name} is a text, a number, true, false or a list"))?;
+    let text =
+        text_of(value.get_ref()).ok_or_else(|| format!("{name} must be a string, a number, a boolean or an array"))?;
     if is_flag(setting) {
         let is_known = matches!(&*text, "true" | "false");
-        return if is_known { Ok(text) } else { Err(format!("{name} is true or false, not {text:?}")) };
+        return if is_known { Ok(text) } else { Err(format!("{name} must be true or false, not {text:?}")) };
     }
     let parsed = serve.clone().try_get_matches_from(["serve".to_owned(), format!("--{name}={text}")]);
     match parsed {
@@ -155,8 +156,8 @@ fn unknown(name: &str, serve: &Command) -> String {
         _ => None,
     });
     match nearest {
-        Some(nearest) => format!("there is no setting {name}; did you mean {nearest}?"),
-        None => format!("there is no setting {name}; docs/kv-node.toml has all"),
+        Some(nearest) => format!("unknown setting {name}; did you mean {nearest}?"),
+        None => format!("unknown setting {name}; docs/kv-node.toml lists all settings"),
     }
 }
 
@@ -205,19 +206,19 @@ mod tests {
     #[test]
     fn errors_name_line_and_cause() {
         for (text, expected) in [
-            (&b"id = 1\nmax-client = 5"[..], "2: there is no setting max-client; did you mean max-clients?"),
+            (&b"id = 1\nmax-client = 5"[..], "2: unknown setting max-client; did you mean max-clients?"),
             (b"MAX_CLIENTS = 1\nmax-clients = 2", "2: max-clients is set twice"),
-            (b"\n[serve]\nid = 1", "2: settings stand in no section such as [serve]"),
-            (b"config = 'x'", "1: there is no setting config"),
+            (b"\n[serve]\nid = 1", "2: unexpected section [serve]"),
+            (b"config = 'x'", "1: unknown setting config"),
             (b"id = 1\n\ndir = caf\xe9", "0: line 3 is not UTF-8"),
             (b"id = 1\n\0", "0: line 2 has a NUL byte"),
             (b"id = 1\ndir = /data", "2: "),
             (b"id = 1\nid = 2", "2: duplicate key"),
-            (b"write-timeout-ms = '10x'", "1: invalid value '10x' for '--write-timeout-ms <MS>': expected a time"),
+            (b"write-timeout-ms = '10x'", "1: invalid value '10x' for '--write-timeout-ms <MS>': expected a duration"),
             (b"follower-mode = 'x'", "1: invalid value 'x' for '--follower-mode <MODE>' [possible values: forward"),
-            (b"join = 1", "1: join is true or false"),
-            (b"peers = {1 = 'a:1'}", "1: peers is a text"),
-            (b"zzz = 1\nid = 0", "1: there is no setting zzz; docs/kv-node.toml has all\n2: invalid value '0'"),
+            (b"join = 1", "1: join must be true or false"),
+            (b"peers = {1 = 'a:1'}", "1: peers must be a string"),
+            (b"zzz = 1\nid = 0", "1: unknown setting zzz; docs/kv-node.toml lists all settings\n2: invalid value '0'"),
         ] {
             let error = read_bytes(text).unwrap_err();
             assert!(error.starts_with(expected), "{}: {error}", text.escape_ascii());

@@ -143,7 +143,7 @@ pub(super) fn with_variable_named(mut error: clap::Error, words: &[OsString]) ->
     let name = flag.trim_start_matches('-').split(' ').next().unwrap_or_default();
     let variable = variable(name);
     if given(words, name).is_none() && value_of(&variable).is_some() {
-        let tip = format!("the value is that of the variable {variable}").into();
+        let tip = format!("the value comes from the environment variable {variable}").into();
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
     }
     error

@@ -21,19 +21,19 @@ pub(in crate::cli) fn some_bytes(text: &str) -> Result<u64, String> {
 
 /// A time in milliseconds, except 0.
 pub(in crate::cli) fn some_milliseconds(text: &str) -> Result<u64, String> {
-    parse_time(text).ok_or_else(|| "expected a time, such as 500 or 500ms, 10s, 1m".to_owned()).and_then(not_zero)
+    parse_time(text).ok_or_else(|| "expected a duration, such as 500, 500ms, 10s or 1m".to_owned()).and_then(not_zero)
 }
 
 /// A time except 0, for a setting whose name has no unit.
 pub(in crate::cli) fn time(text: &str) -> Result<Duration, String> {
     let has_unit = text.trim_end().ends_with(|last: char| last.is_ascii_alphabetic());
     let milliseconds =
-        parse_time(text).filter(|_| has_unit).ok_or("expected a time with a unit, such as 10s, 12h or 7d")?;
+        parse_time(text).filter(|_| has_unit).ok_or("expected a duration with a unit, such as 10s, 12h or 7d")?;
     not_zero(milliseconds).map(Duration::from_millis)
 }
 
 fn not_zero(value: u64) -> Result<u64, String> {
-    if value > 0 { Ok(value) } else { Err("it must be more than 0".to_owned()) }
+    if value > 0 { Ok(value) } else { Err("must be greater than 0".to_owned()) }
 }
 
 fn parse_time(text: &str) -> Option<u64> {

@@ -80,7 +80,7 @@ impl DigestSource for StateAtMark<'_> {
 
     fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<PairSummary>, ClientError> {
         let reply = self.ask("KV.PAIRS", range)?;
-        parse_pairs(&reply).ok_or_else(|| self.client.nonsense("not a list of pairs"))
+        parse_pairs(&reply).ok_or_else(|| self.client.nonsense("not a list of keys"))
     }
 }
 
