@@ -1,12 +1,12 @@
 # syntax=docker/dockerfile:1
-# Build it in the root of the repository:
+# Build from the repository root:
 #   docker build -f deploy/docker/Dockerfile --build-arg KV_COMMIT=$(git rev-parse --short=12 HEAD) -t kv-node .
 
 FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends make && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-# What `kv-node --version` shows. The repository itself is not copied.
+# The commit that `kv-node --version` shows. The .git directory is not copied.
 ARG KV_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
@@ -14,14 +14,14 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     mkdir -p /out/data && \
     strip --strip-debug -o /out/kv-node target/release/kv-node
 
-# The C library, certificates and a user without rights; no shell.
+# The C library, CA certificates and an unprivileged user; no shell.
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /out/kv-node /usr/local/bin/kv-node
 COPY --from=build --chown=65532:65532 /out/data /data
-# By number, so that Kubernetes can see that it is not root.
+# A numeric UID, so that Kubernetes can verify that it is not root.
 USER 65532:65532
-# Settings of `serve`. KV_ID and KV_PEERS are still needed. KV_ADDR is for the other commands, such as `kv-node status`.
-# A directory within the volume, because the volume itself may have a lost+found.
+# Settings for `serve`. You must also set KV_ID and KV_PEERS. KV_ADDR is for other commands, such as `kv-node status`.
+# The data directory is a subdirectory of the volume, because the volume's root may contain lost+found.
 ENV KV_DIR=/data/node \
     KV_LISTEN=7001 \
     KV_PEER_LISTEN=7101 \

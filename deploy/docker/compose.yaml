@@ -1,4 +1,4 @@
-# Three nodes on one machine, for trials. Clients need the password in the file `password` beside this one:
+# Three nodes on one machine, for testing. Clients need the password from the file `password` in this directory:
 #   openssl rand -hex 32 > deploy/docker/password
 #   docker compose -f deploy/docker/compose.yaml up --build
 #   REDISCLI_AUTH=$(cat deploy/docker/password) redis-cli -p 7001 set greeting hello
@@ -12,7 +12,7 @@ x-node: &node
     context: ../..
     dockerfile: deploy/docker/Dockerfile
   restart: unless-stopped
-  # Longer than the node needs to hand leadership over and to end.
+  # Long enough for the node to transfer leadership and exit.
   stop_grace_period: 30s
   read_only: true
   cap_drop: [ALL]
@@ -27,7 +27,7 @@ services:
   kv1:
     <<: *node
     environment: {<<: *settings, KV_ID: kv1}
-    # Only for this machine, because the connections are not encrypted.
+    # Loopback only, because connections are not encrypted.
     ports: ["127.0.0.1:7001:7001"]
     volumes: ["kv1:/data"]
   kv2:
@@ -46,6 +46,6 @@ volumes:
   kv2:
   kv3:
 
-# The file is mounted with its own rights, so user 65532 of the image must be able to read it.
+# The file is mounted with its host permissions, so it must be readable by the image's user, UID 65532.
 secrets:
   password: {file: ./password}

@@ -3,7 +3,7 @@
 #   kubectl apply -f deploy/kubernetes/kv-node.yaml
 # Clients in the same namespace reach it at kv:7001, with that password. docs/deployment.md has more.
 
-# For clients: any node that can serve them.
+# Client Service: routes to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,7 +14,7 @@ spec:
   ports:
     - {name: clients, port: 7001, targetPort: clients}
 ---
-# For the nodes: a name for each of them. New nodes must find each other before they are ready.
+# Headless Service: a DNS name for each node. New nodes must find each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -37,7 +37,7 @@ metadata:
 spec:
   serviceName: kv-nodes
   replicas: 3
-  # The first start needs all nodes at once. Updates go on one by one.
+  # Bootstrap needs all nodes at once. Rolling upgrades still replace one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: *labels
@@ -45,10 +45,10 @@ spec:
     metadata:
       labels: *labels
     spec:
-      # Services would set variables such as KV_PORT, which look like settings.
+      # Service links would set environment variables such as KV_PORT, which look like settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # Longer than the node needs to hand leadership over and to end.
+      # Long enough for the node to transfer leadership and exit.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -57,7 +57,7 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # Each node on a machine of its own, so that the loss of one machine is the loss of one node. For a trial with
+      # One pod per machine, so that a machine failure takes down only one node. To test with
       # fewer machines, remove this.
       affinity:
         podAntiAffinity:
@@ -65,7 +65,7 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: *labels
-      # In different zones, if there are several.
+      # Spread the pods across zones, if there are several.
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -74,19 +74,19 @@ spec:
             matchLabels: *labels
       containers:
         - name: kv-node
-          # Built with deploy/docker/Dockerfile. Put the name in your registry here.
+          # Built with deploy/docker/Dockerfile. Replace this with the image name in your registry.
           image: kv-node:0.1.2
           args: [serve]
           env:
-            # The name of the pod is a host in KV_PEERS, and so stands for the id.
+            # The pod name matches a host in KV_PEERS, which determines the node id.
             - name: KV_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: KV_PEERS
               value: 1=kv-0.kv-nodes:7101,2=kv-1.kv-nodes:7101,3=kv-2.kv-nodes:7101
             - name: KV_PASSWORD_FILE
               value: /run/secrets/kv/password
-            # The first limit of the data. A node that gets a copy of the data holds it twice, so `limits` has more
-            # than twice as much.
+            # The initial memory limit for data. A node that receives a snapshot holds the data twice, so `limits`
+            # is more than twice this value.
             - name: KV_MAX_MEMORY
               value: 512mb
             - name: KV_LOG_FORMAT
@@ -116,7 +116,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: password, mountPath: /run/secrets/kv, readOnly: true}
-      # Changes of the Secret reach the nodes within a minute or two, without a restart.
+      # Changes to the Secret reach the nodes within a minute or two, without a restart.
       volumes:
         - name: password
           secret: {secretName: kv-password, defaultMode: 0440}
@@ -128,7 +128,7 @@ spec:
         # Three checkpoints, each as large as the data, and the log.
         resources: {requests: {storage: 8Gi}}
 ---
-# Maintenance of machines stops one node at a time.
+# Machine maintenance evicts at most one pod at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -139,7 +139,7 @@ spec:
   selector:
     matchLabels: *labels
 ---
-# The port for nodes takes commands from any machine that reaches it, unless they use certificates. Clients must be in
+# Without peer TLS, the peer port accepts commands from any machine that can reach it. Clients must be in
 # the same namespace.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

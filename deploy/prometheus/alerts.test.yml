@@ -4,7 +4,7 @@ rule_files:
 evaluation_interval: 30s
 
 tests:
-  - name: a healthy cluster is silent, also while one follower is slow for a moment
+  - name: a healthy cluster fires no alert, even while one follower lags briefly
     interval: 30s
     input_series:
       - { series: 'up{job="kv", instance="a"}', values: 1x60 }
@@ -12,7 +12,7 @@ tests:
       - { series: 'up{job="kv", instance="c"}', values: 1x60 }
       - { series: 'kv_has_leader{job="kv", instance="a"}', values: 1x60 }
       - { series: 'kv_has_leader{job="kv", instance="b"}', values: 1x60 }
-      # It was cut off for two minutes.
+      # This node was partitioned for two minutes.
       - { series: 'kv_has_leader{job="kv", instance="c"}', values: 1x10 0x4 1x50 }
       - { series: 'kv_healthcheck{job="kv", instance="c", name="leader"}', values: 1x10 0x4 1x50 }
       - { series: 'kv_healthcheck{job="kv", instance="a", name="disk"}', values: 1x60 }
@@ -23,7 +23,7 @@ tests:
       - { series: 'kv_leader_changes_seen_total{job="kv", instance="a"}', values: 1x20 2x40 }
       - { series: 'kv_log_sync_duration_seconds_bucket{job="kv", instance="a", le="0.001"}', values: 0+1000x60 }
       - { series: 'kv_log_sync_duration_seconds_bucket{job="kv", instance="a", le="+Inf"}', values: 0+1000x60 }
-      # Mistakes of clients are not the cluster's.
+      # Client errors are not cluster failures.
       - { series: 'kv_errors_total{job="kv", instance="a", code="WRONGTYPE"}', values: 0+100x60 }
       - { series: 'kv_errors_total{job="kv", instance="a", code="CLUSTERDOWN"}', values: 3x60 }
       - { series: 'kv_clients_connected{job="kv", instance="a"}', values: 500x60 }
@@ -32,14 +32,14 @@ tests:
       - { series: 'kv_archive_behind{job="kv", instance="a"}', values: 0x60 }
       - { series: 'kv_entries_repaired_total{job="kv", instance="a"}', values: 7x60 }
       - { series: 'kv_scrub_flaws_total{job="kv", instance="a"}', values: 1x60 }
-      # Another program on the same Prometheus.
+      # Another job on the same Prometheus.
       - { series: 'up{job="web", instance="w"}', values: 0x60 }
     promql_expr_test:
       - { expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 5m, exp_samples: [] }
       - { expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 7m, exp_samples: [] }
       - { expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 30m, exp_samples: [] }
 
-  - name: no majority
+  - name: quorum loss
     interval: 30s
     input_series:
       - { series: 'up{job="kv", instance="a"}', values: 1x20 }
@@ -56,27 +56,27 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv, severity: critical }
             exp_annotations:
-              summary: "kv has no leader: nothing can be read or written"
-              description: Start the nodes that are down, and check the network between them. A majority must run.
+              summary: "kv has no leader: reads and writes fail"
+              description: Start the nodes that are down, and check the network between them. The cluster needs a quorum.
       - { alertname: KvNodeDown, eval_time: 4m }
       - alertname: KvNodeDown
         eval_time: 5m
         exp_alerts:
           - exp_labels: { job: kv, instance: b, severity: warning }
             exp_annotations:
-              summary: b does not answer
-              description: Start the node again. Its log says why it has stopped.
+              summary: b is unreachable
+              description: Restart the node, and check its log for why it exited.
           - exp_labels: { job: kv, instance: c, severity: warning }
             exp_annotations:
-              summary: c does not answer
-              description: Start the node again. Its log says why it has stopped.
+              summary: c is unreachable
+              description: Restart the node, and check its log for why it exited.
       - alertname: KvNodeNotReady
         eval_time: 8m
         exp_alerts:
           - exp_labels: { job: kv, instance: a, name: leader, severity: warning }
             exp_annotations:
               summary: a cannot serve clients (leader)
-              description: The reason is in /readyz of this node, and in its log.
+              description: See the node's /readyz endpoint and its log for the reason.
 
   - name: all nodes are down
     interval: 30s
@@ -89,13 +89,13 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv-shop, severity: critical }
             exp_annotations:
-              summary: "kv-shop has no leader: nothing can be read or written"
-              description: Start the nodes that are down, and check the network between them. A majority must run.
+              summary: "kv-shop has no leader: reads and writes fail"
+              description: Start the nodes that are down, and check the network between them. The cluster needs a quorum.
 
-  - name: each of the others, when what it watches goes wrong after five minutes
+  - name: the remaining alerts, with failures that start after five minutes
     interval: 30s
     input_series:
-      # It still accepts commands that remove data, and does not any more after ten minutes.
+      # The node still accepts commands that remove data, until the tenth minute.
       - { series: 'kv_disk_full{job="kv", instance="a"}', values: 0x10 1x50 }
       - { series: 'kv_healthcheck{job="kv", instance="a", name="disk"}', values: 1x20 0x40 }
       - { series: 'kv_healthcheck{job="kv", instance="b", name="state"}', values: 1x10 0x50 }
@@ -140,18 +140,18 @@ tests:
           - exp_labels: { job: kv, instance: a, severity: critical }
             exp_annotations:
               summary: "The log of a cannot grow: writes are refused"
-              description: Free space on its disk, delete data, or raise the limit of open files. The node continues by itself.
+              description: Free disk space, delete data, or raise the open file limit. The node resumes automatically.
       - alertname: KvFollowerBehind
         eval_time: 20m
         exp_alerts:
           - exp_labels: { job: kv, instance: a, peer: "3", severity: warning }
             exp_annotations:
-              summary: Node 3 of kv lacks 2500000 entries
-              description: It is down, or its disk or network is slower than those of the others.
+              summary: Node 3 of kv is 2500000 entries behind
+              description: The follower is down, or its disk or network cannot keep up with the other nodes.
       - alertname: KvClockWrong
         eval_time: 20m
         exp_alerts:
           - exp_labels: { job: kv, instance: c, severity: warning }
             exp_annotations:
-              summary: The clock of c is 7.2 s from those of a majority
-              description: Correct it, for example with NTP. If a majority is wrong, data expires at the wrong time.
+              summary: c has a clock skew of 7.2 s from the majority
+              description: Synchronize the clock, for example with NTP. If a majority of clocks are wrong, keys expire at the wrong time.

@@ -1,4 +1,4 @@
-# Alerts for a cluster of kv-node. They expect one Prometheus job for each cluster, named kv or kv-...:
+# Alerts for kv-node clusters. They expect one Prometheus job per cluster, named kv or kv-...:
 #
 #   scrape_configs:
 #     - job_name: kv
@@ -8,14 +8,14 @@ groups:
   - name: kv
     rules:
       - alert: KvNoLeader
-        # A node that does not answer knows no leader either, so that this also fires when all are down.
+        # A node that is down counts as having no leader, so this also fires when all nodes are down.
         expr: max by (job) (kv_has_leader or 0 * up{job=~"kv(-.*)?"}) == 0
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job }} has no leader: nothing can be read or written"
-          description: Start the nodes that are down, and check the network between them. A majority must run.
+          summary: "{{ $labels.job }} has no leader: reads and writes fail"
+          description: Start the nodes that are down, and check the network between them. The cluster needs a quorum.
 
       - alert: KvNodeDown
         expr: up{job=~"kv(-.*)?"} == 0
@@ -23,8 +23,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: Start the node again. Its log says why it has stopped.
+          summary: "{{ $labels.instance }} is unreachable"
+          description: Restart the node, and check its log for why it exited.
 
       - alert: KvNodeNotReady
         expr: kv_healthcheck{name!~"disk|state"} == 0
@@ -33,16 +33,16 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot serve clients ({{ $labels.name }})"
-          description: The reason is in /readyz of this node, and in its log.
+          description: See the node's /readyz endpoint and its log for the reason.
 
       - alert: KvDiskFull
-        # Older releases have only the second one.
+        # Older releases export only the second metric.
         expr: kv_disk_full == 1 or on (job, instance) kv_healthcheck{name="disk"} == 0
         labels:
           severity: critical
         annotations:
           summary: "The log of {{ $labels.instance }} cannot grow: writes are refused"
-          description: Free space on its disk, delete data, or raise the limit of open files. The node continues by itself.
+          description: Free disk space, delete data, or raise the open file limit. The node resumes automatically.
 
       - alert: KvDiskLow
         expr: kv_disk_low == 1
@@ -50,16 +50,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The disk of {{ $labels.instance }} is nearly full"
-          description: Free space on it. Without room for a checkpoint, the log grows until the node refuses writes.
+          summary: "{{ $labels.instance }} is low on disk space"
+          description: Free disk space. If a checkpoint does not fit, the log grows until the node refuses writes.
 
       - alert: KvStateDiffers
         expr: kv_healthcheck{name="state"} == 0
         labels:
           severity: critical
         annotations:
-          summary: "The data of {{ $labels.instance }} is not that of the majority"
-          description: Run kv-node verify. If the other nodes agree, replace the directory of this node by an empty one.
+          summary: "The state of {{ $labels.instance }} has diverged from the majority"
+          description: Run kv-node verify. If the other nodes agree, restart this node with an empty data directory.
 
       - alert: KvFollowerBehind
         expr: kv_follower_lag_entries > 100000
@@ -67,16 +67,16 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Node {{ $labels.peer }} of {{ $labels.job }} lacks {{ printf "%.0f" $value }} entries'
-          description: It is down, or its disk or network is slower than those of the others.
+          summary: 'Node {{ $labels.peer }} of {{ $labels.job }} is {{ printf "%.0f" $value }} entries behind'
+          description: The follower is down, or its disk or network cannot keep up with the other nodes.
 
       - alert: KvManyElections
         expr: increase(kv_leader_changes_seen_total[15m]) > 4
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} has seen {{ printf "%.0f" $value }} new leaders within 15 minutes'
-          description: kv-node status shows the reason of the last election. Slow disks and bad networks are usual ones.
+          summary: '{{ $labels.instance }} has seen {{ printf "%.0f" $value }} leader changes in 15 minutes'
+          description: kv-node status shows the reason for the last election. Common causes are slow disks and network problems.
 
       - alert: KvSlowDisk
         expr: histogram_quantile(0.99, rate(kv_log_sync_duration_seconds_bucket[5m])) > 0.1
@@ -84,8 +84,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Syncs of the log take over 100 ms on {{ $labels.instance }}"
-          description: Every write waits for them. Look for other programs that use the same disk.
+          summary: "p99 log fsync latency is above 100 ms on {{ $labels.instance }}"
+          description: Every write waits for an fsync. Look for other processes that use the same disk.
 
       - alert: KvRequestsRefused
         expr: sum by (job, instance, code) (rate(kv_errors_total{code=~"CLUSTERDOWN|LOADING|MISCONF|UNKNOWN"}[5m])) > 0
@@ -94,7 +94,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} refuses requests with {{ $labels.code }}"
-          description: The page of commands says what each refusal means for the data.
+          description: See Error codes in docs/commands.md for what each error means for the data.
 
       - alert: KvClientsNearLimit
         expr: kv_clients_connected > 0.9 * kv_clients_max
@@ -102,8 +102,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} clients, and soon refuses further ones"
-          description: Raise --max-clients and the limit of open files, or look for clients that open too many connections.
+          summary: "{{ $labels.instance }} has {{ $value }} clients and is near its connection limit"
+          description: Raise --max-clients and the open file limit, or look for clients that open too many connections.
 
       - alert: KvClockWrong
         expr: abs(kv_clock_ahead_seconds) > 1
@@ -111,8 +111,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'The clock of {{ $labels.instance }} is {{ printf "%.1f" $value }} s from those of a majority'
-          description: Correct it, for example with NTP. If a majority is wrong, data expires at the wrong time.
+          summary: '{{ $labels.instance }} has a clock skew of {{ printf "%.1f" $value }} s from the majority'
+          description: Synchronize the clock, for example with NTP. If a majority of clocks are wrong, keys expire at the wrong time.
 
       - alert: KvArchiveBehind
         expr: max by (job) (kv_archive_behind) == 1
@@ -120,8 +120,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The archive of {{ $labels.job }} lacks writes"
-          description: They would be lost together with the cluster. kv-node status says why it cannot be written.
+          summary: "The archive of {{ $labels.job }} is behind"
+          description: Unarchived writes will be lost if all nodes are lost. kv-node status shows why uploads fail.
 
       - alert: KvArchiveProblem
         expr: kv_archive_problem == 1
@@ -130,14 +130,14 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has a problem with the archive"
-          description: Uploads, copies or retention fail, or objects were removed. kv-node status shows the cause.
+          description: Uploads, full copies or retention are failing, or objects were removed. kv-node status shows the cause.
 
       - alert: KvLogRepaired
         expr: increase(kv_entries_repaired_total[1h]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} had lost entries of its log, and fetched them from other nodes"
+          summary: "{{ $labels.instance }} lost log entries and recovered them from peers"
           description: No data is lost. Check the disk.
 
       - alert: KvMemoryCorrupt
@@ -145,13 +145,13 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} found its data in memory corrupt, and loaded it from its disk again"
-          description: Clients may have read a wrong value. Test the memory of the machine, or move the node.
+          summary: "{{ $labels.instance }} detected memory corruption and reloaded its data from disk"
+          description: Clients may have read a wrong value. Test the machine's memory, or move the node to another machine.
 
       - alert: KvDiskDamaged
         expr: increase(kv_scrub_flaws_total[1h]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "The disk of {{ $labels.instance }} has damaged the log or a checkpoint"
-          description: The node repairs it by itself, and no data is lost. Check the disk, and replace it soon.
+          summary: "{{ $labels.instance }} detected disk corruption in its log or a checkpoint"
+          description: The node repairs it automatically, and no data is lost. Check the disk, and replace it soon.

@@ -48,7 +48,7 @@ const SOURCES: [Source; 5] = [
 pub(crate) enum CredentialsError {
     #[error(
         "no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_SHARED_CREDENTIALS_FILE, or \
-         AWS_METADATA_ENDPOINT for those of a virtual machine"
+         AWS_METADATA_ENDPOINT to use an instance role"
     )]
     Missing,
     #[error("the credentials for S3 are incomplete: {set} is set, but {missing} is empty or not set")]
@@ -147,7 +147,7 @@ impl Settings {
         let text = read_text(path.as_ref()).map_err(|error| failed(error.to_string()))?;
         let certificates = Certificate::from_pem_bundle(text.as_bytes());
         match certificates.map_err(|error| failed(super::place::reason(&error)))? {
-            none if none.is_empty() => Err(failed("it has no certificate in PEM format".to_owned())),
+            none if none.is_empty() => Err(failed("no certificate in PEM format found".to_owned())),
             certificates => Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate)),
         }
     }

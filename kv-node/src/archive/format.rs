@@ -68,11 +68,11 @@ impl Part {
 /// Why an object cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(crate) enum FormatError {
-    #[error("it is damaged")]
+    #[error("it is corrupt")]
     Damaged,
     #[error(
-        "it has format version {found}, and this release reads only version {FORMAT_VERSION}: use the release that wrote \
-         it, or a newer one"
+        "unsupported format version {found} (this release reads only version {FORMAT_VERSION}): use the release that \
+         wrote it, or a newer one"
     )]
     Newer { found: u32 },
 }

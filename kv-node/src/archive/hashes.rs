@@ -72,7 +72,7 @@ impl Hashes {
                 self.computed = Some(name);
             }
             Some(Err(error)) => {
-                warn!(%error, "no state hash was recorded in the archive; trying again");
+                warn!(%error, "cannot record a state hash in the archive; retrying");
                 self.sum = None;
             }
         }

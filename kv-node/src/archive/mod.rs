@@ -280,7 +280,7 @@ impl Archive {
                 archived = archived.last.get(),
                 applied = applied.get(),
                 problem = progress.problem(),
-                "the archive is behind: what it lacks would be lost together with the cluster"
+                "the archive is behind: unarchived writes will be lost if all nodes are lost"
             ),
             (true, false) => info!(archived = archived.last.get(), "the archive is up to date again"),
             _ => {}

@@ -61,7 +61,7 @@ pub(crate) enum PlaceError {
     #[error("{0}")]
     Credentials(#[from] super::credentials::CredentialsError),
     #[cfg(not(feature = "s3"))]
-    #[error("this build has no support for S3: build kv-node with the feature s3, or use a directory")]
+    #[error("this binary was built without S3 support: rebuild kv-node with the s3 feature, or use a directory")]
     NoS3,
 }
 
@@ -83,8 +83,8 @@ fn describe(error: &(dyn Error + 'static)) -> String {
     // Servers send pages of XML; only their message helps.
     let between = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once("</")?.0);
     let text = match (between("Code"), between("Message")) {
-        (Some(code), Some(message)) => format!("the server says {code}: {message}"),
-        (Some(code), None) => format!("the server says {code}"),
+        (Some(code), Some(message)) => format!("the server returned {code}: {message}"),
+        (Some(code), None) => format!("the server returned {code}"),
         _ => text,
     };
     let mut line: Vec<char> = text.split_whitespace().collect::<Vec<_>>().join(" ").chars().collect();
@@ -125,7 +125,7 @@ impl Address {
             return if text.is_empty() {
                 Err("expected a directory or s3://BUCKET/PREFIX".into())
             } else if is_mistyped_url(text) {
-                Err(format!("expected s3://BUCKET/PREFIX; for a directory of this name, write ./{text}"))
+                Err(format!("expected s3://BUCKET/PREFIX; for a directory with this name, use ./{text}"))
             } else {
                 Ok(Address::Directory(text.into()))
             };
@@ -136,7 +136,7 @@ impl Address {
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
                 if bucket.contains(['@', ':']) {
                     return Err(
-                        "credentials belong into variables such as AWS_ACCESS_KEY_ID, not into the address".into()
+                        "credentials belong in environment variables such as AWS_ACCESS_KEY_ID, not in the URL".into(),
                     );
                 }
                 let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
@@ -304,7 +304,7 @@ mod tests {
     fn errors_are_one_line() {
         let error = |text: &str| object_store::Error::Generic { store: "S3", source: text.into() };
         let xml = "404: <?xml?>\n<Error><Code>NoSuchBucket</Code><Message>It does\nnot exist</Message></Error>";
-        assert_eq!(reason(&error(xml)), "the server says NoSuchBucket: It does not exist");
+        assert_eq!(reason(&error(xml)), "the server returned NoSuchBucket: It does not exist");
         assert_eq!(reason(&error("no\n  answer")), "Generic S3 error: no answer");
         let long = reason(&error(&format!("{}: refused", "é".repeat(1000))));
         assert_eq!((long.chars().count(), long.ends_with(": refused")), (REASON_CHARACTERS_MAX, true));

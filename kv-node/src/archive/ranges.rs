@@ -188,7 +188,7 @@ impl StateMachine for Machine {
     }
 
     fn load(_: &mut dyn io::Read) -> Result<Machine, BoxError> {
-        Err("a replay begins with a copy in the archive, not with a checkpoint".into())
+        Err("a replay must start from a full copy in the archive, not from a checkpoint".into())
     }
 }
 

@@ -50,9 +50,11 @@ pub(crate) enum ReadError {
     Damaged { name: String, reason: String },
     #[error("entry {0} cannot be applied: {1}")]
     Replay(Index, ReplayError),
-    #[error("the state after entry {0} does not have the hash that the cluster has recorded for it")]
+    #[error(
+        "state hash mismatch after entry {0}: the replayed state does not match the hash that the cluster recorded"
+    )]
     Differs(Index),
-    #[error("entry {0} cannot be skipped: it is not undecided")]
+    #[error("cannot skip entry {0}: only undecided entries can be skipped")]
     NotUndecided(Index),
 }
 
@@ -177,7 +179,7 @@ impl Reader {
                     seen.problems.push(self.damaged(
                         id,
                         Object::Whole(*copy),
-                        "the entries before it lead to another state",
+                        "replaying the preceding entries produces a different state",
                     ));
                 }
             }
@@ -265,7 +267,7 @@ impl Reader {
         if ids.filter(|id| id.index == last.index).eq([last]) {
             return Ok(piece);
         }
-        Err(self.damaged(id, Object::Piece(name), "it does not follow the entries before it"))
+        Err(self.damaged(id, Object::Piece(name), "it is not contiguous with the preceding entries"))
     }
 
     /// Fetches and decodes pieces, in this order.
@@ -276,7 +278,11 @@ impl Reader {
                 let piece = Piece::decode(object).map_err(|error| self.unusable(id, Object::Piece(name), error))?;
                 let is_named = piece.before.index.next() == name.first && piece.cluster == id.cluster;
                 let is_named = is_named && piece.entries.last().is_some_and(|last| last.id() == name.last);
-                if is_named { Ok(piece) } else { Err(self.damaged(id, Object::Piece(name), "it belongs elsewhere")) }
+                if is_named {
+                    Ok(piece)
+                } else {
+                    Err(self.damaged(id, Object::Piece(name), "its contents do not match its name"))
+                }
             });
             (name, piece)
         };
@@ -320,7 +326,7 @@ impl Reader {
         let object = self.runtime.block_on(self.get(id, whole))?;
         let copy = Copy::decode(object).map_err(|error| self.unusable(id, whole, error))?;
         if (copy.cluster, copy.last) != (id.cluster, name.last) {
-            return Err(self.damaged(id, whole, "it belongs elsewhere"));
+            return Err(self.damaged(id, whole, "its contents do not match its name"));
         }
         let fetch = |(number, part): (usize, Part)| async move {
             let object = Object::Part(name, number as u32);
@@ -390,7 +396,7 @@ impl Read for Parts<'_> {
                 Some(Ok(part)) => self.current = part,
                 Some(Err(problem)) => {
                     self.problem = Some(problem);
-                    return Err(io::Error::other("a part cannot be read"));
+                    return Err(io::Error::other("cannot read a part of the full copy"));
                 }
             }
         }

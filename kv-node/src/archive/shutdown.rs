@@ -52,12 +52,12 @@ impl Archiving {
         }
         let finished = timeout_at(Instant::now() + time_left, self.finish(confirmed)).await;
         match finished.unwrap_or(Err(WriteError::ShutdownTimeout)) {
-            Ok(last) => info!(last = last.get(), "the archive has every write that this node has confirmed"),
+            Ok(last) => info!(last = last.get(), "all writes that this node acknowledged are archived"),
             Err(error) => warn!(
                 %error,
                 applied = confirmed.get(),
-                "the archive may lack the last writes. They are in the data directory: keep it until a running node has \
-                 archived them"
+                "the archive may be missing the latest writes. They are in the data directory: keep it until a \
+                 running node has archived them"
             ),
         }
     }

@@ -20,17 +20,20 @@ pub(crate) enum Target {
 /// Why a state cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(crate) enum TargetError {
-    #[error("the archive has no whole copy of the state yet")]
+    #[error("the archive has no full copy yet")]
     Nothing,
-    #[error("the archive begins later, at {0}")]
+    #[error("the recovery target is before the start of the archive, which begins at {0}")]
     TooEarly(Point),
-    #[error("the archive ends earlier, at {0}; without --to-index and --to-time, that state is restored")]
+    #[error(
+        "the recovery target is after the end of the archive, which ends at {0}; omit --to-index and --to-time to \
+         restore that state"
+    )]
     TooLate(Point),
-    #[error("there is a gap in the archive: no state between {0} and {1} can be restored, but each of these two")]
+    #[error("there is a gap in the archive: {0} and {1} can be restored, but no state between them")]
     Gap(Point, Point),
     #[error(
-        "there is a gap in the archive: it has entries up to {last}, but lacks those after {to}. To restore the state before \
-         the gap, add --to-index {}", .to.index
+        "there is a gap in the archive: it has entries up to {last}, but some are missing after {to}. To restore the \
+         state before the gap, add --to-index {}", .to.index
     )]
     Cut { to: Point, last: Index },
 }

@@ -52,8 +52,8 @@ impl Upkeep {
                     return survey.restorable().is_some_and(|last| last.index >= expected);
                 }
                 Err(error) => {
-                    warn!(%error, "the archive cannot be checked; trying again");
-                    archive.fail(Problem::Check, format!("it cannot be checked: {error}"));
+                    warn!(%error, "archive check failed; retrying");
+                    archive.fail(Problem::Check, format!("archive check failed: {error}"));
                 }
             }
         }
@@ -88,8 +88,8 @@ impl Upkeep {
                 let pause = archive.options.interval.saturating_mul(intervals).min(RETENTION_PAUSE_MAX);
                 self.clean_failures += 1;
                 self.clean_at.get_or_insert(Instant::now() + pause);
-                warn!(%error, pause_s = pause.as_secs(), "old objects cannot be removed from the archive; trying again");
-                archive.fail(Problem::Retention, format!("old objects cannot be removed: {error}"));
+                warn!(%error, pause_s = pause.as_secs(), "retention cannot delete old archive objects; retrying");
+                archive.fail(Problem::Retention, format!("retention cannot delete old objects: {error}"));
             }
         }
         if self.cleaning.is_empty() && self.clean_at.take_if(|at| Instant::now() >= *at).is_some() {

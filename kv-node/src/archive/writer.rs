@@ -55,25 +55,25 @@ pub(super) enum WriteError {
     Store(#[from] object_store::Error),
     #[error("{0}")]
     Entries(#[from] EntriesError),
-    #[error("the present state is unknown: {0}")]
+    #[error("cannot read the current state: {0}")]
     Read(#[from] ReadError),
-    #[error("the disk of this node is too slow: its log lacks entries that it has applied")]
+    #[error("this node's disk is too slow: applied entries are not in its log yet")]
     SlowDisk,
-    #[error("so many keys expire that there was no moment for a copy of the state")]
+    #[error("timed out starting a full copy: keys are expiring faster than they are deleted")]
     Expiring,
-    #[error("the state of this node differs from the majority's")]
+    #[error("this node's state has diverged from the majority's")]
     Differs,
-    #[error("a majority of the nodes did not compare its state with that of this node in time")]
+    #[error("timed out waiting for a quorum to confirm this node's state hash")]
     Unconfirmed,
-    #[error("it has no complete copy of the state")]
+    #[error("the archive has no full copy")]
     NoCopy,
-    #[error("the copy {0} is damaged or lacks parts")]
+    #[error("the full copy {0} is corrupt or incomplete")]
     Incomplete(String),
-    #[error("it has entries that this cluster does not have")]
+    #[error("the archive has entries that this cluster does not have")]
     OtherHistory,
-    #[error("the upload did not finish within the time allowed for a shutdown")]
+    #[error("the upload did not finish within the shutdown timeout")]
     ShutdownTimeout,
-    #[error("it was interrupted: {0}")]
+    #[error("an archive task was interrupted: {0}")]
     Stopped(#[from] JoinError),
 }
 
@@ -103,7 +103,7 @@ pub(super) async fn run(archive: Arc<Archive>, replica: Replica<Store>) {
         let pause = Duration::from_secs(1 << (failures - 1).min(6)).min(PAUSE_MAX);
         archive.fail(Problem::Upload, error.to_string());
         archive.rest(pause);
-        warn!(%error, pause_s = pause.as_secs(), "the archive cannot be written; trying again");
+        warn!(%error, pause_s = pause.as_secs(), "the archive cannot be written; retrying");
         sleep(pause).await;
     }
 }
@@ -128,7 +128,12 @@ async fn write_in_turn(
 ) -> Result<(), WriteError> {
     let place = archive.open().await?;
     let (mut writer, mut is_current) = (Writer::look(archive, replica, place, copying).await?, true);
-    info!(archive = %archive.options.address, history = %writer.history, after = writer.last.index.get(), "this node writes the archive");
+    info!(
+        archive = %archive.options.address,
+        history = %writer.history,
+        after = writer.last.index.get(),
+        "this node is now the archive writer"
+    );
     loop {
         let is_my_turn = *archive.is_my_turn.borrow();
         let mut has_more = false;
@@ -145,12 +150,12 @@ async fn write_in_turn(
             upkeep.hashes.upload(&writer.place, writer.history, writer.last.index).await?;
             upkeep.hashes.begin_if_due(replica, archive.options.interval);
         } else if writer.copying.sending.is_empty() {
-            info!("another node writes the archive");
+            info!("this node is no longer the archive writer");
             return Ok(());
         }
         // A copy that was begun is finished: a long one would never be, if each change stopped it.
         if let Some(copy) = writer.copying.take_finished(archive)? {
-            info!(last = %copy.last, "the archive has another copy of the state");
+            info!(last = %copy.last, "uploaded a full copy to the archive");
             writer.base = Some(copy);
             upkeep.schedule_retention();
         }
@@ -257,8 +262,8 @@ impl Copying {
                 // Entries go on. A copy is expensive, so the next one waits longer each time.
                 let pause = COPY_PAUSE_MAX.min(Duration::from_secs(2 << self.failures.min(11)));
                 (self.failures, self.retry_at) = (self.failures + 1, Some(Instant::now() + pause));
-                warn!(%error, pause_s = pause.as_secs(), "the state cannot be copied to the archive; trying again");
-                archive.fail(Problem::Copy, format!("the state cannot be copied: {error}"));
+                warn!(%error, pause_s = pause.as_secs(), "cannot upload a full copy to the archive; retrying");
+                archive.fail(Problem::Copy, format!("cannot upload a full copy: {error}"));
                 Ok(None)
             }
         }
@@ -274,11 +279,11 @@ fn note_loss(archive: &Archive, expected: Position, restorable: Option<EntryId>)
     warn!(
         archived = expected.last.get(),
         restorable = found.get(),
-        "objects are missing from the archive: writing them or a new copy. Has a lifecycle rule removed them, or is its \
-         directory not mounted?"
+        "objects are missing from the archive: uploading them again, or a new full copy. Check for a lifecycle rule \
+         that deletes them, or a missing mount"
     );
     archive.advance(Position { last: found, is_restorable: restorable.is_some() });
-    archive.fail(Problem::Loss, "objects were removed, so the newest state cannot be restored yet".to_owned());
+    archive.fail(Problem::Loss, "objects were removed, so the latest state cannot be restored yet".to_owned());
 }
 
 struct Writer<'a> {
@@ -336,8 +341,8 @@ impl<'a> Writer<'a> {
                 archived = last.index.get(),
                 applied = applied.get(),
                 history = %writer.history,
-                "the archive has entries that this cluster does not have, as if its data was set back to an older copy: beginning \
-                 another history beside them"
+                "the archive has entries that this cluster does not have; the cluster may have been rolled back to an \
+                 older copy. Keeping them and starting a new history"
             );
         }
         if is_foreign || last == EntryId::ZERO {
@@ -371,7 +376,7 @@ impl<'a> Writer<'a> {
     }
 
     fn send_copy(&mut self, frozen: copy::Frozen) {
-        debug!(last = %frozen.name.last, "copying the state to the archive");
+        debug!(last = %frozen.name.last, "uploading a full copy to the archive");
         self.copying.entry_bytes = 0;
         self.copying.sending.spawn(copy::send(self.replica.clone(), self.place.clone(), self.history, frozen));
     }
@@ -385,8 +390,8 @@ impl<'a> Writer<'a> {
                     first = from.get(),
                     last = self.last.index.prev().get(),
                     oldest_kept = oldest.get(),
-                    "the log has removed entries that the archive lacks: no state from the first to the last of them can be \
-                     restored. Copying the whole state"
+                    "log entries were truncated before they were archived: states in that range cannot be restored. \
+                     Uploading a new full copy"
                 );
                 return Ok(true);
             }

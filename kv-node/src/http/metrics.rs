@@ -24,16 +24,16 @@ pub(super) async fn page(source: &Source) -> String {
     log(&mut page, &stats);
     // Without them if the disk does not answer, since 0 would be wrong.
     if let Some(stored) = source.disk.stored().await {
-        page.gauge("kv_log_bytes", "Size of the log on the disk.", stored.log_bytes);
-        page.gauge("kv_checkpoint_bytes", "Size of the checkpoints on the disk.", stored.checkpoint_bytes);
+        page.gauge("kv_log_bytes", "Size of the log on disk.", stored.log_bytes);
+        page.gauge("kv_checkpoint_bytes", "Size of the checkpoints on disk.", stored.checkpoint_bytes);
     }
     // The node looks at this itself, from time to time.
     if let Some(disk) = status.disk {
-        page.gauge("kv_disk_free_bytes", "Free space on the disk of the data directory.", disk.free_bytes);
-        let help = "Whether the next checkpoints may not fit on the disk.";
+        page.gauge("kv_disk_free_bytes", "Free disk space for the data directory.", disk.free_bytes);
+        let help = "Whether disk space is low: the next checkpoints may not fit.";
         page.gauge("kv_disk_low", help, u8::from(disk.is_low()));
     }
-    let help = "Whether the disk is full, so that at most commands that remove data are accepted.";
+    let help = "Whether the disk is full. If so, the node refuses commands that add data, or all writes.";
     page.gauge("kv_disk_full", help, u8::from(is_disk_full(node, &status)));
     data(&mut page, node);
     archive(&mut page, node);
@@ -43,30 +43,30 @@ pub(super) async fn page(source: &Source) -> String {
 
 fn about(page: &mut Page, node: &Node) {
     let version = [(env!("CARGO_PKG_VERSION"), 1)];
-    page.labelled("gauge", ["kv_build_info", "The version of the program.", "version"], version);
+    page.labelled("gauge", ["kv_build_info", "Version of the kv-node binary.", "version"], version);
     let started_s = node.started_at_ms as f64 / 1000.0;
-    page.gauge("kv_start_time_seconds", "When the node started, in seconds since 1970.", started_s);
+    page.gauge("kv_start_time_seconds", "Start time of the node, in seconds since the Unix epoch.", started_s);
     let checks = checks(node).into_iter().map(|check| (check.name, u8::from(check.problem.is_none())));
-    page.labelled("gauge", ["kv_healthcheck", "Whether a check of /readyz passes.", "name"], checks);
+    page.labelled("gauge", ["kv_healthcheck", "Whether a /readyz health check passes.", "name"], checks);
 }
 
 fn raft(page: &mut Page, status: &ReplicaStatus, stats: &Stats) {
     page.gauge("kv_is_leader", "Whether this node is the leader.", u8::from(status.role == Role::Leader));
-    page.gauge("kv_has_leader", "Whether this node knows a leader.", u8::from(status.leader.is_some()));
-    page.counter("kv_leader_changes_seen_total", "Leaders that this node has seen.", stats.leader_changes);
-    page.gauge("kv_term", "The Raft term.", status.term);
-    page.gauge("kv_last_index", "The last entry in the log.", status.last);
-    page.gauge("kv_committed_index", "The last entry that is known to be committed.", status.committed);
-    page.gauge("kv_applied_index", "The last entry that is applied.", status.applied);
+    page.gauge("kv_has_leader", "Whether this node has a known leader.", u8::from(status.leader.is_some()));
+    page.counter("kv_leader_changes_seen_total", "Leader changes seen by this node.", stats.leader_changes);
+    page.gauge("kv_term", "Current Raft term.", status.term);
+    page.gauge("kv_last_index", "Index of the last log entry.", status.last);
+    page.gauge("kv_committed_index", "Index of the last entry known to be committed.", status.committed);
+    page.gauge("kv_applied_index", "Index of the last applied entry.", status.applied);
     page.gauge("kv_lag_entries", "Committed entries that this node has not applied.", lag_entries(status));
     let ahead_s = status.clock_ahead_ms as f64 / 1000.0;
-    page.gauge("kv_clock_ahead_seconds", "How far the clock is ahead of those of a majority.", ahead_s);
+    page.gauge("kv_clock_ahead_seconds", "Clock skew from the majority; positive if this clock is ahead.", ahead_s);
 }
 
 fn peers(page: &mut Page, status: &ReplicaStatus, followers_lag: BTreeMap<u64, u64>) {
     let connected = status.peers.iter().map(|peer| (peer.id, u8::from(peer.connected)));
-    page.labelled("gauge", ["kv_peer_connected", "Whether there is a connection to a node.", "peer"], connected);
-    let help = "On the leader: entries that a follower does not have on its disk.";
+    page.labelled("gauge", ["kv_peer_connected", "Whether this node is connected to the peer.", "peer"], connected);
+    let help = "Replication lag: entries that a follower does not yet have on disk. Reported by the leader.";
     page.labelled("gauge", ["kv_follower_lag_entries", help, "peer"], followers_lag);
 }
 
@@ -74,27 +74,23 @@ fn log(page: &mut Page, stats: &Stats) {
     let range = |(range, count)| (Stats::log_sync_range_us(range).map(|us| us as f64 / 1e6), count);
     let ranges = stats.log_sync_ranges.into_iter().enumerate().map(range);
     let sum_s = stats.log_sync_us_total as f64 / 1e6;
-    page.histogram("kv_log_sync_duration_seconds", "How long syncs of the log took.", ranges, sum_s);
-    let help = "Lost entries of the log that came from other nodes, or from memory.";
+    page.histogram("kv_log_sync_duration_seconds", "Latency of log fsyncs.", ranges, sum_s);
+    let help = "Lost log entries recovered from peers or from memory.";
     page.counter("kv_entries_repaired_total", help, stats.entries_repaired);
     page.counter("kv_checkpoints_written_total", "Checkpoints written.", stats.checkpoints_written);
-    let help = "How often the state differed from the majority's at a comparison.";
+    let help = "Comparisons that found this node's state diverged from the majority's.";
     page.counter("kv_state_differences_total", help, stats.state_differences);
-    let help = "How often the state was replaced by the leader's because of that.";
+    let help = "Times that this node's diverged state was replaced with the leader's.";
     page.counter("kv_states_replaced_total", help, stats.states_replaced);
-    let help = "How often the log and the checkpoints were verified while the node ran.";
+    let help = "Completed scrub passes over the log and checkpoints.";
     page.counter("kv_scrubs_total", help, stats.scrubs);
-    page.counter("kv_scrub_bytes_total", "Bytes of the log and the checkpoints that were verified.", stats.scrub_bytes);
-    let help = "Damaged places of the log and the checkpoints that were found while the node ran.";
+    page.counter("kv_scrub_bytes_total", "Log and checkpoint bytes verified by scrubbing.", stats.scrub_bytes);
+    let help = "Corruptions that scrubbing found in the log and checkpoints.";
     page.counter("kv_scrub_flaws_total", help, stats.scrub_flaws);
-    page.counter(
-        "kv_scrub_repairs_total",
-        "Entries of the log that were repaired because of that.",
-        stats.scrub_repairs,
-    );
-    page.counter("kv_audits_total", "How often all data in memory was verified.", stats.audits);
-    page.counter("kv_audit_bytes_total", "Bytes of the data in memory that were verified.", stats.audit_bytes);
-    let help = "How often this process has found its data in memory corrupt, and loaded it from the disk again.";
+    page.counter("kv_scrub_repairs_total", "Corrupt log entries repaired by scrubbing.", stats.scrub_repairs);
+    page.counter("kv_audits_total", "Completed audit passes over the data in memory.", stats.audits);
+    page.counter("kv_audit_bytes_total", "Bytes verified by the memory audit.", stats.audit_bytes);
+    let help = "Times that this process detected memory corruption and reloaded its data from disk.";
     page.counter("kv_memory_corruptions_total", help, memory_corruptions(stats));
 }
 
@@ -103,7 +99,7 @@ fn data(page: &mut Page, node: &Node) {
     node.backend.read(&mut |view| (keys_count, data_bytes) = (view.len(), view.bytes()));
     page.gauge("kv_keys", "Keys in the store.", keys_count);
     page.gauge("kv_data_bytes", "Size of all keys and values in memory.", data_bytes);
-    page.gauge("kv_process_memory_bytes", "Memory of the process.", command::process_memory_bytes());
+    page.gauge("kv_process_memory_bytes", "Memory used by the process.", command::process_memory_bytes());
 }
 
 /// All zero without an archive, so that alerts need not know whether there is one.
@@ -112,28 +108,28 @@ fn archive(page: &mut Page, node: &Node) {
         Some(archive) => (archive.status(), archive.failures_total()),
         None => (ArchiveStatus::default(), 0),
     };
-    page.gauge("kv_archive_behind", "Whether the archive lacks entries for too long.", u8::from(status.behind));
+    page.gauge("kv_archive_behind", "Whether the archive has been behind for too long.", u8::from(status.behind));
     let has_problem = u8::from(status.problem.is_some());
-    page.gauge("kv_archive_problem", "Whether this node has a problem with the archive at present.", has_problem);
-    page.gauge("kv_archive_lag_seconds", "How long the archive has lacked entries.", status.lag_s);
-    page.gauge("kv_archive_last_index", "The last entry that can be restored from the archive.", status.last);
-    page.gauge("kv_archive_is_writer", "Whether this node writes the archive.", u8::from(status.writes));
-    page.counter("kv_archive_failures_total", "Failed uploads, copies, checks and retention runs.", failures);
+    page.gauge("kv_archive_problem", "Whether this node currently has an archive problem.", has_problem);
+    page.gauge("kv_archive_lag_seconds", "How long entries have been waiting to be archived.", status.lag_s);
+    page.gauge("kv_archive_last_index", "Last index that can be restored from the archive.", status.last);
+    page.gauge("kv_archive_is_writer", "Whether this node is the archive writer.", u8::from(status.writes));
+    page.counter("kv_archive_failures_total", "Failed uploads, full copies, checks and retention runs.", failures);
 }
 
 fn requests(page: &mut Page, node: &Node) {
     let counters = &node.counters;
     page.gauge("kv_clients_connected", "Connected clients.", counters.connections_open.load(Relaxed));
-    page.gauge("kv_clients_max", "Most clients at a time.", node.options.clients_count_max);
+    page.gauge("kv_clients_max", "Maximum number of connected clients.", node.options.clients_count_max);
     let refused = counters.connections_refused.load(Relaxed);
-    page.counter("kv_clients_refused_total", "Clients refused because there were too many.", refused);
+    page.counter("kv_clients_refused_total", "Connections refused because of the client limit.", refused);
     let commands =
         command::names().zip(node.latencies.totals().map(|totals| totals.count)).filter(|(_, count)| *count > 0);
     page.labelled("counter", ["kv_commands_total", "Requests by command.", "command"], commands);
     let errors = counters.errors().clone();
-    page.labelled("counter", ["kv_errors_total", "Error replies by their first word.", "code"], errors);
+    page.labelled("counter", ["kv_errors_total", "Error replies by error code.", "code"], errors);
     let (ranges, sum) = node.latencies.all();
     let ranges = ranges.into_iter().map(|(end, count)| (end.map(|end| end.as_secs_f64()), count));
-    let help = "How long requests took, until their replies were ready.";
+    let help = "Request latency, measured until the reply is ready.";
     page.histogram("kv_request_duration_seconds", help, ranges, sum.as_secs_f64());
 }

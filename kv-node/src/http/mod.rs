@@ -92,7 +92,7 @@ async fn accept(stream: TcpStream, source: Arc<Source>) {
     let Some(tls) = &source.node.options.tls else { return converse(stream, &source).await };
     match tls.accept_monitor(stream).await {
         Ok(stream) => converse(stream, &source).await,
-        Err(error) => debug!(%error, "an HTTP connection was refused: it is not encrypted, or broke"),
+        Err(error) => debug!(%error, "refused an HTTP connection: TLS handshake failed"),
     }
 }
 
@@ -110,17 +110,17 @@ async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, source: &Source) 
         }
     };
     if let Ok(Err(error)) = ended {
-        debug!(%error, "an HTTP connection ended early");
+        debug!(%error, "an HTTP connection closed with an error");
     }
 }
 
 async fn answer(source: &Source, request: &Request<Incoming>) -> Response<String> {
     let path = request.uri().path();
     if !matches!(path, "/" | "/cluster.json" | "/livez" | "/readyz" | "/metrics") {
-        return response(StatusCode::NOT_FOUND, PLAIN, format!("there is no {path} here, only {PATHS}\n"));
+        return response(StatusCode::NOT_FOUND, PLAIN, format!("{path} not found; the endpoints are {PATHS}\n"));
     }
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        let text = format!("{path} only answers GET and HEAD\n");
+        let text = format!("{path} supports only GET and HEAD\n");
         let mut response = response(StatusCode::METHOD_NOT_ALLOWED, PLAIN, text);
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return response;
@@ -130,7 +130,7 @@ async fn answer(source: &Source, request: &Request<Incoming>) -> Response<String
     match path {
         "/" => page::response(),
         "/metrics" | "/cluster.json" if !may_read_info(&source.node, request) => {
-            let text = format!("{path} needs the name and password of a user who may run INFO\n");
+            let text = format!("{path} requires authentication as a user with permission to run INFO\n");
             let mut response = response(StatusCode::UNAUTHORIZED, PLAIN, text);
             // The page asks for the password itself. The browser must not do so, too.
             if !request.headers().contains_key(page::MARK) {

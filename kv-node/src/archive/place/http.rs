@@ -43,7 +43,7 @@ pub(super) struct Connector {
 
 /// An answer with an error status, for the cases in which `object_store` would hide the status.
 #[derive(Debug, Error)]
-#[error("the server answers {status} {body}")]
+#[error("the server returned {status} {body}")]
 pub(super) struct Refusal {
     pub(super) status: StatusCode,
     pub(super) body: String,
@@ -140,7 +140,10 @@ impl Service {
             *download = Download { head: Some(head), body: BytesMut::new() };
         } else if !begins_at(&head, offset) {
             download.head = None;
-            return Err(HttpError::new(HttpErrorKind::Decode, io::Error::other("the server sent another range")));
+            return Err(HttpError::new(
+                HttpErrorKind::Decode,
+                io::Error::other("the server returned the wrong byte range"),
+            ));
         }
         let mut chunks = body.bytes_stream();
         while let Some(chunk) = within(stall, chunks.try_next()).await? {
@@ -164,7 +167,7 @@ fn refusal(status: StatusCode, body: &[u8]) -> HttpError {
 
 async fn within<T>(time: Duration, step: impl Future<Output = Result<T, HttpError>>) -> Result<T, HttpError> {
     timeout(time, step).await.unwrap_or_else(|_| {
-        let text = format!("timeout: the server has sent nothing for {} s", time.as_secs());
+        let text = format!("timeout: no data from the server for {} s", time.as_secs());
         Err(HttpError::new(HttpErrorKind::Timeout, io::Error::other(text)))
     })
 }
