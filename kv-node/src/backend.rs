@@ -85,7 +85,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Writes a checkpoint of the local state. An error says why there is none.
     fn checkpoint(&self) -> BoxFuture<'_, Result<Index, String>> {
-        Box::pin(std::future::ready(Err("this node writes no checkpoints".to_owned())))
+        Box::pin(std::future::ready(Err("this node does not write checkpoints".to_owned())))
     }
 
     /// A copy of the local state on which ops can be tried, and the index of the last entry that it

@@ -50,16 +50,16 @@ fn check(status: &ReplicaStatus, is_stopping: bool, is_loading: bool) -> Vec<Che
     let obstacle = |those: &[Obstacle]| status.obstacle.filter(|one| those.contains(one)).map(|one| one.to_string());
     let lag_entries = lag_entries(status);
     let data = if is_loading {
-        Some("this node is still reading its data from disk".to_owned())
+        Some("this node is still loading its data from disk".to_owned())
     } else if lag_entries > LAG_ENTRIES_MAX {
-        Some(format!("this node is still catching up with the leader: it lacks {lag_entries} entries"))
+        Some(format!("this node is still catching up with the leader: it is {lag_entries} entries behind"))
     } else {
         obstacle(&[Obstacle::NoData, Obstacle::Restoring])
     };
-    let no_leader = || obstacle(&[Obstacle::NoLeader]).unwrap_or_else(|| "this node knows no leader".to_owned());
-    let lost = || "entries of this node's log are lost; it waits for the other nodes to send them".to_owned();
+    let no_leader = || obstacle(&[Obstacle::NoLeader]).unwrap_or_else(|| "this node has no known leader".to_owned());
+    let lost = || "this node has lost log entries and is waiting to fetch them from its peers".to_owned();
     let checks = [
-        ("process", is_stopping.then(|| "this node is stopping".to_owned())),
+        ("process", is_stopping.then(|| "this node is shutting down".to_owned())),
         ("data", data),
         ("member", obstacle(&OF_MEMBERSHIP)),
         ("leader", status.leader.is_none().then(no_leader)),
@@ -134,11 +134,11 @@ mod tests {
             let problems = check(status, is_stopping, is_loading).into_iter().filter_map(|check| check.problem);
             problems.collect::<Vec<_>>().join("; ")
         };
-        assert_eq!(text(&status, true, false), "this node is stopping");
-        assert_eq!(text(&status, false, true), "this node is still reading its data from disk");
+        assert_eq!(text(&status, true, false), "this node is shutting down");
+        assert_eq!(text(&status, false, true), "this node is still loading its data from disk");
         status.is_damaged = true;
-        assert!(text(&status, false, false).contains("waits for the other nodes"));
+        assert!(text(&status, false, false).contains("waiting to fetch them"));
         (status.leader, status.obstacle, status.is_damaged) = (None, Some(Obstacle::NoLeader), false);
-        assert!(text(&status, false, false).contains("cannot reach a majority"));
+        assert!(text(&status, false, false).contains("cannot reach a quorum"));
     }
 }

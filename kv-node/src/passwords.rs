@@ -21,9 +21,9 @@ pub(crate) struct Passwords(Arc<RwLock<Vec<[u8; 32]>>>);
 /// Why a file with passwords is refused.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub(crate) enum PasswordError {
-    #[error("it has no password: write one on its first line")]
+    #[error("it contains no password: put one on the first line")]
     Missing,
-    #[error("it has more than two lines: the new password, and the old one until all clients use the new one")]
+    #[error("it has more than two lines: only the new password and, during a rotation, the old one are allowed")]
     TooMany,
     #[error(transparent)]
     NotText(#[from] TextError),
@@ -75,9 +75,9 @@ pub(crate) struct PasswordFile {
 /// Something in a valid file that its author may not have intended. Lines are counted from 1.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub(crate) enum Warning {
-    #[error("line {0} is a second password, and is valid too; remove the old one when all clients use the new one")]
+    #[error("line {0} is a second password, and is also valid; remove the old one once all clients use the new one")]
     Second(usize),
-    #[error("line {0} begins with '#', but the file has no comments: this line is a valid password")]
+    #[error("line {0} begins with '#', but comments are not supported: this line is a valid password")]
     Comment(usize),
     #[error("line {0} begins or ends with whitespace; the password is valid with and without it")]
     Padded(usize),

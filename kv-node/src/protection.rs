@@ -32,10 +32,10 @@ pub(crate) const SETTING: &str = "protected-mode";
 pub(crate) const FOUNDING_MARK: [u8; 8] = *b"kv guard";
 
 /// What a refused client is told.
-pub(crate) const REFUSAL: &str = "DENIED this cluster is in protected mode: it has no password, so only clients on the \
-     machine of a node are served, at a loopback address such as 127.0.0.1. To admit others, start the nodes with \
-     --password-file, or set a password there with ACL SETUSER. If only trusted machines can reach this port, you can \
-     instead send CONFIG SET protected-mode no there";
+pub(crate) const REFUSAL: &str = "DENIED this cluster is in protected mode and has no password, so it accepts only \
+     local clients, on a loopback address such as 127.0.0.1. To allow remote clients, start the nodes with \
+     --password-file, or set a password with ACL SETUSER from a local client. If only trusted machines can reach this \
+     port, you can instead run CONFIG SET protected-mode no from a local client";
 
 /// How long a decision waits until the node certainly knows the newest setting.
 const NEWEST_WITHIN: Duration = Duration::from_secs(1);
@@ -161,8 +161,8 @@ impl Node {
         } else {
             warn!(
                 client,
-                "refused a client of another machine, as the cluster is in protected mode and has no password; others \
-                 are refused without a line here (docs/security.md)"
+                "refused a client from another machine: the cluster is in protected mode and has no password; further \
+                 refusals are logged at debug level (see docs/security.md)"
             );
         }
     }

@@ -27,7 +27,7 @@ impl RefusedTls {
                 let reason = reason.unwrap_or_default();
                 warn!(client, reason, left_out, "refused a client");
             }
-            None => debug!(client, %error, "refused a client, or it disconnected before it was accepted"),
+            None => debug!(client, %error, "refused a client, or it disconnected during the TLS handshake"),
         }
     }
 
@@ -51,7 +51,7 @@ impl RefusedTls {
 /// many load balancers do.
 fn reason(error: &io::Error) -> Option<&'static str> {
     Some(match error.get_ref()?.downcast_ref()? {
-        Error::NoCertificatesPresented => "it has shown no certificate",
+        Error::NoCertificatesPresented => "it did not present a certificate",
         Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
             "its certificate has expired"
         }
@@ -60,15 +60,15 @@ fn reason(error: &io::Error) -> Option<&'static str> {
         }
         // Its authority may have the name of a trusted one, and another key.
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "its certificate is not from an authority in --client-authority"
+            "its certificate is not signed by a CA in --client-authority"
         }
-        Error::InvalidCertificate(_) => "its certificate cannot be used",
+        Error::InvalidCertificate(_) => "its certificate is invalid",
         Error::AlertReceived(
             AlertDescription::UnknownCA
             | AlertDescription::BadCertificate
             | AlertDescription::CertificateUnknown
             | AlertDescription::CertificateExpired,
-        ) => "it does not trust the certificate of this node",
+        ) => "it does not trust this node's certificate",
         Error::InvalidMessage(_) => "it does not use TLS",
         _ => return None,
     })

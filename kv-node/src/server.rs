@@ -130,7 +130,7 @@ async fn serve(stream: TcpStream, node: Arc<Node>, stop: CancellationToken, _pla
     let id = increment(&node.counters.connection_ids);
     increment(&node.counters.connections_accepted);
     if let Err(error) = prepare(&stream) {
-        debug!(%error, id, "the client disconnected at once");
+        debug!(%error, id, "the client disconnected immediately");
         return;
     }
     increment(&node.counters.connections_open);

@@ -124,7 +124,7 @@ impl Backend for Starting {
     }
 
     fn checkpoint(&self) -> BoxFuture<'_, Result<Index, String>> {
-        self.or(Backend::checkpoint, || Err("this node is still reading its data".to_owned()))
+        self.or(Backend::checkpoint, || Err("this node is still loading its data".to_owned()))
     }
 
     fn fork(&self) -> Option<(Store, Index)> {

@@ -20,8 +20,8 @@ pub(crate) const LEVEL_OF_WHOLE_UNITS: u16 = 4;
 /// The replicated clock may be so old when a reply tells the time.
 const CLOCK_AGE_MAX_MS: u64 = 5;
 
-const TOO_NEW: &str = "ERR the cluster is being upgraded, and does not have this command yet: 'kv-node status' says \
-     which node it waits for; nothing was written";
+const TOO_NEW: &str = "ERR this command is not available until the rolling upgrade is complete: 'kv-node status' shows \
+     which node is not upgraded yet; nothing was written";
 
 impl Node {
     /// Replicates ops in this order, which were checked against the users of this version. Returns

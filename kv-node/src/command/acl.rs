@@ -52,7 +52,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     name: "acl",
     arity: -2,
     flags: &[],
-    summary: "Commands about users and their rights.",
+    summary: "Manages users and their permissions.",
     subcommands: SUBCOMMANDS,
     ..ACL
 }];
@@ -61,7 +61,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "acl|whoami",
         arity: 2,
-        summary: "Returns the name of the user of this connection.",
+        summary: "Returns the user that this connection is authenticated as.",
         run: |client, _| Ok(Action::Reply(Frame::Bulk(client.login.user.clone()))),
         ..ACL
     },
@@ -77,7 +77,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|list",
         arity: 2,
         complexity: "O(users)",
-        summary: "Returns all users with their rights.",
+        summary: "Returns all users with their permissions.",
         run: |client, request| with_users(client, request, |node, users| Ok(list(node, users))),
         ..ADMIN
     },
@@ -85,7 +85,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|getuser",
         arity: 3,
         complexity: "O(rules)",
-        summary: "Returns the rights of a user.",
+        summary: "Returns the permissions of a user.",
         arguments: &[USER],
         run: |client, request| {
             let name = request[2].clone();
@@ -97,9 +97,9 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|setuser",
         arity: -3,
         complexity: "O(users)",
-        summary: "Creates or changes a user, on all nodes.",
+        summary: "Creates or updates a user on all nodes.",
         arguments: &[USER, Argument::string("rule").optional_multiple()],
-        differs: "Is refused if nobody could run it any more afterwards. It cannot be part of a transaction.",
+        differs: "Refused if it would leave no user who can run it. Not allowed in a transaction.",
         run: set_user,
         ..ADMIN
     },
@@ -107,16 +107,16 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|deluser",
         arity: -3,
         complexity: "O(users)",
-        summary: "Removes users on all nodes, and closes their connections.",
+        summary: "Deletes users on all nodes, and closes their connections.",
         arguments: &[USER.multiple()],
-        differs: "Is refused if nobody could run `ACL SETUSER` any more afterwards. It cannot be part of a transaction.",
+        differs: "Refused if it would leave no user who can run `ACL SETUSER`. Not allowed in a transaction.",
         run: delete_users,
         ..ADMIN
     },
     Command {
         name: "acl|cat",
         arity: -2,
-        summary: "Returns the categories of commands, or the commands of a category.",
+        summary: "Returns the command categories, or the commands in one category.",
         arguments: &[Argument::string("category").optional()],
         run: cat,
         ..ACL
@@ -125,7 +125,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|dryrun",
         arity: -4,
         since: "7.0.0",
-        summary: "Returns whether a user may send a request, and does not run it.",
+        summary: "Checks whether a user has permission to run a command, without running it.",
         arguments: &[USER, Argument::string("command"), Argument::string("arg").optional_multiple()],
         run: |client, request| {
             let asked = request.to_vec();
@@ -136,7 +136,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "acl|genpass",
         arity: -2,
-        summary: "Returns a random password, of 256 bits or as many as it is told.",
+        summary: "Returns a random password with the given number of bits (default 256).",
         arguments: &[Argument::integer("bits").optional()],
         run: generate_password,
         ..ACL
@@ -145,14 +145,14 @@ const SUBCOMMANDS: &[Command] = &[
         name: "acl|log",
         arity: -2,
         complexity: "O(entries)",
-        summary: "Returns the newest refusals for lack of rights and failed logins of this node, or removes them.",
+        summary: "Returns or clears this node's log of denied commands and failed logins.",
         arguments: &[
             Argument::one_of("operation", &[Argument::integer("count"), Argument::word("reset", "RESET")]).optional()
         ],
         run: log,
         ..ADMIN
     },
-    Command { name: "acl|help", arity: 2, flags: ANY_TIME, summary: "Returns this text.", run: help, ..ACL },
+    Command { name: "acl|help", arity: 2, flags: ANY_TIME, summary: "Returns this help text.", run: help, ..ACL },
 ];
 
 /// Whether there is such a category, in lower case.
@@ -291,7 +291,8 @@ fn generate_password(_: &mut Client, request: &[Bytes]) -> Result<Action, Comman
     }
     let digits = usize::try_from(bits).unwrap_or_default().div_ceil(4);
     let mut random = vec![0; digits.div_ceil(2)];
-    getrandom::fill(&mut random).map_err(|error| CommandError::other(format!("ERR no random numbers: {error}")))?;
+    getrandom::fill(&mut random)
+        .map_err(|error| CommandError::other(format!("ERR cannot generate random bytes: {error}")))?;
     let mut password = hex(&random);
     password.truncate(digits);
     Ok(Action::Reply(Frame::text(password)))

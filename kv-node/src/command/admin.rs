@@ -37,14 +37,14 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "kv.mark",
-        summary: "Makes every replica record its state hash, and returns the index of the record.",
+        summary: "Makes every replica record its state hash, and returns the log index of this mark.",
         run: mark,
         ..OWN
     },
     Command {
         name: "kv.unmark",
         arity: 2,
-        summary: "Makes every replica release the state that it keeps for a mark.",
+        summary: "Makes every replica release the snapshot that it keeps for a mark.",
         arguments: &[Argument::integer("index")],
         run: unmark,
         ..OWN
@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "kv.hash",
         arity: -2,
         complexity: "O(1); O(bytes stored) with AUDIT",
-        summary: "Returns the state hash recorded at a mark; AUDIT computes it again from every stored byte.",
+        summary: "Returns the state hash recorded at a mark; AUDIT recomputes it from every stored byte.",
         arguments: &[Argument::integer("index"), Argument::word("audit", "AUDIT").optional()],
         run: hash,
         ..OWN
@@ -62,7 +62,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "kv.digest",
         arity: -3,
         complexity: "O(log n)",
-        summary: "Returns count, bytes and sum of a range of keys, as they were at a mark.",
+        summary: "Returns the key count, size and checksum of a key range at a mark.",
         arguments: RANGE,
         run: |client, request| in_range(client, request, digest),
         ..OWN
@@ -71,7 +71,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "kv.split",
         arity: -3,
         complexity: "O(log n)",
-        summary: "Returns the key in the middle of a range, as it was at a mark.",
+        summary: "Returns the middle key of a key range at a mark.",
         arguments: RANGE,
         run: |client, request| in_range(client, request, split),
         ..OWN
@@ -80,7 +80,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "kv.pairs",
         arity: -3,
         complexity: "O(log n)",
-        summary: "Returns the first keys of a range with version and digest, as they were at a mark.",
+        summary: "Returns the first keys of a key range at a mark, each with its version and digest.",
         arguments: RANGE,
         run: |client, request| in_range(client, request, pairs),
         ..OWN
@@ -126,7 +126,7 @@ fn marked(node: &Node, index: Index) -> Result<Option<Mark<Store>>, CommandError
         Some(mark) => Ok(Some(mark)),
         None if applied < index => Ok(None),
         None => Err(CommandError::other(format!(
-            "NOMARK no state hash is kept for index {index}: it is not a mark, or many newer marks have replaced it"
+            "NOMARK no state hash for index {index}: it is not a mark, or newer marks have evicted it"
         ))),
     }
 }

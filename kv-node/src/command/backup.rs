@@ -21,7 +21,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.backup",
         arity: -1,
-        summary: "Begins a backup, with every write that was confirmed, or with what this node has (STALE).",
+        summary: "Starts a backup of all acknowledged writes or, with STALE, of this node's local state.",
         arguments: &[Argument::word("stale", "STALE").optional()],
         run: begin,
         ..OWN
@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.backupnext",
         complexity: "O(bytes returned)",
-        summary: "Returns the next bytes of the backup that this connection has begun, or nil after its end.",
+        summary: "Returns the next chunk of this connection's backup, or nil at the end.",
         run: next,
         ..OWN
     },
@@ -68,15 +68,18 @@ fn start(node: &Node, open: &Arc<OpenBackup>) -> Frame {
     let fields =
         [("index", last.index.get()), ("term", last.term.get()), ("keys", keys), ("bytes", backup.view().bytes())];
     if !open.begin(backup, Arc::clone(&node.backup_permits)) {
-        return Frame::error(format!("ERR this node makes {BACKUPS_COUNT_MAX} backups already: try again later"));
+        return Frame::error(format!("ERR this node already has {BACKUPS_COUNT_MAX} backups in progress: retry later"));
     }
-    info!(%last, keys, "a backup has begun");
+    info!(%last, keys, "backup started");
     Frame::Map(fields.map(|(name, value)| (Frame::text(name), Frame::count(value))).into())
 }
 
 fn next(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
-    let ended =
-        || CommandError::other("ERR no backup is open: begin one with KV.BACKUP, and continue it within a minute");
+    let ended = || {
+        CommandError::other(
+            "ERR no backup in progress: start one with KV.BACKUP, and request each chunk within a minute",
+        )
+    };
     let open = client.backup.clone().ok_or_else(ended)?;
     let node = Arc::clone(&client.node);
     Action::later(async move {
@@ -85,10 +88,10 @@ fn next(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
         let piece = piece.await.map_err(|error| CommandError::other(format!("ERR the backup failed: {error}")))?;
         let piece = piece.ok_or_else(ended)?.map_err(|found| {
             node.backend.report_corruption(found);
-            CommandError::other(format!("ERR the backup failed: {found}. This node reloads its data: try again"))
+            CommandError::other(format!("ERR the backup failed: {found}. This node is reloading its data: retry"))
         })?;
         if piece.is_empty() {
-            info!("a backup was read to its end");
+            info!("backup sent completely");
             return Ok(Frame::Null);
         }
         Ok(Frame::Bulk(piece))

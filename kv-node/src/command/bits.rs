@@ -20,14 +20,15 @@ const UNIT: Argument =
     Argument::one_of("unit", &[Argument::word("byte", "BYTE"), Argument::word("bit", "BIT")]).optional();
 
 /// Redis 7.0 looks for the key first.
-const ARGUMENTS_FIRST: &str = "Invalid arguments are an error even if the key does not exist, as since Redis 7.2.";
+const ARGUMENTS_FIRST: &str =
+    "Invalid arguments are an error even if the key does not exist, as in Redis 7.2 and later.";
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "getbit",
         arity: 3,
         since: "2.2.0",
-        summary: "Returns a bit of a value.",
+        summary: "Returns one bit of a value.",
         arguments: &[KEY, Argument::integer("offset")],
         run: get_bit,
         ..READ_BITS
@@ -36,7 +37,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "setbit",
         arity: 4,
         since: "2.2.0",
-        summary: "Sets a bit of a value, and returns the bit before.",
+        summary: "Sets one bit of a value, and returns the previous bit.",
         arguments: &[KEY, Argument::integer("offset"), Argument::integer("value")],
         run: set_bit,
         ..WRITE_BITS
@@ -46,8 +47,8 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: -2,
         flags: READ,
         since: "2.6.0",
-        complexity: "O(log n + length of the part)",
-        summary: "Returns how many bits are set in a value, or in a part of it.",
+        complexity: "O(log n + length of the range)",
+        summary: "Counts the 1 bits in a value, or in a range of it.",
         arguments: &[
             KEY,
             Argument::block("range", &[Argument::integer("start"), Argument::integer("end"), UNIT]).optional(),
@@ -61,8 +62,8 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: -3,
         flags: READ,
         since: "2.8.7",
-        complexity: "O(log n + length of the part)",
-        summary: "Returns the position of the first bit that is set, or that is clear.",
+        complexity: "O(log n + length of the range)",
+        summary: "Returns the position of the first 1 or 0 bit in a value.",
         arguments: &[
             KEY,
             Argument::integer("bit"),
@@ -85,7 +86,7 @@ pub(super) const COMMANDS: &[Command] = &[
         keys: Keys::at(keys::REPLACE, 2).then(keys::READ, 3, -1),
         since: "2.6.0",
         complexity: "O(log n + length of the values)",
-        summary: "Combines the bits of values, and stores the result.",
+        summary: "Combines values with a bitwise operator, and stores the result.",
         arguments: &[
             Argument::one_of(
                 "operation",

@@ -28,7 +28,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     name: "client",
     arity: -2,
     flags: &[],
-    summary: "Commands about connections.",
+    summary: "Manages client connections.",
     subcommands: SUBCOMMANDS,
     ..CLIENT
 }];
@@ -47,7 +47,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 2,
         tips: &["nondeterministic_output"],
         since: "6.2.0",
-        summary: "Returns a line about the connection.",
+        summary: "Describes this connection in one line.",
         run: |client, _| {
             client.publish();
             Ok(Action::Reply(Frame::verbatim(line(&client.connection))))
@@ -59,7 +59,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: -2,
         tips: &["nondeterministic_output"],
         complexity: "O(connections)",
-        summary: "Returns a line about each connection of this node.",
+        summary: "Describes each client connection of this node, one per line.",
         arguments: &[TYPE, ID.after("ID").optional_multiple()],
         run: list,
         ..ADMIN
@@ -68,7 +68,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|kill",
         arity: -3,
         complexity: "O(connections)",
-        summary: "Closes the connection from an address, or all that match the filters.",
+        summary: "Disconnects the client with this address, or all clients that match the filters.",
         arguments: &[
             Argument::string("ip:port").optional(),
             ID.after("ID").optional(),
@@ -86,7 +86,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|getname",
         arity: 2,
         since: "2.6.9",
-        summary: "Returns the name of the connection.",
+        summary: "Returns the name set with CLIENT SETNAME.",
         run: |client, _| {
             let name = client.connection.names().name.clone();
             Ok(Action::Reply(name.map_or(Frame::Null, Frame::Bulk)))
@@ -97,7 +97,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|setname",
         arity: 3,
         since: "2.6.9",
-        summary: "Gives the connection a name.",
+        summary: "Names this connection.",
         arguments: &[Argument::string("connection-name")],
         run: |client, request| {
             set_name(client, &request[2])?;
@@ -121,7 +121,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|reply",
         arity: 3,
         since: "3.2.0",
-        summary: "Switches the replies to this connection on or off, or skips that to the next command.",
+        summary: "Turns replies on or off for this connection, or skips the next reply.",
         arguments: &[Argument::one_of(
             "action",
             &[Argument::word("on", "ON"), Argument::word("off", "OFF"), Argument::word("skip", "SKIP")],
@@ -133,7 +133,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|pause",
         arity: -3,
         since: "3.0.0",
-        summary: "Lets the requests of all clients of this node wait, or only those that write.",
+        summary: "Pauses all requests, or only writes, from this node's clients.",
         arguments: &[
             Argument::integer("timeout"),
             Argument::one_of("mode", &[Argument::word("write", "WRITE"), Argument::word("all", "ALL")]).optional(),
@@ -145,7 +145,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|unpause",
         arity: 2,
         since: "6.2.0",
-        summary: "Ends a pause of the clients.",
+        summary: "Resumes paused clients.",
         run: |client, _| {
             client.node.pause.end();
             Ok(Action::Reply(Frame::OK))
@@ -156,7 +156,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|unblock",
         arity: -3,
         since: "5.0.0",
-        summary: "Ends the command that another client waits for, as if its timeout had passed.",
+        summary: "Interrupts another client's blocking command, by default as if it had timed out.",
         arguments: &[
             ID,
             Argument::one_of("how", &[Argument::word("timeout", "TIMEOUT"), Argument::word("error", "ERROR")])
@@ -169,7 +169,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|no-evict",
         arity: 3,
         since: "7.0.0",
-        summary: "Accepted without effect: no client is evicted to free memory.",
+        summary: "Has no effect: clients are never evicted to free memory.",
         arguments: ON_OR_OFF,
         run: |client, request| {
             client.connection.activity.is_never_evicted.store(is_on(&request[2])?, Relaxed);
@@ -181,7 +181,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|no-touch",
         arity: 3,
         since: "7.2.0",
-        summary: "Accepted without effect: the time of the last use of a key is not kept.",
+        summary: "Has no effect: key access times are not tracked.",
         arguments: ON_OR_OFF,
         run: |client, request| {
             client.connection.activity.touches_nothing.store(is_on(&request[2])?, Relaxed);
@@ -193,7 +193,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|getredir",
         arity: 2,
         since: "6.0.0",
-        summary: "Returns -1, as keys are not tracked.",
+        summary: "Returns -1: client tracking is not supported.",
         run: |_, _| Ok(Action::Reply(Frame::Integer(-1))),
         ..CLIENT
     },
@@ -201,7 +201,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "client|trackinginfo",
         arity: 2,
         since: "6.2.0",
-        summary: "Returns that keys are not tracked.",
+        summary: "Reports that client tracking is off.",
         run: |_, _| {
             Ok(Action::Reply(Frame::map([
                 ("flags", Frame::Set(vec![Frame::text("off")])),
@@ -216,7 +216,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 2,
         flags: ANY_TIME,
         since: "5.0.0",
-        summary: "Returns this text.",
+        summary: "Returns this help text.",
         run: help,
         ..CLIENT
     },

@@ -34,22 +34,22 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "cluster",
         arity: -2,
         flags: &[],
-        summary: "Commands for clients of a Redis Cluster.",
+        summary: "Commands for Redis Cluster clients.",
         subcommands: SUBCOMMANDS,
         ..CLUSTER
     },
     Command {
         name: "readonly",
         arity: -1,
-        summary: "Lets this connection read what its node has, which may be old, at most by so many milliseconds.",
+        summary: "Lets this connection read the node's local, possibly stale, state.",
         arguments: &[Argument::integer("max-age-ms").optional()],
-        differs: "Takes the greatest age that reads accept, in milliseconds. Without it, any age will do.",
+        differs: "Takes an optional staleness bound in milliseconds. Without it, staleness is unbounded.",
         run: read_only,
         ..CONNECTION
     },
     Command {
         name: "readwrite",
-        summary: "Ends the effect of READONLY.",
+        summary: "Restores linearizable reads after READONLY.",
         run: |client, _| {
             client.set_staleness(Staleness::None);
             Ok(Action::Reply(Frame::OK))
@@ -59,7 +59,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "asking",
         flags: &["fast"],
-        summary: "Has no effect, as slots never move.",
+        summary: "Has no effect: slots never migrate.",
         run: |_, _| Ok(Action::Reply(Frame::OK)),
         ..CONNECTION
     },
@@ -76,7 +76,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|slots",
         tips: VARYING,
-        summary: "Returns the leader, which has all slots, and its followers.",
+        summary: "Returns the leader, which owns all slots, and its followers.",
         run: |client, _| Ok(Action::Reply(slots(&members(&client.node)))),
         ..CLUSTER
     },
@@ -84,7 +84,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|shards",
         tips: VARYING,
         since: "7.0.0",
-        summary: "The same with the state of each node.",
+        summary: "Returns the only shard, with the role and health of each node.",
         run: |client, _| {
             let node = Arc::clone(&client.node);
             Action::later(async move {
@@ -97,7 +97,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|nodes",
         tips: VARYING,
-        summary: "Returns a line about each node.",
+        summary: "Describes each node, one per line.",
         run: |client, _| {
             let term = client.node.backend.status().term;
             Ok(Action::Reply(Frame::verbatim(lines(&members(&client.node), term))))
@@ -134,7 +134,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 3,
         flags: &["readonly", "stale"],
         complexity: "O(n)",
-        summary: "Returns how many keys a slot has.",
+        summary: "Counts the keys in a slot.",
         arguments: &[SLOT],
         run: count_keys,
         ..CLUSTER
@@ -145,7 +145,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 4,
         flags: &["readonly", "stale"],
         complexity: "O(n)",
-        summary: "Returns the first keys of a slot.",
+        summary: "Returns the first keys in a slot.",
         arguments: &[SLOT, Argument::integer("count")],
         run: get_keys,
         ..CLUSTER
@@ -154,7 +154,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|help",
         flags: ANY_TIME,
         since: "5.0.0",
-        summary: "Returns this text.",
+        summary: "Returns this help text.",
         run: help,
         ..CLUSTER
     },

@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
             name: "command|info",
             arity: -2,
             tips: ANY_ORDER,
-            summary: "Returns details of some commands, or of all.",
+            summary: "Returns details of the given commands, or of all commands.",
             arguments: &[Argument::string("command-name").optional_multiple()],
             run: |_, request| Ok(Action::Reply(Frame::Array(named(request).map(info_or_null).collect()))),
             ..SERVER
@@ -48,7 +48,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
             arity: -2,
             tips: ANY_ORDER,
             since: "7.0.0",
-            summary: "Returns the documentation of some commands, or of all.",
+            summary: "Returns the documentation of the given commands, or of all commands.",
             arguments: &[Argument::string("command-name").optional_multiple()],
             run: |_, request| Ok(Action::Reply(Frame::Map(named(request).flatten().map(docs).collect()))),
             ..SERVER
@@ -75,7 +75,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
         Command {
             name: "command|getkeys",
             arity: -3,
-            summary: "Returns the keys of a request.",
+            summary: "Returns the keys that a command would access.",
             arguments: &[Argument::string("command"), Argument::string("arg").optional_multiple()],
             run: get_keys,
             ..SERVER
@@ -84,12 +84,19 @@ pub(super) const COMMANDS: &[Command] = &[Command {
             name: "command|getkeysandflags",
             arity: -3,
             since: "7.0.0",
-            summary: "Returns the keys of a request, and what it does with them.",
+            summary: "Returns the keys that a command would access, with their access flags.",
             arguments: &[Argument::string("command"), Argument::string("arg").optional_multiple()],
             run: get_keys_and_flags,
             ..SERVER
         },
-        Command { name: "command|help", arity: 2, since: "5.0.0", summary: "Returns this text.", run: help, ..SERVER },
+        Command {
+            name: "command|help",
+            arity: 2,
+            since: "5.0.0",
+            summary: "Returns this help text.",
+            run: help,
+            ..SERVER
+        },
     ],
     ..SERVER
 }];

@@ -26,13 +26,13 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     name: "config",
     arity: -2,
     flags: &[],
-    summary: "Commands about the configuration.",
+    summary: "Reads and changes settings.",
     subcommands: &[
         Command {
             name: "config|get",
             arity: -3,
             complexity: "O(settings)",
-            summary: "Returns the settings whose names match.",
+            summary: "Returns the settings that match a pattern.",
             arguments: &[Argument::string("parameter").multiple()],
             run: get,
             ..CONFIG
@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: -4,
             complexity: "O(settings)",
-            summary: "Changes settings: all of them, or none if there is an error.",
+            summary: "Changes one or more settings; on an error, none is changed.",
             arguments: &[
                 Argument::block("data", &[Argument::string("parameter"), Argument::string("value")]).multiple()
             ],
@@ -52,7 +52,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
         Command {
             name: "config|resetstat",
             arity: 2,
-            summary: "Lets the counters of INFO begin again.",
+            summary: "Resets the INFO counters.",
             run: |client, _| {
                 client.node.counters.reset();
                 client.node.latencies.reset();
@@ -64,7 +64,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
             name: "config|rewrite",
             arity: 2,
             since: "2.8.0",
-            summary: "Is refused: settings are given on the command line.",
+            summary: "Always fails: the server cannot rewrite its configuration.",
             run: |_, _| Err(CommandError::other("ERR The server is running without a config file")),
             ..CONFIG
         },
@@ -73,7 +73,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
             arity: 2,
             flags: ANY_TIME,
             since: "5.0.0",
-            summary: "Returns this text.",
+            summary: "Returns this help text.",
             run: help,
             ..CONFIG
         },
@@ -179,7 +179,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             Change::None => {}
             Change::Live(setting, value) => live.push((setting, value)),
             Change::MemoryLimit(_) | Change::ProtectedMode(_) if op.is_some() => {
-                return Err(refused(name, "maxmemory and protected-mode can only be set one after the other"));
+                return Err(refused(name, "maxmemory and protected-mode must be set in separate commands"));
             }
             Change::MemoryLimit(bytes) => op = Some(Op::SetMemoryLimit { bytes }),
             Change::ProtectedMode(is_on) => op = Some(protection::op(is_on)),

@@ -25,7 +25,7 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: -1,
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         flags: &["fast"],
-        summary: "Returns PONG, or the message.",
+        summary: "Returns PONG, or the given message.",
         arguments: &[Argument::string("message").optional()],
         run: ping,
         ..CONNECTION
@@ -41,14 +41,14 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "quit",
         arity: -1,
-        summary: "Closes the connection.",
+        summary: "Replies OK and disconnects.",
         run: |_, _| Ok(Action::Close(Frame::OK)),
         ..SESSION
     },
     Command {
         name: "select",
         arity: 2,
-        summary: "Chooses the database; there is only number 0.",
+        summary: "Selects a database; only database 0 exists.",
         arguments: &[Argument::integer("index")],
         run: select,
         ..CONNECTION
@@ -57,7 +57,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "hello",
         arity: -1,
         since: "6.0.0",
-        summary: "Chooses the version of the protocol, and returns details of the server.",
+        summary: "Selects the protocol version, and returns server details.",
         arguments: &[
             Argument::integer("protover").optional(),
             Argument::block("auth", &[Argument::string("username"), Argument::string("password")])
@@ -71,7 +71,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "auth",
         arity: -2,
-        summary: "Logs in as a user, or as the user default if none is named.",
+        summary: "Authenticates as the given user, or as the default user.",
         arguments: &[Argument::string("username").optional(), Argument::string("password")],
         run: auth,
         ..SESSION
@@ -79,7 +79,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "reset",
         since: "6.2.0",
-        summary: "Resets the connection to the state of a new one.",
+        summary: "Resets the connection to its initial state.",
         run: reset,
         ..SESSION
     },

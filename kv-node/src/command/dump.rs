@@ -32,10 +32,9 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: READ,
         keys: Keys::ONE,
         tips: &["nondeterministic_output"],
-        summary: "Returns a value in the format of Redis' snapshot files.",
+        summary: "Serializes a value in Redis' RDB format.",
         arguments: &[KEY],
-        differs: "Values are not compressed, and have the format version of Redis 2.8, so that every later one can \
-                  restore them.",
+        differs: "Values are uncompressed and use the RDB version of Redis 2.8, so any later Redis can restore them.",
         run: dump,
         ..DUMP
     },
@@ -45,7 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: Keys::one(keys::REPLACE),
         categories: Some(&["keyspace", "dangerous"]),
-        summary: "Sets a key to a value that DUMP has returned, here or in Redis.",
+        summary: "Sets a key from a DUMP payload of this server or of Redis.",
         arguments: &[
             KEY,
             Argument::integer("ttl"),
@@ -55,7 +54,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Argument::integer("seconds").after("IDLETIME").optional(),
             Argument::integer("frequency").after("FREQ").optional(),
         ],
-        differs: "Only strings can be restored, of any version. `IDLETIME` and `FREQ` have no effect.",
+        differs: "Only strings can be restored, from any RDB version. `IDLETIME` and `FREQ` have no effect.",
         run: restore,
         ..DUMP
     },
@@ -151,7 +150,7 @@ fn time_and_value(ttl: &[u8], is_absolute: bool, payload: &[u8]) -> Result<(Dead
             })?;
             Ok((deadline, value))
         }
-        _ => Err(CommandError::other("ERR Bad data format: this server has only strings")),
+        _ => Err(CommandError::other("ERR Bad data format: this server supports only strings")),
     }
 }
 

@@ -57,18 +57,18 @@ pub(crate) enum CommandError {
     #[error("NOPERM {0}")]
     Denied(String),
     /// The command needs the data, which is still being read.
-    #[error("LOADING this node is still reading its data from disk; try again in a moment")]
+    #[error("LOADING this node is still loading its data from disk; retry shortly")]
     Loading,
     /// The command adds data, and the last room on the disk is kept for others.
     #[error(
-        "MISCONF the disk of this node is full, and takes only commands that remove data: make room, or use another \
-         node; nothing was written"
+        "MISCONF this node's disk is full, so it accepts only commands that remove data: free disk space, or use \
+         another node; nothing was written"
     )]
     NoDiskSpace,
     /// The same for the disks of so many nodes that another node could not take it either.
     #[error(
-        "MISCONF no majority of the nodes has room on its disk, and the cluster takes only commands that remove data: \
-         make room; nothing was written"
+        "MISCONF no quorum has free disk space, so the cluster accepts only commands that remove data: free disk \
+         space; nothing was written"
     )]
     NoDiskSpaceAnywhere,
     /// Above a limit of the store.
@@ -140,7 +140,7 @@ pub(super) fn quote(text: &[u8], bytes_max: usize) -> String {
 pub(crate) fn write_error(node: &Node, error: WriteError) -> Frame {
     let reason = match error {
         WriteError::Unknown => {
-            return Frame::error("UNKNOWN no confirmation in time: the write may or may not have been applied");
+            return Frame::error("UNKNOWN not acknowledged in time: the write may or may not have been applied");
         }
         WriteError::TooLarge => "ERR the command is too large to be replicated".into(),
         WriteError::NoLeader => obstacle(node),
@@ -173,22 +173,22 @@ pub(crate) fn read_error(node: &Node, error: ReadError) -> Frame {
     Frame::error(format!("{reason}; nothing was read"))
 }
 
-const DISK_FULL: &str = "MISCONF the log of this node cannot grow, as its disk is full or too many files are open: \
-     make room, or use another node";
-const DIVERGED: &str = "CLUSTERDOWN the data of this node differs from that of the majority: use another node";
-const STOPPING: &str = "CLUSTERDOWN this node is stopping";
+const DISK_FULL: &str = "MISCONF this node's log cannot grow, because its disk is full or too many files are open: \
+     free disk space, or use another node";
+const DIVERGED: &str = "CLUSTERDOWN this node's state has diverged from the majority: use another node";
+const STOPPING: &str = "CLUSTERDOWN this node is shutting down";
 
 /// Why a request found no leader in time, as far as the node knows.
 pub(super) fn obstacle(node: &Node) -> Cow<'static, str> {
     let status = node.backend.status();
     let reason = match status.obstacle.or(status.cluster.is_none().then_some(Obstacle::NotFounded)) {
         Some(Obstacle::NotFounded) => {
-            "LOADING this node belongs to no cluster yet: start every node of its --peers list or, if it was started \
+            "LOADING this node is not in a cluster yet: start every node in its --peers list or, if it was started \
              with --join, add it with kv-node member add"
         }
-        Some(Obstacle::NoData) => "LOADING this node has no data yet: it waits for a copy from the leader",
+        Some(Obstacle::NoData) => "LOADING this node has no data yet: it is waiting for a snapshot from the leader",
         Some(Obstacle::CatchingUp) => {
-            "LOADING this node is still catching up with the leader: try again, or use another node"
+            "LOADING this node is still catching up with the leader: retry, or use another node"
         }
         Some(Obstacle::Removed) => {
             return format!("CLUSTERDOWN this node was removed from its cluster: use {}", others(&status)).into();
@@ -196,20 +196,21 @@ pub(super) fn obstacle(node: &Node) -> Cow<'static, str> {
         Some(Obstacle::DiskFull) => DISK_FULL,
         Some(Obstacle::Diverged) => DIVERGED,
         Some(Obstacle::OlderCopy) => {
-            "CLUSTERDOWN the data directory of this node is an older copy (its log says what to do): use another node"
+            "CLUSTERDOWN this node's data directory is a stale copy (see its log for what to do): use another node"
         }
         Some(Obstacle::Restoring) => {
-            "LOADING this node was restored, and its new cluster is not complete: start every node of its --peers list"
+            "LOADING this node was restored, and is waiting for the rest of its new cluster: start every node in its \
+             --peers list"
         }
         Some(Obstacle::OtherBackup) => {
             "CLUSTERDOWN the nodes were restored from different backups: restore the same one on every node"
         }
         Some(Obstacle::OtherCluster) => {
-            "CLUSTERDOWN nodes in the --peers list of this node belong to another cluster (its log names them): correct \
+            "CLUSTERDOWN nodes in this node's --peers list belong to another cluster (its log names them): correct \
              --peers or --dir"
         }
-        Some(Obstacle::CheckingPeers) => "LOADING this node is still checking its --peers: try again",
-        _ => "CLUSTERDOWN no leader: no majority of the nodes could be reached in time",
+        Some(Obstacle::CheckingPeers) => "LOADING this node is still checking its --peers: retry",
+        _ => "CLUSTERDOWN no leader: could not reach a quorum in time",
     };
     reason.into()
 }

@@ -57,7 +57,7 @@ const TTL: Command = Command {
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "expire",
-        summary: "Lets a key expire after so many seconds.",
+        summary: "Sets a key's TTL, in seconds.",
         arguments: &[KEY, Argument::integer("seconds"), CONDITION],
         run: |_, request| expire("expire", Unit::EX, request),
         ..EXPIRE
@@ -65,7 +65,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "pexpire",
         since: "2.6.0",
-        summary: "Lets a key expire after so many milliseconds.",
+        summary: "Sets a key's TTL, in milliseconds.",
         arguments: &[KEY, Argument::integer("milliseconds"), CONDITION],
         run: |_, request| expire("pexpire", Unit::PX, request),
         ..EXPIRE
@@ -73,7 +73,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "expireat",
         since: "1.2.0",
-        summary: "Lets a key expire at a time, given in seconds since 1970.",
+        summary: "Makes a key expire at a Unix time, in seconds.",
         arguments: &[KEY, Argument { kind: "unix-time", ..Argument::integer("unix-time-seconds") }, CONDITION],
         run: |_, request| expire("expireat", Unit::EXAT, request),
         ..EXPIRE
@@ -81,7 +81,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "pexpireat",
         since: "2.6.0",
-        summary: "Lets a key expire at a time, given in milliseconds since 1970.",
+        summary: "Makes a key expire at a Unix time, in milliseconds.",
         arguments: &[KEY, Argument { kind: "unix-time", ..Argument::integer("unix-time-milliseconds") }, CONDITION],
         run: |_, request| expire("pexpireat", Unit::PXAT, request),
         ..EXPIRE
@@ -90,7 +90,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "persist",
         arity: 2,
         since: "2.2.0",
-        summary: "Lets a key never expire.",
+        summary: "Removes a key's TTL, so that it never expires.",
         arguments: &[KEY],
         run: persist,
         ..EXPIRE
@@ -98,7 +98,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "ttl",
         tips: &["nondeterministic_output"],
-        summary: "Returns the seconds until a key expires.",
+        summary: "Returns a key's remaining TTL, in seconds.",
         run: |_, request| tell(request, Unit::EX),
         ..TTL
     },
@@ -106,21 +106,21 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "pttl",
         tips: &["nondeterministic_output"],
         since: "2.6.0",
-        summary: "Returns the milliseconds until a key expires.",
+        summary: "Returns a key's remaining TTL, in milliseconds.",
         run: |_, request| tell(request, Unit::PX),
         ..TTL
     },
     Command {
         name: "expiretime",
         since: "7.0.0",
-        summary: "Returns the time at which a key expires, in seconds since 1970.",
+        summary: "Returns a key's expiry as a Unix time, in seconds.",
         run: |_, request| tell(request, Unit::EXAT),
         ..TTL
     },
     Command {
         name: "pexpiretime",
         since: "7.0.0",
-        summary: "Returns the time at which a key expires, in milliseconds since 1970.",
+        summary: "Returns a key's expiry as a Unix time, in milliseconds.",
         run: |_, request| tell(request, Unit::PXAT),
         ..TTL
     },
@@ -130,9 +130,9 @@ pub(super) const COMMANDS: &[Command] = &[
         group: "server",
         tips: &["nondeterministic_output"],
         since: "2.6.0",
-        summary: "Returns the time of the cluster: seconds since 1970, and microseconds.",
-        differs: "The time is that of the replicated clock, by which keys expire. It has whole milliseconds, and is \
-                  not known while the node reads its data.",
+        summary: "Returns the cluster's Unix time, as seconds and microseconds.",
+        differs: "Returns the replicated clock, which is used for expiry. It has millisecond resolution, and is \
+             unavailable while the node is loading its data.",
         run: |_, _| Ok(Action::Read(Read::new(1, |view| time(view)).timed())),
         ..Command::DEFAULT
     },

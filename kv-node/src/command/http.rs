@@ -26,8 +26,8 @@ pub(super) fn refuse(client: &Client) -> Action {
     if is_due(&mut warned, Instant::now()) {
         warn!(
             client = client.id(),
-            "closed a connection that sent HTTP (POST or Host:), and executed nothing after it: \
-             a web page may be trying to reach this node through a user's browser"
+            "closed a connection that sent HTTP (POST or Host:), and ignored the rest of its input: possible \
+             cross-protocol attack from a web page in a user's browser"
         );
     }
     Action::Abort

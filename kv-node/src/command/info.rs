@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
     flags: ANY_TIME,
     group: "server",
-    summary: "Returns the state of the node.",
+    summary: "Returns this node's status and statistics.",
     arguments: &[Argument::string("section").optional_multiple()],
     run: info,
     ..Command::DEFAULT

@@ -36,7 +36,7 @@ const CLEAR: Command = Command {
     group: "server",
     categories: Some(&["keyspace", "dangerous"]),
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    summary: "Removes all keys.",
+    summary: "Deletes all keys.",
     arguments: &[
         Argument::one_of("flush-type", &[Argument::word("async", "ASYNC"), Argument::word("sync", "SYNC")]).optional()
     ],
@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "del",
         flags: REMOVE,
         keys: Keys::all(keys::REMOVE),
-        summary: "Removes keys, and returns how many existed.",
+        summary: "Deletes keys, and returns how many existed.",
         run: del,
         ..MANY
     },
@@ -58,7 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: REMOVE_FAST,
         keys: Keys::all(keys::REMOVE),
         since: "4.0.0",
-        summary: "The same as DEL, which does not block other clients here.",
+        summary: "Same as DEL, which does not block other clients on this server.",
         run: del,
         ..MANY
     },
@@ -66,7 +66,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "exists",
         flags: READ_FAST,
         keys: Keys::all(keys::LOOK),
-        summary: "Returns how many of the keys exist; a key that is given twice counts twice.",
+        summary: "Counts how many of the given keys exist; a repeated key counts each time.",
         run: exists,
         ..MANY
     },
@@ -75,7 +75,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: READ_FAST,
         keys: Keys::all(keys::LOOK),
         since: "3.2.1",
-        summary: "The same as EXISTS, as there are no access times.",
+        summary: "Same as EXISTS: access times are not tracked.",
         run: exists,
         ..MANY
     },
@@ -96,7 +96,7 @@ pub(super) const COMMANDS: &[Command] = &[
         categories: Some(&["keyspace", "dangerous"]),
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
         complexity: "O(n)",
-        summary: "Returns all keys that match a pattern, in order.",
+        summary: "Returns all keys that match a pattern, in sorted order.",
         arguments: &[Argument { kind: "pattern", ..Argument::string("pattern") }],
         run: keys,
         ..KEYSPACE
@@ -107,16 +107,16 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: READ,
         tips: &["nondeterministic_output", "request_policy:special"],
         since: "2.8.0",
-        complexity: "O(log n + keys looked at) for each call",
-        summary: "Lists all keys, a few with each call.",
+        complexity: "O(log n + keys examined) for each call",
+        summary: "Iterates over all keys with a cursor, a few per call.",
         arguments: &[
             Argument::integer("cursor"),
             Argument { kind: "pattern", ..Argument::string("pattern") }.after("MATCH").optional(),
             Argument::integer("count").after("COUNT").optional(),
             Argument::string("type").after("TYPE").optional(),
         ],
-        differs: "Returns a key that exists during the whole walk exactly once. A walk must continue on the node where \
-                  it began: other nodes refuse its cursor, and so does this one if the cursor is too old or made up.",
+        differs: "A key that exists throughout the scan is returned exactly once. A scan must continue on the node \
+             where it started: other nodes reject its cursor. Expired and invalid cursors are rejected too.",
         run: scan::scan,
         ..KEYSPACE
     },
@@ -124,14 +124,14 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "randomkey",
         flags: READ,
         tips: &["request_policy:all_shards", "nondeterministic_output"],
-        summary: "Returns any key.",
+        summary: "Returns a random key.",
         run: |_, _| Ok(Action::read(1, |view| random_key(view))),
         ..KEYSPACE
     },
     Command {
         name: "rename",
         keys: Keys::one(keys::TAKE).then(keys::REPLACE, 2, 2),
-        summary: "Gives a key another name. A key that has this name already is replaced.",
+        summary: "Renames a key, replacing any key that already has the new name.",
         run: rename,
         ..RENAME
     },
@@ -139,7 +139,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "renamenx",
         flags: REMOVE_FAST,
         keys: Keys::one(keys::TAKE).then(keys::CREATE, 2, 2),
-        summary: "Gives a key another name, unless another key has it already.",
+        summary: "Renames a key, unless the new name is taken.",
         run: rename_if_free,
         ..RENAME
     },
@@ -150,7 +150,7 @@ pub(super) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::READ).then(keys::REPLACE, 2, 2),
         since: "6.2.0",
         complexity: "O(log n + length of the value)",
-        summary: "Copies value and deadline of a key to another key.",
+        summary: "Copies a key's value and TTL to another key.",
         arguments: &[
             Argument::key("source"),
             Argument::key("destination").at(1),
@@ -165,7 +165,7 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: 3,
         flags: REMOVE_FAST,
         keys: Keys::one(keys::READ_AND_CHANGE),
-        summary: "Refused: there is no other database to which a key could be moved.",
+        summary: "Always fails: there is no other database to move a key to.",
         arguments: &[KEY, Argument::integer("db")],
         run: move_key,
         ..KEYSPACE
@@ -176,7 +176,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: REMOVE_FAST,
         categories: Some(&["keyspace", "dangerous"]),
         since: "4.0.0",
-        summary: "Refused: there is no other database.",
+        summary: "Fails for any database but 0, which is the only one.",
         arguments: &[Argument::integer("index1"), Argument::integer("index2")],
         run: swap,
         ..SERVER

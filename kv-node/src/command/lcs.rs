@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
         Argument::integer("min-match-len").after("MINMATCHLEN").optional(),
         Argument::word("withmatchlen", "WITHMATCHLEN").optional(),
     ],
-    differs: "Refused if the product of both lengths is above 268,435,456.",
+    differs: "Refused if the product of the two lengths exceeds 268,435,456.",
     run: lcs,
     ..READ_ONE
 }];
@@ -75,7 +75,7 @@ fn lcs(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn reply(one: &[u8], other: &[u8], options: Options) -> Frame {
     if one.len().saturating_mul(other.len()) > CELLS_MAX {
-        return Frame::error(format!("ERR the product of the lengths of both values is above {CELLS_MAX}"));
+        return Frame::error(format!("ERR the product of the two value lengths exceeds {CELLS_MAX}"));
     }
     let table = Table::new(one, other);
     if options.wants_length {

@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.addmember",
         arity: -3,
-        summary: "Adds a node to the cluster. It votes as soon as it has the log, or never with LEARNER.",
+        summary: "Adds a node to the cluster. It becomes a voter once it has caught up, unless LEARNER is given.",
         arguments: &[
             Argument::integer("id"),
             Argument::string("peer-address"),
@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.transferleader",
         arity: -1,
-        summary: "Gives leadership to another node, or to the best one, and returns the id of the new leader.",
+        summary: "Transfers leadership to the given node or the most up-to-date follower, and returns its id.",
         arguments: &[Argument::integer("id").optional()],
         run: transfer,
         ..OWN
@@ -57,7 +57,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.upgrade",
         arity: 1,
-        summary: "Raises the feature level as far as all members support. Older releases cannot read the data then.",
+        summary: "Raises the feature level to the highest that all members support. Older releases can then no longer \
+             read the data.",
         run: upgrade,
         ..OWN
     },
@@ -65,8 +66,7 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn add(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let address = std::str::from_utf8(&request[2]).ok().filter(|address| split_address(address).1 > 0);
-    let address = address
-        .ok_or_else(|| CommandError::other("ERR expected the node's address for the other nodes, as HOST:PORT"))?;
+    let address = address.ok_or_else(|| CommandError::other("ERR expected the node's peer address, as HOST:PORT"))?;
     let to = match &request[3..] {
         [] => Membership::Voter(address.to_owned()),
         [word] if word.eq_ignore_ascii_case(b"learner") => Membership::Learner(address.to_owned()),
@@ -108,7 +108,7 @@ fn check_successor(configuration: &Configuration, to: NodeId) -> Result<(), Comm
     }
     Err(CommandError::other(match configuration.learner(to) {
         Some(_) => {
-            format!("ERR node {to} is a learner and cannot lead: make it a voter first, with kv-node member add")
+            format!("ERR node {to} is a learner and cannot become leader: promote it first, with kv-node member add")
         }
         None => format!("ERR node {to} is not a member: {}", members(configuration)),
     }))
@@ -122,17 +122,18 @@ async fn not_transferred(node: &Node, error: TransferError, committed: Index) ->
             return refused(node, MembershipError::NotLeader { leader });
         }
         TransferError::Failed { to, leader } => (to, leader),
-        error => return CommandError::other(format!("ERR {error}: the leader stays the same")),
+        error => return CommandError::other(format!("ERR {error}: the leader is unchanged")),
     };
     let logs = node.backend.durable().await;
     let reason = match logs.into_iter().find(|(id, _)| *id == to) {
         Some((_, last)) if last < committed => {
-            format!("it has not caught up: its log ends at entry {last}, and that of the leader at {committed}")
+            format!("it has not caught up: its log ends at index {last}, and the leader's at {committed}")
         }
         _ => "it was not elected in time".to_owned(),
     };
-    let leader = leader.map_or_else(|| "no leader is known now".to_owned(), |leader| format!("node {leader} leads"));
-    CommandError::other(format!("ERR node {to} has not taken over, as {reason}; {leader}"))
+    let leader =
+        leader.map_or_else(|| "there is no known leader".to_owned(), |leader| format!("node {leader} is the leader"));
+    CommandError::other(format!("ERR leadership transfer to node {to} failed, because {reason}; {leader}"))
 }
 
 fn upgrade(client: &mut Client, _request: &[Bytes]) -> Result<Action, CommandError> {
@@ -142,7 +143,9 @@ fn upgrade(client: &mut Client, _request: &[Bytes]) -> Result<Action, CommandErr
             Ok(Ok(levels)) => Ok(Frame::Integer(i64::from(levels.replication))),
             Ok(Err(error @ LevelError::NotLeader { .. })) => Err(CommandError::other(format!("NOTLEADER {error}"))),
             Ok(Err(error)) => Err(CommandError::other(format!("ERR {error}"))),
-            Err(_) => Err(CommandError::other("PENDING no majority of the nodes answers; try again when one does")),
+            Err(_) => Err(CommandError::other(
+                "PENDING no quorum is responding; retry when a majority of the nodes is reachable",
+            )),
         }
     })
 }
@@ -154,11 +157,11 @@ fn change(client: &Client, request: &[Bytes], to: Membership) -> Result<Action, 
         check_now(&node, &login, &request).await?;
         let pending = if to == Membership::Removed {
             format!(
-                "node {id} is still a member, because without it too few nodes are reachable for a majority; it is \
-                 removed as soon as enough are, unless it is added again"
+                "node {id} is still a member, because the reachable nodes would have no quorum without it; it will be \
+                 removed once enough nodes are reachable, unless it is added again"
             )
         } else {
-            format!("node {id} is not reachable yet, or is still copying the data; it is added as soon as it is ready")
+            format!("node {id} is not reachable yet, or is still catching up; it will be added as soon as it is ready")
         };
         match timeout(DONE_WITHIN, node.backend.change_member(id, to)).await {
             Ok(Ok(())) => Ok(Frame::Simple("OK".into())),
@@ -176,7 +179,8 @@ async fn check_now(node: &Node, login: &Login, request: &[Bytes]) -> Result<(), 
     }
     if node.backend.barrier().await.is_err() {
         return Err(CommandError::other(
-            "TRYAGAIN no leader confirms in time that this user may change the members; nothing was changed",
+            "TRYAGAIN no leader confirmed in time that this user has permission to change the membership; nothing was \
+             changed",
         ));
     }
     login.check(node, &node.renew_users(), request)

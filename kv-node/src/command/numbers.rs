@@ -13,7 +13,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "incr",
         arity: 2,
-        summary: "Adds one to a number.",
+        summary: "Increments an integer value by 1.",
         arguments: &[KEY],
         run: |_, request| increment(&request[1], 1),
         ..WRITE_ONE
@@ -21,7 +21,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "decr",
         arity: 2,
-        summary: "Subtracts one from a number.",
+        summary: "Decrements an integer value by 1.",
         arguments: &[KEY],
         run: |_, request| increment(&request[1], -1),
         ..WRITE_ONE
@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "incrby",
         arity: 3,
-        summary: "Adds to a number.",
+        summary: "Increments an integer value by the given amount.",
         arguments: &[KEY, Argument::integer("increment")],
         run: |_, request| increment(&request[1], integer(&request[2])?),
         ..WRITE_ONE
@@ -37,7 +37,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "decrby",
         arity: 3,
-        summary: "Subtracts from a number.",
+        summary: "Decrements an integer value by the given amount.",
         arguments: &[KEY, Argument::integer("decrement")],
         run: decrby,
         ..WRITE_ONE
@@ -46,10 +46,10 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "incrbyfloat",
         arity: 3,
         since: "2.6.0",
-        summary: "Adds to a number that may have a fraction.",
+        summary: "Increments a decimal value by the given amount.",
         arguments: &[KEY, Argument { kind: "double", ..Argument::string("increment") }],
-        differs: "Numbers are decimal and exact, with up to 38 digits, 30 of them after the point. Redis rounds to \
-                  64 bits, which is about 19 digits, and to 17 digits after the point. Hexadecimal numbers are refused.",
+        differs: "Arithmetic is decimal and exact, with up to 38 digits and 30 decimal places. Redis rounds to 64 bits \
+             (about 19 digits) and 17 decimal places. Hexadecimal numbers are rejected.",
         run: increment_decimal,
         ..WRITE_ONE
     },
@@ -64,7 +64,7 @@ fn decrby(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     increment(&request[1], by.ok_or(CommandError::other("ERR decrement would overflow"))?)
 }
 
-const OUT_OF_RANGE: &str = "ERR the number would have more than 38 digits, or more than 30 after the point";
+const OUT_OF_RANGE: &str = "ERR the number would have more than 38 digits, or more than 30 decimal places";
 
 fn increment_decimal(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let by = Decimal::parse(&request[2]).map_err(|error| match error {

@@ -35,34 +35,34 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "object",
         arity: -2,
-        summary: "Commands about how a value is stored.",
+        summary: "Inspects how a value is stored.",
         subcommands: &[
             Command {
                 name: "object|encoding",
-                summary: "Returns how Redis would store the value: int, embstr or raw.",
-                differs: "The encoding follows from the value alone. In Redis it also depends on the command that \
-                          wrote it: after `APPEND` it is always `raw`.",
+                summary: "Returns the encoding that Redis would use for the value: int, embstr or raw.",
+                differs: "The encoding depends only on the value. In Redis it also depends on the command that wrote \
+                     it: after `APPEND` it is always `raw`.",
                 run: |_, request| look(request, |pair| Frame::text(encoding(pair.value))),
                 ..OF_KEY
             },
             Command {
                 name: "object|refcount",
-                summary: "Returns 1, as values are not shared.",
-                differs: "Always 1. Redis shares small numbers.",
+                summary: "Returns 1: values are never shared.",
+                differs: "Always 1. Redis shares small integers.",
                 run: |_, request| look(request, |_| Frame::Integer(1)),
                 ..OF_KEY
             },
             Command {
                 name: "object|idletime",
-                summary: "Refused: the server does not note when a key was used.",
-                differs: "Refused if the key exists: a read does not change the replicas, so there are no access times.",
+                summary: "Not supported: key access times are not tracked.",
+                differs: "Fails if the key exists: reads do not modify the replicas, so access times are not tracked.",
                 run: |_, request| look(request, |_| Frame::error("ERR idle times are not tracked by this server")),
                 ..OF_KEY
             },
             Command {
                 name: "object|freq",
                 since: "4.0.0",
-                summary: "Refused: the server does not count how often a key is used.",
+                summary: "Not supported: key access frequency is not tracked.",
                 run: |_, request| look(request, |_| Frame::error(NO_FREQUENCY)),
                 ..OF_KEY
             },
@@ -71,7 +71,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: 2,
                 flags: ANY_TIME,
                 since: "6.2.0",
-                summary: "Returns this text.",
+                summary: "Returns this help text.",
                 run: help,
                 ..OBJECT
             },
@@ -81,7 +81,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "memory",
         arity: -2,
-        summary: "Commands about the use of memory.",
+        summary: "Reports memory usage.",
         subcommands: &[
             Command {
                 name: "memory|usage",
@@ -89,23 +89,23 @@ pub(super) const COMMANDS: &[Command] = &[
                 flags: READ,
                 keys: Keys::at(keys::LOOK, 2),
                 complexity: "O(log n)",
-                summary: "Returns the bytes that a key and its value take.",
+                summary: "Returns the size of a key and its value, in bytes.",
                 arguments: &[KEY, Argument::integer("count").after("SAMPLES").optional()],
-                differs: "The bytes that count for the memory limit: key, value, and 64 for the rest.",
+                differs: "Returns the bytes that count toward `maxmemory`: key, value and 64 bytes of overhead.",
                 run: usage,
                 ..MEMORY
             },
             Command {
                 name: "memory|stats",
-                summary: "Returns the number of keys on this node, and the bytes that they take.",
+                summary: "Returns the number of keys on this node, and their total size.",
                 differs: "Has only the fields `keys.count`, `keys.bytes-per-key` and `dataset.bytes`. `INFO memory` \
-                          has the memory of the process.",
+                     shows the memory usage of the process.",
                 run: stats,
                 ..OF_NODE
             },
             Command {
                 name: "memory|doctor",
-                summary: "Says whether the data is close to the memory limit.",
+                summary: "Reports whether the data is close to the memory limit.",
                 run: doctor,
                 ..OF_NODE
             },
@@ -113,7 +113,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 name: "memory|help",
                 arity: 2,
                 flags: ANY_TIME,
-                summary: "Returns this text.",
+                summary: "Returns this help text.",
                 run: help,
                 ..MEMORY
             },
@@ -176,12 +176,12 @@ fn doctor(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
         let (mut bytes, mut limit_bytes) = (0, None);
         node.backend.read(&mut |view| (bytes, limit_bytes) = (view.memory_bytes(), view.memory_limit_bytes()));
         Ok(Frame::text(match limit_bytes {
-            None => format!("The data takes {bytes} bytes, and there is no limit."),
+            None => format!("The data uses {bytes} bytes, and there is no limit."),
             Some(limit_bytes) if bytes > limit_bytes / 10 * 9 => format!(
-                "The data takes {bytes} bytes, and the limit is {limit_bytes}: writes are refused soon, or already. \
-                 Remove keys, or raise the limit."
+                "The data uses {bytes} bytes, and the limit is {limit_bytes}: writes are being refused, or soon will \
+                 be. Delete keys, or raise maxmemory."
             ),
-            Some(limit_bytes) => format!("The data takes {bytes} bytes, well below the limit of {limit_bytes}."),
+            Some(limit_bytes) => format!("The data uses {bytes} bytes, well below the limit of {limit_bytes}."),
         }))
     })
 }

@@ -30,14 +30,14 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "subscribe",
         arity: -2,
-        summary: "Waits for messages of these channels. None ever come.",
+        summary: "Subscribes to channels. Nothing is ever published.",
         arguments: &[CHANNEL.multiple()],
         run: |client, request| subscribe(client, request, Kind::Channel),
         ..PUBSUB
     },
     Command {
         name: "unsubscribe",
-        summary: "Ends the subscription of these channels, or of all.",
+        summary: "Unsubscribes from the given channels, or from all.",
         arguments: &[CHANNEL.optional_multiple()],
         run: |client, request| unsubscribe(client, request, Kind::Channel),
         ..PUBSUB
@@ -45,14 +45,14 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "psubscribe",
         arity: -2,
-        summary: "Waits for messages of all channels that match. None ever come.",
+        summary: "Subscribes to channel patterns. Nothing is ever published.",
         arguments: &[PATTERN.multiple()],
         run: |client, request| subscribe(client, request, Kind::Pattern),
         ..PUBSUB
     },
     Command {
         name: "punsubscribe",
-        summary: "Ends the subscription of these patterns, or of all.",
+        summary: "Unsubscribes from the given patterns, or from all.",
         arguments: &[PATTERN.optional_multiple()],
         run: |client, request| unsubscribe(client, request, Kind::Pattern),
         ..PUBSUB
@@ -129,7 +129,7 @@ fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Actio
     let (names, subscriptions) = (&request[1..], &mut client.subscriptions);
     let bytes: usize = names.iter().map(Bytes::len).sum();
     if subscriptions.names.len() + names.len() > COUNT_MAX || subscriptions.bytes + bytes > BYTES_MAX {
-        return Err(CommandError::other("ERR too many subscriptions of one connection"));
+        return Err(CommandError::other("ERR too many subscriptions on this connection"));
     }
     let what = if kind == Kind::Channel { "subscribe" } else { "psubscribe" };
     let add = |name| {

@@ -33,7 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "wait",
         arity: 3,
         since: "3.0.0",
-        summary: "Waits until so many followers have all earlier writes on disk, and returns how many have.",
+        summary: "Waits until the given number of followers have all earlier writes on disk, and returns how many do.",
         arguments: &[Argument::integer("numreplicas"), Argument::integer("timeout")],
         run: |client, request| {
             let wanted = Copies { is_here: false, followers_count: at_least_zero(integer(&request[1])?) };
@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "waitaof",
         arity: 4,
         since: "7.2.0",
-        summary: "The same for this node and the followers; returns both counts.",
+        summary: "Like WAIT, but for both this node and the followers; returns both counts.",
         arguments: &[Argument::integer("numlocal"), Argument::integer("numreplicas"), Argument::integer("timeout")],
         run: wait_aof,
         ..BLOCKING
@@ -56,7 +56,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: &["noscript", "loading", "stale", "fast"],
         group: "server",
         since: "2.8.12",
-        summary: "Returns whether this node is the leader, with the followers, or follows one.",
+        summary: "Returns this node's role, with its followers or its leader.",
         run: role,
         ..Command::DEFAULT
     },

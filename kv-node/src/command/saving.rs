@@ -28,8 +28,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "save",
         flags: &["admin", "noscript", "no_async_loading", "no_multi"],
-        summary: "Writes a checkpoint of this node, and returns when it is on disk.",
-        differs: "Other clients are served meanwhile.",
+        summary: "Writes a checkpoint on this node, and returns when it is on disk.",
+        differs: "Does not block other clients.",
         run: |client, _| {
             let node = Arc::clone(&client.node);
             Action::later(async move { save(node).await.map(|()| Frame::OK) })
@@ -39,7 +39,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "bgsave",
         arity: -1,
-        summary: "Begins to write a checkpoint of this node.",
+        summary: "Starts a checkpoint on this node in the background.",
         arguments: &[Argument::word("schedule", "SCHEDULE").optional()],
         run: save_in_background,
         ..SAVING
@@ -50,7 +50,7 @@ pub(super) const COMMANDS: &[Command] = &[
         categories: Some(&["admin", "dangerous"]),
         tips: &["nondeterministic_output"],
         complexity: "O(1)",
-        summary: "Returns when the last checkpoint was written, in seconds since 1970.",
+        summary: "Returns the Unix time of the last checkpoint, in seconds.",
         run: |client, _| Ok(Action::Reply(Frame::count(last_save_s(&client.node)))),
         ..SAVING
     },
@@ -58,7 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "module",
         arity: -2,
         flags: &[],
-        summary: "Commands about modules, which this server does not have.",
+        summary: "Exists for compatibility: modules are not supported.",
         subcommands: &[
             Command {
                 name: "module|list",
@@ -71,7 +71,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 name: "module|help",
                 flags: ANY_TIME,
                 since: "5.0.0",
-                summary: "Returns this text.",
+                summary: "Returns this help text.",
                 run: help,
                 ..MODULE
             },

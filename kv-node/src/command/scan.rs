@@ -99,7 +99,7 @@ pub(super) fn scan(client: &mut Client, request: &[Bytes]) -> Result<Action, Com
     let from = match parse_integer(&request[1]).map(u64::try_from) {
         Some(Ok(0)) => Bytes::new(),
         Some(Ok(cursor)) => cursors.next_key(cursor).ok_or(CommandError::other(
-            "ERR unknown cursor: continue a scan at the node where it began, or start again with cursor 0",
+            "ERR unknown cursor: continue the scan on the node where it started, or restart it with cursor 0",
         ))?,
         _ => return Err(CommandError::other("ERR invalid cursor")),
     };

@@ -22,7 +22,7 @@ const EVAL: Command = Command {
     arity: -3,
     flags: &["noscript", "stale", "skip_monitor", "no_mandatory_keys"],
     keys: Keys::counted(keys::READ_AND_CHANGE, 2),
-    complexity: "That of the script",
+    complexity: "Depends on the script",
     arguments: &[
         Argument::string("script"),
         Argument::integer("numkeys"),
@@ -39,17 +39,17 @@ const EVAL_RO: Command = Command {
 };
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command { name: "eval", summary: "Runs a script in Lua.", run: eval, ..EVAL },
+    Command { name: "eval", summary: "Runs a Lua script.", run: eval, ..EVAL },
     Command {
         name: "evalsha",
-        summary: "Runs a script that this node knows, named by its SHA-1.",
+        summary: "Runs a script from this node's script cache, by its SHA-1.",
         run: |client, request| eval_known(client, request, "EVAL"),
         ..EVAL
     },
-    Command { name: "eval_ro", summary: "Runs a script in Lua that does not write.", run: eval, ..EVAL_RO },
+    Command { name: "eval_ro", summary: "Runs a read-only Lua script.", run: eval, ..EVAL_RO },
     Command {
         name: "evalsha_ro",
-        summary: "Runs a script that this node knows and that does not write, named by its SHA-1.",
+        summary: "Runs a read-only script from this node's script cache, by its SHA-1.",
         run: |client, request| eval_known(client, request, "EVAL_RO"),
         ..EVAL_RO
     },
@@ -57,14 +57,14 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "script",
         arity: -2,
         flags: &[],
-        summary: "Commands about scripts.",
+        summary: "Manages Lua scripts.",
         subcommands: &[
             Command {
                 name: "script|load",
                 arity: 3,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
                 complexity: "O(length of the script)",
-                summary: "Remembers a script on this node, and returns its SHA-1.",
+                summary: "Caches a script on this node, and returns its SHA-1.",
                 arguments: &[Argument::string("script")],
                 run: load,
                 ..SCRIPTING
@@ -74,7 +74,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: -3,
                 flags: &["noscript"],
                 tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
-                summary: "Returns which scripts this node knows.",
+                summary: "Checks which of the given scripts are cached on this node.",
                 arguments: &[Argument::string("sha1").multiple()],
                 run: exists,
                 ..SCRIPTING
@@ -84,7 +84,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: -2,
                 flags: &["noscript"],
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-                summary: "Makes this node forget all scripts.",
+                summary: "Clears this node's script cache.",
                 arguments: &[Argument::one_of(
                     "flush-type",
                     &[Argument::word("async", "ASYNC"), Argument::word("sync", "SYNC")],
@@ -98,7 +98,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: 2,
                 tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                 flags: &["noscript", "allow_busy"],
-                summary: "Stops the script that runs, and discards what it has written.",
+                summary: "Aborts the running script, and discards its writes.",
                 run: |client, _| {
                     let node = Arc::clone(&client.node);
                     Action::later(async move { Ok(node.kill_script().await) })
@@ -123,7 +123,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: 2,
                 flags: &["loading", "stale"],
                 since: "5.0.0",
-                summary: "Returns this text.",
+                summary: "Returns this help text.",
                 run: help,
                 ..SCRIPTING
             },
@@ -220,7 +220,7 @@ fn flush(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
 fn debug(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     match request[2].to_ascii_lowercase().as_slice() {
         b"no" => Ok(Action::Reply(Frame::OK)),
-        b"yes" | b"sync" => Err(CommandError::other("ERR this server has no debugger for scripts")),
+        b"yes" | b"sync" => Err(CommandError::other("ERR script debugging is not supported")),
         _ => Err(CommandError::other("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
     }
 }

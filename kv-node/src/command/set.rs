@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Argument::word("get", "GET").optional(),
             Argument::one_of("expiration", &time_or(Argument::word("keepttl", "KEEPTTL"))).optional(),
         ],
-        differs: "Also has `IFEQ value` of Valkey 8.1: sets the key only if it has this value.",
+        differs: "Also supports `IFEQ value` from Valkey 8.1, which sets the key only if it has this value.",
         run: set,
         ..WRITE_ONE
     },
@@ -46,7 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "setnx",
         arity: 3,
         keys: Keys::one(keys::CREATE),
-        summary: "Sets the value of a key, unless it exists.",
+        summary: "Sets a key, unless it already exists.",
         arguments: &[KEY, VALUE],
         run: |_, request| put(&request[1], &request[2], Condition::IfAbsent, Deadline::None, false, one_if_done),
         ..WRITE_ONE
@@ -57,7 +57,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: Keys::one(keys::REPLACE),
         since: "2.0.0",
-        summary: "Sets the value of a key that expires after so many seconds.",
+        summary: "Sets a key with a TTL in seconds.",
         arguments: &[KEY, Argument::integer("seconds"), VALUE],
         run: |_, request| set_for("setex", Unit::EX, request),
         ..WRITE_ONE
@@ -68,7 +68,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: Keys::one(keys::REPLACE),
         since: "2.6.0",
-        summary: "Sets the value of a key that expires after so many milliseconds.",
+        summary: "Sets a key with a TTL in milliseconds.",
         arguments: &[KEY, Argument::integer("milliseconds"), VALUE],
         run: |_, request| set_for("psetex", Unit::PX, request),
         ..WRITE_ONE
@@ -76,7 +76,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "getset",
         arity: 3,
-        summary: "Sets the value of a key, and returns the value before.",
+        summary: "Sets a key, and returns its previous value.",
         arguments: &[KEY, VALUE],
         run: |_, request| put(&request[1], &request[2], Condition::Always, Deadline::None, true, reply_to_write),
         ..WRITE_ONE
@@ -87,7 +87,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: REMOVE_FAST,
         keys: Keys::one(keys::TAKE),
         since: "6.2.0",
-        summary: "Returns the value of a key, and removes the key.",
+        summary: "Returns the value of a key, and deletes the key.",
         arguments: &[KEY],
         run: getdel,
         ..WRITE_ONE
@@ -97,7 +97,7 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: -2,
         flags: REMOVE_FAST,
         since: "6.2.0",
-        summary: "Returns the value of a key, and sets or removes its time to expire.",
+        summary: "Returns the value of a key, and optionally sets or removes its TTL.",
         arguments: &[KEY, Argument::one_of("expiration", &time_or(Argument::word("persist", "PERSIST"))).optional()],
         run: getex,
         ..WRITE_ONE
@@ -109,7 +109,7 @@ pub(super) const COMMANDS: &[Command] = &[
         keys: Keys::counted_pairs(keys::REPLACE, 1),
         since: "8.4.0",
         complexity: "O(k log n) for k keys",
-        summary: "Sets the values of keys and when they expire, all or none.",
+        summary: "Sets several keys and their expiry atomically.",
         arguments: &[
             Argument::integer("numkeys"),
             Argument::block("data", &[KEY, VALUE]).multiple(),

@@ -25,14 +25,14 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "slowlog",
         arity: -2,
         flags: &[],
-        summary: "Commands about requests that took long.",
+        summary: "Inspects this node's log of slow requests.",
         subcommands: &[
             Command {
                 name: "slowlog|get",
                 tips: &["request_policy:all_nodes", "nondeterministic_output"],
                 arity: -2,
                 complexity: "O(entries)",
-                summary: "Returns the newest entries.",
+                summary: "Returns the latest slow log entries.",
                 arguments: &[Argument::integer("count").optional()],
                 run: get,
                 ..SLOWLOG
@@ -40,14 +40,14 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "slowlog|len",
                 tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
-                summary: "Returns the number of entries.",
+                summary: "Counts the slow log entries.",
                 run: |client, _| Ok(Action::Reply(Frame::count(client.node.slow.entries_count()))),
                 ..SLOWLOG
             },
             Command {
                 name: "slowlog|reset",
                 tips: ALL,
-                summary: "Removes all entries.",
+                summary: "Clears the slow log.",
                 run: |client, _| {
                     client.node.slow.clear_log();
                     Ok(Action::Reply(Frame::OK))
@@ -58,7 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 name: "slowlog|help",
                 flags: ANY_TIME,
                 since: "6.2.0",
-                summary: "Returns this text.",
+                summary: "Returns this help text.",
                 run: help,
                 ..SLOWLOG
             },
@@ -70,11 +70,11 @@ pub(super) const COMMANDS: &[Command] = &[
         tips: &[],
         arity: -2,
         flags: &[],
-        summary: "Commands about how long the slowest requests took.",
+        summary: "Inspects request latency on this node.",
         subcommands: &[
             Command {
                 name: "latency|latest",
-                summary: "Returns the newest and the worst sample of each event.",
+                summary: "Returns the latest and the worst sample of each event.",
                 run: latest,
                 ..LATENCY
             },
@@ -91,7 +91,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: -2,
                 since: "7.0.0",
                 complexity: "O(commands)",
-                summary: "Returns how many requests of these commands, or of all, took up to so many microseconds.",
+                summary: "Returns a cumulative latency histogram, in microseconds, for the given commands or for all.",
                 arguments: &[Argument::string("command").optional_multiple()],
                 run: histogram,
                 ..LATENCY
@@ -100,14 +100,14 @@ pub(super) const COMMANDS: &[Command] = &[
                 name: "latency|reset",
                 tips: ALL,
                 arity: -2,
-                summary: "Removes the samples of these events, or of all, and returns how many had some.",
+                summary: "Clears the samples of the given events, or of all, and returns how many events were reset.",
                 arguments: &[EVENT.optional_multiple()],
                 run: reset,
                 ..LATENCY
             },
             Command {
                 name: "latency|doctor",
-                summary: "Says in words what was slow, and what to look at.",
+                summary: "Explains which requests were slow, and what to check.",
                 run: |client, _| Ok(Action::Reply(Frame::verbatim(advice(&client.node)))),
                 ..LATENCY
             },
@@ -115,7 +115,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 name: "latency|help",
                 flags: ANY_TIME,
                 tips: &[],
-                summary: "Returns this text.",
+                summary: "Returns this help text.",
                 run: help,
                 ..LATENCY
             },
@@ -199,7 +199,8 @@ fn reset(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
 fn advice(node: &Node) -> String {
     let from_ms = node.slow.sampled_from_ms.load(Relaxed);
     if from_ms == 0 {
-        return "Nothing is measured: set latency-monitor-threshold to a number of milliseconds.\n".to_owned();
+        return "Latency monitoring is disabled: set latency-monitor-threshold to a number of milliseconds.\n"
+            .to_owned();
     }
     let events = node.slow.events();
     if events.is_empty() {
@@ -208,16 +209,15 @@ fn advice(node: &Node) -> String {
     let line = |(kind, event): (Kind, Event)| {
         let look_at = match kind {
             Kind::Read => {
-                "Reads wait for the leader, which asks a majority of the nodes, or look at many keys (SLOWLOG GET)."
+                "Reads wait for the leader to confirm them with a quorum, or may scan many keys (see SLOWLOG GET)."
             }
             Kind::Write => {
-                "Writes wait until a majority of the nodes has them on disk: compare the disks, and the network \
-                 between the nodes."
+                "Writes wait until a quorum has them on disk: check the disks, and the network between the nodes."
             }
-            Kind::Update => "Scripts and some transactions run one after the other on the leader (SLOWLOG GET).",
+            Kind::Update => "Scripts and some transactions run one at a time on the leader (see SLOWLOG GET).",
         };
         let (name, seconds, worst_ms) = (kind.name(), event.samples.len(), event.worst_ms);
-        format!("{name}: {from_ms} ms or more in {seconds} different seconds, {worst_ms} ms at worst. {look_at}\n")
+        format!("{name}: {from_ms} ms or more in {seconds} one-second samples, {worst_ms} ms at worst. {look_at}\n")
     };
     events.into_iter().map(line).collect()
 }

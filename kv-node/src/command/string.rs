@@ -22,7 +22,7 @@ const PAIRS: &[Argument] = &[Argument::block("data", &[KEY, VALUE]).multiple()];
 const GET_RANGE: Command = Command {
     arity: 4,
     flags: READ,
-    complexity: "O(log n + length of the part)",
+    complexity: "O(log n + length of the range)",
     arguments: RANGE,
     run: get_range,
     ..READ_ONE
@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[
         keys: Keys::all(keys::READ),
         tips: &["request_policy:multi_shard"],
         complexity: "O(k log n) for k keys",
-        summary: "Returns the values of keys, all at one moment.",
+        summary: "Returns the values of several keys from one consistent state.",
         arguments: &[KEY.multiple()],
         run: mget,
         ..READ_ONE
@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         since: "1.0.1",
         complexity: "O(k log n) for k keys",
-        summary: "Sets the values of keys, all or none.",
+        summary: "Sets several keys atomically.",
         arguments: PAIRS,
         run: |_, request| put_many("mset", request, PutManyCondition::Always, reply_to_write),
         ..WRITE_ONE
@@ -62,7 +62,7 @@ pub(super) const COMMANDS: &[Command] = &[
         tips: &["request_policy:multi_shard", "response_policy:agg_min"],
         since: "1.0.1",
         complexity: "O(k log n) for k keys",
-        summary: "Sets the values of keys, unless one of them exists.",
+        summary: "Sets several keys atomically, unless any of them exists.",
         arguments: PAIRS,
         run: |_, request| put_many("msetnx", request, PutManyCondition::IfNonePresent, one_if_done),
         ..WRITE_ONE
@@ -73,7 +73,7 @@ pub(super) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::INSERT),
         since: "2.0.0",
         complexity: "O(log n + length of the new value)",
-        summary: "Adds to the end of a value, and returns its new length.",
+        summary: "Appends to a value, and returns its new length.",
         arguments: &[KEY, VALUE],
         run: |_, request| Action::write(&Op::Append { key: &request[1], value: &request[2] }, reply_to_write),
         ..WRITE_ONE
@@ -91,10 +91,10 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "getrange",
         since: "2.4.0",
-        summary: "Returns a part of a value. Negative positions count from its end.",
+        summary: "Returns a byte range of a value. Negative offsets count from the end.",
         ..GET_RANGE
     },
-    Command { name: "substr", summary: "The older name of GETRANGE.", ..GET_RANGE },
+    Command { name: "substr", summary: "Older alias of GETRANGE.", ..GET_RANGE },
     Command {
         name: "setrange",
         arity: 4,
@@ -102,7 +102,7 @@ pub(super) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::CHANGE),
         since: "2.2.0",
         complexity: "O(log n + length of the new value)",
-        summary: "Overwrites a part of a value, and returns the length of the value.",
+        summary: "Overwrites a value from an offset on, and returns its new length.",
         arguments: &[KEY, Argument::integer("offset"), VALUE],
         run: set_range,
         ..WRITE_ONE
@@ -190,7 +190,7 @@ pub(crate) fn reply_to_write(outcome: Outcome) -> Frame {
         Outcome::TooLarge => Frame::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
         Outcome::Invalid => Frame::error("ERR the replicas do not support this operation; nothing was written"),
         other => Frame::error(format!(
-            "ERR the operation was executed, but this release has no reply for its outcome: {other:?}"
+            "ERR the operation was executed, but this release cannot report its outcome: {other:?}"
         )),
     }
 }

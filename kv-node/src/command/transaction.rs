@@ -35,30 +35,30 @@ const TRANSACTION: Command = Command {
 };
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command { name: "multi", since: "1.2.0", summary: "Starts a transaction.", run: multi, ..TRANSACTION },
+    Command {
+        name: "multi",
+        since: "1.2.0",
+        summary: "Opens a transaction: commands are queued until EXEC.",
+        run: multi,
+        ..TRANSACTION
+    },
     Command {
         name: "exec",
         flags: &["noscript", "loading", "stale", "skip_slowlog"],
         since: "1.2.0",
-        complexity: "That of the commands",
-        summary: "Executes the commands of the transaction, with no other command in between.",
+        complexity: "Depends on the queued commands",
+        summary: "Runs the queued commands atomically.",
         run: exec,
         ..TRANSACTION
     },
-    Command {
-        name: "discard",
-        since: "2.0.0",
-        summary: "Ends the transaction without it.",
-        run: discard,
-        ..TRANSACTION
-    },
+    Command { name: "discard", since: "2.0.0", summary: "Discards the queued commands.", run: discard, ..TRANSACTION },
     Command {
         name: "watch",
         arity: -2,
         keys: Keys::all(keys::LOOK),
         since: "2.2.0",
         complexity: "O(k log n) for k keys",
-        summary: "Lets the next transaction run only if these keys do not change before it.",
+        summary: "Makes the next EXEC abort if any of these keys changes first.",
         arguments: &[Argument::key("key").multiple()],
         run: watch,
         ..TRANSACTION
@@ -66,7 +66,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "unwatch",
         since: "2.2.0",
-        summary: "Forgets the watched keys.",
+        summary: "Stops watching all keys.",
         run: |client, _| {
             client.watched.clear();
             Ok(Action::Reply(Frame::OK))
@@ -101,7 +101,7 @@ impl Transaction {
         if self.bytes > BYTES_MAX {
             self.is_refused = true;
             self.requests.clear();
-            return Err(CommandError::other(format!("ERR a transaction has at most {BYTES_MAX} bytes")));
+            return Err(CommandError::other(format!("ERR the transaction exceeds the limit of {BYTES_MAX} bytes")));
         }
         self.requests.push(request.to_vec());
         Ok(Action::Reply(Frame::Simple("QUEUED".into())))

@@ -14,7 +14,7 @@ use crate::resp::{Frame, Protocol};
 pub(super) const COMMANDS: &[Command] = &[Command {
     name: "kv.watch",
     arity: -2,
-    summary: "Sends a message for each change of a key that begins with the prefix. Needs HELLO 3.",
+    summary: "Sends a push message for each change to a key with the given prefix. Requires RESP3.",
     arguments: &[Argument::string("prefix"), Argument::integer("index").after("FROM").optional()],
     run: begin,
     ..OWN
@@ -27,13 +27,13 @@ fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
         _ => return Err(CommandError::Syntax),
     };
     if client.protocol != Protocol::Resp3 {
-        return Err(CommandError::other("ERR KV.WATCH sends messages of protocol version 3: send HELLO 3 first"));
+        return Err(CommandError::other("ERR KV.WATCH requires RESP3: send HELLO 3 first"));
     }
     if client.node.backend.obstacle() == Some(Obstacle::Diverged) {
         return Ok(Action::Reply(errors::read_error(&client.node, ReadError::Diverged)));
     }
     let Some(mut watch) = client.node.backend.watch_prefix(&request[1]) else {
-        return Err(CommandError::other("ERR this node reports no changes"));
+        return Err(CommandError::other("ERR this node does not support KV.WATCH"));
     };
     if let Some(seen) = seen {
         watch = watch.after(seen);

@@ -79,8 +79,8 @@ impl Runner {
             unit.attempt.hold(reply.size_bytes());
             match unit.attempt.excess() {
                 None => replies.push(reply),
-                Some(Excess::Written) => return Err(Frame::error("ERR it has written more than one change may have")),
-                Some(Excess::Held) => return Err(Frame::error("ERR its keys and replies take too much memory")),
+                Some(Excess::Written) => return Err(Frame::error("ERR its writes exceed the size limit")),
+                Some(Excess::Held) => return Err(Frame::error("ERR its keys and replies use too much memory")),
             }
         }
         unit.end().map(|()| replies)
@@ -125,15 +125,13 @@ impl Host for ScriptHost<'_, '_> {
             }
             Err(Limit(error)) => self.unit.meet_limit(error).map_err(|error| {
                 self.limit = Some(error);
-                "ERR Script killed: it has met a limit"
+                "ERR Script killed: it hit a limit"
             })?,
         };
         match self.unit.attempt.excess() {
             None => Ok(reply),
-            Some(Excess::Written) => {
-                Err("ERR Script killed: it has written more than one change may have; nothing was written")
-            }
-            Some(Excess::Held) => Err("ERR Script killed: it has used too many keys; nothing was written"),
+            Some(Excess::Written) => Err("ERR Script killed: its writes exceed the size limit; nothing was written"),
+            Some(Excess::Held) => Err("ERR Script killed: it accessed too many keys; nothing was written"),
         }
     }
 

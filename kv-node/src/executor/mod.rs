@@ -111,16 +111,13 @@ impl Node {
         match answer {
             Ok(answer) => match wire::decode_replies(answer).filter(|replies| replies.len() == jobs.len()) {
                 Some(replies) => replies,
-                None => refuse(&jobs, "ERR the leader does not know this request; nothing was written"),
+                None => refuse(&jobs, "ERR the leader does not support this request; nothing was written"),
             },
             // Also the right thing if this node is the leader, or there is none at the moment.
             Err(CallRefused::NotSent) => self.executor().run(jobs).await,
             Err(CallRefused::Unknown) => {
                 self.counters.jobs_unanswered.fetch_add(jobs.len() as u64, Relaxed);
-                refuse(
-                    &jobs,
-                    "UNKNOWN the leader did not answer in time: the command may or may not have been executed",
-                )
+                refuse(&jobs, "UNKNOWN the leader did not reply in time: the command may or may not have been executed")
             }
         }
     }
@@ -132,7 +129,7 @@ impl Node {
                 Ok(answer) => answer == *wire::KILLED,
                 Err(CallRefused::NotSent) => false,
                 Err(CallRefused::Unknown) => {
-                    return Frame::error("UNKNOWN the leader did not answer in time: the script may still run");
+                    return Frame::error("UNKNOWN the leader did not reply in time: the script may still be running");
                 }
             };
         if is_killed { Frame::OK } else { Frame::error("NOTBUSY No scripts in execution right now.") }

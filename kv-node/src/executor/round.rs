@@ -105,7 +105,7 @@ impl Rounds {
                     Ok(true) => waiting.reply(replies),
                     Err(refusal) => waiting.refuse(refusal),
                     Ok(false) if waiting.failed_rounds == ROUNDS_MAX => waiting.refuse(&Frame::error(
-                        "TRYAGAIN other clients change the same keys all the time; nothing was written",
+                        "TRYAGAIN contention: other clients keep changing the same keys; nothing was written",
                     )),
                     Ok(false) => {
                         waiting.failed_rounds += 1;
@@ -167,7 +167,7 @@ impl Rounds {
             Ok(op) => Confirmation::Op(op),
             Err(OpError::TooLong { bytes }) if group.tasks.len() == 1 => {
                 Confirmation::None(Some(Frame::error(format!(
-                    "ERR the changes have {bytes} bytes, and at most {COMMAND_BYTES_MAX} can be replicated at once"
+                    "ERR the writes total {bytes} bytes, but at most {COMMAND_BYTES_MAX} can be replicated at once"
                 ))))
             }
             Err(error) if group.tasks.len() == 1 => Confirmation::None(Some(Frame::error(format!("ERR {error}")))),

@@ -36,8 +36,10 @@ impl View {
             events.push("started".to_owned());
         }
         match (before.leads_in, self.leads_in) {
-            (was, Some(term)) if was != Some(term) => events.push(format!("leads in term {term}: {}", self.cause)),
-            (Some(_), None) => events.push(format!("no longer leads: {}", self.cause)),
+            (was, Some(term)) if was != Some(term) => {
+                events.push(format!("became leader in term {term}: {}", self.cause))
+            }
+            (Some(_), None) => events.push(format!("stepped down as leader: {}", self.cause)),
             _ => {}
         }
         events.extend(self.connected.difference(&before.connected).map(|id| format!("connected to node {id}")));
@@ -68,9 +70,9 @@ mod tests {
         for (before, after, expected) in [
             (View::default(), view(None, &[2], &["no leader"]), &["started", "connected to node 2", "no leader"][..]),
             (calm.clone(), calm.clone(), &[]),
-            (calm.clone(), view(Some(3), &[2], &[]), &["leads in term 3: a reason"]),
-            (view(Some(3), &[2], &[]), view(Some(5), &[2], &[]), &["leads in term 5: a reason"]),
-            (view(Some(3), &[2], &[]), calm.clone(), &["no longer leads: a reason"]),
+            (calm.clone(), view(Some(3), &[2], &[]), &["became leader in term 3: a reason"]),
+            (view(Some(3), &[2], &[]), view(Some(5), &[2], &[]), &["became leader in term 5: a reason"]),
+            (view(Some(3), &[2], &[]), calm.clone(), &["stepped down as leader: a reason"]),
             (calm.clone(), view(None, &[3], &[]), &["connected to node 3", "lost the connection to node 2"]),
             (view(None, &[2], &["no leader"]), calm, &["can serve clients again"]),
         ] {

@@ -144,9 +144,9 @@ fn log(lua: &Lua, values: Variadic<Value>) -> Result<()> {
     message.pop();
     let text = lossy(&message);
     match level {
-        0 | 1 => debug!(text, "a script says"),
-        2 => info!(text, "a script says"),
-        3 => warn!(text, "a script says"),
+        0 | 1 => debug!(text, "message from a script"),
+        2 => info!(text, "message from a script"),
+        3 => warn!(text, "message from a script"),
         _ => return Err(raise_reply("ERR Invalid debug level.")),
     }
     Ok(())

@@ -64,7 +64,7 @@ fn check(text: &[u8], limits: Limits) -> Result<(), String> {
     }
     /// Long scripts are compiled one at a time, so that the limit of memory holds for all clients.
     static TURN: Mutex<()> = Mutex::new(());
-    const NO_MEMORY: &str = "ERR no memory to compile the script";
+    const NO_MEMORY: &str = "ERR not enough memory to compile the script";
 
     if text.len() <= SHORT_BYTES_MAX {
         return FOR_SHORT.with(|made| {
@@ -75,7 +75,7 @@ fn check(text: &[u8], limits: Limits) -> Result<(), String> {
     let started = Instant::now();
     let is_in_time = || match started.elapsed() < limits.time_max {
         true => Ok(()),
-        false => Err(Error::runtime(format!("it took more than {} ms", limits.time_max.as_millis()))),
+        false => Err(Error::runtime(format!("timed out after {} ms", limits.time_max.as_millis()))),
     };
     block(|| {
         let _turn = TURN.lock();

@@ -219,7 +219,7 @@ async fn a_watch_sends_messages_between_replies() {
     let from = next().await;
 
     let mut watcher = Talk::to(node.clone());
-    let refused = "-ERR KV.WATCH sends messages of protocol version 3: send HELLO 3 first\r\n";
+    let refused = "-ERR KV.WATCH requires RESP3: send HELLO 3 first\r\n";
     watcher.send(b"KV.WATCH a:\r\n").await;
     watcher.expect(refused).await;
     // The reply to HELLO has fields of this release.

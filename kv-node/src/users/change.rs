@@ -12,8 +12,8 @@ use crate::resp::Frame;
 /// What a change returns: the reply.
 pub(crate) type Changed = Result<Frame, CommandError>;
 
-const NO_ADMIN: &str = "ERR nobody could change the users any more: first give another user who can log in the right \
-     to run ACL SETUSER; nothing was changed";
+const NO_ADMIN: &str = "ERR this would leave no user who can manage users: first give another user who can log in \
+     permission to run ACL SETUSER; nothing was changed";
 
 /// Changes the users as `change` says, on behalf of this login, which has sent this request. It may
 /// be called several times, if others change them meanwhile.
@@ -67,7 +67,9 @@ async fn attempt(
             Ok(Some(reply))
         }
         Outcome::OtherRules => Ok(None),
-        Outcome::TooLarge => Err(Frame::error("ERR all users together take too much room; nothing was changed")),
+        Outcome::TooLarge => {
+            Err(Frame::error("ERR the users would exceed their total size limit; nothing was changed"))
+        }
         refused => Err(reply_to_write(refused)),
     }
 }

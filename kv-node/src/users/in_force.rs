@@ -47,7 +47,9 @@ impl InForce {
 fn users_of(version: Index, setting: Option<&Bytes>) -> Users {
     let Some(text) = setting else { return Users { version, ..Users::default() } };
     Users::decode(version, text).unwrap_or_else(|| {
-        error!("the users are of a newer release, so nobody may use this node: start the newer release");
+        error!(
+            "the ACL users were written by a newer release, so this node refuses all clients: start the newer release"
+        );
         Users { version, all: Default::default() }
     })
 }

@@ -10,7 +10,7 @@ use crate::command::table::{Command, commands, find_any};
 /// The families as they are called in the table of commands and on the page.
 const FAMILIES: &[(&str, &str)] = &[
     ("string", "strings"),
-    ("bitmap", "bits"),
+    ("bitmap", "bitmaps"),
     ("generic", "keys, expiry"),
     ("transactions", "transactions"),
     ("scripting", "scripts"),
@@ -24,11 +24,11 @@ const FAMILIES: &[(&str, &str)] = &[
 const MISSING: &[(&[&str], &str)] = &[
     (
         &["client|caching", "client|tracking"],
-        "the server does not note which keys a client has read: watch a prefix with `KV.WATCH`",
+        "client tracking is not supported: watch a key prefix with `KV.WATCH` instead",
     ),
-    (&["fcall", "fcall_ro", "function"], "scripts are not stored under names: send them with `EVAL`"),
+    (&["fcall", "fcall_ro", "function"], "Redis Functions are not supported: use `EVAL` instead"),
     (&["migrate"], "copy the keys with `DUMP` and `RESTORE`"),
-    (&["sort", "sort_ro"], "only lists and sets can be sorted, and the server has only strings"),
+    (&["sort", "sort_ro"], "only lists and sets can be sorted, and the server supports only strings"),
 ];
 
 /// The name as a client sends it.
@@ -68,7 +68,7 @@ fn missing() -> String {
 }
 
 fn differences() -> String {
-    let mut text = String::from("| command | here |\n|---|---|\n");
+    let mut text = String::from("| command | behaviour |\n|---|---|\n");
     for command in commands().flat_map(|command| std::iter::once(command).chain(command.subcommands)) {
         if !command.differs.is_empty() {
             writeln!(text, "| {} | {} |", shown(command.name), command.differs).unwrap();

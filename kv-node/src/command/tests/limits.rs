@@ -208,7 +208,7 @@ fn a_transaction_is_discarded_before_it_takes_all_memory() {
     let backend = full_node(Store::LEVEL_MAX);
     let commands: Vec<String> = (0..10_000).map(|number| format!("SETRANGE {number} 16000000 x")).collect();
     let reply = send(&backend, Way::MultiWithDbSize, &commands.iter().map(String::as_str).collect::<Vec<_>>());
-    assert!(reply.starts_with(&format!("{ABORTED}ERR it has written more")), "{reply}");
+    assert!(reply.starts_with(&format!("{ABORTED}ERR its writes exceed")), "{reply}");
 }
 
 /// Every run of the first script looks up one key.

@@ -69,8 +69,7 @@ async fn an_older_cluster_serves_everyone_until_it_is_told_otherwise() {
     let failed = "-ERR CONFIG SET failed (possibly related to argument ";
     let refused = format!("{failed}'protected-mode') - argument must be 'yes' or 'no'\r\n");
     local.check("CONFIG SET protected-mode 1", &refused).await;
-    let refused =
-        format!("{failed}'maxmemory') - maxmemory and protected-mode can only be set one after the other\r\n");
+    let refused = format!("{failed}'maxmemory') - maxmemory and protected-mode must be set in separate commands\r\n");
     local.check("CONFIG SET protected-mode no maxmemory 1gb", &refused).await;
 }
 
@@ -78,7 +77,7 @@ async fn an_older_cluster_serves_everyone_until_it_is_told_otherwise() {
 #[tokio::test]
 async fn nobody_slips_in_while_a_cluster_is_founded() {
     let (backend, node) = founded(None);
-    let refusal = "-CLUSTERDOWN no leader: no majority of the nodes could be reached in time\r\n";
+    let refusal = "-CLUSTERDOWN no leader: could not reach a quorum in time\r\n";
     let mut patient = Connected::from_elsewhere(&node);
     patient.check("SET a 1", refusal).await;
     patient.check("CONFIG SET maxmemory 1", refusal).await;

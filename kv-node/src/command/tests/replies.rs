@@ -133,7 +133,7 @@ fn http_closes_the_connection_and_executes_nothing() {
 #[test]
 fn a_loading_node_answers_only_commands_that_need_no_data() {
     let talk = |sent: &str| talk_to(Arc::new(Single::loading()), sent.as_bytes());
-    let loading = "-LOADING this node is still reading its data from disk; try again in a moment\r\n";
+    let loading = "-LOADING this node is still loading its data from disk; retry shortly\r\n";
     for refused in ["PING", "GET a", "SET a 1", "DBSIZE", "SCAN 0", "FLUSHALL", "KV.MARK", "KV.HASH 1"] {
         assert_eq!(talk(&format!("{refused}\r\n")), loading, "{refused}");
     }
@@ -309,7 +309,7 @@ fn own_commands() {
     check(&["KV.HASH x"], "-ERR value is not an integer or out of range\r\n");
     check(
         &["SET a 1", "KV.HASH 1"],
-        "+OK\r\n-NOMARK no state hash is kept for index 1: it is not a mark, or many newer marks have replaced it\r\n",
+        "+OK\r\n-NOMARK no state hash for index 1: it is not a mark, or newer marks have evicted it\r\n",
     );
 }
 
@@ -320,7 +320,7 @@ fn members_are_added_and_removed() {
         "+OK\r\n+OK\r\n+OK\r\n",
     );
     check(&["KV.REMOVEMEMBER 1"], "-ERR node 1 is the only voter\r\n");
-    check(&["KV.ADDMEMBER 4 host"], "-ERR expected the node's address for the other nodes, as HOST:PORT\r\n");
+    check(&["KV.ADDMEMBER 4 host"], "-ERR expected the node's peer address, as HOST:PORT\r\n");
     check(&["KV.ADDMEMBER 4 host:7104 voter"], "-ERR syntax error\r\n");
     check(&["KV.REMOVEMEMBER -1"], "-ERR value is not an integer or out of range\r\n");
 }

@@ -75,7 +75,7 @@ fn at_the_memory_limit_only_what_adds_data_is_refused() {
 fn a_full_disk_takes_only_commands_that_remove_data() {
     let told = talk_to(Arc::new(Single::short_of_disk()), b"SET a 1\r\nGET a\r\nDEL a\r\nFLUSHALL\r\nPING\r\n");
     let (refusal, others) = told.split_once("\r\n").expect("several replies");
-    assert!(refusal.starts_with("-MISCONF the disk of this node is full"), "{refusal}");
+    assert!(refusal.starts_with("-MISCONF this node's disk is full"), "{refusal}");
     assert_eq!(others, "$-1\r\n:0\r\n+OK\r\n+PONG\r\n");
 }
 
@@ -293,7 +293,7 @@ fn a_backup_is_read_in_pieces() {
     let told = talk("SET key value\r\nKV.BACKUP\r\nKV.BACKUPNEXT\r\nKV.BACKUPNEXT\r\nKV.BACKUPNEXT\r\n");
     let begins = "+OK\r\n*8\r\n$5\r\nindex\r\n:1\r\n$4\r\nterm\r\n:1\r\n$4\r\nkeys\r\n:1\r\n$5\r\nbytes\r\n:8\r\n$";
     assert!(told.starts_with(begins) && told.contains("\r\nKVBACKUP"), "{told}");
-    let none = "-ERR no backup is open: begin one with KV.BACKUP, and continue it within a minute\r\n";
+    let none = "-ERR no backup in progress: start one with KV.BACKUP, and request each chunk within a minute\r\n";
     assert!(told.ends_with(&format!("\r\n$-1\r\n{none}")), "{told}");
     check(&["KV.BACKUPNEXT"], none);
     check(&["KV.BACKUP now"], "-ERR syntax error\r\n");
@@ -301,5 +301,5 @@ fn a_backup_is_read_in_pieces() {
     // A node without data has nothing to give.
     assert!(talk("KV.BACKUP STALE\r\n").starts_with('-'));
     let refusing = Arc::new(Single::refusing(WriteError::NoLeader, ReadError::NoLeader));
-    assert!(talk_to(refusing, b"KV.BACKUP\r\n").starts_with("-LOADING this node belongs to no cluster yet"));
+    assert!(talk_to(refusing, b"KV.BACKUP\r\n").starts_with("-LOADING this node is not in a cluster yet"));
 }

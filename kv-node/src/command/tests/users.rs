@@ -296,7 +296,7 @@ fn members_are_not_changed_while_rights_are_uncertain() {
     for request in ["KV.REMOVEMEMBER 2\r\n", "KV.ADDMEMBER 4 host:7104\r\n"] {
         let cut_off = Arc::new(Single::refusing(WriteError::NoLeader, ReadError::NoLeader));
         let reply = talk_to(cut_off, request.as_bytes());
-        assert!(reply.starts_with("-TRYAGAIN no leader confirms"), "{request}: {reply}");
+        assert!(reply.starts_with("-TRYAGAIN no leader confirmed"), "{request}: {reply}");
     }
 }
 
@@ -330,13 +330,13 @@ async fn someone_can_always_change_the_users() {
     let node = new_node();
     for rules in ["default off", "default -acl", "default resetpass", "default -@admin"] {
         let reply = last(&node, &[&format!("ACL SETUSER {rules}")]).await;
-        assert!(reply.starts_with("-ERR nobody could change the users any more"), "{rules}: {reply}");
+        assert!(reply.starts_with("-ERR this would leave no user who can manage users"), "{rules}: {reply}");
     }
     set_user(&node, "admin on >pw +@all").await;
     set_user(&node, "default off").await;
     assert_eq!(last(&node, &["PING"]).await, "-NOAUTH Authentication required.");
     let reply = last(&node, &["AUTH admin pw", "ACL DELUSER admin"]).await;
-    assert!(reply.starts_with("-ERR nobody could change the users any more"), "{reply}");
+    assert!(reply.starts_with("-ERR this would leave no user who can manage users"), "{reply}");
 }
 
 /// The password of the file counts beside those of `ACL`, and only for the user `default`.
@@ -378,7 +378,7 @@ async fn refusals_are_in_the_log() {
 async fn there_are_no_users_until_every_node_knows_them() {
     let node = node(Arc::new(Single::at_level(2)), NodeOptions::default());
     let reply = last(&node, &["ACL SETUSER ada on"]).await;
-    assert!(reply.starts_with("-ERR the cluster is being upgraded"), "{reply}");
+    assert!(reply.starts_with("-ERR this command is not available until"), "{reply}");
     assert_eq!(last(&node, &["SET a 1", "ACL USERS"]).await, "default");
 }
 

@@ -188,7 +188,7 @@ fn a_source_that_is_slow_to_compile_is_refused() {
     let script = format!("return {}a", "a or ".repeat(1 << 20));
     expect_error(&script, TIME);
     let refusal = Texts::default().add(script.as_bytes(), Duration::from_millis(20));
-    assert_eq!(refusal.unwrap_err(), "ERR Error compiling script (new function): it took more than 20 ms");
+    assert_eq!(refusal.unwrap_err(), "ERR Error compiling script (new function): timed out after 20 ms");
 
     let long = format!("local sum = 0 {}", "sum = sum + 1\n".repeat(2000));
     Echo::new(PATIENT).check(&format!("{long} return sum"), Frame::Integer(2000));
