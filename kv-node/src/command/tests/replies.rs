@@ -170,7 +170,7 @@ fn a_key_above_the_limit_counts_as_missing() {
         request(&["SET", key, "1", "XX"]),
     ];
     assert_eq!(talk(&sent.concat()), "+OK\r\n:1\r\n:0\r\n:1\r\n*2\r\n$-1\r\n$1\r\n2\r\n$-1\r\n:0\r\n$-1\r\n");
-    let refused = format!("-ERR key of {} bytes is above the limit of {KEY_BYTES_MAX}\r\n", key.len());
+    let refused = format!("-ERR key of {} bytes exceeds the limit of {KEY_BYTES_MAX}\r\n", key.len());
     for written in [&["SET", key, "1"][..], &["SET", key, "1", "NX"], &["INCR", key], &["MSET", "a", "1", key, "1"]] {
         assert_eq!(talk(&(request(written) + "DBSIZE\r\n")), format!("{refused}:0\r\n"), "{}", written[0]);
     }
@@ -183,7 +183,7 @@ fn values_are_accepted_up_to_the_reported_limit() {
     let mut value = "v".repeat(16_777_216);
     assert_eq!(talk(&request(&["SET", "a", &value])), "+OK\r\n");
     value.push('v');
-    let refused = "-ERR value of 16777217 bytes is above the limit of 16777216\r\n";
+    let refused = "-ERR value of 16777217 bytes exceeds the limit of 16777216\r\n";
     assert_eq!(talk(&(request(&["SET", "a", &value]) + "DBSIZE\r\n")), format!("{refused}:0\r\n"));
 }
 
