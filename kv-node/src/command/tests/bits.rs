@@ -80,7 +80,7 @@ fn common_subsequences() {
     );
     check(&["LCS a b LEN IDX"], "-ERR If you want both the length and indexes, please just use IDX.\r\n");
     let long = "x".repeat(20_000);
-    assert!(talk(&format!("SET a {long}\r\nLCS a a\r\n")).ends_with("is above 268435456\r\n"));
+    assert!(talk(&format!("SET a {long}\r\nLCS a a\r\n")).ends_with("exceeds 268435456\r\n"));
 }
 
 #[test]
