@@ -18,10 +18,10 @@ pub enum Corruption {
     #[error("keys or values in memory do not match their hash")]
     Pairs,
     /// A stored key cannot be found.
-    #[error("the index of keys in memory does not match the keys")]
+    #[error("the in-memory key index does not match the keys")]
     Index,
     /// A key would expire at another time than its deadline.
-    #[error("the index of deadlines in memory does not match the keys")]
+    #[error("the in-memory expiry index does not match the keys")]
     Deadlines,
     /// The settings do not match their hash.
     #[error("the settings in memory do not match their hash")]

@@ -109,7 +109,7 @@ pub enum DiffError<A, B> {
     B(B),
     /// The answers of one side contradict each other: its store changed meanwhile, its digests are
     /// wrong, or it lies.
-    #[error("the answers of the {} side contradict each other", if *.first { "first" } else { "second" })]
+    #[error("the {} side returned inconsistent replies", if *.first { "first" } else { "second" })]
     Inconsistent {
         /// Whether it is the first side.
         first: bool,

@@ -58,7 +58,7 @@ impl fmt::Display for Version {
 /// assert_eq!("41".parse::<Version>(), Err(VersionError));
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("this is not a version: expected two whole numbers with a point between them, for example 41.0")]
+#[error("invalid version: expected two integers separated by a dot, for example 41.0")]
 pub struct VersionError;
 
 impl FromStr for Version {

@@ -105,7 +105,7 @@ impl Store {
     ///
     /// [`Op::level`]: crate::Op::level
     pub fn set_level(&mut self, level: u16) {
-        assert!((1..=Store::LEVEL_MAX).contains(&level), "this release does not know feature level {level}");
+        assert!((1..=Store::LEVEL_MAX).contains(&level), "this release does not support feature level {level}");
         self.level = level;
     }
 

@@ -98,7 +98,7 @@ pub enum Error {
     },
     /// The caller: entries that may have been acknowledged are unreadable. The log accepts no
     /// entries until they are repaired or truncated.
-    #[error("the log is damaged: {damage}; repair or truncate it before appending")]
+    #[error("the log is corrupt: {damage}; repair or truncate it before appending")]
     Damaged {
         /// The first damaged range.
         damage: Damage,
@@ -156,7 +156,7 @@ pub enum Error {
         found: Index,
     },
     /// The caller: a payload, an append or a state blob exceeds its limit.
-    #[error("{what} of {bytes} bytes is above the limit of {bytes_max}")]
+    #[error("{what} of {bytes} bytes exceeds the limit of {bytes_max}")]
     TooLarge {
         /// What is too large.
         what: &'static str,
@@ -168,10 +168,10 @@ pub enum Error {
     /// The disk: an earlier write or sync failed. Its data may or may not be on disk, and retrying
     /// could falsely succeed, because the kernel drops dirty pages after a failed sync. Close the
     /// log and open it again.
-    #[error("the log is poisoned, because an earlier write or sync failed: close it and open it again")]
+    #[error("the log is poisoned because an earlier write or fsync failed: close and reopen it")]
     Poisoned,
     /// The caller: too many bytes wait for the disk. Wait for an earlier ticket, then retry.
-    #[error("too many requests: {queued_bytes} bytes already wait for the disk; try again later")]
+    #[error("too many requests: {queued_bytes} bytes are already waiting for the disk; try again later")]
     Busy {
         /// Bytes in the queue.
         queued_bytes: usize,
@@ -236,7 +236,7 @@ impl fmt::Display for Damage {
         match self.last {
             Some(last) if last == self.first => write!(f, "entry {} is lost", self.first),
             Some(last) => write!(f, "entries {} to {last} are lost", self.first),
-            None => write!(f, "entries from {} on are lost, up to an unknown end", self.first),
+            None => write!(f, "entries from {} onward are lost; the last lost index is unknown", self.first),
         }
     }
 }

@@ -360,7 +360,7 @@ impl Log {
             // Nothing was written.
             Err(error) if error.is_out_of_room() => Err(error),
             Err(error) => {
-                tracing::error!(%error, "a write or a sync of the log failed: it accepts no changes until it is opened again");
+                tracing::error!(%error, "a log write or fsync failed: the log accepts no changes until it is reopened");
                 self.poisoned = true;
                 Err(error)
             }

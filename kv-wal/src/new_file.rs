@@ -95,7 +95,7 @@ impl NewFile {
     pub fn sync(&mut self) -> io::Result<()> {
         self.end_sync()?;
         if self.has_failed {
-            return Err(io::Error::other("an earlier write or sync of this file failed"));
+            return Err(io::Error::other("an earlier write or fsync of this file failed"));
         }
         if self.unsynced_bytes > 0 && !planted::is(Mistake::NewFileNotSynced) {
             sync_and_forget(&*self.file).inspect_err(|_| self.has_failed = true)?;
@@ -177,7 +177,7 @@ impl Drop for NewFile {
             return;
         }
         if let Err(error) = self.fs.remove(&self.path) {
-            warn!(path = %self.path.display(), %error, "cannot delete an unfinished file; it takes disk space");
+            warn!(path = %self.path.display(), %error, "cannot delete an unfinished file; it still uses disk space");
         }
         // The disk space is free only when the sync has ended.
         let _ = self.end_sync();

@@ -155,7 +155,7 @@ fn reread(segment: &Segment, range: &Range<usize>, salt: u64) -> Result<Vec<u8>,
     segment.read_lossy(&mut bytes, range.start as u64);
     if !BatchHeader::is_batch(&bytes, salt) {
         return Err(Error::io("read", &segment.path)(io::Error::other(
-            "the disk returned other bytes when they were read again",
+            "the disk returned different data on a second read",
         )));
     }
     // A batch without entries is valid even if the file ends within it. Never extend the file.

@@ -142,7 +142,7 @@ impl fmt::Display for EntryId {
 #[non_exhaustive]
 pub enum DecodeError {
     /// The bytes end before the entry does.
-    #[error("entry cut short: {present} of at least {needed} bytes")]
+    #[error("truncated entry: {present} of at least {needed} bytes")]
     Short {
         /// Bytes needed, at least.
         needed: usize,
@@ -150,7 +150,7 @@ pub enum DecodeError {
         present: usize,
     },
     /// The length field exceeds [`PAYLOAD_BYTES_MAX`].
-    #[error("entry payload of {bytes} bytes is above the limit of {PAYLOAD_BYTES_MAX}")]
+    #[error("entry payload of {bytes} bytes exceeds the limit of {PAYLOAD_BYTES_MAX}")]
     TooLong {
         /// The payload length in the header.
         bytes: usize,
@@ -164,7 +164,7 @@ pub enum DecodeError {
         computed: u32,
     },
     /// The entry is sound, but has another index than expected: the disk has misplaced a sector.
-    #[error("found entry {found} in the place of entry {expected}")]
+    #[error("found entry {found}, expected entry {expected}")]
     Misplaced {
         /// The index found.
         found: Index,

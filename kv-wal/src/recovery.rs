@@ -323,7 +323,7 @@ impl fmt::Display for Recovery {
         }
         match &self.report {
             Report::Clean => Ok(()),
-            Report::Torn { bytes } => write!(f, "; a torn write of {bytes} bytes was cut"),
+            Report::Torn { bytes } => write!(f, "; a torn write of {bytes} bytes was discarded"),
             Report::Damaged { ranges, state_in_doubt } => {
                 ranges.iter().try_for_each(|range| write!(f, "; {range}"))?;
                 write!(f, "{}", if *state_in_doubt { "; the newest state may be lost" } else { "" })
@@ -348,12 +348,12 @@ mod tests {
         let range = |first, last: Option<u64>| Damage { first: Index::new(first), last: last.map(Index::new) };
         let ranges = vec![range(2, Some(2)), range(4, Some(6)), range(9, None)];
         check(0, Report::Clean, "no entries");
-        check(7, Report::Torn { bytes: 512 }, "entries 1 to 7; a torn write of 512 bytes was cut");
+        check(7, Report::Torn { bytes: 512 }, "entries 1 to 7; a torn write of 512 bytes was discarded");
         check(
             8,
             Report::Damaged { ranges, state_in_doubt: false },
             "entries 1 to 8; entry 2 is lost; entries 4 to 6 are lost; \
-             entries from 9 on are lost, up to an unknown end",
+             entries from 9 onward are lost; the last lost index is unknown",
         );
         let state = Report::Damaged { ranges: Vec::new(), state_in_doubt: true };
         check(8, state, "entries 1 to 8; the newest state may be lost");

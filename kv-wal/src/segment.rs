@@ -137,7 +137,10 @@ impl SegmentMaker {
             return Some(spare);
         }
         if let Err(error) = self.fs.remove(&self.dir.join(SPARE_NAME)) {
-            tracing::warn!(dir = %self.dir.display(), %error, "cannot remove a spare log segment; the next start tries again");
+            tracing::warn!(
+                dir = %self.dir.display(), %error,
+                "cannot remove a spare log segment; will retry at the next start"
+            );
         }
         None
     }
@@ -177,7 +180,10 @@ impl SegmentMaker {
             self.fs.rename(&segment.path, &self.dir.join(SPARE_NAME)).map(|()| self.spare = Some(segment.clone()))
         };
         if let Err(error) = result {
-            tracing::warn!(segment = %segment.path.display(), %error, "cannot remove a purged log segment; the next start tries again");
+            tracing::warn!(
+                segment = %segment.path.display(), %error,
+                "cannot remove a purged log segment; will retry at the next start"
+            );
         }
     }
 }
@@ -288,7 +294,7 @@ impl Segment {
         let mut at = offset;
         for part in std::iter::once(head).chain(pages.chunks_mut(PAGE_BYTES)) {
             if let Err(error) = self.file.read_at(part, at) {
-                tracing::warn!(segment = %self.path.display(), offset = at, %error, "the disk cannot read a page of the log");
+                tracing::warn!(segment = %self.path.display(), offset = at, %error, "cannot read a log page from disk");
                 part.fill(UNREADABLE_BYTE);
             }
             at += part.len() as u64;

@@ -30,7 +30,7 @@ pub enum TextError {
         line: usize,
     },
     /// The file has the BOM of UTF-16, but is truncated or has an unpaired surrogate.
-    #[error("the file begins as UTF-16, but is not valid UTF-16; save it as UTF-8")]
+    #[error("the file starts as UTF-16, but is not valid UTF-16; save it as UTF-8")]
     InvalidUtf16,
     /// The file is in a legacy encoding.
     #[error("line {line} is not UTF-8; save the file as UTF-8")]

@@ -52,7 +52,7 @@ pub enum WireError {
     #[error("connection failed: {0}")]
     Io(#[from] std::io::Error),
     /// The frame is longer than the limit for this connection.
-    #[error("a frame of {bytes} bytes is above the limit of {bytes_max}; is the other end a node of kv-repl?")]
+    #[error("frame of {bytes} bytes exceeds the limit of {bytes_max}; is the peer a kv-repl node?")]
     TooLong {
         /// Length of the frame, in bytes.
         bytes: usize,
@@ -60,7 +60,7 @@ pub enum WireError {
         bytes_max: usize,
     },
     /// The frame's checksum does not match.
-    #[error("the checksum of a frame is wrong; is the other end a node of kv-repl?")]
+    #[error("frame checksum mismatch; is the peer a kv-repl node?")]
     Checksum,
     /// A field of the frame is invalid.
     #[error("a frame with tag {tag} has invalid fields")]
@@ -69,7 +69,7 @@ pub enum WireError {
         tag: u8,
     },
     /// A log entry in the frame is damaged.
-    #[error("a log entry in a frame is damaged: {0}")]
+    #[error("corrupt log entry in a frame: {0}")]
     Entry(#[from] kv_wal::record::DecodeError),
 }
 

@@ -56,7 +56,7 @@ pub(crate) async fn run<S: StateMachine>(shared: Arc<Shared<S>>, core: CoreSende
             sleep_until(slice_began + time.max(SLICE_TIME_MIN)).await;
         }
         shared.counters.audits.add(1);
-        debug!(took = ?began.elapsed(), "the state in memory was verified");
+        debug!(took = ?began.elapsed(), "memory audit completed");
     }
 }
 
@@ -71,7 +71,7 @@ fn verify<S: StateMachine>(
         Some(audit())
     }));
     // A corrupt length, for example, fails a bounds check.
-    verified.unwrap_or_else(|panic| Some(Err(StateCorruption::new(format!("its audit: {}", panicked(&*panic))))))
+    verified.unwrap_or_else(|panic| Some(Err(StateCorruption::new(format!("audit {}", panicked(&*panic))))))
 }
 
 /// Refuses all requests from now on, and stops the node so that it is opened again.
@@ -83,7 +83,7 @@ pub(crate) fn stop_corrupt<S: StateMachine>(shared: &Shared<S>, core: &CoreSende
     core.tell(NodeEvent::Failed(corruption.to_string()));
     error!(
         %corruption,
-        "memory corruption: this node stops, and loads its state from its disk when it starts again. No confirmed write is \
-         lost, but clients may have read a wrong value. Test the memory of this machine"
+        "memory corruption detected: this node stops, and reloads its state from disk on restart. No acknowledged \
+         write is lost, but clients may have read a wrong value. Test this machine's memory"
     );
 }

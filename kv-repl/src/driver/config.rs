@@ -186,13 +186,13 @@ impl ReplicaConfig {
         ids.sort();
         let listed = ids.binary_search(&self.id).is_ok();
         if ids.windows(2).any(|pair| pair[0] == pair[1]) {
-            return Err(StartError::Peers { reason: "a node id occurs twice in the list of peers" });
+            return Err(StartError::Peers { reason: "duplicate node id in the peer list" });
         }
         if ids.iter().any(|id| id.get() == 0) {
             return Err(StartError::Peers { reason: "node ids start at 1" });
         }
         if !listed {
-            return Err(StartError::Peers { reason: "this node's id is not in the list of peers" });
+            return Err(StartError::Peers { reason: "this node's id is not in the peer list" });
         }
         if ids.len() > VOTERS_MAX && !self.joins {
             return Err(StartError::Peers { reason: "at most 7 voters are supported" });
@@ -237,7 +237,7 @@ pub enum StartError {
     },
     /// The data was written by a newer version.
     #[error(
-        "{path} holds data of a newer version ({what}); start this node with that version. Nothing has been changed",
+        "{path} holds data of a newer version ({what}); start this node with that version. Nothing was changed",
         path = path.display()
     )]
     Newer {
@@ -248,8 +248,7 @@ pub enum StartError {
     },
     /// This version of the state machine cannot load a checkpoint that is not damaged.
     #[error(
-        "checkpoints in {path}: {source}. Start this node with the version of the program that has written them; nothing has \
-         been changed",
+        "checkpoints in {path}: {source}. Start this node with the version that wrote them; nothing was changed",
         path = path.display()
     )]
     Unloadable {
@@ -273,9 +272,9 @@ pub enum StartError {
     State(&'static str),
     /// Entries between the newest checkpoint and the start of the log are missing.
     #[error(
-        "the log begins after entry {base}, but no valid checkpoint reaches that far; \
-         restore the checkpoint files from a copy of this disk. If you have no copy and the other nodes are healthy, move \
-         this directory away and start the node with an empty one: it then joins the cluster as a new member"
+        "the log starts after entry {base}, but no valid checkpoint reaches that far; restore the checkpoint files \
+         from a copy of this disk. If you have no copy and the other nodes are healthy, move this directory away and \
+         start the node with an empty one: it then rejoins the cluster as a new member"
     )]
     Gap {
         /// The entry before the first one in the log.
@@ -283,13 +282,13 @@ pub enum StartError {
     },
     /// The log has lost data that this node had acknowledged.
     #[error(
-        "this node cannot use its log, and must not vote with it: {0}. Move its directory away and start the node with an \
-         empty one: it then joins the cluster as a new member"
+        "this node cannot use its log, and must not vote with it: {0}. Move its directory away and start the node with \
+         an empty one: it then rejoins the cluster as a new member"
     )]
     Damaged(String),
     /// The directory is from a restore or a recovery that was interrupted.
     #[error(
-        "{path} is from a restore or a recovery that has not finished: wait for it, or run it again",
+        "{path} is from an unfinished restore or recovery: wait for it to finish, or run it again",
         path = path.display()
     )]
     Unfinished {
@@ -301,7 +300,7 @@ pub enum StartError {
     Other(#[from] BoxError),
     /// The directory has the files of a restore, and this node cannot begin with them. They are
     /// unchanged.
-    #[error("{path} has the files of a restore, which cannot be used: {reason}", path = path.display())]
+    #[error("cannot use the restored files in {path}: {reason}", path = path.display())]
     Restored {
         /// The directory of the node.
         path: PathBuf,

@@ -24,26 +24,26 @@ use crate::types::{Index, MEMBERS_MAX, NodeId};
 pub enum WriteError {
     /// There was no leader, or no room for more writes, until the write timed out. The write has
     /// entered no log and will not happen.
-    #[error("no leader could be reached in time; the write was not made")]
+    #[error("timed out waiting for a leader; the write was not applied")]
     NoLeader,
     /// The log of this node had no room until the write timed out: its disk is full, or too many
     /// files are open. The write has entered no log and will not happen.
-    #[error("the disk is full; the write was not made")]
+    #[error("the disk is full; the write was not applied")]
     DiskFull,
     /// The write was sent to the leader. It may or may not be executed, now or later; this node
     /// cannot tell.
-    #[error("no confirmation arrived in time; the write may or may not have been made")]
+    #[error("timed out waiting for an acknowledgement; the write may or may not have been applied")]
     Unknown,
     /// The command is longer than [`COMMAND_BYTES_MAX`].
     #[error("the command is longer than {COMMAND_BYTES_MAX} bytes")]
     TooLarge,
     /// The state of this node differs from the majority's. The node refuses all requests until its
     /// state has been replaced. The write was not made.
-    #[error("the state of this node differs from the majority's; the write was not made")]
+    #[error("this node's state has diverged from the majority; the write was not applied")]
     Diverged,
     /// This node stopped before it sent the write. The write has entered no log and will not
     /// happen.
-    #[error("this node has stopped; the write was not made")]
+    #[error("this node has stopped; the write was not applied")]
     Stopped,
 }
 
@@ -65,11 +65,11 @@ pub enum WriteError {
 #[non_exhaustive]
 pub enum ReadError {
     /// No leader confirmed the read in time.
-    #[error("no leader could be reached in time")]
+    #[error("timed out waiting for a leader")]
     NoLeader,
     /// The state of this node differs from the majority's. The node refuses all requests until its
     /// state has been replaced.
-    #[error("the state of this node differs from the majority's")]
+    #[error("this node's state has diverged from the majority")]
     Diverged,
     /// This node has stopped.
     #[error("this node has stopped")]
@@ -97,7 +97,7 @@ pub enum CallError {
         to: NodeId,
     },
     /// The feature level of the cluster is too low: one of its nodes may run an older release.
-    #[error("the cluster is at feature level {level}, which has no calls; the request was not sent")]
+    #[error("the cluster is at feature level {level}, which does not support calls; the request was not sent")]
     LevelTooLow {
         /// The cluster's feature level.
         level: u16,
@@ -107,22 +107,22 @@ pub enum CallError {
     TooLarge,
     /// The program of the other node takes no calls: see
     /// [`Replica::serve_calls`](crate::Replica::serve_calls).
-    #[error("the program of the other node takes no calls")]
+    #[error("the application on the other node does not serve calls")]
     NotServed,
     /// Too many calls waited for an answer, on this node or the other one. The other program has
     /// not seen the request.
-    #[error("too many calls wait for an answer; the request was not made")]
+    #[error("too many pending calls; the request was not handled")]
     Busy,
     /// This node had stopped before the call.
     #[error("this node has stopped; the request was not sent")]
     Stopped,
     /// The connection has ended, or this node has stopped, before the answer came. The other
     /// program may or may not have handled the request.
-    #[error("the connection ended before the answer came; the request may or may not have been handled")]
+    #[error("the connection closed before the reply arrived; the request may or may not have been handled")]
     Lost,
     /// No answer came in time, or it was longer than [`CALL_BYTES_MAX`]. The other program may or
     /// may not have handled the request, or handle it later.
-    #[error("no answer came in time; the request may or may not have been handled")]
+    #[error("timed out waiting for the reply; the request may or may not have been handled")]
     NoAnswer,
 }
 
@@ -161,7 +161,7 @@ pub enum TransferError {
     Refused(#[from] raft::TransferRefused),
     /// The target did not become the leader in time: it did not catch up, did not answer, or was
     /// not elected.
-    #[error("node {to} did not take leadership")]
+    #[error("node {to} did not take over leadership")]
     Failed {
         /// The target.
         to: NodeId,
@@ -196,7 +196,7 @@ pub enum MembershipError {
     #[error("the leader could not accept the request now; try again")]
     TryAgain,
     /// A newer request for the same node has replaced this one.
-    #[error("replaced by a newer request for the same node")]
+    #[error("superseded by a newer request for the same node")]
     Superseded,
     /// The cluster already has the maximum number of voters.
     #[error("at most {VOTERS_MAX} voters are supported")]
@@ -301,18 +301,18 @@ pub enum ChangesError {
     },
     /// This node keeps no changes:
     /// [`ReplicaConfig::changes_bytes_max`](crate::ReplicaConfig::changes_bytes_max) is zero.
-    #[error("this node keeps no changes")]
+    #[error("this node keeps no change history")]
     NotKept,
 }
 
 fn gone(from: Index, oldest: Index) -> String {
     if from > oldest {
         return format!(
-            "this cluster has no entry {from} yet, its next one is {oldest}: the index is from another cluster, or the \
-             cluster was set back to older data. Read the state, and continue after its index"
+            "this cluster has no entry {from} yet (its next entry is {oldest}): the index is from another cluster, or \
+             the cluster was rolled back. Read the state again, and resume after its index"
         );
     }
-    format!("the changes from entry {from} on are no longer kept; the oldest kept entry is {oldest}")
+    format!("changes from entry {from} are no longer retained; the oldest retained entry is {oldest}")
 }
 
 /// Why [`Replica::applied_entries`](crate::Replica::applied_entries) has no entries.
@@ -338,7 +338,7 @@ pub enum EntriesError {
         oldest: Index,
     },
     /// The entry is damaged. Other nodes have it too.
-    #[error("entry {from} cannot be read: {reason}")]
+    #[error("cannot read entry {from}: {reason}")]
     Unreadable {
         /// The first entry that was asked for.
         from: Index,
@@ -361,7 +361,7 @@ pub enum EntriesError {
 pub enum ReplicaCheckpointError {
     /// The disk or the state machine returned an error. Earlier checkpoints and the log are
     /// unaffected.
-    #[error("no checkpoint could be written: {0}")]
+    #[error("could not write a checkpoint: {0}")]
     Failed(String),
     /// This node has stopped, or its cluster has not been founded.
     #[error("this node is not running")]

@@ -292,7 +292,10 @@ impl Drop for Home {
     fn drop(&mut self) {
         let Some(path) = self.path.take().filter(|_| !self.is_present) else { return };
         if let Err(error) = remove(&path) {
-            warn!(path = %path.display(), %error, "an unused directory of the state machine cannot be removed; the next start tries again");
+            warn!(
+                path = %path.display(), %error,
+                "cannot remove an unused state machine directory; will retry at the next start"
+            );
         }
     }
 }

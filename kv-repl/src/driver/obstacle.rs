@@ -8,7 +8,7 @@ use std::fmt;
 /// use kv_repl::Obstacle;
 ///
 /// assert!(Obstacle::Removed.is_lasting() && !Obstacle::NoLeader.is_lasting());
-/// assert!(Obstacle::DiskFull.to_string().contains("free space"));
+/// assert!(Obstacle::DiskFull.to_string().contains("disk space"));
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -55,23 +55,25 @@ impl Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Obstacle::NotFounded => "this node belongs to no cluster yet",
-            Obstacle::NoData => "this node has no data yet; it waits for the leader to send it",
+            Obstacle::NotFounded => "this node is not part of a cluster yet",
+            Obstacle::NoData => "this node has no data yet; waiting for the leader to send it",
             Obstacle::Removed => "this node was removed from its cluster",
-            Obstacle::DiskFull => "the log of this node cannot grow; free space on its disk",
-            Obstacle::Diverged => "the state of this node differs from the majority's",
-            Obstacle::OlderCopy => "the data directory of this node is an older copy; its log says what to do",
+            Obstacle::DiskFull => "this node's log cannot grow; free up disk space",
+            Obstacle::Diverged => "this node's state has diverged from the majority",
+            Obstacle::OlderCopy => "this node's data directory is a stale copy; see its log messages for what to do",
             Obstacle::CatchingUp => "this node is still catching up with the leader",
             Obstacle::OtherCluster => {
-                "peers of this node belong to another cluster; correct the list of peers, or the data directories"
+                "peers of this node belong to another cluster; correct the peer list or the data directories"
             }
             Obstacle::CheckingPeers => "this node is still checking whether its peers belong to another cluster",
-            Obstacle::Restoring => "this node was restored; it waits until all of its peers run and have the data",
+            Obstacle::Restoring => {
+                "this node was restored; waiting until all of its peers are running and have the data"
+            }
             Obstacle::OtherBackup => {
                 "this node and its peers were restored from different backups; restore the same one on every node"
             }
             Obstacle::Stopped => "this node has stopped",
-            Obstacle::NoLeader => "this node knows no leader; it cannot reach a majority of the nodes",
+            Obstacle::NoLeader => "this node has no leader; it cannot reach a quorum",
         })
     }
 }

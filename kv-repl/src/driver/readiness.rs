@@ -65,7 +65,7 @@ impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.obstacle)?;
         if self.obstacle == Obstacle::NotFounded {
-            f.write_str("; a cluster begins when all nodes of the list have been started")?;
+            f.write_str("; the cluster bootstraps once all listed nodes are running")?;
         }
         for (position, peer) in self.missing.iter().enumerate() {
             let begin = if position == 0 { ". No connection to" } else { "," };
@@ -105,9 +105,9 @@ mod tests {
         let peers = vec![peer(2, Some(refused)), peer(3, Some(lists)), connected, peer(5, None)];
         assert_eq!(
             NotReady::new(Obstacle::NotFounded, peers.clone()).to_string(),
-            "this node belongs to no cluster yet; a cluster begins when all nodes of the list have been started. \
-             No connection to node 2 at host-2:7101 (connection refused), node 3 at host-3:7101 (it was started with the peers \
-             1, 3, and this node with 1, 2, 3; give every node the same list), node 5 at host-5:7101"
+            "this node is not part of a cluster yet; the cluster bootstraps once all listed nodes are running. \
+             No connection to node 2 at host-2:7101 (connection refused), node 3 at host-3:7101 (it was started with \
+             peers 1, 3, but this node with 1, 2, 3; give every node the same list), node 5 at host-5:7101"
         );
         let diverged = NotReady::new(Obstacle::Diverged, peers);
         assert_eq!(diverged.missing, [], "other nodes are not the reason");

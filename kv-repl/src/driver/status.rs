@@ -220,7 +220,7 @@ impl fmt::Display for PeerProblem {
             PeerProblem::Unreachable { reason } => f.write_str(reason),
             PeerProblem::OtherPeers { here, there } => write!(
                 f,
-                "it was started with the peers {}, and this node with {}; give every node the same list",
+                "it was started with peers {}, but this node with {}; give every node the same list",
                 list(there),
                 list(here)
             ),

@@ -33,7 +33,7 @@ pub(crate) fn spawn(
             let reason = format!("{what}: {trouble}");
             // Before logging, which may fail too.
             core.tell(NodeEvent::Failed(reason.clone()));
-            error!(%reason, "a thread has failed; this node stops until it is started again");
+            error!(%reason, "a thread failed; this node is stopped until it is restarted");
         }
     };
     thread::Builder::new().name(format!("kv-{what}")).spawn(guarded)
@@ -113,7 +113,7 @@ impl<T: Send + 'static> Worker<T> {
         match self.0.span.in_scope(start) {
             Ok(thread) => state.thread = Some(thread),
             Err(error) => {
-                let reason = format!("{}: no thread could be started: {error}", self.0.what);
+                let reason = format!("{}: cannot start a thread: {error}", self.0.what);
                 self.0.core.tell(NodeEvent::Failed(reason));
             }
         }

@@ -70,18 +70,18 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Cause::Started => write!(f, "this node has just started"),
-            Cause::LeaderHeard => write!(f, "this node heard a leader"),
+            Cause::LeaderHeard => write!(f, "this node heard from a leader"),
             Cause::LeaderSilent { leader: Some(leader), silence: Some(silence) } => {
                 write!(f, "the leader, node {leader}, was silent for {} ms", silence.as_millis())
             }
-            Cause::LeaderSilent { .. } => write!(f, "this node heard no leader"),
+            Cause::LeaderSilent { .. } => write!(f, "this node has not heard from a leader"),
             Cause::HandedOver { leader: Some(leader) } => write!(f, "node {leader} transferred its leadership"),
             Cause::HandedOver { leader: None } => write!(f, "leadership was transferred"),
-            Cause::LaterTerm { node } => write!(f, "node {node} has a later term"),
-            Cause::MajoritySilent => write!(f, "no majority of the voters answers this node"),
-            Cause::DiskStalled => write!(f, "this node's disk does not keep up, and the others go on without it"),
+            Cause::LaterTerm { node } => write!(f, "node {node} has a higher term"),
+            Cause::MajoritySilent => write!(f, "this node lost contact with a quorum"),
+            Cause::DiskStalled => write!(f, "this node's disk has stalled, and the others are committing without it"),
             Cause::EntryLost => write!(f, "this node's disk has lost an entry that is not applied yet"),
-            Cause::Diverged => write!(f, "this node's state differs from the majority's"),
+            Cause::Diverged => write!(f, "this node's state has diverged from the majority"),
             Cause::Removed => write!(f, "this node is no longer a voter"),
         }
     }

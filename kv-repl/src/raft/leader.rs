@@ -82,7 +82,7 @@ pub enum ProposeError {
     },
     /// For the caller, later: too many bytes wait to be committed, or to become durable on this
     /// node.
-    #[error("{waiting_bytes} bytes wait to be committed or written and {bytes} more are above the limit")]
+    #[error("{waiting_bytes} bytes are waiting to be committed or written; {bytes} more would exceed the limit")]
     Busy {
         /// Bytes that wait.
         waiting_bytes: usize,
@@ -106,7 +106,7 @@ pub enum ProposeError {
         kind: Kind,
     },
     /// For the caller: the payload is too long for an entry.
-    #[error("a payload of {bytes} bytes is above the limit of {PROPOSAL_BYTES_MAX}")]
+    #[error("payload of {bytes} bytes exceeds the limit of {PROPOSAL_BYTES_MAX}")]
     TooLarge {
         /// Bytes of the payload.
         bytes: usize,

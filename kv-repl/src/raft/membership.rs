@@ -52,7 +52,7 @@ pub enum ChangeError {
         to: NodeId,
     },
     /// For the caller, later: the last change is not complete.
-    #[error("the change at entry {index} is not complete")]
+    #[error("the membership change at entry {index} is still in progress")]
     InProgress {
         /// Index of its entry in the log.
         index: Index,
@@ -70,12 +70,13 @@ pub enum ChangeError {
         member: Member,
     },
     /// For the caller: too many of the new voters do not answer, or are behind.
-    #[error("no majority of the new voters answers and has the log, so nothing could be committed")]
+    #[error("no quorum of the new voters is reachable and caught up, so nothing could be committed")]
     NoMajority,
     /// For the caller, later: the state of a voter differs from the majority's. It could not be
     /// repaired any more if every majority of the new voters needed this one.
     #[error(
-        "the state of node {member} differs, and must be repaired first: every majority of the new voters would need it"
+        "the state of node {member} has diverged and must be repaired first: every quorum of the new voters would \
+         include it"
     )]
     StateDiffers {
         /// That voter.

@@ -77,8 +77,8 @@ pub struct Options {
 pub enum OptionsError {
     /// The times must grow from the first to the last, and none may be zero.
     #[error(
-        "0 < heartbeat_interval ({heartbeat_interval:?}) < election_timeout_min ({election_timeout_min:?}) < \
-         election_timeout_max ({election_timeout_max:?}) does not hold"
+        "timeouts must satisfy 0 < heartbeat_interval ({heartbeat_interval:?}) < election_timeout_min \
+         ({election_timeout_min:?}) < election_timeout_max ({election_timeout_max:?})"
     )]
     Times {
         /// As given.
@@ -89,7 +89,7 @@ pub enum OptionsError {
         election_timeout_max: Duration,
     },
     /// A lease must have ended before another leader can be elected.
-    #[error("lease ({lease:?}) is not below election_timeout_min ({election_timeout_min:?})")]
+    #[error("lease ({lease:?}) must be less than election_timeout_min ({election_timeout_min:?})")]
     Lease {
         /// As given.
         lease: Duration,
@@ -97,7 +97,7 @@ pub enum OptionsError {
         election_timeout_min: Duration,
     },
     /// Messages would not fit in a frame.
-    #[error("message_bytes_max ({bytes}) is above the limit of {PROPOSAL_BYTES_MAX}")]
+    #[error("message_bytes_max ({bytes}) exceeds the limit of {PROPOSAL_BYTES_MAX}")]
     MessageBytes {
         /// As given.
         bytes: usize,

@@ -161,7 +161,7 @@ impl<T: Transport> Transport for GroupPort<T> {
                 Err(io::Error::new(io::ErrorKind::ConnectionRefused, reason))
             }
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
-            _ => Err(io::Error::other(format!("{address} is not a port of groups, or that of another release"))),
+            _ => Err(io::Error::other(format!("{address} is not a port shared by groups, or runs another release"))),
         }
     }
 
@@ -194,7 +194,7 @@ impl<T: Transport> Port<T> {
                         let sender = self.groups.lock().get(&group).cloned();
                         let _ = sender.map(|sender| sender.try_send(stream));
                     }
-                    Err(error) => debug!(%error, "a connection was refused: it is for no group of this node"),
+                    Err(error) => debug!(%error, "refused a connection: it is not for any group on this node"),
                 },
             }
         }
@@ -241,7 +241,7 @@ async fn name<T: Transport>(port: std::sync::Weak<Port<T>>, mut stream: T::Strea
         stream.flush().await?;
         match answer {
             CONNECTED => Ok((group, stream)),
-            _ => Err(io::Error::other(format!("group {group} is not here"))),
+            _ => Err(io::Error::other(format!("group {group} is not on this node"))),
         }
     };
     timeout(REQUEST_TIMEOUT, naming).await?
@@ -317,7 +317,7 @@ mod tests {
         let plain = network.transport("b");
         let closing = tokio::spawn(async move { plain.accept().await.map(drop) });
         let refused = send(&SharedPort::new(network.transport("a")).group(1), 1).await.expect_err("refused");
-        assert_eq!(refused.to_string(), "b is not a port of groups, or that of another release");
+        assert_eq!(refused.to_string(), "b is not a port shared by groups, or runs another release");
         closing.await.expect("no panic").expect("accepted");
     }
 }

@@ -87,7 +87,7 @@ pub enum TlsError {
         source: rustls::pki_types::pem::Error,
     },
     /// There is no authority, so no certificate could be trusted.
-    #[error("the file with the authorities has no certificate")]
+    #[error("the CA file contains no certificate")]
     NoAuthority,
     /// Certificate and key do not match, or are of an unsupported kind.
     #[error("{0}")]
@@ -239,7 +239,10 @@ impl<T: Transport> Transport for Tls<T> {
                 Some(shaken) = running.next() => match shaken {
                     Ok(stream) => return Ok(stream),
                     // TLS itself has told the other end.
-                    Err(error) => debug!(%error, "a connection was refused: it has no certificate of the cluster's authority, or it broke"),
+                    Err(error) => debug!(
+                        %error,
+                        "refused a connection: no certificate signed by the cluster's CA, or the TLS handshake failed"
+                    ),
                 },
             }
         }

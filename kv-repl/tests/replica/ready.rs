@@ -65,10 +65,7 @@ async fn a_node_says_which_founders_are_missing_and_whose_list_differs() {
     let refused = one.wait_ready(MOMENT).await.expect_err("node 3 is missing");
     assert_eq!((refused.obstacle, refused.missing.len()), (Obstacle::NotFounded, 1));
     let text = refused.to_string();
-    assert!(
-        text.contains("node 3 at node-3 (it was started with the peers 1, 3, and this node with 1, 2, 3"),
-        "{text}"
-    );
+    assert!(text.contains("node 3 at node-3 (it was started with peers 1, 3, but this node with 1, 2, 3"), "{text}");
 
     three.shutdown().await;
     let gone = || one.status().not_ready()?.missing.first()?.problem.clone();

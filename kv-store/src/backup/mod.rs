@@ -84,7 +84,7 @@ pub enum BackupError {
     NotABackup,
     /// The backup has a format that this release does not read.
     #[error(
-        "the backup has format version {found}, and this release reads only version {FORMAT_VERSION}: use the release \
+        "the backup has format version {found}, but this release reads only version {FORMAT_VERSION}: use the release \
          that made it, or a newer one"
     )]
     UnknownVersion {
@@ -92,19 +92,19 @@ pub enum BackupError {
         found: u32,
     },
     /// The end is missing.
-    #[error("the backup is incomplete: its end is missing, after {bytes} bytes")]
+    #[error("the backup is incomplete: truncated after {bytes} bytes")]
     Incomplete {
         /// The number of bytes that there are.
         bytes: u64,
     },
     /// The bytes are not those that were written.
-    #[error("the backup is damaged, in the part that begins at byte {offset}")]
+    #[error("the backup is corrupt in the part that starts at byte {offset}")]
     Damaged {
         /// Where the damaged part begins.
         offset: u64,
     },
     /// There are more bytes after the end.
-    #[error("the backup is damaged: there is more data after its end, at byte {offset}")]
+    #[error("the backup is corrupt: trailing data at byte {offset}")]
     Trailing {
         /// Where the backup ends.
         offset: u64,

@@ -38,19 +38,19 @@ pub enum CheckpointError {
     #[error("cannot read the checkpoint: {0}")]
     Io(#[from] io::Error),
     /// The stream does not begin like a checkpoint.
-    #[error("not a checkpoint: it begins with {found:02x?}")]
+    #[error("not a checkpoint: it starts with {found:02x?}")]
     NotACheckpoint {
         /// The first bytes.
         found: [u8; 8],
     },
     /// The checkpoint has a format that this release does not read.
-    #[error("checkpoint of format version {found}, but this release reads versions up to {FORMAT_VERSION}")]
+    #[error("the checkpoint has format version {found}, but this release reads versions up to {FORMAT_VERSION}")]
     UnknownVersion {
         /// The version of the checkpoint.
         found: u32,
     },
     /// A checksum does not match.
-    #[error("checkpoint damaged: checksum of {part} is {found:#010x}, computed {computed:#010x}")]
+    #[error("corrupt checkpoint: checksum of {part} is {found:#010x}, computed {computed:#010x}")]
     Checksum {
         /// The damaged part.
         part: Part,
@@ -60,19 +60,19 @@ pub enum CheckpointError {
         computed: u32,
     },
     /// A part is invalid, exceeds a limit, or is in the wrong place.
-    #[error("checkpoint damaged: {part} is malformed")]
+    #[error("corrupt checkpoint: {part} is malformed")]
     Malformed {
         /// The damaged part.
         part: Part,
     },
     /// The keys are not in order.
-    #[error("checkpoint damaged: the keys of {part} are not in order")]
+    #[error("corrupt checkpoint: the keys of {part} are out of order")]
     Order {
         /// The damaged part.
         part: Part,
     },
     /// The number of pairs does not match the footer.
-    #[error("checkpoint damaged: it has {computed} pairs, but its footer says {found}")]
+    #[error("corrupt checkpoint: it has {computed} keys, but its footer says {found}")]
     Count {
         /// The number in the footer.
         found: u64,
@@ -80,13 +80,13 @@ pub enum CheckpointError {
         computed: u64,
     },
     /// The sum of the contributions of all pairs does not match the footer.
-    #[error("checkpoint damaged: the sum over its pairs does not match its footer")]
+    #[error("corrupt checkpoint: the hash of its keys and values does not match its footer")]
     Sum,
     /// The SHA-256 in the footer does not match.
-    #[error("checkpoint damaged: its SHA-256 does not match")]
+    #[error("corrupt checkpoint: SHA-256 mismatch")]
     Hash,
     /// There are more bytes after the footer.
-    #[error("checkpoint damaged: there are more bytes after its footer")]
+    #[error("corrupt checkpoint: trailing data after its footer")]
     Trailing,
 }
 

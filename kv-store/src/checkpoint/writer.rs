@@ -46,10 +46,10 @@ pub fn write(view: &ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io:
 pub fn write_owned(view: ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io::Result<()> {
     let invalid = |why| Err(io::Error::new(io::ErrorKind::InvalidInput, why));
     if meta.blob.len() > BLOB_BYTES_MAX {
-        return invalid("the blob of the checkpoint is too long");
+        return invalid("the checkpoint's blob is too large");
     }
     let Some(secret) = view.tree.secret().cloned() else {
-        return invalid("the view is not that of a store");
+        return invalid("the view does not belong to a store");
     };
     let corrupt = |found: Corruption| io::Error::new(io::ErrorKind::InvalidData, found);
     view.verify_settings().map_err(corrupt)?;

@@ -90,7 +90,7 @@ impl Checkpoints {
                     return Ok((Some(loaded), damaged));
                 }
                 Err(error) => {
-                    warn!(path = %path.display(), %error, "skipped a damaged checkpoint; an older one is used");
+                    warn!(path = %path.display(), %error, "skipped a corrupt checkpoint; falling back to an older one");
                     damaged.push(DamagedCheckpoint { last, path, error: Arc::new(error) });
                 }
             }
@@ -166,7 +166,7 @@ impl Checkpoints {
         for old in self.list()?.into_iter().filter(|last| !self.sound.contains(last)) {
             let path = self.path(old);
             if let Err(error) = self.fs.remove(&path) {
-                warn!(path = %path.display(), %error, "cannot delete an old checkpoint; retried after the next one");
+                warn!(path = %path.display(), %error, "cannot delete an old checkpoint; will retry after the next one");
             }
         }
         Ok(())

@@ -173,7 +173,7 @@ impl Commit {
     pub(super) fn poison(&self) {
         let mut queue = lock(&self.queue);
         if queue.state == CommitState::Open {
-            tracing::error!("a write failed: the store refuses writes until it is opened again");
+            tracing::error!("a write failed: the store refuses writes until it is reopened");
         }
         queue.state = CommitState::Poisoned;
         let requests = std::mem::take(&mut queue.requests);

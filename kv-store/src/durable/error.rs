@@ -24,7 +24,7 @@ pub enum DurableError {
     #[error(transparent)]
     Op(#[from] OpError),
     /// The caller: the ops of one call are too large together.
-    #[error("the ops of one call have {bytes} bytes together, above the limit of {bytes_max}")]
+    #[error("the ops of this call total {bytes} bytes, which exceeds the limit of {bytes_max}")]
     TooLarge {
         /// Their encoded size.
         bytes: usize,
@@ -46,10 +46,10 @@ pub enum DurableError {
     },
     /// The disk: a write or a sync failed, or the writing thread panicked. The store refuses writes
     /// until it is opened again, and then shows whether this write is durable.
-    #[error("the write may or may not be stored: open the store again to find out ({0})")]
+    #[error("the write may or may not have been stored: reopen the store to find out ({0})")]
     Failed(kv_wal::Error),
     /// The disk: an earlier write failed. Reads still work.
-    #[error("the store refuses writes because an earlier one failed: close it and open it again")]
+    #[error("the store refuses writes because an earlier one failed: close and reopen it")]
     Poisoned,
     /// The caller: the store was closed.
     #[error("the store is closed")]
@@ -106,7 +106,7 @@ pub enum DurableError {
     /// The operator: the log has lost writes that were acknowledged.
     #[error(
         "the log in {dir} has lost acknowledged writes ({}): restore the directory from a backup, or set \
-         `DurableOptions::give_up_lost` to open the store without them and without all later writes",
+         `DurableOptions::give_up_lost` to discard them and all later writes",
         list(.ranges),
         dir = .dir.display()
     )]
@@ -133,7 +133,7 @@ pub enum DurableError {
     },
     /// The operator: the log begins after the newest checkpoint that can be read.
     #[error(
-        "the log in {dir} begins after entry {log_base}, but {}: restore a newer checkpoint from a backup{}",
+        "the log in {dir} starts after entry {log_base}, but {}: restore a newer checkpoint from a backup{}",
         checkpoint.map_or("there is no readable checkpoint".to_owned(), |index| format!("the newest readable checkpoint ends with entry {index}")),
         refused(.damaged),
         dir = .dir.display()
@@ -149,7 +149,7 @@ pub enum DurableError {
         damaged: Vec<PathBuf>,
     },
     /// No one: writing a checkpoint panicked, which is a bug in this crate. It is retried later.
-    #[error("writing a checkpoint panicked; it is retried later, and no data is lost")]
+    #[error("the checkpoint writer panicked; will retry later. No data is lost")]
     Panicked,
     /// The system: the background thread could not be started.
     #[error("cannot start the background thread: {0}")]
@@ -197,5 +197,5 @@ fn list(ranges: &[Damage]) -> String {
 
 fn refused(damaged: &[PathBuf]) -> String {
     let names: Vec<_> = damaged.iter().map(|path| path.display().to_string()).collect();
-    if names.is_empty() { String::new() } else { format!(" (damaged: {})", names.join(", ")) }
+    if names.is_empty() { String::new() } else { format!(" (corrupt: {})", names.join(", ")) }
 }

@@ -152,7 +152,7 @@ fn store_secret(log: &mut Log, source: SecretSource, fs: &dyn Fs, dir: &Path) ->
         SecretSource::Log(identity) | SecretSource::Checkpoint(identity) => identity,
         SecretSource::Random => {
             let mut secret = [0; 32];
-            fs.random(&mut secret).map_err(DurableError::checkpoint("draw a secret for", dir))?;
+            fs.random(&mut secret).map_err(DurableError::checkpoint("generate a secret for", dir))?;
             Identity::new(secret)
         }
     };
@@ -267,7 +267,7 @@ fn reconcile(
     }
     log.sync()?;
     for range in &given_up {
-        warn!(dir = %dir.display(), %range, "gave up lost writes and all writes after them, as requested");
+        warn!(dir = %dir.display(), %range, "discarded the lost writes and all later ones, as requested");
     }
     Ok(given_up)
 }

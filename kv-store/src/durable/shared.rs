@@ -170,7 +170,7 @@ impl Shared {
         progress.newest = checkpoints.newest();
         progress.failure = result.as_ref().err().cloned();
         if let Err(error) = &result {
-            tracing::warn!(%error, "writing a checkpoint failed; it is retried later, and no data is lost");
+            tracing::warn!(%error, "could not write a checkpoint; will retry later. No data is lost");
             progress.next_at_bytes = grown_bytes + self.log_bytes(&progress) / RETRY_DIVISOR;
         }
         result

@@ -58,55 +58,55 @@ const _: () = assert!((OP_BYTES_MAX as u64) + DELETE_RANGE_MAX < u32::MAX as u64
 #[non_exhaustive]
 pub enum OpError {
     /// A key is above [`KEY_BYTES_MAX`].
-    #[error("key of {bytes} bytes is above the limit of {KEY_BYTES_MAX}")]
+    #[error("key of {bytes} bytes exceeds the limit of {KEY_BYTES_MAX}")]
     KeyTooLong {
         /// Its length.
         bytes: usize,
     },
     /// A value is above [`VALUE_BYTES_MAX`].
-    #[error("value of {bytes} bytes is above the limit of {VALUE_BYTES_MAX}")]
+    #[error("value of {bytes} bytes exceeds the limit of {VALUE_BYTES_MAX}")]
     ValueTooLong {
         /// Its length.
         bytes: usize,
     },
     /// The name of a setting is above [`SETTING_NAME_BYTES_MAX`].
-    #[error("name of a setting of {bytes} bytes is above the limit of {SETTING_NAME_BYTES_MAX}")]
+    #[error("setting name of {bytes} bytes exceeds the limit of {SETTING_NAME_BYTES_MAX}")]
     SettingNameTooLong {
         /// Its length.
         bytes: usize,
     },
     /// A setting is above [`SETTINGS_BYTES_MAX`].
-    #[error("setting of {bytes} bytes is above the limit of {SETTINGS_BYTES_MAX}")]
+    #[error("setting of {bytes} bytes exceeds the limit of {SETTINGS_BYTES_MAX}")]
     SettingTooLong {
         /// Its length.
         bytes: usize,
     },
     /// The op has more than [`OP_KEYS_MAX`] keys.
-    #[error("{count} keys in one op are above the limit of {OP_KEYS_MAX}")]
+    #[error("{count} keys in one op exceed the limit of {OP_KEYS_MAX}")]
     TooManyKeys {
         /// How many.
         count: usize,
     },
     /// The transaction has more than [`TRANSACTION_CONDITIONS_MAX`] conditions.
-    #[error("{count} conditions in one transaction are above the limit of {TRANSACTION_CONDITIONS_MAX}")]
+    #[error("{count} conditions in one transaction exceed the limit of {TRANSACTION_CONDITIONS_MAX}")]
     TooManyConditions {
         /// How many.
         count: usize,
     },
     /// The transaction has more than [`TRANSACTION_RANGES_MAX`] conditions on ranges.
-    #[error("{count} conditions on ranges in one transaction are above the limit of {TRANSACTION_RANGES_MAX}")]
+    #[error("{count} range conditions in one transaction exceed the limit of {TRANSACTION_RANGES_MAX}")]
     TooManyRanges {
         /// How many.
         count: usize,
     },
     /// The transaction has more than [`TRANSACTION_OPS_MAX`] ops.
-    #[error("{count} ops in one transaction are above the limit of {TRANSACTION_OPS_MAX}")]
+    #[error("{count} ops in one transaction exceed the limit of {TRANSACTION_OPS_MAX}")]
     TooManyOps {
         /// How many.
         count: usize,
     },
     /// The encoded op is above [`OP_BYTES_MAX`].
-    #[error("op of {bytes} bytes is above the limit of {OP_BYTES_MAX}")]
+    #[error("op of {bytes} bytes exceeds the limit of {OP_BYTES_MAX}")]
     TooLong {
         /// Its length.
         bytes: usize,
@@ -121,25 +121,25 @@ pub enum OpError {
     #[error("the op is truncated or malformed")]
     Malformed,
     /// There are bytes after the end of the op.
-    #[error("{bytes} bytes after the end of the op")]
+    #[error("{bytes} trailing bytes after the op")]
     Trailing {
         /// How many.
         bytes: usize,
     },
     /// The first byte is a format version that this release does not know.
-    #[error("the op has format version {found}, but this release knows only version {}", super::FORMAT_VERSION)]
+    #[error("the op has format version {found}, but this release supports only version {}", super::FORMAT_VERSION)]
     UnknownVersion {
         /// The version.
         found: u8,
     },
     /// This release does not know the tag of the op.
-    #[error("the op has the unknown tag {found}")]
+    #[error("unknown op tag {found}")]
     UnknownTag {
         /// The tag.
         found: u8,
     },
     /// This release does not know the flags of the op.
-    #[error("the op has the unknown flags {found:#010b}")]
+    #[error("unknown op flags {found:#010b}")]
     UnknownFlags {
         /// The flags.
         found: u8,

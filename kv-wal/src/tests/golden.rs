@@ -19,7 +19,7 @@ type Case = (&'static str, &'static str, fn(&mut [Vec<u8>]));
 
 const CASES: [Case; 4] = [
     ("whole", "entries 1 to 14", |_| {}),
-    ("torn", "entries 1 to 12; a torn write of 4096 bytes was cut", |segments| {
+    ("torn", "entries 1 to 12; a torn write of 4096 bytes was discarded", |segments| {
         // Only the header of the last batch was written.
         segments.last_mut().unwrap()[batch(1) + SECTOR_BYTES..].fill(0);
     }),

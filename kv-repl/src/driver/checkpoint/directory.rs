@@ -109,7 +109,7 @@ impl CheckpointDir {
                 Ok(state) => return Ok((Some(state), damaged)),
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => return Err(error),
                 Err(error) => {
-                    warn!(checkpoint = %self.path(last).display(), %error, "a damaged checkpoint was skipped");
+                    warn!(checkpoint = %self.path(last).display(), %error, "skipped a corrupt checkpoint");
                     damaged.push(last);
                 }
             }
@@ -130,7 +130,10 @@ impl CheckpointDir {
     pub(crate) fn verify<S: StateMachine>(&self, last: EntryId, machines: &Arc<Machines<S>>) -> io::Result<()> {
         let Err(error) = self.load(last, machines)? else { return Ok(()) };
         if self.give_up(last)? {
-            warn!(checkpoint = %self.path(last).display(), %error, "a damaged checkpoint was renamed and is no longer used");
+            warn!(
+                checkpoint = %self.path(last).display(), %error,
+                "renamed a corrupt checkpoint; it is no longer used"
+            );
         }
         Err(error)
     }
@@ -187,7 +190,7 @@ impl CheckpointDir {
         match self.free_bytes() {
             Some(free_bytes) if free_bytes < needed_bytes => {
                 let (needed, free) = (needed_bytes.div_ceil(1 << 20), free_bytes >> 20);
-                let reason = format!("it needs {needed} MiB, and the disk has {free} MiB free");
+                let reason = format!("not enough disk space: {needed} MiB needed, {free} MiB free");
                 Err(io::Error::new(io::ErrorKind::StorageFull, reason))
             }
             _ => Ok(()),
@@ -209,7 +212,10 @@ impl CheckpointDir {
         if is_enough && matches!(self.verify_on_disk(newest, pace), Verified::Sound) {
             let _guard = self.giving_up.lock();
             if self.list()?.contains(&newest) {
-                info!(removed = %older, kept = %newest, "the disk is full: removed a checkpoint, to have room for the next one");
+                info!(
+                    removed = %older, kept = %newest,
+                    "the disk is full: removed a checkpoint to make space for the next one"
+                );
                 self.fs.remove(&self.path(older))?;
             }
         }
@@ -245,7 +251,7 @@ impl CheckpointDir {
             match self.fs.remove(&self.path(*old)) {
                 // Another thread may have removed it.
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    warn!(checkpoint = %self.path(*old).display(), %error, "an old checkpoint cannot be removed");
+                    warn!(checkpoint = %self.path(*old).display(), %error, "cannot remove an old checkpoint");
                 }
                 _ => {}
             }
@@ -435,7 +441,7 @@ mod tests {
         let meta = state_at(5).replication_state();
         let refused = checkpoints.write::<Large>(4 << 20, &meta, None).expect_err("no room");
         assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
-        assert_eq!(refused.to_string(), "it needs 4 MiB, and the disk has 3 MiB free");
+        assert_eq!(refused.to_string(), "not enough disk space: 4 MiB needed, 3 MiB free");
         assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 0);
         checkpoints.write::<Large>(3 << 20, &meta, None).expect("it fits");
         assert_eq!(checkpoints.needed_bytes::<Large>(&(1 << 20)), 1 << 20);

@@ -70,7 +70,7 @@ pub(crate) fn read_with<M>(
         (VERSION, read) => read,
         // No checksum covers the version number. If all blocks are valid, only the number is
         // damaged.
-        (0, _) | (_, Ok(_)) => Err(invalid("its version number is damaged")),
+        (0, _) | (_, Ok(_)) => Err(invalid("corrupt version number")),
         (newer, Err(_)) => Err(newer_version(format!("checkpoint file of version {newer}"))),
     }
 }
@@ -79,7 +79,7 @@ pub(crate) fn read_with<M>(
 pub(crate) fn verify(input: &mut dyn Read) -> io::Result<()> {
     let version = read_version(input)?;
     io::copy(&mut BlockReader::new(input), &mut io::sink())?;
-    if version == VERSION { Ok(()) } else { Err(invalid("its version number is damaged")) }
+    if version == VERSION { Ok(()) } else { Err(invalid("corrupt version number")) }
 }
 
 /// Reads only the replication state, from the begin of the file.
@@ -121,7 +121,7 @@ fn read_blocks<M>(
     io::copy(&mut blocks, &mut io::sink())?;
     match machine {
         // The state machine has ignored an error of reading.
-        Ok(_) if !blocks.is_whole => Err(invalid("a block is damaged")),
+        Ok(_) if !blocks.is_whole => Err(invalid("corrupt block")),
         Ok(machine) => Ok((machine, state)),
         Err(error) if !blocks.is_whole => Err(of_machine(error)),
         Err(error) => Err(unloadable(error)),
@@ -267,14 +267,14 @@ impl<'a> BlockReader<'a> {
         let mut block = std::mem::take(&mut self.block);
         let mut header = [0; BLOCK_HEADER_BYTES];
         self.input.read_exact(&mut header)?;
-        let data_bytes = data_bytes_of(&header).ok_or_else(|| invalid("a block is damaged"))?;
+        let data_bytes = data_bytes_of(&header).ok_or_else(|| invalid("corrupt block"))?;
         let crc = u32::from_le_bytes(*header.last_chunk().expect("it is longer"));
         // Reuses the memory, and clears it only where it grows.
         block.resize(data_bytes, 0);
         self.input.read_exact(&mut block)?;
         self.crc = checksum(self.crc, data_bytes as u32, &block);
         if self.crc != crc {
-            return Err(invalid("a block is damaged"));
+            return Err(invalid("corrupt block"));
         }
         self.block = block;
         (self.is_at_end, self.is_whole) = (data_bytes == 0, data_bytes == 0);

@@ -49,7 +49,7 @@ impl<S: StateMachine> StateLoader<S> {
         if is_taken {
             Ok(())
         } else {
-            self.end().and(Err(io::Error::other("data follows after the end of the checkpoint")))
+            self.end().and(Err(io::Error::other("trailing data after the end of the checkpoint")))
         }
     }
 

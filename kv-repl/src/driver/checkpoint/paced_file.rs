@@ -81,7 +81,7 @@ impl<'a> PacedFile<'a> {
     fn rest_if_there_is_time(&mut self) -> io::Result<()> {
         let Some(schedule) = &self.schedule else { return Ok(()) };
         if schedule.requests.is_cancelled.load(Ordering::Relaxed) {
-            return Err(io::Error::other("it is no longer needed"));
+            return Err(io::Error::other("the checkpoint was cancelled"));
         }
         if self.piece_bytes < (schedule.expected_bytes / PIECES_MAX).max(PIECE_BYTES as u64) {
             return Ok(());

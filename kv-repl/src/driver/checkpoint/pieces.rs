@@ -69,7 +69,7 @@ impl Outgoing {
         // Unlike a read into a slice, this does not clear the memory first.
         let read = Read::by_ref(&mut self.file).take(bytes).read_to_end(&mut data)?;
         if (read as u64) < bytes {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file has become shorter"));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file was truncated"));
         }
         self.sent_bytes += bytes;
         if self.sent_bytes % FORGOTTEN_BYTES < bytes {

@@ -69,7 +69,7 @@ impl Read for FromDisk<'_> {
         forget(self.file, self.offset, count);
         self.offset += count as u64;
         if !(self.pace)(count as u64) {
-            return Err(io::Error::other("the node stops"));
+            return Err(io::Error::other("the node is stopping"));
         }
         // As long as a removed file is open, it takes room on the disk.
         if self.file.metadata()?.nlink() == 0 {

@@ -203,7 +203,7 @@ impl<S: StateMachine> CheckpointTransfer<S> {
                 self.core.tell(NodeEvent::CheckpointWanted { needed: request.needed });
             }
             Err(error) => {
-                warn!(to = %request.to, %error, "could not read a checkpoint to send to a follower; trying again");
+                warn!(to = %request.to, %error, "could not read a checkpoint to send to a follower; retrying");
                 // If the file is unreadable, the previous checkpoint is sent next.
                 let newest = || self.checkpoints.list().ok()?.first().copied();
                 let last = request.wanted.map(|(last, _)| last).or_else(newest);
@@ -304,7 +304,7 @@ impl<S: StateMachine> CheckpointTransfer<S> {
         match self.checkpoints.verify(last, &machines) {
             Ok(()) => self.verified = Some(last),
             Err(error) => {
-                warn!(%last, %error, "a follower refused this checkpoint, and it is damaged; writing another one");
+                warn!(%last, %error, "a follower rejected this checkpoint, which is corrupt; writing a new one");
                 self.core.tell(NodeEvent::CheckpointWanted { needed: self.shared.applied() });
                 self.outgoing.retain(|_, open| open.last != last);
                 // Under the lock, so that a checkpoint that is written meanwhile is not missed.
@@ -324,10 +324,9 @@ impl<S: StateMachine> CheckpointTransfer<S> {
         let progress = self.store(piece, replaces_state, tell.as_deref()).unwrap_or_else(|error| {
             if error.kind() == std::io::ErrorKind::Unsupported {
                 // Another attempt would fail too.
-                self.core
-                    .tell(NodeEvent::Failed(format!("checkpoint: {error}; start a newer version of this program")));
+                self.core.tell(NodeEvent::Failed(format!("checkpoint: {error}; upgrade this node")));
             }
-            warn!(%from, %last, %error, "a received checkpoint is invalid; asking for it again");
+            warn!(%from, %last, %error, "received an invalid checkpoint; requesting it again");
             (self.incoming, self.own) = (None, None);
             self.has_failed |= error.kind() != std::io::ErrorKind::StorageFull;
             SnapshotProgress::Failed { last }
@@ -391,7 +390,7 @@ impl<S: StateMachine> CheckpointTransfer<S> {
         match own.next(incoming.last(), PIECES_AHEAD * self.piece_bytes) {
             Ok(held) => held.into_iter().for_each(|held| tell(Message::HeldBlocks(held))),
             Err(error) => {
-                warn!(%error, "the newest checkpoint of this node cannot be read, so all of the leader's is received");
+                warn!(%error, "cannot read this node's latest checkpoint; fetching the leader's in full");
                 own.end();
             }
         }
@@ -407,7 +406,7 @@ fn complete(piece: &InstallSnapshot, own: Option<&mut OwnBlocks>, counters: &Cou
             counters.checkpoint_bytes_reused.add(own.reused_bytes() - reused_before);
             Ok(data)
         }
-        None if piece.is_short => Err(std::io::Error::other("it has numbers of blocks, and none were offered")),
+        None if piece.is_short => Err(std::io::Error::other("it refers to local blocks, but none were offered")),
         own => {
             own.into_iter().for_each(OwnBlocks::none_found);
             Ok(piece.data.clone())

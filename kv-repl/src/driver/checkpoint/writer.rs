@@ -176,7 +176,7 @@ impl<S: StateMachine> Checkpointer<S> {
         self.cancel();
         let kept = self.checkpoints.replace(last, file, self.shared.applied())?;
         if let Some(kept) = kept {
-            info!(file = %kept.display(), "the last checkpoint of the replaced state is kept; it may be removed");
+            info!(file = %kept.display(), "kept the last checkpoint of the replaced state; it can be deleted");
         }
         *self.shared.checkpoint.lock() = self.checkpoints.list()?.first().copied().unwrap_or(last);
         let file_bytes = self.checkpoints.newest_bytes();

@@ -43,9 +43,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if self.shared.is_cluster_short_of_disk.load(Ordering::Acquire) != is_cluster_short {
             self.shared.is_cluster_short_of_disk.store(is_cluster_short, Ordering::Release);
             if is_cluster_short {
-                warn!("no majority of the nodes has room on its disk: commands that add data are refused");
+                warn!("a majority of nodes are out of disk space: refusing commands that add data");
             } else {
-                info!("a majority of the nodes has room on its disk: commands that add data are accepted");
+                info!("a majority of nodes have disk space again: accepting commands that add data");
             }
         }
         if is_short && self.raft.role() == Role::Leader && self.raft.transfer_to().is_none() && now >= self.hand_over_at
@@ -63,8 +63,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.hand_over_at = now + HAND_OVER_PAUSE;
         let Some(to) = self.raft.successor_among(|voter| self.introductions.has_room(voter)) else { return };
         match self.raft.transfer_leadership(now, to) {
-            Ok(()) => info!(%to, "handing over leadership, because the disk of this node is full"),
-            Err(error) => debug!(%error, "cannot hand over leadership"),
+            Ok(()) => info!(%to, "transferring leadership because this node's disk is full"),
+            Err(error) => debug!(%error, "cannot transfer leadership"),
         }
     }
 }

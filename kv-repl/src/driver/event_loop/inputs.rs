@@ -139,9 +139,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.introductions.see(entries);
         self.time.see(entries);
         let (first, last) = (entries.first().map(Entry::index), entries.last().map(Entry::index));
-        info!(first = ?first.map(Index::get), last = ?last.map(Index::get), "lost entries were repaired from another node");
+        info!(first = ?first.map(Index::get), last = ?last.map(Index::get), "repaired lost log entries from a peer");
         if !self.raft.is_damaged() {
-            info!("all lost entries of the log are repaired");
+            info!("all lost log entries are repaired");
         }
     }
 
@@ -161,14 +161,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let (first, last) = (first.map(Index::get), last.map(Index::get));
         if is_fetched {
             self.shared.counters.entries_repaired.add(count);
-            info!(
-                count,
-                ?first,
-                ?last,
-                "damaged entries of the log were replaced by copies from memory or another node"
-            );
+            info!(count, ?first, ?last, "repaired corrupt log entries from memory or a peer");
         } else {
-            info!(count, ?first, ?last, "damaged entries of the log could still be read, and were stored again");
+            info!(count, ?first, ?last, "rewrote log entries that were still readable in a corrupt part of the log");
         }
     }
 
@@ -237,7 +232,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             && forward.proposals.iter().any(|proposal| proposal.kind == kind::COMMAND)
         {
             // A peer that began with an empty directory does not know that.
-            debug!(%from, "ignored forwarded commands: the restored cluster is not complete");
+            debug!(%from, "ignored forwarded commands: the restored cluster is still bootstrapping");
         } else {
             match self.propose_stamped(now, forward.proposals.iter().map(parts_of)) {
                 Ok(last) => self.raft.hurry(from, last.index),

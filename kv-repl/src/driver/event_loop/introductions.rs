@@ -319,7 +319,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         match self.introductions.applied {
             Some(later) if self.introductions.disk.is_later(later) => self.hear_later_epoch(now, later),
             Some(epoch) if is_first && epoch == self.introductions.disk.epochs.current() => {
-                info!("the cluster knows this start: it will detect an older copy of this directory");
+                info!("disk epoch committed: the cluster can now detect a stale copy of this directory");
             }
             _ => {}
         }
@@ -335,19 +335,20 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if self.introductions.disk.outlive(later, self.raft.configuration(), random) {
             self.introductions.keeping = Keeping::NotAsked;
             warn!(
-                "this data directory is an older copy, and is used all the same: writes confirmed after the copy was made may be lost"
+                "this data directory is a stale copy, but is used anyway: writes acknowledged after the copy was made \
+                 may be lost"
             );
             return;
         }
         error!(
-            "this data directory is an older copy: it may lack confirmed writes, so this node does not vote. When the other nodes \
-             have a majority without it, this node begins again as a new member. If all nodes were restored from copies, so that \
-             no newer data exists, start it with --trust-older-copy"
+            "this data directory is a stale copy: it may be missing acknowledged writes, so this node does not vote. \
+             It rejoins as a new member once the other nodes have a quorum without it. If all nodes were restored from \
+             copies and no newer data exists, start it with --trust-older-copy"
         );
         self.tell_log(now, LogTask::IsOlder { hard_state: self.raft.hard_state() });
         if was_accepted {
             self.shared.starts_again.store(true, Ordering::Release);
-            self.fail("this data directory is an older copy".to_owned());
+            self.fail("this data directory is a stale copy".to_owned());
         }
     }
 

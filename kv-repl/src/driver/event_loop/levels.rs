@@ -48,7 +48,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let is_known = self.introductions.own_levels().covers(levels);
         if !is_known {
             self.fail(format!(
-                "the cluster is at feature level {levels}, which this version does not support; start a newer version"
+                "the cluster is at feature level {levels}, which this version does not support; upgrade this node"
             ));
         }
         is_known

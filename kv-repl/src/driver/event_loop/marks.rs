@@ -76,8 +76,8 @@ impl Marks {
             error!(
                 %mark,
                 repeats,
-                "nodes have different states, and no majority has the same one, so nothing tells which is right. Start the nodes \
-                 that are down: when a majority agrees, the others get its state"
+                "node states have diverged and no majority agrees, so the correct state is unknown. Start the nodes \
+                 that are down: once a majority agrees, its state replaces the others"
             );
         }
     }

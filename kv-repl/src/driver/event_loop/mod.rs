@@ -216,7 +216,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 _ = inboxes.events.recv_many(&mut turn.events, TURN_EVENTS) => {}
                 count = inboxes.peers.recv_many(&mut turn.peers, TURN_EVENTS) => {
                     if count == 0 {
-                        return Some("the tasks of the peers have ended".to_owned());
+                        return Some("the peer tasks have exited".to_owned());
                     }
                 }
                 _ = inboxes.submissions.recv_many(&mut turn.submissions, TURN_EVENTS), if self.may_take(now) => {}
@@ -417,7 +417,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             let mark = Proposal { kind: kind::MARK, payload: Bytes::new() };
             let stamp_ms = self.stamp_ms();
             if let Err(error) = self.raft.propose(now, stamp_ms, &[mark]) {
-                debug!(?error, "could not propose a mark");
+                debug!(?error, "could not propose a state hash mark");
             }
             self.marks.made(now, self.raft.last().index);
         }

@@ -43,18 +43,17 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             Output::ReadLog(request) => self.read_log(request),
             Output::Repair(entries) => self.tell_log(now, LogTask::Repair(entries)),
             Output::ForgetPrefix(upto) => {
-                info!(%upto, "the received checkpoint covers the lost entries of the log up to this one");
+                info!(%upto, "the received checkpoint covers the lost log entries up to this index");
                 self.tell_log(now, LogTask::Truncate(upto));
             }
             Output::StoreAgain(copies) => self.repair_suspects(now, copies, None),
             Output::LogLost { first } => self.give_up(now, GiveUpReason::Lost { first }),
             Output::Unreadable { first } if self.repairs_log => {
-                warn!(%first, "the disk has lost this entry of the log; this node gets it from the other nodes");
+                warn!(%first, "log entry lost on disk; fetching it from peers");
                 self.raft.handle_read_failure(now, first);
             }
             Output::Unreadable { first } => self.fail(format!(
-                "log: entry {first} is unreadable and may not be committed; when this node is started again, it gets the entry \
-                 from the other nodes"
+                "log: entry {first} is unreadable and may be uncommitted; restart this node to fetch it from peers"
             )),
             Output::SendSnapshot(request) => {
                 let send = self.sender_to(request.to);

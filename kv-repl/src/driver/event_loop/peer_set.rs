@@ -89,8 +89,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 let there = self.shared.peers.lock().get(&id).map(|view| view.peer_address.clone()).unwrap_or_default();
                 // The peer may have closed the connection.
                 let _ = greeting.refusal.send(format!(
-                    "node {id} is running already at {there}, with another data directory; give this node an id of its own, or stop \
-                     the other one first"
+                    "node {id} is already running at {there} with another data directory; give this node a unique id, \
+                     or stop the other one first"
                 ));
             }
             trust => {
@@ -115,7 +115,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Dials a peer at a new address, and at its earlier ones.
     fn dial(&mut self, now: Duration, id: NodeId, address: &str) {
-        info!(%id, address, "dialing a node at this address");
+        info!(%id, address, "connecting to a peer at a new address");
         let before = self.link(id).map(|link| link.addresses.clone()).unwrap_or_default();
         let addresses = [address.to_owned()].into_iter().chain(before).take(ADDRESSES_MAX).collect();
         self.drop_link(now, id);
@@ -232,9 +232,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 // This can take long.
                 Err(error @ ChangeError::StateDiffers { .. }) if self.settling.waits_for != Some(error) => {
                     self.settling.waits_for = Some(error);
-                    warn!(%error, "a requested change of the membership has to wait");
+                    warn!(%error, "membership change postponed");
                 }
-                Err(error) => debug!(%error, "could not propose this change of the membership"),
+                Err(error) => debug!(%error, "could not propose the membership change"),
             }
         }
     }

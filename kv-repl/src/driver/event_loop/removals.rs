@@ -92,7 +92,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let configuration = configuration.filter(|members| members.members().all(|member| member.id != me));
         let Some(configuration) = configuration.filter(|_| notice.applied > self.shared.applied()) else { return };
         if !self.was_told_removal() {
-            warn!("this node was removed from the cluster, and refuses requests: stop it");
+            warn!("this node was removed from the cluster and refuses requests; stop it");
         }
         self.removals.told = Some((notice.applied, configuration));
     }

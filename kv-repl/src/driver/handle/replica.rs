@@ -113,7 +113,7 @@ fn log_slow_write(started: Instant, taken_at: Option<std::time::Instant>, is_ans
     let waited_ms = started.elapsed().as_millis();
     debug!(
         waited_ms,
-        queued_ms, confirmed_ms, "slow write: queued until a leader took it, then until it was confirmed"
+        queued_ms, confirmed_ms, "slow write: time waiting for a leader to accept it, then for the acknowledgement"
     );
 }
 
@@ -123,7 +123,9 @@ fn log_slow_read(started: Instant, ready: Option<Ready>, obstacle: Option<Obstac
     let obstacle = obstacle.filter(|_| ready.is_none()).map(tracing::field::display);
     debug!(
         leader_ms,
-        applying_ms, obstacle, "slow read: until the leader confirmed it, then until entries were applied here"
+        applying_ms,
+        obstacle,
+        "slow read: time waiting for the leader's confirmation, then for entries to be applied locally"
     );
 }
 

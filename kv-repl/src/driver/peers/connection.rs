@@ -202,7 +202,7 @@ pub(crate) async fn accept(context: Arc<Context>) {
         match context.transport.accept().await {
             Ok(stream) => {
                 let Ok(stranger) = strangers.clone().try_acquire_owned() else {
-                    log_problem(&context, None, "dropped: too many connections have not sent a greeting yet");
+                    log_problem(&context, None, "dropped: too many pending handshakes");
                     continue;
                 };
                 let serving = context.clone();
@@ -220,7 +220,7 @@ async fn serve(context: &Context, stream: AnyStream, number: u64, stranger: Owne
     let mut stream = Framed::new(stream, FrameCodec::greeting());
     let greeted = match timeout(GREETING_TIMEOUT, stream.next()).await {
         Ok(Some(Ok(Frame::Hello(hello)))) => Ok(hello),
-        Ok(Some(Ok(_))) => Err("the first frame must be a greeting".to_owned()),
+        Ok(Some(Ok(_))) => Err("the first frame must be a handshake".to_owned()),
         Ok(Some(Err(error))) => match end_with(error) {
             Ok(()) => return,
             Err(reason) => Err(reason),
@@ -298,7 +298,7 @@ async fn receive(
 /// The end of a connection is normal. A malformed frame is an error that the peer is told.
 fn end_with(error: WireError) -> Result<(), String> {
     match error {
-        WireError::Io(error) => debug!(%error, "a connection to the peer port has ended"),
+        WireError::Io(error) => debug!(%error, "a connection to the peer port was closed"),
         error => return Err(error.to_string()),
     }
     Ok(())
@@ -311,8 +311,9 @@ async fn judge(context: &Context, hello: &Hello) -> Result<Relation, String> {
         sleep(RESTART_TIME).await;
         if context.presence.is_copy(hello) {
             return Err(format!(
-                "node {id} is running already with the same data: this is a copy. Stop it: two nodes with one identity can lose \
-                 confirmed writes. To run both, start this one with an empty directory and an id of its own",
+                "node {id} is already running with the same data, so this node is a copy. Stop it: two nodes with one \
+                 identity can lose acknowledged writes. To run both, start this one with an empty directory and a \
+                 unique id",
                 id = hello.from.id
             ));
         }

@@ -130,7 +130,10 @@ impl Dialer {
         }
         let Some(announced) = self.heard.borrow_and_update().clone() else { return };
         if self.route.heard(&announced) {
-            info!(peer = %self.peer, address = announced.address, "the peer announced a new address; it is dialed if the listed ones fail");
+            info!(
+                peer = %self.peer, address = announced.address,
+                "the peer advertised a new address; it will be tried if the configured ones fail"
+            );
         }
     }
 
@@ -151,7 +154,10 @@ impl Dialer {
             Ended::Failed(error) => self.log_missing(&error.to_string()),
             Ended::Closed => self.log_missing("the peer closed the connection"),
             Ended::NotTheMember(other) => {
-                info!(peer = %self.peer, address = self.address, %other, "another node answers at the address that the peer announced");
+                info!(
+                    peer = %self.peer, address = self.address, %other,
+                    "another node answers at the peer's advertised address"
+                );
                 self.route.refuted();
             }
         }
@@ -179,7 +185,7 @@ impl Dialer {
         self.context.gate.note(self.peer, answer);
         let relation = match self.context.identity.read().judge(&hello) {
             Ok(relation) => relation,
-            Err(reason) => return Ended::Refused(format!("this node refuses the connection: {reason}")),
+            Err(reason) => return Ended::Refused(format!("this node refused the connection: {reason}")),
         };
         if self.context.presence.is_copy(&hello) {
             return Ended::Refused(format!("a copy of node {} answers at this address; stop it", self.peer));
@@ -219,7 +225,7 @@ impl Dialer {
                 Err(Ended::Refused(format!("{} is node {}; check --peers", self.address, hello.from.id)))
             }
             Some(Ok(Frame::Refused(reason))) => Err(Ended::Refused(reason)),
-            Some(Ok(_)) => Err(Ended::Refused("it did not answer with a greeting".to_owned())),
+            Some(Ok(_)) => Err(Ended::Refused("it did not reply with a handshake".to_owned())),
             Some(Err(error)) => Err(Ended::Failed(error)),
             None => Err(Ended::Closed),
         }
@@ -283,7 +289,7 @@ fn problem_of(ended: &Ended) -> Option<PeerProblem> {
         Ended::Regreet | Ended::Founded => return None,
         Ended::Refused(reason) => return Some(PeerProblem::Refused { reason: reason.clone() }),
         Ended::Failed(error) => error.to_string(),
-        Ended::Closed => "the peer has closed the connection".to_owned(),
+        Ended::Closed => "the peer closed the connection".to_owned(),
         Ended::NotTheMember(other) => format!("node {other} answers at its address"),
     };
     Some(PeerProblem::Unreachable { reason })
@@ -335,15 +341,15 @@ impl Dialer {
         } else {
             info!(
                 %peer, address = self.address,
-                "connected at the address that the peer announced; its listed addresses do not work. To store the new address \
-                 on all nodes, run: kv-node member add {}={}", self.peer, self.address
+                "connected at the peer's advertised address; its configured addresses do not work. To store the new \
+                 address on all nodes, run: kv-node member add {}={}", self.peer, self.address
             );
         }
     }
 
     fn log_ended(&self, how: &str) {
-        if let Some(repeats) = self.note_problem("the connection has ended") {
-            info!(peer = %self.peer, how, repeats, "the connection has ended; dialing again");
+        if let Some(repeats) = self.note_problem("connection closed") {
+            info!(peer = %self.peer, how, repeats, "connection lost; reconnecting");
         }
     }
 
@@ -404,18 +410,18 @@ async fn unanswered(context: Arc<Context>, peer: NodeId, relation: Relation) -> 
             (identity.me.id, identity.peer_address.clone())
         };
         let help = match relation {
-            Relation::BothEmpty => "compare the addresses in the lists of peers".to_owned(),
+            Relation::BothEmpty => "compare the addresses in the peer lists".to_owned(),
             Relation::PeerFounded => format!(
-                "it may dial node {me} at another address, or another process runs as node {me}. If this is the only one, and \
-                 its address is {address}, run: kv-node member add {me}={address}"
+                "it may have another address for node {me}, or another process is running as node {me}. If this is the \
+                 only one and its address is {address}, run: kv-node member add {me}={address}"
             ),
             Relation::Members | Relation::PeerEmpty => format!(
-                "it may dial node {me} at another address. If {address} is right, and this node was not removed, run: kv-node \
-                 member add {me}={address}"
+                "it may have another address for node {me}. If {address} is correct and this node was not removed, \
+                 run: kv-node member add {me}={address}"
             ),
         };
         if let Some(repeats) = context.problems.note(Some(peer), &help) {
-            warn!(%peer, repeats, "this node reaches the peer, but the peer does not connect to this node: {help}");
+            warn!(%peer, repeats, "this node can reach the peer, but the peer does not connect to this node: {help}");
         }
     }
 }

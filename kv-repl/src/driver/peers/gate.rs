@@ -205,7 +205,9 @@ pub(crate) async fn keep<S: StateMachine>(gate: Arc<Gate>, shared: Arc<Shared<S>
                     error!(?nodes, "this node refuses all requests: {obstacle}");
                 }
             }
-            None if logged.take().is_some() => info!("the peers of this node no longer keep it from serving clients"),
+            None if logged.take().is_some() => {
+                info!("the conflict with this node's peers is resolved and no longer blocks requests")
+            }
             _ => {}
         }
         // The sender is a field of the gate.

@@ -176,7 +176,7 @@ impl Identity {
             (None, None) if self.is_waiting() => Ok(Relation::BothEmpty),
             (None, Some(theirs)) if !self.is_waiting() || !is_origin(&theirs) => Ok(Relation::PeerFounded),
             (None, theirs) if theirs != self.origin => {
-                Err(format!("node {}{OTHER_BACKUP} than you; restore the same one on every node", self.me.id))
+                Err(format!("node {}{OTHER_BACKUP}; restore the same backup on every node", self.me.id))
             }
             (None, _) if hello.listed != self.listed => Err(format!(
                 "node {} was started with peers {:?}, you with {:?}; give every node the same list",
@@ -349,7 +349,7 @@ mod tests {
         let of_first_release =
             "node 12 belongs to cluster 0123456789ab, you belong to ba9876543210; check --dir and --peers";
         assert_eq!(answer_in(of_first_release), Answer::OtherCluster);
-        assert_eq!(answer_in(&format!("this node refuses the connection: {of_first_release}")), Answer::Silent);
+        assert_eq!(answer_in(&format!("this node refused the connection: {of_first_release}")), Answer::Silent);
     }
 
     /// A delayed record of a node that has lost its disk since, and founds a new cluster, would

@@ -41,7 +41,7 @@ pub(super) fn read(dir: &Path) -> io::Result<Vec<(NodeId, String)>> {
         text => text?,
     };
     let Some((VERSION, lines)) = text.split_once('\n') else {
-        return Err(io::Error::new(io::ErrorKind::Unsupported, "the list of peers has an unknown format"));
+        return Err(io::Error::new(io::ErrorKind::Unsupported, "the peer list has an unknown format"));
     };
     let peer = |line: &str| {
         let (id, address) = line.split_once(' ')?;

@@ -52,20 +52,22 @@ pub(super) fn adopt<L: Log>(home: &Path, log: impl Fn(bool) -> Result<L, LogErro
         if !is_empty(&part) || !checkpoints.iter().all(is_restored) {
             if home.join(CHECKPOINTS).join(restored::FILE).exists() {
                 return Err(refused(
-                    "this node has other data of the group. To use the restored state, remove the group from this node \
-                     and restore it again. To keep the other data, remove `log` and `checkpoints` there",
+                    "this node already has other data for the group. To use the restored state, remove the group from \
+                     this node and restore it again. To keep the existing data, remove `log` and `checkpoints` from \
+                     that directory",
                 ));
             }
             // Earlier releases began an empty group beside these files. Its data must stay usable.
-            warn!(path = %home.display(), "the group has data of its own: `log` and `checkpoints` there are not used");
+            warn!(
+                path = %home.display(),
+                "the group already has data; ignoring `log` and `checkpoints` in this directory"
+            );
             return Ok(());
         }
         let single = single?;
         let has_no_entries = single.recovery.base == single.recovery.last && !single.recovery.is_damaged();
         let Some(node) = single.state().filter(|_| has_no_entries) else {
-            return Err(refused(
-                "its log has entries or is damaged. Make a backup of that node, and restore the backup",
-            ));
+            return Err(refused("its log is not empty or is corrupt. Back up that node, and restore the backup"));
         };
         drop(part);
         let mut part = log(true)?;
@@ -74,7 +76,7 @@ pub(super) fn adopt<L: Log>(home: &Path, log: impl Fn(bool) -> Result<L, LogErro
         part.append(&[], Some(node))?;
         part.sync()?;
     }
-    info!("the group begins with a restored state");
+    info!("the group starts from a restored state");
     clear(home).map_err(failed)
 }
 

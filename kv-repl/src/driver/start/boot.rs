@@ -135,7 +135,8 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
     };
     if node.is_diverged {
         warn!(
-            "the state of this node differed from the majority's when it stopped: until a comparison succeeds, it refuses all requests and does not lead"
+            "this node's state had diverged from the majority when it stopped: it refuses all requests and does not \
+             lead until a state comparison succeeds"
         );
     }
     let lost = match examine(&mut log, &node, state.applied)? {
@@ -213,13 +214,13 @@ fn node_state<L: Log>(id: NodeId, log: &L, host: &dyn Host) -> Result<NodeState,
 fn examine<L: Log>(log: &mut L, node: &NodeState, applied: EntryId) -> Result<Result<Vec<Lost>, String>, StartError> {
     let damage = log.damage();
     if node.is_given_up {
-        return Ok(Err("this node gave it up when it last ran".to_owned()));
+        return Ok(Err("this node abandoned it during its last run".to_owned()));
     }
     if damage.is_state_in_doubt {
         return Ok(Err("the latest vote may be lost".to_owned()));
     }
     if applied == EntryId::ZERO && range_of(&damage, FoundingRecord::ENTRY_ID.index).is_some() {
-        return Ok(Err("the founding record is lost, and there is no checkpoint".to_owned()));
+        return Ok(Err("the bootstrap record is lost, and there is no checkpoint".to_owned()));
     }
     match range_of(&damage, applied.index) {
         None => reconcile(log, applied)?,
@@ -253,7 +254,7 @@ fn entry_after<R: LogReader>(reader: &R, last: Option<Index>) -> Result<Option<E
 }
 
 fn end_lost(first: Index) -> String {
-    format!("its end is lost, from entry {first} on")
+    format!("its tail is lost, starting at entry {first}")
 }
 
 /// The ranges of lost entries, each with the entry after it.
@@ -261,7 +262,10 @@ fn losses<L: Log>(log: &L) -> Result<Result<Vec<Lost>, String>, StartError> {
     let mut found = Vec::new();
     for (first, last) in log.damage().ranges {
         let Some(next) = entry_after(&log.reader(), last)? else { return Ok(Err(end_lost(first))) };
-        warn!(%first, %next, "entries of the log are lost; this node gets them from the other nodes, and cannot become the leader until then");
+        warn!(
+            %first, %next,
+            "log entries are lost; this node fetches them from peers, and cannot become leader until then"
+        );
         found.push(Lost { first, next });
     }
     Ok(Ok(found))
@@ -290,7 +294,7 @@ fn reconcile<L: Log>(log: &mut L, checkpoint: EntryId) -> Result<(), StartError>
 }
 
 fn restart<L: Log>(log: &mut L, checkpoint: EntryId) -> Result<(), StartError> {
-    warn!(%checkpoint, last = %log.reader().last(), "the log restarts after the checkpoint");
+    warn!(%checkpoint, last = %log.reader().last(), "resetting the log to start after the checkpoint");
     log.reset(checkpoint)?;
     Ok(log.sync()?)
 }
@@ -331,7 +335,7 @@ impl Known {
         for (end, go_on) in ends.chain([(last, last)]) {
             while first < end {
                 let entries = reader.read(first..end, SCAN_BYTES)?;
-                let read = entries.last().ok_or(StartError::State("entries of the log are missing"))?;
+                let read = entries.last().ok_or(StartError::State("log entries are missing"))?;
                 first = read.index().next();
                 entries.iter().try_for_each(|entry| known.see(entry))?;
             }

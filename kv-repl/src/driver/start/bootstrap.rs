@@ -125,8 +125,8 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         inboxes: &mut Inboxes<S::Outcome>,
     ) -> Result<bool, StartError> {
         info!(
-            "this node was restored: waiting until all of its peers run, each restored from the same backup or with an \
-             empty directory. To begin with this node alone, list no other peer"
+            "this node was restored: waiting until all of its peers are running, each restored from the same backup or \
+             with an empty directory. To bootstrap with this node alone, list no other peers"
         );
         let mut answers = self.context.gate.answers();
         loop {
@@ -161,14 +161,14 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         let nodes: Vec<u64> = added.iter().map(|id| id.get()).collect();
         note.awaits = Some(added);
         note.store(&self.config.dir).map_err(|source| self.failed(source))?;
-        info!(cluster = %short(&record.cluster_id()), ?nodes, "this node begins the restored cluster");
+        info!(cluster = %short(&record.cluster_id()), ?nodes, "bootstrapping the restored cluster");
         self.announce(record);
         Ok(())
     }
 
     /// Gives up this node's state. The cluster has the same one, and sends it with its own secret.
     fn join_cluster(&mut self, note: &mut Restored, record: FoundingRecord) -> Result<(), StartError> {
-        info!("this node joins the cluster that a peer has begun with the same backup, and gets the data from there");
+        info!("joining the cluster that a peer bootstrapped from the same backup, and fetching the data from it");
         self.booted_log.reset(EntryId::ZERO)?;
         self.booted_log.sync()?;
         self.remove_checkpoints().map_err(|source| self.failed(source))?;
@@ -236,7 +236,7 @@ impl<S: StateMachine> Forming<S> {
         self.context.identity.write().origin = None;
         let dir = self.dir;
         if let Ok(Err(error)) = spawn_blocking(move || Restored::remove(&dir)).await {
-            return self.core.tell(NodeEvent::Failed(format!("the note of the restore cannot be removed: {error}")));
+            return self.core.tell(NodeEvent::Failed(format!("cannot remove the restore marker: {error}")));
         }
         info!("the restored cluster is complete");
         self.shared.is_forming.store(false, Ordering::Release);

@@ -68,8 +68,8 @@ pub(super) async fn watch<S: StateMachine>(
                 free_mib,
                 needed_mib,
                 repeats,
-                "the disk is nearly full: it has no room for two checkpoints and a log segment. Free space before this \
-                 node has to refuse writes"
+                "the disk is nearly full: not enough space for two checkpoints and a log segment. Free up space before \
+                 this node has to refuse writes"
             );
         }
         let is_short = shared.is_short_of_disk.load(Ordering::Acquire);
@@ -135,17 +135,19 @@ fn tend_reserve<S: StateMachine>(
     let is_over = released.is_some_and(|at| at.elapsed() >= PAUSE);
     if is_full {
         if released.replace(Instant::now()).is_none() {
-            warn!("the disk is full: its reserve is released for commands that remove data, and others are refused");
+            warn!(
+                "the disk is full: releasing reserved space for commands that remove data, and refusing other writes"
+            );
         }
         if let Err(error) = reserve.release() {
-            debug!(%error, "the reserve could not be released");
+            debug!(%error, "could not release the reserved disk space");
         }
     } else if is_over && space.free_bytes >= 2 * reserve_bytes {
         // One half is the next reserve, the other one is for the log.
-        let is_made = reserve.make(reserve_bytes).inspect_err(|error| debug!(%error, "no reserve could be made"));
+        let is_made = reserve.make(reserve_bytes).inspect_err(|error| debug!(%error, "could not reserve disk space"));
         if is_made.is_ok() || reserve.forget_release().is_ok() {
             *released = None;
-            info!("the disk has room again: all commands are accepted");
+            info!("disk space is available again: accepting all commands");
         }
     }
     if released.is_none()
@@ -153,7 +155,7 @@ fn tend_reserve<S: StateMachine>(
         && space.free_bytes >= space.needed_bytes + reserve_bytes
         && let Err(error) = reserve.make(reserve_bytes)
     {
-        debug!(%error, "no reserve could be made on the disk");
+        debug!(%error, "could not reserve disk space");
     }
     shared.is_short_of_disk.store(released.is_some(), Ordering::Release);
 }

@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Notes in a log which cluster it belongs to. Without this note, it is never removed.
 pub(super) fn note_cluster(log: &Path, cluster: &[u8; 32]) {
     if let Err(error) = fs::write(log.join(CLUSTER), cluster) {
-        warn!(%error, "the log that is set aside cannot be marked, so it has to be removed by hand");
+        warn!(%error, "cannot record the cluster id in the log that was set aside; remove that log manually");
     }
 }
 
@@ -78,8 +78,8 @@ pub(super) async fn remove<S: StateMachine>(logs: Vec<PathBuf>, me: Member, shar
     let remove = move || {
         for log in logs {
             match fs::remove_dir_all(&log) {
-                Ok(()) => info!(log = %log.display(), "removed a log that was set aside: the state has all of it"),
-                Err(error) => warn!(log = %log.display(), %error, "a log that was set aside cannot be removed"),
+                Ok(()) => info!(log = %log.display(), "removed a log that was set aside: the current state covers it"),
+                Err(error) => warn!(log = %log.display(), %error, "cannot remove a log that was set aside"),
             }
         }
     };

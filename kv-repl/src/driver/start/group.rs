@@ -84,7 +84,7 @@ impl<S: StateMachine> Replica<S> {
                 let (path, part, inherited) = blocking(renew).await?;
                 warn!(
                     group = config.group, %reason, copy = %path.display(),
-                    "the log of this group was set aside; its node begins again as a new member"
+                    "this group's log was set aside; its node rejoins as a new member"
                 );
                 match read_disk(&config, part, Some(inherited), &machines).await? {
                     Boot::Ready(booted) => booted,
@@ -127,7 +127,7 @@ fn copy_aside<L: Log>(part: &L, home: &Path, inherited: &Inherited) -> Result<Pa
         let entries = match reader.read(next..end, COPIED_AT_ONCE) {
             Ok(entries) if !entries.is_empty() => entries,
             unreadable => {
-                warn!(%next, %end, error = ?unreadable.err(), "entries of a group cannot be read, and are not copied");
+                warn!(%next, %end, error = ?unreadable.err(), "skipped unreadable entries while copying a group");
                 break;
             }
         };

@@ -63,7 +63,8 @@ pub(super) async fn wait_for_earlier(dir: &Path, with_state: bool) {
         while with_state && node.strong_count() > 0 {
             if Instant::now() >= deadline {
                 warn!(
-                    "the program still has a handle to the earlier node in this directory, which keeps the data open"
+                    "the application still holds a handle to the previous node in this directory, which keeps its data \
+                     open"
                 );
                 break;
             }

@@ -478,7 +478,7 @@ type Prepared<S, R> = (Task<S, R>, Vec<Ending>, Sender<()>);
 async fn join_all(threads: Vec<Ending>) {
     let joining = tokio::task::spawn_blocking(|| threads.into_iter().for_each(|ending| ending()));
     if timeout(THREADS_END_WITHIN, joining).await.is_err() {
-        warn!("a thread of this node does not end and still uses its files; check whether the disk responds");
+        warn!("a thread of this node has not exited and still uses its files; check whether the disk is responding");
     }
 }
 

@@ -114,7 +114,7 @@ impl<S: StateMachine> Replica<S> {
             Boot::BeyondRepair { reason, inherited: None } => return Err(StartError::Damaged(reason)),
             Boot::BeyondRepair { reason, inherited: Some(inherited) } => {
                 let path = set_aside(&home, &home.join("log"), &inherited)?;
-                warn!(%reason, log = %path.display(), "the log was renamed; this node begins again as a new member");
+                warn!(%reason, log = %path.display(), "the log was set aside; this node rejoins as a new member");
                 let log = open_log(&home, &config).await?;
                 match read_disk(&config, log, Some(inherited), &machines).await? {
                     Boot::Ready(booted) => booted,
@@ -134,7 +134,7 @@ async fn open_log(home: &Path, config: &ReplicaConfig) -> Result<kv_wal::Log, St
     let open = move || {
         let opened = kv_wal::Log::open(&dir, options)?;
         if let Err(error) = addresses::store(&home, &peers) {
-            warn!(%error, "could not store the list of peers, which only a recovery needs");
+            warn!(%error, "could not save the peer list; it is needed only for disaster recovery");
         }
         Ok::<_, kv_wal::Error>(opened)
     };
@@ -144,7 +144,7 @@ async fn open_log(home: &Path, config: &ReplicaConfig) -> Result<kv_wal::Log, St
         .map_err(|panic| StartError::Other(BoxError::from(panic)))?
         .map_err(|error| StartError::Log(LogError::new(error)))?;
     if recovery.is_damaged() {
-        warn!(%recovery, "the log is damaged");
+        warn!(%recovery, "the log is corrupt");
     }
     Ok(log)
 }

@@ -68,10 +68,10 @@ impl Restored {
     fn decode(text: &str) -> io::Result<Restored> {
         let version = text.lines().next().and_then(|line| line.strip_prefix(NAME));
         if let Some(newer) = version.filter(|version| *version != VERSION && version.parse::<u32>().is_ok()) {
-            return Err(newer_version(format!("note of a restore of version {newer}")));
+            return Err(newer_version(format!("restore marker of version {newer}")));
         }
         let parsed = Restored::parse(text).filter(|parsed| parsed.encode() == text);
-        parsed.ok_or_else(|| io::Error::other(format!("the file {FILE:?} is damaged; restore this node again")))
+        parsed.ok_or_else(|| io::Error::other(format!("the file {FILE:?} is corrupt; restore this node again")))
     }
 
     fn parse(text: &str) -> Option<Restored> {

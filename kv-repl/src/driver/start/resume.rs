@@ -96,10 +96,10 @@ impl Unused {
         let Unused { path, suffix, reason } = self;
         let cleared = if let Some(suffix) = suffix {
             let to = path.with_extension(suffix);
-            warn!(%reason, path = %to.display(), "data of the state machine were renamed, and are not used; they may be removed");
+            warn!(%reason, path = %to.display(), "renamed unused state machine data; it can be deleted");
             set_aside(&path, &to)
         } else {
-            info!(path = %path.display(), reason, "data of the state machine are removed");
+            info!(path = %path.display(), reason, "removing unused state machine data");
             remove(&path)
         };
         cleared.map_err(|error| StartError::Other(BoxError::from(error)))
@@ -125,11 +125,11 @@ pub(super) fn resume<S: StateMachine, L: Log>(
     for path in machines.homes().map_err(other)? {
         let reopened = match &found {
             None => reopen(machines, &path, log, &history),
-            Some(_) => Err(Unfit::Discarded("newer data are in use")),
+            Some(_) => Err(Unfit::Discarded("newer data is in use")),
         };
         match reopened {
             Ok(state) => {
-                info!(last = %state.applied, path = %path.display(), "the state machine goes on with its own data");
+                info!(last = %state.applied, path = %path.display(), "the state machine resumes from its own data");
                 found = Some(state);
             }
             Err(Unfit::Newer(what)) => return Err(StartError::Newer { path, what }),
@@ -148,7 +148,7 @@ fn reopen<S: StateMachine, L: Log>(
 ) -> Result<Replicated<S>, Unfit> {
     let (made, position) = match machines.reopen(path.to_owned()) {
         Reopened::Committed(made, position) => (made, position),
-        Reopened::Nothing => return Err(Unfit::Discarded("there was no commit")),
+        Reopened::Nothing => return Err(Unfit::Discarded("it was never committed")),
         Reopened::Unreadable(error) => return Err(unreadable(error)),
     };
     let position = ReplicationState::decode(position).map_err(|error| unreadable(error.into()))?;
@@ -157,19 +157,19 @@ fn reopen<S: StateMachine, L: Log>(
         return Err(Unfit::Discarded("the node had no cluster yet"));
     }
     if of != history.founding {
-        return Err(Unfit::SetAside { suffix: "other-cluster", reason: "they are of another cluster".to_owned() });
+        return Err(Unfit::SetAside { suffix: "other-cluster", reason: "it belongs to another cluster".to_owned() });
     }
     if history.is_diverged {
-        return Err(Unfit::Discarded("the state differed from the majority's"));
+        return Err(Unfit::Discarded("the state had diverged from the majority"));
     }
     if last.index < history.checkpoint {
-        return Err(Unfit::Discarded("the newest checkpoint is later"));
+        return Err(Unfit::Discarded("the latest checkpoint is newer"));
     }
     let state = Replicated::restore(made, &position, machines).map_err(|error| unreadable(error.into()))?;
     let reason = if !log.damage().is_none() {
         "the log has lost entries"
     } else if term_at(&log.reader(), last) != Some(last.term) {
-        "the log does not have their end"
+        "the log does not contain its last applied entry"
     } else {
         return Ok(state);
     };
@@ -209,7 +209,7 @@ pub(super) fn founding_entry<R: LogReader>(reader: &R) -> Result<Option<Founding
     let entries = reader.read(first..first.next(), 1)?;
     let entry = entries.first().filter(|entry| entry.kind() == kind::FOUNDING);
     let record = entry.and_then(|entry| FoundingRecord::decode(&entry.payload()));
-    record.map(Some).ok_or(StartError::State("the log does not begin with a founding record"))
+    record.map(Some).ok_or(StartError::State("the log does not start with a bootstrap record"))
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ pub(super) async fn open<S: StateMachine>(
     let (reply, opened) = oneshot::channel();
     let thread = thread::Builder::new().name("kv-runtime".to_owned()).spawn(move || run(runtime, opening, reply));
     thread.map_err(other)?;
-    opened.await.unwrap_or_else(|_| Err(StartError::Other("the node panicked when it was started".into())))
+    opened.await.unwrap_or_else(|_| Err(StartError::Other("the node panicked during startup".into())))
 }
 
 fn run<S: StateMachine>(

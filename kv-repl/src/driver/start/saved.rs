@@ -63,7 +63,9 @@ impl<S: StateMachine> SavedState<S> {
                 raise(&mut machine, level);
                 (machine, level)
             }
-            Some(level) => return Err(format!("this version of the state machine has no level {level}").into()),
+            Some(level) => {
+                return Err(format!("this version of the state machine does not support level {level}").into());
+            }
             None => at_lowest_level(machine)?,
         };
         let has_plain_digest = || S::create([0; 32]).digest() == S::create([0xff; 32]).digest();
@@ -103,7 +105,7 @@ fn at_lowest_level<S: StateMachine>(mut machine: S) -> Result<(S, u16), BoxError
             return Ok((candidate, level));
         }
     }
-    Err("the state machine does not load the state that it has saved: the digests differ".into())
+    Err("the state machine loaded a different state than it saved: digest mismatch".into())
 }
 
 fn reload<S: StateMachine>(view: S::View, level: u16) -> Result<S, BoxError> {

@@ -119,7 +119,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                 assert!(self.shared.applied() < state.applied.index, "a received state is newer than the present one");
                 let old = self.restore(*state)?;
                 if let Err(error) = old.remove() {
-                    warn!(%error, "the data of the former state cannot be removed; the next start tries again");
+                    warn!(%error, "cannot remove the previous state's data; will retry at the next start");
                 }
             }
             ApplyTask::Replace(received) => self.replace(received)?,
@@ -269,22 +269,22 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             return;
         }
         if !is_diverged {
-            return info!(index = %agreed.index, "the state of this node equals the majority's again: it serves requests");
+            return info!(index = %agreed.index, "this node's state matches the majority again; serving requests");
         }
         self.shared.counters.state_differences.add(1);
         let (index, own, majority) = (agreed.index, short(&own), short(&agreed.hash));
         if self.shared.counters.states_replaced.get() == 0 {
             error!(
                 %index, %own, %majority,
-                "the state of this node differs from the majority's: it refuses all requests and does not lead, until it has got \
-                 the state from the leader"
+                "this node's state has diverged from the majority: it refuses all requests and does not lead until it \
+                 has received the leader's state"
             );
         } else {
             error!(
                 %index, %own, %majority,
-                "the state of this node differs from the majority's again, although it was replaced. Compare the versions of the \
-                 programs first: this one may execute commands differently than the others. If they are the same, the memory or \
-                 the disk of this machine is probably faulty: test them, or move the node to another machine"
+                "this node's state has diverged again after being replaced. First compare the versions of the nodes: \
+                 this one may execute commands differently. If they match, this machine's memory or disk is probably \
+                 faulty: test them, or move the node to another machine"
             );
         }
     }
@@ -346,14 +346,14 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         }
         let is_wrong = self.shared.is_diverged.load(Ordering::Acquire);
         if is_wrong || new.applied.index > self.shared.applied() {
-            self.checkpointer.replace(new.applied, file).map_err(|error| {
-                format!("checkpoints: those of a state that differs from the majority's cannot be replaced: {error}")
-            })?;
+            self.checkpointer
+                .replace(new.applied, file)
+                .map_err(|error| format!("checkpoints: cannot replace those of the diverged state: {error}"))?;
             self.shared.forget_marks();
             let old = self.restore(*new)?;
             // A wrong state must not be found again when a comparison has shown that this node is
             // sound.
-            old.remove().map_err(|error| format!("the data of the former state cannot be removed: {error}"))?;
+            old.remove().map_err(|error| format!("cannot remove the previous state's data: {error}"))?;
             self.is_replaced.set(is_wrong);
             self.shared.counters.states_replaced.add(1);
         }

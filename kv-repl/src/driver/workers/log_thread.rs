@@ -102,7 +102,7 @@ impl LogThread {
         let core = writer.core().clone();
         let begin = Message::Begin { node, writer, span: Span::current(), ended };
         if self.messages.send(begin).is_err() {
-            core.tell(NodeEvent::Failed("log: the thread that writes it has ended".to_owned()));
+            core.tell(NodeEvent::Failed("log: the writer thread has exited".to_owned()));
         }
         let end = EndOnDrop(self.messages.clone(), node);
         let queue = move |task| {
@@ -125,7 +125,7 @@ fn run(messages: &Receiver<Message>) {
         let reason = format!("log: {}", panicked(&*panic));
         // Before logging, which may fail too.
         nodes.all.values().for_each(|node| node.writer.core().tell(NodeEvent::Failed(reason.clone())));
-        error!(%reason, "the thread that writes the logs has failed; its nodes stop until they are started again");
+        error!(%reason, "the log writer thread failed; its nodes are stopped until they are restarted");
         // Releases the logs.
         drop(nodes);
         refuse(messages, &reason);
@@ -216,7 +216,7 @@ impl Nodes {
             Err(failure) => {
                 let reason = format!("log: {failure}");
                 node.writer.core().tell(NodeEvent::Failed(reason.clone()));
-                error!(%reason, "the log has failed; this node stops until it is started again");
+                error!(%reason, "the log has failed; this node is stopped until it is restarted");
                 drop(within);
                 self.remove(id);
                 None

@@ -211,7 +211,7 @@ impl<L: Log> Writer<L> {
         if self.is_full != stuck.is_some() {
             self.is_full = stuck.is_some();
             match stuck {
-                Some(error) => warn!(%error, "the log cannot grow; retrying until there is room"),
+                Some(error) => warn!(%error, "the log cannot grow; retrying until space is available"),
                 None => info!("the log can grow again"),
             }
             self.core.tell(NodeEvent::DiskFull(self.is_full));
@@ -292,10 +292,12 @@ fn give_up<L: Log>(log: &mut L, node: NodeState, hard_state: HardState, why: Giv
     log.append(&[], Some(&NodeState { hard_state, is_given_up: true, ..node }.encode()))?;
     log.sync()?;
     let reason = match why {
-        GiveUpReason::Lost { first } => format!("entries from {first} on are lost, and no other node has them"),
-        GiveUpReason::OlderCopy => "this is an older copy of the node's data, and may lack confirmed writes".to_owned(),
+        GiveUpReason::Lost { first } => format!("entries from {first} onward are lost, and no other node has them"),
+        GiveUpReason::OlderCopy => {
+            "this is a stale copy of the node's data, and may be missing acknowledged writes".to_owned()
+        }
     };
-    Err(LogError::new(format!("{reason}; when started again, this node joins the cluster with an empty log")))
+    Err(LogError::new(format!("{reason}; on restart, this node rejoins the cluster with an empty log")))
 }
 
 fn append<L: Log>(log: &mut L, node: NodeState, write: &Write) -> Result<(), LogError> {

@@ -103,7 +103,7 @@ impl<S: StateMachine> Scrub<S> {
                 (part.bytes, part.is_finished)
             }
             Err(error) => {
-                warn!(%error, "a part of the log cannot be verified; trying again later");
+                warn!(%error, "cannot verify part of the log; will retry later");
                 (0, true)
             }
         }
@@ -112,7 +112,7 @@ impl<S: StateMachine> Scrub<S> {
     fn note_flaw(&mut self, place: String) {
         let [present, last] = &mut self.flaws;
         if !last.contains(&place) && !present.contains(&place) {
-            warn!(%place, "the disk has damaged a part of the log: what the next start needs of it is stored again");
+            warn!(%place, "log corruption detected; rewriting the affected records that are still needed");
             self.shared.counters.scrub_flaws.add(1);
         }
         present.insert(place);
@@ -152,12 +152,15 @@ impl<S: StateMachine> Scrub<S> {
             self.fetch_steps = if self.has_others() { 0 } else { FETCH_STEPS };
         }
         if self.unreadable.is_empty() {
-            warn!(first = %unreadable[0].start, %last, "the disk has lost entries of the log; this node gets them back from memory or other nodes");
+            warn!(
+                first = %unreadable[0].start, %last,
+                "log entries lost on disk; recovering them from memory or peers"
+            );
         }
         self.tell_unreadable(unreadable);
         let waited = self.fetch_steps.checked_sub(FETCH_STEPS);
         if waited.is_some_and(|steps| steps.is_multiple_of(CHECKPOINT_STEPS)) && last <= self.shared.applied() {
-            info!(%last, "no other node has the lost entries of the log: writing a checkpoint, which covers them");
+            info!(%last, "no peer has the lost log entries; writing a checkpoint that covers them");
             self.fetch_steps += 1;
             self.write_checkpoint();
         }
@@ -212,12 +215,14 @@ impl<S: StateMachine> Scrub<S> {
     fn replace_checkpoint(&self, last: EntryId, error: &io::Error) {
         self.shared.counters.scrub_flaws.add(1);
         match self.checkpoints.give_up(last) {
-            Ok(false) => warn!(%last, %error, "the disk has damaged the only checkpoint: a new one is written"),
+            Ok(false) => {
+                warn!(%last, %error, "checkpoint corruption detected in the only checkpoint; writing a new one")
+            }
             Ok(true) => {
-                warn!(%last, %error, "the disk has damaged a checkpoint: it was renamed, and a new one is written")
+                warn!(%last, %error, "checkpoint corruption detected; renamed the file, writing a new checkpoint")
             }
             Err(failure) => {
-                warn!(%last, %error, %failure, "the disk has damaged a checkpoint, which cannot be renamed")
+                warn!(%last, %error, %failure, "checkpoint corruption detected; cannot rename the file")
             }
         }
         self.write_checkpoint();
@@ -283,7 +288,7 @@ fn run<S: StateMachine>(mut scrub: Scrub<S>, pacer: &Pacer) {
             return;
         }
         scrub.shared.counters.scrubs.add(1);
-        debug!("the log and the checkpoints were verified");
+        debug!("scrub of the log and checkpoints completed");
     }
 }
 

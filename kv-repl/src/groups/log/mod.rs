@@ -111,7 +111,7 @@ impl SharedLog {
         writer.sync()?;
         let found = writer.groups.entry(group).or_default();
         if std::mem::replace(&mut found.is_used, true) {
-            return Err(LogError::new(format!("group {group} runs already")));
+            return Err(LogError::new(format!("group {group} is already running")));
         }
         let places = found.places.clone();
         let reader = GroupReader::new(group, writer.log.reader(), places);
@@ -191,7 +191,7 @@ impl Writer {
             self.since_cleaned = 0;
             match self.clean() {
                 // What this could not write is not needed: it only saves room.
-                Err(error) if !error.is_disk_full() => warn!(%error, "cannot clean the log that the groups share"),
+                Err(error) if !error.is_disk_full() => warn!(%error, "cannot compact the shared log"),
                 _ => {}
             }
             // What was written again does not count.
@@ -236,7 +236,7 @@ impl Writer {
         found.stuck_at = found.last_record;
         warn!(
             group, %error,
-            "an idle group cannot be written again at the end of the log, which keeps growing: if other nodes have the \
+            "cannot move an idle group to the end of the shared log, so the log keeps growing. If other nodes have the \
              group, remove it from this node (`Groups::remove`) and start it again"
         );
     }
@@ -381,7 +381,7 @@ fn check(entries: &[Entry], state: &GroupState, last: EntryId) -> Result<(), Log
         return Err(LogError::new(format!("entry {} does not follow entry {last}", first.id())));
     }
     if entries.iter().any(|entry| entry.frame().len() + AROUND_ENTRY_BYTES > PAYLOAD_BYTES_MAX) {
-        return Err(LogError::new("an entry is too large for the log of groups"));
+        return Err(LogError::new("the entry is too large for the shared log"));
     }
     Ok(())
 }

@@ -71,13 +71,13 @@ pub(super) fn open(
         None => !is_new && !log.is_state_in_doubt(),
     };
     if is_other {
-        return Err(LogError::new("it is not a log of groups, or a newer release has written it"));
+        return Err(LogError::new("it is not a shared log, or was written by a newer release"));
     }
     if is_new || log.is_state_in_doubt() {
         Log::append(&mut log, &[], Some(MARK))?;
     }
     if recovery.is_damaged() {
-        warn!(%recovery, "the log that the groups share is damaged");
+        warn!(%recovery, "the shared log is corrupt");
         fill(&mut log)?;
     }
     Log::sync(&mut log)?;
@@ -92,7 +92,7 @@ pub(super) fn open(
     let mut writer = Writer { log, segment_bytes, groups, unsynced, since_cleaned: 0, since_listed };
     let has_losses = replay.lost.is_some() || !in_doubt.is_empty();
     for group in in_doubt {
-        warn!(group, "this group has lost records, or may have: it cannot go on with its log");
+        warn!(group, "this group may have lost records, and cannot continue with its log");
         let state = writer.groups[&group].state.clone();
         writer.write(group, vec![Content::State { state, is_reset: false }])?;
     }
@@ -135,7 +135,7 @@ impl Replay {
             Some(Record::Group { group, previous, content }) => self.see_group(at, group, previous, content, bytes),
             Some(Record::Groups(list)) => self.see_list(&list),
             Some(Record::Lost) => self.lost = Some(at),
-            None => return Err(LogError::new(format!("record {at} of the groups' log is of a newer release"))),
+            None => return Err(LogError::new(format!("record {at} of the shared log was written by a newer release"))),
         }
         Ok(())
     }

@@ -302,7 +302,7 @@ fn a_group_has_one_log_at_a_time() {
     let dir = directory();
     let log = open(dir.path());
     let used = log.group(7).expect("a log");
-    assert_eq!(log.group(7).err().expect("refused").to_string(), "group 7 runs already");
+    assert_eq!(log.group(7).err().expect("refused").to_string(), "group 7 is already running");
     assert!(log.remove(7).is_err());
     drop(used);
     log.group(7).expect("free again");
@@ -318,7 +318,7 @@ fn the_log_of_a_single_node_is_refused() {
     drop(plain);
     let refuse = || {
         let refused = SharedLog::open(Arc::new(RealFs), dir.path(), options(), &BTreeSet::new());
-        assert!(refused.err().expect("refused").to_string().contains("not a log of groups"));
+        assert!(refused.err().expect("refused").to_string().contains("not a shared log"));
     };
     refuse();
     // Also if its newest state may be lost.

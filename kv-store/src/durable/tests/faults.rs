@@ -24,7 +24,7 @@ fn after_a_failed_sync_writes_are_refused_and_reads_go_on() {
     for _ in 0..3 {
         let error = store.put(b"k", b"refused").unwrap_err();
         assert!(matches!(error, DurableError::Poisoned), "{error}");
-        assert!(error.to_string().contains("open it again"), "{error}");
+        assert!(error.to_string().contains("reopen"), "{error}");
     }
     assert!(matches!(store.checkpoint().unwrap_err(), DurableError::Poisoned));
     assert_eq!(store.get(b"k").unwrap(), "answered");

@@ -60,7 +60,7 @@ pub(crate) struct ClusterTime {
 pub(super) enum NotProposed {
     #[error(transparent)]
     Refused(#[from] ProposeError),
-    #[error("a command has a TTL, and the clocks of a majority are not known yet")]
+    #[error("a command has a TTL, but the clocks of a quorum are not known yet")]
     TimeUnknown,
 }
 
@@ -102,13 +102,13 @@ impl ClusterTime {
             self.is_reported = true;
             let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
             warn!(
-                "the clock of this machine is {} s {direction} those of a majority of the nodes: correct it. Data expires by the \
-                 time of the majority",
+                "clock skew: this machine's clock is {} s {direction} the majority of nodes; correct it. Data expires \
+                 by the majority's time",
                 ahead_ms.unsigned_abs() / 1000
             );
         } else if ahead_ms.unsigned_abs() < NEAR_MS && self.is_reported {
             self.is_reported = false;
-            info!("the clock of this machine agrees with those of a majority of the nodes again");
+            info!("clock skew resolved: this machine's clock agrees with the majority of nodes again");
         }
     }
 }

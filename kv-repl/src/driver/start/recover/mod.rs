@@ -121,13 +121,13 @@ pub struct Recovered {
 #[non_exhaustive]
 pub enum RecoverError {
     /// A node or another recovery uses the directory.
-    #[error("{path} is locked: stop the node that runs with this directory", path = path.display())]
+    #[error("{path} is locked: stop the node that uses this directory", path = path.display())]
     InUse {
         /// The locked file or directory.
         path: PathBuf,
     },
     /// The directory is from a restore or a recovery that was interrupted.
-    #[error("{path} is from a restore or a recovery that has not finished: run that again", path = path.display())]
+    #[error("{path} is from an unfinished restore or recovery: run it again", path = path.display())]
     Unfinished {
         /// The directory.
         path: PathBuf,
@@ -142,7 +142,7 @@ pub enum RecoverError {
     },
     /// Entries of the log are lost. Set [`RecoverOptions::give_up_from`] to go on without them and
     /// without all later ones.
-    #[error("the log is damaged: {lost}. Later entries cannot be used without them")]
+    #[error("the log is corrupt: {lost}. Later entries cannot be used without them")]
     Damaged {
         /// The first lost entries.
         lost: Damage,
@@ -150,15 +150,15 @@ pub enum RecoverError {
         log_last: EntryId,
     },
     /// There is nothing to give up from this entry on.
-    #[error("the first lost entry of this log is not {given}: nothing was given up")]
+    #[error("entry {given} is not the first lost entry of this log; nothing was discarded")]
     NotLost {
         /// The value of [`RecoverOptions::give_up_from`].
         given: Index,
     },
     /// The addresses of these members are neither in the directory nor in the options.
     #[error(
-        "the addresses of these members are not in the directory: {}. They are needed to find out whether a majority of the \
-         cluster still runs",
+        "the directory has no addresses for these members: {}. They are needed to check whether a quorum is still \
+         running",
         listed(nodes)
     )]
     UnknownAddress {
@@ -167,8 +167,8 @@ pub enum RecoverError {
     },
     /// The old cluster runs, or it will if this node is started.
     #[error(
-        "these members still answer: {}. With this node they are a majority: start it as before, and the cluster goes on. If \
-         their data is lost, stop them first",
+        "these members are still reachable: {}. They form a quorum with this node: start it normally, and the cluster \
+         resumes. If their data is lost, stop them first",
         listed(nodes)
     )]
     MajorityRuns {

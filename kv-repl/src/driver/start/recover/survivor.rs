@@ -70,7 +70,7 @@ impl<S: StateMachine> Survivor<S> {
         }
 
         let cluster = state.founding.as_ref().map(|record| record.cluster_id());
-        let cluster = cluster.ok_or_else(|| unreadable("no checkpoint and no founding record can be read".into()))?;
+        let cluster = cluster.ok_or_else(|| unreadable("no readable checkpoint or bootstrap record".into()))?;
         let configuration = state.configuration();
         let id = node.map_or(configuration.voters()[0].id, |node| node.me.id);
         if !configuration.is_joint() && configuration.voters().iter().all(|voter| voter.id == id) {
@@ -113,7 +113,9 @@ fn scan(dir: &Path) -> Result<Scan, BoxError> {
     let is_refused =
         |header: &ScannedHeader| matches!(header, ScannedHeader::Version { .. } | ScannedHeader::Foreign { .. });
     if let Some(segment) = log.segments.iter().find(|segment| is_refused(&segment.header)) {
-        return Err(format!("{} is of a newer version, or of another log", segment.path.display()).into());
+        return Err(
+            format!("{} was written by a newer version, or belongs to another log", segment.path.display()).into()
+        );
     }
     // The entries are found without the list of batches, which can be long.
     log.segments = Vec::new();
@@ -184,7 +186,7 @@ fn check_levels<S: StateMachine>(configuration: &Configuration) -> Result<(), Bo
     if known.covers(levels) {
         return Ok(());
     }
-    Err(format!("the cluster is at feature level {levels}, which this version does not know").into())
+    Err(format!("the cluster is at feature level {levels}, which this version does not support").into())
 }
 
 /// The members with all their known addresses. The list of peers may be older than the requests in
