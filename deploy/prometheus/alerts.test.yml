@@ -139,7 +139,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv, instance: a, severity: critical }
             exp_annotations:
-              summary: "The log of a cannot grow: writes are refused"
+              summary: "The log of a cannot grow: writes that add data are refused"
               description: Free disk space, delete data, or raise the open file limit. The node resumes automatically.
       - alertname: KvFollowerBehind
         eval_time: 20m

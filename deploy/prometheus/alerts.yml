@@ -41,7 +41,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The log of {{ $labels.instance }} cannot grow: writes are refused"
+          summary: "The log of {{ $labels.instance }} cannot grow: writes that add data are refused"
           description: Free disk space, delete data, or raise the open file limit. The node resumes automatically.
 
       - alert: KvDiskLow
@@ -137,7 +137,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} lost log entries and recovered them from peers"
+          summary: "{{ $labels.instance }} lost log entries and recovered them"
           description: No data is lost. Check the disk.
 
       - alert: KvMemoryCorrupt

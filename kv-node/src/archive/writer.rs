@@ -61,7 +61,7 @@ pub(super) enum WriteError {
     SlowDisk,
     #[error("timed out starting a full copy: keys are expiring faster than they are deleted")]
     Expiring,
-    #[error("this node's state has diverged from the majority's")]
+    #[error("this node's state has diverged from the majority's, or its memory is corrupt")]
     Differs,
     #[error("timed out waiting for a quorum to confirm this node's state hash")]
     Unconfirmed,

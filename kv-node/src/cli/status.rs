@@ -205,10 +205,7 @@ fn archive(nodes: &[NodeReport]) -> Option<String> {
     let written = if archive.writes { format!("uploaded by node {id}") } else { "no node is uploading".to_owned() };
     let state = match (archive.behind, archive.last) {
         (true, _) => {
-            format!(
-                "behind for {}: writes not yet uploaded would be lost if the cluster is lost",
-                duration(archive.lag_s)
-            )
+            format!("behind for {}: unarchived writes will be lost if all nodes are lost", duration(archive.lag_s))
         }
         (false, 0) => "the latest state cannot be restored until a full copy completes".to_owned(),
         (false, last) => format!("up to index {last}"),

@@ -231,7 +231,10 @@ impl fmt::Display for Difference {
                 write!(f, "node {node}: more than the {listed} listed keys may differ")
             }
             Difference::Settings { node, reference } => {
-                write!(f, "node {node}: its keys match those of node {reference}, but its users or limits differ")
+                write!(
+                    f,
+                    "node {node}: its keys match those of node {reference}, but its users, limits or clock differ"
+                )
             }
             Difference::ReplicationState { node, reference } => {
                 write!(f, "node {node}: its replication state differs from that of node {reference}")

@@ -131,7 +131,9 @@ impl Host for ScriptHost<'_, '_> {
         match self.unit.attempt.excess() {
             None => Ok(reply),
             Some(Excess::Written) => Err("ERR Script killed: its writes exceed the size limit; nothing was written"),
-            Some(Excess::Held) => Err("ERR Script killed: it accessed too many keys; nothing was written"),
+            Some(Excess::Held) => {
+                Err("ERR Script killed: its keys and replies use too much memory; nothing was written")
+            }
         }
     }
 
