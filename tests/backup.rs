@@ -121,7 +121,7 @@ fn a_backup_becomes_a_new_cluster() {
     let dir = dir.to_str().expect("a plain path");
     for command in [&["backup", "verify", &damaged][..], &["restore", &damaged, "--dir", dir]] {
         let reason = refusal(command);
-        assert!(reason.contains("damaged"), "{reason}");
+        assert!(reason.contains("the backup is corrupt"), "{reason}");
     }
     assert_eq!(run(&["restore", file, "--dir", dir]), summary);
     assert!(refusal(&["restore", file, "--dir", dir]).contains("is not empty"));

@@ -96,7 +96,10 @@ fn a_start_with_wrong_arguments_fails_and_says_why() {
     let address = taken.local_addr().expect("bound").to_string();
     refused(&with(1, &[("--listen", free()), ("--peer-listen", address.clone())]), &[&address, "in use"]);
     let dir = |id: usize| cluster.dir(id).display().to_string();
-    refused(&with(1, &[("--id", "9".into()), ("--listen", free()), ("--peer-listen", free())]), &["not in the list"]);
+    refused(
+        &with(1, &[("--id", "9".into()), ("--listen", free()), ("--peer-listen", free())]),
+        &["not in the peer list"],
+    );
     let (other, peers) = (dir(2), with(1, &[]));
     cluster.stop(2);
     let mut foreign = peers;

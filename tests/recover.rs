@@ -40,7 +40,7 @@ fn a_surviving_directory_becomes_a_new_cluster() {
     }
     old.kill(3);
     let reason = refusal("apply", &old.dir(3));
-    assert!(reason.contains("still answer: 1, 2."), "{reason}");
+    assert!(reason.contains("still reachable: 1, 2."), "{reason}");
     let _: () = client.set("late", "confirmed by two").expect("confirmed");
     old.kill(1);
     old.kill(2);
@@ -52,7 +52,7 @@ fn a_surviving_directory_becomes_a_new_cluster() {
     assert!(plans[0]["clock_ms"].as_u64() > Some(0));
     let shown = run_kv_node(&["recover", "plan", "--dir", old.dir(1).to_str().expect("a plain path")]);
     let shown = String::from_utf8_lossy(&shown.stdout);
-    assert!(shown.contains("may or may not have been confirmed to clients. They are kept."), "{shown}");
+    assert!(shown.contains("may or may not have been acknowledged to clients. They are kept."), "{shown}");
     for lost in [2, 3] {
         fs::remove_dir_all(old.dir(lost)).expect("removed");
     }

@@ -73,7 +73,7 @@ fn damage_is_found_and_named() {
     let name = broken.file_name().and_then(|name| name.to_str()).expect("a plain name");
     for arguments in [&["backup", "verify", archive][..], &["restore", archive, "--dir", "unused"]] {
         let said = refusal(arguments, &[]);
-        assert!(said.contains(name) && said.contains("damaged"), "{said}");
+        assert!(said.contains(name) && said.contains("corrupt"), "{said}");
     }
     let target = tempfile::tempdir().expect("temporary directory");
     let index = states[0]["index"].to_string();
@@ -130,10 +130,10 @@ fn entries_that_never_reached_the_archive_are_a_gap() {
     archived(&cluster, &[1], &removed["index"]);
     let after = state(&cluster, 1);
     archived(&cluster, &[1], &after["index"]);
-    assert!(cluster.log(1).contains("the log has removed entries that the archive lacks"));
+    assert!(cluster.log(1).contains("log entries were truncated before they were archived"));
 
     let said = refusal(&["backup", "inspect", archive], &[]);
-    assert!(said.contains("gap      no state between index"), "{said}");
+    assert!(said.contains("gap      no restorable state between index"), "{said}");
     let index = lost.to_string();
     let said = refusal(&["restore", archive, "--dir", "unused", "--to-index", &index], &[]);
     assert!(said.contains("there is a gap in the archive"), "{said}");

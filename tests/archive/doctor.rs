@@ -23,10 +23,10 @@ fn each_missing_permission_is_named() {
     let bucket = Bucket::start();
     for (methods, of_objects, level, text) in [
         (&[][..], true, "ok", "listed, written, read and deleted"),
-        (&["GET"], false, "problem", "cannot be listed: the server says AccessDenied"),
-        (&["PUT"], true, "problem", "cannot be written: the server says AccessDenied"),
-        (&["GET"], true, "problem", "cannot be read: the server says AccessDenied"),
-        (&["POST", "DELETE"], true, "warning", "cannot be deleted: the server says AccessDenied"),
+        (&["GET"], false, "problem", "cannot be listed: the server returned AccessDenied"),
+        (&["PUT"], true, "problem", "cannot be written: the server returned AccessDenied"),
+        (&["GET"], true, "problem", "cannot be read: the server returned AccessDenied"),
+        (&["POST", "DELETE"], true, "warning", "cannot be deleted: the server returned AccessDenied"),
     ] {
         assert!(bucket.state().objects.is_empty(), "a test object was left");
         bucket.set_rule(move |request| {

@@ -58,7 +58,7 @@ fn old_states_are_removed_and_kept_ones_can_be_restored() {
     let begin_ms = begin["clock_ms"].as_u64().expect("a time");
     assert!(begin_ms + KEEP_MS <= ended_ms, "{begin} is too late for an end at {ended_ms}");
     let gone = refusal(&["restore", archive, "--dir", "unused", "--to-index", &first], &[]);
-    assert!(gone.contains("the archive begins later"), "{gone}");
+    assert!(gone.contains("before the start of the archive"), "{gone}");
     let oldest = states.iter().find(|state| state["clock_ms"].as_u64() >= Some(begin_ms));
     for (number, state) in oldest.into_iter().chain(states.last()).enumerate() {
         let index = state["index"].to_string();

@@ -185,7 +185,7 @@ fn a_cluster_is_restored_to_any_index_and_time_although_its_writer_was_killed() 
     assert_eq!(shown["histories"].as_array().map(Vec::len), Some(1), "{shown}");
     assert_eq!(shown["histories"][0]["states"].as_array().map(Vec::len), Some(1), "{shown}");
     let later = refusal(&["restore", &archive, "--dir", "unused", "--to-time", "2100-01-01"], &[]);
-    assert!(later.contains("the archive ends earlier"), "{later}");
+    assert!(later.contains("after the end of the archive"), "{later}");
 
     let mut new = Cluster::prepare_one();
     let newest = restore(&archive, &new.dir(1), &[], &[]);

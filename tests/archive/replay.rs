@@ -87,7 +87,7 @@ fn a_state_without_the_recorded_hash_is_refused() {
     std::fs::rename(&recorded, other).expect("renamed");
     for arguments in [&["backup", "verify", &archive][..], &["restore", &archive, "--dir", "unused"]] {
         let said = refusal(arguments, &[]);
-        assert!(said.contains(&format!("entry {} does not have the hash", restored["hash_matches_at"])), "{said}");
+        assert!(said.contains(&format!("hash mismatch after entry {}:", restored["hash_matches_at"])), "{said}");
     }
     let (status, forced) = restore_unverified(&archive, &sub_dir(&cluster, "forced"), &[]);
     assert_eq!((status, &forced["hash"], &forced["verified"]), (Some(3), &last["hash"], &json!(false)));

@@ -102,7 +102,7 @@ fn an_archive_that_hangs_does_not_keep_a_node_from_stopping() {
     let () = cluster.client(1).set("count", 7).expect("confirmed");
     cluster.stop(1);
     let log = cluster.log(1);
-    assert!(log.contains("the archive may lack the last writes") && log.contains("time allowed"), "{log}");
+    assert!(log.contains("the archive may be missing the latest writes") && log.contains("shutdown timeout"), "{log}");
 }
 
 /// The archive has more entries than the older copy, but not its last write.
@@ -131,5 +131,5 @@ fn a_node_that_was_set_back_does_not_claim_that_its_writes_are_archived() {
     // The writer may have begun another history in time.
     let shown = super::command(&["backup", "inspect"], &[]).arg(&archive).output().expect("kv-node runs");
     let has_another = String::from_utf8_lossy(&shown.stdout).matches("history  ").count() == 2;
-    assert!(has_another || cluster.log(1).contains("may lack the last writes"), "{}", cluster.log(1));
+    assert!(has_another || cluster.log(1).contains("may be missing the latest writes"), "{}", cluster.log(1));
 }

@@ -35,7 +35,7 @@ fn an_archive_in_s3_catches_up_after_errors_and_silence() {
         eventually("the alarm ends", || if is_behind(&cluster) { Err("still behind") } else { Ok(()) });
     }
     let logs: String = (1..=3).map(|id| cluster.log(id)).collect();
-    for line in ["the archive is behind", "the archive is up to date again", "this node writes the archive"] {
+    for line in ["the archive is behind", "the archive is up to date again", "this node is now the archive writer"] {
         assert!(logs.contains(line), "no line with {line:?}");
     }
     assert!(!logs.contains(SECRET), "credentials are in a log");

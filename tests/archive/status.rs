@@ -81,10 +81,10 @@ fn failed_copies_and_failed_retention_are_shown_until_they_succeed() {
     let cluster = start(&bucket, &options);
     let is_copy: fn(&Request) -> bool = |request| request.method == "PUT" && request.key.contains("/copies/");
     let is_removal: fn(&Request) -> bool = |request| matches!(&*request.method, "POST" | "DELETE");
-    for (is_refused, text) in [(is_copy, "the state cannot be copied"), (is_removal, "old objects cannot be removed")] {
+    for (is_refused, text) in [(is_copy, "cannot upload a full copy"), (is_removal, "cannot delete old objects")] {
         refuse(&bucket, is_refused);
         increment(&cluster);
-        expect_problem(&cluster, 1, &format!("{text}: the server says AccessDenied"));
+        expect_problem(&cluster, 1, &format!("{text}: the server returned AccessDenied"));
         assert!(get(http, "/metrics").1.contains("\nkv_archive_problem 1"));
         bucket.set_rule(|_| None);
         expect_healthy(&cluster, 1);

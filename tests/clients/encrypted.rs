@@ -117,7 +117,7 @@ fn renewed_certificates_are_used_without_a_restart() {
     assert!(node.ping(&old).is_err(), "the old one is not shown any more");
 
     std::fs::write(&path, "no PEM").expect("written");
-    let refusal = "the certificates for clients changed and cannot be used: the former ones stay in force";
+    let refusal = "cannot reload the TLS certificates for the client port: the previous version stays in effect";
     eventually("a line in the log", || {
         let log = node.cluster.log(1);
         if log.contains(refusal) { Ok(()) } else { Err(log) }

@@ -68,7 +68,7 @@ fn a_password_protects_the_client_port_and_metrics() {
     fs::write(&file, "\n").expect("written");
     eventually("a line in the log", || {
         let log = cluster.log(1);
-        if log.contains("it has no password") { Ok(()) } else { Err(log) }
+        if log.contains("it contains no password") { Ok(()) } else { Err(log) }
     });
     write_with(&cluster, "second-secret").expect("it stays in force");
     assert!(!cluster.log(1).contains("secret"), "{}", cluster.log(1));

@@ -25,7 +25,7 @@ const SCRIPT: &str = r#"
     }
 
     start new
-    log new 'is in protected mode and has no password: only clients'
+    log new 'is in protected mode and has no password: only local clients'
     elsewhere 'a new cluster' get greeting
     here 'on the machine' set greeting hello
     echo "status: $("$0" status --addr 10.9.8.7:7411 2>&1)"

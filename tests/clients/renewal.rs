@@ -220,10 +220,10 @@ fn clients_go_on_while_certificates_are_renewed() {
     for id in 1..=3 {
         let log = cluster.log(id);
         for reason in [
-            "it has shown no certificate",
+            "it did not present a certificate",
             "its certificate has expired",
-            "its certificate is not from an authority in --client-authority",
-            "it does not trust the certificate of this node",
+            "its certificate is not signed by a CA in --client-authority",
+            "it does not trust this node's certificate",
         ] {
             assert!(log.contains(reason), "the log of node {id} lacks {reason:?}:\n{log}");
         }

@@ -82,7 +82,7 @@ fn a_script_that_needs_too_much_memory_is_stopped() {
         ),
         (
             "local text = string.rep('x', 1e6) for number = 1, 1e9 do redis.call('SET', number, text) end",
-            "it has written more than one change may have; nothing was written",
+            "its writes exceed the size limit; nothing was written",
         ),
     ] {
         expect_error(eval(&cluster, 1, script), error);

@@ -116,14 +116,14 @@ fn certificates_are_never_overwritten() {
     let names = ["authority.pem", "authority.key", "node.pem", "node.key"];
     let before = names.map(read);
     let again = cert(home.path(), &[]);
-    assert!(!again.status.success() && text(&again.stderr).contains("node.pem exists"), "{}", text(&again.stderr));
+    assert!(!again.status.success() && text(&again.stderr).contains("node.pem already exists"), "{}", text(&again.stderr));
     let other = cert(home.path(), &["--name", "client"]);
     assert!(other.status.success(), "the authority issues another one: {}", text(&other.stderr));
     assert_eq!(names.map(read), before);
 
     std::fs::remove_file(files.join("authority.pem")).expect("removed");
     let half = cert(home.path(), &["--name", "third"]);
-    assert!(text(&half.stderr).contains("authority.key is there without"), "{}", text(&half.stderr));
+    assert!(text(&half.stderr).contains("authority.key exists without"), "{}", text(&half.stderr));
     assert!(!files.join("third.key").exists());
 }
 

@@ -101,7 +101,7 @@ fn systemd_hears_when_the_node_is_ready_reloads_and_stops() {
 
     let mut service = Service::start(&unit, &config, dir.path());
     let before = service.expect("READY=1");
-    assert!(before.iter().any(|line| line == "STATUS=reading the data from the disk"), "{before:?}");
+    assert!(before.iter().any(|line| line == "STATUS=loading data from disk"), "{before:?}");
     ping(port, "first").expect("clients can connect to a node that is ready");
     service.expect("WATCHDOG=1");
 

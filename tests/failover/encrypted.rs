@@ -53,7 +53,7 @@ fn nodes_replicate_over_tls_and_refuse_unencrypted_connections() {
         let arguments: Vec<&str> =
             ["recover", "apply", "--dir", &dir].into_iter().chain(tls.iter().map(String::as_str)).collect();
         let refusal = String::from_utf8_lossy(&run_kv_node(&arguments).stderr).into_owned();
-        assert!(refusal.contains("still answer: 1, 2."), "{refusal}");
+        assert!(refusal.contains("still reachable: 1, 2."), "{refusal}");
     }
 }
 
@@ -79,5 +79,5 @@ fn unusable_certificate_files_are_named() {
     assert!(absent.contains(&format!("cannot read {cert}")), "{absent}");
     [&cert, &key, &authority].into_iter().for_each(|path| fs::write(path, "no PEM").expect("written"));
     let useless = complained();
-    assert!(useless.contains("cannot use the certificates for connections between nodes"), "{useless}");
+    assert!(useless.contains("cannot use the peer TLS certificates"), "{useless}");
 }

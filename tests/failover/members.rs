@@ -64,7 +64,7 @@ fn a_new_node_can_replace_the_leader() {
 
     let new = cluster.join(others[0]);
     let said = kv_node(&["member", "add", &new, "--addr", &cluster.address(others[1])]);
-    assert_eq!(said, "node 4 belongs to the cluster and votes\n");
+    assert_eq!(said, "node 4 is a voter in the cluster\n");
     assert_eq!(get(&cluster, 4, "before").as_deref(), Some("value"));
     expect_member(&cluster, 4, "voter");
 
@@ -105,18 +105,18 @@ fn leadership_is_given_to_the_requested_node() {
     let through = cluster.address(third);
     for _ in 0..2 {
         let said = transfer(&[&next.to_string(), "--addr", &through]);
-        assert_eq!(said, format!("node {next} leads the cluster\n"));
+        assert_eq!(said, format!("node {next} is the leader\n"));
     }
     let term = |cluster: &Cluster| cluster.ask(cluster.leader()).expect("it answers")["term"].as_u64();
     let before = term(&cluster);
     let said = transfer(&["--addr", &through]);
-    assert!(said.ends_with(" leads the cluster\n"), "{said}");
+    assert!(said.ends_with(" is the leader\n"), "{said}");
     assert!(term(&cluster) > before, "another node was chosen");
 
     refused(&["leader", "transfer", "9", "--addr", &through], "node 9 is not a member: the members are 1, 2, 3");
     let learner = cluster.join(third);
     kv_node(&["member", "add", &learner, "--learner", "--addr", &through]);
-    refused(&["leader", "transfer", "4", "--addr", &through], "node 4 is a learner and cannot lead");
+    refused(&["leader", "transfer", "4", "--addr", &through], "node 4 is a learner and cannot become leader");
     let leader = cluster.leader();
     let paused = leader % 3 + 1;
     cluster.pause(paused);
@@ -139,7 +139,7 @@ fn a_learner_becomes_a_voter_and_a_voter_a_learner() {
     let leader = cluster.leader();
     let demoted = node(&cluster, leader);
     let said = kv_node(&["member", "add", &demoted, "--learner", "--addr", &through]);
-    assert_eq!(said, format!("node {leader} belongs to the cluster and replicates the log\n"));
+    assert_eq!(said, format!("node {leader} is a learner in the cluster\n"));
     assert_ne!(cluster.leader(), leader);
     expect_member(&cluster, leader, "learner");
     set(&cluster, leader, "through the learner");

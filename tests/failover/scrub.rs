@@ -64,7 +64,7 @@ fn damaged_disks_are_repaired_while_a_client_writes() {
         cluster.kill(id);
         cluster.run(id);
         cluster.leader();
-        assert!(!cluster.log(id).contains("the log is damaged"), "node {id}");
+        assert!(!cluster.log(id).contains("the log is corrupt"), "node {id}");
         let value: String = cluster.client(id).get(format!("marked {id}")).expect("readable");
         assert_eq!(value, format!("<value {id}>"));
         assert_eq!(checker::missing(&mut cluster.client(id), &checked.confirmed), Vec::<u64>::new(), "node {id}");

@@ -64,14 +64,11 @@ fn a_node_without_a_majority_lives_but_is_not_ready() {
         (503, reasons) => Ok(reasons),
         other => Err(format!("{other:?}")),
     });
-    assert_eq!(reasons, "this node knows no leader; it cannot reach a majority of the nodes\n");
+    assert_eq!(reasons, "this node has no leader; it cannot reach a quorum\n");
     assert_eq!(get(ports[0], "/livez"), (200, "ok\n".to_owned()));
     assert_eq!(redis::cmd("PING").query::<String>(&mut cluster.client(1)).expect("answered"), "PONG");
     let (_, checks) = get(ports[0], "/readyz?verbose");
-    assert!(
-        checks.contains("[-]leader failed: this node knows no leader") && checks.contains("[+]disk ok"),
-        "{checks}"
-    );
+    assert!(checks.contains("[-]leader failed: this node has no leader") && checks.contains("[+]disk ok"), "{checks}");
     let metrics = get(ports[0], "/metrics").1;
     assert_eq!(["kv_has_leader", "kv_is_leader"].map(|name| value(&metrics, name)), [Some(0.0); 2]);
     assert_eq!(value(&metrics, "kv_healthcheck{name=\"leader\"}"), Some(0.0));

@@ -82,7 +82,7 @@ const COLUMNS: [(&str, &[&str]); 12] = [
     ("Requests/s", &[]),
     ("Latency", &[" ms", " s"]),
     ("Log sync", &[" ms", " s"]),
-    ("Behind", &[]),
+    ("Lag", &[]),
     ("Data", &["B"]),
     ("Disk free", &["B"]),
     ("Uptime", &["s", "m", "h"]),
@@ -99,7 +99,7 @@ fn expect_all_parts(browser: &mut Browser, cluster: &Cluster, leader: usize) {
         }
         let shown = browser.value(PARTS);
         // Only the leader knows how many writes there are, and how far its followers are.
-        let lines = [("Writes a second", 1), ("Latency, p99", 3), ("Log sync, p99", 3), ("Entries behind", 2)];
+        let lines = [("Writes per second", 1), ("Latency, p99", 3), ("Log sync, p99", 3), ("Replication lag", 2)];
         let is_plotted = lines.iter().enumerate().all(|(place, (title, lines))| {
             let plot = &shown["plots"][place];
             let has_number =
@@ -109,7 +109,7 @@ fn expect_all_parts(browser: &mut Browser, cluster: &Cluster, leader: usize) {
         let is_filled = |node: usize, column: usize| {
             let (title, ends) = COLUMNS[column];
             let text = shown["nodes"][node][column].as_str().unwrap_or_default();
-            let is_empty = title == "Behind" && node + 1 == leader;
+            let is_empty = title == "Lag" && node + 1 == leader;
             let is_right = ends.is_empty() || ends.iter().any(|end| text.ends_with(end));
             shown["columns"][column] == title && !text.is_empty() && (text == "\u{2013}") == is_empty && is_right
         };
@@ -145,7 +145,7 @@ fn the_page_shows_the_cluster_in_a_browser() {
     let mut backgrounds = Vec::new();
     for look in [DESKTOP, DARK, PHONE] {
         browser.open(ports[0], "/", look);
-        browser.wait_for(&format!("Node {leader} leads, 3 of 3 nodes answer"));
+        browser.wait_for(&format!("Node {leader} is leader, 3 of 3 reachable"));
         browser.wait_for("1,234 keys");
         for id in 1..=3 {
             let role = if id == leader { "leader" } else { "follower" };
@@ -159,7 +159,7 @@ fn the_page_shows_the_cluster_in_a_browser() {
     }
     assert!(backgrounds[0] != backgrounds[1] && backgrounds[0] == backgrounds[2], "{backgrounds:?}");
     let described = browser.call("Accessibility.getFullAXTree", serde_json::json!({})).to_string();
-    for name in ["Writes a second in the last 5 minutes", "Entries behind in the last 5 minutes", "Recent events"] {
+    for name in ["Writes per second in the last 5 minutes", "Replication lag in the last 5 minutes", "Recent events"] {
         assert!(described.contains(name), "screen readers are not told {name:?}");
     }
     assert_eq!(browser.complaints, [""; 0]);
@@ -167,11 +167,11 @@ fn the_page_shows_the_cluster_in_a_browser() {
     // The page is at node 1, and another node goes.
     let gone = if leader == 3 { 2 } else { 3 };
     cluster.kill(gone);
-    browser.wait_for(&format!("Node {gone} does not answer node 1."));
+    browser.wait_for(&format!("Node {gone} is unreachable from node 1."));
     cluster.kill(1);
-    browser.wait_for("This node does not answer");
+    browser.wait_for("This node is not responding");
     cluster.run_with(1, &["--http", &format!("127.0.0.1:{}", ports[0])]);
-    browser.wait_for("2 of 3 nodes answer");
+    browser.wait_for("2 of 3 reachable");
 }
 
 #[test]
@@ -197,12 +197,12 @@ fn the_page_asks_for_the_password() {
 
     let Some(mut browser) = Browser::start("the_page_asks_for_the_password") else { return };
     browser.open(port, "/", DESKTOP);
-    browser.wait_for("This node needs its password");
+    browser.wait_for("This node requires a password");
     // With the keyboard alone. The field has the focus.
     browser.type_text("wrong");
     browser.press("Enter", 13, "\r");
-    browser.wait_for("That is not the password of this node");
+    browser.wait_for("Wrong username or password");
     browser.type_text("s\u{e9}cret");
     browser.press("Enter", 13, "\r");
-    browser.wait_for("Node 1 leads");
+    browser.wait_for("Node 1 is leader");
 }

@@ -51,7 +51,7 @@ fn the_pictures_in_the_manual_can_be_taken_again() {
     }
     let taken = PICTURES.map(|(name, look, last)| {
         browser.open(port, "/", look);
-        browser.wait_for("3 of 3 nodes answer");
+        browser.wait_for("3 of 3 reachable");
         (name, browser.picture(look, last))
     });
     drop((load.kill(), load.wait()));

@@ -55,7 +55,7 @@ fn a_node_with_a_damaged_log_is_not_ready_until_others_repair_it() {
     (1..=3).for_each(|id| cluster.kill(id));
     damage(&cluster.dir(1).join("log"), "<some value>");
     cluster.run_with(1, &["--http", &format!("127.0.0.1:{}", ports[0])]);
-    expect_not_ready(ports[0], &cluster.address(1), "log", "entries of this node's log are lost");
+    expect_not_ready(ports[0], &cluster.address(1), "log", "this node has lost log entries");
 
     cluster.run(2);
     cluster.run(3);

@@ -83,7 +83,7 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     assert!(printed.contains("password-file = "), "{printed}");
     wait_until_ready(&mut one, 1);
     let findings = one.run(&setup.next("Check a machine"));
-    assert!(findings.contains("this node runs as process") && !findings.contains("PROBLEM"), "{findings}");
+    assert!(findings.contains("this node is running (pid ") && !findings.contains("PROBLEM"), "{findings}");
 
     four.run(WITH_PASSWORD);
     four.run(&setup.next("Add, replace and remove a node"));

@@ -11,7 +11,7 @@ impl Cluster {
     /// recognizes older copies of the directory.
     fn expect_known(&self, id: usize, starts: usize) {
         eventually("the start to be known", || {
-            let known = self.log(id).matches("the cluster knows this start").count();
+            let known = self.log(id).matches("disk epoch committed").count();
             if known == starts { Ok(()) } else { Err(format!("{known} of {starts}")) }
         });
         self.settle();
@@ -59,13 +59,13 @@ fn an_older_copy_of_a_data_directory_loses_no_confirmed_write() {
     let port = free_port();
     cluster.run_with(1, &["--http", &format!("127.0.0.1:{port}")]);
     cluster.run(3);
-    cluster.expect_line(1, "this data directory is an older copy");
-    http::expect_not_ready(port, &cluster.address(1), "state", "the data directory of this node is an older copy");
+    cluster.expect_line(1, "this data directory is a stale copy");
+    http::expect_not_ready(port, &cluster.address(1), "state", "this node's data directory is a stale copy");
     let written = redis::cmd("SET").arg("key").arg("lost").exec(&mut cluster.client(3));
     assert!(written.is_err(), "nodes 1 and 3 are no majority");
 
     cluster.run(2);
-    cluster.expect_line(1, "this node begins again as a new member");
+    cluster.expect_line(1, "this node rejoins as a new member");
     cluster.leader();
     assert_eq!(get(&cluster, 1), "confirmed by nodes 1 and 2");
     cluster.expect_match();

@@ -110,7 +110,7 @@ fn a_second_node_with_the_same_id_is_ignored_and_warns() {
     let (listen, peer_listen, dir) = (loopback(), loopback(), second.display().to_string());
     let changes = [("--listen", &*listen), ("--peer-listen", &peer_listen), ("--dir", &dir)];
     let second = Extra::start(&with(&cluster, 2, &changes), second.with_extension("log"));
-    second.expect_line(&["WARN", "node 2 is running already", "id of its own"]);
+    second.expect_line(&["WARN", "node 2 is already running", "a unique id"]);
     set(&cluster, 1, "value");
     assert_eq!(members(&cluster), before);
     cluster.settle();
@@ -147,7 +147,7 @@ fn a_node_on_a_copied_data_directory_is_ignored_and_warns() {
     let peers = peers.replace(value_of(cluster.arguments(2), "--peer-listen"), &address);
     let changes = [("--listen", &*listen), ("--peer-listen", &address), ("--dir", &dir), ("--peers", &peers)];
     let second = Extra::start(&with(&cluster, 2, &changes), directory.with_extension("log"));
-    second.expect_line(&["WARN", "this is a copy", "Stop it"]);
+    second.expect_line(&["WARN", "this node is a copy", "Stop it"]);
     set(&cluster, 3, "still written");
     assert_eq!(members(&cluster), before);
     cluster.settle();

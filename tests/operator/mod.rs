@@ -44,7 +44,7 @@ fn doctor_names_what_keeps_a_node_from_working() {
     let output = doctor(&free, &["--json"]);
     let found = json(&output);
     assert_eq!((output.status.code(), &found["works"]), (Some(0), &Value::Bool(true)), "{found:#}");
-    assert!(findings(&found, "sync")[0].contains("a sync takes "), "{found:#}");
+    assert!(findings(&found, "sync")[0].contains("fsync latency: median "), "{found:#}");
     for check in ["directory", "space", "open files", "memory", "clock"] {
         assert!(!findings(&found, check).is_empty(), "{check} is not in {found:#}");
     }
@@ -59,7 +59,7 @@ fn doctor_names_what_keeps_a_node_from_working() {
     let output = doctor(&taken, &[]);
     let shown = text(&output);
     assert!(output.status.code() == Some(1) && shown.contains("PROBLEM  ports"), "{shown}");
-    assert!(shown.contains("stop the program that listens there, or set another --listen"), "{shown}");
+    assert!(shown.contains("stop the process that uses the address, or set another --listen"), "{shown}");
     drop(held);
 
     let authority = Authority::new();
@@ -81,12 +81,12 @@ fn doctor_works_beside_a_running_node() {
     let output = run_kv_node(&[&["doctor", "--json"], &own[..]].concat());
     let found = json(&output);
     assert_eq!(output.status.code(), Some(0), "{found:#}");
-    assert!(findings(&found, "ports").iter().all(|port| port.contains("this node runs as process")), "{found:#}");
+    assert!(findings(&found, "ports").iter().all(|port| port.contains("this node is running (pid ")), "{found:#}");
     let peers = findings(&found, "peers");
     assert_eq!(peers.iter().filter(|peer| peer.starts_with("ok")).count(), 1, "{peers:?}");
-    assert!(peers.iter().any(|peer| peer.starts_with(&format!("warning: node {gone} does not answer"))), "{peers:?}");
+    assert!(peers.iter().any(|peer| peer.starts_with(&format!("warning: node {gone} is unreachable"))), "{peers:?}");
     assert!(findings(&found, "version")[0].starts_with(&format!("ok: node {id} ")), "{found:#}");
-    assert!(findings(&found, "clock")[0].starts_with("ok: this machine is "), "{found:#}");
+    assert!(findings(&found, "clock")[0].starts_with("ok: the local clock is "), "{found:#}");
 }
 
 /// The number of keys, with the password if there is one.

@@ -74,7 +74,7 @@ fn expect_repaired(cluster: &Cluster, id: usize, count: usize, value: &str) {
     expect_value(cluster, id, value);
     let info: String = eventually("an answer", || redis::cmd("INFO").arg("raft").query(&mut cluster.client(id)));
     assert!(info.contains(&format!("memory_corruptions:{count}\r\n")), "{info}");
-    assert!(cluster.log(id).contains("memory corruption: this node stops"));
+    assert!(cluster.log(id).contains("memory corruption detected: this node stops"));
 }
 
 /// One node that has a value with a flipped bit, and does not find it by itself.

@@ -91,7 +91,7 @@ fn deletes_make_room_on_a_full_disk() {
     let refused = (0..1000).find_map(|key| connection.del::<_, ()>(format!("{key:060000}")).err());
     assert!(refused.is_some(), "deletes need room as well");
     let address = format!("127.0.0.1:{}", node.port);
-    http::expect_not_ready(http_port, &address, "disk", "the log of this node cannot grow; free space on its disk");
+    http::expect_not_ready(http_port, &address, "disk", "this node's log cannot grow; free up disk space");
     std::fs::remove_file(other).expect("removed");
     eventually("the node can delete again", || connection.del::<_, ()>("absent"));
 
@@ -127,7 +127,7 @@ fn a_checkpoint_begins_only_if_there_is_room_for_it() {
     let before = files();
     disk.fill();
     let refused = redis::cmd("SAVE").exec(&mut connection).expect_err("there is no room").to_string();
-    assert!(refused.contains("it needs 8 MiB, and the disk has 0 MiB free"), "{refused}");
+    assert!(refused.contains("8 MiB needed, 0 MiB free"), "{refused}");
     assert_eq!(files(), before, "nothing was begun");
     disk.make_room();
     redis::cmd("SAVE").exec(&mut connection).expect("there is room");

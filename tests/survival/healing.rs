@@ -62,7 +62,7 @@ fn a_wrong_leader_is_replaced() -> bool {
         let written = client.incr::<_, _, u64>("count", 1);
         if figure(&cluster, 3, "states_replaced") > 0 { Ok(()) } else { Err(format!("{written:?}")) }
     });
-    let reason = "cause=this node's state differs from the majority's";
+    let reason = "cause=this node's state has diverged from the majority";
     if !cluster.log(3).lines().any(|line| line.contains("role=Follower") && line.contains(reason)) {
         return false;
     }
@@ -129,7 +129,7 @@ fn different_states_stay() -> bool {
         let written = cluster.client(1).incr::<_, _, u64>("count", 1);
         let output = run_kv_node(&["status", "--addr", &cluster.address(1)]);
         let status = String::from_utf8_lossy(&output.stdout).into_owned();
-        if status.contains("no majority has the same one") { Ok(true) } else { Err(format!("{written:?}: {status}")) }
+        if status.contains("no majority agrees") { Ok(true) } else { Err(format!("{written:?}: {status}")) }
     });
     if !is_undecided {
         return false;

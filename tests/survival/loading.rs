@@ -40,7 +40,7 @@ fn a_loading_node_answers_every_request_at_once() {
     assert!(status.status.success() && String::from_utf8_lossy(&status.stdout).contains("loading"), "{status:?}");
     assert_eq!(http::get(http_port, "/livez").0, 200);
     let (code, reasons) = http::get(http_port, "/readyz");
-    assert!(code == 503 && reasons.contains("still reading its data"), "{code} {reasons}");
+    assert!(code == 503 && reasons.contains("still loading its data"), "{code} {reasons}");
     let health = run_kv_node(&["health", "--addr", &format!("127.0.0.1:{}", node.port)]);
     assert_eq!((health.status.code(), String::from_utf8_lossy(&health.stdout).into_owned()), (Some(1), reasons));
     // The pipe ends. It is not a checkpoint, so the node starts without it.

@@ -103,7 +103,7 @@ fn a_slow_request_logs_what_it_waited_for() {
     let mut client = node.connection();
     crate::cluster::eventually("the end of its start", || redis::cmd("PING").exec(&mut client));
     let refused = redis::cmd("SET").arg("k").arg("v").exec(&mut client).expect_err("there is no cluster");
-    assert!(refused.to_string().contains("belongs to no cluster yet"), "{refused}");
+    assert!(refused.to_string().contains("is not in a cluster yet"), "{refused}");
     redis::cmd("GET").arg("k").exec(&mut client).expect_err("there is no cluster");
     crate::cluster::eventually("two lines", || {
         let text = std::fs::read_to_string(&log).expect("it is there");

@@ -78,6 +78,6 @@ fn an_open_data_directory_is_closed_unless_it_is_shared() {
     open_all();
     fs::write(data.join("of-another-program"), "").expect("written");
     let log = start_and_stop(&mut node);
-    assert!(log.contains("stays open to other users") && log.contains("of-another-program"), "{log}");
+    assert!(log.contains("is accessible to other users") && log.contains("of-another-program"), "{log}");
     assert_eq!(dirs.each_ref().map(|dir| is_open(dir)), [true, false, false]);
 }

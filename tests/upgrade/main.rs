@@ -54,7 +54,7 @@ fn upgrade_node_by_node(old: Release) {
     assert_eq!(nodes.feature_levels(), [old.levels().0; 3], "the level stays until it is raised");
     if old == Release::Of31b17bd {
         let refusal = nodes.set_user(leader).expect_err("that release has no users");
-        assert!(refusal.to_string().contains("the cluster is being upgraded"), "{refusal}");
+        assert!(refusal.to_string().contains("until the rolling upgrade is complete"), "{refusal}");
     }
     nodes.upgrade();
     nodes.set_user(leader).expect("each node knows users");
