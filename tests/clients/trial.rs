@@ -116,7 +116,11 @@ fn certificates_are_never_overwritten() {
     let names = ["authority.pem", "authority.key", "node.pem", "node.key"];
     let before = names.map(read);
     let again = cert(home.path(), &[]);
-    assert!(!again.status.success() && text(&again.stderr).contains("node.pem already exists"), "{}", text(&again.stderr));
+    assert!(
+        !again.status.success() && text(&again.stderr).contains("node.pem already exists"),
+        "{}",
+        text(&again.stderr)
+    );
     let other = cert(home.path(), &["--name", "client"]);
     assert!(other.status.success(), "the authority issues another one: {}", text(&other.stderr));
     assert_eq!(names.map(read), before);
