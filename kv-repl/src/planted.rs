@@ -1,8 +1,8 @@
 //! Mistakes that tests switch on one by one, to show that the simulator finds them. Other Raft
-//! implementations, or earlier versions of this one, have made them. They exist only with the
-//! feature `planted`.
+//! implementations, or earlier versions of this one, have made them. They exist only in this
+//! crate's unit tests, and with the feature `planted`.
 
-#[cfg(feature = "planted")]
+#[cfg(any(test, feature = "planted"))]
 use std::cell::Cell;
 
 /// A mistake, named after the wrong behaviour of the node.
@@ -129,9 +129,13 @@ impl Mistake {
     ];
 }
 
-#[cfg(feature = "planted")]
+#[cfg(any(test, feature = "planted"))]
 thread_local! {
     static PLANTED: Cell<Option<Mistake>> = const { Cell::new(None) };
+}
+
+#[cfg(feature = "planted")]
+thread_local! {
     /// The wall clock of the simulated node that runs at the moment.
     static LOCAL_CLOCK_MS: Cell<u64> = const { Cell::new(0) };
     /// The highest feature level that this simulated node supports.
@@ -144,11 +148,24 @@ pub fn plant(mistake: Option<Mistake>) {
     PLANTED.set(mistake);
 }
 
+/// Checks that a directed test passes as it is, and fails with `mistake`. The message of the
+/// failure must contain `expected`.
+#[cfg(test)]
+pub(crate) fn assert_found(mistake: Mistake, expected: &str, test: impl Fn() + std::panic::RefUnwindSafe) {
+    test();
+    PLANTED.set(Some(mistake));
+    let result = std::panic::catch_unwind(&test);
+    PLANTED.set(None);
+    let Err(panic) = result else { panic!("{mistake:?} was not found") };
+    let message = crate::driver::threads::message_of(&*panic);
+    assert!(message.contains(expected), "{mistake:?} was not found by \"{expected}\", but: {message}");
+}
+
 /// Whether a mistake is switched on.
 pub(crate) fn is(mistake: Mistake) -> bool {
-    #[cfg(feature = "planted")]
+    #[cfg(any(test, feature = "planted"))]
     let planted = PLANTED.get() == Some(mistake);
-    #[cfg(not(feature = "planted"))]
+    #[cfg(not(any(test, feature = "planted")))]
     let planted = {
         let _ = mistake;
         false

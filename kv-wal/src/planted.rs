@@ -1,7 +1,7 @@
-//! Known mistakes of other logs. Tests switch them on to check that they would be found (feature
-//! `planted`). Without the feature, this code does nothing.
+//! Known mistakes of other logs. Tests switch them on to check that they would be found. Outside
+//! this crate's unit tests, this code does nothing without the feature `planted`.
 
-#[cfg(feature = "planted")]
+#[cfg(any(test, feature = "planted"))]
 use std::cell::Cell;
 
 /// A mistake that can be switched on.
@@ -36,22 +36,23 @@ pub enum Mistake {
     NewFileNotSynced,
 }
 
-#[cfg(feature = "planted")]
+#[cfg(any(test, feature = "planted"))]
 thread_local! {
     static PLANTED: Cell<Option<Mistake>> = const { Cell::new(None) };
 }
 
 /// Switches one mistake on for this thread, or all of them off.
-#[cfg(feature = "planted")]
+#[cfg(any(test, feature = "planted"))]
+#[cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "public where tests can switch it on"))]
 pub fn plant(mistake: Option<Mistake>) {
     PLANTED.set(mistake);
 }
 
 /// Whether this mistake is switched on.
 pub(crate) fn is(mistake: Mistake) -> bool {
-    #[cfg(feature = "planted")]
+    #[cfg(any(test, feature = "planted"))]
     let planted = PLANTED.get() == Some(mistake);
-    #[cfg(not(feature = "planted"))]
+    #[cfg(not(any(test, feature = "planted")))]
     let planted = {
         let _ = mistake;
         false

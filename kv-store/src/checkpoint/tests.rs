@@ -227,7 +227,7 @@ fn the_footer_is_checked_against_the_pairs() {
 
 /// Each block has a correct checksum.
 #[test]
-fn dropped_doubled_and_exchanged_blocks_are_refused() {
+fn heavy_dropped_doubled_and_exchanged_blocks_are_refused() {
     let mut store = Store::new([2; 32]);
     for number in 0..2000u64 {
         put(&mut store, number + 1, &number.to_be_bytes(), &[0; 100]);

@@ -178,7 +178,7 @@ proptest! {
 
 /// Covers the sizes at which a level is added or the last node of a level is underfull.
 #[test]
-fn trees_of_every_size_are_valid() {
+fn heavy_trees_of_every_size_are_valid() {
     let mut model = Model::new();
     for number in 0u64..500 {
         check(&tree_of(&model), &model);
@@ -187,7 +187,7 @@ fn trees_of_every_size_are_valid() {
 }
 
 #[test]
-fn sorted_insertion_and_removal_leave_no_underfull_node() {
+fn heavy_sorted_insertion_and_removal_leave_no_underfull_node() {
     let key = |number: u64| (number as u32).to_be_bytes();
     let mut tree = Tree::new(secret());
     for number in 0..3000 {

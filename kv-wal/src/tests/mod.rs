@@ -7,7 +7,6 @@ mod hostile;
 mod limits;
 mod model;
 mod new_file;
-#[cfg(feature = "planted")]
 mod planted;
 mod power;
 mod repair;

@@ -153,7 +153,7 @@ fn every_function_is_classified() {
 }
 
 #[test]
-fn no_call_of_a_function_exceeds_a_limit() {
+fn heavy_no_call_of_a_function_exceeds_a_limit() {
     for (_, script, error) in COUNTED {
         expect_error(&format!("return {script}"), error);
     }
@@ -174,7 +174,7 @@ fn caught_errors_count_as_memory() {
 
 /// Without a shorter interval, the hook would first run after all these instructions.
 #[test]
-fn slow_instructions_do_not_outlast_the_time_limit() {
+fn heavy_slow_instructions_do_not_outlast_the_time_limit() {
     let grow = format!("local s = '\\0' {}", "s = s .. s ".repeat(24));
     for slow in ["local _ = s < s", "local _ = s:upper()", "coroutine.wrap(function() return s < s end)()"] {
         let mut echo = Echo::new(Limits::of(Duration::from_millis(100)));

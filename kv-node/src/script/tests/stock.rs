@@ -101,7 +101,7 @@ fn classes_have_the_bytes_that_they_have_in_lua() {
 /// Each function with up to three of these arguments, called by its name, as a method and by
 /// `pcall`.
 #[test]
-fn arguments_are_checked_as_in_lua() {
+fn heavy_arguments_are_checked_as_in_lua() {
     let functions = "string.find string.match string.gsub string.rep string.char string.format math.max math.min \
                      table.insert table.remove table.sort table.foreach table.foreachi";
     for function in functions.split(' ') {
@@ -131,7 +131,7 @@ fn arguments_are_checked_as_in_lua() {
 }
 
 #[test]
-fn callbacks_and_long_tables_behave_as_in_lua() {
+fn heavy_callbacks_and_long_tables_behave_as_in_lua() {
     for body in [
         "try(function() return ('a'):gsub('a', function() error({'a table'}) end) end)",
         "try(function() return ('a'):gsub('a', function() error('\\255', 2) end) end)",

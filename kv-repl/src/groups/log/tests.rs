@@ -116,7 +116,7 @@ impl View {
 /// The power goes off at any operation, also while the log is opened. What a sync has covered is
 /// there, and of the later changes of all groups a prefix.
 #[test]
-fn a_crash_leaves_a_prefix_of_the_changes_of_all_groups() {
+fn heavy_a_crash_leaves_a_prefix_of_the_changes_of_all_groups() {
     for seed in 0..60 {
         let mut random = Random::new(seed);
         let (mut dir, mut disk) = (directory(), SimFs::new(seed));
@@ -249,7 +249,7 @@ fn be_busy(log: &SharedLog, group: u64, count: u64) {
 }
 
 #[test]
-fn idle_groups_do_not_hold_back_the_log() {
+fn heavy_idle_groups_do_not_hold_back_the_log() {
     let (dir, idle) = (directory(), 1..=300);
     let log = open(dir.path());
     for group in idle.clone() {

@@ -6,8 +6,7 @@ use super::lone::{SECOND, append, durable_at, elected, heartbeat, outputs, resul
 use super::sim::member;
 use super::{entries, id, index};
 use crate::message::{AppendResult, FetchEntries, FetchEntriesReply, FetchResult, InstallSnapshot, Message};
-#[cfg(feature = "planted")]
-use crate::planted::{Mistake, plant};
+use crate::planted::{Mistake, assert_found};
 use crate::raft::{Apply, Boot, Cause, LogRead, LogReadResult, Options, Output, Raft, ReadLog, Role, SnapshotProgress};
 use crate::types::{Configuration, Entry, EntryId, HardState, Term};
 
@@ -106,16 +105,7 @@ fn acknowledges_only_what_it_can_read() {
 
 #[test]
 fn an_entry_that_cannot_be_read_is_not_acknowledged() {
-    acknowledges_only_what_it_can_read();
-}
-
-#[cfg(feature = "planted")]
-#[test]
-fn a_node_that_acknowledges_a_lost_entry_is_found() {
-    plant(Some(Mistake::UnreadableCountsAsDurable));
-    let found = std::panic::catch_unwind(acknowledges_only_what_it_can_read);
-    plant(None);
-    assert!(found.is_err());
+    assert_found(Mistake::UnreadableCountsAsDurable, "Durable", acknowledges_only_what_it_can_read);
 }
 
 #[test]

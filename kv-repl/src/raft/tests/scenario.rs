@@ -32,10 +32,11 @@
 
 use std::fmt::Write;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::sim::{Sim, member};
+use crate::planted::{Mistake, assert_found};
 use crate::raft::Options;
 use crate::types::{Configuration, Member};
 
@@ -183,7 +184,7 @@ impl Scenario {
     }
 
     fn field(&mut self, one: usize, field: &str) -> String {
-        let applied = self.sim.nodes[one].applied.len();
+        let (applied, now) = (self.sim.nodes[one].applied.len(), self.sim.now);
         let raft = self.sim.raft(one);
         let ids = |list: &[Member]| {
             let ids: Vec<String> = list.iter().map(|member| member.id.to_string()).collect();
@@ -198,6 +199,7 @@ impl Scenario {
             "voters" => ids(raft.configuration().voters()),
             "outgoing" => ids(raft.configuration().outgoing()),
             "learners" => ids(raft.configuration().learners()),
+            "lease" => raft.lease_read(now).is_some().to_string(),
             "damaged" => raft.is_damaged().to_string(),
             field => {
                 let other = field.strip_prefix("match:").map(node).expect("a field");
@@ -209,10 +211,14 @@ impl Scenario {
     }
 }
 
+fn directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/scenarios")
+}
+
 #[test]
 #[expect(clippy::print_stdout, reason = "a transcript is read to the end")]
 fn every_scenario_goes_as_its_transcript_says() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/scenarios");
+    let dir = directory();
     let is_update = std::env::var_os("KV_UPDATE").is_some();
     let mut paths: Vec<_> = fs::read_dir(&dir).expect("the scenarios").map(|file| file.expect("one").path()).collect();
     paths.sort();
@@ -234,4 +240,25 @@ fn every_scenario_goes_as_its_transcript_says() {
     let hint = "KV_UPDATE=1 writes the transcripts anew, if they are right";
     assert!(failed.is_empty(), "{failed:?}; {hint}");
     assert!(paths.len() >= 40, "{} scenarios", paths.len());
+}
+
+/// An assertion must fail. A transcript that differs does not count, since `KV_UPDATE=1` would
+/// accept it.
+#[test]
+fn scenarios_find_planted_mistakes() {
+    for (mistake, name, expected) in [
+        (Mistake::AcknowledgedToAnother, "acknowledgement_is_for_one_leader", "state machine safety"),
+        (Mistake::ConfigurationNotReverted, "configuration_reverted", "thesis 4.1"),
+        (Mistake::ConflictingSuffixKept, "figure_13_rule_7", "expect 1 last 4@2"),
+        (Mistake::DamagedAcknowledges, "damaged_follower", "expect 3 last 4@1"),
+        (Mistake::LeaseKeptOnTransfer, "lease_ends_with_a_transfer", "expect 1 lease false"),
+        (Mistake::OldTermCommittedByCounting, "figure_8", "expect 1 committed 0"),
+        (Mistake::PreVoteTeachesNothing, "pre_vote_teaches_terms", "expect 1 term 9"),
+        (Mistake::StaleAcknowledgement, "stale_acknowledgement", "expect 1 committed 1"),
+        (Mistake::VoteBeforeSync, "vote_waits_for_the_disk", "leader none"),
+        (Mistake::VoteClearedOnStepDown, "vote_is_kept_within_a_term", "one vote a term"),
+    ] {
+        let text = fs::read_to_string(directory().join(format!("{name}.txt"))).expect("a scenario");
+        assert_found(mistake, expected, || drop(run(name, &text)));
+    }
 }

@@ -23,8 +23,9 @@ impl<W: Workload> Simulation<W> {
         if self.hides_wrong_state() {
             return;
         }
-        let fault = Fault::ALL[self.random.below(Fault::ALL.len() as u64) as usize];
-        if self.settings.without.contains(&fault) {
+        let drawn = self.settings.drawn();
+        let fault = drawn[self.random.below(drawn.len() as u64) as usize];
+        if !self.settings.allows(fault) {
             return;
         }
         let any = self.random.below(self.machines.len() as u64) as usize;
@@ -37,7 +38,7 @@ impl<W: Workload> Simulation<W> {
     /// transfer of leadership. Many mistakes show only at such a moment.
     pub(super) fn targeted_fault(&mut self, node: usize, faults: &[Fault]) {
         let fault = faults[self.random.below(faults.len() as u64) as usize];
-        if !self.is_calm && !self.hides_wrong_state() && !self.settings.without.contains(&fault) {
+        if !self.is_calm && !self.hides_wrong_state() && self.settings.allows(fault) {
             self.inject_and_count(fault, node);
         }
     }
@@ -69,12 +70,7 @@ impl<W: Workload> Simulation<W> {
                 self.cut(node, other, lasting);
                 self.cut(other, node, lasting);
             }
-            Fault::Isolation => {
-                for other in (0..self.machines.len()).filter(|other| *other != node) {
-                    self.cut(node, other, lasting);
-                    self.cut(other, node, lasting);
-                }
-            }
+            Fault::Isolation => self.isolate(node, lasting),
             Fault::Split => return self.split(lasting),
             Fault::Pause => self.machines[node].paused_until = now + lasting,
             Fault::HungDisk => self.machines[node].disk_hangs_until = now + lasting * 3,
@@ -99,6 +95,13 @@ impl<W: Workload> Simulation<W> {
             Fault::WrongState => return self.make_state_wrong(node),
         }
         !matches!(fault, Fault::Loss | Fault::Duplication | Fault::Delay)
+    }
+
+    pub(super) fn isolate(&mut self, node: usize, lasting: Duration) {
+        for other in (0..self.machines.len()).filter(|other| *other != node) {
+            self.cut(node, other, lasting);
+            self.cut(other, node, lasting);
+        }
     }
 
     /// Splits the nodes at random into two parts. Returns false if all are in one part.

@@ -1,4 +1,4 @@
-//! Sequences of faults that move the cluster's time, and that random faults seldom bring about.
+//! Sequences of faults that random faults seldom bring about. Most of them move the cluster's time.
 //! Leases are sent all the time, and checked as in every run.
 
 use std::time::Duration;
@@ -8,6 +8,7 @@ use kv_store::{Condition, Deadline, Op, Outcome, Store};
 
 use super::node::Clock;
 use super::{Fault, Random, Request, Settings, Simulation, Workload};
+use crate::planted::{Mistake, assert_found};
 use crate::testing::linearizability::Model;
 use crate::types::Place;
 
@@ -113,7 +114,7 @@ impl Simulation<OnlyLeases> {
 }
 
 #[test]
-fn lost_and_delayed_messages_shorten_no_ttl() {
+fn heavy_lost_and_delayed_messages_shorten_no_ttl() {
     for (seed, ahead_ms) in (1..=SEEDS).flat_map(|seed| [(seed, 0), (seed, -MINUTE_MS), (seed, MINUTE_MS)]) {
         let mut cluster = Simulation::with_clock_ahead(seed, ahead_ms);
         (cluster.network.loses_one_in, cluster.network.delays_one_in) = (10, 2);
@@ -125,31 +126,35 @@ fn lost_and_delayed_messages_shorten_no_ttl() {
 }
 
 #[test]
-fn a_restart_of_all_nodes_with_a_wrong_clock_shortens_no_ttl() {
-    for (seed, ahead_ms) in (1..=SEEDS).flat_map(|seed| [(seed, -MINUTE_MS), (seed, YEAR_MS)]) {
-        let mut cluster = Simulation::with_clock_ahead(seed, ahead_ms);
-        cluster.restart(20, &[0, 1]);
-        cluster.serve_for(20);
-        cluster.start(2);
-        cluster.serve_for(30);
-        cluster.expect_right_time();
-    }
+fn heavy_a_restart_of_all_nodes_with_a_wrong_clock_shortens_no_ttl() {
+    assert_found(Mistake::TtlNotExtended, "has ended after", || {
+        for (seed, ahead_ms) in (1..=SEEDS).flat_map(|seed| [(seed, -MINUTE_MS), (seed, YEAR_MS)]) {
+            let mut cluster = Simulation::with_clock_ahead(seed, ahead_ms);
+            cluster.restart(20, &[0, 1]);
+            cluster.serve_for(20);
+            cluster.start(2);
+            cluster.serve_for(30);
+            cluster.expect_right_time();
+        }
+    });
 }
 
 /// The nodes know from their logs or checkpoints that the time must not step.
 #[test]
-fn a_restart_while_the_time_is_behind_shortens_no_ttl() {
-    for seed in 1..=SEEDS {
-        let mut cluster = Simulation::with_clock_ahead(seed, -MINUTE_MS);
-        cluster.restart(20, &[0, 1]);
-        cluster.serve_for(6);
-        if seed % 2 == 0 {
-            cluster.running().for_each(|node| node.checkpoint().unwrap());
+fn heavy_a_restart_while_the_time_is_behind_shortens_no_ttl() {
+    assert_found(Mistake::TimeStepsDuringSlew, "has ended after", || {
+        for seed in 1..=SEEDS {
+            let mut cluster = Simulation::with_clock_ahead(seed, -MINUTE_MS);
+            cluster.restart(20, &[0, 1]);
+            cluster.serve_for(6);
+            if seed % 2 == 0 {
+                cluster.running().for_each(|node| node.checkpoint().unwrap());
+            }
+            cluster.restart(0, &[0, 1, 2]);
+            cluster.serve_for(30);
+            cluster.expect_right_time();
         }
-        cluster.restart(0, &[0, 1, 2]);
-        cluster.serve_for(30);
-        cluster.expect_right_time();
-    }
+    });
 }
 
 /// No more has to be made up for than before the outage.
@@ -164,7 +169,7 @@ fn a_long_outage_while_the_time_is_behind_is_skipped() {
 }
 
 #[test]
-fn a_change_of_members_with_a_wrong_clock_shortens_no_ttl() {
+fn heavy_a_change_of_members_with_a_wrong_clock_shortens_no_ttl() {
     for (seed, ahead_ms) in (1..=SEEDS).flat_map(|seed| [(seed, -MINUTE_MS), (seed, MINUTE_MS)]) {
         let mut cluster = Simulation::with_clock_ahead(seed, ahead_ms);
         cluster.request(2, Place::Removed);
@@ -174,4 +179,33 @@ fn a_change_of_members_with_a_wrong_clock_shortens_no_ttl() {
         cluster.serve_for(20);
         cluster.expect_right_time();
     }
+}
+
+/// Two nodes commit entries that the third lacks. One of the two goes back to an older copy of its
+/// disk, and the other is cut off. The copy and the third node must not elect a leader.
+#[test]
+fn heavy_an_older_copy_of_a_disk_does_not_vote() {
+    assert_found(Mistake::OlderCopyCounts, "different state", || {
+        for seed in 1..=2 {
+            let mut cluster = Simulation::with_clock_ahead(seed, 0);
+            let leader = cluster.leader().unwrap();
+            let (copied, behind) = ((leader + 1) % 3, (leader + 2) % 3);
+            let running = cluster.machines[copied].node.as_ref().unwrap();
+            let (me, epoch) = (running.me(), running.epoch());
+            cluster.kill(copied);
+            cluster.machines[copied].copy(me, epoch).unwrap();
+            cluster.start(copied);
+            cluster.run_for(5);
+            cluster.isolate(behind, Duration::from_secs(15));
+            cluster.run_for(2);
+            cluster.isolate(leader, Duration::from_secs(13));
+            cluster.heal(behind, copied);
+            cluster.heal(copied, behind);
+            cluster.machines[copied].restore_copy(&mut cluster.random).unwrap();
+            cluster.after_exit(copied);
+            cluster.start(copied);
+            cluster.run_for(10);
+            cluster.wait_for_convergence();
+        }
+    });
 }

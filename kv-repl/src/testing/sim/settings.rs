@@ -9,7 +9,7 @@ use super::Fault;
 /// The size and length of a simulated run.
 ///
 /// The text form is `nodes=3 clients=2 noise=false ms=900 wrong=true versions=true scrubs=true
-/// without=Loss,Delay`. The command that repeats a run contains it.
+/// only=Kill,Loss,Delay without=Loss`. The command that repeats a run contains it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Settings {
@@ -32,7 +32,10 @@ pub struct Settings {
     /// Whether the nodes verify their disks while they run: see
     /// [`ReplicaConfig::scrub_bytes_per_second`](crate::ReplicaConfig::scrub_bytes_per_second).
     pub scrubs: bool,
-    /// The kinds of faults that do not happen.
+    /// The kinds of faults that are drawn; all if it is empty. With fewer kinds, each happens more
+    /// often.
+    pub only: Vec<Fault>,
+    /// The kinds of faults that are skipped when they are drawn. The others keep their rate.
     pub without: Vec<Fault>,
 }
 
@@ -40,6 +43,16 @@ impl Settings {
     /// The default settings, but with five nodes for every fourth seed.
     pub fn for_seed(seed: u64) -> Settings {
         Settings { nodes: if seed.is_multiple_of(4) { 5 } else { 3 }, ..Settings::default() }
+    }
+
+    /// The kinds of faults that are drawn.
+    pub(super) fn drawn(&self) -> &[Fault] {
+        if self.only.is_empty() { &Fault::ALL } else { &self.only }
+    }
+
+    /// Whether this kind of fault can happen.
+    pub(super) fn allows(&self, fault: Fault) -> bool {
+        self.drawn().contains(&fault) && !self.without.contains(&fault)
     }
 }
 
@@ -54,6 +67,7 @@ impl Default for Settings {
             wrong_states: false,
             versions: false,
             scrubs: false,
+            only: Vec::new(),
             without: Vec::new(),
         }
     }
@@ -72,8 +86,13 @@ impl fmt::Display for Settings {
         if self.scrubs {
             write!(f, " scrubs=true")?;
         }
-        let without: Vec<String> = self.without.iter().map(|fault| format!("{fault:?}")).collect();
-        if without.is_empty() { Ok(()) } else { write!(f, " without={}", without.join(",")) }
+        for (name, faults) in [("only", &self.only), ("without", &self.without)] {
+            let faults: Vec<String> = faults.iter().map(|fault| format!("{fault:?}")).collect();
+            if !faults.is_empty() {
+                write!(f, " {name}={}", faults.join(","))?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -94,6 +113,7 @@ impl FromStr for Settings {
                 "versions" => settings.versions = value == "true",
                 "scrubs" => settings.scrubs = value == "true",
                 "ms" => settings.faults_for = Duration::from_millis(number()? as u64),
+                "only" => settings.only = value.split(',').map(fault).collect::<Result<_, _>>()?,
                 "without" => settings.without = value.split(',').map(fault).collect::<Result<_, _>>()?,
                 _ => return Err(format!("{word}: unknown setting")),
             }

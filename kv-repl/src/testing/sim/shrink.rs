@@ -78,7 +78,7 @@ type Step = Box<dyn Fn(&Settings) -> Option<Settings>>;
 
 /// The ways to make the settings smaller. A step returns `None` if its setting is at the minimum.
 fn steps(settings: &Settings) -> Vec<Step> {
-    let left = Fault::ALL.into_iter().filter(|fault| !settings.without.contains(fault));
+    let left = Fault::ALL.into_iter().filter(|fault| settings.allows(*fault));
     let without = left.map(|fault| {
         let step: Step = Box::new(move |settings| {
             let mut smaller = settings.clone();
@@ -137,10 +137,10 @@ mod tests {
         let mut settings = Settings { nodes: 5, clients: 3, noise: false, ..Settings::default() };
         settings.faults_for = Duration::from_millis(1250);
         for without in [vec![], vec![Fault::Loss, Fault::CheckpointLoss]] {
-            settings.without = without;
+            (settings.only, settings.without) = (without.iter().rev().copied().collect(), without);
             let words = settings.to_string();
             let again: Settings = words.parse().expect("valid settings");
-            assert_eq!(again.to_string(), words);
+            assert_eq!((again.to_string(), &again.only), (words, &settings.only));
             assert_eq!(
                 (again.nodes, again.faults_for, again.without),
                 (5, settings.faults_for, settings.without.clone())

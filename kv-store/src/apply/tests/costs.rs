@@ -110,7 +110,7 @@ fn expired_pairs_do_not_accumulate() {
 
 /// Otherwise replicas would have to agree on how far an undone transaction came.
 #[test]
-fn undone_changes_remove_no_expired_pairs() {
+fn heavy_undone_changes_remove_no_expired_pairs() {
     let mut replica = Replica::new();
     for number in 0..300u64 {
         replica.put_until(&number.to_be_bytes(), b"", Deadline::At(2000));
@@ -127,7 +127,7 @@ fn undone_changes_remove_no_expired_pairs() {
 }
 
 #[test]
-fn the_scans_of_one_entry_share_a_limit_on_bytes() {
+fn heavy_the_scans_of_one_entry_share_a_limit_on_bytes() {
     let mut replica = Replica::new();
     for key in [b"x", b"y", b"z"] {
         replica.set(key, &vec![0; VALUE_BYTES_MAX - 100]);
@@ -142,7 +142,7 @@ fn the_scans_of_one_entry_share_a_limit_on_bytes() {
 
 /// To the byte: two pairs that fill an outcome, without room for its header.
 #[test]
-fn the_longest_scan_is_within_its_limit() {
+fn heavy_the_longest_scan_is_within_its_limit() {
     let mut replica = Replica::new();
     replica.set(b"x", &vec![0; VALUE_BYTES_MAX - 5]);
     let of_one = item_bytes(b"x", &replica.store.get(b"x").unwrap());

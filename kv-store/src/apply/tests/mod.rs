@@ -216,7 +216,7 @@ fn a_decimal_increment_is_exact() {
 }
 
 #[test]
-fn an_append_returns_the_length_and_obeys_the_limit() {
+fn heavy_an_append_returns_the_length_and_obeys_the_limit() {
     let mut replica = Replica::new();
     assert_eq!(replica.run(Op::Append { key: b"k", value: b"ab" }), Outcome::Length(2));
     assert_eq!(replica.run(Op::Append { key: b"k", value: b"cd" }), Outcome::Length(4));
@@ -307,7 +307,7 @@ fn every_copy() {
 }
 
 #[test]
-fn reads_return_pairs() {
+fn heavy_reads_return_pairs() {
     let mut replica = Replica::new();
     replica.put_until(b"a", b"1", Deadline::At(5000));
     replica.set(b"b", b"2");

@@ -114,7 +114,7 @@ fn the_history_has_checkpoints_truncations_and_changes_of_segments() {
 }
 
 #[test]
-fn power_loss_after_every_operation() {
+fn heavy_power_loss_after_every_operation() {
     let calls = history(CALLS);
     for cut in 0.. {
         let fs = SimFs::new(cut);
@@ -136,7 +136,7 @@ fn power_loss_after_every_operation() {
 
 /// The power fails a second time while the store is opened.
 #[test]
-fn power_loss_during_the_opening_after_a_power_loss() {
+fn heavy_power_loss_during_the_opening_after_a_power_loss() {
     let calls = history(CALLS);
     for cut in (0..).step_by(11) {
         let fs = SimFs::new(cut);
@@ -181,16 +181,16 @@ fn fail_each(arm: impl Fn(&SimFs, u64)) {
 }
 
 #[test]
-fn each_sync_fails() {
+fn heavy_each_sync_fails() {
     fail_each(SimFs::fail_sync_after);
 }
 
 #[test]
-fn each_write_fails() {
+fn heavy_each_write_fails() {
     fail_each(SimFs::fail_write_after);
 }
 
 #[test]
-fn each_rename_fails() {
+fn heavy_each_rename_fails() {
     fail_each(SimFs::fail_name_after);
 }

@@ -25,7 +25,7 @@ fn flip(path: &PathBuf, at: usize) {
 }
 
 #[test]
-fn damage_at_any_byte_of_the_newest_checkpoint_makes_the_store_use_the_older_one() {
+fn heavy_damage_at_any_byte_of_the_newest_checkpoint_makes_the_store_use_the_older_one() {
     let (fixture, state) = old_store();
     let [older, newest] = fixture.checkpoints().try_into().unwrap();
     let bytes = fs::read(&newest).unwrap().len();

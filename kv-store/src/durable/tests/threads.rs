@@ -9,7 +9,7 @@ const THREADS: u64 = 8;
 const OPS: u64 = 400;
 
 #[test]
-fn every_increment_of_many_threads_counts_once_while_checkpoints_are_written() {
+fn heavy_every_increment_of_many_threads_counts_once_while_checkpoints_are_written() {
     let fixture = Fixture::new();
     let options = DurableOptions { checkpoint_log_bytes: 200 << 10, in_background: true, ..SMALL };
     let (store, _) = DurableStore::open(fixture.path(), options).unwrap();
@@ -94,7 +94,7 @@ fn the_background_thread_removes_expired_pairs_while_there_are_no_writes() {
 /// `status` must not take a lock twice. If a writer waited in between, both threads would block for
 /// ever.
 #[test]
-fn status_does_not_deadlock_with_writes() {
+fn heavy_status_does_not_deadlock_with_writes() {
     let fixture = Fixture::new();
     let (store, _) = fixture.open(SMALL).unwrap();
     let (ended, all) = std::sync::mpsc::channel();
