@@ -8,7 +8,7 @@ use std::process::Command;
 
 use redis::Commands;
 
-use crate::cluster::{Cluster, PATIENCE, Setup, eventually, free_port, installed, kv_node, run_kv_node, say};
+use crate::cluster::{Cluster, PATIENCE, Setup, eventually, free_port, kv_node, require, run_kv_node};
 
 /// Sends bytes, and reads until the server closes the connection.
 fn exchange(address: &str, bytes: &[u8]) -> String {
@@ -192,11 +192,7 @@ fn a_node_of_another_cluster_is_refused_with_the_reason() {
 
 #[test]
 fn redis_cli_and_redis_benchmark_work_with_any_node() {
-    if !installed("redis-cli") || !installed("redis-benchmark") {
-        assert!(std::env::var_os("CI").is_none(), "redis-tools are missing");
-        say("skipped: redis_cli_and_redis_benchmark_work_with_any_node: they are not installed");
-        return;
-    }
+    require(&["redis-cli", "redis-benchmark"]);
     let cluster = Cluster::start_with(Setup::default());
     for id in 1..=3 {
         let address = cluster.address(id);

@@ -327,3 +327,35 @@ fn every_thread_reports_its_end() {
         assert!(printing.is_none(), "{name} panics if its output is closed: {printing:?}");
     }
 }
+
+/// Whether `text` has the words of a quoted message in order. `...` and upper-case words stand for
+/// its variable parts.
+fn has_message(text: &str, quoted: &str) -> bool {
+    let is_variable = |word: &str| word == "..." || word.chars().all(|c| c.is_ascii_uppercase());
+    let mut rest = text;
+    quoted.split_whitespace().map(|word| word.trim_matches([':', ',', ';'])).filter(|word| !is_variable(word)).all(
+        |word| {
+            let found = rest.find(word.trim_matches('.'));
+            rest = &rest[found.unwrap_or(0)..];
+            found.is_some()
+        },
+    )
+}
+
+/// Operators search the manual for the text of a message.
+#[test]
+fn the_messages_in_the_manual_exist() {
+    let read =
+        |path: &PathBuf| without_tests(&std::fs::read_to_string(path).expect("utf-8 source")).replace("\\\n", "");
+    let code: String = sources().iter().filter(|path| !is_test(path)).map(read).collect();
+    let lines: Vec<&str> =
+        code.lines().filter(|line| line.contains('"') && !line.trim_start().starts_with("//")).collect();
+    let page = std::fs::read_to_string(root().join("docs/troubleshooting.md")).expect("the page");
+    let tables = page.split("\n\n").filter(|paragraph| paragraph.starts_with("| message | action |"));
+    let cells = tables.flat_map(str::lines).filter_map(|row| row.split(" | ").next());
+    let quoted: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
+    assert!(quoted.len() > 20, "only {} messages were found on the page", quoted.len());
+    let unknown: Vec<&str> =
+        quoted.into_iter().filter(|quoted| !lines.iter().any(|line| has_message(line, quoted))).collect();
+    assert!(unknown.is_empty(), "docs/troubleshooting.md quotes messages that no code has: {unknown:#?}");
+}

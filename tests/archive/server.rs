@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use crate::cluster::http::{exchange, parse};
-use crate::cluster::{free_port, installed, say};
+use crate::cluster::{free_port, missing, require};
 
 /// What a client gets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,12 +37,11 @@ struct State {
 
 impl Server {
     /// Starts the server with a bucket `archive`; `None` if it is not installed here.
-    pub(crate) fn start() -> Option<Server> {
+    pub(crate) fn start() -> Server {
         let libraries = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/archive/site-packages");
-        if !installed("python3") || !libraries.join("moto").exists() {
-            assert!(std::env::var_os("CI").is_none(), "moto is missing: run .ci/setup");
-            say("skipped: archives in S3: moto is not installed (.ci/setup does that)");
-            return None;
+        require(&["python3"]);
+        if !libraries.join("moto").exists() {
+            missing("moto");
         }
         let target = free_port();
         let mut command = Command::new("python3");
@@ -68,7 +67,7 @@ impl Server {
         });
         let bucket = "PUT /archive HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
         assert_eq!(parse(&exchange(target, bucket)).0, 200, "the bucket is made");
-        Some(server)
+        server
     }
 
     /// What a program needs to know to use the server.

@@ -14,7 +14,7 @@ fn is_behind(cluster: &Cluster) -> bool {
 
 #[test]
 fn an_archive_in_s3_catches_up_after_errors_and_silence() {
-    let Some(server) = Server::start() else { return };
+    let server = Server::start();
     let (archive, variables) = ("s3://archive/some/prefix", server.variables());
     let arguments = [&["--archive", archive], &OPTIONS[..]].concat().iter().map(|word| (*word).to_owned()).collect();
     let setup = Setup { arguments, variables: variables.clone(), ..Setup::default() };

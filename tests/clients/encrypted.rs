@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use tempfile::TempDir;
 
 use crate::cluster::certificates::{Authority, Validity};
-use crate::cluster::{Cluster, eventually, free_port, installed, run_kv_node, say};
+use crate::cluster::{Cluster, eventually, free_port, require, run_kv_node};
 
 /// A node that speaks TLS with its clients, and the files for them.
 struct Encrypted {
@@ -48,20 +48,9 @@ fn errors(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-fn has_tools() -> bool {
-    let missing = ["redis-cli", "curl"].into_iter().find(|program| !installed(program));
-    if let Some(program) = missing {
-        assert!(std::env::var_os("CI").is_none(), "{program} is missing");
-        say(&format!("skipped: TLS for clients: {program} is not installed"));
-    }
-    missing.is_none()
-}
-
 #[test]
 fn the_client_port_and_http_speak_tls_only() {
-    if !has_tools() {
-        return;
-    }
+    require(&["redis-cli", "curl"]);
     let http = format!("127.0.0.1:{}", free_port());
     let node = Encrypted::start(&["--http", &http]);
     let address = node.cluster.address(1);
@@ -87,9 +76,7 @@ fn the_client_port_and_http_speak_tls_only() {
 /// A reply that is much longer than the buffers of TLS and of the sockets arrives to its last byte.
 #[test]
 fn long_replies_arrive_completely() {
-    if !has_tools() {
-        return;
-    }
+    require(&["redis-cli", "curl"]);
     let node = Encrypted::start(&[]);
     let options = ["-p", &node.port(), "--tls", "--cacert", &node.trusted];
     let script = "return string.rep('x', 15000000)";
@@ -102,9 +89,7 @@ fn long_replies_arrive_completely() {
 
 #[test]
 fn renewed_certificates_are_used_without_a_restart() {
-    if !has_tools() {
-        return;
-    }
+    require(&["redis-cli", "curl"]);
     let node = Encrypted::start(&[]);
     let (path, old) = (node.files.path().join("node.pem"), ["--cacert", &node.trusted]);
     eventually("a first answer", || node.ping(&old));
@@ -133,9 +118,7 @@ fn renewed_certificates_are_used_without_a_restart() {
 
 #[test]
 fn with_an_authority_clients_need_a_certificate() {
-    if !has_tools() {
-        return;
-    }
+    require(&["redis-cli", "curl"]);
     let files = tempfile::tempdir().expect("temporary directory");
     let clients = Authority::new();
     let authority = clients.write(&files.path().join("clients.pem"));

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use crate::cluster::certificates::{Authority, Validity};
-use crate::cluster::{Cluster, Setup, eventually, installed, run_kv_node, say};
+use crate::cluster::{Cluster, Setup, eventually, missing, require, run_kv_node};
 
 /// Interpreter, script, and the library that `.ci/setup` installs for it.
 const SCRIPTS: [(&str, &str, &str); 3] = [
@@ -42,10 +42,9 @@ fn try_scripts(mode: &[&str], cluster: &Cluster) -> Result<(), String> {
     std::thread::scope(|scope| {
         let mut running = Vec::new();
         for (program, script, library) in SCRIPTS {
-            if !installed(program) || !here.join(library).exists() {
-                assert!(std::env::var_os("CI").is_none(), "{library} is missing: run .ci/setup");
-                say(&format!("skipped: {script} {}: {library} is not installed (.ci/setup does that)", mode[0]));
-                continue;
+            require(&[program]);
+            if !here.join(library).exists() {
+                missing(library);
             }
             let path = here.join(script).display().to_string();
             let words = mode.iter().map(|word| (*word).to_owned());
@@ -131,11 +130,7 @@ fn libraries_connect_with_tls_in_the_usual_ways() {
 
 #[test]
 fn redis_cli_follows_a_follower_to_the_leader() {
-    if !installed("redis-cli") {
-        assert!(std::env::var_os("CI").is_none(), "redis-tools are missing");
-        say("skipped: redis_cli_follows_a_follower_to_the_leader: redis-cli is not installed");
-        return;
-    }
+    require(&["redis-cli"]);
     let cluster = start("redirect");
     let run = |id: usize, arguments: &[&str]| {
         let port = port(&cluster, id);

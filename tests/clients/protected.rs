@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::cluster::{installed, kv_node, say};
+use crate::cluster::{kv_node, require};
 
 /// Prints a line for each step, with what the client was told.
 const SCRIPT: &str = r#"
@@ -60,17 +60,13 @@ const REFUSED: &str = "DENIED this cluster is in protected mode";
 
 #[test]
 fn without_a_password_a_new_cluster_serves_only_its_own_machines() {
-    const TEST: &str = "without_a_password_a_new_cluster_serves_only_its_own_machines";
+    require(&["redis-cli"]);
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/31b17bd/node.tar.gz");
     let mut command = Command::new("unshare");
     command.args(["-n", "bash", "-c", SCRIPT]).arg(kv_node()).arg(archive);
     let output = command.output().expect("it runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if text.is_empty() || !installed("redis-cli") {
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(std::env::var_os("CI").is_none(), "{errors}");
-        return say(&format!("skipped: {TEST}: no network namespace (needs root), or no redis-cli"));
-    }
+    assert!(!text.is_empty(), "a network namespace needs root: {}", String::from_utf8_lossy(&output.stderr));
     let expected = [
         ("log of new", "1"),
         ("a new cluster", REFUSED),

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::{eventually, free_port_block, installed, kv_node, say};
+use crate::cluster::{eventually, free_port_block, kv_node, require};
 
 /// Makes certificates in a directory whose name needs quotes.
 fn cert(home: &Path, arguments: &[&str]) -> Output {
@@ -99,10 +99,7 @@ fn a_trial_with_tls_works_with_the_printed_commands() {
         eventually(command, || run(&format!(" {command} ")));
     }
     expect_no_secret_in_process_list(trial.child.id());
-    if !installed("redis-cli") {
-        assert!(std::env::var_os("CI").is_none(), "redis-cli is missing");
-        return say("skipped: a_trial_with_tls_works_with_the_printed_commands: redis-cli is not installed");
-    }
+    require(&["redis-cli"]);
     eventually("a write", || run("set greeting").and_then(|out| if out == "OK\n" { Ok(()) } else { Err(out) }));
     assert_eq!(run("get greeting").as_deref(), Ok("hello\n"));
 }
@@ -134,10 +131,7 @@ fn certificates_are_never_overwritten() {
 /// Python's strictest checks are those that newer releases make by default.
 #[test]
 fn strict_clients_accept_the_certificates() {
-    if !installed("python3") {
-        assert!(std::env::var_os("CI").is_none(), "python3 is missing");
-        return say("skipped: strict_clients_accept_the_certificates: python3 is not installed");
-    }
+    require(&["python3"]);
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
     assert!(cert(home.path(), &["db1.example.org"]).status.success());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/strict_tls.py");

@@ -194,7 +194,7 @@ impl Cluster {
             .stdout(Stdio::null())
             .stderr(log);
         if node.clock_offset != 0 {
-            command.env("LD_PRELOAD", clock_library().expect("libfaketime is installed"));
+            command.env("LD_PRELOAD", clock_library());
             command.env("FAKETIME", format!("{:+}", node.clock_offset)).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
         node.child = Some(command.spawn().expect("kv-node starts"));
@@ -367,16 +367,26 @@ pub fn eventually<T, E: std::fmt::Display>(what: &str, mut attempt: impl FnMut()
     }
 }
 
-/// The library that gives a process another system clock (package `libfaketime`), if it is there.
-pub fn clock_library() -> Option<PathBuf> {
-    let dirs = std::fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok).map(|entry| entry.path());
-    dirs.map(|dir| dir.join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file())
+/// The library that gives a process another system clock (package `libfaketime`).
+fn clock_library() -> PathBuf {
+    let dirs = std::fs::read_dir("/usr/lib").expect("readable").filter_map(Result::ok).map(|entry| entry.path());
+    let found = dirs.map(|dir| dir.join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file());
+    found.unwrap_or_else(|| missing("libfaketime"))
 }
 
-/// Whether a program is installed on this machine.
-pub fn installed(program: &str) -> bool {
+/// Fails the test unless these programs are installed.
+pub fn require(programs: &[&str]) {
     let paths = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&paths).any(|dir| Path::new(&dir).join(program).is_file())
+    for program in programs {
+        if !std::env::split_paths(&paths).any(|dir| dir.join(program).is_file()) {
+            missing(program);
+        }
+    }
+}
+
+/// Fails a test of the full tier that lacks a tool.
+pub fn missing(tool: &str) -> ! {
+    panic!("{tool} is missing: run .ci/setup to install it, or `cargo test-fast`, which needs no tools")
 }
 
 #[expect(clippy::print_stderr, reason = "tests report to the terminal")]

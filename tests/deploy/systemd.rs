@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{STOP_SECONDS, read, seconds};
-use crate::cluster::{PATIENCE, free_port, installed, kv_node, say};
+use crate::cluster::{PATIENCE, free_port, kv_node, require};
 
 /// The lines of a unit.
 struct Unit(String);
@@ -132,10 +132,7 @@ fn the_unit_gives_a_node_time_and_files() {
 /// `systemd-analyze` knows every setting of the unit, and each has a valid value.
 #[test]
 fn systemd_accepts_the_unit() {
-    if !installed("systemd-analyze") {
-        assert!(std::env::var_os("CI").is_none(), "systemd-analyze is missing");
-        return say("skipped: systemd_accepts_the_unit: systemd-analyze is not installed (.ci/setup does that)");
-    }
+    require(&["systemd-analyze"]);
     let dir = tempfile::tempdir().expect("temporary directory");
     let path = dir.path().join("kv-node.service");
     // It looks for the program, which is installed elsewhere.

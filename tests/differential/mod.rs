@@ -14,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, eventually, free_port, installed, say};
+use crate::cluster::{Cluster, eventually, free_port, require, say};
 use requests::{FORMS, NEWER, Requests};
 use rules::{DIFFERENT, agree};
 use scripts::sent_by;
@@ -35,6 +35,7 @@ struct Redis {
 
 impl Redis {
     fn start() -> Redis {
+        require(&["redis-server"]);
         let (port, dir) = (free_port(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
         let options =
             format!("--port {port} --bind 127.0.0.1 --databases 1 --proto-max-bulk-len 16777216 --appendonly no");
@@ -57,23 +58,13 @@ impl Drop for Redis {
     }
 }
 
-/// A Redis and a cluster, or `None` if Redis is not installed.
-fn both(test: &str, start: fn() -> Cluster) -> Option<(Redis, Cluster)> {
-    if installed("redis-server") {
-        return Some((Redis::start(), start()));
-    }
-    assert!(std::env::var_os("CI").is_none(), "redis-server is missing");
-    say(&format!("skipped: {test}: redis-server is not installed"));
-    None
-}
-
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
 #[test]
 fn random_requests_get_the_replies_of_redis() {
-    let Some((redis, cluster)) = both("random_requests_get_the_replies_of_redis", Cluster::start) else { return };
+    let (redis, cluster) = (Redis::start(), Cluster::start());
     let seeds = match number("KV_DIFFERENTIAL_SEED") {
         Some(seed) => seed..=seed,
         None => 1..=number("KV_DIFFERENTIAL_SEEDS").unwrap_or(SEEDS),

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::both;
+use super::Redis;
 use super::wire::{Connection, Reply};
 use crate::cluster::Cluster;
 
@@ -59,7 +59,7 @@ fn without_notes(reply: &mut Reply) {
 
 #[test]
 fn the_table_of_commands_is_that_of_redis() {
-    let Some((redis, cluster)) = both("the_table_of_commands_is_that_of_redis", Cluster::start_one) else { return };
+    let (redis, cluster) = (Redis::start(), Cluster::start_one());
     let theirs = commands(&mut redis.connect());
     let ours = commands(&mut Connection::open(&cluster.address(1)).expect("the node listens"));
     let mut differences = Vec::new();
@@ -81,7 +81,7 @@ const FAMILIES: [&str; 6] = ["string", "bitmap", "generic", "transactions", "scr
 
 #[test]
 fn the_page_has_every_command_of_redis() {
-    let Some((redis, cluster)) = both("the_page_has_every_command_of_redis", Cluster::start_one) else { return };
+    let (redis, cluster) = (Redis::start(), Cluster::start_one());
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/commands.md");
     let page = std::fs::read_to_string(page).expect("docs/commands.md");
     let ours = commands(&mut Connection::open(&cluster.address(1)).expect("the node listens"));

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use redis::{Pipeline, cmd, pipe};
 
-use crate::cluster::{Cluster, Setup, clock_library, eventually, say};
+use crate::cluster::{Cluster, Setup, eventually};
 
 const TTL_MS: u64 = 3000;
 /// Stamps have whole milliseconds, and a leader ignores an uncertainty of two.
@@ -32,11 +32,6 @@ fn locks(node: usize) -> Vec<(String, Pipeline)> {
 /// The first two nodes go on from the last stamp. The third shows that this time is behind.
 #[test]
 fn locks_last_their_ttl_while_the_time_catches_up_after_a_restart() {
-    let Some(_) = clock_library() else {
-        assert!(std::env::var_os("CI").is_none(), "libfaketime is missing");
-        say("skipped: locks_last_their_ttl_while_the_time_catches_up_after_a_restart: libfaketime is not installed");
-        return;
-    };
     let mut cluster = Cluster::start_with(Setup { clock_offsets: [-60, 0, 0], ..Setup::default() });
     eventually("the cluster knows TTLs", || {
         cmd("SET").arg("first").arg("").arg("PX").arg(1).exec(&mut cluster.client(2))

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use redis::{Cmd, Connection, RedisResult, cmd};
 
-use crate::cluster::{Cluster, Setup, clock_library, eventually, say};
+use crate::cluster::{Cluster, Setup, eventually};
 
 const CLIENTS: usize = 6;
 /// As often as this the leader is killed.
@@ -20,11 +20,6 @@ const LIMIT: u64 = 40;
 
 #[test]
 fn counters_locks_and_limiters_survive_their_leaders() {
-    let Some(_) = clock_library() else {
-        assert!(std::env::var_os("CI").is_none(), "libfaketime is missing");
-        say("skipped: counters_locks_and_limiters_survive_their_leaders: libfaketime is not installed");
-        return;
-    };
     // Leader after leader has another idea of the time.
     let mut cluster = Cluster::start_with(Setup { clock_offsets: [-3600, 0, 3600], ..Setup::default() });
     let (done, seen) = (AtomicBool::new(false), Seen::default());

@@ -20,17 +20,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, eventually, installed, say};
+use crate::cluster::{Cluster, eventually, missing, require, say};
 
 const VALUE_BYTES: usize = 128;
 
 #[test]
 fn clients_of_a_follower_see_a_pause_and_no_error() {
-    if !installed("redis-benchmark") {
-        assert!(std::env::var_os("CI").is_none(), "redis-tools are missing");
-        say("skipped: clients_of_a_follower_see_a_pause_and_no_error: redis-benchmark is not installed");
-        return;
-    }
+    require(&["redis-benchmark"]);
     let values: u64 = if cfg!(debug_assertions) { 20_000 } else { 1_000_000 };
     let mut cluster = Cluster::start();
     let leader = cluster.leader();

@@ -2,8 +2,8 @@
 //! red line for each.
 //!
 //! `cargo test --release --test gate` runs all rows. Words after `--` choose the rows whose names
-//! contain one of them. In a release build the replication row uses 100,000 keys, otherwise 100.
-//! The exit status is 1 if any row is red.
+//! contain one of them, and `--skip WORD` leaves rows out. In a release build the replication row
+//! uses 100,000 keys, otherwise 100. The exit status is 1 if any row is red.
 
 #[path = "../cluster/mod.rs"]
 mod cluster;
@@ -18,11 +18,14 @@ mod wrong_state;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
+use std::sync::mpsc;
+use std::thread;
 use std::time::Instant;
 
 use durability::{
     cut_off_follower_catches_up, cut_off_leader_confirms_nothing, kill_nine_loses_nothing, no_majority_no_confirmation,
 };
+use parking_lot::Mutex;
 use replication::{
     catch_up_from_a_checkpoint, catch_up_from_the_log, every_key_on_every_node, logs_hold_the_same_bytes,
 };
@@ -42,6 +45,11 @@ struct Row {
 
 /// The name of a row that is always red. Only the row about the gate itself runs it.
 const PLANTED: &str = "planted_red";
+
+/// The number of the row that runs the benchmarks.
+const BENCHMARKS: usize = 9;
+/// Rows mostly wait for their clusters, so this many run at once.
+const ROWS_AT_ONCE: usize = 4;
 
 fn rows() -> Vec<Row> {
     let row = |number, promise, name, test: fn() -> String| Row { number, promise, name, test };
@@ -64,34 +72,67 @@ fn rows() -> Vec<Row> {
     ]
 }
 
+/// The rows that the arguments choose, as those of libtest would.
+fn chosen_rows() -> Vec<Row> {
+    let (mut wanted, mut unwanted) = (Vec::new(), Vec::new());
+    let mut words = std::env::args().skip(1);
+    while let Some(word) = words.next() {
+        match word.as_str() {
+            "--skip" => unwanted.extend(words.next()),
+            PLANTED => {
+                return vec![Row { number: 0, promise: "always red", name: PLANTED, test: || panic!("planted") }];
+            }
+            option if option.starts_with('-') => {}
+            _ => wanted.push(word),
+        }
+    }
+    let is_among = |row: &Row, words: &[String]| words.iter().any(|word| row.name.contains(word.as_str()));
+    rows()
+        .into_iter()
+        .filter(|row| (wanted.is_empty() || is_among(row, &wanted)) && !is_among(row, &unwanted))
+        .collect()
+}
+
 fn main() -> ExitCode {
-    let chosen: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
+    let rows = chosen_rows();
     if std::env::args().any(|word| word == "--list") {
-        rows().iter().for_each(|row| cluster::say(&format!("{}: test", row.name)));
+        rows.iter().for_each(|row| cluster::say(&format!("{}: test", row.name)));
         return ExitCode::SUCCESS;
     }
-    let mut all = rows();
-    if chosen.iter().any(|word| word == PLANTED) {
-        all = vec![Row { number: 0, promise: "always red", name: PLANTED, test: || panic!("planted") }];
+    let mut red = 0;
+    // The benchmarks take all CPUs, so they run alone.
+    for together in rows.chunk_by(|one, next| one.number != BENCHMARKS && next.number != BENCHMARKS) {
+        red += run_together(together);
     }
-    let all: Vec<Row> = all
-        .into_iter()
-        .filter(|row| chosen.is_empty() || chosen.iter().any(|word| row.name.contains(word.as_str())))
-        .collect();
-    let red = all.iter().filter(|row| !run(row)).count();
-    report(&format!("{} passed, {red} failed", all.len() - red));
+    report(&format!("{} passed, {red} failed", rows.len() - red));
     if red == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs a row and prints its line. Returns whether it is green.
-fn run(row: &Row) -> bool {
+/// Runs rows, and prints their lines in order. Returns how many are red.
+fn run_together(rows: &[Row]) -> usize {
+    let (senders, results): (Vec<_>, Vec<_>) = rows.iter().map(|_| mpsc::channel()).unzip();
+    let waiting = Mutex::new(rows.iter().zip(senders));
+    let next = || waiting.lock().next();
+    thread::scope(|scope| {
+        for _ in 0..ROWS_AT_ONCE {
+            scope.spawn(|| {
+                while let Some((row, result)) = next() {
+                    result.send(run(row)).expect("every result is awaited");
+                }
+            });
+        }
+        let results = results.iter().map(|result| result.recv().expect("a row catches its panic"));
+        results.inspect(|(_, line)| report(line)).filter(|(is_green, _)| !is_green).count()
+    })
+}
+
+/// Runs a row. Returns whether it is green, and its line.
+fn run(row: &Row) -> (bool, String) {
     let started = Instant::now();
     let outcome = catch_unwind(AssertUnwindSafe(row.test));
-    let colour = if outcome.is_ok() { "green" } else { "RED  " };
-    let shown = outcome.unwrap_or_default();
-    let seconds = started.elapsed().as_secs_f64();
-    report(&format!("{colour} {:>2}  {:<40} {:<32} {seconds:>6.1} s  {shown}", row.number, row.promise, row.name));
-    colour == "green"
+    let (is_green, shown) = (outcome.is_ok(), outcome.unwrap_or_default());
+    let (colour, seconds) = (if is_green { "green" } else { "RED  " }, started.elapsed().as_secs_f64());
+    (is_green, format!("{colour} {:>2}  {:<40} {:<32} {seconds:>6.1} s  {shown}", row.number, row.promise, row.name))
 }
 
 #[expect(clippy::print_stdout, reason = "the gate is a program that prints a checklist")]

@@ -11,7 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::cluster::{PATIENCE, eventually, installed, say};
+use crate::cluster::{PATIENCE, eventually, require};
 
 const FLAGS: [&str; 9] = [
     "--headless",
@@ -44,13 +44,8 @@ pub(crate) struct Look {
 }
 
 impl Browser {
-    /// Starts the browser; `None` if it is not installed.
-    pub(crate) fn start(test: &str) -> Option<Browser> {
-        if !installed("chromium") {
-            assert!(std::env::var_os("CI").is_none(), "chromium is missing");
-            say(&format!("skipped: {test}: chromium is not installed (.ci/setup does that)"));
-            return None;
-        }
+    pub(crate) fn start() -> Browser {
+        require(&["chromium"]);
         let profile = tempfile::tempdir().expect("temporary directory");
         // The browser expects the pipe at descriptors 3 and 4.
         let mut command = Command::new("sh");
@@ -80,7 +75,7 @@ impl Browser {
         for part in ["Runtime.enable", "Log.enable", "Page.enable"] {
             browser.call(part, json!({}));
         }
-        Some(browser)
+        browser
     }
 
     /// Sends a command and waits for its result.

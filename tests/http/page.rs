@@ -126,7 +126,7 @@ fn expect_all_parts(browser: &mut Browser, cluster: &Cluster, leader: usize) {
 
 #[test]
 fn the_page_shows_the_cluster_in_a_browser() {
-    let Some(mut browser) = Browser::start("the_page_shows_the_cluster_in_a_browser") else { return };
+    let mut browser = Browser::start();
     let mut cluster = Cluster::prepare(Setup::default());
     let ports = [1, 2, 3].map(|_| free_port());
     for id in 1..=3 {
@@ -195,7 +195,7 @@ fn the_page_asks_for_the_password() {
     let answer = parse(&ask("Authorization: Basic ZGVmYXVsdDpzw6ljcmV0\r\n"));
     assert!(answer.0 == 200 && !answer.1.contains("cret"), "{answer:?}");
 
-    let Some(mut browser) = Browser::start("the_page_asks_for_the_password") else { return };
+    let mut browser = Browser::start();
     browser.open(port, "/", DESKTOP);
     browser.wait_for("This node requires a password");
     // With the keyboard alone. The field has the focus.

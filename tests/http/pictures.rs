@@ -28,7 +28,7 @@ fn size(png: &[u8]) -> [u32; 2] {
 
 #[test]
 fn the_pictures_in_the_manual_can_be_taken_again() {
-    let Some(mut browser) = Browser::start("the_pictures_in_the_manual_can_be_taken_again") else { return };
+    let mut browser = Browser::start();
     let (mut cluster, port) = (Cluster::prepare(Setup::default()), free_port());
     for id in 1..=3 {
         let http = if id == 1 { port } else { free_port() };

@@ -12,17 +12,7 @@ use tempfile::TempDir;
 
 use super::{deploy, run};
 use crate::cluster::http::{exchange, parse};
-use crate::cluster::{Cluster, Setup, eventually, free_port, installed, say};
-
-/// Whether a program of Prometheus is there.
-fn has(program: &str, test: &str) -> bool {
-    if !installed(program) {
-        assert!(std::env::var_os("CI").is_none(), "{program} is missing");
-        say(&format!("skipped: {test}: {program} is not installed (.ci/setup does that)"));
-        return false;
-    }
-    true
-}
+use crate::cluster::{Cluster, Setup, eventually, free_port, require};
 
 /// Expects that `promtool` accepts this, without a remark.
 fn promtool(arguments: &[&str], input: &str) {
@@ -37,9 +27,8 @@ fn promtool(arguments: &[&str], input: &str) {
 
 /// Checks a page of metrics: its form, and the names by the conventions of Prometheus.
 pub(crate) fn check_metrics(metrics: &str) {
-    if has("promtool", "the metrics follow the conventions of Prometheus") {
-        promtool(&["check", "metrics"], metrics);
-    }
+    require(&["promtool"]);
+    promtool(&["check", "metrics"], metrics);
 }
 
 #[test]
@@ -49,10 +38,9 @@ fn the_alerts_fire_when_they_should() {
     for name in deploy::alert_names() {
         assert!(tests.contains(&name), "alerts.test.yml does not show when {name} fires");
     }
-    if has("promtool", "the_alerts_fire_when_they_should") {
-        promtool(&["check", "rules", "--lint-fatal", &path("alerts.yml")], "");
-        promtool(&["test", "rules", &path("alerts.test.yml")], "");
-    }
+    require(&["promtool"]);
+    promtool(&["check", "rules", "--lint-fatal", &path("alerts.yml")], "");
+    promtool(&["test", "rules", &path("alerts.test.yml")], "");
 }
 
 /// A server that scrapes the nodes of a cluster five times a second.
@@ -113,9 +101,7 @@ fn labels(legend: &str) -> impl Iterator<Item = &str> {
 /// Each query of the dashboard gives numbers, with the labels that its legend shows.
 #[test]
 fn the_dashboard_shows_a_running_cluster() {
-    if !has("prometheus", "the_dashboard_shows_a_running_cluster") {
-        return;
-    }
+    require(&["prometheus"]);
     let mut cluster = Cluster::prepare(Setup::default());
     let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
     let leader = cluster.leader();
@@ -150,9 +136,7 @@ fn the_dashboard_shows_a_running_cluster() {
 /// The exporter for Redis reads a node like any Redis server.
 #[test]
 fn the_exporter_for_redis_reads_every_node() {
-    if !has("prometheus-redis-exporter", "the_exporter_for_redis_reads_every_node") {
-        return;
-    }
+    require(&["prometheus-redis-exporter"]);
     let (cluster, port) = (Cluster::start(), free_port());
     redis::cmd("SET").arg("key").arg("value").exec(&mut cluster.client(1)).expect("confirmed");
     cluster.settle();

@@ -38,10 +38,11 @@ fn main() -> ExitCode {
         (PARTS.iter().find(|part| part.name == name).expect("a part has this name").run)();
         return ExitCode::SUCCESS;
     }
-    if !cfg!(target_arch = "x86_64") || Command::new("valgrind").arg("--version").output().is_err() {
-        say("skipped: instructions: needs valgrind and x86-64");
-        return if std::env::var_os("CI").is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS };
+    if !cfg!(target_arch = "x86_64") {
+        say("skipped: instructions: the stored counts are those of x86-64");
+        return ExitCode::SUCCESS;
     }
+    assert!(Command::new("valgrind").arg("--version").output().is_ok(), "valgrind is missing: run .ci/setup");
     // Each part runs in a process of its own, so they can run at the same time.
     let counts: Vec<u64> = thread::scope(|scope| {
         let counting: Vec<_> = PARTS.iter().map(|part| scope.spawn(|| count(part))).collect();

@@ -11,22 +11,13 @@ use pages::Page;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{eventually, installed, say};
+use crate::cluster::{eventually, require};
 
 /// Logs in like the first command under "Bootstrap a cluster", which every machine needs.
 const WITH_PASSWORD: &str = "export KV_PASSWORD_FILE=/etc/kv/password";
 
 fn home() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory")
-}
-
-/// Whether the programs that the pages use are there.
-fn is_ready(test: &str) -> bool {
-    let missing = ["bash", "redis-cli", "openssl"].into_iter().find(|program| !installed(program));
-    let Some(missing) = missing else { return true };
-    assert!(std::env::var_os("CI").is_none(), "{missing} is missing");
-    say(&format!("skipped: {test}: {missing} is not installed"));
-    false
 }
 
 /// Gives a machine what its operator has copied there: the password, and the example of a file with
@@ -103,9 +94,7 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
 
 #[test]
 fn the_procedures_of_operations_work() {
-    if !is_ready("the_procedures_of_operations_work") {
-        return;
-    }
+    require(&["bash", "redis-cli", "openssl"]);
     let (home, mut page, mut password) = (home(), Page::read("backup.md"), String::new());
     let first = Site::new(home.path(), "first");
     let expected = run_a_cluster(&mut page, &first, &mut password);
@@ -193,9 +182,7 @@ fn the_other_pages_for_operators_have_no_commands() {
 
 #[test]
 fn the_procedures_of_security_work() {
-    if !is_ready("the_procedures_of_security_work") {
-        return;
-    }
+    require(&["bash", "redis-cli", "openssl"]);
     let (home, mut page) = (home(), Page::read("security.md"));
     let site = Site::for_clusters(home.path(), "first");
     {

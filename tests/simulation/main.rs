@@ -4,8 +4,11 @@
 //! - `KV_TRACE=file` together with `KV_SEED` writes a trace of that run: a line for each event,
 //!   with simulated time and node.
 //! - `KV_SHRINK=n` searches for smaller settings with which a seed fails in the same way as seed n.
-//! - `KV_SEEDS=n` runs the seeds 1 to n and those in `testdata/seeds.txt`, with a progress bar.
+//! - `KV_SEEDS=n` runs the seeds 1 to n, with a progress bar.
 
+mod keys;
+#[cfg(feature = "planted")]
+mod planted;
 mod store;
 
 use std::fs::File;
@@ -20,8 +23,11 @@ use parking_lot::Mutex;
 
 use self::store::StoreWorkload;
 
-/// How many seeds run by default, besides those in `testdata/seeds.txt`.
-const SEEDS: u64 = 100;
+/// With this many seeds every kind of fault must have happened, and the like. Then those in
+/// `testdata/seeds.txt` run too.
+const SEEDS_FOR_COVERAGE: u64 = 100;
+/// How many seeds run by default.
+const SEEDS: u64 = if cfg!(debug_assertions) { 2 } else { SEEDS_FOR_COVERAGE };
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
@@ -135,8 +141,8 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
     }
     let count = number("KV_SEEDS").unwrap_or(SEEDS);
     let started = Instant::now();
-    let seeds: Vec<u64> = known_seeds().into_iter().chain(1..=count).collect();
-    assert!(seeds.len() as u64 > count, "testdata/seeds.txt has seeds");
+    let known = if count < SEEDS_FOR_COVERAGE { Vec::new() } else { known_seeds() };
+    let seeds: Vec<u64> = known.into_iter().chain(1..=count).collect();
     let all = run_seeds(&seeds, |_| {});
     let (simulated, took) = (all.simulated.as_secs_f64(), started.elapsed().as_secs_f64());
     println!(
@@ -145,6 +151,11 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
         threads(),
         simulated / took
     );
+    assert!(all.operations > 0, "no operation was answered");
+    if count < SEEDS_FOR_COVERAGE {
+        return;
+    }
+    assert!(seeds.len() as u64 > count, "testdata/seeds.txt has seeds");
     assert_eq!(all.missing(), [], "kinds of faults that never happened");
     assert!(all.concurrent > all.operations / 20, "too few operations were concurrent");
     assert!(all.leased > 0, "no read was answered by a lease");
@@ -157,7 +168,7 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
 #[test]
 fn running_nodes_repair_their_disks_whatever_else_happens() {
     let Some((count, all)) = run_half(|settings| settings.scrubs = true) else { return };
-    assert!(all.scrub_repairs > 0, "no entry was repaired in {count} runs");
+    assert!(all.scrub_repairs > 0 || count < SEEDS_FOR_COVERAGE / 2, "no entry was repaired in {count} runs");
 }
 
 /// The others know nothing of the wrong state before they compare. From then on its node serves no

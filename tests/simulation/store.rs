@@ -7,9 +7,6 @@
 //! | locks | set a key that expires, if it is absent; extend and release it if it is still theirs |
 //! | groups | change several keys by one transaction, also under the condition that nothing that they have read has changed, as scripts do |
 
-#[path = "keys.rs"]
-mod keys;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,7 +18,7 @@ use kv_store::{
     Target, Version,
 };
 
-use self::keys::{Change, Expected, Expiry, Keys, Seen, SeenPair, Write};
+use crate::keys::{Change, Expected, Expiry, Keys, Seen, SeenPair, Write};
 
 const REGISTERS: u64 = 6;
 const COUNTERS: u64 = 2;
@@ -245,9 +242,8 @@ fn request(random: &mut Random, object: u64, change: Change, op: Option<Bytes>) 
 }
 
 impl StoreWorkload {
-    /// Only registers and counters. A seed gives the same run when the other clients change, so the
-    /// seeds of planted mistakes stay valid.
-    #[allow(dead_code, reason = "one of the tests that share this file uses it")]
+    /// Only registers and counters.
+    #[cfg(feature = "planted")]
     pub(crate) fn simple() -> StoreWorkload {
         StoreWorkload { is_simple: true, ..StoreWorkload::default() }
     }

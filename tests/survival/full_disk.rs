@@ -9,20 +9,21 @@ use redis::Commands;
 use rustix::process::Signal;
 
 use super::Single;
-use crate::cluster::{eventually, free_port, http, run_kv_node, say};
+use crate::cluster::{eventually, free_port, http, run_kv_node};
 
 /// A small file system in memory. Drop it before the directory around it, which cannot be removed
 /// otherwise.
 pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Makes the directory a file system of this size. `None` if this process cannot mount one.
-    pub(crate) fn mount(dir: &Path, mebibytes: u32) -> Option<SmallDisk> {
+    /// Makes the directory a file system of this size.
+    pub(crate) fn mount(dir: &Path, mebibytes: u32) -> SmallDisk {
         std::fs::create_dir_all(dir).expect("created");
         let size = format!("size={mebibytes}m");
         let mut command = Command::new("mount");
         command.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir).stderr(Stdio::null());
-        command.status().is_ok_and(|status| status.success()).then(|| SmallDisk(dir.to_owned()))
+        assert!(command.status().expect("mount runs").success(), "only root can mount a file system");
+        SmallDisk(dir.to_owned())
     }
 
     /// Takes all the room that is left.
@@ -56,10 +57,7 @@ fn is_ready(port: u16) {
 fn deletes_make_room_on_a_full_disk() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
     let home = dir.path().join("disk/node");
-    let Some(disk) = SmallDisk::mount(&dir.path().join("disk"), 48) else {
-        say("skipped: deletes_make_room_on_a_full_disk: only root can mount a file system");
-        return;
-    };
+    let disk = SmallDisk::mount(&dir.path().join("disk"), 48);
     let other = dir.path().join("disk/of another program");
     std::fs::write(&other, vec![7; 8 << 20]).expect("written");
     let (segment, http_port) = ("--log-segment-bytes=1048576", free_port());
@@ -108,10 +106,7 @@ fn deletes_make_room_on_a_full_disk() {
 fn a_checkpoint_begins_only_if_there_is_room_for_it() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
     let home = dir.path().join("disk/node");
-    let Some(disk) = SmallDisk::mount(&dir.path().join("disk"), 64) else {
-        say("skipped: a_checkpoint_begins_only_if_there_is_room_for_it: only root can mount a file system");
-        return;
-    };
+    let disk = SmallDisk::mount(&dir.path().join("disk"), 64);
     let mut node = Single::at(&home, dir, &["--log-segment-bytes=16777216"]);
     let mut command = node.command();
     node.start(&mut command);
@@ -140,10 +135,7 @@ fn a_checkpoint_begins_only_if_there_is_room_for_it() {
 fn deleting_a_part_of_the_data_makes_room() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
     let home = dir.path().join("disk/node");
-    let Some(disk) = SmallDisk::mount(&dir.path().join("disk"), 64) else {
-        say("skipped: deleting_a_part_of_the_data_makes_room: only root can mount a file system");
-        return;
-    };
+    let disk = SmallDisk::mount(&dir.path().join("disk"), 64);
     let mut node = Single::at(&home, dir, &["--log-segment-bytes=4194304"]);
     let mut command = node.command();
     node.start(&mut command);

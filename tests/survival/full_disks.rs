@@ -5,7 +5,7 @@ use redis::Commands;
 
 use super::full_disk::SmallDisk;
 use super::lead;
-use crate::cluster::{Cluster, Setup, eventually, run_kv_node, say};
+use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
 
 static VALUE: [u8; 100_000] = [7; 100_000];
 /// Data that can be removed to make room: more than a node keeps as a reserve.
@@ -19,16 +19,11 @@ struct Crowded {
 }
 
 impl Crowded {
-    /// `None` if this process cannot mount file systems.
-    fn start(test: &str, small: &[usize]) -> Option<Crowded> {
+    fn start(small: &[usize]) -> Crowded {
         let arguments = ["--checkpoint-log-bytes", "2097152"];
         let arguments = arguments.map(str::to_owned).to_vec();
         let mut cluster = Cluster::prepare(Setup { arguments, ..Setup::default() });
-        let disks: Option<Vec<SmallDisk>> = small.iter().map(|id| SmallDisk::mount(&cluster.dir(*id), 64)).collect();
-        let Some(disks) = disks else {
-            say(&format!("skipped: {test}: only root can mount a file system"));
-            return None;
-        };
+        let disks: Vec<SmallDisk> = small.iter().map(|id| SmallDisk::mount(&cluster.dir(*id), 64)).collect();
         (1..=3).for_each(|id| cluster.run(id));
         let mut client = cluster.client(cluster.leader());
         (0..KEYS_COUNT).for_each(|key| client.set(key, &VALUE[..]).expect("confirmed"));
@@ -36,7 +31,7 @@ impl Crowded {
             let reserve = cluster.dir(*id).join("checkpoints/reserve");
             eventually("a reserve", || if reserve.exists() { Ok(()) } else { Err("none yet") });
         }
-        Some(Crowded { disks, cluster })
+        Crowded { disks, cluster }
     }
 
     /// Adds data through this node until that is refused, and returns the refusal.
@@ -50,7 +45,7 @@ impl Crowded {
 /// The client talks to a node whose own disk has room, but no majority can do without the others.
 #[test]
 fn full_disks_of_other_nodes_keep_room_for_deletes() {
-    let Some(crowded) = Crowded::start("full_disks_of_other_nodes_keep_room_for_deletes", &[1, 2]) else { return };
+    let crowded = Crowded::start(&[1, 2]);
     lead(&crowded.cluster, 1);
     crowded.disks.iter().for_each(SmallDisk::fill);
     let refused = crowded.fill_through(3);
@@ -70,7 +65,7 @@ fn full_disks_of_other_nodes_keep_room_for_deletes() {
 /// old, and catches up when it has room.
 #[test]
 fn a_leader_with_a_full_disk_hands_over() {
-    let Some(crowded) = Crowded::start("a_leader_with_a_full_disk_hands_over", &[1]) else { return };
+    let crowded = Crowded::start(&[1]);
     lead(&crowded.cluster, 1);
     crowded.disks[0].fill();
     let (mut client, mut round) = (crowded.cluster.client(2), 0);
@@ -107,7 +102,7 @@ fn a_leader_with_a_full_disk_hands_over() {
 /// Changes of the members are a way out when no disk has room.
 #[test]
 fn members_change_while_all_disks_are_full() {
-    let Some(mut crowded) = Crowded::start("members_change_while_all_disks_are_full", &[1, 2, 3]) else { return };
+    let mut crowded = Crowded::start(&[1, 2, 3]);
     crowded.disks.iter().for_each(SmallDisk::fill);
     let refused = crowded.fill_through(1);
     assert!(refused.contains("only commands that remove data"), "{refused}");

@@ -40,11 +40,7 @@ fn a_node_keeps_running_when_the_reader_of_its_log_ends() {
 
 #[test]
 fn a_node_keeps_running_when_its_log_lines_find_no_disk_space() {
-    let Ok(full) = File::options().write(true).open("/dev/full") else {
-        return crate::cluster::say(
-            "skipped: a_node_keeps_running_when_its_log_lines_find_no_disk_space: there is no /dev/full",
-        );
-    };
+    let full = File::options().write(true).open("/dev/full").expect("Linux has it");
     let mut node = Single::new(&[]);
     let mut command = node.command();
     node.start(command.stderr(full));

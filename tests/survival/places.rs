@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, eventually, kv_node, run_kv_node, say};
+use crate::cluster::{Cluster, eventually, kv_node, run_kv_node};
 
 /// The nodes run in a network namespace of their own, because they listen on all interfaces.
 #[test]
@@ -26,9 +26,7 @@ fn nodes_that_listen_on_all_interfaces_can_be_found() {
     let output = Command::new("unshare").args(["-n", "bash", "-c", script]).arg(kv_node()).output().expect("it runs");
     let text = String::from_utf8_lossy(&output.stdout);
     let Ok(status) = serde_json::from_str::<Value>(&text) else {
-        let is_possible = std::env::var_os("CI").is_some();
-        assert!(!is_possible, "{text}{}", String::from_utf8_lossy(&output.stderr));
-        return say("skipped: nodes_that_listen_on_all_interfaces_can_be_found: no network namespace (needs root)");
+        panic!("no status; a network namespace needs root: {text}{}", String::from_utf8_lossy(&output.stderr));
     };
     let places: Vec<_> = status["nodes"].as_array().expect("a list").iter().map(|node| node["addr"].as_str()).collect();
     assert_eq!(places, [Some("127.0.0.1:7411"), Some("127.0.0.1:7412"), Some("localhost:7413")], "{status:#}");
