@@ -27,11 +27,14 @@ pub use driver::error::{
     CallError, ChangesError, EntriesError, LevelError, MembershipError, ReadError, ReplicaCheckpointError,
     TransferError, WriteError,
 };
+pub use driver::handle::log_lock::LogLock;
 pub use driver::handle::replica::Replica;
+pub use driver::lock::{Derived, DerivedCommand, LockError};
 pub use driver::machines::MachineFactory;
 pub use driver::obstacle::Obstacle;
 pub use driver::readiness::NotReady;
 pub use driver::reads::Consistency;
+pub use driver::receipts::{Receipt, ReceiptId, Receipts};
 pub use driver::start::recover::{RecoverError, RecoverOptions, Recovered, RecoveryMember, RecoveryPlan};
 pub use driver::start::restore::RestoreError;
 pub use driver::start::saved::{InitialState, SavedState};

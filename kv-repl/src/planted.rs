@@ -85,12 +85,20 @@ pub enum Mistake {
     ReplacedStateMixesIndexes,
     /// A node acknowledges an entry that its disk has lost.
     UnreadableCountsAsDurable,
+    /// The log is locked although some of its entries have not been applied.
+    LockedBeforeApplied,
+    /// Derived commands are appended although other entries came after their lock.
+    AppendedAfterOthers,
+    /// A derived command is sent to the next leader, like any other.
+    DerivedCommandResent,
+    /// A receipt counts although its command was not executed.
+    ReceiptAlone,
 }
 
 impl Mistake {
     /// All mistakes.
     #[cfg(feature = "planted")]
-    pub const ALL: [Mistake; 35] = [
+    pub const ALL: [Mistake; 39] = [
         Mistake::VoteClearedOnStepDown,
         Mistake::VoteBeforeSync,
         Mistake::OldTermCommittedByCounting,
@@ -126,6 +134,10 @@ impl Mistake {
         Mistake::DifferingNodeServes,
         Mistake::ReplacedStateMixesIndexes,
         Mistake::UnreadableCountsAsDurable,
+        Mistake::LockedBeforeApplied,
+        Mistake::AppendedAfterOthers,
+        Mistake::DerivedCommandResent,
+        Mistake::ReceiptAlone,
     ];
 }
 

@@ -158,6 +158,7 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
     assert!(seeds.len() as u64 > count, "testdata/seeds.txt has seeds");
     assert_eq!(all.missing(), [], "kinds of faults that never happened");
     assert!(all.concurrent > all.operations / 20, "too few operations were concurrent");
+    assert!(all.scripts > all.operations / 200, "too few scripts were answered");
     assert!(all.leased > 0, "no read was answered by a lease");
     assert!(all.leases as f64 > simulated / 2.0, "too few TTLs were checked");
     assert!(all.reused_bytes > 0, "every checkpoint was sent in full");

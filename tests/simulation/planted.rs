@@ -112,6 +112,8 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         | Mistake::SyncOfReplacedEntry
         | Mistake::WipedNodeVotes => "",
         Mistake::AgreesWithItself | Mistake::DifferingNodeServes | Mistake::ReplacedStateMixesIndexes => "wrong=true",
+        Mistake::AppendedAfterOthers | Mistake::LockedBeforeApplied => "noise=false only=Delay",
+        Mistake::DerivedCommandResent => "noise=false only=Isolation,OneWayCut,Transfer",
         Mistake::DelayedClockCountsAsCurrent => "clients=2 noise=false only=ClockJump,TotalPowerLoss,Delay",
         Mistake::SessionOfAnotherProcess => "clients=5 noise=false only=Wipe,Delay",
         Mistake::SessionRequestSpins => "clients=3 noise=false only=TotalPowerLoss,FullDisk,Transfer,HungDisk",
@@ -128,6 +130,8 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         | Mistake::StaleAcknowledgement
         | Mistake::VoteBeforeSync
         | Mistake::VoteClearedOnStepDown => return None,
+        // kv-repl/src/driver/receipts.rs.
+        Mistake::ReceiptAlone => return None,
         // kv-repl/src/raft/tests/mend.rs.
         Mistake::UnreadableCountsAsDurable => return None,
         // kv-repl/src/testing/sim/scenarios.rs.

@@ -385,6 +385,19 @@ impl Workload for StoreWorkload {
         store.get(format!("lease-{number}").as_bytes()).is_some()
     }
 
+    /// The model stands in for the language: it gets the key's value, and the command stores its
+    /// result, whatever the key has then.
+    fn script(store: &Store, object: u64, input: &Input) -> Option<(Bytes, Output)> {
+        if !matches!(input, Input::Append(_) | Input::Increment(_) | Input::PutIfAbsent(_)) {
+            return None;
+        }
+        let key = key(object, 0);
+        let value = store.get(&key).map(|pair| String::from_utf8_lossy(pair.value).into_owned());
+        let (after, output) = Object::apply(&Keys::default().with(0, value), input);
+        let value = after.value(0).expect("these operations leave a value");
+        Some((put(&key, value.as_bytes(), Deadline::None).encode().expect("short").into(), output))
+    }
+
     fn outcome(outcome: Outcome) -> Output {
         match outcome {
             Outcome::Previous { value, done: true } => Output::Value(value),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::error::{CallError, LevelError, MembershipError, ReplicaCheckpointError};
+use crate::driver::lock::LockStep;
 use crate::driver::state::epochs::LastEpochs;
 use crate::driver::state::members::{DesiredMember, DesiredMembers};
 use crate::message::CallReply;
@@ -111,6 +112,8 @@ pub(crate) enum NodeEvent {
     AskLeader { request: Bytes, reply: oneshot::Sender<Result<Bytes, CallError>> },
     /// Request: raise the feature level. Answered with the new level.
     RaiseLevel(oneshot::Sender<Result<Levels, LevelError>>),
+    /// Request: a step of the lock of the log with this number.
+    Lock(u64, LockStep),
     /// Request: stop the node.
     Stop,
 }

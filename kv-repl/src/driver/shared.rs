@@ -22,6 +22,7 @@ use crate::driver::observer::Observation;
 use crate::driver::obstacle::Obstacle;
 use crate::driver::readiness::LevelRise;
 use crate::driver::reads::{ReadRequest, Ready};
+use crate::driver::receipts::Expected;
 use crate::driver::state::replicated::Replicated;
 use crate::driver::stats::Counters;
 use crate::driver::status::{DiskSpace, PeerView, StatusSummary};
@@ -54,6 +55,7 @@ pub(crate) struct Shared<S: StateMachine> {
     next_deadline_ms: AtomicU64,
     waiting_reads: Mutex<Vec<WaitingRead>>,
     pending: Mutex<PendingWrites<S::Outcome>>,
+    pub(crate) receipts: Arc<Expected>,
     /// Whether the event loop waits for answers to have room for more commands.
     is_awaited: AtomicBool,
     marks: Mutex<VecDeque<Mark<S>>>,
@@ -198,7 +200,9 @@ pub(crate) struct CoreView {
 pub(crate) enum Answer<O> {
     Outcome(O),
     Marked(Index),
-    /// The outcome did not reach this node, or the client gave the command up.
+    /// The command was not executed, and never will be.
+    Skipped,
+    /// The outcome did not reach this node.
     Lost,
 }
 
@@ -233,6 +237,7 @@ impl<S: StateMachine> Shared<S> {
             next_deadline_ms,
             waiting_reads: Mutex::new(Vec::new()),
             pending: Mutex::new(PendingWrites { batches: VecDeque::new(), next: 1, left_out: 0 }),
+            receipts: Arc::default(),
             is_awaited: AtomicBool::new(false),
             marks: Mutex::new(VecDeque::new()),
             is_diverged: AtomicBool::new(false),
@@ -463,6 +468,7 @@ impl<S: StateMachine> Shared<S> {
     pub(crate) fn close(&self) {
         self.pending.lock().batches.clear();
         self.waiting_reads.lock().clear();
+        self.receipts.forget();
         self.changes.close();
     }
 

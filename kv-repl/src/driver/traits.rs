@@ -110,6 +110,14 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
     /// replicas get different calls. So it must change no outcome. By default, this does nothing.
     fn prefetch_for<'a>(&self, _commands: impl Iterator<Item = &'a [u8]>) {}
 
+    /// Whether applying this encoded command may take more than a few milliseconds. Such a command
+    /// is never applied on the event loop, where it would delay heartbeats and could cost the
+    /// leadership. Other commands are judged by the time that the last ones took. By default, no
+    /// command is slow.
+    fn is_slow(_command: &[u8]) -> bool {
+        false
+    }
+
     /// Advances the replicated clock to `stamp_ms`, for an entry without a command. A state machine
     /// in which data expires removes it here. By default, this does nothing.
     fn advance_clock(&mut self, _stamp_ms: u64) {}

@@ -33,6 +33,10 @@ impl StateMachine for Store {
         self.prefetch(commands.filter_map(Op::first_key_of));
     }
 
+    fn is_slow(command: &[u8]) -> bool {
+        Op::may_be_slow(command)
+    }
+
     fn advance_clock(&mut self, stamp_ms: u64) {
         Store::advance_clock(self, stamp_ms);
     }

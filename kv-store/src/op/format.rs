@@ -55,6 +55,9 @@ use crate::wire::{Counter, Reader, Sink};
 
 pub(super) const FORMAT_VERSION: u8 = 2;
 
+/// An op of this length can name tens of thousands of keys.
+const SLOW_BYTES_MIN: usize = 256 << 10;
+
 pub(super) const TAG_PUT: u8 = 1;
 pub(super) const TAG_DELETE: u8 = 2;
 pub(super) const TAG_INCREMENT: u8 = 3;
@@ -149,6 +152,17 @@ impl<'a> Op<'a> {
             [_, TAG_TRANSACTION, ..] => Op::decode(encoded).map_or(1, |op| op.level()),
             _ => 1,
         }
+    }
+
+    /// Whether the op in the bytes that [`Op::encode`] returned can take long whatever its keys are:
+    /// it is long itself, or works on a range. A transaction is judged by its length alone.
+    pub fn may_be_slow(encoded: &[u8]) -> bool {
+        let mut reader = Reader::new(encoded.get(1..).unwrap_or_default());
+        let tag = match reader.u8() {
+            Some(TAG_UNDER_RULES) => reader.varint().and_then(|_| reader.u8()),
+            tag => tag,
+        };
+        encoded.len() >= SLOW_BYTES_MIN || matches!(tag, Some(TAG_CLEAR | TAG_DELETE_RANGE | TAG_SCAN))
     }
 
     /// The first key in the bytes that [`Op::encode`] returned, for

@@ -76,6 +76,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 self.removals.update(&desired);
                 self.update_peers(now, &desired, &configuration);
             }
+            NodeEvent::Lock(number, step) => self.handle_lock_step(now, number, step),
             NodeEvent::Call(call) => self.call(call),
             NodeEvent::AskLeader { request, reply } => self.ask_leader(request, reply),
             // The callers of these three requests may have given up.
@@ -223,7 +224,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Proposes the commands of another node's clients. If that fails, the other node sends them
     /// again.
-    fn handle_forward(&mut self, now: Duration, from: Member, forward: Forward) {
+    pub(super) fn handle_forward(&mut self, now: Duration, from: Member, forward: Forward) {
         if forward.term != self.raft.term() || self.raft.role() != Role::Leader {
             debug!(%from, "ignored forwarded commands: this node is not the leader of their term");
         } else if let Some(proposal) = forward.proposals.iter().find(|proposal| !kind::is_forwarded(proposal.kind)) {
@@ -233,6 +234,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         {
             // A peer that began with an empty directory does not know that.
             debug!(%from, "ignored forwarded commands: the restored cluster is still bootstrapping");
+        } else if self.lock.holds_writes() {
+            self.lock.hold(from, forward);
         } else {
             match self.propose_stamped(now, forward.proposals.iter().map(parts_of)) {
                 Ok(last) => self.raft.hurry(from, last.index),

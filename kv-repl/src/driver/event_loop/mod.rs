@@ -23,6 +23,7 @@ mod inboxes;
 mod inputs;
 mod introductions;
 mod levels;
+mod log_lock;
 mod marks;
 pub(crate) mod member_requests;
 pub(crate) mod origin;
@@ -50,6 +51,7 @@ use self::clock::Clock;
 use self::inboxes::{TURN_EVENTS, Turn, fill};
 use self::introductions::Introductions;
 use self::levels::Raising;
+use self::log_lock::LockState;
 use self::marks::Marks;
 use self::origin::{Origin, Submission};
 use self::peer_set::Settling;
@@ -149,6 +151,7 @@ pub(crate) struct Task<S: StateMachine, R: LogReader> {
     removals: Removals,
     marks: Marks,
     origin: Origin,
+    lock: LockState,
     reads: Reads,
     batches: Batches,
     returning: Returning,
@@ -187,6 +190,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             removals: Removals::new(desired),
             marks: Marks::new(config.compare_interval),
             origin: Origin::new(node.me.id, nonce),
+            lock: LockState::default(),
             reads: Reads::default(),
             batches: Batches::default(),
             returning: Returning::default(),
@@ -298,6 +302,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         for event in turn.peers.drain(..) {
             self.handle_peer_event(now, event);
         }
+        self.expire_lock(now);
         self.see_answers(now);
         // If these events have ended the session, the submissions wait for the next one.
         if self.may_take(now) {
@@ -321,11 +326,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     }
 
     /// Whether submissions are taken from their queue. Not while they wait for the last ones
-    /// (see [`batches`]), and not while the log has no room: a leader could not append them, and a
-    /// follower would not learn their outcome. A submission that stays in the queue will certainly
-    /// not be executed.
+    /// (see [`batches`]) or for a [lock](log_lock), and not while the log has no room: a leader
+    /// could not append them, and a follower would not learn their outcome. A submission that stays
+    /// in the queue will certainly not be executed.
     fn may_take(&self, now: Duration) -> bool {
-        self.origin.has_room() && !self.is_refusing() && !self.batches.must_wait(now, &self.raft)
+        let must_wait = self.lock.holds_writes() || self.batches.must_wait(now, &self.raft);
+        self.origin.has_room() && !self.is_refusing() && !must_wait
     }
 
     fn is_refusing(&self) -> bool {
@@ -355,6 +361,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             self.level_deadline(),
             self.origin.deadline(),
             self.batches.deadline(),
+            self.lock.deadline(),
             self.reads.deadline(),
             mark,
             clock,
@@ -372,9 +379,11 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.introduce(now);
         self.tell_epoch(now);
         self.raise_level(now);
+        self.expire_lock(now);
         self.pump_writes(now);
         self.mark_if_due(now);
         self.advance_clock(now);
+        self.begin_lock();
         self.settle_members(now);
         self.share_disk_room(now);
         self.pump_reads(now);
@@ -393,6 +402,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             self.shared.await_answers();
             self.see_answers(now);
         }
+        self.grant_lock(now);
         self.show_core();
     }
 
@@ -427,7 +437,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     fn advance_clock(&mut self, now: Duration) {
         self.clock.rest();
         let (stamp_ms, Some(left)) = self.show_time() else { return };
-        let is_idle = self.shared.applied() == self.raft.last().index;
+        let is_idle = self.shared.applied() == self.raft.last().index && !self.lock.holds_writes();
         if self.raft.role() != Role::Leader || !is_idle {
             return;
         }

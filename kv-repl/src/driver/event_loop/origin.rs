@@ -181,6 +181,27 @@ impl Origin {
         Some(first..end)
     }
 
+    /// The session and the next sequence number, if no command is unanswered.
+    pub(crate) fn idle_place(&self) -> Option<(u64, u64)> {
+        self.session.filter(|_| self.unanswered.is_empty()).map(|session| (session, self.first))
+    }
+
+    /// These commands were appended at the [idle place](Origin::idle_place), and are valid only
+    /// there. Returns their numbers.
+    pub(crate) fn sent_once(&mut self, now: Duration, commands: Vec<SessionCommand>) -> Range<u64> {
+        assert!(self.unanswered.is_empty(), "derived commands follow no unanswered ones");
+        let count = commands.len();
+        for mut command in commands {
+            if !planted::is(Mistake::DerivedCommandResent) {
+                (command.kind, command.command) = (kind::SKIP, Bytes::new());
+            }
+            self.bytes += command.payload_bytes();
+            self.unanswered.push_back(command);
+        }
+        self.sent(now, count);
+        self.first..self.next_sent
+    }
+
     /// Removes all commands before `next`, which were answered.
     pub(crate) fn answered(&mut self, now: Duration, next: u64) {
         if next <= self.first {

@@ -2,6 +2,7 @@
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -71,10 +72,19 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// [`CallError::may_have_arrived`] says whether the other program may have got the request.
     pub async fn call(&self, to: NodeId, request: Bytes) -> Result<Bytes, CallError> {
+        self.call_within(to, request, self.inner.write_timeout).await
+    }
+
+    /// Like [`Replica::call`], but waits for the answer for this long.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Replica::call`].
+    pub async fn call_within(&self, to: NodeId, request: Bytes, within: Duration) -> Result<Bytes, CallError> {
         if request.len() > CALL_BYTES_MAX {
             return Err(CallError::TooLarge);
         }
-        let deadline = Instant::now() + self.inner.write_timeout;
+        let deadline = Instant::now() + within;
         let room = self.inner.calling.acquire_many(room_for(&request));
         let _room = timeout_at(deadline, room).await.map_err(|_| CallError::Busy)?.expect("it is never closed");
         if self.inner.shared.stopped.borrow().is_some() {

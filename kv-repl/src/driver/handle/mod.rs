@@ -5,6 +5,7 @@ mod calls;
 #[cfg(feature = "store")]
 mod clock;
 mod leadership;
+pub(crate) mod log_lock;
 mod membership;
 pub(crate) mod replica;
 mod waiting;

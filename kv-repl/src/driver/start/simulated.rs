@@ -31,12 +31,15 @@ use crate::driver::error::MembershipError;
 use crate::driver::event_loop::origin::{Submission, Ticket};
 use crate::driver::event_loop::{Inboxes, Parts, Task};
 use crate::driver::events::{CoreSender, NodeEvent};
+use crate::driver::handle::log_lock::{Answers, LockRequest, expect_receipts};
 use crate::driver::handle::replica::room;
 use crate::driver::host::Host;
+use crate::driver::lock::{DerivedCommand, Grant};
 use crate::driver::machines::Machines;
 use crate::driver::peers::connection::{Link, PeerEvent, PeerSet};
 use crate::driver::peers::handshake::Identity;
 use crate::driver::reads::{Consistency, ReadRequest, Ready};
+use crate::driver::receipts::Receipts;
 use crate::driver::shared::{Answer, Shared};
 use crate::driver::state::epochs::Epoch;
 use crate::driver::state::founding::{Founding, FoundingRecord};
@@ -311,6 +314,19 @@ impl<S: StateMachine> SimNode<S> {
         // If the queue is full, the write ends at once.
         let _ = self.submissions.try_send(Submission { reply, ticket: ticket.clone() });
         PendingWrite { answers, ticket }
+    }
+
+    /// Requests the lock of the log.
+    pub(crate) fn lock_log(&self, hold_max: Duration) -> (LockRequest, oneshot::Receiver<Grant>) {
+        LockRequest::send(&self.core, hold_max)
+    }
+
+    pub(crate) fn append(&self, lock: LockRequest, command: DerivedCommand) -> oneshot::Receiver<Answers<S::Outcome>> {
+        lock.append(&self.task.shared, vec![command])
+    }
+
+    pub(crate) fn expect_receipts(&self) -> Option<Receipts> {
+        expect_receipts(&self.task.shared, self.me().id)
     }
 
     /// Submits a client's read. When it is answered, the client may read the state.

@@ -16,6 +16,7 @@ use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::pieces::Received;
 use crate::driver::checkpoint::writer::Checkpointer;
 use crate::driver::events::{CheckpointReply, CoreSender, NodeEvent};
+use crate::driver::receipts::ReceiptReader;
 use crate::driver::shared::{Answer, Mark, Shared, mark_of};
 use crate::driver::state::founding::short;
 use crate::driver::state::replicated::{Effect, Replicated};
@@ -66,6 +67,7 @@ pub(crate) struct Applier<S: StateMachine, R: LogReader> {
     is_overtaken: bool,
     /// The state was replaced, and no comparison has followed yet.
     is_replaced: Cell<bool>,
+    receipts: ReceiptReader,
     pub(crate) checkpointer: Checkpointer<S>,
 }
 
@@ -82,6 +84,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     ) -> Self {
         let checkpointer = Checkpointer::new(shared.clone(), checkpoints, core.clone(), checkpoint_log_bytes);
         Applier {
+            receipts: ReceiptReader::new(shared.receipts.clone(), node, nonce),
             shared,
             reader,
             core,
@@ -194,6 +197,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                     _ if entry.kind() == kind::COMMAND => self.shared.changes.pass_over(entry.index()),
                     _ => {}
                 }
+                self.receipts.see(entry, matches!(effect, Effect::Outcome { .. }));
                 effects.push((entry.index(), effect));
                 log_bytes += entry.frame().len() as u64;
             }
@@ -212,6 +216,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             self.shared.advance_applied(applied);
             self.shared.changes.applied(applied.next());
             self.see_deadline(deadline_ms, stamp_ms);
+            self.receipts.deliver();
             self.deliver(&mut effects);
         }
         Ok(())
@@ -301,7 +306,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             Effect::Mark { waiting: Some((session, sequence)), .. } if Some(session) == self.session => {
                 Some((sequence, Answer::Marked(index)))
             }
-            Effect::Skipped { session, sequence } if Some(session) == self.session => Some((sequence, Answer::Lost)),
+            Effect::Skipped { session, sequence } if Some(session) == self.session => Some((sequence, Answer::Skipped)),
             Effect::Session { session, node, nonce } if node == self.node => {
                 self.see_session(session, nonce);
                 None
@@ -365,6 +370,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     fn restore(&mut self, mut new: Replicated<S>) -> Result<Replicated<S>, String> {
         new.commit()?;
         new.keep();
+        self.receipts.skip();
         let last = new.applied;
         let mine = new.session(self.node);
         self.tell_membership(&new);

@@ -3,8 +3,9 @@
 //!
 //! Waking a thread costs more time than applying a few commands, and clients would wait for it. But
 //! the event loop must not miss its heartbeats. So the time for each entry is measured, and batches
-//! that take longer than waking the thread go to the thread. The order of the log is kept: the
-//! event loop applies nothing while the thread has unfinished tasks.
+//! that take longer than waking the thread go to the thread. So do commands that the state
+//! machine [marks as slow](StateMachine::is_slow). The order of the log is kept: the event loop
+//! applies nothing while the thread has unfinished tasks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::applier::{Applier, ApplyTask};
 use crate::driver::events::CoreSender;
+use crate::driver::state::replicated::command_in;
 use crate::driver::threads::{Ending, Worker};
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::types::{Entries, Entry, Index, kind};
@@ -83,7 +85,7 @@ impl<S: StateMachine, R: LogReader> ApplyQueue<S, R> {
         }
         if self.common.unfinished.load(Ordering::Acquire) == 0 {
             let mut timed = self.common.applier.lock();
-            if timed.is_brief(count(&pieces)) && !has_requested_mark(&pieces) {
+            if timed.is_brief(count(&pieces)) && !pieces.iter().flatten().any(is_slow::<S>) {
                 return timed.work(ApplyTask::Entries(pieces));
             }
         }
@@ -153,9 +155,9 @@ impl<S: StateMachine, R: LogReader> Timed<S, R> {
     }
 }
 
-/// Such a mark can free the whole state of an earlier one, which takes long.
-fn has_requested_mark(pieces: &[Entries]) -> bool {
-    pieces.iter().flatten().any(|entry| entry.kind() == kind::MARK && !entry.payload().is_empty())
+/// A requested mark can free the whole state of an earlier one.
+fn is_slow<S: StateMachine>(entry: &Entry) -> bool {
+    command_in(entry).map_or_else(|| entry.kind() == kind::MARK && !entry.payload().is_empty(), S::is_slow)
 }
 
 fn count(pieces: &[Entries]) -> usize {
@@ -218,6 +220,18 @@ mod tests {
         set_each(&running.queue, Duration::from_nanos(1));
         running.queue.apply(entries(1..=8), Index::ZERO).expect("applied");
         assert_eq!(running.shared.applied(), Index::new(8));
+    }
+
+    #[test]
+    #[cfg(feature = "store")]
+    fn commands_that_the_state_machine_marks_are_slow() {
+        use kv_store::{Op, Store};
+        let (quick, clear) = (Op::Get { key: b"k" }.encode().unwrap(), Op::Clear.encode().unwrap());
+        let long = Op::Append { key: b"k", value: &[0; 1 << 20] }.encode().unwrap();
+        let under_rules = Op::encode_under(Index::new(300), &clear);
+        for (op, expected) in [(quick, false), (clear, true), (under_rules, true), (long, true)] {
+            assert_eq!(is_slow::<Store>(&entry(1, kind::COMMAND, &[&[0; 16], &op[..]].concat())), expected);
+        }
     }
 
     #[test]

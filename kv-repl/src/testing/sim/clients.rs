@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 use tracing::trace;
 
+use super::scripts::Script;
 use super::{Event, Request, Simulation, Workload, trace};
 use crate::StateMachine;
 use crate::driver::reads::Ready;
@@ -15,14 +16,17 @@ use crate::driver::start::simulated::{PendingWrite, SimNode, WriteResult};
 use crate::testing::linearizability::{Model, Operation, check};
 
 type Input<W> = <<W as Workload>::Model as Model>::Input;
-type Output<W> = <<W as Workload>::Model as Model>::Output;
+pub(super) type Output<W> = <<W as Workload>::Model as Model>::Output;
 type History<W> = Vec<Operation<Input<W>, Output<W>>>;
-type Outcome<W> = <<W as Workload>::Machine as StateMachine>::Outcome;
+pub(super) type Outcome<W> = <<W as Workload>::Machine as StateMachine>::Outcome;
 
 /// How long a client waits for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest pause between two operations of a client.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// One in so many writes that can be scripts is one.
+const SCRIPT_ONCE_IN: u64 = 4;
 
 /// The most commands in a burst. Clients ignore their answers.
 const NOISE_MAX: u64 = 300;
@@ -30,28 +34,29 @@ const NOISE_MAX: u64 = 300;
 const NOISE_EVERY: Duration = Duration::from_secs(4);
 
 pub(super) struct Client<W: Workload> {
-    waiting: Option<Waiting<W>>,
+    pub(super) waiting: Option<Waiting<W>>,
     operations: u64,
     /// Operations that were answered.
     pub(super) done: u64,
 }
 
-struct Waiting<W: Workload> {
-    node: usize,
-    operation: u64,
+pub(super) struct Waiting<W: Workload> {
+    pub(super) node: usize,
+    pub(super) operation: u64,
     called: u64,
-    object: u64,
-    input: Input<W>,
-    answer: Answer<W>,
+    pub(super) object: u64,
+    pub(super) input: Input<W>,
+    pub(super) answer: Answer<W>,
 }
 
-enum Answer<W: Workload> {
+pub(super) enum Answer<W: Workload> {
+    Script(Script<W>),
     Write(PendingWrite<Outcome<W>>),
     Read(oneshot::Receiver<Ready>),
 }
 
 /// The result of an operation.
-enum Completion<W: Workload> {
+pub(super) enum Completion<W: Workload> {
     Done(Output<W>),
     Unknown,
     /// The operation had no effect and returned nothing, so the history leaves it out.
@@ -128,11 +133,14 @@ impl<W: Workload> Simulation<W> {
         if request.command.is_some() && is_refused {
             return self.plan_within(PAUSE_MAX, Event::Client { client });
         }
-        let answer = match request.command {
-            Some(command) => Answer::Write(running.submit(command)),
-            None => Answer::Read(running.read()),
+        let is_script = running.look(|machine| W::script(machine, request.object, &request.input)).is_some()
+            && self.random.once_in(SCRIPT_ONCE_IN);
+        let answer = match (request.command, is_script.then(|| self.begin_script(node)).flatten()) {
+            (Some(_), Some(script)) => Answer::Script(script),
+            (Some(command), None) => Answer::Write(running.submit(command)),
+            (None, _) => Answer::Read(running.read()),
         };
-        let is_read = matches!(answer, Answer::Read(_));
+        let (is_read, is_script) = (matches!(answer, Answer::Read(_)), matches!(answer, Answer::Script(_)));
         let called = self.objects.tick();
         let state = &mut self.clients[client];
         state.operations += 1;
@@ -142,6 +150,9 @@ impl<W: Workload> Simulation<W> {
         trace!(client, object, ?input, "request");
         state.waiting = Some(Waiting { node, operation, called, object, input, answer });
         self.plan(ANSWER_TIMEOUT, Event::GiveUp { client, operation });
+        if is_script {
+            self.plan_script_step(client, operation);
+        }
         let before = self.clients[client].done;
         self.run_turns_unless_paused(node);
         // Without a lease, the node would have asked a majority first.
@@ -164,6 +175,7 @@ impl<W: Workload> Simulation<W> {
         let is_unknown = self.machines[node].state.is_wrong && running.is_some_and(|running| !running.is_diverged());
         let may_serve = running.is_none_or(SimNode::may_serve) && !is_unknown;
         match &mut waiting.answer {
+            Answer::Script(script) => script.poll(),
             Answer::Write(write) => write.poll().map(|result| match completion_of_write(result) {
                 Completion::Done(_) if is_unknown => Completion::Unknown,
                 completion => completion,
@@ -185,6 +197,7 @@ impl<W: Workload> Simulation<W> {
         let Some(waiting) = self.clients[client].waiting.as_ref() else { return };
         if waiting.operation == operation {
             let completion = match &waiting.answer {
+                Answer::Script(script) => script.give_up(),
                 Answer::Write(write) => completion_of_write(write.give_up()),
                 Answer::Read(_) => Completion::NoEffect,
             };
@@ -194,7 +207,11 @@ impl<W: Workload> Simulation<W> {
 
     fn finish(&mut self, client: usize, completion: Completion<W>) {
         let Some(waiting) = self.clients[client].waiting.take() else { return };
-        let Waiting { called, object, input, .. } = waiting;
+        let Waiting { called, object, input, answer, .. } = waiting;
+        if let Answer::Script(script) = answer {
+            self.report.scripts += u64::from(matches!(completion, Completion::Done(_)));
+            self.end_script(script);
+        }
         let returned = match completion {
             Completion::Done(output) => {
                 trace!(client, object, ?output, "answer");
@@ -236,7 +253,7 @@ impl<W: Workload> Simulation<W> {
         }
         for client in 0..self.clients.len() {
             // A write without an answer may have taken effect.
-            if self.clients[client].waiting.as_ref().is_some_and(|waiting| matches!(waiting.answer, Answer::Write(_))) {
+            if self.clients[client].waiting.as_ref().is_some_and(|waiting| !matches!(waiting.answer, Answer::Read(_))) {
                 self.finish(client, Completion::Unknown);
             }
         }

@@ -19,6 +19,8 @@ pub(super) enum Event {
     Start { node: usize },
     /// A client sends its next operation.
     Client { client: usize },
+    /// The leader takes the next step of the script that this client waits for.
+    ScriptStep { client: usize, operation: u64 },
     /// A node gets a burst of commands.
     Noise,
     /// A node gets a command with a TTL.

@@ -34,6 +34,7 @@ mod random;
 mod report;
 #[cfg(all(test, feature = "store"))]
 mod scenarios;
+mod scripts;
 mod settings;
 mod shrink;
 mod time;
@@ -318,6 +319,7 @@ impl<W: Workload> Simulation<W> {
             Event::Arrive { node, life, event } => self.arrive(node, life, *event),
             Event::Start { node } => self.start(node),
             Event::Client { client } => self.send_next(client),
+            Event::ScriptStep { client, operation } => self.script_step(client, operation),
             Event::Noise => self.submit_noise(),
             Event::Lease => self.send_lease(),
             Event::GiveUp { client, operation } => self.give_up(client, operation),

@@ -101,6 +101,9 @@ pub struct Report {
     pub unknown: u64,
     /// Operations that overlapped with another one on the same object.
     pub concurrent: u64,
+    /// Operations that ran as scripts, and were answered; see
+    /// [`Workload::script`](super::Workload::script).
+    pub scripts: u64,
     /// Reads that the leader answered by its lease, without asking other nodes.
     pub leased: u64,
     /// Leases that were granted, and have not expired before their TTL had passed; see
@@ -152,6 +155,7 @@ impl Report {
             (&mut self.operations, other.operations),
             (&mut self.unknown, other.unknown),
             (&mut self.concurrent, other.concurrent),
+            (&mut self.scripts, other.scripts),
             (&mut self.leased, other.leased),
             (&mut self.leases, other.leases),
             (&mut self.messages, other.messages),

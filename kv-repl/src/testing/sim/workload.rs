@@ -41,6 +41,17 @@ pub trait Workload {
         false
     }
 
+    /// Runs a write as a script: computes a command without conditions from the state, and the
+    /// client's result. The simulator runs some writes so, under a [`LogLock`](crate::LogLock).
+    /// Whether this returns `None` must depend on `input` alone. By default there are no scripts.
+    fn script(
+        _machine: &Self::Machine,
+        _object: u64,
+        _input: &<Self::Model as Model>::Input,
+    ) -> Option<(Bytes, <Self::Model as Model>::Output)> {
+        None
+    }
+
     /// Makes the state machines of a node that starts. By default, the functions of the type do.
     ///
     /// `level_max` is the highest level that the version of the state machine on this node knows:

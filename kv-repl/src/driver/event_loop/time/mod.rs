@@ -19,7 +19,8 @@ use bytes::Bytes;
 use tracing::{info, warn};
 
 use self::bounds::{Bounds, Clocks};
-use self::stamps::{Reading, Stamps};
+pub(super) use self::stamps::Reading;
+use self::stamps::Stamps;
 use crate::driver::event_loop::Task;
 use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
 use crate::driver::state::slew::Slew;
@@ -120,7 +121,7 @@ fn micros(time: Duration) -> u64 {
 impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// The cluster's time now. The start of the turn is too early for a stamp: a client may have
     /// sent its command since.
-    fn read_time(&mut self) -> Reading {
+    pub(super) fn read_time(&mut self) -> Reading {
         let now = micros(self.host.monotonic());
         let bounds = match self.time.bounds {
             Some(bounds) if now < bounds.at + UPDATE_AFTER => bounds.aged(now),
@@ -179,6 +180,16 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         entries: impl Iterator<Item = (Kind, [&'a [u8]; 2])> + Clone,
     ) -> Result<EntryId, NotProposed> {
         let reading = self.read_time();
+        self.propose_at(now, reading, entries)
+    }
+
+    /// The same with an earlier reading of the time. No entry must have been appended since.
+    pub(super) fn propose_at<'a>(
+        &mut self,
+        now: Duration,
+        reading: Reading,
+        entries: impl Iterator<Item = (Kind, [&'a [u8]; 2])> + Clone,
+    ) -> Result<EntryId, NotProposed> {
         let stamp_ms = reading.stamp_ms();
         if reading.lag_ms() == 0 || planted::is(Mistake::TtlNotExtended) {
             return Ok(self.raft.propose_parts(now, stamp_ms, entries)?);

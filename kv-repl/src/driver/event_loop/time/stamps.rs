@@ -22,14 +22,14 @@ const SLEW_SPARE_MS: u64 = 1000;
 
 /// The cluster's time at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reading {
+pub(crate) struct Reading {
     pub(super) time: u64,
     /// The bounds on the true time at that moment.
     pub(super) bounds: Bounds,
 }
 
 impl Reading {
-    pub(super) fn stamp_ms(self) -> u64 {
+    pub(crate) fn stamp_ms(self) -> u64 {
         self.time / 1000
     }
 

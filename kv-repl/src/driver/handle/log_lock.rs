@@ -1,0 +1,189 @@
+//! Commands that the leader's program computes from the state, such as the writes of a script.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::replica::Replica;
+use crate::driver::events::{CoreSender, NodeEvent};
+use crate::driver::lock::{Derived, DerivedCommand, Grant, LockError, LockStep};
+use crate::driver::receipts::Receipts;
+use crate::driver::shared::{Answer, Shared};
+use crate::driver::traits::StateMachine;
+use crate::levels::RECEIPTS_SINCE;
+use crate::raft::Role;
+use crate::types::{NodeId, Term};
+
+/// The right to append the next entries of the log: see [`Replica::lock_log`]. Dropping it lets
+/// other writes go on.
+pub struct LogLock<S: StateMachine> {
+    replica: Replica<S>,
+    request: LockRequest,
+    grant: Grant,
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Locks the end of the log, if this node is the leader: holds other writes back, and waits
+    /// until the whole log is applied. The program can then read the state with
+    /// [`Replica::local`], compute commands in any way, and [append](LogLock::append) them. They
+    /// need no conditions, because they are applied to exactly that state, or never.
+    ///
+    /// Other writes wait for at most `hold_max` after the lock is granted. The lock is still good
+    /// later, unless one of them was appended.
+    ///
+    /// ```
+    #[doc = include_str!("../../doc/ledger.md")]
+    #[doc = include_str!("../../doc/node.md")]
+    /// # use kv_repl::{Derived, DerivedCommand};
+    /// node.write("alice 5".to_owned()).await?;
+    /// loop {
+    ///     let lock = node.lock_log(std::time::Duration::from_millis(20)).await?;
+    ///     let interest = node.local(|ledger, _| ledger.0["alice"] / 5);
+    ///     match lock.append(vec![DerivedCommand::new(format!("alice {interest}"))]).await.remove(0) {
+    ///         Derived::Dropped => continue,
+    ///         Derived::Executed(_) | Derived::Unknown => break,
+    ///     }
+    /// }
+    /// assert_eq!(node.local(|ledger, _| ledger.0["alice"]), 6);
+    #[doc = include_str!("../../doc/end.md")]
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// See [`LockError`].
+    pub async fn lock_log(&self, hold_max: Duration) -> Result<LogLock<S>, LockError> {
+        let locked = async {
+            if self.inner.shared.core.borrow().role != Role::Leader {
+                return None;
+            }
+            self.pass_gate().await?;
+            let (request, grant) = LockRequest::send(&self.inner.core, hold_max);
+            Some(LogLock { replica: self.clone(), grant: grant.await.ok()?, request })
+        };
+        let deadline = tokio::time::Instant::now() + self.inner.write_timeout;
+        match self.unless_hopeless(deadline, locked, || true).await {
+            Some(lock) => lock.ok_or(LockError::NotLeader),
+            None if self.inner.shared.core.borrow().is_disk_full => Err(LockError::DiskFull),
+            None => Err(LockError::NoQuorum),
+        }
+    }
+
+    /// Prepares a request to the leader's program that must be executed exactly once, also if the
+    /// leader fails before it answers.
+    ///
+    /// Send [`Receipts::id`] with the [call](Replica::call) to [`Receipts::leader`]. That program
+    /// puts it into the [`DerivedCommand::receipt`] of each command for the request. If no answer
+    /// comes, [`Receipts::next`] tells which commands were executed, and when no more can be.
+    ///
+    /// Returns `None` if this node knows no leader, or if the cluster has a node of a release
+    /// before 0.1.2.
+    pub fn expect_receipts(&self) -> Option<Receipts> {
+        expect_receipts(&self.inner.shared, self.inner.me.id)
+    }
+
+    /// How long a write or call of this node waits: see
+    /// [`ReplicaConfig::write_timeout`](crate::ReplicaConfig::write_timeout).
+    pub fn write_timeout(&self) -> Duration {
+        self.inner.write_timeout
+    }
+}
+
+pub(crate) fn expect_receipts<S: StateMachine>(shared: &Shared<S>, me: NodeId) -> Option<Receipts> {
+    let core = shared.core.borrow();
+    let has_receipts = core.configuration.levels().replication >= RECEIPTS_SINCE;
+    shared.receipts.add(me, core.leader.filter(|_| has_receipts)?, core.term)
+}
+
+impl<S: StateMachine> LogLock<S> {
+    /// The term of this leader.
+    pub fn term(&self) -> Term {
+        self.grant.last.term
+    }
+
+    /// The time that the commands are stamped with.
+    pub fn stamp_ms(&self) -> u64 {
+        self.grant.stamp_ms
+    }
+
+    /// When the lock was granted. Leave later requests for the next lock: their TTLs would count
+    /// from a time before they arrived.
+    pub fn granted_at(&self) -> Instant {
+        self.grant.at
+    }
+
+    /// Appends the commands, and waits until they are applied. Those that are executed come first.
+    ///
+    /// All are [dropped](Derived::Dropped) if another entry was appended since the lock was
+    /// granted, if this node no longer leads or has a full disk, if a command or note is too long,
+    /// or if a receipt is of another term.
+    pub async fn append(self, commands: Vec<DerivedCommand>) -> Vec<Derived<S::Outcome>> {
+        let (count, inner) = (commands.len(), &self.replica.inner);
+        if count == 0 {
+            return Vec::new();
+        }
+        let Ok(answers) = self.request.append(&inner.shared, commands).await else {
+            return (0..count).map(|_| Derived::Dropped).collect();
+        };
+        match timeout(inner.write_timeout, answers).await {
+            Ok(Ok(answers)) => answers.into_iter().map(derived_of).collect(),
+            _ => (0..count).map(|_| Derived::Unknown).collect(),
+        }
+    }
+}
+
+fn derived_of<O>(answer: Answer<O>) -> Derived<O> {
+    match answer {
+        Answer::Outcome(outcome) => Derived::Executed(outcome),
+        Answer::Skipped => Derived::Dropped,
+        Answer::Marked(_) | Answer::Lost => Derived::Unknown,
+    }
+}
+
+/// The answers to appended commands.
+pub(crate) type Answers<O> = oneshot::Receiver<Vec<Answer<O>>>;
+
+/// A request for the lock. Dropping it ends the lock, or the wait for it.
+pub(crate) struct LockRequest {
+    number: u64,
+    /// `None` when the lock has ended.
+    core: Option<CoreSender>,
+}
+
+impl LockRequest {
+    pub(crate) fn send(core: &CoreSender, hold_max: Duration) -> (LockRequest, oneshot::Receiver<Grant>) {
+        static NUMBERS: AtomicU64 = AtomicU64::new(0);
+        let (number, (reply, grant)) = (NUMBERS.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        core.tell(NodeEvent::Lock(number, LockStep::Request { hold_max, reply }));
+        (LockRequest { number, core: Some(core.clone()) }, grant)
+    }
+
+    /// The result is an error if the commands were not appended.
+    pub(crate) fn append<S: StateMachine>(
+        mut self,
+        shared: &Arc<Shared<S>>,
+        commands: Vec<DerivedCommand>,
+    ) -> oneshot::Receiver<Answers<S::Outcome>> {
+        let (shared, (reply, appended)) = (Arc::clone(shared), oneshot::channel());
+        let on_appended = Box::new(move |numbers| {
+            let (answer, answers) = oneshot::channel();
+            shared.expect(numbers, answer);
+            // The program may have given up.
+            let _ = reply.send(answers);
+        });
+        if let Some(core) = self.core.take() {
+            core.tell(NodeEvent::Lock(self.number, LockStep::Append { commands, on_appended }));
+        }
+        appended
+    }
+}
+
+impl Drop for LockRequest {
+    fn drop(&mut self) {
+        if let Some(core) = &self.core {
+            core.tell(NodeEvent::Lock(self.number, LockStep::Release));
+        }
+    }
+}
