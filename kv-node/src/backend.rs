@@ -94,6 +94,12 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// The replica behind this backend. With it, the leader runs scripts at the end of its log.
+    /// Without it, they run on a [fork](Backend::fork), and again if other writes interfere.
+    fn replica(&self) -> Option<&Replica<Store>> {
+        None
+    }
+
     /// A backup of the local state; `None` if this backend has no state yet, or makes no backups.
     fn backup(&self) -> Option<Backup> {
         None
@@ -299,6 +305,10 @@ impl Backend for Replica<Store> {
 
     fn fork(&self) -> Option<(Store, Index)> {
         Some(self.local(|store, applied| (store.fork(), applied)))
+    }
+
+    fn replica(&self) -> Option<&Replica<Store>> {
+        Some(self)
     }
 
     fn backup(&self) -> Option<Backup> {

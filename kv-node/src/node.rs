@@ -240,64 +240,7 @@ pub(crate) fn split_address(address: &str) -> (&str, u16) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering::Relaxed;
-    use std::time::Duration;
-
-    use futures::future::join_all;
-    use kv_repl::transport::memory::MemoryNetwork;
-    use kv_repl::{Replica, ReplicaConfig, Role};
-    use kv_store::{Index, Store};
-
     use super::*;
-    use crate::command::{Item, Work};
-    use crate::executor::Job;
-    use crate::resp::Protocol;
-    use crate::users::DEFAULT_USER;
-
-    /// A transaction that only the executor can run.
-    fn count_and_increment() -> Job {
-        let requests = [&["DBSIZE"][..], &["INCR", "n"]];
-        let items =
-            requests.map(|words| Item::Request(words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect()));
-        let work = Work { items: items.to_vec(), watched: Vec::new(), is_transaction: true };
-        Job { work, protocol: Protocol::Resp3, user: Bytes::from_static(DEFAULT_USER), user_since: Index::ZERO }
-    }
-
-    async fn until(is_so: impl Fn() -> bool) {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn followers_hand_work_to_the_leader() {
-        let (dir, network) = (tempfile::tempdir().expect("a directory"), MemoryNetwork::new());
-        let addresses = [(1, "1"), (2, "2"), (3, "3")];
-        let replicas = join_all(addresses.map(|(id, address)| {
-            let mut config = ReplicaConfig::new(id, dir.path().join(address), addresses);
-            config.log_segment_bytes = 1 << 20;
-            Replica::<Store>::open(config, network.transport(address))
-        }));
-        let replicas: Vec<_> = replicas.await.into_iter().map(|replica| replica.expect("it starts")).collect();
-        let about = || About { client_address: "1".into(), peer_address: "1".into(), dir: dir.path().into() };
-        let nodes: Vec<_> = replicas.iter().map(|replica| Node::new(Arc::new(replica.clone()), about())).collect();
-        for replica in &replicas {
-            until(|| replica.summary().leader.is_some() && replica.status().configuration.levels().machine > 1).await;
-        }
-
-        for (number, node) in (1..).zip(&nodes) {
-            let mut reply = bytes::BytesMut::new();
-            node.execute(vec![count_and_increment()]).await.remove(0).encode(Protocol::Resp3, &mut reply);
-            let keys_count = i32::from(number > 1);
-            assert_eq!(reply, format!("*2\r\n:{keys_count}\r\n:{number}\r\n"));
-        }
-        for (node, replica) in nodes.iter().zip(&replicas) {
-            let is_leader = replica.summary().role == Role::Leader;
-            assert_eq!(node.counters.jobs_forwarded.load(Relaxed), u64::from(!is_leader));
-            assert_eq!(node.executor.get().is_some(), is_leader, "only the leader has run something");
-        }
-        join_all(replicas.iter().map(Replica::shutdown)).await;
-    }
 
     #[test]
     fn addresses_are_split() {

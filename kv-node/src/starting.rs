@@ -131,6 +131,10 @@ impl Backend for Starting {
         Backend::fork(self.replica.get()?)
     }
 
+    fn replica(&self) -> Option<&Replica<Store>> {
+        self.replica.get()
+    }
+
     fn backup(&self) -> Option<Backup> {
         Backend::backup(self.replica.get()?)
     }

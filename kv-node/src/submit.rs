@@ -13,8 +13,8 @@ use crate::resp::Frame;
 
 /// How long ops wait for the cluster's feature level: a new cluster raises it right after its
 /// start.
-pub(crate) const LEVEL_TIME_MAX: Duration = Duration::from_secs(2);
-pub(crate) const LEVEL_PAUSE: Duration = Duration::from_millis(5);
+const LEVEL_TIME_MAX: Duration = Duration::from_secs(2);
+const LEVEL_PAUSE: Duration = Duration::from_millis(5);
 /// The feature level of the store from which a transaction says how the memory limit applies to it.
 pub(crate) const LEVEL_OF_WHOLE_UNITS: u16 = 4;
 /// The replicated clock may be so old when a reply tells the time.
@@ -50,6 +50,13 @@ impl Node {
         levels.into_iter().map(outcome).collect()
     }
 
+    /// Advances the replicated clock. Only an entry can say that time has passed, and this one
+    /// changes nothing else.
+    pub(crate) async fn advance_clock(&self, users: Index) -> Result<(), Frame> {
+        let op = Op::Get { key: b"" }.encode().expect("within all limits");
+        self.submit(vec![op.into()], users).await.remove(0).map(drop)
+    }
+
     /// Whether the cluster's store has this feature level.
     pub(crate) fn has_level(&self, needed: u16) -> bool {
         self.level.load(Relaxed) >= needed || self.read_level() >= needed
@@ -63,7 +70,7 @@ impl Node {
 
     /// The feature level of the cluster's store, as soon as it is the needed one or a moment has
     /// passed.
-    async fn wait_for_level(&self, needed: u16) -> u16 {
+    pub(crate) async fn wait_for_level(&self, needed: u16) -> u16 {
         let until = Instant::now() + LEVEL_TIME_MAX;
         loop {
             let present = self.read_level();

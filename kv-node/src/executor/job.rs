@@ -4,26 +4,47 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_store::{Condition, Deadline, Op, Outcome, PutManyCondition};
+use kv_store::{Condition, Deadline, Index, Op, Outcome, PutManyCondition};
 
-use super::Job;
-use super::attempt::{Attempt, Excess};
+use super::draft::{Draft, Excess};
 use super::unit::Unit;
 use crate::client::Client;
 use crate::command::{self, Action, CommandError, CountedView, Item, KeyUse, Work, errors};
 use crate::login::Login;
 use crate::node::Node;
-use crate::resp::Frame;
+use crate::resp::{Frame, Protocol};
 use crate::script::{Call, Engine, Host};
 use crate::users::Users;
+
+/// Work for the executor, with the protocol for the reply, and the user whose work it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Job {
+    pub(crate) work: Work,
+    pub(crate) protocol: Protocol,
+    pub(crate) user: Bytes,
+    /// When that user was added, as in [`User::since`](crate::users::User::since).
+    pub(crate) user_since: Index,
+}
+
+impl Job {
+    /// Whether it has only scripts that cannot write.
+    pub(super) fn is_read_only(&self) -> bool {
+        self.work.items.iter().all(|item| match item {
+            Item::Request(request) => {
+                command::script_of(request).is_some_and(|script| script.is_read_only || script.options().no_writes)
+            }
+            Item::Reply(_) => true,
+        })
+    }
+}
 
 /// What jobs share while the thread lives.
 pub(super) struct Runner {
     engine: Engine,
 }
 
-/// A job has met a limit, or its script was stopped. None of its writes may count, so the round
-/// starts again with this reply in its place.
+/// A job has met a limit, or its script was stopped. None of its writes may count, and this is
+/// its reply.
 pub(super) struct Discarded(pub(super) Frame);
 
 impl Runner {
@@ -36,12 +57,12 @@ impl Runner {
         &mut self,
         node: &Arc<Node>,
         users: &Arc<Users>,
-        attempt: &mut Attempt,
+        draft: &mut Draft,
         job: &Job,
     ) -> Result<Frame, Discarded> {
         let watched = &job.work.watched;
-        attempt.read(watched.iter().map(|(key, _)| key));
-        if !command::are_unchanged(watched, attempt.view()) {
+        draft.read(watched.iter().map(|(key, _)| key));
+        if !command::are_unchanged(watched, draft.state()) {
             return Ok(Frame::NullArray);
         }
         let login = Login::known(job.user.clone(), job.user_since);
@@ -50,7 +71,7 @@ impl Runner {
             return Ok(CommandError::NoPassword.into_frame());
         }
         client.protocol = job.protocol;
-        match self.run_work(&mut client, attempt, &job.work) {
+        match self.run_work(&mut client, draft, &job.work) {
             Ok(replies) if job.work.is_transaction => Ok(Frame::Array(replies)),
             Ok(mut replies) => Ok(replies.remove(0)),
             Err(error) => Err(Discarded(if job.work.is_transaction { errors::aborted(error) } else { error })),
@@ -58,8 +79,8 @@ impl Runner {
     }
 
     /// Returns a reply for each item, or the error for which all of them are discarded.
-    fn run_work(&mut self, client: &mut Client, attempt: &mut Attempt, work: &Work) -> Result<Vec<Frame>, Frame> {
-        let mut unit = Unit::begin(attempt, work.is_transaction);
+    fn run_work(&mut self, client: &mut Client, draft: &mut Draft, work: &Work) -> Result<Vec<Frame>, Frame> {
+        let mut unit = Unit::begin(draft, work.is_transaction);
         let mut replies = Vec::with_capacity(work.items.len());
         for item in &work.items {
             let request = match item {
@@ -71,13 +92,13 @@ impl Runner {
             };
             let reply = match command::script_of(request) {
                 Some(script) => self.run_script(client, &mut unit, request, &script)?,
-                None => match call(client, unit.attempt, request) {
+                None => match call(client, unit.draft, request) {
                     Ok(reply) => reply.unwrap_or_else(command::not_allowed),
                     Err(Limit(error)) => unit.meet_limit(error)?,
                 },
             };
-            unit.attempt.hold(reply.size_bytes());
-            match unit.attempt.excess() {
+            unit.draft.hold(reply.size_bytes());
+            match unit.draft.excess() {
                 None => replies.push(reply),
                 Some(Excess::Written) => return Err(Frame::error("ERR its writes exceed the size limit")),
                 Some(Excess::Held) => return Err(Frame::error("ERR its keys and replies use too much memory")),
@@ -118,7 +139,7 @@ impl Host for ScriptHost<'_, '_> {
         if let Err(refusal) = checked.and_then(|()| command::check_rights_in_script(self.client, request)) {
             return Ok(Frame::error(refusal));
         }
-        let reply = match call(self.client, self.unit.attempt, request) {
+        let reply = match call(self.client, self.unit.draft, request) {
             Ok(reply) => {
                 self.unit.script_has_run(request);
                 reply.unwrap_or(Frame::error(command::NOT_IN_SCRIPT))
@@ -128,7 +149,7 @@ impl Host for ScriptHost<'_, '_> {
                 "ERR Script killed: it hit a limit"
             })?,
         };
-        match self.unit.attempt.excess() {
+        match self.unit.draft.excess() {
             None => Ok(reply),
             Some(Excess::Written) => Err("ERR Script killed: its writes exceed the size limit; nothing was written"),
             Some(Excess::Held) => {
@@ -146,7 +167,7 @@ impl Host for ScriptHost<'_, '_> {
 struct Limit(Frame);
 
 /// Runs a request on the copy of the state. `None` if it cannot be run there.
-fn call(client: &mut Client, attempt: &mut Attempt, request: &[Bytes]) -> Result<Option<Frame>, Limit> {
+fn call(client: &mut Client, draft: &mut Draft, request: &[Bytes]) -> Result<Option<Frame>, Limit> {
     let failed = |error: CommandError| match error.is_limit() {
         true => Err(Limit(error.into_frame())),
         false => Ok(Some(error.into_frame())),
@@ -155,21 +176,21 @@ fn call(client: &mut Client, attempt: &mut Attempt, request: &[Bytes]) -> Result
         Err(error) => return failed(error),
         Ok(Action::Reply(frame)) => Some(frame),
         Ok(Action::Write { op, reply }) => {
-            let used = note_keys(attempt, request, &op);
-            Some(reply(apply(attempt, op, &used)?))
+            let used = note_keys(draft, request, &op);
+            Some(reply(apply(draft, op, &used)?))
         }
         Ok(Action::Read(read)) => {
-            note_keys(attempt, request, &[]);
-            Some(read.run(&CountedView::new(attempt.view(), &client.node.counters.lookups)))
+            note_keys(draft, request, &[]);
+            Some(read.run(&CountedView::new(draft.state(), &client.node.counters.lookups)))
         }
         Ok(Action::Update(update)) => {
-            let used = note_keys(attempt, request, &[]);
-            let (ops, reply) = match update(attempt.view()) {
+            let used = note_keys(draft, request, &[]);
+            let (ops, reply) = match update(draft.state()) {
                 Ok(computed) => computed,
                 Err(error) => return failed(error),
             };
             // They were computed from this state, so only a limit can refuse them.
-            ops.into_iter().try_for_each(|op| apply(attempt, op, &used).map(drop))?;
+            ops.into_iter().try_for_each(|op| apply(draft, op, &used).map(drop))?;
             Some(reply)
         }
         Ok(Action::Later(answer)) => answer.now_or_never(),
@@ -177,8 +198,8 @@ fn call(client: &mut Client, attempt: &mut Attempt, request: &[Bytes]) -> Result
     })
 }
 
-fn apply(attempt: &mut Attempt, op: Bytes, used: &KeyUse) -> Result<Outcome, Limit> {
-    match attempt.apply(op, used) {
+fn apply(draft: &mut Draft, op: Bytes, used: &KeyUse) -> Result<Outcome, Limit> {
+    match draft.apply(op, used) {
         limit @ (Outcome::OutOfMemory | Outcome::TooLarge | Outcome::Invalid) => {
             Err(Limit(command::reply_to_write(limit)))
         }
@@ -186,24 +207,18 @@ fn apply(attempt: &mut Attempt, op: Bytes, used: &KeyUse) -> Result<Outcome, Lim
     }
 }
 
-/// Notes the keys that a request reads and writes, and returns them.
-fn note_keys(attempt: &mut Attempt, request: &[Bytes], op: &[u8]) -> KeyUse {
-    let is_blind = is_blind(op);
+/// Notes the keys that a request reads, and returns all that it uses.
+fn note_keys(draft: &mut Draft, request: &[Bytes], op: &[u8]) -> KeyUse {
     let used = command::key_use(request);
     match &used {
-        KeyUse::Read(keys) => attempt.read(keys),
-        KeyUse::Write(keys) => {
-            if !is_blind {
-                attempt.read(keys);
-            }
-            attempt.write(keys);
-        }
-        KeyUse::Unnamed => attempt.use_everything(!is_blind),
+        _ if is_blind(op) => {}
+        KeyUse::Read(keys) | KeyUse::Write(keys) => draft.read(keys),
+        KeyUse::Unnamed => draft.read_everything(),
     }
     used
 }
 
-/// Whether an op has the same effect and outcome in every state. Then its keys need no condition.
+/// Whether an op has the same effect and outcome in every state.
 fn is_blind(op: &[u8]) -> bool {
     match Op::decode(op) {
         Ok(Op::Put { condition: Condition::Always, deadline, want_previous: false, .. }) => deadline != Deadline::Keep,

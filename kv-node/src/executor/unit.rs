@@ -16,17 +16,15 @@
 use bytes::Bytes;
 use kv_store::Outcome;
 
-use super::attempt::Attempt;
+use super::draft::Draft;
 use crate::command::{self, reply_to_write};
 use crate::resp::Frame;
 use crate::script::Options;
 
 /// The requests of one job, while they run.
 pub(super) struct Unit<'a> {
-    pub(super) attempt: &'a mut Attempt,
+    pub(super) draft: &'a mut Draft,
     is_transaction: bool,
-    /// The changes of the task before this unit.
-    changes_before: usize,
     /// The size that the state may have at the end.
     memory_bytes_max: u64,
     script: Script,
@@ -44,17 +42,16 @@ enum Script {
 }
 
 impl<'a> Unit<'a> {
-    pub(super) fn begin(attempt: &'a mut Attempt, is_transaction: bool) -> Self {
-        attempt.limit_each_op(!is_transaction);
-        let memory_bytes_max = attempt.memory_limit_bytes().unwrap_or(u64::MAX).max(attempt.view().memory_bytes());
-        let changes_before = attempt.changes_count();
-        Unit { attempt, is_transaction, changes_before, memory_bytes_max, script: Script::Counted }
+    pub(super) fn begin(draft: &'a mut Draft, is_transaction: bool) -> Self {
+        draft.limit_each_op(!is_transaction);
+        let memory_bytes_max = draft.memory_limit_bytes().unwrap_or(u64::MAX).max(draft.state().memory_bytes());
+        Unit { draft, is_transaction, memory_bytes_max, script: Script::Counted }
     }
 
     pub(super) fn begin_script(&mut self, options: Options) {
         if options.are_given {
             self.decide(options.allow_oom);
-        } else if self.attempt.memory_limit_bytes().is_some() {
+        } else if self.draft.memory_limit_bytes().is_some() {
             self.script = Script::Undecided;
         }
     }
@@ -70,16 +67,16 @@ impl<'a> Unit<'a> {
     }
 
     fn decide(&mut self, is_exempt: bool) {
-        self.attempt.limit_each_op(false);
-        self.script = match is_exempt && self.attempt.exempt() {
-            true => Script::Exempt { memory_bytes: self.attempt.view().memory_bytes() },
+        self.draft.limit_each_op(false);
+        self.script = match is_exempt && self.draft.exempt() {
+            true => Script::Exempt { memory_bytes: self.draft.state().memory_bytes() },
             false => Script::Counted,
         };
     }
 
     pub(super) fn end_script(&mut self) {
         if let Script::Exempt { memory_bytes } = std::mem::replace(&mut self.script, Script::Counted) {
-            let growth_bytes = self.attempt.view().memory_bytes().saturating_sub(memory_bytes);
+            let growth_bytes = self.draft.state().memory_bytes().saturating_sub(memory_bytes);
             self.memory_bytes_max = self.memory_bytes_max.saturating_add(growth_bytes);
         }
     }
@@ -87,12 +84,12 @@ impl<'a> Unit<'a> {
     /// A limit has refused a command with this error. Returns it as the reply to that command, or
     /// as the error for which the unit is discarded.
     pub(super) fn meet_limit(&self, error: Frame) -> Result<Frame, Frame> {
-        if self.is_transaction || self.attempt.changes_count() > self.changes_before { Err(error) } else { Ok(error) }
+        if self.is_transaction || self.draft.has_written() { Err(error) } else { Ok(error) }
     }
 
     /// An error if the unit does not fit into the memory limit.
     pub(super) fn end(self) -> Result<(), Frame> {
-        match self.attempt.view().memory_bytes() <= self.memory_bytes_max {
+        match self.draft.state().memory_bytes() <= self.memory_bytes_max {
             true => Ok(()),
             false => Err(reply_to_write(Outcome::OutOfMemory)),
         }

@@ -3,6 +3,10 @@
 //! ```text
 //! work    := version:u8 (1)  many(job)                 of the user default
 //!          | version:u8 (2)  many(bytes(user)  since:u64  job)
+//!          | version:u8 (4)  receipt id:32 x u8  many(bytes(user)  since:u64  job)
+//! answer  := replies                    to versions 1 and 2: one for each job
+//!          | rest:u8  replies           to version 4: the other jobs were not executed (0), or may be (1)
+//! note    := replies                    of a receipt: those since the last receipt
 //! kill    := version:u8 (0): stops the script that runs
 //! job     := protocol:u8 (2, 3)  is transaction:u8  many(watched)  many(item)
 //! item    := kind:u8 (0)  many(bytes)   a request
@@ -14,29 +18,42 @@
 //! ```
 //!
 //! Numbers are little-endian. A cluster in which a node knows no version 2 has no other users.
+//! Version 4 needs replication level 5.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
+use kv_repl::{CALL_BYTES_MAX, ReceiptId};
 use kv_store::{Index, Version};
 
-use super::Job;
+use super::job::Job;
+use super::task::{Done, Rest};
 use crate::command::{Item, Work};
 use crate::resp::{Frame, Protocol};
 use crate::users::DEFAULT_USER;
 
 const VERSION: u8 = 1;
 const VERSION_WITH_USERS: u8 = 2;
+const VERSION_WITH_RECEIPTS: u8 = 4;
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;
+
+/// Takes the place of a reply that does not fit into an answer or a receipt.
+const TOO_LARGE: &[u8] = b"-UNKNOWN the command has run, but its reply is too large to be forwarded by the leader\r\n";
 
 /// Asks the leader to stop the script that runs.
 pub(super) const KILL: &[u8] = &[0];
 /// The answer, if there was one.
 pub(super) const KILLED: &[u8] = &[1];
 
-pub(super) fn encode_jobs(jobs: &[Job]) -> Bytes {
+pub(super) fn encode_jobs(jobs: &[Job], receipts: Option<ReceiptId>) -> Bytes {
     let mut out = BytesMut::new();
-    let has_users = jobs.iter().any(|job| &job.user[..] != DEFAULT_USER);
-    out.put_u8(if has_users { VERSION_WITH_USERS } else { VERSION });
+    let has_users = receipts.is_some() || jobs.iter().any(|job| &job.user[..] != DEFAULT_USER);
+    match receipts {
+        Some(id) => {
+            out.put_u8(VERSION_WITH_RECEIPTS);
+            out.put_slice(&id.to_bytes());
+        }
+        None => out.put_u8(if has_users { VERSION_WITH_USERS } else { VERSION }),
+    }
     put_many(&mut out, jobs, |out, job| {
         if has_users {
             put_bytes(out, &job.user);
@@ -55,14 +72,19 @@ pub(super) fn encode_jobs(jobs: &[Job]) -> Bytes {
 }
 
 /// The jobs; `None` if these bytes are none, or of a newer version.
-pub(super) fn decode_jobs(mut bytes: Bytes) -> Option<Vec<Job>> {
-    let has_users = match bytes.try_get_u8().ok()? {
-        VERSION => false,
-        VERSION_WITH_USERS => true,
+pub(super) fn decode_jobs(mut bytes: Bytes) -> Option<(Vec<Job>, Option<ReceiptId>)> {
+    let (has_users, receipts) = match bytes.try_get_u8().ok()? {
+        VERSION => (false, None),
+        VERSION_WITH_USERS => (true, None),
+        VERSION_WITH_RECEIPTS => {
+            let id = ReceiptId::from_bytes(bytes.first_chunk()?);
+            bytes.advance(ReceiptId::BYTES);
+            (true, Some(id))
+        }
         _ => return None,
     };
     let jobs = take_many(&mut bytes, |from| take_job(from, has_users)).ok()?;
-    bytes.is_empty().then_some(jobs)
+    (bytes.is_empty() && !jobs.is_empty()).then_some((jobs, receipts))
 }
 
 fn take_job(from: &mut Bytes, has_user: bool) -> Result<Job, TryGetError> {
@@ -101,12 +123,33 @@ fn take_item(from: &mut Bytes) -> Result<Item, TryGetError> {
     }
 }
 
-pub(super) fn encode_replies(replies: &[(Frame, Protocol)]) -> Bytes {
+/// Encodes replies, each with its job. Those that would exceed `bytes_max` become errors.
+pub(super) fn encode_replies<'a>(replies: impl Iterator<Item = (&'a Frame, &'a Job)>, bytes_max: usize) -> Bytes {
     let mut out = BytesMut::new();
-    put_many(&mut out, replies, |out, (frame, protocol)| {
-        put_bytes(out, &frame.to_bytes(*protocol));
-    });
+    put_replies(&mut out, replies, bytes_max);
     out.freeze()
+}
+
+fn put_replies<'a>(out: &mut BytesMut, replies: impl Iterator<Item = (&'a Frame, &'a Job)>, bytes_max: usize) {
+    let replies: Vec<_> = replies.collect();
+    let bytes_max = bytes_max.saturating_sub(replies.len() * (4 + TOO_LARGE.len()));
+    put_many(out, &replies, |out, (reply, job)| {
+        let reply = reply.to_bytes(job.protocol);
+        let fits = reply.len() <= TOO_LARGE.len() || out.len() + reply.len() <= bytes_max;
+        put_bytes(out, &if fits { reply } else { Bytes::from_static(TOO_LARGE) });
+    });
+}
+
+pub(super) fn encode_done(done: &Done, jobs: &[Job]) -> Bytes {
+    let mut out = BytesMut::new();
+    out.put_u8(u8::from(done.rest == Rest::Unknown));
+    put_replies(&mut out, done.replies.iter().zip(jobs), CALL_BYTES_MAX);
+    out.freeze()
+}
+
+pub(super) fn decode_done(mut bytes: Bytes) -> Option<Done> {
+    let rest = if bytes.try_get_u8().ok()? == 0 { Rest::NotExecuted } else { Rest::Unknown };
+    Some(Done { replies: decode_replies(bytes)?, rest })
 }
 
 pub(super) fn decode_replies(mut bytes: Bytes) -> Option<Vec<Frame>> {
@@ -155,17 +198,27 @@ mod tests {
             Job { work, protocol: Protocol::Resp3, user: default(), user_since: Index::ZERO },
             Job { work: Work::default(), protocol: Protocol::Resp2, user: default(), user_since: Index::ZERO },
         ];
-        // Older releases know only the first version.
-        for (user, since, version) in [(default(), 0, VERSION), (Bytes::from_static(b"ada"), 7, VERSION_WITH_USERS)] {
+        let id = ReceiptId::from_bytes(&[5; ReceiptId::BYTES]);
+        // Older releases know only the first versions.
+        for (user, since, receipts, version) in [
+            (default(), 0, None, VERSION),
+            (Bytes::from_static(b"ada"), 7, None, VERSION_WITH_USERS),
+            (default(), 0, Some(id), VERSION_WITH_RECEIPTS),
+        ] {
             (jobs[1].user, jobs[1].user_since) = (user, Index::new(since));
-            let bytes = encode_jobs(&jobs);
-            assert_eq!((decode_jobs(bytes.clone()).as_ref(), bytes[0]), (Some(&jobs), version));
+            let bytes = encode_jobs(&jobs, receipts);
+            assert_eq!((decode_jobs(bytes.clone()), bytes[0]), (Some((jobs.clone(), receipts)), version));
             for end in 0..bytes.len() {
                 assert_eq!(decode_jobs(bytes.slice(..end)), None, "cut to {end} bytes");
             }
         }
-        let replies = encode_replies(&[(Frame::Null, Protocol::Resp3), (Frame::Integer(5), Protocol::Resp2)]);
-        let expected = ["_\r\n", ":5\r\n"].map(|reply| Frame::Encoded(Bytes::from_static(reply.as_bytes())));
-        assert_eq!(decode_replies(replies).as_deref(), Some(&expected[..]));
+        let encoded = |reply: &'static [u8]| Frame::Encoded(Bytes::from_static(reply));
+        let done = Done { replies: vec![Frame::Null, Frame::Integer(5)], rest: Rest::Unknown };
+        let replies = vec![encoded(b"_\r\n"), encoded(b":5\r\n")];
+        assert_eq!(decode_done(encode_done(&done, &jobs)), Some(Done { replies, rest: Rest::Unknown }));
+
+        let replies = [Frame::Bulk(vec![0; 1000].into()), Frame::Integer(5)];
+        let note = encode_replies(replies.iter().zip(&jobs), 1000);
+        assert_eq!(decode_replies(note), Some(vec![encoded(TOO_LARGE), encoded(b":5\r\n")]));
     }
 }

@@ -8,7 +8,7 @@ pub(crate) struct Options {
     /// Whether there is such a line.
     pub(crate) are_given: bool,
     /// Whether the script must not write.
-    pub(super) no_writes: bool,
+    pub(crate) no_writes: bool,
     /// Whether the script may exceed the memory limit.
     pub(crate) allow_oom: bool,
 }

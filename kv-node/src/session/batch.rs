@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{Op, Outcome, ReadView};
+use kv_store::{Outcome, ReadView};
 
 use crate::blocking::block;
 use crate::client::Client;
@@ -345,9 +345,7 @@ impl<'a> Batch<'a> {
         let mut waited = node.wait_for_state(accepted).await.map_err(|error| errors::read_error(&node, error));
         let needs_time = waited.is_ok() && node.needs_time(reads.iter().map(|one| (&one.read, one.request)));
         if needs_time && accepted == Staleness::None {
-            // Only an entry can say that time has passed. This one changes nothing else.
-            let clock = Op::Get { key: b"" }.encode().expect("within all limits");
-            waited = node.submit(vec![clock.into()], client.users.version).await.remove(0).map(drop);
+            waited = node.advance_clock(client.users.version).await;
         }
         if let Err(refusal) = waited {
             reads.iter().for_each(|one| self.replies[one.slot].frame = refusal.clone());

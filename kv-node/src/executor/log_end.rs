@@ -1,0 +1,246 @@
+//! A round of the leader: lock the log, run the jobs that wait, append their commands, and reply.
+//!
+//! Other writes wait during a round, but only for [`SLICE`]. If a job takes longer they go on, and
+//! the round does not count. Its quick jobs then simply run again. The slow one is kept, and gets a
+//! round of its own: it counts if nothing that it has read has changed, and otherwise runs again
+//! while other writes wait. So only a script that has ended once can delay writes for long, and one
+//! that loops cannot.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kv_repl::{Derived, DerivedCommand, LockError, LogLock, Obstacle, Replica, Role, WriteError};
+use kv_store::{Index, Op, Outcome, Store};
+use tokio::runtime::Handle;
+
+use super::job::{Discarded, Runner};
+use super::task::{Kept, Place, Queues, Rest, Task};
+use super::tip::{Guard, Tip, refusal};
+use super::wire;
+use crate::command::errors;
+use crate::node::Node;
+use crate::resp::Frame;
+use crate::users::Users;
+
+/// How long other writes wait for a round. It doubles, up to three times, with each round that does
+/// not count, because a busy machine may not run this thread at once.
+const SLICE: Duration = Duration::from_millis(20);
+/// A round starts no more jobs after this time. A job that takes longer is a slow one.
+const RUN_TIME_MAX: Duration = Duration::from_millis(10);
+/// A round starts no more jobs when their commands have this many bytes.
+const ROUND_BYTES_MAX: usize = 1 << 20;
+/// Most bytes of the replies in one receipt.
+const RECEIPT_BYTES_MAX: usize = 256 << 10;
+/// A task is refused after so many rounds in a row that did not count.
+const FAILED_ROUNDS_MAX: u32 = 200;
+/// The pause between such rounds, after the first few.
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+
+/// The jobs that have run under one lock.
+struct Round<'a> {
+    node: &'a Arc<Node>,
+    users: Arc<Users>,
+    tip: Tip,
+    started: Instant,
+    commands: Vec<DerivedCommand>,
+    commands_bytes: usize,
+    needs_time: bool,
+    /// Whether no more jobs may join.
+    is_full: bool,
+}
+
+/// A job that has run, and waits for its confirmation.
+struct Ran {
+    reply: Frame,
+    has_command: bool,
+    /// The command that has to be executed for it to count: its own, or the last one that it has
+    /// seen. The first one also confirms that this node leads.
+    command: usize,
+}
+
+pub(super) fn run_round(queues: &mut Queues, runner: &mut Runner, node: &Arc<Node>, runtime: &Handle) {
+    let replica = node.backend.replica().expect("only a replica has a log");
+    let first = &queues.at_log_end[0];
+    let (hold_max, is_retry) = (hold_max(first), first.failed_rounds > 0);
+    if first.failed_rounds > 3 {
+        std::thread::sleep(RETRY_PAUSE);
+    }
+    let lock = match runtime.block_on(replica.lock_log(hold_max)) {
+        Ok(lock) => lock,
+        Err(error) => return queues.at_log_end.drain(..).for_each(|task| refuse(task, node, error)),
+    };
+    queues.take_arrivals();
+    let mut round = Round::new(node, replica, &lock);
+    let mut tasks = Vec::new();
+    // A new task could be slow, and spoil the round again.
+    let joins = |task: &mut Task| task.arrived <= lock.granted_at() && (!is_retry || task.failed_rounds > 0);
+    while !round.is_full
+        && let Some(mut task) = queues.at_log_end.pop_front_if(joins)
+    {
+        if matches!(task.place, Place::LogEnd(Some(receipts)) if receipts.term() != lock.term()) {
+            task.end(Rest::NotExecuted);
+            continue;
+        }
+        let ran = round.run_task(runner, &mut task, tasks.is_empty());
+        tasks.push((task, ran));
+    }
+    let results = match runtime.block_on(round.confirm(replica, lock)) {
+        Ok(results) => results,
+        Err(refusal) => return tasks.into_iter().for_each(|(task, _)| task.refuse(&refusal)),
+    };
+    let unfinished: Vec<Task> = tasks.into_iter().filter_map(|(task, ran)| settle(task, ran, &results, node)).collect();
+    // Tasks that have made progress let the others go first.
+    let (failed, advanced): (Vec<Task>, _) = unfinished.into_iter().partition(|task| task.failed_rounds > 0);
+    failed.into_iter().rev().for_each(|task| queues.at_log_end.push_front(task));
+    queues.at_log_end.extend(advanced);
+}
+
+/// How long other writes may wait for a round that begins with this task.
+fn hold_max(first: &Task) -> Duration {
+    let slice = SLICE * 2u32.pow(first.failed_rounds.min(3));
+    match first.kept.get(&first.replies.len()) {
+        Some(Kept::Slow { draft, took, .. }) if draft.has_written() => slice + *took * 3 / 2,
+        _ => slice,
+    }
+}
+
+fn refuse(task: Task, node: &Node, error: LockError) {
+    match error {
+        LockError::NotLeader => task.end(Rest::NotExecuted),
+        LockError::DiskFull => task.refuse(&errors::write_error(node, WriteError::DiskFull)),
+        _ => task.refuse(&errors::write_error(node, WriteError::NoLeader)),
+    }
+}
+
+impl<'a> Round<'a> {
+    fn new(node: &'a Arc<Node>, replica: &Replica<Store>, lock: &LogLock<Store>) -> Self {
+        let (state, applied) = replica.local(|store, applied| (store.fork(), applied));
+        Round {
+            node,
+            users: node.users_of(&state),
+            tip: Tip::new(state, applied, lock.stamp_ms()),
+            started: Instant::now(),
+            commands: Vec::new(),
+            commands_bytes: 0,
+            needs_time: false,
+            is_full: false,
+        }
+    }
+
+    /// Runs the jobs of a task that have no reply, as far as the round has room.
+    fn run_task(&mut self, runner: &mut Runner, task: &mut Task, is_first: bool) -> Vec<Ran> {
+        let (mut ran, mut receipted_count) = (Vec::<Ran>::new(), task.receipted_count);
+        for number in task.replies.len()..task.jobs().len() {
+            let is_slow = matches!(task.kept.get(&number), Some(Kept::Slow { .. }));
+            if self.is_full || is_slow && !(is_first && ran.is_empty()) {
+                self.is_full = true;
+                break;
+            }
+            let (reply, command) = self.run_job(runner, task, number);
+            let last = (self.commands.len() + usize::from(command.is_some())).saturating_sub(1);
+            ran.push(Ran { reply, has_command: command.is_some(), command: last });
+            if let Some(mut command) = command {
+                if let Place::LogEnd(Some(id)) = task.place {
+                    let replies = task.replies.iter().chain(ran.iter().map(|ran| &ran.reply));
+                    let replies = replies.zip(task.jobs()).skip(receipted_count);
+                    let note = wire::encode_replies(replies, RECEIPT_BYTES_MAX);
+                    self.commands_bytes += note.len();
+                    (command.receipt, receipted_count) = (Some((id, note)), number + 1);
+                }
+                self.commands_bytes += command.command.len();
+                self.commands.push(command);
+                self.is_full |= !self.tip.is_exact() || self.commands_bytes >= ROUND_BYTES_MAX;
+            }
+            self.is_full |= is_slow || self.started.elapsed() >= RUN_TIME_MAX;
+        }
+        ran
+    }
+
+    /// Returns the reply to a job, and its command if it writes.
+    fn run_job(&mut self, runner: &mut Runner, task: &mut Task, number: usize) -> (Frame, Option<DerivedCommand>) {
+        let (draft, reply, took, guard) = match task.kept.remove(&number) {
+            Some(Kept::Reply(reply)) => return (discard(task, number, reply), None),
+            Some(Kept::Slow { draft, reply, took }) if draft.is_valid_in(self.tip.state()) => {
+                (*draft, reply, took, Guard::LaterLock)
+            }
+            _ => {
+                let (mut draft, started) = (self.tip.draft(), Instant::now());
+                match runner.run(self.node, &self.users, &mut draft, &task.jobs()[number]) {
+                    Ok(reply) => (draft, reply, started.elapsed(), Guard::Lock),
+                    Err(Discarded(reply)) => return (discard(task, number, reply), None),
+                }
+            }
+        };
+        self.needs_time |= self.tip.needs_time(&draft);
+        let command = match draft.has_written().then(|| self.tip.add(&draft, guard)).transpose() {
+            Ok(command) => command,
+            Err(reply) => return (discard(task, number, reply), None),
+        };
+        if took >= RUN_TIME_MAX {
+            task.kept.insert(number, Kept::Slow { draft: Box::new(draft), reply: reply.clone(), took });
+        }
+        let rules = self.users.version;
+        let under_rules = |op| if rules == Index::ZERO { op } else { Op::encode_under(rules, &op).into() };
+        (reply, command.map(under_rules).map(DerivedCommand::new))
+    }
+
+    /// What became of each command. A round without commands has one result, which says whether
+    /// this node has led all the time.
+    async fn confirm(self, replica: &Replica<Store>, lock: LogLock<Store>) -> Result<Vec<Derived<Outcome>>, Frame> {
+        let Round { node, users, tip, commands, needs_time, .. } = self;
+        // While a copy of the state exists, apply has to copy what it changes.
+        drop(tip);
+        if !commands.is_empty() {
+            return Ok(lock.append(commands).await);
+        }
+        let term = lock.term();
+        drop(lock);
+        if needs_time {
+            node.advance_clock(users.version).await?;
+        } else {
+            node.backend.barrier().await.map_err(|error| errors::read_error(node, error))?;
+        }
+        let now = replica.summary();
+        let has_led = now.term == term && now.role == Role::Leader;
+        Ok(vec![if has_led { Derived::Executed(Outcome::Done) } else { Derived::Dropped }])
+    }
+}
+
+/// A job has met a limit. It does not run again, because that could take as long.
+fn discard(task: &mut Task, number: usize, reply: Frame) -> Frame {
+    task.kept.insert(number, Kept::Reply(reply.clone()));
+    reply
+}
+
+/// Gives a task the replies that count. Returns it if it has jobs left that can run again.
+fn settle(mut task: Task, ran: Vec<Ran>, results: &[Derived<Outcome>], node: &Node) -> Option<Task> {
+    let is_unknown = ran.iter().any(|ran| ran.has_command && results[ran.command] == Derived::Unknown);
+    let (before, has_run) = (task.replies.len(), !ran.is_empty());
+    for Ran { reply, has_command, command } in ran {
+        let Derived::Executed(outcome) = &results[command] else { break };
+        let refused = (has_command && outcome.is_failure()).then(|| refusal(outcome.clone())).flatten();
+        task.kept.remove(&task.replies.len());
+        task.replies.push(refused.unwrap_or(reply));
+        if has_command {
+            task.receipted_count = task.replies.len();
+        }
+    }
+    if task.replies.len() > before {
+        task.failed_rounds = 0;
+    } else {
+        // A slow job that was left out is next.
+        task.failed_rounds = if has_run { task.failed_rounds + 1 } else { task.failed_rounds.max(1) };
+    }
+    if is_unknown {
+        task.end(Rest::Unknown);
+    } else if task.next_job().is_none() {
+        task.end(Rest::NotExecuted);
+    } else if task.failed_rounds > 0 && node.backend.obstacle() == Some(Obstacle::DiskFull) {
+        task.refuse(&errors::write_error(node, WriteError::DiskFull));
+    } else if task.failed_rounds == FAILED_ROUNDS_MAX {
+        task.refuse(&Frame::error("TRYAGAIN the leader could not append to its log; nothing was written"));
+    } else {
+        return Some(task);
+    }
+    None
+}

@@ -1,0 +1,105 @@
+//! A round on this node's applied state, after a barrier.
+//!
+//! Read-only scripts always run here. Other jobs do if no leader can run them: while the cluster has
+//! a node of release 0.1.0, if they are too large for a call, or if the [`Backend`](crate::Backend)
+//! has no log. Their writes are replicated under the condition that nothing they have read has
+//! changed, so they may have to be sent again.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kv_repl::ReadError;
+use kv_store::Outcome;
+use tokio::runtime::Handle;
+
+use super::job::{Discarded, Runner};
+use super::task::{Rest, Task};
+use super::tip::{Guard, Tip, refusal};
+use crate::command::errors;
+use crate::node::Node;
+use crate::resp::Frame;
+use crate::users::Users;
+
+/// A round starts no more jobs after this time.
+const RUN_TIME_MAX: Duration = Duration::from_millis(20);
+
+/// What a job has come to.
+enum Step {
+    /// It has this reply, and the state is as before.
+    Read(Frame),
+    /// It has this reply, and the state may have changed.
+    Wrote(Frame),
+    /// It has seen a key expire. An entry has confirmed the time, and it has to run again.
+    AdvancedClock,
+    /// Something that it has read has changed.
+    Conflict,
+}
+
+pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node: &Arc<Node>, runtime: &Handle) {
+    let fork = runtime.block_on(node.backend.barrier()).and_then(|_| node.backend.fork().ok_or(ReadError::NoLeader));
+    let (state, applied) = match fork {
+        Ok(fork) => fork,
+        Err(error) => return waiting.drain(..).for_each(|task| refuse(task, node, error)),
+    };
+    // Right after an entry for the time, later time must not ask for yet another one.
+    let now_ms = if waiting[0].failed_rounds > 0 { 0 } else { node.backend.clock_ms() };
+    let (users, mut tip, started) = (node.users_of(&state), Tip::new(state, applied, now_ms), Instant::now());
+    while let Some(mut task) = waiting.pop_front() {
+        let step = run_job(&task, runner, &mut tip, &users, node, runtime);
+        let goes_on = matches!(step, Step::Read(_)) && started.elapsed() < RUN_TIME_MAX;
+        task.failed_rounds = u32::from(matches!(step, Step::AdvancedClock));
+        match step {
+            Step::Read(reply) | Step::Wrote(reply) => task.replies.push(reply),
+            Step::AdvancedClock => {}
+            Step::Conflict => return task.end(Rest::NotExecuted),
+        }
+        if task.next_job().is_some() {
+            waiting.push_front(task);
+        } else {
+            task.end(Rest::NotExecuted);
+        }
+        if !goes_on {
+            return;
+        }
+    }
+}
+
+fn refuse(task: Task, node: &Node, error: ReadError) {
+    let refusal = match task.jobs().iter().all(|job| job.is_read_only()) {
+        true => errors::read_error(node, error),
+        false => errors::write_error(node, errors::for_write(error)),
+    };
+    task.refuse(&refusal);
+}
+
+fn run_job(
+    task: &Task,
+    runner: &mut Runner,
+    tip: &mut Tip,
+    users: &Arc<Users>,
+    node: &Arc<Node>,
+    runtime: &Handle,
+) -> Step {
+    let mut draft = tip.draft();
+    let reply = match runner.run(node, users, &mut draft, task.next_job().expect("a waiting task has a job")) {
+        Ok(reply) => reply,
+        Err(Discarded(reply)) => return Step::Read(reply),
+    };
+    if !draft.has_written() {
+        return match tip.needs_time(&draft).then(|| runtime.block_on(node.advance_clock(users.version))) {
+            None => Step::Read(reply),
+            Some(Ok(())) => Step::AdvancedClock,
+            Some(Err(refusal)) => Step::Wrote(refusal),
+        };
+    }
+    let command = match tip.add(&draft, Guard::Conditions) {
+        Ok(command) => command,
+        Err(refusal) => return Step::Read(refusal),
+    };
+    match runtime.block_on(node.submit(vec![command], users.version)).remove(0) {
+        Ok(Outcome::Transaction { held: false, .. } | Outcome::OtherRules) => Step::Conflict,
+        Ok(outcome) => Step::Wrote(refusal(outcome).unwrap_or(reply)),
+        Err(refusal) => Step::Wrote(refusal),
+    }
+}

@@ -1,0 +1,187 @@
+//! Gets the jobs of a client to the node that runs them, each exactly once.
+//!
+//! A follower calls the leader. If no answer comes, the receipts in its own log say which jobs were
+//! executed, with their replies, and the end of the term says that no others will be. It sends
+//! those to the next leader, so a failover is only a pause. While the cluster has a node of an
+//! earlier release there are no receipts, and a lost answer is `UNKNOWN`.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_repl::{CALL_BYTES_MAX, CallError, Receipt, Receipts, Replica, Role};
+use kv_store::Store;
+use tokio::time::{sleep, timeout};
+
+use super::job::Job;
+use super::task::{Done, Place, Rest};
+use super::wire;
+use crate::backend::CallRefused;
+use crate::command::errors;
+use crate::node::Node;
+use crate::resp::Frame;
+
+/// How often jobs are sent without any of them being executed.
+const ATTEMPTS_MAX: u32 = 1000;
+/// The pause between two attempts grows by a millisecond each time, up to this.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+const UNKNOWN: &str = "UNKNOWN not acknowledged in time: the command may or may not have been executed";
+const NOT_UNDERSTOOD: &str = "ERR the leader does not know this request; nothing was written";
+
+impl Node {
+    /// Runs consecutive jobs of one client, and returns a reply for each.
+    pub(crate) async fn execute(&self, jobs: impl Into<Arc<[Job]>>) -> Vec<Frame> {
+        let (jobs, mut replies, mut attempts) = (jobs.into(), Vec::new(), 0);
+        let refusal = loop {
+            let done = self.attempt(&jobs, replies.len()).await;
+            attempts = if done.replies.is_empty() { attempts + 1 } else { 0 };
+            replies.extend(done.replies);
+            if replies.len() >= jobs.len() {
+                replies.truncate(jobs.len());
+                return replies;
+            } else if done.rest == Rest::Unknown {
+                break Frame::error(UNKNOWN);
+            } else if attempts == ATTEMPTS_MAX {
+                break Frame::error("TRYAGAIN other clients change the same keys all the time; nothing was written");
+            }
+            sleep(Duration::from_millis(attempts.saturating_sub(1).into()).min(PAUSE_MAX)).await;
+            // This waits for a leader.
+            if let Err(error) = self.backend.barrier().await {
+                break errors::write_error(self, errors::for_write(error));
+            }
+        };
+        replies.resize(jobs.len(), refusal);
+        replies
+    }
+
+    /// Sends the jobs from `first` on to where they run.
+    async fn attempt(&self, jobs: &Arc<[Job]>, first: usize) -> Done {
+        let left = &jobs[first..];
+        let called = match self.backend.replica() {
+            _ if left.iter().all(Job::is_read_only) => None,
+            None => self.call_without_receipts(left).await,
+            Some(replica) => match replica.summary() {
+                now if now.role == Role::Leader => return self.executor().run(jobs, first, Place::LogEnd(None)).await,
+                now if now.leader.is_none() => return Done::without_replies(Rest::NotExecuted),
+                _ => match replica.expect_receipts() {
+                    Some(receipts) => self.call_with_receipts(replica, receipts, left).await,
+                    None => self.call_without_receipts(left).await,
+                },
+            },
+        };
+        let Some(done) = called else { return self.executor().run(jobs, first, Place::OwnState).await };
+        self.counters.jobs_forwarded.fetch_add(done.replies.len() as u64, Relaxed);
+        if done.rest == Rest::Unknown {
+            let unanswered = left.len().saturating_sub(done.replies.len()) as u64;
+            self.counters.jobs_forwarded.fetch_add(unanswered, Relaxed);
+            self.counters.jobs_unanswered.fetch_add(unanswered, Relaxed);
+        }
+        done
+    }
+
+    /// Returns `None` if the leader cannot be called.
+    async fn call_without_receipts(&self, jobs: &[Job]) -> Option<Done> {
+        match self.backend.call_leader(Box::new(|| wire::encode_jobs(jobs, None))).await {
+            Ok(answer) => {
+                let replies = wire::decode_replies(answer).filter(|replies| replies.len() == jobs.len());
+                Some(replies.map_or_else(|| not_understood(jobs), |replies| Done { replies, rest: Rest::NotExecuted }))
+            }
+            Err(CallRefused::NotSent) => None,
+            Err(CallRefused::Unknown) => Some(Done::without_replies(Rest::Unknown)),
+        }
+    }
+
+    /// Returns `None` if the jobs are too large for a call.
+    async fn call_with_receipts(&self, replica: &Replica<Store>, mut receipts: Receipts, jobs: &[Job]) -> Option<Done> {
+        let (leader, request) = (receipts.leader(), wire::encode_jobs(jobs, Some(receipts.id())));
+        // A script may wait for another one, and run twice.
+        let call = replica.call_within(leader, request, replica.write_timeout() + 3 * self.options.script_time_max);
+        let leader_lost = async {
+            sleep(replica.write_timeout()).await;
+            while replica.summary().leader.is_some() {
+                sleep(replica.write_timeout()).await;
+            }
+        };
+        let mut logged = Vec::new();
+        // A leader that hangs answers nothing, and its connection stays.
+        let term_ended = async {
+            if read_receipts(&mut receipts, &mut logged, usize::MAX).await == Rest::Unknown {
+                pending::<()>().await;
+            }
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = call => answer,
+            () = term_ended => return Some(Done { replies: logged, rest: Rest::NotExecuted }),
+            () = leader_lost => return Some(Done { replies: logged, rest: Rest::Unknown }),
+        };
+        let mut done = match answer {
+            Ok(answer) => wire::decode_done(answer).unwrap_or_else(|| not_understood(jobs)),
+            Err(CallError::TooLarge) => return None,
+            Err(error) if error.may_have_arrived() => Done::without_replies(Rest::Unknown),
+            Err(_) => Done::without_replies(Rest::NotExecuted),
+        };
+        if done.rest == Rest::Unknown {
+            let rest = timeout(replica.write_timeout(), read_receipts(&mut receipts, &mut logged, jobs.len())).await;
+            done.rest = rest.unwrap_or(Rest::Unknown);
+            done.replies.extend(logged.into_iter().skip(done.replies.len()));
+        }
+        Some(done)
+    }
+
+    /// Stops the script that runs, on the leader if not here.
+    pub(crate) async fn kill_script(&self) -> Frame {
+        let is_killed = self.executor().switch.kill()
+            || match self.backend.call_leader(Box::new(|| Bytes::from_static(wire::KILL))).await {
+                Ok(answer) => answer == *wire::KILLED,
+                Err(CallRefused::NotSent) => false,
+                Err(CallRefused::Unknown) => {
+                    return Frame::error("UNKNOWN the leader did not answer in time: the script may still run");
+                }
+            };
+        if is_killed { Frame::OK } else { Frame::error("NOTBUSY No scripts in execution right now.") }
+    }
+
+    /// Answers a call of another node.
+    pub(crate) async fn answer_call(self: Arc<Node>, request: Bytes) -> Bytes {
+        if let Some(answer) = self.answer_about_logs(&request).await {
+            return answer;
+        }
+        if let Some(answer) = self.answer_about_itself(&request).await {
+            return answer;
+        }
+        if let Some(answer) = self.turns.answer_call(&request, || self.backend.role()) {
+            return answer;
+        }
+        if request == *wire::KILL {
+            return if self.executor().switch.kill() { Bytes::from_static(wire::KILLED) } else { Bytes::new() };
+        }
+        let Some((jobs, receipts)) = wire::decode_jobs(request) else { return Bytes::new() };
+        let jobs: Arc<[Job]> = jobs.into();
+        match receipts {
+            Some(_) if self.backend.replica().is_none() => Bytes::new(),
+            Some(_) => wire::encode_done(&self.executor().run(&jobs, 0, Place::LogEnd(receipts)).await, &jobs),
+            None => wire::encode_replies(self.execute(Arc::clone(&jobs)).await.iter().zip(&*jobs), CALL_BYTES_MAX),
+        }
+    }
+}
+
+/// Adds the replies in receipts to `replies`, until there are `count` of them or no more can come.
+/// Cancel safe.
+async fn read_receipts(receipts: &mut Receipts, replies: &mut Vec<Frame>, count: usize) -> Rest {
+    while replies.len() < count {
+        match receipts.next().await {
+            Receipt::Executed(note) => replies.extend(wire::decode_replies(note).expect("a leader has encoded them")),
+            Receipt::TermEnded => break,
+            Receipt::Unknown => return Rest::Unknown,
+        }
+    }
+    Rest::NotExecuted
+}
+
+fn not_understood(jobs: &[Job]) -> Done {
+    Done { replies: vec![Frame::error(NOT_UNDERSTOOD); jobs.len()], rest: Rest::NotExecuted }
+}

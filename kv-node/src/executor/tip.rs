@@ -1,0 +1,126 @@
+//! The state after the jobs of a round so far, and the command that each job becomes.
+//!
+//! A command has the job's ops. If they do not fit into an entry, or into the limits of a
+//! transaction, it has the final values of the keys instead. The next job gets the state that
+//! results from the encoded command, so it sees what the replicas will have.
+
+use bytes::Bytes;
+use kv_repl::COMMAND_BYTES_MAX;
+use kv_store::{Failure, Index, Op, OpError, Outcome, ReadView, Store};
+
+use super::draft::Draft;
+use crate::command::reply_to_write;
+use crate::resp::Frame;
+use crate::submit::LEVEL_OF_WHOLE_UNITS;
+
+/// What [`Op::encode_under`] adds to a command at most.
+const RULES_BYTES_MAX: usize = 11;
+
+pub(super) struct Tip {
+    state: Store,
+    /// The state before its clock was advanced, if keys have expired by that.
+    before_expiry: Option<ReadView>,
+    /// The last entry of the log.
+    applied: Index,
+    /// The index of the last op. It means nothing outside of this copy.
+    index: Index,
+}
+
+/// What makes sure that a command meets the state that its job has read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Guard {
+    /// The job ran on the tip, and the command is the next entry.
+    Lock,
+    /// The job ran earlier, but is valid on the tip. The command is the next entry.
+    LaterLock,
+    /// The job ran on the tip, and the command has conditions.
+    Conditions,
+}
+
+impl Tip {
+    /// Begins with this copy of the state, at this time.
+    pub(super) fn new(mut state: Store, applied: Index, now_ms: u64) -> Tip {
+        let has_expired = state.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
+        let before_expiry = has_expired.then(|| state.view());
+        state.advance_clock(now_ms);
+        // Permissions are checked for each request, against the users of this state.
+        state.ignore_rules();
+        Tip { state, before_expiry, applied, index: applied }
+    }
+
+    pub(super) fn state(&self) -> &Store {
+        &self.state
+    }
+
+    pub(super) fn draft(&self) -> Draft {
+        Draft::new(self.state.fork(), self.applied, self.index)
+    }
+
+    /// Whether a job depends on time that no entry has confirmed. Then it counts only after one.
+    pub(super) fn needs_time(&self, draft: &Draft) -> bool {
+        self.before_expiry.as_ref().is_some_and(|stored| draft.has_seen_expiry(stored))
+    }
+
+    /// Whether replicas accept every command that this copy has accepted. Below level 4 the memory
+    /// limit could still refuse one, so no other job may build on it.
+    pub(super) fn is_exact(&self) -> bool {
+        self.state.memory_limit_bytes().is_none() || self.state.level() >= LEVEL_OF_WHOLE_UNITS
+    }
+
+    /// Adds the writes of a job. Returns its command, or the reply if no entry can hold them.
+    pub(super) fn add(&mut self, draft: &Draft, guard: Guard) -> Result<Bytes, Frame> {
+        let ops = draft.ops(guard != Guard::Lock);
+        // The job has applied this very command.
+        if let (Some([op]), Guard::Lock, None) = (ops, guard, self.state.memory_limit_bytes())
+            && fits(op.len())
+        {
+            (self.state, self.index) = (draft.state().fork(), draft.index());
+            return Ok(op.clone());
+        }
+        let decoded = ops.and_then(|ops| ops.iter().map(|op| Op::decode(op).ok()).collect());
+        if let Some(command) = decoded.and_then(|ops| self.apply(draft, Ok(ops), guard).ok()) {
+            return Ok(command);
+        }
+        self.apply(draft, draft.final_values(), guard)
+    }
+
+    /// Encodes a transaction with these ops, and applies it. After an error the state is as before.
+    fn apply(&mut self, draft: &Draft, ops: Result<Vec<Op<'_>>, OpError>, guard: Guard) -> Result<Bytes, Frame> {
+        let (conditions, witness) = if guard == Guard::Conditions { draft.conditions() } else { Default::default() };
+        let otherwise = witness.iter().map(|key| Op::Get { key }).collect();
+        let failure = match (self.state.memory_limit_bytes(), guard) {
+            (None, _) => Failure::Undo,
+            _ if !self.is_exact() => Failure::Undo,
+            (_, Guard::Conditions) if !draft.is_exempt() => Failure::GoOnWithinLimits,
+            // The job was checked against the limit when it ran.
+            _ => Failure::UndoWithoutMemoryLimit,
+        };
+        let command = ops.and_then(|then| Op::Transaction { conditions, then, otherwise, failure }.encode());
+        let command = match command {
+            Ok(command) if fits(command.len()) => command,
+            Ok(command) => return Err(too_long(command.len())),
+            Err(OpError::TooLong { bytes }) => return Err(too_long(bytes)),
+            Err(error) => return Err(Frame::error(format!("ERR {error}"))),
+        };
+        self.index = self.index.next();
+        refusal(self.state.apply(self.index, 0, &command)).map_or(Ok(command.into()), Err)
+    }
+}
+
+fn fits(command_bytes: usize) -> bool {
+    command_bytes + RULES_BYTES_MAX <= COMMAND_BYTES_MAX
+}
+
+fn too_long(bytes: usize) -> Frame {
+    Frame::error(format!(
+        "ERR the changes have {bytes} bytes, and at most {COMMAND_BYTES_MAX} can be replicated at once"
+    ))
+}
+
+/// The reply to a job whose command had this outcome, if it was refused.
+pub(super) fn refusal(outcome: Outcome) -> Option<Frame> {
+    match outcome {
+        Outcome::Failed { outcome, .. } => Some(reply_to_write(*outcome)),
+        outcome => outcome.is_failure().then(|| reply_to_write(outcome)),
+    }
+}
