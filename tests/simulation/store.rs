@@ -5,7 +5,7 @@
 //! | registers | set, replace, append to, delete and read a key |
 //! | counters | increment and read a key |
 //! | locks | set a key that expires, if it is absent; extend and release it if it is still theirs |
-//! | groups | change several keys by one transaction, also under the condition that nothing that they have read has changed, as scripts do |
+//! | groups | change several keys by one transaction, also under the condition that nothing that they have read has changed |
 
 use std::collections::BTreeMap;
 use std::time::Duration;

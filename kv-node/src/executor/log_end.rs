@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use kv_repl::{Derived, DerivedCommand, LockError, LogLock, Obstacle, Replica, Role, WriteError};
 use kv_store::{Index, Op, Outcome, Store};
 use tokio::runtime::Handle;
@@ -180,7 +181,7 @@ impl<'a> Round<'a> {
             task.kept.insert(number, Kept::Slow { draft: Box::new(draft), reply: reply.clone(), took });
         }
         let rules = self.users.version;
-        let under_rules = |op| if rules == Index::ZERO { op } else { Op::encode_under(rules, &op).into() };
+        let under_rules = |op: Bytes| if rules == Index::ZERO { op } else { Op::encode_under(rules, &op).into() };
         (reply, command.map(under_rules).map(DerivedCommand::new))
     }
 

@@ -63,7 +63,7 @@ pub(crate) struct Grant {
 }
 
 /// Is told the sequence numbers of appended commands, before any of them is applied.
-pub(crate) type OnAppended = Box<dyn FnOnce(Range<u64>) + Send>;
+pub(crate) type OnAppended = Box<dyn FnOnce(Range<u64>) + Send + Sync>;
 
 /// A step in the life of a lock. Each lock has a number.
 pub(crate) enum LockStep {
