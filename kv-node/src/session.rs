@@ -2,7 +2,7 @@
 //!
 //! A session takes all requests that have arrived, without waiting for more, and runs them as one
 //! batch ([`batch`]). The replies are sent in the order of the requests, at the end of the batch
-//! ([`outbox`]).
+//! or before a request that waits ([`outbox`]).
 //!
 //! Many clients send a long pipeline completely before they read the first reply. So when the
 //! socket accepts no more replies, they wait here, and the session continues to read requests:
@@ -49,7 +49,7 @@ const BATCH_REQUESTS_MAX: usize = 4096;
 /// A batch ends when its requests have this many bytes together.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Most bytes of a client's requests that wait while the replies of all clients together are above
-/// their limit.
+/// their limit, or behind a request that waits.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 /// While the replies of all clients together are above their limit, a client that neither reads nor
 /// sends for this time is disconnected, so that a few hanging clients do not block all others.
@@ -57,6 +57,9 @@ const STANDSTILL_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long the server still reads from a client that it disconnects, before it closes the
 /// connection.
 const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
+/// How long a request still waits after the end of the input. A client that has only closed its
+/// sending side looks like one that is gone.
+const HANGUP_TIME: Duration = Duration::from_secs(1);
 /// Initial size of the read buffer.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 /// A read buffer that has grown beyond this is released when it is empty.
@@ -101,7 +104,7 @@ struct Session<S> {
     /// is run before the next one is decoded.
     is_locked: bool,
     /// Batches that have not been run, in order. There is more than one only while too many replies
-    /// wait.
+    /// wait, or a request does.
     waiting: VecDeque<Received>,
     waiting_bytes: usize,
     outbox: Outbox<WriteHalf<S>>,
@@ -214,43 +217,75 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     /// Runs a batch, and sends the replies or queues them. Returns how the connection ends, if it
     /// ends.
     async fn answer(&mut self, received: Received, stop: &CancellationToken) -> Option<End> {
-        let mut batch = Batch::new(&received.requests);
-        let mut is_ending = false;
-        let next = {
-            let mut running = pin!(batch.run(&mut self.client));
-            loop {
-                tokio::select! {
-                    biased;
-                    next = &mut running => break next,
-                    // Meanwhile earlier replies are sent: this batch may take as long as an
-                    // election.
-                    sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {
-                        self.outbox.clear();
-                    },
-                    () = stop.cancelled(), if !is_ending => {
-                        if self.connection.is_killed() {
-                            return Some(End::Now);
-                        }
-                        is_ending = true;
-                        self.connection.end_waits();
-                    }
-                }
+        let mut batch = Batch::new(&received.requests, &self.client);
+        let mut is_waiting = false;
+        let (next, mut replies) = loop {
+            let Some((next, replies)) = self.run_batch(&mut batch, is_waiting, stop).await else {
+                return Some(End::Now);
+            };
+            if next != Next::Wait {
+                break (next, replies);
             }
+            if self.outbox.put(replies).is_err() {
+                return Some(End::Now);
+            }
+            is_waiting = true;
         };
         let end = match (next, received.end) {
             (Next::Abort, _) => return Some(End::Now),
             (Next::Close, _) => Some(End::Disconnected),
-            (Next::Requests, Some(error @ RequestError::Protocol(_))) => {
+            (_, Some(error @ RequestError::Protocol(_))) => {
                 let frame = Frame::error(format!("ERR {error}"));
-                batch.replies.push(Reply { frame, protocol: self.client.protocol, command: None });
+                replies.push(Reply { frame, protocol: self.client.protocol, command: None });
                 Some(End::Disconnected)
             }
-            (Next::Requests, Some(RequestError::Connection(_))) => Some(End::Answered),
-            (Next::Requests, None) => None,
+            (_, Some(RequestError::Connection(_))) => Some(End::Answered),
+            (_, None) => None,
         };
-        let sent = self.outbox.put(batch.replies);
+        let sent = self.outbox.put(replies);
         self.count_bytes();
         if sent.is_err() { Some(End::Now) } else { end }
+    }
+
+    /// Runs a batch up to its next wait. Returns `None` if the client is killed.
+    ///
+    /// Meanwhile earlier replies are sent, because this may take as long as an election. If a
+    /// request waits, further requests are read too: only that shows whether the client is gone.
+    async fn run_batch(
+        &mut self,
+        batch: &mut Batch<'_>,
+        is_waiting: bool,
+        stop: &CancellationToken,
+    ) -> Option<(Next, Vec<Reply>)> {
+        let mut running = pin!(batch.run(&mut self.client));
+        let mut hangup = pin!(async { sleep(HANGUP_TIME).await });
+        let mut is_ending = false;
+        loop {
+            let may_read = is_waiting && !self.is_locked && self.waiting_bytes < WAITING_BYTES_MAX;
+            tokio::select! {
+                biased;
+                result = &mut running => return Some(result),
+                sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {
+                    self.outbox.clear();
+                },
+                () = stop.cancelled(), if !is_ending => {
+                    if self.connection.is_killed() {
+                        return None;
+                    }
+                    is_ending = true;
+                    self.connection.end_waits();
+                }
+                received = receive(&mut self.requests, false, BATCH_REQUESTS_MAX), if may_read && !self.input_ended => {
+                    self.input_ended = received.end.is_some();
+                    self.waiting_bytes += received.held_bytes();
+                    self.waiting.push_back(received);
+                }
+                () = &mut hangup, if is_waiting && self.input_ended && !is_ending => {
+                    is_ending = true;
+                    self.connection.end_waits();
+                }
+            }
+        }
     }
 
     /// The limit that the client violates, if any: its replies are above it, and too many requests

@@ -10,10 +10,14 @@
 //! together. Each request sees the effects of those before it, and of none after it. Requests that
 //! need none of this are answered immediately.
 //!
+//! A batch stops before a request that waits, such as `WAIT`. The session sends the replies so far,
+//! and then lets it go on.
+//!
 //! Requests are checked against the users that this node knows ([`users`](crate::users)). If others
 //! were in force when the work was done, it did not count. Then the requests are handled once more.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -44,6 +48,8 @@ const LOGGED_KEYS_MAX: usize = 64;
 pub(super) enum Next {
     /// It stays open for more requests.
     Requests,
+    /// The batch is not finished: its next request waits.
+    Wait,
     /// It is closed after the replies have been sent.
     Close,
     /// It is closed at once, without replies.
@@ -72,6 +78,14 @@ enum Step<'a> {
     Execute(Work),
 }
 
+/// What a batch that has stopped waits for.
+enum Wait {
+    /// The end of `CLIENT PAUSE`.
+    Pause,
+    /// The reply to the last request that it has handled.
+    Reply(BoxFuture<'static, Frame>),
+}
+
 /// What is needed to handle a request once more, beside the request itself: the transaction, if it
 /// is `EXEC`.
 type Again = Option<Box<Executed>>;
@@ -80,7 +94,10 @@ type Again = Option<Box<Executed>>;
 pub(super) struct Batch<'a> {
     /// All requests. Each has its reply at the same place.
     requests: &'a [Vec<Bytes>],
-    pub(super) replies: Vec<Reply>,
+    replies: Vec<Reply>,
+    /// How many of them the session has taken.
+    taken: usize,
+    wait: Option<Wait>,
     steps: VecDeque<(usize, Step<'a>)>,
     /// The places of replies that the client does not want.
     unwanted: Vec<usize>,
@@ -91,48 +108,75 @@ pub(super) struct Batch<'a> {
 
 impl<'a> Batch<'a> {
     /// A batch of these requests, which arrive now.
-    pub(super) fn new(requests: &'a [Vec<Bytes>]) -> Batch<'a> {
+    pub(super) fn new(requests: &'a [Vec<Bytes>], client: &Client) -> Batch<'a> {
+        let began = Instant::now();
+        client.connection.is_active_at(began);
+        client.node.counters.commands.fetch_add(requests.len() as u64, Relaxed);
         Batch {
             requests,
             replies: Vec::with_capacity(requests.len()),
+            taken: 0,
+            wait: None,
             steps: VecDeque::with_capacity(requests.len()),
             unwanted: Vec::new(),
             counted: 0,
-            began: Instant::now(),
+            began,
         }
     }
 
-    /// Runs the requests.
-    pub(super) async fn run(&mut self, client: &mut Client) -> Next {
-        client.connection.is_active_at(self.began);
-        client.node.counters.commands.fetch_add(self.requests.len() as u64, Relaxed);
+    /// Runs the requests up to the next one that waits. Returns the new replies too.
+    pub(super) async fn run(&mut self, client: &mut Client) -> (Next, Vec<Reply>) {
         let next = self.answer(client).await;
-        if self.counted < self.replies.len() {
-            self.count(&client.node, self.replies.len(), self.began.elapsed());
+        let end = self.replies.len() - usize::from(matches!(self.wait, Some(Wait::Reply(_))));
+        if self.counted < end {
+            self.count(&client.node, end, self.began.elapsed());
         }
         client.publish();
-        for (reply, request) in self.replies.iter().zip(self.requests) {
+        let first = mem::replace(&mut self.taken, end);
+        for (reply, request) in self.replies[first..end].iter().zip(&self.requests[first..]) {
             if client.node.counters.note(&reply.frame)
                 && let Some(command) = reply.command.or_else(|| command::number_of(request))
             {
                 client.node.latencies.add_failed(command, reply.command.is_some());
             }
         }
-        for slot in &self.unwanted {
-            self.replies[*slot].frame = Frame::Several(Vec::new());
+        for slot in self.unwanted.extract_if(.., |slot| *slot < end) {
+            self.replies[slot].frame = Frame::Several(Vec::new());
         }
-        next
+        if first == 0 && next != Next::Wait {
+            return (next, mem::take(&mut self.replies));
+        }
+        let take = |reply: &mut Reply| Reply { frame: mem::replace(&mut reply.frame, Frame::Null), ..*reply };
+        (next, self.replies[first..end].iter_mut().map(take).collect())
     }
 
     async fn answer(&mut self, client: &mut Client) -> Next {
         let node = Arc::clone(&client.node);
-        for request in self.requests {
+        match self.wait.take() {
+            None => {}
+            Some(Wait::Pause) => {
+                while is_paused(client, &self.requests[self.replies.len()]) {
+                    node.pause.changed().await;
+                }
+            }
+            Some(Wait::Reply(answer)) => {
+                let (slot, started) = (self.replies.len() - 1, Instant::now());
+                self.replies[slot].frame = later(client, &self.requests[slot], answer).await;
+                self.count(&node, slot + 1, started.elapsed());
+            }
+        }
+        for request in &self.requests[self.replies.len()..] {
             if client.is_undecided && !command::is_for_anyone(request) && !admit(client).await {
                 self.finish(client, self.replies.len()).await;
                 self.replies.push(Reply::refusal(client));
                 return Next::Close;
             }
             if !is_ready(client, request) {
+                if is_paused(client, request) {
+                    self.finish(client, self.replies.len()).await;
+                    self.wait = Some(Wait::Pause);
+                    return Next::Wait;
+                }
                 self.prepare(client, request).await;
                 if client.is_removed() {
                     return Next::Close;
@@ -141,13 +185,15 @@ impl<'a> Batch<'a> {
             let action = receive(client, request);
             let slot = self.add_reply(client);
             match action {
-                Action::Watch | Action::Later(_) => {
+                Action::Later(answer) => {
+                    self.finish(client, slot).await;
+                    self.wait = Some(Wait::Reply(answer));
+                    return Next::Wait;
+                }
+                Action::Watch => {
                     self.finish(client, slot).await;
                     let started = Instant::now();
-                    self.replies[slot].frame = match action {
-                        Action::Later(answer) => later(client, request, answer).await,
-                        _ => watch(client, request).await,
-                    };
+                    self.replies[slot].frame = watch(client, request).await;
                     self.count(&node, slot + 1, started.elapsed());
                 }
                 Action::Close(frame) => {
@@ -176,11 +222,6 @@ impl<'a> Batch<'a> {
     /// checked for the same user, against the same users.
     async fn prepare(&mut self, client: &mut Client, request: &[Bytes]) {
         let node = Arc::clone(&client.node);
-        while !client.is_locked && node.pause.paused().is_some_and(|paused| command::is_paused(client, request, paused))
-        {
-            self.finish(client, self.replies.len()).await;
-            node.pause.changed().await;
-        }
         if command::changes_user(request) {
             self.finish(client, self.replies.len()).await;
         }
@@ -434,6 +475,10 @@ async fn admit(client: &mut Client) -> bool {
         }
     }
     true
+}
+
+fn is_paused(client: &Client, request: &[Bytes]) -> bool {
+    !client.is_locked && client.node.pause.paused().is_some_and(|paused| command::is_paused(client, request, paused))
 }
 
 /// Whether nothing has to happen before a request is handled, as is usual.

@@ -104,6 +104,35 @@ async fn wait_counts_the_followers_that_have_the_write_on_disk() {
 }
 
 #[tokio::test]
+async fn earlier_replies_are_sent_while_a_request_waits() {
+    let node = new_node();
+    let (mut one, mut two) = (Connected::to(&node, 1), Connected::to(&node, 2));
+    one.check("SET a 1\r\nCLIENT REPLY SKIP\r\nPING\r\nGET a\r\nWAIT 1 0\r\nINCR a", "+OK\r\n$1\r\n1\r\n").await;
+    one.send("INCR a").await;
+    two.check("GET a\r\nCLIENT UNBLOCK 1", "$1\r\n1\r\n:1\r\n").await;
+    one.expect(":0\r\n:2\r\n:3\r\n").await;
+
+    two.check("CLIENT PAUSE 600000 WRITE", "+OK\r\n").await;
+    one.check("GET a\r\nINCR a\r\nPING", "$1\r\n3\r\n").await;
+    two.check("CLIENT UNPAUSE", "+OK\r\n").await;
+    one.expect(":4\r\n+PONG\r\n").await;
+}
+
+#[tokio::test]
+async fn a_client_that_disconnects_while_it_waits_is_noticed() {
+    let node = new_node();
+    let mut one = Connected::to(&node, 1);
+    one.check("PING\r\nWAIT 1 0", "+PONG\r\n").await;
+    drop(one);
+    let closed = async {
+        while !node.connections.all().is_empty() {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(super::PATIENCE, closed).await.expect("the session ends");
+}
+
+#[tokio::test]
 async fn a_client_that_waits_can_be_unblocked() {
     let node = new_node();
     let (mut one, mut two) = (Connected::to(&node, 1), Connected::to(&node, 2));
