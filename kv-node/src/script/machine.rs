@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mlua::{Function, Lua, LuaOptions, Result, StdLib, Table, Value};
+use mlua::{Function, Lua, LuaOptions, RegistryKey, Result, StdLib, Table, Value};
 
 use super::arguments::Arguments;
 use super::compiler::{Compiler, SCRIPT_NAME};
@@ -39,7 +39,9 @@ pub(super) struct Machine {
     /// Calls a script; returns whether it has succeeded, and its result.
     enter: Function,
     compiler: Rc<Compiler>,
-    compiled: HashMap<Digest, (Function, Options)>,
+    /// In the registry: a `Function` would take one of the 8,000 references that the arguments of a
+    /// call need too.
+    compiled: HashMap<Digest, (RegistryKey, Options)>,
     compiled_bytes: usize,
 }
 
@@ -74,17 +76,23 @@ impl Machine {
 
     /// The compiled script, or the reply that says why it cannot be compiled.
     fn compile(&mut self, text: &[u8], digest: Digest) -> std::result::Result<(Function, Options), Frame> {
-        if let Some(compiled) = self.compiled.get(&digest) {
-            return Ok(compiled.clone());
+        if let Some((key, options)) = self.compiled.get(&digest)
+            && let Ok(function) = self.lua.registry_value(key)
+        {
+            return Ok((function, *options));
         }
-        let compiled = self.compiler.script(&self.lua, text, &|| self.run.check()).map_err(Frame::error)?;
+        let (function, options) = self.compiler.script(&self.lua, text, &|| self.run.check()).map_err(Frame::error)?;
         if self.compiled.len() >= COMPILED_COUNT_MAX || self.compiled_bytes + text.len() > COMPILED_BYTES_MAX {
             self.compiled.clear();
             self.compiled_bytes = 0;
+            self.lua.expire_registry_values();
         }
-        self.compiled_bytes += text.len();
-        self.compiled.insert(digest, compiled.clone());
-        Ok(compiled)
+        // Without memory for that, it is compiled again the next time.
+        if let Ok(key) = self.lua.create_registry_value(&function) {
+            self.compiled_bytes += text.len();
+            self.compiled.insert(digest, (key, options));
+        }
+        Ok((function, options))
     }
 
     /// Runs a script. `Err` has the reply if it had to be stopped.

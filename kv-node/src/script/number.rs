@@ -1,6 +1,9 @@
-//! Numbers as C writes them with `%g`, which is how Redis writes those of scripts.
+//! The text of the numbers of scripts, as Redis 7.2 writes it.
 
-/// A number with this many significant digits.
+/// Redis writes whole numbers up to this size as integers.
+const INTEGER_MAX: f64 = (i64::MAX / 2) as f64;
+
+/// A number with this many significant digits, as C writes it with `%g`.
 pub(super) fn general(number: f64, digits: usize) -> String {
     if !number.is_finite() {
         let name = if number.is_nan() { "nan" } else { "inf" };
@@ -25,7 +28,30 @@ fn without_zeros(text: &str) -> &str {
 
 /// A number that a script passes to a command.
 pub(super) fn argument(number: f64) -> String {
-    general(number, 17)
+    if number.fract() == 0.0 && number.abs() <= INTEGER_MAX { (number as i64).to_string() } else { shortest(number) }
+}
+
+/// A number in a `double` reply. Unlike in an argument, zero has a sign and NaN has none.
+pub(super) fn double(number: f64) -> String {
+    match number {
+        _ if number.is_nan() => "nan".to_owned(),
+        0.0 => general(number, 1),
+        _ => argument(number),
+    }
+}
+
+/// The fewest digits that give the number again, with an exponent only if that saves many zeros.
+fn shortest(number: f64) -> String {
+    if !number.is_finite() {
+        return general(number, 1);
+    }
+    let scientific = format!("{number:e}");
+    let (mantissa, exponent) = scientific.split_once('e').expect("the form of this format");
+    let exponent: i32 = exponent.parse().expect("the form of this format");
+    let digits_count = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
+    let last_exponent = exponent + 1 - digits_count;
+    let is_plain = (-6..=7).contains(&last_exponent) || last_exponent < 0 && exponent.abs() < 4;
+    if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
 }
 
 /// The integer that a reply has for a number: what C makes of it on the usual processors.
@@ -53,8 +79,32 @@ mod tests {
             (f64::NEG_INFINITY, "-inf", "-inf"),
             (f64::NAN, "nan", "nan"),
         ] {
-            assert_eq!((general(number, 14).as_str(), argument(number).as_str()), (short, long));
+            assert_eq!((general(number, 14).as_str(), general(number, 17).as_str()), (short, long));
         }
+    }
+
+    #[test]
+    fn arguments_are_written_as_in_redis() {
+        for (number, text) in [
+            (19.99, "19.99"),
+            (-0.0, "0"),
+            (1e17, "100000000000000000"),
+            (4e18, "4000000000000000000"),
+            (5e18, "5e+18"),
+            (12_345_678_901_234_567_890.0, "12345678901234567000"),
+            (-1.5e300, "-1.5e+300"),
+            (1e-6, "0.000001"),
+            (1e-7, "1e-7"),
+            (0.000_123, "0.000123"),
+            (0.000_012_34, "1.234e-5"),
+            (1.0 / 3.0, "0.3333333333333333"),
+            (99_999_999_999_999.9, "99999999999999.9"),
+            (f64::NEG_INFINITY, "-inf"),
+            (-f64::NAN, "-nan"),
+        ] {
+            assert_eq!(argument(number), text);
+        }
+        assert_eq!([-0.0, -f64::NAN, 0.1].map(double), ["-0", "nan", "0.1"]);
     }
 
     #[test]

@@ -199,7 +199,7 @@ impl Names {
         }
         if let Value::Integer(_) | Value::Number(_) = table.raw_get::<Value>(&self.double)? {
             let double: f64 = table.raw_get(&self.double)?;
-            return Ok(Some(Frame::Double(number::argument(double).into())));
+            return Ok(Some(Frame::Double(number::double(double).into())));
         }
         if let Some(map) = inner(&self.map) {
             let mut pairs = Vec::new();

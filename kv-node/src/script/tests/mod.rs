@@ -193,3 +193,11 @@ fn a_command_may_have_thousands_of_words() {
     echo.check("return unpack({5}, 1, 7900)", Frame::Integer(5));
     echo.check("return select('#', pcall(unpack, {}, 1, 7900))", Frame::Integer(7901));
 }
+
+#[test]
+fn cached_scripts_take_no_room_from_the_arguments_of_a_call() {
+    let mut echo = Echo::new(PATIENT);
+    (0..1500).for_each(|number| assert_eq!(echo.run(&format!("return {number}")), Ok(Frame::Integer(number))));
+    let many = "local keys = {} for i = 1, 7000 do keys[i] = 'key' .. i end return #redis.call('del', unpack(keys))";
+    assert_eq!(echo.run(many), Ok(Frame::Integer(7001)));
+}
