@@ -20,7 +20,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, eventually, missing, require, say};
+use crate::cluster::{Cluster, eventually, require, say};
 
 const VALUE_BYTES: usize = 128;
 

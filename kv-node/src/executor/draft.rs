@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{
-    Compare, Condition, Deadline, Index, OP_BYTES_MAX, Op, OpError, Outcome, PutManyCondition, ReadView, Relation,
-    Store, TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, Target,
+    Compare, Condition, Deadline, DeadlineCondition, Index, OP_BYTES_MAX, Op, OpError, Outcome, PutManyCondition,
+    ReadView, Relation, Store, TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, Target,
 };
 
 use crate::command::{KeyUse, unchanged, version_of};
@@ -173,7 +173,7 @@ impl Draft {
         self.changes_count += 1;
         self.ops_bytes += op.len();
         if self.ops_bytes <= COMMAND_BYTES_MAX && self.changes_count <= TRANSACTION_OPS_MAX {
-            self.ops.push(op);
+            self.ops.push(without_deadline_condition(op));
         }
         outcome
     }
@@ -250,8 +250,8 @@ impl Draft {
 
     /// The encoded ops that have changed something; `None` if no entry can hold them.
     ///
-    /// `is_late` says that the entry has a later time than the job. A fixed deadline may have passed
-    /// by then, and a second op would create the key anew. Such ops are not returned either.
+    /// `is_late` says that the entry has a later time than the job. A fixed deadline may have
+    /// passed by then, and a second op would create the key anew. Such ops are not returned either.
     pub(super) fn ops(&self, is_late: bool) -> Option<&[Bytes]> {
         let may_differ = is_late && self.has_fixed_deadline && self.changes_count > 1;
         (self.ops.len() == self.changes_count && !may_differ).then_some(&self.ops)
@@ -292,6 +292,17 @@ impl Draft {
         let put = (!pairs.is_empty()).then_some(Op::PutMany { pairs, condition: PutManyCondition::Always });
         Ok(clear.into_iter().chain(delete).chain(put).chain(expiring).collect())
     }
+}
+
+/// An op that has set a deadline must do so on the replicas too, although its entry may have a
+/// later time or longer TTLs.
+fn without_deadline_condition(encoded: Bytes) -> Bytes {
+    let Ok(mut op) = Op::decode(&encoded) else { return encoded };
+    match &mut op {
+        Op::ExpireIn { condition, .. } | Op::SetDeadline { condition, .. } => *condition = DeadlineCondition::Always,
+        _ => return encoded,
+    }
+    op.encode().expect("it was encoded before").into()
 }
 
 /// Whether an op with this outcome may have changed the state.

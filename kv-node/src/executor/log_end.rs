@@ -15,7 +15,7 @@ use kv_store::{Index, Op, Outcome, Store};
 use tokio::runtime::Handle;
 
 use super::job::{Discarded, Runner};
-use super::task::{Kept, Place, Queues, Rest, Task};
+use super::task::{Kept, Queues, Rest, Task};
 use super::tip::{Guard, Tip, refusal};
 use super::wire;
 use crate::command::errors;
@@ -34,6 +34,8 @@ const ROUND_BYTES_MAX: usize = 1 << 20;
 const RECEIPT_BYTES_MAX: usize = 256 << 10;
 /// A task is refused after so many rounds in a row that did not count.
 const FAILED_ROUNDS_MAX: u32 = 200;
+/// It is refused after the first few if other writes wait longer than this for each.
+const LONG_HOLD: Duration = Duration::from_secs(1);
 /// The pause between such rounds, after the first few.
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
@@ -46,6 +48,8 @@ struct Round<'a> {
     commands: Vec<DerivedCommand>,
     commands_bytes: usize,
     needs_time: bool,
+    /// Whether the last round did not count.
+    is_retry: bool,
     /// Whether no more jobs may join.
     is_full: bool,
 }
@@ -71,36 +75,46 @@ pub(super) fn run_round(queues: &mut Queues, runner: &mut Runner, node: &Arc<Nod
         Err(error) => return queues.at_log_end.drain(..).for_each(|task| refuse(task, node, error)),
     };
     queues.take_arrivals();
-    let mut round = Round::new(node, replica, &lock);
+    queues.cancel(lock.term());
+    let mut round = Round::new(node, replica, &lock, is_retry);
     let mut tasks = Vec::new();
-    // A new task could be slow, and spoil the round again.
-    let joins = |task: &mut Task| task.arrived <= lock.granted_at() && (!is_retry || task.failed_rounds > 0);
+    let joins = |task: &mut Task| task.arrived <= lock.granted_at();
     while !round.is_full
         && let Some(mut task) = queues.at_log_end.pop_front_if(joins)
     {
-        if matches!(task.place, Place::LogEnd(Some(receipts)) if receipts.term() != lock.term()) {
+        if task.receipts().is_some_and(|id| id.term() != lock.term()) {
             task.end(Rest::NotExecuted);
             continue;
         }
         let ran = round.run_task(runner, &mut task, tasks.is_empty());
         tasks.push((task, ran));
     }
+    if tasks.is_empty() {
+        return;
+    }
     let results = match runtime.block_on(round.confirm(replica, lock)) {
         Ok(results) => results,
         Err(refusal) => return tasks.into_iter().for_each(|(task, _)| task.refuse(&refusal)),
     };
-    let unfinished: Vec<Task> = tasks.into_iter().filter_map(|(task, ran)| settle(task, ran, &results, node)).collect();
-    // Tasks that have made progress let the others go first.
-    let (failed, advanced): (Vec<Task>, _) = unfinished.into_iter().partition(|task| task.failed_rounds > 0);
-    failed.into_iter().rev().for_each(|task| queues.at_log_end.push_front(task));
-    queues.at_log_end.extend(advanced);
+    let mut unserved = Vec::new();
+    for (task, ran) in tasks {
+        let replies_count = task.replies.len();
+        match settle(task, ran, &results, node) {
+            // It lets the others go first.
+            Some(task) if task.replies.len() > replies_count => queues.at_log_end.push_back(task),
+            task => unserved.extend(task),
+        }
+    }
+    unserved.into_iter().rev().for_each(|task| queues.at_log_end.push_front(task));
 }
 
 /// How long other writes may wait for a round that begins with this task.
 fn hold_max(first: &Task) -> Duration {
     let slice = SLICE * 2u32.pow(first.failed_rounds.min(3));
     match first.kept.get(&first.replies.len()) {
-        Some(Kept::Slow { draft, took, .. }) if draft.has_written() => slice + *took * 3 / 2,
+        Some(Kept::Slow { draft, took, .. }) if draft.has_written() => {
+            slice + *took * (1 + first.failed_rounds.clamp(1, 3))
+        }
         _ => slice,
     }
 }
@@ -114,7 +128,7 @@ fn refuse(task: Task, node: &Node, error: LockError) {
 }
 
 impl<'a> Round<'a> {
-    fn new(node: &'a Arc<Node>, replica: &Replica<Store>, lock: &LogLock<Store>) -> Self {
+    fn new(node: &'a Arc<Node>, replica: &Replica<Store>, lock: &LogLock<Store>, is_retry: bool) -> Self {
         let (state, applied) = replica.local(|store, applied| (store.fork(), applied));
         Round {
             node,
@@ -124,24 +138,30 @@ impl<'a> Round<'a> {
             commands: Vec::new(),
             commands_bytes: 0,
             needs_time: false,
+            is_retry,
             is_full: false,
         }
     }
 
     /// Runs the jobs of a task that have no reply, as far as the round has room.
     fn run_task(&mut self, runner: &mut Runner, task: &mut Task, is_first: bool) -> Vec<Ran> {
-        let (mut ran, mut receipted_count) = (Vec::<Ran>::new(), task.receipted_count);
+        let (mut ran, mut receipted_count, mut held_bytes) =
+            (Vec::<Ran>::new(), task.receipted_count, task.replies_bytes);
         for number in task.replies.len()..task.jobs().len() {
             let is_slow = matches!(task.kept.get(&number), Some(Kept::Slow { .. }));
-            if self.is_full || is_slow && !(is_first && ran.is_empty()) {
+            // A job that has never run could be slow, and spoil the round again.
+            let is_risk = self.is_retry && number >= task.tried_count && !self.commands.is_empty();
+            if self.is_full || is_risk || is_slow && !(is_first && ran.is_empty()) {
                 self.is_full = true;
                 break;
             }
-            let (reply, command) = self.run_job(runner, task, number);
+            let (reply, command) = self.run_job(runner, task, number, held_bytes);
+            task.tried_count = task.tried_count.max(number + 1);
+            held_bytes += reply.size_bytes();
             let last = (self.commands.len() + usize::from(command.is_some())).saturating_sub(1);
             ran.push(Ran { reply, has_command: command.is_some(), command: last });
             if let Some(mut command) = command {
-                if let Place::LogEnd(Some(id)) = task.place {
+                if let Some(id) = task.receipts() {
                     let replies = task.replies.iter().chain(ran.iter().map(|ran| &ran.reply));
                     let replies = replies.zip(task.jobs()).skip(receipted_count);
                     let note = wire::encode_replies(replies, RECEIPT_BYTES_MAX);
@@ -158,16 +178,24 @@ impl<'a> Round<'a> {
     }
 
     /// Returns the reply to a job, and its command if it writes.
-    fn run_job(&mut self, runner: &mut Runner, task: &mut Task, number: usize) -> (Frame, Option<DerivedCommand>) {
-        let (draft, reply, took, guard) = match task.kept.remove(&number) {
+    fn run_job(
+        &mut self,
+        runner: &mut Runner,
+        task: &mut Task,
+        number: usize,
+        held_bytes: usize,
+    ) -> (Frame, Option<DerivedCommand>) {
+        let started = Instant::now();
+        let (draft, reply, took_before, guard) = match task.kept.remove(&number) {
             Some(Kept::Reply(reply)) => return (discard(task, number, reply), None),
             Some(Kept::Slow { draft, reply, took }) if draft.is_valid_in(self.tip.state()) => {
                 (*draft, reply, took, Guard::LaterLock)
             }
             _ => {
-                let (mut draft, started) = (self.tip.draft(), Instant::now());
+                let mut draft = self.tip.draft();
+                draft.hold(held_bytes);
                 match runner.run(self.node, &self.users, &mut draft, &task.jobs()[number]) {
-                    Ok(reply) => (draft, reply, started.elapsed(), Guard::Lock),
+                    Ok(reply) => (draft, reply, Duration::ZERO, Guard::Lock),
                     Err(Discarded(reply)) => return (discard(task, number, reply), None),
                 }
             }
@@ -177,6 +205,7 @@ impl<'a> Round<'a> {
             Ok(command) => command,
             Err(reply) => return (discard(task, number, reply), None),
         };
+        let took = started.elapsed().max(took_before);
         if took >= RUN_TIME_MAX {
             task.kept.insert(number, Kept::Slow { draft: Box::new(draft), reply: reply.clone(), took });
         }
@@ -220,8 +249,7 @@ fn settle(mut task: Task, ran: Vec<Ran>, results: &[Derived<Outcome>], node: &No
     for Ran { reply, has_command, command } in ran {
         let Derived::Executed(outcome) = &results[command] else { break };
         let refused = (has_command && outcome.is_failure()).then(|| refusal(outcome.clone())).flatten();
-        task.kept.remove(&task.replies.len());
-        task.replies.push(refused.unwrap_or(reply));
+        task.add_reply(refused.unwrap_or(reply));
         if has_command {
             task.receipted_count = task.replies.len();
         }
@@ -229,8 +257,7 @@ fn settle(mut task: Task, ran: Vec<Ran>, results: &[Derived<Outcome>], node: &No
     if task.replies.len() > before {
         task.failed_rounds = 0;
     } else {
-        // A slow job that was left out is next.
-        task.failed_rounds = if has_run { task.failed_rounds + 1 } else { task.failed_rounds.max(1) };
+        task.failed_rounds += u32::from(has_run);
     }
     if is_unknown {
         task.end(Rest::Unknown);
@@ -238,7 +265,7 @@ fn settle(mut task: Task, ran: Vec<Ran>, results: &[Derived<Outcome>], node: &No
         task.end(Rest::NotExecuted);
     } else if task.failed_rounds > 0 && node.backend.obstacle() == Some(Obstacle::DiskFull) {
         task.refuse(&errors::write_error(node, WriteError::DiskFull));
-    } else if task.failed_rounds == FAILED_ROUNDS_MAX {
+    } else if task.failed_rounds >= FAILED_ROUNDS_MAX || task.failed_rounds > 3 && hold_max(&task) > LONG_HOLD {
         task.refuse(&Frame::error("TRYAGAIN the leader could not append to its log; nothing was written"));
     } else {
         return Some(task);

@@ -39,6 +39,7 @@ pub(crate) use self::job::Job;
 use self::job::Runner;
 use self::task::{Done, Place, Queues, Task};
 use crate::node::Node;
+use crate::resp::Frame;
 use crate::script::{Engine, KillSwitch, Limits};
 
 /// The thread that runs jobs. It ends when this is dropped.
@@ -67,9 +68,10 @@ impl Executor {
         Executor { tasks, switch }
     }
 
-    /// Runs consecutive jobs of one client, from the one numbered `first` on.
-    async fn run(&self, jobs: &Arc<[Job]>, first: usize, place: Place) -> Done {
-        let (task, done) = Task::new(Arc::clone(jobs), first, place);
+    /// Runs consecutive jobs of one client, but for the first ones, which have the `earlier`
+    /// replies.
+    async fn run(&self, jobs: &Arc<[Job]>, earlier: &[Frame], place: Place) -> Done {
+        let (task, done) = Task::new(Arc::clone(jobs), earlier, place);
         assert!(self.tasks.send(task).is_ok(), "the executor runs");
         done.await.expect("the executor ends every task")
     }

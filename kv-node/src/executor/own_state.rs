@@ -1,9 +1,9 @@
 //! A round on this node's applied state, after a barrier.
 //!
-//! Read-only scripts always run here. Other jobs do if no leader can run them: while the cluster has
-//! a node of release 0.1.0, if they are too large for a call, or if the [`Backend`](crate::Backend)
-//! has no log. Their writes are replicated under the condition that nothing they have read has
-//! changed, so they may have to be sent again.
+//! Read-only scripts always run here. Other jobs do if no leader can run them: while the cluster
+//! has a node of release 0.1.0, if they are too large for a call, or if the
+//! [`Backend`](crate::Backend) has no log. Their writes are replicated under the condition that
+//! nothing they have read has changed, so they may have to be sent again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
         let goes_on = matches!(step, Step::Read(_)) && started.elapsed() < RUN_TIME_MAX;
         task.failed_rounds = u32::from(matches!(step, Step::AdvancedClock));
         match step {
-            Step::Read(reply) | Step::Wrote(reply) => task.replies.push(reply),
+            Step::Read(reply) | Step::Wrote(reply) => task.add_reply(reply),
             Step::AdvancedClock => {}
             Step::Conflict => return task.end(Rest::NotExecuted),
         }
@@ -82,6 +82,7 @@ fn run_job(
     runtime: &Handle,
 ) -> Step {
     let mut draft = tip.draft();
+    draft.hold(task.replies_bytes);
     let reply = match runner.run(node, users, &mut draft, task.next_job().expect("a waiting task has a job")) {
         Ok(reply) => reply,
         Err(Discarded(reply)) => return Step::Read(reply),

@@ -2,8 +2,9 @@
 //!
 //! A follower calls the leader. If no answer comes, the receipts in its own log say which jobs were
 //! executed, with their replies, and the end of the term says that no others will be. It sends
-//! those to the next leader, so a failover is only a pause. While the cluster has a node of an
-//! earlier release there are no receipts, and a lost answer is `UNKNOWN`.
+//! those to the next leader, so a failover is only a pause. If only the connection broke, it cancels
+//! the jobs first. While the cluster has a node of an earlier release there are no receipts, and a
+//! lost answer is `UNKNOWN`.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -11,9 +12,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_repl::{CALL_BYTES_MAX, CallError, Receipt, Receipts, Replica, Role};
+use kv_repl::{CALL_BYTES_MAX, CallError, Consistency, NodeId, Receipt, ReceiptId, Receipts, Replica, Role};
 use kv_store::Store;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::job::Job;
 use super::task::{Done, Place, Rest};
@@ -36,7 +37,7 @@ impl Node {
     pub(crate) async fn execute(&self, jobs: impl Into<Arc<[Job]>>) -> Vec<Frame> {
         let (jobs, mut replies, mut attempts) = (jobs.into(), Vec::new(), 0);
         let refusal = loop {
-            let done = self.attempt(&jobs, replies.len()).await;
+            let done = self.attempt(&jobs, &replies).await;
             attempts = if done.replies.is_empty() { attempts + 1 } else { 0 };
             replies.extend(done.replies);
             if replies.len() >= jobs.len() {
@@ -57,14 +58,16 @@ impl Node {
         replies
     }
 
-    /// Sends the jobs from `first` on to where they run.
-    async fn attempt(&self, jobs: &Arc<[Job]>, first: usize) -> Done {
-        let left = &jobs[first..];
+    /// Sends the jobs that have no reply yet to where they run.
+    async fn attempt(&self, jobs: &Arc<[Job]>, replies: &[Frame]) -> Done {
+        let left = &jobs[replies.len()..];
         let called = match self.backend.replica() {
             _ if left.iter().all(Job::is_read_only) => None,
             None => self.call_without_receipts(left).await,
             Some(replica) => match replica.summary() {
-                now if now.role == Role::Leader => return self.executor().run(jobs, first, Place::LogEnd(None)).await,
+                now if now.role == Role::Leader => {
+                    return self.executor().run(jobs, replies, Place::LogEnd(None)).await;
+                }
                 now if now.leader.is_none() => return Done::without_replies(Rest::NotExecuted),
                 _ => match replica.expect_receipts() {
                     Some(receipts) => self.call_with_receipts(replica, receipts, left).await,
@@ -72,7 +75,7 @@ impl Node {
                 },
             },
         };
-        let Some(done) = called else { return self.executor().run(jobs, first, Place::OwnState).await };
+        let Some(done) = called else { return self.executor().run(jobs, replies, Place::OwnState).await };
         self.counters.jobs_forwarded.fetch_add(done.replies.len() as u64, Relaxed);
         if done.rest == Rest::Unknown {
             let unanswered = left.len().saturating_sub(done.replies.len()) as u64;
@@ -96,15 +99,9 @@ impl Node {
 
     /// Returns `None` if the jobs are too large for a call.
     async fn call_with_receipts(&self, replica: &Replica<Store>, mut receipts: Receipts, jobs: &[Job]) -> Option<Done> {
-        let (leader, request) = (receipts.leader(), wire::encode_jobs(jobs, Some(receipts.id())));
+        let (leader, id) = (receipts.leader(), receipts.id());
         // A script may wait for another one, and run twice.
-        let call = replica.call_within(leader, request, replica.write_timeout() + 3 * self.options.script_time_max);
-        let leader_lost = async {
-            sleep(replica.write_timeout()).await;
-            while replica.summary().leader.is_some() {
-                sleep(replica.write_timeout()).await;
-            }
-        };
+        let patience = replica.write_timeout() + 3 * self.options.script_time_max;
         let mut logged = Vec::new();
         // A leader that hangs answers nothing, and its connection stays.
         let term_ended = async {
@@ -114,9 +111,9 @@ impl Node {
         };
         let answer = tokio::select! {
             biased;
-            answer = call => answer,
+            answer = replica.call_within(leader, wire::encode_jobs(jobs, Some(id)), patience) => answer,
             () = term_ended => return Some(Done { replies: logged, rest: Rest::NotExecuted }),
-            () = leader_lost => return Some(Done { replies: logged, rest: Rest::Unknown }),
+            () = quorum_lost(replica) => return Some(Done { replies: logged, rest: Rest::Unknown }),
         };
         let mut done = match answer {
             Ok(answer) => wire::decode_done(answer).unwrap_or_else(|| not_understood(jobs)),
@@ -124,9 +121,14 @@ impl Node {
             Err(error) if error.may_have_arrived() => Done::without_replies(Rest::Unknown),
             Err(_) => Done::without_replies(Rest::NotExecuted),
         };
-        if done.rest == Rest::Unknown {
-            let rest = timeout(replica.write_timeout(), read_receipts(&mut receipts, &mut logged, jobs.len())).await;
-            done.rest = rest.unwrap_or(Rest::Unknown);
+        if done.rest == Rest::Unknown && done.replies.len() < jobs.len() {
+            done.rest = tokio::select! {
+                biased;
+                rest = read_receipts(&mut receipts, &mut logged, jobs.len()) => rest,
+                () = cancel(replica, leader, id, patience) => read_applied_receipts(&mut receipts, &mut logged),
+                () = quorum_lost(replica) => Rest::Unknown,
+                () = sleep(patience) => Rest::Unknown,
+            };
             done.replies.extend(logged.into_iter().skip(done.replies.len()));
         }
         Some(done)
@@ -163,7 +165,7 @@ impl Node {
         let jobs: Arc<[Job]> = jobs.into();
         match receipts {
             Some(_) if self.backend.replica().is_none() => Bytes::new(),
-            Some(_) => wire::encode_done(&self.executor().run(&jobs, 0, Place::LogEnd(receipts)).await, &jobs),
+            Some(_) => wire::encode_done(&self.executor().run(&jobs, &[], Place::LogEnd(receipts)).await, &jobs),
             None => wire::encode_replies(self.execute(Arc::clone(&jobs)).await.iter().zip(&*jobs), CALL_BYTES_MAX),
         }
     }
@@ -173,13 +175,52 @@ impl Node {
 /// Cancel safe.
 async fn read_receipts(receipts: &mut Receipts, replies: &mut Vec<Frame>, count: usize) -> Rest {
     while replies.len() < count {
-        match receipts.next().await {
-            Receipt::Executed(note) => replies.extend(wire::decode_replies(note).expect("a leader has encoded them")),
-            Receipt::TermEnded => break,
-            Receipt::Unknown => return Rest::Unknown,
+        if let Some(rest) = take_receipt(receipts.next().await, replies) {
+            return rest;
         }
     }
     Rest::NotExecuted
+}
+
+/// The same after [`cancel`], when all receipts have arrived.
+fn read_applied_receipts(receipts: &mut Receipts, replies: &mut Vec<Frame>) -> Rest {
+    let rest = std::iter::from_fn(|| receipts.try_next()).find_map(|receipt| take_receipt(receipt, replies));
+    rest.unwrap_or(Rest::NotExecuted)
+}
+
+/// Returns what holds for the other jobs, if no receipt can follow.
+fn take_receipt(receipt: Receipt, replies: &mut Vec<Frame>) -> Option<Rest> {
+    match receipt {
+        Receipt::Executed(note) => {
+            replies.extend(wire::decode_replies(note).expect("a leader has encoded them"));
+            None
+        }
+        Receipt::TermEnded => Some(Rest::NotExecuted),
+        Receipt::Unknown => Some(Rest::Unknown),
+    }
+}
+
+/// Returns when the leader will execute nothing more for `id`, and this node has applied all that
+/// it has executed. If that node no longer leads, the barrier waits for a later term.
+async fn cancel(replica: &Replica<Store>, leader: NodeId, id: ReceiptId, patience: Duration) {
+    loop {
+        let answer = replica.call_within(leader, wire::encode_jobs(&[], Some(id)), patience).await;
+        let is_cancelled = answer.ok().and_then(wire::decode_done).is_some_and(|done| done.rest == Rest::NotExecuted);
+        if is_cancelled && replica.barrier(Consistency::Linearizable).await.is_ok() {
+            return;
+        }
+        sleep(PAUSE_MAX).await;
+    }
+}
+
+/// Returns when this node has known no leader for as long as a write waits for one.
+async fn quorum_lost(replica: &Replica<Store>) {
+    const LOOKS: u32 = 8;
+    let mut misses = 0;
+    while misses < LOOKS {
+        sleep(replica.write_timeout() / LOOKS).await;
+        misses = if replica.summary().leader.is_some() { 0 } else { misses + 1 };
+    }
 }
 
 fn not_understood(jobs: &[Job]) -> Done {

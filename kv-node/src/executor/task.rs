@@ -1,11 +1,12 @@
 //! Tasks: consecutive jobs of one client, while they wait for the executor's thread.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use kv_repl::ReceiptId;
+use kv_store::Term;
 use tokio::sync::oneshot;
 
 use super::draft::Draft;
@@ -53,6 +54,9 @@ pub(super) enum Kept {
 }
 
 /// Consecutive jobs of one client. They run in this order.
+///
+/// A task without jobs *cancels* the one with the same receipts. It ends with [`Rest::NotExecuted`]
+/// when this leader will commit nothing more for them.
 pub(super) struct Task {
     jobs: Arc<[Job]>,
     first: usize,
@@ -60,7 +64,11 @@ pub(super) struct Task {
     pub(super) arrived: Instant,
     /// The confirmed replies.
     pub(super) replies: Vec<Frame>,
-    /// How many of them are in receipts.
+    /// The memory of these, and of the client's earlier replies.
+    pub(super) replies_bytes: usize,
+    /// How many jobs have run, whether or not that has counted.
+    pub(super) tried_count: usize,
+    /// How many replies are in receipts.
     pub(super) receipted_count: usize,
     /// By the number of the job.
     pub(super) kept: BTreeMap<usize, Kept>,
@@ -70,10 +78,34 @@ pub(super) struct Task {
 }
 
 impl Task {
-    pub(super) fn new(jobs: Arc<[Job]>, first: usize, place: Place) -> (Task, oneshot::Receiver<Done>) {
+    /// A task for the jobs after those that have the `earlier` replies.
+    pub(super) fn new(jobs: Arc<[Job]>, earlier: &[Frame], place: Place) -> (Task, oneshot::Receiver<Done>) {
         let (done, result) = oneshot::channel();
-        let (replies, kept, arrived) = (Vec::new(), BTreeMap::new(), Instant::now());
-        (Task { jobs, first, place, arrived, replies, receipted_count: 0, kept, failed_rounds: 0, done }, result)
+        let task = Task {
+            jobs,
+            first: earlier.len(),
+            place,
+            arrived: Instant::now(),
+            replies: Vec::new(),
+            replies_bytes: earlier.iter().map(Frame::size_bytes).sum(),
+            tried_count: 0,
+            receipted_count: 0,
+            kept: BTreeMap::new(),
+            failed_rounds: 0,
+            done,
+        };
+        (task, result)
+    }
+
+    /// Confirms the reply to the next job.
+    pub(super) fn add_reply(&mut self, reply: Frame) {
+        self.kept.remove(&self.replies.len());
+        self.replies_bytes += reply.size_bytes();
+        self.replies.push(reply);
+    }
+
+    pub(super) fn receipts(&self) -> Option<ReceiptId> {
+        if let Place::LogEnd(receipts) = self.place { receipts } else { None }
     }
 
     pub(super) fn jobs(&self) -> &[Job] {
@@ -93,7 +125,7 @@ impl Task {
     /// Ends the task with this reply to each job that has none.
     pub(super) fn refuse(mut self, refusal: &Frame) {
         self.replies.resize(self.jobs().len(), refusal.clone());
-        self.end(Rest::NotExecuted);
+        self.end(Rest::Unknown);
     }
 }
 
@@ -102,11 +134,13 @@ pub(super) struct Queues {
     arrivals: Receiver<Task>,
     pub(super) at_log_end: VecDeque<Task>,
     pub(super) on_own_state: VecDeque<Task>,
+    /// The cancelled receipts of this term: their task may arrive after its cancellation.
+    cancelled: BTreeSet<ReceiptId>,
 }
 
 impl Queues {
     pub(super) fn new(arrivals: Receiver<Task>) -> Queues {
-        Queues { arrivals, at_log_end: VecDeque::new(), on_own_state: VecDeque::new() }
+        Queues { arrivals, at_log_end: VecDeque::new(), on_own_state: VecDeque::new(), cancelled: BTreeSet::new() }
     }
 
     /// Waits until there is a task. Returns false if none can come any more.
@@ -130,8 +164,27 @@ impl Queues {
         }
     }
 
+    /// Carries out the cancellations that wait. The whole log of `term` must be committed.
+    pub(super) fn cancel(&mut self, term: Term) {
+        let cancelling = self.at_log_end.iter().filter(|task| task.jobs().is_empty());
+        let ids: Vec<ReceiptId> = cancelling.filter_map(Task::receipts).collect();
+        if ids.is_empty() {
+            return;
+        }
+        for task in std::mem::take(&mut self.at_log_end) {
+            match task.receipts().is_some_and(|id| ids.contains(&id)) {
+                true => task.end(Rest::NotExecuted),
+                false => self.at_log_end.push_back(task),
+            }
+        }
+        // Tasks of earlier terms are refused anyway.
+        self.cancelled.retain(|id| id.term() >= term);
+        self.cancelled.extend(ids);
+    }
+
     fn add(&mut self, task: Task) {
         match task.place {
+            Place::LogEnd(Some(id)) if self.cancelled.contains(&id) => task.end(Rest::NotExecuted),
             Place::LogEnd(_) => self.at_log_end.push_back(task),
             Place::OwnState => self.on_own_state.push_back(task),
         }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::Job;
 use super::draft::Draft;
 use super::tip::{Guard, Tip};
-use crate::command::{Item, KeyUse, Work};
+use crate::command::{KeyUse, Work};
 use crate::node::{About, Node, NodeOptions};
 use crate::resp::{Frame, Protocol};
 use crate::users::DEFAULT_USER;
@@ -174,8 +174,42 @@ async fn heavy_scripts_run_exactly_once_through_failovers() {
     cluster.stop().await;
 }
 
+/// The follower does not know which of its jobs the leader got, and the term goes on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_scripts_end_beside_writes_and_a_looping_one_delays_none() {
+async fn scripts_run_exactly_once_if_the_connection_to_the_leader_breaks() {
+    let cluster = Cluster::start(NodeOptions::default()).await;
+    let (leader, follower) = (cluster.leader().await, (cluster.leader().await + 1) % 3);
+    let count = || cluster.replicas[leader].local(|store, _| store.get(b"n").is_some());
+    let slow = "local began = os.clock() while os.clock() - began < 0.3 do end return 0";
+    let (write, slow) = (&["EVAL", INCREMENT, "0"][..], &["EVAL", slow, "0"][..]);
+    let requests = [write, slow, slow, write, &["EVAL", "return 7", "0"]];
+    let breaking = async {
+        until(count).await;
+        cluster.network.cut(ADDRESSES[leader].1, ADDRESSES[follower].1);
+        until(|| cluster.replicas[follower].status().peers.iter().any(|peer| !peer.connected)).await;
+        cluster.network.heal(ADDRESSES[leader].1, ADDRESSES[follower].1);
+    };
+    let (replies, ()) = tokio::join!(cluster.run(follower, &requests), breaking);
+    assert_eq!(replies, [":1", ":0", ":0", ":2", ":7"]);
+    assert_eq!(cluster.eval(leader, INCREMENT).await, ":3");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heavy_the_replies_of_a_pipeline_are_limited_together() {
+    let cluster = Cluster::start(NodeOptions::default()).await;
+    let leader = cluster.leader().await;
+    cluster.eval(leader, "redis.call('setrange', 'k', 15 * 2^20, 'x')").await;
+    for name in ["EVAL", "EVAL_RO"] {
+        let jobs = vec![job(&[name, "return redis.call('get', 'k')", "0"]); 36];
+        let replies = cluster.nodes[leader].execute(jobs).await;
+        assert!(matches!(replies[0], Frame::Bulk(_)) && matches!(replies[35], Frame::Error(_)), "{name}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heavy_slow_scripts_end_beside_writes_and_a_looping_one_delays_none() {
     let cluster = Cluster::start(NodeOptions { script_time_max: Duration::from_secs(2), ..Default::default() }).await;
     let (leader, follower) = (cluster.leader().await, (cluster.leader().await + 1) % 3);
     let pause = "local began = os.clock() while os.clock() - began < 0.1 do end";

@@ -31,7 +31,8 @@ pub(super) struct Tip {
 pub(super) enum Guard {
     /// The job ran on the tip, and the command is the next entry.
     Lock,
-    /// The job ran earlier, but is valid on the tip. The command is the next entry.
+    /// The job ran earlier, but is valid on the tip. The command is the next entry, and no other
+    /// job follows it on this tip.
     LaterLock,
     /// The job ran on the tip, and the command has conditions.
     Conditions,
@@ -77,11 +78,15 @@ impl Tip {
             (self.state, self.index) = (draft.state().fork(), draft.index());
             return Ok(op.clone());
         }
+        let memory_bytes_max = self.state.memory_limit_bytes().unwrap_or(u64::MAX).max(self.state.memory_bytes());
         let decoded = ops.and_then(|ops| ops.iter().map(|op| Op::decode(op).ok()).collect());
-        if let Some(command) = decoded.and_then(|ops| self.apply(draft, Ok(ops), guard).ok()) {
-            return Ok(command);
-        }
-        self.apply(draft, draft.final_values(), guard)
+        let command = match decoded.and_then(|ops| self.apply(draft, Ok(ops), guard).ok()) {
+            Some(command) => command,
+            None => self.apply(draft, draft.final_values(), guard)?,
+        };
+        // Other writes may have taken the room since the job ran.
+        let is_full = guard == Guard::LaterLock && !draft.is_exempt() && self.state.memory_bytes() > memory_bytes_max;
+        if is_full { Err(reply_to_write(Outcome::OutOfMemory)) } else { Ok(command) }
     }
 
     /// Encodes a transaction with these ops, and applies it. After an error the state is as before.

@@ -18,7 +18,7 @@
 //! ```
 //!
 //! Numbers are little-endian. A cluster in which a node knows no version 2 has no other users.
-//! Version 4 needs replication level 5.
+//! Version 4 needs replication level 5. Without jobs, it cancels the work with that receipt id.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use kv_repl::{CALL_BYTES_MAX, ReceiptId};
@@ -84,7 +84,7 @@ pub(super) fn decode_jobs(mut bytes: Bytes) -> Option<(Vec<Job>, Option<ReceiptI
         _ => return None,
     };
     let jobs = take_many(&mut bytes, |from| take_job(from, has_users)).ok()?;
-    (bytes.is_empty() && !jobs.is_empty()).then_some((jobs, receipts))
+    (bytes.is_empty() && (receipts.is_some() || !jobs.is_empty())).then_some((jobs, receipts))
 }
 
 fn take_job(from: &mut Bytes, has_user: bool) -> Result<Job, TryGetError> {

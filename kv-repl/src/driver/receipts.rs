@@ -16,12 +16,13 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TryRecvError;
 
 use crate::planted::{self, Mistake};
 use crate::types::{Entry, NodeId, Term, kind};
 
 /// Names the receipts of one request to the leader of one term. Send it with the request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReceiptId {
     term: Term,
     node: NodeId,
@@ -62,7 +63,7 @@ pub enum Receipt {
     Executed(Bytes),
     /// The term has ended. No further command was executed for the request, and none will be.
     TermEnded,
-    /// This node cannot tell any more: it has stopped, or has received a checkpoint.
+    /// This node cannot tell any more: it has stopped, has diverged, or has received a checkpoint.
     Unknown,
 }
 
@@ -71,7 +72,7 @@ pub enum Receipt {
 pub struct Receipts {
     id: ReceiptId,
     leader: NodeId,
-    pub(crate) arriving: mpsc::UnboundedReceiver<Receipt>,
+    arriving: mpsc::UnboundedReceiver<Receipt>,
     expected: Arc<Expected>,
 }
 
@@ -89,6 +90,14 @@ impl Receipts {
     /// Waits for the next receipt. They come in the order of the log. Cancel safe.
     pub async fn next(&mut self) -> Receipt {
         self.arriving.recv().await.unwrap_or(Receipt::Unknown)
+    }
+
+    /// The next receipt among the entries that this node has applied, if there is one.
+    pub fn try_next(&mut self) -> Option<Receipt> {
+        match self.arriving.try_recv() {
+            Err(TryRecvError::Empty) => None,
+            receipt => Some(receipt.unwrap_or(Receipt::Unknown)),
+        }
     }
 }
 
@@ -166,8 +175,8 @@ impl ReceiptReader {
         }
     }
 
-    /// Tells the requests what the entries since the last call have shown. Call it when readers see
-    /// these entries.
+    /// Tells the requests what the entries since the last call have shown. Call it before the
+    /// entries count as applied, so that a barrier also waits for their receipts.
     pub(crate) fn deliver(&mut self) {
         if self.executed.is_empty() && !self.has_term_changed {
             return;
@@ -187,7 +196,7 @@ impl ReceiptReader {
         }
     }
 
-    /// The state was replaced, so entries are skipped or applied again.
+    /// The entries show nothing for certain: the state is wrong, or was replaced.
     pub(crate) fn skip(&mut self) {
         self.open = None;
         self.expected.forget();
@@ -241,7 +250,7 @@ mod tests {
         let later = EntryId::new(Term::new(4), Index::new(9));
         reader.see(&Entry::encode(&mut BytesMut::new(), later, 0, kind::NOOP, b""), false);
         reader.deliver();
-        assert_eq!(futures::FutureExt::now_or_never(receipts.next()), Some(Receipt::Unknown));
+        assert_eq!(receipts.try_next(), Some(Receipt::Unknown));
         assert!(expected.add(ME, NodeId::new(1), Term::new(3)).is_none());
     }
 }

@@ -154,8 +154,8 @@ impl<'a> Op<'a> {
         }
     }
 
-    /// Whether the op in the bytes that [`Op::encode`] returned can take long whatever its keys are:
-    /// it is long itself, or works on a range. A transaction is judged by its length alone.
+    /// Whether the op in the bytes that [`Op::encode`] returned can take long whatever its
+    /// keys are: it is long itself, or works on a range. A transaction is judged by its length.
     pub fn may_be_slow(encoded: &[u8]) -> bool {
         let mut reader = Reader::new(encoded.get(1..).unwrap_or_default());
         let tag = match reader.u8() {

@@ -219,7 +219,7 @@ fn discarded_scripts_do_not_each_repeat_those_before_them() {
     let sent = format!("{first}{}INFO stats\r\n", refused.repeat(50));
     let replies = talk_to(full_node(Store::LEVEL_MAX), sent.as_bytes());
     assert_eq!(replies.matches(OOM).count(), 50);
-    assert!(replies.contains("keyspace_hits:3\r\n"), "{replies}");
+    assert!(replies.contains("keyspace_hits:1\r\n"), "{replies}");
 }
 
 #[test]

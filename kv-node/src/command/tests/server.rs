@@ -83,8 +83,7 @@ fn a_full_disk_takes_only_commands_that_remove_data() {
 fn counters_begin_again() {
     let told = talk("nonsense\r\nGET\r\nINCRBY a x\r\nINFO\r\nCONFIG RESETSTAT\r\nINFO\r\n");
     let (before, after) = told.split_once("+OK\r\n").expect("two reports");
-    // The requests of a pipeline are counted when it ends.
-    assert!(!before.contains("errorstat_"), "{before}");
+    assert!(before.contains("errorstat_ERR:count=3\r\n") && !after.contains("errorstat_"), "{told}");
     assert!(after.contains("total_commands_processed:0\r\n"), "{after}");
     let node = node(Arc::new(Single::new()), NodeOptions::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();

@@ -352,8 +352,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// When the next turn is due if no event arrives.
     pub(crate) fn deadline(&self) -> Option<Duration> {
-        let is_leader = self.raft.role() == Role::Leader;
-        let mark = self.marks.deadline(self.raft.last().index, self.wants_mark()).filter(|_| is_leader);
+        let mark = self.marks.deadline(self.raft.last().index, self.wants_mark()).filter(|_| self.may_append());
         let clock = self.clock.deadline();
         let all = [
             self.raft.poll_timeout().filter(|_| self.introductions.is_accepted()),
@@ -419,10 +418,15 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.raft.wants_mark() || self.is_any_disk_short() && self.marks.may_be_idle()
     }
 
+    /// Whether this node leads, and an entry of its own would spoil no lock.
+    fn may_append(&self) -> bool {
+        self.raft.role() == Role::Leader && !self.lock.holds_writes()
+    }
+
     /// Appends a mark if this node is the leader and one is due.
     fn mark_if_due(&mut self, now: Duration) {
         let (last, is_asked) = (self.raft.last().index, self.wants_mark());
-        if self.raft.role() == Role::Leader && self.marks.is_due(now, last, is_asked) {
+        if self.may_append() && self.marks.is_due(now, last, is_asked) {
             self.marks.see_undecided(self.raft.undecided_mark());
             let mark = Proposal { kind: kind::MARK, payload: Bytes::new() };
             let stamp_ms = self.stamp_ms();
@@ -437,8 +441,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     fn advance_clock(&mut self, now: Duration) {
         self.clock.rest();
         let (stamp_ms, Some(left)) = self.show_time() else { return };
-        let is_idle = self.shared.applied() == self.raft.last().index && !self.lock.holds_writes();
-        if self.raft.role() != Role::Leader || !is_idle {
+        let is_idle = self.shared.applied() == self.raft.last().index;
+        if !self.may_append() || !is_idle {
             return;
         }
         if !self.clock.is_due(now, left) {

@@ -213,10 +213,14 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             counters.entries_applied.add(effects.len() as u64);
             counters.entry_bytes_applied.add(log_bytes);
             self.checkpointer.applied(effects.len() as u64, log_bytes);
+            // A wrong state may have passed over a command that the others have executed.
+            if !self.shared.may_serve() {
+                self.receipts.skip();
+            }
+            self.receipts.deliver();
             self.shared.advance_applied(applied);
             self.shared.changes.applied(applied.next());
             self.see_deadline(deadline_ms, stamp_ms);
-            self.receipts.deliver();
             self.deliver(&mut effects);
         }
         Ok(())

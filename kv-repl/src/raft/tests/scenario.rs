@@ -246,11 +246,12 @@ fn every_scenario_goes_as_its_transcript_says() {
 /// accept it.
 #[test]
 fn scenarios_find_planted_mistakes() {
+    let mut missed = Vec::new();
     for (mistake, name, expected) in [
         (Mistake::AcknowledgedToAnother, "acknowledgement_is_for_one_leader", "state machine safety"),
         (Mistake::ConfigurationNotReverted, "configuration_reverted", "thesis 4.1"),
         (Mistake::ConflictingSuffixKept, "figure_13_rule_7", "expect 1 last 4@2"),
-        (Mistake::DamagedAcknowledges, "damaged_follower", "expect 3 last 4@1"),
+        (Mistake::DamagedAcknowledges, "damaged_follower", "lost entries are not applied"),
         (Mistake::LeaseKeptOnTransfer, "lease_ends_with_a_transfer", "expect 1 lease false"),
         (Mistake::OldTermCommittedByCounting, "figure_8", "expect 1 committed 0"),
         (Mistake::PreVoteTeachesNothing, "pre_vote_teaches_terms", "expect 1 term 9"),
@@ -259,6 +260,8 @@ fn scenarios_find_planted_mistakes() {
         (Mistake::VoteClearedOnStepDown, "vote_is_kept_within_a_term", "one vote a term"),
     ] {
         let text = fs::read_to_string(directory().join(format!("{name}.txt"))).expect("a scenario");
-        assert_found(mistake, expected, || drop(run(name, &text)));
+        let check = || assert_found(mistake, expected, || drop(run(name, &text)));
+        missed.extend(std::panic::catch_unwind(check).is_err().then_some(mistake));
     }
+    assert_eq!(missed, []);
 }

@@ -53,9 +53,9 @@ enum Stage<W: Workload> {
 impl<W: Workload> Script<W> {
     /// The result, if it is known.
     pub(super) fn poll(&mut self) -> Option<Completion<W>> {
-        match self.receipts.arriving.try_recv() {
-            Ok(Receipt::Executed(_)) => Some(Completion::Done(self.output.take().expect("it was computed"))),
-            Ok(Receipt::TermEnded) => Some(Completion::NoEffect),
+        match self.receipts.try_next() {
+            Some(Receipt::Executed(_)) => Some(Completion::Done(self.output.take().expect("it was computed"))),
+            Some(Receipt::TermEnded) => Some(Completion::NoEffect),
             _ => matches!(self.stage, Stage::Refused).then_some(Completion::NoEffect),
         }
     }
