@@ -22,6 +22,9 @@ const SEEDS: u64 = 300;
 /// A rate is measured until so many seeds have found the mistake.
 const FINDINGS_FOR_RATE: usize = 8;
 
+/// The usual mix, with few clients so that a run is quick.
+const ALL_FAULTS: &str = "clients=6 noise=false";
+
 /// A mistake of replication, of the store, or of the log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Planted {
@@ -30,7 +33,7 @@ enum Planted {
     Log(LogMistake),
 }
 
-/// Mistakes of the log that the simulator must find too. The tests of the log find these and all
+/// Mistakes of the log that the simulator can find too. The tests of the log find these and all
 /// others.
 const LOG_MISTAKES: [LogMistake; 4] = [
     LogMistake::NoSync,
@@ -57,9 +60,10 @@ impl Planted {
     fn mix(self) -> Option<&'static str> {
         Some(match self {
             Planted::Repl(mistake) => return mix_for_replication(mistake),
-            Planted::Log(LogMistake::OpenedWithoutWritingAgain) => "clients=3 only=FailedSync,Kill,PowerLoss",
+            // kv-wal/src/tests/planted.rs.
+            Planted::Log(LogMistake::OpenedWithoutWritingAgain) => return None,
             Planted::Log(LogMistake::DamagedTakenForTorn) => "clients=3 noise=false only=BitFlip",
-            Planted::Store(_) | Planted::Log(_) => "",
+            Planted::Store(_) | Planted::Log(_) => ALL_FAULTS,
         })
     }
 
@@ -98,25 +102,24 @@ impl Planted {
 
 fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
     Some(match mistake {
-        Mistake::AcknowledgedBeforeSync
-        | Mistake::DoubledCommandExecuted
+        Mistake::DoubledCommandExecuted
         | Mistake::ExpiryByLocalClock
         | Mistake::FormOfOwnRelease
-        | Mistake::FoundedByMajority
         | Mistake::GapExecuted
         | Mistake::HashOrder
         | Mistake::QuorumOffByOne
-        | Mistake::ReadWithoutConfirmation
         | Mistake::RetriedOutsideSession
         | Mistake::SessionsNotRestored
-        | Mistake::SyncOfReplacedEntry
-        | Mistake::WipedNodeVotes => "",
-        Mistake::AgreesWithItself | Mistake::DifferingNodeServes | Mistake::ReplacedStateMixesIndexes => "wrong=true",
-        Mistake::AppendedAfterOthers | Mistake::LockedBeforeApplied => "noise=false only=Delay",
-        Mistake::DerivedCommandResent => "noise=false only=Isolation,OneWayCut,Transfer",
+        | Mistake::WipedNodeVotes => ALL_FAULTS,
+        Mistake::AcknowledgedBeforeSync | Mistake::SyncOfReplacedEntry => "clients=20",
+        Mistake::AgreesWithItself | Mistake::DifferingNodeServes => "clients=6 noise=false wrong=true",
+        Mistake::AppendedAfterOthers | Mistake::LockedBeforeApplied => "noise=false ms=6000 only=Delay",
         Mistake::DelayedClockCountsAsCurrent => "clients=2 noise=false only=ClockJump,TotalPowerLoss,Delay",
+        Mistake::DerivedCommandResent => "noise=false ms=10000 only=Isolation,OneWayCut,Transfer",
+        Mistake::FoundedByMajority => "clients=2 noise=false ms=4000",
+        Mistake::ReadWithoutConfirmation => "noise=false ms=10000 only=Isolation,OneWayCut,Pause",
+        Mistake::ReplacedStateMixesIndexes => "noise=false wrong=true only=Delay",
         Mistake::SessionOfAnotherProcess => "clients=5 noise=false only=Wipe,Delay",
-        Mistake::SessionRequestSpins => "clients=3 noise=false only=TotalPowerLoss,FullDisk,Transfer,HungDisk",
         Mistake::StampedByOwnClock => "clients=3 noise=false only=ClockJump,Transfer",
         Mistake::UnknownSessionExecuted => "clients=10 noise=false only=Kill,Delay,Duplication",
         // `scenarios_find_planted_mistakes` in kv-repl/src/raft/tests/scenario.rs.
@@ -135,7 +138,10 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         // kv-repl/src/raft/tests/mend.rs.
         Mistake::UnreadableCountsAsDurable => return None,
         // kv-repl/src/testing/sim/scenarios.rs.
-        Mistake::OlderCopyCounts | Mistake::TimeStepsDuringSlew | Mistake::TtlNotExtended => return None,
+        Mistake::OlderCopyCounts
+        | Mistake::SessionRequestSpins
+        | Mistake::TimeStepsDuringSlew
+        | Mistake::TtlNotExtended => return None,
     })
 }
 
@@ -181,9 +187,9 @@ fn mistakes_are_found() {
 #[test]
 fn a_run_that_finds_a_mistake_can_be_shrunk() {
     let mistake = Planted::Repl(Mistake::RetriedOutsideSession);
-    let (seed, _) = mistake.findings().next().expect("a seed finds the mistake");
+    let seed = (1..=SEEDS).find(|seed| mistake.find(*seed, &Settings::default()).is_some()).expect("a seed finds it");
     let mut find = |seed, settings: &Settings| mistake.find(seed, settings);
-    let smallest = shrink(seed, &mistake.settings(), &mut find).expect("the seed finds the mistake");
+    let smallest = shrink(seed, &Settings::default(), &mut find).expect("the seed finds the mistake");
     let left = Fault::ALL.len() - smallest.settings.without.len();
     let clients_max = Settings::default().clients / 2;
     assert!(left <= 6 && smallest.settings.clients <= clients_max, "{}", smallest.settings);

@@ -2,9 +2,9 @@
 //!
 //! A follower calls the leader. If no answer comes, the receipts in its own log say which jobs were
 //! executed, with their replies, and the end of the term says that no others will be. It sends
-//! those to the next leader, so a failover is only a pause. If only the connection broke, it cancels
-//! the jobs first. While the cluster has a node of an earlier release there are no receipts, and a
-//! lost answer is `UNKNOWN`.
+//! those to the next leader, so a failover is only a pause. If only the connection broke, it
+//! cancels the jobs first. While the cluster has a node of an earlier release there are no
+//! receipts, and a lost answer is `UNKNOWN`.
 
 use std::future::pending;
 use std::sync::Arc;

@@ -209,3 +209,27 @@ fn heavy_an_older_copy_of_a_disk_does_not_vote() {
         }
     });
 }
+
+/// After a restart no disk syncs, so the leader's session does not open. It repeats the request,
+/// and cannot propose it while it transfers its leadership.
+#[test]
+fn heavy_a_leader_that_cannot_request_its_session_does_not_spin() {
+    assert_found(Mistake::SessionRequestSpins, "a node spins", || {
+        for seed in 1..=SEEDS {
+            let mut cluster = Simulation::with_clock_ahead(seed, 0);
+            cluster.restart(0, &[0, 1, 2]);
+            while cluster.leader().is_none() {
+                cluster.step();
+            }
+            let until = cluster.now + Duration::from_secs(3);
+            cluster.machines.iter_mut().for_each(|machine| machine.disk_hangs_until = until);
+            while cluster.now < until {
+                if let Some(leader) = cluster.leader() {
+                    cluster.inject_and_count(Fault::Transfer, leader);
+                }
+                cluster.step();
+            }
+            cluster.wait_for_convergence();
+        }
+    });
+}
