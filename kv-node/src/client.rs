@@ -35,6 +35,8 @@ pub(crate) struct Client {
     pub(crate) replies: Replies,
     /// The number of the command that has just run; `None` if the request was refused or queued.
     pub(crate) ran: Option<u16>,
+    /// Whether a write has got `UNKNOWN`, and could still be executed.
+    pub(crate) is_unsettled: bool,
     staleness: Staleness,
     pub(crate) subscriptions: Subscriptions,
     /// The transaction that is open, if any.
@@ -83,6 +85,7 @@ impl Client {
             protocol: Protocol::default(),
             replies: Replies::default(),
             ran: None,
+            is_unsettled: false,
             staleness: Staleness::default(),
             subscriptions: Subscriptions::default(),
             transaction: None,

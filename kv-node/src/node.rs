@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use kv_repl::{NodeId, ReceiptId};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::archive::{Archive, Turns};
@@ -80,6 +82,8 @@ pub struct Node {
     pub(crate) is_stopping: AtomicBool,
     /// When it was started, by the clock of this machine.
     pub(crate) started_at_ms: u64,
+    /// The calls with jobs that got `UNKNOWN`, and may still be executed by their leader.
+    pub(crate) unanswered: Mutex<Vec<(NodeId, ReceiptId)>>,
     executor: OnceLock<Executor>,
     /// For the thread of the executor, which must not keep the node alive.
     me: Weak<Node>,
@@ -192,6 +196,7 @@ impl Node {
             level: AtomicU16::new(1),
             is_stopping: AtomicBool::new(false),
             started_at_ms: wall_clock_ms(),
+            unanswered: Mutex::default(),
             executor: OnceLock::new(),
             me: me.clone(),
             started: Instant::now(),

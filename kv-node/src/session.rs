@@ -15,6 +15,7 @@
 //! ```
 
 mod batch;
+mod order;
 mod outbox;
 #[cfg(test)]
 mod tests;

@@ -12,9 +12,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use kv_repl::{CALL_BYTES_MAX, CallError, Consistency, NodeId, Receipt, ReceiptId, Receipts, Replica, Role};
 use kv_store::Store;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::job::Job;
 use super::task::{Done, Place, Rest};
@@ -70,7 +71,19 @@ impl Node {
                 }
                 now if now.leader.is_none() => return Done::without_replies(Rest::NotExecuted),
                 _ => match replica.expect_receipts() {
-                    Some(receipts) => self.call_with_receipts(replica, receipts, left).await,
+                    Some(receipts) => {
+                        let call = (receipts.leader(), receipts.id());
+                        let done = self.call_with_receipts(replica, receipts, left).await;
+                        if done
+                            .as_ref()
+                            .is_some_and(|done| done.rest == Rest::Unknown && done.replies.len() < left.len())
+                        {
+                            let mut unanswered = self.unanswered.lock();
+                            unanswered.retain(|(_, earlier)| earlier.term() >= call.1.term());
+                            unanswered.push(call);
+                        }
+                        done
+                    }
                     None => self.call_without_receipts(left).await,
                 },
             },
@@ -132,6 +145,27 @@ impl Node {
             done.replies.extend(logged.into_iter().skip(done.replies.len()));
         }
         Some(done)
+    }
+
+    /// Makes sure that no job that has got `UNKNOWN` is appended after this node's next write.
+    /// Returns false if its leader cannot be reached in time, and no later term has begun.
+    pub(crate) async fn cancel_unanswered_jobs(&self) -> bool {
+        let Some(replica) = self.backend.replica() else { return true };
+        let calls = self.unanswered.lock().clone();
+        let all_ended = join_all(calls.into_iter().map(|(leader, id)| async move {
+            let term_ended = async {
+                while replica.summary().term <= id.term() {
+                    sleep(PAUSE_MAX).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = term_ended => {}
+                () = cancel(replica, leader, id, replica.write_timeout()) => {}
+            }
+            self.unanswered.lock().retain(|(_, other)| *other != id);
+        }));
+        timeout(replica.write_timeout(), all_ended).await.is_ok()
     }
 
     /// Stops the script that runs, on the leader if not here.

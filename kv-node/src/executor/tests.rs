@@ -12,13 +12,17 @@ use kv_repl::types::Levels;
 use kv_repl::{COMMAND_BYTES_MAX, Replica, ReplicaConfig, Role};
 use kv_store::{Condition, Deadline, DeadlineCondition, Index, Op, Outcome, Store, TRANSACTION_OPS_MAX};
 use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio_util::sync::CancellationToken;
 
 use super::Job;
 use super::draft::Draft;
 use super::tip::{Guard, Tip};
+use crate::client::Client;
 use crate::command::{KeyUse, Work};
 use crate::node::{About, Node, NodeOptions};
 use crate::resp::{Frame, Protocol};
+use crate::session;
 use crate::users::DEFAULT_USER;
 
 const ADDRESSES: [(u64, &str); 3] = [(1, "1"), (2, "2"), (3, "3")];
@@ -34,10 +38,14 @@ struct Cluster {
 
 impl Cluster {
     async fn start(options: NodeOptions) -> Cluster {
+        Cluster::with_timeout(options, Duration::from_secs(60)).await
+    }
+
+    async fn with_timeout(options: NodeOptions, write_timeout: Duration) -> Cluster {
         let (dir, network) = (tempfile::tempdir().expect("a directory"), MemoryNetwork::new());
         let replicas = join_all(ADDRESSES.map(|(id, address)| {
             let mut config = ReplicaConfig::new(id, dir.path().join(address), ADDRESSES);
-            (config.log_segment_bytes, config.write_timeout) = (1 << 20, Duration::from_secs(60));
+            (config.log_segment_bytes, config.write_timeout) = (1 << 20, write_timeout);
             config.read_timeout = config.write_timeout;
             Replica::<Store>::open(config, network.transport(address))
         }));
@@ -192,6 +200,45 @@ async fn scripts_run_exactly_once_if_the_connection_to_the_leader_breaks() {
     let (replies, ()) = tokio::join!(cluster.run(follower, &requests), breaking);
     assert_eq!(replies, [":1", ":0", ":0", ":2", ":7"]);
     assert_eq!(cluster.eval(leader, INCREMENT).await, ":3");
+    cluster.stop().await;
+}
+
+/// The script waits on the leader, behind one that loops, while its node is cut off.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heavy_a_script_that_got_unknown_is_not_executed_after_the_next_read() {
+    let options = NodeOptions { script_time_max: Duration::from_secs(600), ..Default::default() };
+    let cluster = Cluster::with_timeout(options, Duration::from_secs(1)).await;
+    let (leader, follower) = (cluster.leader().await, (cluster.leader().await + 1) % 3);
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let client = Client::new(1, Arc::clone(&cluster.nodes[follower]));
+    tokio::spawn(session::serve(far, client, CancellationToken::new()));
+    let (mut connection, pause) = (BufReader::new(near), || tokio::time::sleep(Duration::from_millis(200)));
+    let mut ask = async |request: &str| {
+        let mut reply = String::new();
+        connection.write_all(format!("{request}\r\n").as_bytes()).await.expect("the session reads");
+        connection.read_line(&mut reply).await.expect("the session replies");
+        reply
+    };
+    let unknown = async {
+        pause().await;
+        let cut = async {
+            pause().await;
+            cluster.isolate(follower, true);
+        };
+        let request = format!("EVAL \"{INCREMENT}\" 0");
+        let (reply, ()) = tokio::join!(ask(&request), cut);
+        assert!(reply.starts_with("-UNKNOWN ") || reply.starts_with("-CLUSTERDOWN "), "{reply}");
+        cluster.isolate(follower, false);
+        cluster.replicas[follower].wait_ready(Duration::from_secs(60)).await.expect("it gets ready");
+        let mut seen = ask("EXISTS n").await;
+        assert_eq!(cluster.nodes[leader].kill_script().await, Frame::OK);
+        while !seen.starts_with(':') {
+            seen = ask("EXISTS n").await;
+        }
+        seen
+    };
+    let (_, seen) = tokio::join!(cluster.eval(leader, "while true do end"), unknown);
+    assert_eq!(cluster.eval(leader, "return redis.call('exists', 'n')").await, seen.trim_end());
     cluster.stop().await;
 }
 

@@ -26,6 +26,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_store::{Outcome, ReadView};
 
+use super::order;
 use crate::blocking::block;
 use crate::client::Client;
 use crate::command::{self, Action, CommandError, CountedView, Executed, LoggedRead, Read, Work, errors, receive};
@@ -251,6 +252,16 @@ impl<'a> Batch<'a> {
         let node = Arc::clone(&client.node);
         while let Some((first, step)) = self.steps.front() {
             let (first, started) = (*first, Instant::now());
+            let is_stale_read = matches!(step, Step::Read { staleness, .. } if *staleness != Staleness::None);
+            if client.is_unsettled && !is_stale_read {
+                match Box::pin(order::settle(client)).await {
+                    Ok(()) => client.is_unsettled = false,
+                    Err(refusal) => {
+                        self.steps.drain(..).for_each(|(slot, _)| self.replies[slot].frame = refusal.clone())
+                    }
+                }
+                continue;
+            }
             let kind = match step {
                 Step::Read { staleness, .. } => {
                     let staleness = *staleness;
@@ -267,6 +278,7 @@ impl<'a> Batch<'a> {
                 }
             };
             let end = self.steps.front().map_or(count, |(slot, _)| *slot);
+            client.is_unsettled |= self.replies[first..end].iter().any(|reply| order::is_unknown(&reply.frame));
             let took = started.elapsed();
             node.slow.note(kind, took, &self.requests[first..end], &client.connection);
             self.count(&node, end, took);

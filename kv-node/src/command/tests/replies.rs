@@ -344,10 +344,19 @@ fn an_error_says_whether_the_write_may_have_been_applied() {
     let refused = |write, read| talk_to(Arc::new(Single::refusing(write, read)), b"SET a 1\r\nGET a\r\n");
     assert!(refused(WriteError::NoLeader, ReadError::NoLeader).starts_with("-LOADING "));
     let unknown = refused(WriteError::Unknown, ReadError::Stopped);
-    assert!(unknown.starts_with("-UNKNOWN ") && unknown.contains("\r\n-CLUSTERDOWN "), "{unknown}");
+    assert!(unknown.starts_with("-UNKNOWN ") && unknown.contains("\r\n-LOADING "), "{unknown}");
     assert!(refused(WriteError::Stopped, ReadError::Stopped).starts_with("-CLUSTERDOWN "));
     assert!(refused(WriteError::TooLarge, ReadError::Stopped).starts_with("-ERR "));
     assert!(refused(WriteError::DiskFull, ReadError::Stopped).starts_with("-MISCONF "));
+}
+
+/// A barrier alone would not wait for a write that is still on its way to the leader.
+#[test]
+fn a_read_after_unknown_waits_for_another_write() {
+    let backend = Arc::new(Single::refusing(WriteError::Unknown, ReadError::Stopped));
+    let replies = talk_to(Arc::clone(&backend), b"SET a 1\r\nGET a\r\nPING\r\n");
+    assert!(replies.starts_with("-UNKNOWN ") && replies.ends_with("nothing was written\r\n+PONG\r\n"), "{replies}");
+    assert_eq!(backend.calls(), [1, 1]);
 }
 
 #[test]
