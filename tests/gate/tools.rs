@@ -27,7 +27,9 @@ pub(crate) fn one_command() -> String {
         assert_eq!(get(http_port, "/").0, 200);
         for number in 0..3 {
             let mut client = connect(port + number);
-            assert_eq!(client.get::<_, Option<String>>("greeting").expect("readable"), before, "start {start}");
+            // Two nodes elect a leader, and the third may still be loading.
+            let found = eventually("a read", || client.get::<_, Option<String>>("greeting"));
+            assert_eq!(found, before, "start {start}");
         }
         let _: () = connect(port + 1).set("greeting", "kept").expect("confirmed");
         cluster.interrupt();
