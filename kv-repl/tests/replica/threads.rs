@@ -7,8 +7,8 @@ use std::thread;
 use bytes::Bytes;
 use futures::FutureExt;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::types::NodeId;
-use kv_repl::{ReplicaConfig, ReplicatedStore, StartError, blocking};
+use kv_repl::types::{Index, NodeId};
+use kv_repl::{BoxError, Replica, ReplicaConfig, ReplicatedStore, StartError, StateMachine, blocking};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -123,4 +123,69 @@ async fn a_node_stops_even_if_nobody_waits_for_its_shutdown() {
     let _ = node.shutdown().now_or_never();
     let again = timeout(PATIENCE, ReplicatedStore::open(config(), network.transport("one"))).await;
     again.expect("the earlier node ends").expect("it starts again").shutdown().await;
+}
+
+/// Its command `wait` blocks until the test lets it go on.
+struct Waiting;
+
+static WAITING: std::sync::Barrier = std::sync::Barrier::new(2);
+
+impl StateMachine for Waiting {
+    type Command = &'static str;
+    type Outcome = ();
+    type View = ();
+
+    fn create(_: [u8; 32]) -> Waiting {
+        Waiting
+    }
+
+    fn apply(&mut self, _: Index, _: u64, command: &Bytes) {
+        if command == "wait" {
+            // The test learns that it has begun, and then ends it.
+            WAITING.wait();
+            WAITING.wait();
+        }
+    }
+
+    fn is_slow(command: &[u8]) -> bool {
+        command == b"wait"
+    }
+
+    fn view(&self) {}
+
+    fn digest(&self) -> [u8; 32] {
+        [0; 32]
+    }
+
+    fn save((): &(), _: &mut dyn std::io::Write) -> std::io::Result<()> {
+        Ok(())
+    }
+
+    fn load(_: &mut dyn std::io::Read) -> Result<Waiting, BoxError> {
+        Ok(Waiting)
+    }
+}
+
+/// After quick commands, the event loop would apply the next one itself.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_event_loop_goes_on_while_a_slow_command_is_applied() {
+    let (dir, network) = (tempfile::tempdir().expect("temporary directory"), MemoryNetwork::new());
+    let mut config = ReplicaConfig::new(1, dir.path(), [PEERS[0]]);
+    (config.log_segment_bytes, config.write_timeout, config.own_runtime) = (1 << 20, PATIENCE, true);
+    let node = Replica::<Waiting>::open(config, network.transport(PEERS[0].1)).await.expect("it starts");
+    for _ in 0..100 {
+        node.write("quick").await.expect("confirmed");
+    }
+    let meet = || tokio::task::spawn_blocking(|| WAITING.wait());
+    let meanwhile = async {
+        meet().await.expect("the command has begun");
+        // Only the event loop can answer this.
+        let answer = timeout(PATIENCE, node.durable()).await;
+        meet().await.expect("the command ends");
+        answer
+    };
+    let (written, answer) = tokio::join!(node.write("wait"), meanwhile);
+    assert!(answer.is_ok(), "the event loop has waited for the command");
+    written.expect("confirmed");
+    node.shutdown().await;
 }
