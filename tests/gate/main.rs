@@ -58,17 +58,22 @@ fn rows() -> Vec<Row> {
         row(1, "three processes form a cluster", "three_serve_processes", three_serve_processes),
         row(2, "a new leader replaces a failed one", "roles_come_from_elections", roles_come_from_elections),
         row(3, "all nodes log the same bytes", "logs_hold_the_same_bytes", logs_hold_the_same_bytes),
-        row(4, "only a majority confirms a write", "no_majority_no_confirmation", no_majority_no_confirmation),
+        row(4, "only a quorum acknowledges a write", "no_majority_no_confirmation", no_majority_no_confirmation),
         row(5, "a follower catches up from the log", "catch_up_from_the_log", catch_up_from_the_log),
         row(5, "a follower catches up from a checkpoint", "catch_up_from_a_checkpoint", catch_up_from_a_checkpoint),
         row(6, "a cut-off follower catches up", "cut_off_follower_catches_up", cut_off_follower_catches_up),
-        row(6, "a cut-off leader confirms nothing", "cut_off_leader_confirms_nothing", cut_off_leader_confirms_nothing),
+        row(
+            6,
+            "a cut-off leader acknowledges nothing",
+            "cut_off_leader_confirms_nothing",
+            cut_off_leader_confirms_nothing,
+        ),
         row(7, "verify proves that nodes are equal", "verify_says_match", verify_says_match),
         row(7, "verify names the keys that differ", "verify_names_what_differs", verify_names_what_differs),
         row(8, "every key reaches every node", "every_key_on_every_node", every_key_on_every_node),
         row(9, "every benchmark reports throughput", "every_bench_reports_throughput", every_bench_reports_throughput),
         row(10, "a broken promise fails the gate", "a_red_row_fails_the_gate", a_red_row_fails_the_gate),
-        row(11, "kill -9 loses no confirmed write", "kill_nine_loses_nothing", kill_nine_loses_nothing),
+        row(11, "kill -9 loses no acknowledged write", "kill_nine_loses_nothing", kill_nine_loses_nothing),
     ]
 }
 
