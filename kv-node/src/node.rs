@@ -7,8 +7,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_repl::{NodeId, ReceiptId};
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::archive::{Archive, Turns};
@@ -18,7 +16,7 @@ use crate::client_tls::ClientTls;
 use crate::command::{self, Cursors};
 use crate::connections::Connections;
 use crate::counters::Counters;
-use crate::executor::Executor;
+use crate::executor::{Executor, Unanswered};
 use crate::history::History;
 use crate::latencies::Latencies;
 use crate::passwords::Passwords;
@@ -82,8 +80,7 @@ pub struct Node {
     pub(crate) is_stopping: AtomicBool,
     /// When it was started, by the clock of this machine.
     pub(crate) started_at_ms: u64,
-    /// The calls with jobs that got `UNKNOWN`, and may still be executed by their leader.
-    pub(crate) unanswered: Mutex<Vec<(NodeId, ReceiptId)>>,
+    pub(crate) unanswered: Unanswered,
     executor: OnceLock<Executor>,
     /// For the thread of the executor, which must not keep the node alive.
     me: Weak<Node>,
@@ -196,7 +193,7 @@ impl Node {
             level: AtomicU16::new(1),
             is_stopping: AtomicBool::new(false),
             started_at_ms: wall_clock_ms(),
-            unanswered: Mutex::default(),
+            unanswered: Unanswered::default(),
             executor: OnceLock::new(),
             me: me.clone(),
             started: Instant::now(),

@@ -190,12 +190,12 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 }
                 () = stop.cancelled() => return if self.connection.is_killed() { End::Now } else { End::Answered },
                 () = standstill(), if !self.outbox.is_empty() => if self.outbox.is_total_exceeded() {
-                    self.disconnect(Bound::AllClients);
+                    log_disconnect(&self.connection, Bound::AllClients);
                     return End::Now;
                 },
             }
             if let Some(bound) = self.overrun() {
-                self.disconnect(bound);
+                log_disconnect(&self.connection, bound);
                 return End::Now;
             }
         }
@@ -205,14 +205,6 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         let counters = &self.client.node.counters;
         counters.received_bytes.fetch_add(self.requests.decoder_mut().take_taken_bytes(), Relaxed);
         counters.sent_bytes.fetch_add(self.outbox.take_sent_bytes(), Relaxed);
-    }
-
-    fn disconnect(&self, bound: Bound) {
-        warn!(
-            client = self.connection.id,
-            limit = bound.name(),
-            "disconnected a client that does not read its replies"
-        );
     }
 
     /// Runs a batch, and sends the replies or queues them. Returns how the connection ends, if it
@@ -248,7 +240,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         if sent.is_err() { Some(End::Now) } else { end }
     }
 
-    /// Runs a batch up to its next wait. Returns `None` if the client is killed.
+    /// Runs a batch up to its next wait. Returns `None` if the connection has to end at once.
     ///
     /// Meanwhile earlier replies are sent, because this may take as long as an election. If a
     /// request waits, further requests are read too: only that shows whether the client is gone.
@@ -260,7 +252,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     ) -> Option<(Next, Vec<Reply>)> {
         let mut running = pin!(batch.run(&mut self.client));
         let mut hangup = pin!(async { sleep(HANGUP_TIME).await });
-        let mut is_ending = false;
+        let (mut is_ending, mut has_hung_up) = (false, false);
         loop {
             let may_read = is_waiting && !self.is_locked && self.waiting_bytes < WAITING_BYTES_MAX;
             tokio::select! {
@@ -281,10 +273,14 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                     self.waiting_bytes += received.held_bytes();
                     self.waiting.push_back(received);
                 }
-                () = &mut hangup, if is_waiting && self.input_ended && !is_ending => {
-                    is_ending = true;
+                () = &mut hangup, if is_waiting && self.input_ended && !has_hung_up => {
+                    has_hung_up = true;
                     self.connection.end_waits();
                 }
+                () = standstill(), if is_waiting && !self.outbox.is_empty() => if self.outbox.is_total_exceeded() {
+                    log_disconnect(&self.connection, Bound::AllClients);
+                    return None;
+                },
             }
         }
     }
@@ -328,6 +324,10 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             let _ = timeout(LINGER_TIME_MAX, copy(&mut input, &mut sink())).await;
         }
     }
+}
+
+fn log_disconnect(connection: &Connection, bound: Bound) {
+    warn!(client = connection.id, limit = bound.name(), "disconnected a client that does not read its replies");
 }
 
 /// Requests that arrived together, and the error or end of input after them, if any.

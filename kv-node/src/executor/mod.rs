@@ -37,6 +37,7 @@ use tokio::runtime::Handle;
 
 pub(crate) use self::job::Job;
 use self::job::Runner;
+pub(crate) use self::route::Unanswered;
 use self::task::{Done, Place, Queues, Task};
 use crate::node::Node;
 use crate::resp::Frame;

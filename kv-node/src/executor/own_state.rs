@@ -34,6 +34,8 @@ enum Step {
     AdvancedClock,
     /// Something that it has read has changed.
     Conflict,
+    /// Its write may or may not be executed.
+    Unknown,
 }
 
 pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node: &Arc<Node>, runtime: &Handle) {
@@ -53,6 +55,7 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
             Step::Read(reply) | Step::Wrote(reply) => task.add_reply(reply),
             Step::AdvancedClock => {}
             Step::Conflict => return task.end(Rest::NotExecuted),
+            Step::Unknown => return task.end(Rest::Unknown),
         }
         if task.next_job().is_some() {
             waiting.push_front(task);
@@ -101,6 +104,7 @@ fn run_job(
     match runtime.block_on(node.submit(vec![command], users.version)).remove(0) {
         Ok(Outcome::Transaction { held: false, .. } | Outcome::OtherRules) => Step::Conflict,
         Ok(outcome) => Step::Wrote(refusal(outcome).unwrap_or(reply)),
+        Err(refusal) if refusal.error_code() == Some(b"UNKNOWN") => Step::Unknown,
         Err(refusal) => Step::Wrote(refusal),
     }
 }

@@ -12,9 +12,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use kv_repl::{CALL_BYTES_MAX, CallError, Consistency, NodeId, Receipt, ReceiptId, Receipts, Replica, Role};
 use kv_store::Store;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::job::Job;
@@ -29,9 +29,19 @@ use crate::resp::Frame;
 const ATTEMPTS_MAX: u32 = 1000;
 /// The pause between two attempts grows by a millisecond each time, up to this.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// The pause between two attempts to cancel jobs.
+const CANCEL_PAUSE: Duration = Duration::from_millis(100);
 
 const UNKNOWN: &str = "UNKNOWN not acknowledged in time: the command may or may not have been executed";
 const NOT_UNDERSTOOD: &str = "ERR the leader does not know this request; nothing was written";
+
+/// The calls with jobs that got `UNKNOWN`, and may still be executed by their leader.
+#[derive(Default)]
+pub(crate) struct Unanswered {
+    calls: Mutex<Vec<(NodeId, ReceiptId)>>,
+    /// One connection at a time cancels them, for all.
+    turn: tokio::sync::Mutex<()>,
+}
 
 impl Node {
     /// Runs consecutive jobs of one client, and returns a reply for each.
@@ -78,7 +88,7 @@ impl Node {
                             .as_ref()
                             .is_some_and(|done| done.rest == Rest::Unknown && done.replies.len() < left.len())
                         {
-                            let mut unanswered = self.unanswered.lock();
+                            let mut unanswered = self.unanswered.calls.lock();
                             unanswered.retain(|(_, earlier)| earlier.term() >= call.1.term());
                             unanswered.push(call);
                         }
@@ -151,20 +161,23 @@ impl Node {
     /// Returns false if its leader cannot be reached in time, and no later term has begun.
     pub(crate) async fn cancel_unanswered_jobs(&self) -> bool {
         let Some(replica) = self.backend.replica() else { return true };
-        let calls = self.unanswered.lock().clone();
-        let all_ended = join_all(calls.into_iter().map(|(leader, id)| async move {
-            let term_ended = async {
-                while replica.summary().term <= id.term() {
-                    sleep(PAUSE_MAX).await;
+        let first = || self.unanswered.calls.lock().first().copied();
+        let all_ended = async {
+            let _turn = self.unanswered.turn.lock().await;
+            while let Some((leader, id)) = first() {
+                let term_ended = async {
+                    while replica.summary().term <= id.term() {
+                        sleep(CANCEL_PAUSE).await;
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = term_ended => {}
+                    () = cancel(replica, leader, id, replica.write_timeout()) => {}
                 }
-            };
-            tokio::select! {
-                biased;
-                () = term_ended => {}
-                () = cancel(replica, leader, id, replica.write_timeout()) => {}
+                self.unanswered.calls.lock().retain(|(_, other)| *other != id);
             }
-            self.unanswered.lock().retain(|(_, other)| *other != id);
-        }));
+        };
         timeout(replica.write_timeout(), all_ended).await.is_ok()
     }
 
@@ -243,7 +256,7 @@ async fn cancel(replica: &Replica<Store>, leader: NodeId, id: ReceiptId, patienc
         if is_cancelled && replica.barrier(Consistency::Linearizable).await.is_ok() {
             return;
         }
-        sleep(PAUSE_MAX).await;
+        sleep(CANCEL_PAUSE).await;
     }
 }
 

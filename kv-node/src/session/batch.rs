@@ -163,6 +163,7 @@ impl<'a> Batch<'a> {
             Some(Wait::Reply(answer)) => {
                 let (slot, started) = (self.replies.len() - 1, Instant::now());
                 self.replies[slot].frame = later(client, &self.requests[slot], answer).await;
+                client.is_unsettled |= order::is_unknown(&self.replies[slot].frame);
                 self.count(&node, slot + 1, started.elapsed());
             }
         }

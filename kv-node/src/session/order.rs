@@ -10,7 +10,7 @@ use crate::command::errors;
 use crate::resp::Frame;
 
 pub(super) fn is_unknown(reply: &Frame) -> bool {
-    matches!(reply, Frame::Error(text) if text.starts_with("UNKNOWN "))
+    reply.error_code() == Some(b"UNKNOWN")
 }
 
 /// Settles all earlier writes of this node. An error is the reply to the requests that waited.
