@@ -13,8 +13,8 @@ use crate::resp::Frame;
 
 /// How long ops wait for the cluster's feature level: a new cluster raises it right after its
 /// start.
-const LEVEL_TIME_MAX: Duration = Duration::from_secs(2);
-const LEVEL_PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const LEVEL_TIME_MAX: Duration = Duration::from_secs(2);
+pub(crate) const LEVEL_PAUSE: Duration = Duration::from_millis(5);
 /// The feature level of the store from which a transaction says how the memory limit applies to it.
 pub(crate) const LEVEL_OF_WHOLE_UNITS: u16 = 4;
 /// The replicated clock may be so old when a reply tells the time.
@@ -70,7 +70,7 @@ impl Node {
 
     /// The feature level of the cluster's store, as soon as it is the needed one or a moment has
     /// passed.
-    pub(crate) async fn wait_for_level(&self, needed: u16) -> u16 {
+    async fn wait_for_level(&self, needed: u16) -> u16 {
         let until = Instant::now() + LEVEL_TIME_MAX;
         loop {
             let present = self.read_level();

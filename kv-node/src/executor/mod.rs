@@ -31,7 +31,7 @@ mod wire;
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 
@@ -42,6 +42,7 @@ use self::task::{Done, Place, Queues, Task};
 use crate::node::Node;
 use crate::resp::Frame;
 use crate::script::{Engine, KillSwitch, Limits};
+use crate::submit::{LEVEL_PAUSE, LEVEL_TIME_MAX};
 
 /// The thread that runs jobs. It ends when this is dropped.
 pub(crate) struct Executor {
@@ -84,9 +85,8 @@ fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Rece
     let (mut queues, mut has_waited) = (Queues::new(arrivals), false);
     while queues.wait() {
         let Some(node) = node.upgrade() else { return };
-        // A new cluster raises its feature level right after its start.
         if !std::mem::replace(&mut has_waited, true) {
-            runtime.block_on(node.wait_for_level(LEVEL_OF_JOBS));
+            wait_for_level(&node);
         }
         if !queues.at_log_end.is_empty() {
             log_end::run_round(&mut queues, &mut runner, &node, runtime);
@@ -94,5 +94,14 @@ fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Rece
         if !queues.on_own_state.is_empty() {
             own_state::run_round(&mut queues.on_own_state, &mut runner, &node, runtime);
         }
+    }
+}
+
+/// A new cluster raises its feature level right after its start. Until this node has applied that,
+/// its state would refuse commands such as `EXPIRE`.
+fn wait_for_level(node: &Node) {
+    let until = Instant::now() + LEVEL_TIME_MAX;
+    while node.backend.fork().is_some_and(|(state, _)| state.level() < LEVEL_OF_JOBS) && Instant::now() < until {
+        std::thread::sleep(LEVEL_PAUSE);
     }
 }

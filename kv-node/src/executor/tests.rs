@@ -350,6 +350,20 @@ fn a_deadline_that_passes_before_a_late_entry_removes_what_later_ops_have_writte
     }
 }
 
+/// In a new cluster, the level may rise between the job and its entry.
+#[test]
+fn conditions_may_need_a_higher_level_than_the_state_has() {
+    let mut store = store_with(&Op::Clear);
+    store.set_level(1);
+    let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
+    let mut draft = tip.draft();
+    draft.read_everything();
+    write(&mut draft, &put(b"k", Deadline::None), &["k"]);
+    let command = tip.add(&draft, Guard::Conditions).expect("it fits");
+    store.set_level(2);
+    assert!(matches!(store.apply(Index::new(2), 1000, &command), Outcome::Transaction { held: true, .. }));
+}
+
 /// The entry comes 300 ms after the job.
 #[test]
 fn ttls_in_final_values_count_from_the_time_of_the_entry() {

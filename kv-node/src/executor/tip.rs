@@ -34,7 +34,7 @@ pub(super) enum Guard {
     /// The job ran earlier, but is valid on the tip. The command is the next entry, and no other
     /// job follows it on this tip.
     LaterLock,
-    /// The job ran on the tip, and the command has conditions.
+    /// The job ran on the tip, and the command has conditions. No other job follows it.
     Conditions,
 }
 
@@ -107,6 +107,10 @@ impl Tip {
             Err(OpError::TooLong { bytes }) => return Err(too_long(bytes)),
             Err(error) => return Err(Frame::error(format!("ERR {error}"))),
         };
+        // Its conditions need a higher level. It waits for that when it is submitted.
+        if guard == Guard::Conditions && Op::level_of(&command) > self.state.level() {
+            return Ok(command.into());
+        }
         self.index = self.index.next();
         refusal(self.state.apply(self.index, 0, &command)).map_or(Ok(command.into()), Err)
     }
