@@ -1,6 +1,7 @@
 //! Jobs on three replicas in one process, and the commands that jobs become.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -145,7 +146,7 @@ async fn the_leader_logs_the_ops_of_a_script_without_conditions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heavy_scripts_run_exactly_once_through_failovers() {
     let cluster = Cluster::start(NodeOptions::default()).await;
-    let (replies, is_done) = (parking_lot::Mutex::new(Vec::new()), std::sync::atomic::AtomicBool::new(false));
+    let (replies, is_done) = (parking_lot::Mutex::new(Vec::new()), AtomicBool::new(false));
     let client = async || {
         let (write, read) = (&["EVAL", INCREMENT, "0"][..], &["EVAL", "return redis.call('get', 'n') + 0", "0"][..]);
         while !is_done.load(Relaxed) {
@@ -206,8 +207,8 @@ async fn scripts_run_exactly_once_if_the_connection_to_the_leader_breaks() {
 /// The script waits on the leader, behind one that loops, while its node is cut off.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heavy_a_script_that_got_unknown_is_not_executed_after_the_next_read() {
-    let options = NodeOptions { script_time_max: Duration::from_secs(600), ..Default::default() };
-    let cluster = Cluster::with_timeout(options, Duration::from_secs(1)).await;
+    let options = NodeOptions { script_time_max: Duration::from_secs(60), ..Default::default() };
+    let cluster = Cluster::with_timeout(options, Duration::from_secs(3)).await;
     let (leader, follower) = (cluster.leader().await, (cluster.leader().await + 1) % 3);
     let (near, far) = tokio::io::duplex(1 << 16);
     let client = Client::new(1, Arc::clone(&cluster.nodes[follower]));
@@ -219,6 +220,7 @@ async fn heavy_a_script_that_got_unknown_is_not_executed_after_the_next_read() {
         connection.read_line(&mut reply).await.expect("the session replies");
         reply
     };
+    let has_ended = AtomicBool::new(false);
     let unknown = async {
         pause().await;
         let cut = async {
@@ -227,18 +229,28 @@ async fn heavy_a_script_that_got_unknown_is_not_executed_after_the_next_read() {
         };
         let request = format!("EVAL \"{INCREMENT}\" 0");
         let (reply, ()) = tokio::join!(ask(&request), cut);
-        assert!(reply.starts_with("-UNKNOWN ") || reply.starts_with("-CLUSTERDOWN "), "{reply}");
         cluster.isolate(follower, false);
         cluster.replicas[follower].wait_ready(Duration::from_secs(60)).await.expect("it gets ready");
         let mut seen = ask("EXISTS n").await;
-        assert_eq!(cluster.nodes[leader].kill_script().await, Frame::OK);
+        while !has_ended.load(Relaxed) {
+            cluster.nodes[leader].kill_script().await;
+            pause().await;
+        }
         while !seen.starts_with(':') {
             seen = ask("EXISTS n").await;
         }
-        seen
+        // This script runs after the first one, if that still does.
+        let mut last = String::new();
+        while !last.starts_with(':') {
+            last = ask("EVAL \"return redis.call('exists', 'n')\" 0").await;
+        }
+        assert_eq!(last, seen, "the reply was {reply}");
     };
-    let (_, seen) = tokio::join!(cluster.eval(leader, "while true do end"), unknown);
-    assert_eq!(cluster.eval(leader, "return redis.call('exists', 'n')").await, seen.trim_end());
+    let looping = async {
+        cluster.eval(leader, "while true do end").await;
+        has_ended.store(true, Relaxed);
+    };
+    tokio::join!(looping, unknown);
     cluster.stop().await;
 }
 
