@@ -183,10 +183,11 @@ fn mistakes_are_found() {
     assert_eq!(missed, [], "mistakes that {SEEDS} seeds have not found");
 }
 
-/// A failing run can be shrunk until a developer can read it.
+/// A failing run can be shrunk until a developer can read it. This mistake needs no fault, so any
+/// schedule shrinks as far.
 #[test]
 fn a_run_that_finds_a_mistake_can_be_shrunk() {
-    let mistake = Planted::Repl(Mistake::RetriedOutsideSession);
+    let mistake = Planted::Repl(Mistake::ExpiryByLocalClock);
     let seed = (1..=SEEDS).find(|seed| mistake.find(*seed, &Settings::default()).is_some()).expect("a seed finds it");
     let mut find = |seed, settings: &Settings| mistake.find(seed, settings);
     let smallest = shrink(seed, &Settings::default(), &mut find).expect("the seed finds the mistake");
