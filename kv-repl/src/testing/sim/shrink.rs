@@ -97,7 +97,8 @@ fn steps(settings: &Settings) -> Vec<Step> {
             (settings.clients > 1).then(|| Settings { clients: settings.clients - 1, ..settings.clone() })
         }),
         Box::new(|settings| {
-            let shorter = settings.faults_for * 2 / 3;
+            // Whole milliseconds, or the text form would give another run.
+            let shorter = Duration::from_millis(settings.faults_for.as_millis() as u64 * 2 / 3);
             (shorter > Duration::from_millis(500)).then(|| Settings { faults_for: shorter, ..settings.clone() })
         }),
     ];
