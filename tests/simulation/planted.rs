@@ -1,7 +1,7 @@
 //! Shows that the simulator finds planted mistakes with random faults.
 //!
 //! No seed is stored, because any change of the event loop gives every seed another run. Each
-//! mistake has a fault mix in which at least one seed in twenty finds it, so a search of [`SEEDS`]
+//! mistake has a fault mix instead. If one seed in twenty finds it there, a search of [`SEEDS`]
 //! misses it less than once in a million times. A mistake without such a mix has a directed test.
 //!
 //! `KV_PLANTED=name`, or `all`, measures these rates; it also searches for a mistake that has a
