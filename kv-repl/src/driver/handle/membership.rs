@@ -76,8 +76,10 @@ impl<S: StateMachine> Replica<S> {
     pub async fn raise_level(&self) -> Result<Levels, LevelError> {
         // The state machine's level can only follow that of replication.
         loop {
+            // Read first: the requested step may be applied before the answer arrives.
+            let applied = self.inner.shared.state.read().configuration().levels();
             let levels = self.ask_to_raise().await?;
-            if self.inner.shared.state.read().configuration().levels() == levels {
+            if applied == levels {
                 return Ok(levels);
             }
             self.wait_for_levels(levels).await?;
