@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{archived, expect_equal, json, refusal, restore, state, sub_dir, until_expired, write};
 use crate::cluster::{Cluster, eventually};
 
-/// All objects of an archive whose names contain this, in their order.
+/// All objects of an archive whose names contain this, in order. A `#` marks a temporary file.
 pub(super) fn objects(archive: &Path, kind: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut dirs = vec![archive.to_owned()];
@@ -17,7 +17,7 @@ pub(super) fn objects(archive: &Path, kind: &str) -> Vec<PathBuf> {
             let path = entry.expect("readable").path();
             if path.is_dir() {
                 dirs.push(path);
-            } else if path.display().to_string().contains(kind) {
+            } else if path.to_str().is_some_and(|name| name.contains(kind) && !name.contains('#')) {
                 found.push(path);
             }
         }
