@@ -43,9 +43,13 @@ impl Cluster {
     }
 
     async fn with_timeout(options: NodeOptions, write_timeout: Duration) -> Cluster {
+        Cluster::of(&ADDRESSES, options, write_timeout).await
+    }
+
+    async fn of(members: &[(u64, &str)], options: NodeOptions, write_timeout: Duration) -> Cluster {
         let (dir, network) = (tempfile::tempdir().expect("a directory"), MemoryNetwork::new());
-        let replicas = join_all(ADDRESSES.map(|(id, address)| {
-            let mut config = ReplicaConfig::new(id, dir.path().join(address), ADDRESSES);
+        let replicas = join_all(members.iter().map(|&(id, address)| {
+            let mut config = ReplicaConfig::new(id, dir.path().join(address), members.iter().copied());
             (config.log_segment_bytes, config.write_timeout) = (1 << 20, write_timeout);
             config.read_timeout = config.write_timeout;
             Replica::<Store>::open(config, network.transport(address))
@@ -256,13 +260,18 @@ async fn heavy_a_script_that_got_unknown_is_not_executed_after_the_next_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heavy_the_replies_of_a_pipeline_are_limited_together() {
-    let cluster = Cluster::start(NodeOptions::default()).await;
+    // One node, which stays the leader however long these values take.
+    let cluster = Cluster::of(&ADDRESSES[..1], NodeOptions::default(), Duration::from_secs(60)).await;
     let leader = cluster.leader().await;
-    cluster.eval(leader, "redis.call('setrange', 'k', 15 * 2^20, 'x')").await;
+    assert_eq!(cluster.eval(leader, "return redis.call('setrange', 'k', 15 * 2^20, 'x')").await, ":15728641");
     for name in ["EVAL", "EVAL_RO"] {
         let jobs = vec![job(&[name, "return redis.call('get', 'k')", "0"]); 36];
         let replies = cluster.nodes[leader].execute(jobs).await;
-        assert!(matches!(replies[0], Frame::Bulk(_)) && matches!(replies[35], Frame::Error(_)), "{name}");
+        assert!(
+            matches!(replies[0], Frame::Bulk(_)) && matches!(replies[35], Frame::Error(_)),
+            "{name}: {:?}",
+            replies.iter().map(Frame::size_bytes).collect::<Vec<_>>()
+        );
     }
     cluster.stop().await;
 }
