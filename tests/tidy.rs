@@ -255,6 +255,60 @@ fn the_driver_has_no_circles() {
     }
 }
 
+/// The top-level modules of kv-node, from the bottom up. Each may import only those before it.
+const NODE_LAYERS: [&str; 14] = [
+    "util", "resp", "backend", "spec", "auth", "script", "archive", "monitor", "node", "command", "executor", "server",
+    "http", "cli",
+];
+
+/// The first names of the paths after each `prefix` in `code`, also of those within braces.
+fn roots_after<'a>(code: &'a str, prefix: &str) -> Vec<&'a str> {
+    let mut roots = names_after(code, prefix);
+    for group in code.split(prefix).skip(1).filter(|rest| rest.starts_with('{')) {
+        let mut depth = 0;
+        for (at, c) in group.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            match (depth, c) {
+                (0, _) => break,
+                (1, '{' | ',') => roots.extend(group[at + 1..].trim_start().split([':', ',', '}', ' ']).next()),
+                _ => {}
+            }
+        }
+    }
+    roots.retain(|root| !root.is_empty());
+    roots
+}
+
+#[test]
+fn the_modules_of_the_node_are_layers() {
+    let source = root().join("kv-node/src");
+    let mut files = Vec::new();
+    rust_files(&source, &mut files);
+    let mut upward = Vec::new();
+    for path in files.iter().filter(|path| **path != source.join("lib.rs") && **path != source.join("main.rs")) {
+        let inside = path.strip_prefix(&source).expect("below the sources");
+        let module = inside.iter().next().expect("a file or folder").to_string_lossy();
+        let layer = NODE_LAYERS.iter().position(|name| *name == module.trim_end_matches(".rs"));
+        let layer = layer.unwrap_or_else(|| panic!("add {module} to NODE_LAYERS"));
+        // Tests may use everything.
+        if is_test(path) {
+            continue;
+        }
+        let text = std::fs::read_to_string(path).expect("utf-8 source");
+        let code: String = without_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+        // How this file could name the root without `crate::`.
+        let upwards = "super::".repeat(inside.iter().count() - usize::from(path.ends_with("mod.rs")));
+        for used in roots_after(&code, "crate::").into_iter().chain(roots_after(&code, &upwards)) {
+            // The types that the root exports again would hide their layer.
+            let is_constant = used.chars().all(|c| c.is_ascii_uppercase() || c == '_');
+            if !is_constant && !NODE_LAYERS[..=layer].contains(&used) {
+                upward.push(format!("{}: {used}", inside.display()));
+            }
+        }
+    }
+    assert!(upward.is_empty(), "imports that are not from a lower layer:\n{}", upward.join("\n"));
+}
+
 /// Dependencies between crates go one way: kv-node -> kv-repl -> (kv-store, kv-wal); kv-store ->
 /// kv-wal.
 #[test]
@@ -313,18 +367,18 @@ const STARTED: &[(&str, &str)] = &[
     ("kv-repl/src/driver/threads.rs", "the event loop is told, and stops the node"),
     ("kv-wal/src/new_file.rs", "joined before the file is renamed"),
     ("kv-repl/src/transport/names.rs", "the caller that waits for the lookup also polls it"),
-    ("kv-node/src/backups.rs", "without it, an idle backup ends with its connection"),
+    ("kv-node/src/node/backups.rs", "without it, an idle backup ends with its connection"),
     ("kv-node/src/cli/backup/save.rs", "awaited"),
     ("kv-node/src/cli/cluster.rs", "awaited"),
-    ("kv-node/src/cli/serve.rs", "without them, a new cluster has no memory limit, and a warning is missing"),
+    ("kv-node/src/cli/serve/mod.rs", "without them, a new cluster has no memory limit, and a warning is missing"),
     (
-        "kv-node/src/cli/watched_files.rs",
+        "kv-node/src/cli/serve/watched_files.rs",
         "without it, renewed certificates and passwords have no effect until a restart",
     ),
     ("kv-node/src/cli/log/lines.rs", "its queue closes, and lines are counted as lost"),
-    ("kv-node/src/command/admin.rs", "awaited"),
-    ("kv-node/src/command/backup.rs", "awaited"),
-    ("kv-node/src/command/saving.rs", "awaited"),
+    ("kv-node/src/command/kv/admin.rs", "awaited"),
+    ("kv-node/src/command/kv/backup.rs", "awaited"),
+    ("kv-node/src/command/server/saving.rs", "awaited"),
     ("kv-node/src/http/disk.rs", "awaited"),
     ("kv-node/src/executor/mod.rs", "the clients that wait for it panic, and the server ends"),
 ];

@@ -210,7 +210,7 @@ fn take_hash(from: &mut Bytes) -> Option<[u8; 32]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hex::hex;
+    use crate::util::hex::hex;
 
     fn id(term: u64, index: u64) -> EntryId {
         EntryId::new(Term::new(term), Index::new(index))

@@ -35,6 +35,7 @@ mod survey;
 mod target;
 mod turns;
 mod upkeep;
+pub(crate) mod witness;
 mod writer;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -17,7 +17,7 @@ use std::fmt;
 use kv_repl::types::EntryId;
 use kv_store::{Index, Term};
 
-use crate::hex::{hex, parse_hash};
+use crate::util::hex::{hex, parse_hash};
 
 /// The object that makes a copy whole.
 const WHOLE: &str = "whole";

@@ -18,7 +18,7 @@ use thiserror::Error;
 #[cfg(feature = "s3")]
 use self::bucket::Bucket;
 use self::directory::Directory;
-use crate::hex::parse_hash;
+use crate::util::hex::parse_hash;
 
 /// An address of an archive, as users write it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | the replay has the cluster's secret | the sum says |
 //! | the range is empty now, or was then | the sum says: it is zero under every secret |
-//! | the transaction has a [witness](crate::witness) | the witness says |
+//! | the transaction has a [witness](crate::archive::witness) | the witness says |
 //! | the operator has chosen to skip the entry | changed |
 //! | otherwise | unchanged; if the transaction then writes, the entry is [undecided](Undecided) |
 //!
@@ -22,7 +22,7 @@ use kv_repl::{BoxError, StateMachine};
 use kv_store::{Compare, Index, OP_BYTES_MAX, Op, Outcome, ReadView, Store, Sum, Target};
 
 use super::Point;
-use crate::witness::Witness;
+use crate::archive::witness::Witness;
 
 /// How many of the keys of an undecided entry are shown.
 const KEYS_SHOWN_MAX: usize = 3;

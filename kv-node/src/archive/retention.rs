@@ -16,7 +16,7 @@ use super::names::{CopyName, HistoryId, Object};
 use super::place::Place;
 use super::survey::is_complete;
 use super::writer::WriteError;
-use crate::hex::hex;
+use crate::util::hex::hex;
 
 /// Removes what only states before `oldest_ms` need. Returns the number of removed objects.
 pub(super) async fn clean(place: Place, current: HistoryId, oldest_ms: u64) -> Result<usize, WriteError> {

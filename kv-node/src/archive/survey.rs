@@ -10,7 +10,7 @@ use super::format::Copy;
 use super::names::{COPIES, CopyName, ENTRIES, HistoryId, Object, PieceName};
 use super::place::Place;
 use super::{History, PlaceError};
-use crate::hex::hex;
+use crate::util::hex::hex;
 
 /// Pieces sort by their first entry, and the piece with the entry after a copy may begin before the
 /// copy. The listing starts this many entries earlier, with a wider margin until it has that piece.

@@ -28,7 +28,7 @@ use super::survey::Survey;
 use super::turns::{Position, REPORT_PAUSE};
 use super::upkeep::Upkeep;
 use super::{Archive, Problem, copy};
-use crate::hex::hex;
+use crate::util::hex::hex;
 
 /// Most bytes of entries in an object. A single entry may be longer.
 pub(super) const PIECE_BYTES: usize = 8 << 20;

@@ -14,7 +14,7 @@ use super::backup::Utc;
 use super::settings::units::time;
 use super::{print_error, print_line};
 use crate::archive::{Address, ArchiveOptions, Hints, History, HistoryId, Point, Reader, Span, Undecided, Verified};
-use crate::hex::hex;
+use crate::util::hex::hex;
 
 /// Old objects may be removed while an archive is listed. Then something seems to be missing, and
 /// it is listed again, at most so many times.

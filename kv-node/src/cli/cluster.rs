@@ -14,11 +14,11 @@ use thiserror::Error;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
-use super::access::Access;
-use super::client_tls::ClientTlsArgs;
-use super::nodes::ask;
-use super::peer_tls::PeerTlsArgs;
-use super::protected_mode::ProtectedMode;
+use super::remote::access::Access;
+use super::remote::nodes::ask;
+use super::serve::client_tls::ClientTlsArgs;
+use super::serve::peer_tls::PeerTlsArgs;
+use super::serve::protected_mode::ProtectedMode;
 use super::{print_error, print_line, settings, shell};
 use children::{Children, Ended};
 

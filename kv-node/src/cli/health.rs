@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::access::Access;
-use super::nodes::ask;
+use super::remote::access::Access;
+use super::remote::nodes::ask;
 use super::{print_error, print_line};
 
 #[derive(Debug, Args)]

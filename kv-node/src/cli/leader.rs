@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use super::access::Access;
 use super::member::ask_the_leader;
+use super::remote::access::Access;
 use super::{print_error, print_line};
 use crate::resp::Frame;
 

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use thiserror::Error;
 
-use super::access::Access;
-use super::client::{Client, ClientError};
-use super::nodes::discover;
+use super::remote::access::Access;
+use super::remote::client::{Client, ClientError};
+use super::remote::nodes::discover;
 use super::serve::parse_peer;
 use super::{print_error, print_line};
 use crate::resp::Frame;

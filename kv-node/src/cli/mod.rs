@@ -1,41 +1,29 @@
-//! The command line: one file per subcommand.
+//! The command line: one file or folder per subcommand, and a few that they share.
 
-mod access;
 mod archive;
 mod backup;
 mod bench;
 mod cert;
-pub mod client;
-mod client_tls;
 mod cluster;
 mod completions;
 mod config;
-mod data_directory;
 mod doctor;
 mod health;
 mod leader;
-mod listen;
 mod log;
 mod man;
 mod member;
-mod memory_limit;
-mod nodes;
-mod open_files;
-mod own_id;
-mod password_file;
-mod peer_tls;
-mod protected_mode;
 mod recover;
+mod remote;
 mod restore;
 mod serve;
-mod service_manager;
 mod settings;
 mod shell;
-mod signals;
 mod status;
 mod upgrade;
 mod verify;
-mod watched_files;
+
+pub use self::remote::client;
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -115,7 +103,7 @@ pub fn main() -> ExitCode {
     }
     // Manual pages and certificates are for other users, too.
     if !matches!(cli.command, Command::Man(_) | Command::Cert(_)) {
-        data_directory::restrict_new_files();
+        serve::data_directory::restrict_new_files();
     }
     run(cli)
 }

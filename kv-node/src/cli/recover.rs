@@ -15,8 +15,8 @@ use kv_repl::{NodeId, RecoverError, RecoverOptions, Recovered, Replica};
 use kv_store::Store;
 use thiserror::Error;
 
-use super::peer_tls::{PeerTlsArgs, PeerTlsError};
 use super::serve::parse_peer;
+use super::serve::peer_tls::{PeerTlsArgs, PeerTlsError};
 use super::{print_error, print_line};
 
 #[derive(Debug, Args)]

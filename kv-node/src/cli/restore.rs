@@ -18,7 +18,7 @@ use super::backup::{open, print_summary, summary_to_json};
 use super::shell::{program, quote};
 use super::{print_error, print_line};
 use crate::archive::{Address, Findings, Hints, ReadError, Reader, Restored, Seen, Target};
-use crate::protection::FOUNDING_MARK;
+use crate::node::access::protection::FOUNDING_MARK;
 
 /// The exit status after restoring a state that may be wrong.
 const UNVERIFIED: u8 = 3;

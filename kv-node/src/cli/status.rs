@@ -7,9 +7,9 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
-use super::access::Access;
 use super::doctor::is_loopback;
-use super::nodes::{NodeReport, discover};
+use super::remote::access::Access;
+use super::remote::nodes::{NodeReport, discover};
 use super::{print_error, print_line};
 
 #[derive(Debug, Args)]

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::access::Access;
-use super::client::ClientError;
 use super::member::{LeaderError, ask_the_leader};
+use super::remote::access::Access;
+use super::remote::client::ClientError;
 use super::{print_error, print_line};
 
 #[derive(Debug, Args)]

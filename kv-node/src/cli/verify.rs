@@ -24,12 +24,12 @@ use kv_store::Index;
 use serde::Serialize;
 use serde_json::json;
 
-use super::access::Access;
-use super::client::{Client, ClientError};
-use super::nodes::{NodeReport, discover};
+use super::remote::access::Access;
+use super::remote::client::{Client, ClientError};
+use super::remote::nodes::{NodeReport, discover};
 use super::{print_error, print_line};
-use crate::hex::hex;
 use crate::resp::Frame;
+use crate::util::hex::hex;
 use audit::{MarkRecord, record_at};
 use compare::differences;
 

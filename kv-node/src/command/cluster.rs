@@ -9,14 +9,16 @@ use kv_repl::{NodeId, Obstacle, ReplicaStatus, Role};
 use kv_store::{Index, ReadView, Term};
 
 use super::read::LONG;
-use super::table::{ANY_TIME, ANY_TIME_FAST, Argument, Command, help, resolve};
-use super::{Action, CommandError, integer};
-use crate::client::Client;
-use crate::hex::hex;
+use super::table::{Command, help};
+use super::{Action, integer};
+use crate::node::client::Client;
+use crate::node::staleness::Staleness;
 use crate::node::{FollowerMode, Node, split_address};
 use crate::resp::Frame;
-use crate::slots::{SLOTS_COUNT, slot_of};
-use crate::staleness::Staleness;
+use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
+use crate::spec::{Argument, CommandError, Request};
+use crate::util::hex::hex;
+use crate::util::slots::{SLOTS_COUNT, slot_of};
 
 const CLUSTER: Command = Command { arity: 2, flags: &["stale"], group: "cluster", since: "3.0.0", ..Command::DEFAULT };
 const CONNECTION: Command = Command {
@@ -223,19 +225,19 @@ fn usable(members: &[Shown]) -> Vec<&Shown> {
 }
 
 /// Tells a cluster client where to send a request. `None` if this node takes it.
-pub(super) fn redirect(client: &Client, request: &[Bytes]) -> Option<CommandError> {
+pub(super) fn redirect(client: &Client, request: Request<'_>) -> Option<CommandError> {
     let node = &client.node;
     if node.options.follower_mode == FollowerMode::Forward || node.backend.role() == Role::Leader {
         return None;
     }
-    let command = resolve(request).ok().filter(|command| command.accepts(request.len()))?;
+    let command = request.command.filter(|command| command.accepts(request.args.len()))?;
     let may_read_here = client.staleness() != Staleness::None && node.backend.obstacle() != Some(Obstacle::Removed);
     if may_read_here && command.flags.contains(&"readonly") {
         return None;
     }
     // Without a key there is no slot to name. Such a request is forwarded, as is any other while
     // the leader is unknown: it waits for the next one.
-    let slot = slot_of(command.keys.of(request).ok()?.first()?.0);
+    let slot = slot_of(command.keys.of(request.args).ok()?.first()?.0);
     let members = members(node);
     let leader = *usable(&members).first().filter(|leader| !leader.is_me)?;
     Some(CommandError::other(format!("MOVED {slot} {}:{}", leader.host, leader.port)))

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use super::Action;
-use crate::client::Client;
+use crate::node::client::Client;
 
 /// Least time between two warnings, so that a web page cannot fill the log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

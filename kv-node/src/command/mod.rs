@@ -4,69 +4,42 @@
 //! replica's state itself, so the session can run many actions as one: consecutive writes become
 //! one batch in the log, and consecutive reads share one barrier.
 
-mod acl;
-mod admin;
-mod backup;
-mod bitfield;
-mod bits;
-mod client;
 mod cluster;
-mod command_info;
-mod config;
 mod connection;
-mod dump;
-pub(crate) mod errors;
-mod expiry;
-pub(crate) mod glob;
+mod generic;
 mod http;
-mod info;
-mod keys;
-mod keyspace;
-mod lcs;
-mod members;
-mod numbers;
-mod object;
+mod kv;
 mod pubsub;
 mod read;
-mod replicas;
-mod saving;
-mod scan;
-mod script;
-mod set;
-mod slow;
+mod scripting;
+mod server;
 mod string;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 mod transaction;
-mod watch;
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{KEY_BYTES_MAX, Op, Outcome, ReadView, Version};
+use kv_store::{KEY_BYTES_MAX, Op, Outcome, ReadView};
 
-pub(crate) use acl::is_category;
-pub(crate) use client::line as connection_line;
-pub(crate) use info::process_memory_bytes;
-pub(crate) use pubsub::{Subscriptions, subscribed};
-pub(crate) use read::{CountedView, KeyUse, LoggedRead, Read, key_use, keys_of};
-pub(crate) use scan::Cursors;
-pub(crate) use script::{NOT_IN_SCRIPT, check_in_script, is_command, script_of};
-pub(crate) use string::reply_to_write;
-pub(crate) use table::{Command, by_number as all_commands, find_any as find_command, resolve};
-pub(crate) use transaction::{Executed, Transaction, are_unchanged, not_allowed, unchanged, version_of};
-pub(crate) use watch::{next_message, permitted_message};
-
-pub(crate) use errors::CommandError;
-use errors::quote;
-
-use crate::client::Client;
-use crate::pause::Paused;
+pub(crate) use self::kv::watch::{next_message, permitted_message};
+pub(crate) use self::read::{CountedView, KeyUse, LoggedRead, Read, key_use};
+pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script};
+pub(crate) use self::server::info::process_memory_bytes;
+pub(crate) use self::table::catalog;
+pub(crate) use self::transaction::{are_unchanged, not_allowed, unchanged, version_of};
+use crate::auth::users::Context;
+use crate::node::client::Client;
+use crate::node::connections::connection_line;
+use crate::node::errors;
+use crate::node::jobs::Work;
+use crate::node::pause::Paused;
 use crate::resp::{Frame, parse_integer};
 use crate::script::Digest;
-use crate::users::Context;
+use crate::spec::{CommandError, Request, Spec};
 
 /// The longest value of Redis. A command that asks for more is a mistake of the client.
 const REDIS_VALUE_BYTES_MAX: usize = 512 << 20;
@@ -100,34 +73,6 @@ pub(crate) enum Action {
     Close(Frame),
     /// Close the connection at once, without a reply.
     Abort,
-}
-
-/// Requests that the [executor](crate::executor) runs with no others in between.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Work {
-    /// The requests, or their replies.
-    pub(crate) items: Vec<Item>,
-    /// The versions that these keys must still have.
-    pub(crate) watched: Vec<(Bytes, Version)>,
-    /// Whether the reply is an array with one item for each request.
-    pub(crate) is_transaction: bool,
-}
-
-/// A part of a [`Work`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Item {
-    /// A request.
-    Request(Vec<Bytes>),
-    /// The reply to a request that needs no data, in the bytes for its client. The node of the
-    /// client has made it, because it depends on that node.
-    Reply(Bytes),
-}
-
-impl Work {
-    /// One request by itself.
-    pub(crate) fn one(request: Vec<Bytes>) -> Work {
-        Work { items: vec![Item::Request(request)], ..Work::default() }
-    }
 }
 
 /// Turns the outcome of an op into the reply.
@@ -168,7 +113,7 @@ type Handler = fn(&mut Client, &[Bytes]) -> Result<Action, CommandError>;
 
 /// Handles a request as it comes from a client: one of a Redis Cluster may have to send it to
 /// another node.
-pub(crate) fn receive(client: &mut Client, request: &[Bytes]) -> Action {
+pub(crate) fn receive(client: &mut Client, request: Request<'_>) -> Action {
     if client.is_locked {
         return receive_locked(client, request);
     }
@@ -184,38 +129,38 @@ pub(crate) fn receive(client: &mut Client, request: &[Bytes]) -> Action {
 
 /// Whether a request will be refused, as its user may not send it or has the wrong password. This
 /// node may not know the newest users yet.
-pub(crate) fn is_refused(client: &Client, request: &[Bytes]) -> bool {
-    if let Some((user, password)) = connection::login_of(request) {
+pub(crate) fn is_refused(client: &Client, request: Request<'_>) -> bool {
+    if let Some((user, password)) = connection::login_of(request.args) {
         // `AUTH password` is an error if the user `default` needs none.
-        let needs_none = request.len() == 2 && client.node.accepts_anyone(&client.users);
+        let needs_none = request.args.len() == 2 && client.node.accepts_anyone(&client.users);
         return needs_none || !client.node.accepts_password(&client.users, user, password);
     }
-    let is_denied = |command| client.users.check(&client.login.user, command, request).is_err();
-    !client.is_locked && client.has_rules() && table::resolve(request).is_ok_and(is_denied)
+    let is_denied = |command| client.users.check(&client.login.user, command, request.args).is_err();
+    !client.is_locked && client.has_rules() && request.command.is_some_and(is_denied)
 }
 
 /// Whether a client may send a request before the node knows whether it will serve it: the request
 /// asks how the node is, or is about the connection alone.
-pub(crate) fn is_for_anyone(request: &[Bytes]) -> bool {
-    table::resolve(request).is_ok_and(is_about_node)
+pub(crate) fn is_for_anyone(request: Request<'_>) -> bool {
+    request.command.is_some_and(is_about_node)
 }
 
-fn is_about_node(command: &Command) -> bool {
+fn is_about_node(command: &Spec) -> bool {
     let is_closed = command.has_flag("admin") || ["pubsub", "transactions"].contains(&command.group);
     command.name == "kv.status" || command.has_flag("loading") && !is_closed
 }
 
 /// Whether a request can make the connection that of another user.
-pub(crate) fn changes_user(request: &[Bytes]) -> bool {
-    let name = &request[0];
+pub(crate) fn changes_user(request: Request<'_>) -> bool {
+    let name = &request.args[0];
     matches!(name.len(), 4 | 5) && [&b"auth"[..], b"hello", b"reset"].iter().any(|one| name.eq_ignore_ascii_case(one))
 }
 
 /// Whether a request has to wait until the rights of its user are certain, although it is neither a
 /// read nor a write. Commands about the node itself do not wait, nor does the rest of a backup.
 /// Changes of the members see to it themselves.
-pub(crate) fn waits_for_rights(client: &Client, request: &[Bytes]) -> bool {
-    table::resolve(request).is_ok_and(|command| {
+pub(crate) fn waits_for_rights(client: &Client, request: Request<'_>) -> bool {
+    request.command.is_some_and(|command| {
         let needs_rights = client.has_rules() || command.has_flag("admin");
         let never_waits = ["kv.addmember", "kv.backupnext", "kv.removemember"].contains(&command.name);
         needs_rights && !command.has_flag("loading") && !never_waits
@@ -223,60 +168,61 @@ pub(crate) fn waits_for_rights(client: &Client, request: &[Bytes]) -> bool {
 }
 
 /// An error if the user of the connection may not send this request.
-pub(crate) fn check_rights(client: &Client, request: &[Bytes]) -> Result<(), CommandError> {
-    check_rights_to(client, table::resolve(request)?, request)
+pub(crate) fn check_rights(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
+    check_rights_to(client, request.known()?, request)
 }
 
-fn check_rights_to(client: &Client, command: &'static Command, request: &[Bytes]) -> Result<(), CommandError> {
+fn check_rights_to(client: &Client, command: &'static Spec, request: Request<'_>) -> Result<(), CommandError> {
     if !client.has_rules() {
         return Ok(());
     }
     let user = &client.login.user;
-    client.users.check(user, command, request).map_err(|denied| {
+    client.users.check(user, command, request.args).map_err(|denied| {
         let context = if client.transaction.is_some() { Context::Transaction } else { Context::TopLevel };
-        client.node.refusals.note(&denied, context, user, connection_line(&client.connection));
+        client.node.refusals.note(&denied, context, user, connection_line(catalog(), &client.connection));
         CommandError::Denied(denied.text())
     })
 }
 
-/// Whether the user of the connection may send a request. Nothing is noted.
-pub(crate) fn may_send(client: &Client, request: &[Bytes]) -> bool {
-    let may = |command| client.users.check(&client.login.user, command, request).is_ok();
-    !client.has_rules() || table::resolve(request).is_ok_and(may)
+/// Whether the user of the connection may send a request. Nothing is noted. `None` if there is no
+/// such command.
+pub(crate) fn may_send(client: &Client, request: Request<'_>) -> Option<bool> {
+    let command = request.command?;
+    Some(!client.has_rules() || client.users.check(&client.login.user, command, request.args).is_ok())
 }
 
 /// An error if the user may not run this script. Clients have sent it by its text or by its name,
 /// and the right to either will do, also if it is the right to this script only.
-pub(crate) fn check_rights_to_script(client: &Client, request: &[Bytes]) -> Result<(), CommandError> {
+pub(crate) fn check_rights_to_script(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
     let by_name =
-        request[0].to_ascii_lowercase().iter().position(|byte| *byte == b'_').map_or("evalsha", |_| "evalsha_ro");
-    let by_name = table::find(by_name.as_bytes()).ok_or(CommandError::Syntax)?;
+        request.args[0].to_ascii_lowercase().iter().position(|byte| *byte == b'_').map_or("evalsha", |_| "evalsha_ro");
+    let by_name = catalog().find(by_name.as_bytes()).ok_or(CommandError::Syntax)?;
     let may = |request: &[Bytes]| client.users.check(&client.login.user, by_name, request).is_ok();
     let with_name = || {
-        let mut request = request.to_vec();
+        let mut request = request.args.to_vec();
         request[1] = Digest::of(&request[1]).to_string().into();
         request
     };
-    if may(request) || may(&with_name()) { Ok(()) } else { check_rights(client, request) }
+    if may(request.args) || may(&with_name()) { Ok(()) } else { check_rights(client, request) }
 }
 
 /// The same for a request of a script. An error has the text that the script gets.
-pub(crate) fn check_rights_in_script(client: &Client, request: &[Bytes]) -> Result<(), &'static str> {
-    let Ok(command) = table::resolve(request) else { return Ok(()) };
+pub(crate) fn check_rights_in_script(client: &Client, request: Request<'_>) -> Result<(), &'static str> {
+    let Some(command) = request.command else { return Ok(()) };
     if !client.has_rules() {
         return Ok(());
     }
     let user = &client.login.user;
-    client.users.check(user, command, request).map_err(|denied| {
-        client.node.refusals.note(&denied, Context::Script, user, connection_line(&client.connection));
+    client.users.check(user, command, request.args).map_err(|denied| {
+        client.node.refusals.note(&denied, Context::Script, user, connection_line(catalog(), &client.connection));
         denied.text_in_script()
     })
 }
 
 /// Handles a request of a client that has not given the password.
-fn receive_locked(client: &mut Client, request: &[Bytes]) -> Action {
-    let is_open = |command: &Command| command.flags.contains(&"no_auth");
-    if http::is_http(&request[0]) || table::resolve(request).is_ok_and(is_open) {
+fn receive_locked(client: &mut Client, request: Request<'_>) -> Action {
+    let is_open = |command: &Spec| command.flags.contains(&"no_auth");
+    if http::is_http(&request.args[0]) || request.command.is_some_and(is_open) {
         dispatch(client, request)
     } else {
         Action::Reply(CommandError::NoPassword.into_frame())
@@ -284,18 +230,20 @@ fn receive_locked(client: &mut Client, request: &[Bytes]) -> Action {
 }
 
 /// Finds the command of a request, which has at least one item, and calls its handler.
-pub(crate) fn dispatch(client: &mut Client, request: &[Bytes]) -> Action {
+pub(crate) fn dispatch(client: &mut Client, request: Request<'_>) -> Action {
     try_dispatch(client, request).unwrap_or_else(|error| Action::Reply(error.into_frame()))
 }
 
 /// The same for callers that tell errors apart.
-pub(crate) fn try_dispatch(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    if http::is_http(&request[0]) {
+pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<Action, CommandError> {
+    if http::is_http(&request.args[0]) {
         return Ok(http::refuse(client));
     }
     let command = match check(client, request) {
         Ok(command) => command,
-        Err(error @ CommandError::Denied(_)) if client.transaction.is_some() && is_exec(request) => {
+        Err(error @ CommandError::Denied(_))
+            if client.transaction.is_some() && request.args[0].eq_ignore_ascii_case(b"exec") =>
+        {
             (client.transaction, client.watched) = (None, Vec::new());
             return Ok(Action::Reply(errors::aborted(error.into_frame())));
         }
@@ -305,9 +253,12 @@ pub(crate) fn try_dispatch(client: &mut Client, request: &[Bytes]) -> Result<Act
         }
     };
     match &mut client.transaction {
-        Some(transaction) if !transaction::runs_at_once(command) => transaction.queue(request),
+        Some(transaction) if !transaction::runs_at_once(command) => {
+            transaction.queue(request.args, transaction::writes(request))?;
+            Ok(Action::Reply(Frame::Simple("QUEUED".into())))
+        }
         _ => {
-            let action = (command.run)(client, request);
+            let action = table::handler_of(command)(client, request.args);
             // Last, because `EXEC` runs other commands.
             client.ran = Some(command.number);
             action
@@ -315,30 +266,11 @@ pub(crate) fn try_dispatch(client: &mut Client, request: &[Bytes]) -> Result<Act
     }
 }
 
-fn is_exec(request: &[Bytes]) -> bool {
-    request[0].eq_ignore_ascii_case(b"exec")
-}
-
-/// How many commands and subcommands there are.
-pub(crate) fn all_count() -> usize {
-    table::by_number().len()
-}
-
-/// The number of the command of a request, if there is one.
-pub(crate) fn number_of(request: &[Bytes]) -> Option<u16> {
-    table::resolve(request).ok().map(|command| command.number)
-}
-
-/// The names of all commands and subcommands, by number.
-pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    table::by_number().iter().map(|command| command.name)
-}
-
 /// The command of a request, if the request is valid and the node can run it now.
-fn check(client: &Client, request: &[Bytes]) -> Result<&'static Command, CommandError> {
-    let command = table::resolve(request)?;
+fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, CommandError> {
+    let command = request.known()?;
     client.connection.activity.command.store(command.number, Relaxed);
-    if !command.accepts(request.len()) {
+    if !command.accepts(request.args.len()) {
         return Err(CommandError::Arity(command.name));
     }
     check_rights_to(client, command, request)?;
@@ -359,12 +291,12 @@ fn check(client: &Client, request: &[Bytes]) -> Result<&'static Command, Command
 
 /// Whether a request has to wait while these are paused. Commands about clients never do, so that
 /// a pause can be ended.
-pub(crate) fn is_paused(client: &Client, request: &[Bytes], paused: Paused) -> bool {
-    let Ok(command) = table::resolve(request) else { return false };
+pub(crate) fn is_paused(client: &Client, request: Request<'_>, paused: Paused) -> bool {
+    let Some(command) = request.command else { return false };
     match paused {
         Paused::Everything => !command.name.starts_with("client|"),
         Paused::Writes if client.transaction.is_none() => transaction::writes(request),
-        Paused::Writes => command.name == "exec" && client.transaction.as_ref().is_some_and(Transaction::writes),
+        Paused::Writes => command.name == "exec" && client.transaction.as_ref().is_some_and(|open| open.writes),
     }
 }
 

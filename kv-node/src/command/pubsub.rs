@@ -1,15 +1,16 @@
 //! `SUBSCRIBE` and the like. Nothing is published here. Some client libraries open a connection for
 //! messages in any case, and only work if it is accepted.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
-use super::table::{Argument, Command};
-use super::{Action, CommandError};
-use crate::client::Client;
+use super::Action;
+use super::table::Command;
+use crate::node::client::Client;
+use crate::node::subscriptions::Kind;
 use crate::resp::{Frame, Protocol};
+use crate::spec::{Argument, CommandError, Spec};
 
 /// Most channels and patterns of a connection, and most bytes of their names.
 const COUNT_MAX: usize = 10_000;
@@ -59,50 +60,9 @@ pub(super) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The channels and patterns that a connection has subscribed to.
-#[derive(Debug, Default)]
-pub(crate) struct Subscriptions {
-    names: BTreeSet<(Kind, Bytes)>,
-    bytes: usize,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
-    Channel,
-    Pattern,
-}
-
-impl Subscriptions {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.names.is_empty()
-    }
-
-    fn count(&self, kind: Kind) -> usize {
-        self.names.iter().filter(|(other, _)| *other == kind).count()
-    }
-
-    fn add(&mut self, kind: Kind, name: &Bytes) {
-        if self.names.insert((kind, Bytes::copy_from_slice(name))) {
-            self.bytes += name.len();
-        }
-    }
-
-    fn remove(&mut self, kind: Kind, name: &Bytes) {
-        if self.names.remove(&(kind, name.clone())) {
-            self.bytes -= name.len();
-        }
-    }
-
-    /// The reply to one name, with the number of all subscriptions that are left.
-    fn told(&self, what: &'static str, name: Option<&Bytes>) -> Frame {
-        let name = name.map_or(Frame::Null, |name| Frame::Bulk(name.clone()));
-        Frame::Push(vec![Frame::text(what), name, Frame::count(self.names.len())])
-    }
-}
-
 /// Refuses what a subscriber may not send. With version 3 of the protocol it may send everything,
 /// because messages differ from replies.
-pub(super) fn check(client: &Client, command: &Command) -> Result<(), CommandError> {
+pub(super) fn check(client: &Client, command: &Spec) -> Result<(), CommandError> {
     if command.group == "pubsub" && client.transaction.is_some() {
         return Err(CommandError::other("ERR Command not allowed inside a transaction"));
     }
@@ -114,15 +74,6 @@ pub(super) fn check(client: &Client, command: &Command) -> Result<(), CommandErr
         "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
         command.name
     )))
-}
-
-/// The channels that a request subscribes to, and whether they are patterns.
-pub(crate) fn subscribed<'a>(command: &Command, request: &'a [Bytes]) -> (&'a [Bytes], bool) {
-    match command.name {
-        "subscribe" => (&request[1..], false),
-        "psubscribe" => (&request[1..], true),
-        _ => (&[], false),
-    }
 }
 
 fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {

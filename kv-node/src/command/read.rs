@@ -10,15 +10,19 @@ use std::ops::Deref;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use kv_store::{Failure, KEY_BYTES_MAX, Op, Outcome, PairRef, ReadView};
+use kv_store::{Failure, Op, Outcome, PairRef, ReadView};
 
-use super::string::reply_to_write;
-use super::table;
-use crate::counters::Lookups;
+use crate::monitor::counters::Lookups;
+use crate::node::Node;
+use crate::node::errors::reply_to_write;
 use crate::resp::Frame;
+use crate::spec::Request;
 
 /// The number of keys of a read that looks at all of them, or takes long for another reason.
 pub(super) const LONG: usize = 1 << 20;
+
+/// The replicated clock may be so old when a reply tells the time.
+const CLOCK_AGE_MAX_MS: u64 = 5;
 
 /// The state, as reads see it. Counts the keys that they look up.
 pub(crate) struct CountedView<'a> {
@@ -86,17 +90,6 @@ impl Read {
     }
 }
 
-/// The keys of a request that can exist; `None` if the command uses keys that it does not name.
-pub(crate) fn keys_of(request: &[Bytes]) -> Option<Vec<Bytes>> {
-    let command = table::resolve(request).ok()?;
-    let uses_data = ["readonly", "write"].iter().any(|flag| command.flags.contains(flag));
-    if command.keys.is_none() && uses_data {
-        return None;
-    }
-    let keys = command.keys.of(request).ok()?;
-    Some(keys.into_iter().map(|(key, _)| key).filter(|key| key.len() <= KEY_BYTES_MAX).cloned().collect())
-}
-
 /// The keys that a request uses.
 pub(crate) enum KeyUse {
     Read(Vec<Bytes>),
@@ -106,9 +99,9 @@ pub(crate) enum KeyUse {
 }
 
 /// The keys that a request uses, and how.
-pub(crate) fn key_use(request: &[Bytes]) -> KeyUse {
-    let writes = table::resolve(request).is_ok_and(|command| command.flags.contains(&"write"));
-    match keys_of(request) {
+pub(crate) fn key_use(request: Request<'_>) -> KeyUse {
+    let writes = request.has_flag("write");
+    match request.keys() {
         None => KeyUse::Unnamed,
         Some(keys) if writes => KeyUse::Write(keys),
         Some(keys) => KeyUse::Read(keys),
@@ -168,5 +161,28 @@ impl LoggedRead {
             Some(refused) => return reply_to_write(refused.unwrap_or(Outcome::Invalid)),
         };
         self.read.run(&CountedView::new(&ReadView::of_pairs(clock_ms, pairs), lookups))
+    }
+}
+
+impl Node {
+    /// Whether these reads have to wait for an entry, because their replies depend on time that has
+    /// passed since the last one. Only the time stamps of entries decide what has expired: judged
+    /// by the clock of one node, a lock could be taken that all others still see.
+    pub(crate) fn needs_time<'a>(&self, reads: impl Iterator<Item = (&'a Read, Request<'a>)> + Clone) -> bool {
+        let now_ms = self.backend.clock_ms();
+        let is_due = self.backend.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
+        if !is_due && !reads.clone().any(|(read, _)| read.tells_time) {
+            return false;
+        }
+        let mut needs_time = false;
+        self.backend.read(&mut |view| {
+            let has_expired = |key: &Bytes| view.get(key).is_some_and(|pair| pair.is_expired(now_ms));
+            let concerns = |(read, request): (&Read, Request<'_>)| {
+                read.tells_time && now_ms > view.clock_ms() + CLOCK_AGE_MAX_MS
+                    || is_due && request.keys().is_none_or(|keys| keys.iter().any(has_expired))
+            };
+            needs_time = now_ms > view.clock_ms() && reads.clone().any(concerns);
+        });
+        needs_time
     }
 }

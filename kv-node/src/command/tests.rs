@@ -24,10 +24,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::Client;
+use crate::backend::single::Single;
+use crate::node::client::Client;
 use crate::node::{About, Node, NodeOptions};
-use crate::session;
-use crate::single::Single;
+use crate::server::session;
 
 /// How long a test waits for an event before it fails.
 const PATIENCE: Duration = Duration::from_secs(60);

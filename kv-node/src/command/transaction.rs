@@ -14,19 +14,19 @@ use bytes::Bytes;
 use futures::FutureExt;
 use kv_store::{Compare, Failure, Op, Outcome, ReadView, Relation, Target, Version};
 
-use super::keys::{self, Keys};
-use super::read::{CountedView, LoggedRead, Read, keys_of};
-use super::string::reply_to_write;
-use super::table::{self, Argument, Command};
-use super::{Action, CommandError, Item, Reply, Work, errors, try_dispatch};
-use crate::client::Client;
-use crate::counters::Lookups;
+use super::read::{CountedView, LoggedRead, Read};
+use super::table::Command;
+use super::{Action, Reply, catalog, try_dispatch};
+use crate::monitor::counters::Lookups;
 use crate::node::Node;
+use crate::node::client::Client;
+use crate::node::errors::{self, reply_to_write};
+use crate::node::jobs::{Item, Work};
+use crate::node::submit::LEVEL_OF_WHOLE_UNITS;
+use crate::node::transaction::{Executed, Transaction};
 use crate::resp::Frame;
-use crate::submit::LEVEL_OF_WHOLE_UNITS;
-
-/// Most bytes of the requests of a transaction. More could not be replicated.
-const BYTES_MAX: usize = kv_repl::COMMAND_BYTES_MAX;
+use crate::spec::keys::{self, Keys};
+use crate::spec::{Argument, CommandError, Request, Spec};
 
 const TRANSACTION: Command = Command {
     group: "transactions",
@@ -75,55 +75,16 @@ pub(super) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The requests between `MULTI` and `EXEC`.
-#[derive(Debug, Default)]
-pub(crate) struct Transaction {
-    requests: Vec<Vec<Bytes>>,
-    bytes: usize,
-    /// Whether a request was refused, so that nothing will be executed.
-    pub(super) is_refused: bool,
-}
-
-impl Transaction {
-    /// The number of requests so far.
-    pub(crate) fn len(&self) -> usize {
-        self.requests.len()
-    }
-
-    /// Whether it changes the state.
-    pub(super) fn writes(&self) -> bool {
-        self.requests.iter().any(|request| writes(request))
-    }
-
-    /// Keeps a request, which is valid, for `EXEC`.
-    pub(super) fn queue(&mut self, request: &[Bytes]) -> Result<Action, CommandError> {
-        self.bytes += request.iter().map(Bytes::len).sum::<usize>();
-        if self.bytes > BYTES_MAX {
-            self.is_refused = true;
-            self.requests.clear();
-            return Err(CommandError::other(format!("ERR the transaction exceeds the limit of {BYTES_MAX} bytes")));
-        }
-        self.requests.push(request.to_vec());
-        Ok(Action::Reply(Frame::Simple("QUEUED".into())))
-    }
-}
-
-/// A transaction that `EXEC` has begun, with what was watched.
-pub(crate) struct Executed {
-    pub(crate) transaction: Transaction,
-    pub(crate) watched: Vec<(Bytes, Version)>,
-}
-
 /// Whether a request may change the state. Scripts may.
-pub(super) fn writes(request: &[Bytes]) -> bool {
-    table::resolve(request).is_ok_and(|command| {
+pub(super) fn writes(request: Request<'_>) -> bool {
+    request.command.is_some_and(|command| {
         let is_script = command.group == "scripting" && command.arity < -2 && !command.name.ends_with("_ro");
         command.flags.contains(&"write") || is_script
     })
 }
 
 /// Whether a command runs at once although a transaction is open.
-pub(super) fn runs_at_once(command: &Command) -> bool {
+pub(super) fn runs_at_once(command: &Spec) -> bool {
     matches!(command.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
 }
 
@@ -156,8 +117,8 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     }
     client.is_executing = true;
     let requests = &transaction.requests;
-    let part = |request: &Vec<Bytes>| match Part::of(client, request) {
-        Err(error) if !error.is_limit() || !transaction.writes() => Ok(Part::Ready(error.into_frame())),
+    let part = |request: &Vec<Bytes>| match Part::of(client, catalog().resolve(request)) {
+        Err(error) if !error.is_limit() || !transaction.writes => Ok(Part::Ready(error.into_frame())),
         part => part,
     };
     let parts: Result<Vec<Part>, CommandError> = requests.iter().map(part).collect();
@@ -218,12 +179,12 @@ enum Part {
 
 impl Part {
     /// Handles a request.
-    fn of(client: &mut Client, request: &[Bytes]) -> Result<Part, CommandError> {
-        let work = || Part::Work(Item::Request(request.to_vec()));
+    fn of(client: &mut Client, request: Request<'_>) -> Result<Part, CommandError> {
+        let work = || Part::Work(Item::Request(request.args.to_vec()));
         Ok(match try_dispatch(client, request)? {
             Action::Reply(frame) => Part::Ready(frame),
             Action::Write { op, reply } => Part::Write(op, reply),
-            Action::Read(read) => keys_of(request).map_or_else(work, |keys| Part::Read(read, keys)),
+            Action::Read(read) => request.keys().map_or_else(work, |keys| Part::Read(read, keys)),
             Action::Later(answer) => Part::Ready(answer.now_or_never().unwrap_or_else(not_allowed)),
             Action::Update(_) => work(),
             Action::Execute(work) => work.items.into_iter().next().map_or(Part::Ready(Frame::Null), Part::Work),

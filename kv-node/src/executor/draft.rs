@@ -9,9 +9,9 @@ use kv_store::{
     ReadView, Relation, Store, TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, Target,
 };
 
+use crate::archive::witness::Witness;
 use crate::command::{KeyUse, unchanged, version_of};
-use crate::submit::LEVEL_OF_WHOLE_UNITS;
-use crate::witness::Witness;
+use crate::node::submit::LEVEL_OF_WHOLE_UNITS;
 
 /// A job may make the state so much larger. What it has written cannot be replicated then, and it
 /// must not take all memory before it ends.

@@ -4,39 +4,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_store::{Condition, Deadline, Index, Op, Outcome, PutManyCondition};
+use kv_store::{Condition, Deadline, Op, Outcome, PutManyCondition};
 
 use super::draft::{Draft, Excess};
 use super::unit::Unit;
-use crate::client::Client;
-use crate::command::{self, Action, CommandError, CountedView, Item, KeyUse, Work, errors};
-use crate::login::Login;
-use crate::node::Node;
-use crate::resp::{Frame, Protocol};
+use crate::auth::users::Users;
+use crate::command::{self, Action, CountedView, KeyUse};
+use crate::node::access::login::Login;
+use crate::node::client::Client;
+use crate::node::jobs::{Item, Job, Work, script_of};
+use crate::node::{Node, errors};
+use crate::resp::Frame;
 use crate::script::{Call, Engine, Host};
-use crate::users::Users;
-
-/// Work for the executor, with the protocol for the reply, and the user whose work it is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Job {
-    pub(crate) work: Work,
-    pub(crate) protocol: Protocol,
-    pub(crate) user: Bytes,
-    /// When that user was added, as in [`User::since`](crate::users::User::since).
-    pub(crate) user_since: Index,
-}
-
-impl Job {
-    /// Whether it has only scripts that cannot write.
-    pub(super) fn is_read_only(&self) -> bool {
-        self.work.items.iter().all(|item| match item {
-            Item::Request(request) => {
-                command::script_of(request).is_some_and(|script| script.is_read_only || script.options().no_writes)
-            }
-            Item::Reply(_) => true,
-        })
-    }
-}
+use crate::spec::{CommandError, Request};
 
 /// What jobs share while the thread lives.
 pub(super) struct Runner {
@@ -88,9 +68,9 @@ impl Runner {
                     replies.push(Frame::Encoded(reply.clone()));
                     continue;
                 }
-                Item::Request(request) => request,
+                Item::Request(request) => client.node.catalog.resolve(request),
             };
-            let reply = match command::script_of(request) {
+            let reply = match script_of(request.args) {
                 Some(script) => self.run_script(client, &mut unit, request, &script)?,
                 None => match call(client, unit.draft, request) {
                     Ok(reply) => reply.unwrap_or_else(command::not_allowed),
@@ -111,7 +91,7 @@ impl Runner {
         &mut self,
         client: &mut Client,
         unit: &mut Unit<'_>,
-        request: &[Bytes],
+        request: Request<'_>,
         script: &Call<'_>,
     ) -> Result<Frame, Frame> {
         if let Err(error) = command::check_rights_to_script(client, request) {
@@ -135,6 +115,7 @@ struct ScriptHost<'a, 'b> {
 
 impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, request: &[Bytes], is_read_only: bool) -> Result<Frame, &'static str> {
+        let request = self.client.node.catalog.resolve(request);
         let checked = command::check_in_script(request, is_read_only);
         if let Err(refusal) = checked.and_then(|()| command::check_rights_in_script(self.client, request)) {
             return Ok(Frame::error(refusal));
@@ -158,8 +139,8 @@ impl Host for ScriptHost<'_, '_> {
         }
     }
 
-    fn may_call(&self, request: &[Bytes]) -> bool {
-        command::may_send(self.client, request)
+    fn may_call(&self, request: &[Bytes]) -> Option<bool> {
+        command::may_send(self.client, self.client.node.catalog.resolve(request))
     }
 }
 
@@ -167,7 +148,7 @@ impl Host for ScriptHost<'_, '_> {
 struct Limit(Frame);
 
 /// Runs a request on the copy of the state. `None` if it cannot be run there.
-fn call(client: &mut Client, draft: &mut Draft, request: &[Bytes]) -> Result<Option<Frame>, Limit> {
+fn call(client: &mut Client, draft: &mut Draft, request: Request<'_>) -> Result<Option<Frame>, Limit> {
     let failed = |error: CommandError| match error.is_limit() {
         true => Err(Limit(error.into_frame())),
         false => Ok(Some(error.into_frame())),
@@ -201,14 +182,14 @@ fn call(client: &mut Client, draft: &mut Draft, request: &[Bytes]) -> Result<Opt
 fn apply(draft: &mut Draft, op: Bytes, used: &KeyUse) -> Result<Outcome, Limit> {
     match draft.apply(op, used) {
         limit @ (Outcome::OutOfMemory | Outcome::TooLarge | Outcome::Invalid) => {
-            Err(Limit(command::reply_to_write(limit)))
+            Err(Limit(errors::reply_to_write(limit)))
         }
         outcome => Ok(outcome),
     }
 }
 
 /// Notes the keys that a request reads, and returns all that it uses.
-fn note_keys(draft: &mut Draft, request: &[Bytes], op: &[u8]) -> KeyUse {
+fn note_keys(draft: &mut Draft, request: Request<'_>, op: &[u8]) -> KeyUse {
     let used = command::key_use(request);
     match &used {
         _ if is_blind(op) => {}

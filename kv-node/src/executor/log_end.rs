@@ -15,13 +15,12 @@ use kv_store::{Index, Op, Outcome, Store};
 use tokio::runtime::Handle;
 
 use super::job::{Discarded, Runner};
-use super::task::{Kept, Queues, Rest, Task};
+use super::task::{Kept, Queues, Task};
 use super::tip::{Guard, Tip, refusal};
-use super::wire;
-use crate::command::errors;
-use crate::node::Node;
+use crate::auth::users::Users;
+use crate::node::jobs::{Rest, wire};
+use crate::node::{Node, errors};
 use crate::resp::Frame;
-use crate::users::Users;
 
 /// How long other writes wait for a round. It doubles, up to three times, with each round that does
 /// not count, because a busy machine may not run this thread at once.

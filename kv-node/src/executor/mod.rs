@@ -11,7 +11,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `route`, `wire` | gets a client's jobs to the leader exactly once, also during a failover |
+//! | `task` | the [jobs](crate::node::jobs) that wait |
 //! | `log_end` | the rounds of the leader |
 //! | `own_state` | the rounds of any other node: for read-only scripts, or if no leader can be called |
 //! | `job`, `unit` | runs one job, whole or not at all |
@@ -21,65 +21,41 @@ mod draft;
 mod job;
 mod log_end;
 mod own_state;
-mod route;
 mod task;
 #[cfg(test)]
 mod tests;
 mod tip;
 mod unit;
-mod wire;
 
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 
-pub(crate) use self::job::Job;
 use self::job::Runner;
-pub(crate) use self::route::Unanswered;
-use self::task::{Done, Place, Queues, Task};
+use self::task::Queues;
 use crate::node::Node;
-use crate::resp::Frame;
+use crate::node::jobs::Order;
+use crate::node::submit::{LEVEL_PAUSE, LEVEL_TIME_MAX};
 use crate::script::{Engine, KillSwitch, Limits};
-use crate::submit::{LEVEL_PAUSE, LEVEL_TIME_MAX};
-
-/// The thread that runs jobs. It ends when this is dropped.
-pub(crate) struct Executor {
-    tasks: Sender<Task>,
-    switch: Arc<KillSwitch>,
-}
 
 /// Scripts may call functions within functions, 200 deep, and each may take some kilobytes.
 const STACK_BYTES: usize = 64 << 20;
 /// The feature level of the store at which all commands work that jobs may have.
 const LEVEL_OF_JOBS: u16 = 2;
 
-impl Executor {
-    /// Starts the thread. If it panics, the clients that wait for it panic too, which ends the
-    /// server.
-    pub(crate) fn start(node: Weak<Node>, script_time_max: Duration) -> Executor {
-        let (tasks, arrivals) = channel();
-        let (runtime, switch) = (Handle::current(), Arc::<KillSwitch>::default());
-        let (kills, limits) = (Arc::clone(&switch), Limits::of(script_time_max));
-        std::thread::Builder::new()
-            .name("kv-script".to_owned())
-            .stack_size(STACK_BYTES)
-            .spawn(move || serve(Runner::new(Engine::new(limits, kills)), &node, &runtime, arrivals))
-            .expect("a thread can be started");
-        Executor { tasks, switch }
-    }
-
-    /// Runs consecutive jobs of one client, but for the first ones, which have the `earlier`
-    /// replies.
-    async fn run(&self, jobs: &Arc<[Job]>, earlier: &[Frame], place: Place) -> Done {
-        let (task, done) = Task::new(Arc::clone(jobs), earlier, place);
-        assert!(self.tasks.send(task).is_ok(), "the executor runs");
-        done.await.expect("the executor ends every task")
-    }
+/// Starts the thread. It ends when no more orders can arrive.
+pub(crate) fn start(node: Weak<Node>, arrivals: Receiver<Order>, switch: Arc<KillSwitch>, script_time_max: Duration) {
+    let (runtime, limits) = (Handle::current(), Limits::of(script_time_max));
+    std::thread::Builder::new()
+        .name("kv-script".to_owned())
+        .stack_size(STACK_BYTES)
+        .spawn(move || serve(Runner::new(Engine::new(limits, switch)), &node, &runtime, arrivals))
+        .expect("a thread can be started");
 }
 
-fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Receiver<Task>) {
+fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Receiver<Order>) {
     // Handlers such as that of `WAITAOF` make timers.
     let _context = runtime.enter();
     let (mut queues, mut has_waited) = (Queues::new(arrivals), false);

@@ -14,12 +14,12 @@ use kv_store::Outcome;
 use tokio::runtime::Handle;
 
 use super::job::{Discarded, Runner};
-use super::task::{Rest, Task};
+use super::task::Task;
 use super::tip::{Guard, Tip, refusal};
-use crate::command::errors;
-use crate::node::Node;
+use crate::auth::users::Users;
+use crate::node::jobs::Rest;
+use crate::node::{Node, errors};
 use crate::resp::Frame;
-use crate::users::Users;
 
 /// A round starts no more jobs after this time.
 const RUN_TIME_MAX: Duration = Duration::from_millis(20);

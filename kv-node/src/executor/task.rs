@@ -10,40 +10,8 @@ use kv_store::Term;
 use tokio::sync::oneshot;
 
 use super::draft::Draft;
-use super::job::Job;
+use crate::node::jobs::{Done, Job, Order, Place, Rest};
 use crate::resp::Frame;
-
-/// On which state jobs run.
-#[derive(Clone, Copy)]
-pub(super) enum Place {
-    /// At the end of this leader's log. Another node may expect receipts.
-    LogEnd(Option<ReceiptId>),
-    /// On the applied state of this node.
-    OwnState,
-}
-
-/// The result of a task.
-#[derive(Debug, PartialEq)]
-pub(super) struct Done {
-    /// The replies to its first jobs.
-    pub(super) replies: Vec<Frame>,
-    /// What holds for the jobs without a reply.
-    pub(super) rest: Rest,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rest {
-    /// They were not executed, and can be sent again.
-    NotExecuted,
-    /// They may or may not be executed.
-    Unknown,
-}
-
-impl Done {
-    pub(super) fn without_replies(rest: Rest) -> Done {
-        Done { replies: Vec::new(), rest }
-    }
-}
 
 /// What is kept of a job whose round did not count, so that it need not run again.
 pub(super) enum Kept {
@@ -78,23 +46,20 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// A task for the jobs after those that have the `earlier` replies.
-    pub(super) fn new(jobs: Arc<[Job]>, earlier: &[Frame], place: Place) -> (Task, oneshot::Receiver<Done>) {
-        let (done, result) = oneshot::channel();
-        let task = Task {
+    fn new(Order { jobs, first, replies_bytes, place, arrived, done }: Order) -> Task {
+        Task {
             jobs,
-            first: earlier.len(),
+            first,
             place,
-            arrived: Instant::now(),
+            arrived,
             replies: Vec::new(),
-            replies_bytes: earlier.iter().map(Frame::size_bytes).sum(),
+            replies_bytes,
             tried_count: 0,
             receipted_count: 0,
             kept: BTreeMap::new(),
             failed_rounds: 0,
             done,
-        };
-        (task, result)
+        }
     }
 
     /// Confirms the reply to the next job.
@@ -131,7 +96,7 @@ impl Task {
 
 /// The tasks that wait, by their place, each in the order of arrival.
 pub(super) struct Queues {
-    arrivals: Receiver<Task>,
+    arrivals: Receiver<Order>,
     pub(super) at_log_end: VecDeque<Task>,
     pub(super) on_own_state: VecDeque<Task>,
     /// The cancelled receipts of this term: their task may arrive after its cancellation.
@@ -139,7 +104,7 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    pub(super) fn new(arrivals: Receiver<Task>) -> Queues {
+    pub(super) fn new(arrivals: Receiver<Order>) -> Queues {
         Queues { arrivals, at_log_end: VecDeque::new(), on_own_state: VecDeque::new(), cancelled: BTreeSet::new() }
     }
 
@@ -153,14 +118,14 @@ impl Queues {
             if !self.at_log_end.is_empty() || !self.on_own_state.is_empty() {
                 return true;
             }
-            let Ok(task) = self.arrivals.recv() else { return false };
-            self.add(task);
+            let Ok(order) = self.arrivals.recv() else { return false };
+            self.add(Task::new(order));
         }
     }
 
     pub(super) fn take_arrivals(&mut self) {
-        while let Ok(task) = self.arrivals.try_recv() {
-            self.add(task);
+        while let Ok(order) = self.arrivals.try_recv() {
+            self.add(Task::new(order));
         }
     }
 

@@ -16,15 +16,15 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio_util::sync::CancellationToken;
 
-use super::Job;
 use super::draft::Draft;
 use super::tip::{Guard, Tip};
-use crate::client::Client;
-use crate::command::{KeyUse, Work};
+use crate::auth::users::DEFAULT_USER;
+use crate::command::KeyUse;
+use crate::node::client::Client;
+use crate::node::jobs::{Job, Work};
 use crate::node::{About, Node, NodeOptions};
 use crate::resp::{Frame, Protocol};
-use crate::session;
-use crate::users::DEFAULT_USER;
+use crate::server::session;
 
 const ADDRESSES: [(u64, &str); 3] = [(1, "1"), (2, "2"), (3, "3")];
 /// Increments a key without `INCR`, so that only isolation makes it right.

@@ -9,9 +9,9 @@ use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{Failure, Index, Op, OpError, Outcome, ReadView, Store};
 
 use super::draft::Draft;
-use crate::command::reply_to_write;
+use crate::node::errors::reply_to_write;
+use crate::node::submit::LEVEL_OF_WHOLE_UNITS;
 use crate::resp::Frame;
-use crate::submit::LEVEL_OF_WHOLE_UNITS;
 
 /// What [`Op::encode_under`] adds to a command at most.
 const RULES_BYTES_MAX: usize = 11;

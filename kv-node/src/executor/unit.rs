@@ -13,13 +13,13 @@
 //! | none | can add data (`denyoom`) | that write must fit, and the whole script at the end |
 //! | none | cannot, like `DEL` | does not apply, so that a full queue can be drained |
 
-use bytes::Bytes;
 use kv_store::Outcome;
 
 use super::draft::Draft;
-use crate::command::{self, reply_to_write};
+use crate::node::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::script::Options;
+use crate::spec::Request;
 
 /// The requests of one job, while they run.
 pub(super) struct Unit<'a> {
@@ -57,12 +57,11 @@ impl<'a> Unit<'a> {
     }
 
     /// The script has sent this request, and no limit has refused it.
-    pub(super) fn script_has_run(&mut self, request: &[Bytes]) {
+    pub(super) fn script_has_run(&mut self, request: Request<'_>) {
         if let Script::Undecided = self.script
-            && let Ok(command) = command::resolve(request)
-            && command.has_flag("write")
+            && request.has_flag("write")
         {
-            self.decide(!command.has_flag("denyoom"));
+            self.decide(!request.has_flag("denyoom"));
         }
     }
 

@@ -9,9 +9,9 @@ use super::Source;
 use super::text::Page;
 use crate::archive::ArchiveStatus;
 use crate::command;
-use crate::counters::memory_corruptions;
-use crate::health::{checks, is_disk_full, lag_entries};
+use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
+use crate::node::status::health::{checks, is_disk_full, lag_entries};
 
 /// All metrics of a node. It holds no lock for longer than it takes to copy some numbers.
 pub(super) async fn page(source: &Source) -> String {
@@ -124,7 +124,7 @@ fn requests(page: &mut Page, node: &Node) {
     let refused = counters.connections_refused.load(Relaxed);
     page.counter("kv_clients_refused_total", "Connections refused because of the client limit.", refused);
     let commands =
-        command::names().zip(node.latencies.totals().map(|totals| totals.count)).filter(|(_, count)| *count > 0);
+        node.catalog.names().zip(node.latencies.totals().map(|totals| totals.count)).filter(|(_, count)| *count > 0);
     page.labelled("counter", ["kv_commands_total", "Requests by command.", "command"], commands);
     let errors = counters.errors().clone();
     page.labelled("counter", ["kv_errors_total", "Error replies by error code.", "code"], errors);

@@ -29,12 +29,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use self::disk::Disk;
-use crate::command::resolve;
-use crate::health::{Check, checks};
+use crate::auth::users::DEFAULT_USER;
 use crate::node::Node;
-use crate::overview::ClusterOverview;
+use crate::node::status::health::{Check, checks};
+use crate::node::status::overview::ClusterOverview;
 use crate::server::ACCEPT_PAUSE;
-use crate::users::DEFAULT_USER;
 
 /// Most connections at a time. Further ones wait until one of these ends.
 const CONNECTIONS_MAX: usize = 32;
@@ -171,7 +170,8 @@ fn may_read_info(node: &Node, request: &Request<Incoming>) -> bool {
         _ => return false,
     };
     let info = [Bytes::from_static(b"info")];
-    users.version == Index::ZERO || resolve(&info).is_ok_and(|command| users.check(&user, command, &info).is_ok())
+    users.version == Index::ZERO
+        || node.catalog.resolve(&info).command.is_some_and(|command| users.check(&user, command, &info).is_ok())
 }
 
 /// The user and password in the header of Basic authentication.

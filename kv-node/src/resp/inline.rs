@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::hex::parse_byte;
+use crate::util::hex::parse_byte;
 
 /// Splits a line into words; `None` if the quotes do not match.
 pub(crate) fn split_words(line: &[u8]) -> Option<Vec<Bytes>> {

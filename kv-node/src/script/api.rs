@@ -7,15 +7,13 @@ use mlua::{Lua, MultiValue, Result, Table, Value, Variadic};
 use sha1::{Digest, Sha1};
 use tracing::{debug, info, warn};
 
-use super::Host;
 use super::arguments::Arguments;
 use super::error::{lossy, raise_reply};
 use super::reply::{Names, line};
 use super::run::Run;
-use super::{number, pace};
-use crate::command::is_command;
-use crate::hex::hex;
+use super::{Host, number, pace};
 use crate::resp::{Frame, Protocol};
+use crate::util::hex::hex;
 
 /// The levels of `redis.log`, from 0.
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
@@ -165,11 +163,7 @@ pub(super) fn acl_check_cmd(words: &Arguments<'_>, host: &dyn Host) -> Result<bo
     let _reservation = words.run.memory.reserve(words.lua, words.string_bytes())?;
     words.run.check()?;
     let request = request(&words.values).map_err(raise_reply)?;
-    if is_command(&request) {
-        Ok(host.may_call(&request))
-    } else {
-        Err(raise_reply("ERR Invalid command passed to redis.acl_check_cmd()"))
-    }
+    host.may_call(&request).ok_or_else(|| raise_reply("ERR Invalid command passed to redis.acl_check_cmd()"))
 }
 
 fn setresp(lua: &Lua, run: &Run, values: Variadic<Value>) -> Result<()> {

@@ -48,8 +48,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use sha1::{Digest as _, Sha1};
 
-use crate::hex::{hex, parse_byte};
 use crate::resp::Frame;
+use crate::util::hex::{hex, parse_byte};
 use machine::Machine;
 pub(crate) use options::Options;
 pub(crate) use run::KillSwitch;
@@ -116,8 +116,8 @@ pub(crate) trait Host {
     /// script has to end.
     fn call(&mut self, request: &[Bytes], is_read_only: bool) -> Result<Frame, &'static str>;
 
-    /// Whether the user of the script may run a command.
-    fn may_call(&self, request: &[Bytes]) -> bool;
+    /// Whether the user of the script may run a command; `None` if there is no such command.
+    fn may_call(&self, request: &[Bytes]) -> Option<bool>;
 }
 
 /// Runs scripts, one at a time.

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::compiler::{Compiler, SHORT_BYTES_MAX};
 use super::{Digest, Limits};
-use crate::blocking::block;
+use crate::util::blocking::block;
 
 /// Most scripts that a node remembers.
 const COUNT_MAX: usize = 10_000;

@@ -20,9 +20,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::part_file::{PartFile, part_path};
 use super::summary::{Shown, to_json};
 use super::{is_standard, print_summary};
-use crate::cli::access::Access;
-use crate::cli::client::{Client, ClientError};
 use crate::cli::print_error;
+use crate::cli::remote::access::Access;
+use crate::cli::remote::client::{Client, ClientError};
 use crate::cli::settings::units::some_bytes;
 use crate::resp::Frame;
 

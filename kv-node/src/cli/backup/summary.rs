@@ -6,7 +6,7 @@ use kv_store::BackupSummary;
 use serde_json::{Value, json};
 
 use crate::cli::print_line;
-use crate::hex::hex;
+use crate::util::hex::hex;
 
 /// Prints what is in a backup.
 pub(in crate::cli) fn print_summary(summary: &BackupSummary, as_json: bool) {

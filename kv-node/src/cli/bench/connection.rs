@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use crate::cli::access::Access;
+use crate::cli::remote::access::Access;
 use crate::resp::parse_integer;
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);

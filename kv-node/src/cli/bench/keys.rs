@@ -7,7 +7,7 @@ use indicatif::ProgressBar;
 use tokio::time::sleep;
 
 use super::connection::{Connection, Failure};
-use crate::cli::access::Access;
+use crate::cli::remote::access::Access;
 
 /// Most keys, and about the most bytes, that one request writes or deletes.
 const BATCH_KEYS: u64 = 1000;

@@ -16,7 +16,7 @@ use super::BenchArgs;
 use super::connection::{Connection, Failure};
 use super::keys::Keys;
 use super::report::{Report, Settings};
-use crate::cli::access::Access;
+use crate::cli::remote::access::Access;
 
 /// Results are kept in so many parts, so that clients rarely wait for each other.
 const PARTS: usize = 16;

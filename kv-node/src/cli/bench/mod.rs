@@ -25,7 +25,7 @@ use self::connection::{Connection, Failure};
 use self::keys::Keys;
 use self::load::{Goal, Load};
 use self::report::Report;
-use super::access::Access;
+use super::remote::access::Access;
 use super::settings::units::{bytes, some_milliseconds};
 use super::{print_error, print_line};
 

@@ -13,7 +13,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection};
 use sha2::{Digest, Sha256};
 
-use crate::hex::hex;
+use crate::util::hex::hex;
 
 /// Most bytes of a host name.
 const NAME_BYTES_MAX: usize = 253;

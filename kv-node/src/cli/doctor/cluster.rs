@@ -6,11 +6,11 @@ use kv_repl::types::Levels;
 
 use super::{Finding, is_loopback};
 use crate::backend::wall_clock_ms;
-use crate::cli::access::Access;
-use crate::cli::client::{Client, ClientError};
-use crate::cli::nodes::ask;
+use crate::cli::remote::access::Access;
+use crate::cli::remote::client::{Client, ClientError};
+use crate::cli::remote::nodes::ask;
 use crate::cli::status::CLOCK_DIFFERENCE_MS_MAX;
-use crate::node_status::NodeStatus;
+use crate::node::status::NodeStatus;
 use crate::resp::Frame;
 
 const ACCESS: &str = "access";

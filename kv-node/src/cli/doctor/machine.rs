@@ -5,8 +5,7 @@ use std::path::Path;
 
 use super::Finding;
 use super::disk::in_mib;
-use crate::cli::open_files;
-use crate::cli::serve::ServeArgs;
+use crate::cli::serve::{ServeArgs, open_files};
 
 /// The process id of the node that runs with this directory, if there is one. It holds a lock,
 /// which the system lists.

@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde_json::json;
 
 pub(super) use self::options::is_loopback;
-use super::access::{Access, TlsAccess};
+use super::remote::access::{Access, TlsAccess};
 use super::serve::ServeArgs;
 use super::{print_error, print_line};
 

@@ -8,7 +8,7 @@ use kv_repl::{NodeId, RecoveryMember, RecoveryPlan};
 use serde_json::{Value, json};
 
 use crate::cli::backup::Utc;
-use crate::hex::hex;
+use crate::util::hex::hex;
 
 pub(super) fn plan_to_json(plan: &RecoveryPlan) -> Value {
     let member = |member: &RecoveryMember| json!({ "id": member.id.get(), "member": role(member), "peer_addrs": member.addresses });

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::units::parse_bytes;
+use crate::util::units::parse_bytes;
 
 const TIMES: [(&str, u64); 7] =
     [("", 1), ("ms", 1), ("s", 1_000), ("m", 60_000), ("min", 60_000), ("h", 3_600_000), ("d", 86_400_000)];

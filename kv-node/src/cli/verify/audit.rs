@@ -7,11 +7,11 @@ use kv_repl::state_hash;
 use kv_store::Index;
 
 use super::{ANSWER_TIME_MAX, Difference};
-use crate::cli::access::Access;
-use crate::cli::client::Client;
-use crate::cli::nodes::NodeReport;
-use crate::hex::parse_hash;
+use crate::cli::remote::access::Access;
+use crate::cli::remote::client::Client;
+use crate::cli::remote::nodes::NodeReport;
 use crate::resp::Frame;
+use crate::util::hex::parse_hash;
 
 /// How long a node may take to apply everything up to the mark.
 const APPLY_TIME_MAX: Duration = Duration::from_secs(30);

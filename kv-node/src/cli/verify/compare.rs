@@ -6,9 +6,9 @@ use kv_store::{Index, RangeDigest, Sum, Version};
 
 use super::Difference;
 use super::audit::MarkRecord;
-use crate::cli::client::{Client, ClientError};
-use crate::hex::parse_hash;
+use crate::cli::remote::client::{Client, ClientError};
 use crate::resp::Frame;
+use crate::util::hex::parse_hash;
 
 /// The differences between `other` and `reference`, with at most `count_max` keys.
 pub(super) fn differences(

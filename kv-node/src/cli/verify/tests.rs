@@ -9,9 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::backend::Backend;
+use crate::backend::single::Single;
 use crate::node::{About, Node};
 use crate::server;
-use crate::single::Single;
 
 /// Nodes with 200 keys each, some of them changed, served over TCP until this is dropped.
 struct Nodes {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{Connected, check, node, talk};
+use crate::backend::single::Single;
 use crate::node::{Node, NodeOptions};
-use crate::single::Single;
 
 fn new_node() -> Arc<Node> {
     node(Arc::new(Single::new()), NodeOptions::default())

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{Connected, check, node, talk, talk_with};
+use crate::backend::single::Single;
 use crate::node::{FollowerMode, NodeOptions};
-use crate::single::Single;
 
 /// The id of node 1 of the cluster in these tests.
 const ID: &str = "0101010101010101010101010000000000000001";

@@ -5,7 +5,8 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::command::table::{Command, commands, find_any};
+use crate::command::catalog;
+use crate::spec::Spec;
 
 /// The families as they are called in the table of commands and on the page.
 const FAMILIES: &[(&str, &str)] = &[
@@ -36,20 +37,24 @@ fn shown(name: &str) -> String {
     format!("`{}`", name.to_uppercase().replace('|', " "))
 }
 
-fn is_own(command: &Command) -> bool {
+fn is_own(command: &Spec) -> bool {
     command.name.starts_with("kv.")
 }
 
 fn supported() -> String {
     let mut text = String::from("| family | commands |\n|---|---|\n");
     for (group, title) in FAMILIES {
-        let names = commands().filter(|command| command.group == *group && !is_own(command)).map(with_subcommands);
+        let names = catalog()
+            .commands()
+            .iter()
+            .filter(|command| command.group == *group && !is_own(command))
+            .map(with_subcommands);
         writeln!(text, "| {title} | {} |", names.collect::<Vec<_>>().join(" ")).unwrap();
     }
     text
 }
 
-fn with_subcommands(command: &Command) -> String {
+fn with_subcommands(command: &Spec) -> String {
     let names = command.subcommands.iter().filter_map(|sub| sub.name.split('|').nth(1));
     let names: Vec<String> = names.filter(|name| *name != "help").map(shown).collect();
     if names.is_empty() { shown(command.name) } else { format!("{} ({})", shown(command.name), names.join(" ")) }
@@ -59,7 +64,7 @@ fn missing() -> String {
     let mut text = String::from("| command | reason |\n|---|---|\n");
     for (names, reason) in MISSING {
         for name in *names {
-            assert!(find_any(name.as_bytes()).is_none(), "{name} is supported: remove it from MISSING");
+            assert!(catalog().find_any(name.as_bytes()).is_none(), "{name} is supported: remove it from MISSING");
         }
         let names: Vec<String> = names.iter().map(|name| shown(name)).collect();
         writeln!(text, "| {} | {reason} |", names.join(" ")).unwrap();
@@ -69,7 +74,7 @@ fn missing() -> String {
 
 fn differences() -> String {
     let mut text = String::from("| command | behaviour |\n|---|---|\n");
-    for command in commands().flat_map(|command| std::iter::once(command).chain(command.subcommands)) {
+    for command in catalog().commands().iter().flat_map(|command| std::iter::once(command).chain(command.subcommands)) {
         if !command.differs.is_empty() {
             writeln!(text, "| {} | {} |", shown(command.name), command.differs).unwrap();
         }
@@ -104,7 +109,7 @@ fn the_page_of_commands_is_up_to_date() {
 /// Every command is in a family that the page has.
 #[test]
 fn every_family_is_on_the_page() {
-    for command in commands().filter(|command| !is_own(command)) {
+    for command in catalog().commands().iter().filter(|command| !is_own(command)) {
         assert!(FAMILIES.iter().any(|(group, _)| *group == command.group), "{}: {}", command.name, command.group);
     }
 }

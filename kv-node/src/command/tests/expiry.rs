@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{check, talk_to};
-use crate::single::Single;
+use crate::backend::single::Single;
 
 /// The clock of a new [`Single`] is at 1,000 seconds.
 #[test]

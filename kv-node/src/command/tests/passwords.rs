@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::{converse, node, talk_to, talk_with};
-use crate::command::table::by_number;
+use crate::auth::passwords::Passwords;
+use crate::backend::single::Single;
+use crate::command::catalog;
 use crate::node::NodeOptions;
-use crate::passwords::Passwords;
-use crate::single::Single;
 
 const REQUIRED: &str = "-NOAUTH Authentication required.\r\n";
 const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
@@ -24,7 +24,7 @@ fn check(lines: &[&str], replies: &[&str]) {
 #[test]
 fn no_command_of_the_table_runs_without_the_password() {
     let mut open = Vec::new();
-    for command in by_number() {
+    for command in catalog().by_number() {
         let name = command.name.replace('|', " ");
         let arguments = (command.arity.unsigned_abs() as usize).saturating_sub(name.split(' ').count());
         let request = name + &" 1".repeat(arguments) + "\r\n";

@@ -6,12 +6,12 @@ use tokio::io::duplex;
 use tokio_util::sync::CancellationToken;
 
 use super::{Connected, node};
-use crate::client::Client;
-use crate::command::table::by_number;
+use crate::backend::single::Single;
+use crate::command::catalog;
+use crate::node::access::protection::{FOUNDING_MARK, REFUSAL};
+use crate::node::client::Client;
 use crate::node::{Node, NodeOptions};
-use crate::protection::{FOUNDING_MARK, REFUSAL};
-use crate::session;
-use crate::single::Single;
+use crate::server::session;
 
 const OLD_MARK: [u8; 8] = [0; 8];
 
@@ -99,9 +99,10 @@ async fn nobody_slips_in_while_a_cluster_is_founded() {
 fn few_commands_run_before_the_node_knows_whom_it_serves() {
     let is_for_anyone = |name: &&str| {
         let request: Vec<_> = name.split('|').map(|word| bytes::Bytes::copy_from_slice(word.as_bytes())).collect();
-        crate::command::is_for_anyone(&request)
+        crate::command::is_for_anyone(catalog().resolve(&request))
     };
-    let names = by_number().iter().filter(|command| command.subcommands.is_empty()).map(|command| command.name);
+    let names =
+        catalog().by_number().iter().filter(|command| command.subcommands.is_empty()).map(|command| command.name);
     let mut open: Vec<&str> = names.filter(is_for_anyone).filter(|name| !name.ends_with("|help")).collect();
     open.sort_unstable();
     assert_eq!(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::talk_to;
-use crate::single::Single;
+use crate::backend::single::Single;
 
 /// A store, and a script that is run on it again and again.
 struct Recipe {

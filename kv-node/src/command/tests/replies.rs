@@ -7,9 +7,9 @@ use kv_store::KEY_BYTES_MAX;
 use proptest::prelude::*;
 
 use super::{check, talk, talk_to, talk_with};
-use crate::command::table::{commands, find};
+use crate::backend::single::Single;
+use crate::command::catalog;
 use crate::node::NodeOptions;
-use crate::single::Single;
 
 #[test]
 fn strings() {
@@ -210,7 +210,7 @@ fn configuration() {
 
 #[test]
 fn command_describes_the_table() {
-    check(&["COMMAND COUNT"], &format!(":{}\r\n", commands().count()));
+    check(&["COMMAND COUNT"], &format!(":{}\r\n", catalog().commands().iter().count()));
     check(
         &["COMMAND INFO get nothing"],
         "*2\r\n*10\r\n$3\r\nget\r\n:2\r\n*2\r\n+readonly\r\n+fast\r\n:1\r\n:1\r\n:1\r\n*3\r\n+@fast\r\n+@read\r\n+@string\r\n\
@@ -234,9 +234,13 @@ fn command_describes_the_table() {
          $10\r\nconnection\r\n$10\r\ncomplexity\r\n$4\r\nO(1)\r\n$9\r\narguments\r\n*1\r\n*4\r\n$4\r\nname\r\n$7\r\nmessage\r\n\
          $4\r\ntype\r\n$6\r\nstring\r\n",
     );
-    for command in commands() {
+    for command in catalog().commands().iter() {
         assert!(!command.summary.is_empty(), "{} has no summary", command.name);
-        assert!(find(command.name.as_bytes()).is_some_and(|found| found.name == command.name), "{}", command.name);
+        assert!(
+            catalog().find(command.name.as_bytes()).is_some_and(|found| found.name == command.name),
+            "{}",
+            command.name
+        );
         for sub in command.subcommands {
             assert!(sub.name.starts_with(&format!("{}|", command.name)), "{} in {}", sub.name, command.name);
         }
@@ -368,7 +372,9 @@ fn a_long_reply_arrives_complete() {
 }
 
 fn word() -> impl Strategy<Value = Vec<u8>> {
-    let names: Vec<Vec<u8>> = commands()
+    let names: Vec<Vec<u8>> = catalog()
+        .commands()
+        .iter()
         .flat_map(|command| std::iter::once(command).chain(command.subcommands))
         .flat_map(|command| command.name.split('|'))
         .map(|name| name.as_bytes().to_vec())

@@ -7,9 +7,9 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::{check, converse, exchange, node, talk, talk_to};
+use crate::backend::single::Single;
 use crate::node::NodeOptions;
 use crate::resp::Frame;
-use crate::single::Single;
 
 /// Runs the requests of a file, the lines that begin with `> `, and compares all replies.
 #[track_caller]

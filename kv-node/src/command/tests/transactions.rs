@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{check, talk_to};
-use crate::single::Single;
+use crate::backend::single::Single;
 
 #[test]
 fn a_transaction_replies_with_an_array() {

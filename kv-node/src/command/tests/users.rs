@@ -5,11 +5,12 @@ use std::sync::Arc;
 use kv_repl::{ReadError, WriteError};
 
 use super::{Connected, converse, node, talk_to};
-use crate::command::table::{Command, by_number};
+use crate::auth::passwords::Passwords;
+use crate::backend::single::Single;
+use crate::command::catalog;
 use crate::node::{Node, NodeOptions};
-use crate::passwords::Passwords;
 use crate::script::Digest;
-use crate::single::Single;
+use crate::spec::Spec;
 
 const OK: &str = "+OK\r\n";
 const REQUIRED: &str = "-NOAUTH Authentication required.\r\n";
@@ -31,7 +32,7 @@ async fn set_user(node: &Arc<Node>, rules: &str) {
 }
 
 /// The shortest request that a command accepts.
-fn request_of(command: &Command) -> String {
+fn request_of(command: &Spec) -> String {
     let name = command.name.replace('|', " ");
     let arguments = (command.arity.unsigned_abs() as usize).saturating_sub(name.split(' ').count());
     name + &" 1".repeat(arguments)
@@ -42,7 +43,7 @@ async fn no_command_of_the_table_runs_for_a_user_who_may_not_use_it() {
     let node = new_node();
     set_user(&node, "ada on >pw ~* &*").await;
     let mut refused = 0;
-    for command in by_number().iter().filter(|command| command.subcommands.is_empty()) {
+    for command in catalog().by_number().iter().filter(|command| command.subcommands.is_empty()) {
         let (name, request) = (command.name, request_of(command));
         set_user(&node, &format!("ada +@all -{name}")).await;
         let denied = format!("NOPERM this user has no permissions to run the '{name}' command");

@@ -25,8 +25,8 @@ impl Host for Words {
         }
     }
 
-    fn may_call(&self, request: &[Bytes]) -> bool {
-        &request[0][..] != b"stop"
+    fn may_call(&self, request: &[Bytes]) -> Option<bool> {
+        Some(&request[0][..] != b"stop")
     }
 }
 

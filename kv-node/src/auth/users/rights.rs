@@ -1,0 +1,136 @@
+//! Whether a user may send a request.
+
+use bytes::Bytes;
+
+use super::selector::{Selector, Use};
+use super::{User, Users};
+use crate::spec::{Spec, subscribed};
+
+/// What a user may not do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Denied {
+    /// Run this command.
+    Command(&'static str),
+    /// Use this key.
+    Key(Bytes),
+    /// Use this channel.
+    Channel(Bytes),
+}
+
+impl Denied {
+    /// The reply, without its code.
+    pub(crate) fn text(&self) -> String {
+        match self {
+            Denied::Command(name) => format!("this user has no permissions to run the '{name}' command"),
+            Denied::Key(_) => "this user has no permissions to access one of the keys used as arguments".to_owned(),
+            Denied::Channel(_) => {
+                "this user has no permissions to access one of the channels used as arguments".to_owned()
+            }
+        }
+    }
+
+    /// The error that a script gets.
+    pub(crate) fn text_in_script(&self) -> &'static str {
+        match self {
+            Denied::Command(_) => "ERR The user executing the script can't run this command or subcommand",
+            Denied::Key(_) | Denied::Channel(_) => {
+                "ERR The user executing the script can't access at least one of the keys mentioned in the command \
+                 arguments"
+            }
+        }
+    }
+
+    /// The reply of `ACL DRYRUN`, which names the key.
+    pub(crate) fn details(&self) -> String {
+        let quoted = |text: &Bytes| String::from_utf8_lossy(text).into_owned();
+        match self {
+            Denied::Command(_) => {
+                let text = self.text();
+                text[..1].to_ascii_uppercase() + &text[1..]
+            }
+            Denied::Key(key) => format!("This user has no permissions to access the '{}' key", quoted(key)),
+            Denied::Channel(channel) => {
+                format!("This user has no permissions to access the '{}' channel", quoted(channel))
+            }
+        }
+    }
+}
+
+impl Users {
+    /// Whether a user may send this request, which is one of `command`. A removed user may do
+    /// nothing.
+    pub(crate) fn check(&self, user: &[u8], command: &'static Spec, request: &[Bytes]) -> Result<(), Denied> {
+        self.get(user).map_or(Err(Denied::Command(command.name)), |user| user.check(command, request))
+    }
+}
+
+impl User {
+    /// One selector must allow all of the request. Otherwise the error is of the selector that
+    /// allows most of it.
+    pub(crate) fn check(&self, command: &'static Spec, request: &[Bytes]) -> Result<(), Denied> {
+        let mut nearest = Denied::Command(command.name);
+        for selector in &self.selectors {
+            match selector.check(command, request) {
+                Ok(()) => return Ok(()),
+                Err(Denied::Command(_)) => {}
+                Err(denied) => nearest = denied,
+            }
+        }
+        Err(nearest)
+    }
+}
+
+impl Selector {
+    fn check(&self, command: &'static Spec, request: &[Bytes]) -> Result<(), Denied> {
+        if !self.commands.allow(command, request) {
+            return Err(Denied::Command(command.name));
+        }
+        // A request with a wrong number of keys is refused for that.
+        for (key, flags) in command.keys_of(request).unwrap_or_default() {
+            if !self.allows_key(key, key_use(command, flags, request)) {
+                return Err(Denied::Key(key.clone()));
+            }
+        }
+        if let Some(prefix) = read_prefix(command, request)
+            && !self.allows_prefix(&prefix)
+        {
+            return Err(Denied::Key(prefix));
+        }
+        let (channels, are_patterns) = subscribed(command, request);
+        match channels.iter().find(|channel| !self.allows_channel(channel, are_patterns)) {
+            Some(channel) => Err(Denied::Channel(channel.clone())),
+            None => Ok(()),
+        }
+    }
+}
+
+/// What a request does with a key, by the flags of the command. Some commands only read or only
+/// write with some options.
+fn key_use(command: &Spec, flags: &[&str], request: &[Bytes]) -> Use {
+    // The number of arguments may be wrong.
+    let has = |from: usize, words: &[&str]| {
+        let mut options = request.get(from..).unwrap_or_default().iter();
+        options.any(|option| words.iter().any(|word| option.eq_ignore_ascii_case(word.as_bytes())))
+    };
+    let mut used = Use {
+        reads: flags.contains(&"access"),
+        writes: ["insert", "update", "delete"].iter().any(|flag| flags.contains(flag)),
+    };
+    if flags.contains(&"variable_flags") {
+        match command.name {
+            "set" => used.reads = has(3, &["get", "ifeq"]),
+            "bitfield" => used.writes = has(2, &["set", "incrby"]),
+            _ => {}
+        }
+    }
+    used
+}
+
+/// The prefix of all keys whose values a request returns without naming them.
+fn read_prefix(command: &Spec, request: &[Bytes]) -> Option<Bytes> {
+    match command.name {
+        "kv.watch" => request.get(1).cloned(),
+        "kv.backup" | "kv.backupnext" => Some(Bytes::new()),
+        _ => None,
+    }
+}

@@ -1,0 +1,277 @@
+//! A small blocking client for `kv-node status`, `verify`, `member` and `upgrade`: one connection,
+//! one request at a time, and a limit on every wait.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thiserror::Error;
+
+use super::access::{Access, Stream, explain_tls};
+use crate::resp::{BULK_BYTES_MAX, Frame, parse_integer};
+
+/// How long a connection may take to open.
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
+/// Longest line of a reply, in bytes.
+const LINE_BYTES_MAX: u64 = 64 << 10;
+/// Most items of an array.
+const ITEMS_COUNT_MAX: usize = 1 << 20;
+/// How a server of TLS begins its answer to a request that is not encrypted.
+const TLS_ALERT: u8 = 21;
+/// Most levels of arrays within arrays.
+const DEPTH_MAX: usize = 8;
+
+/// A connection to a node.
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// use kv_node::cli::client::{Client, ClientError};
+///
+/// let mut client = Client::connect("127.0.0.1:7001", Duration::from_secs(3))?;
+/// println!("{:?}", client.call(&["GET", "greeting"])?);
+/// # Ok::<(), ClientError>(())
+/// ```
+#[derive(Debug)]
+pub struct Client {
+    address: String,
+    stream: BufReader<Stream>,
+}
+
+/// Why a request has no reply.
+#[derive(Debug, Error)]
+pub enum ClientError {
+    /// The node could not be reached, or did not reply in time.
+    #[error("{address}: {source}")]
+    Connection {
+        /// The node.
+        address: String,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// The node replied with an error.
+    #[error("{address} answered: {text}{}", advice(text))]
+    Refused {
+        /// The node.
+        address: String,
+        /// The error reply, which begins with a code such as `CLUSTERDOWN`.
+        text: String,
+    },
+    /// The reply does not fit the request.
+    #[error("{address} sent an unexpected reply ({what}); is it a kv-node?")]
+    Nonsense {
+        /// The node.
+        address: String,
+        /// What is wrong with the reply.
+        what: &'static str,
+    },
+}
+
+/// What to do after an error reply, if that is an option of this program.
+fn advice(text: &str) -> &'static str {
+    if text.starts_with("NOAUTH ") { " Use --password-file" } else { "" }
+}
+
+impl ClientError {
+    /// Whether the cause may be that no node runs at the address. A refused password or certificate
+    /// is another cause.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        use io::ErrorKind::*;
+        let kinds = [ConnectionRefused, ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut, UnexpectedEof];
+        matches!(self, ClientError::Connection { source, .. } if kinds.contains(&source.kind()))
+    }
+}
+
+impl Client {
+    /// Connects to `address`, such as `127.0.0.1:7001`. Each reply may take up to
+    /// `answer_time_max`.
+    ///
+    /// # Errors
+    ///
+    /// The address cannot be resolved, or no server listens there.
+    pub fn connect(address: &str, answer_time_max: Duration) -> Result<Client, ClientError> {
+        Client::connect_with(address, answer_time_max, &Access::default())
+    }
+
+    /// The same for nodes that use TLS or a password.
+    pub(crate) fn connect_with(
+        address: &str,
+        answer_time_max: Duration,
+        access: &Access,
+    ) -> Result<Client, ClientError> {
+        let failed = |source| ClientError::Connection { address: address.to_owned(), source };
+        let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
+        for resolved in address.to_socket_addrs().map_err(failed)? {
+            match TcpStream::connect_timeout(&resolved, CONNECT_TIME_MAX) {
+                Ok(stream) => {
+                    stream.set_nodelay(true).map_err(failed)?;
+                    stream.set_read_timeout(Some(answer_time_max)).map_err(failed)?;
+                    stream.set_write_timeout(Some(answer_time_max)).map_err(failed)?;
+                    let stream = access.encrypt(address, stream).map_err(failed)?;
+                    let client = Client { address: address.to_owned(), stream: BufReader::new(stream) };
+                    return client.log_in(access.user(), &access.passwords().map_err(failed)?);
+                }
+                Err(error) => last = error,
+            }
+        }
+        Err(failed(last))
+    }
+
+    /// Gives the first password that the node accepts.
+    fn log_in(mut self, user: &str, passwords: &[Vec<u8>]) -> Result<Client, ClientError> {
+        let mut refusal = None;
+        for password in passwords {
+            // With the user, as a node without a password accepts only that.
+            match self.call(&[&b"AUTH"[..], user.as_bytes(), password]) {
+                Ok(_) => return Ok(self),
+                Err(error) => refusal = Some(error),
+            }
+        }
+        refusal.map_or(Ok(self), Err)
+    }
+
+    /// The address that the client is connected to.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Sends a request and waits for the reply.
+    ///
+    /// # Errors
+    ///
+    /// The node replied with an error, did not reply in time, or its reply is not valid RESP2.
+    pub fn call<A: AsRef<[u8]>>(&mut self, request: &[A]) -> Result<Frame, ClientError> {
+        let mut out = format!("*{}\r\n", request.len()).into_bytes();
+        for argument in request {
+            let argument = argument.as_ref();
+            out.extend(format!("${}\r\n", argument.len()).into_bytes());
+            out.extend(argument);
+            out.extend(b"\r\n");
+        }
+        let stream = self.stream.get_mut();
+        let sent = stream.write_all(&out).and_then(|()| stream.flush());
+        let reply = sent.map_err(ReplyError::from).and_then(|()| self.reply(0));
+        match reply {
+            Ok(Frame::Error(text)) => {
+                Err(ClientError::Refused { address: self.address.clone(), text: text.into_owned() })
+            }
+            Ok(frame) => Ok(frame),
+            Err(ReplyError::Connection(source)) => {
+                Err(ClientError::Connection { address: self.address.clone(), source })
+            }
+            Err(ReplyError::Nonsense(what)) => Err(self.nonsense(what)),
+        }
+    }
+
+    /// The error for a reply that does not fit the request.
+    pub(crate) fn nonsense(&self, what: &'static str) -> ClientError {
+        ClientError::Nonsense { address: self.address.clone(), what }
+    }
+
+    fn reply(&mut self, depth: usize) -> Result<Frame, ReplyError> {
+        let line = self.line()?;
+        let (mark, rest) = line.split_first().ok_or(ReplyError::Nonsense("an empty line"))?;
+        let text = || String::from_utf8_lossy(rest).into_owned();
+        let number = || parse_integer(rest).ok_or(ReplyError::Nonsense("expected an integer"));
+        match mark {
+            b'+' => Ok(Frame::Simple(text().into())),
+            b'-' => Ok(Frame::Error(text().into())),
+            b':' => number().map(Frame::Integer),
+            b'$' => self.bulk(number()?),
+            b'*' if depth < DEPTH_MAX => self.array(number()?, depth),
+            _ => Err(ReplyError::Nonsense("not RESP2")),
+        }
+    }
+
+    fn line(&mut self) -> Result<Vec<u8>, ReplyError> {
+        let mut line = Vec::new();
+        self.stream.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+        if line.is_empty() {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed").into());
+        }
+        if line[0] == TLS_ALERT {
+            let cause = "the node requires TLS: use --tls-authority";
+            return Err(ReplyError::Connection(io::Error::new(io::ErrorKind::InvalidData, cause)));
+        }
+        line.strip_suffix(b"\r\n").map(<[u8]>::to_vec).ok_or(ReplyError::Nonsense("unterminated line"))
+    }
+
+    fn bulk(&mut self, bytes_count: i64) -> Result<Frame, ReplyError> {
+        let Ok(bytes_count) = usize::try_from(bytes_count) else { return Ok(Frame::Null) };
+        if bytes_count > BULK_BYTES_MAX {
+            return Err(ReplyError::Nonsense("bulk string too long"));
+        }
+        let mut bytes = vec![0; bytes_count + 2];
+        self.stream.read_exact(&mut bytes)?;
+        bytes.truncate(bytes_count);
+        Ok(Frame::Bulk(Bytes::from(bytes)))
+    }
+
+    fn array(&mut self, count: i64, depth: usize) -> Result<Frame, ReplyError> {
+        let Ok(count) = usize::try_from(count) else { return Ok(Frame::Null) };
+        if count > ITEMS_COUNT_MAX {
+            return Err(ReplyError::Nonsense("array too long"));
+        }
+        (0..count).map(|_| self.reply(depth + 1)).collect::<Result<_, _>>().map(Frame::Array)
+    }
+}
+
+enum ReplyError {
+    Connection(io::Error),
+    Nonsense(&'static str),
+}
+
+impl From<io::Error> for ReplyError {
+    fn from(error: io::Error) -> Self {
+        // The system's text for a timeout is "Resource temporarily unavailable", which misleads.
+        let timed_out = matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
+        let silent = || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a reply");
+        ReplyError::Connection(if timed_out { silent() } else { explain_tls(error) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+    use std::thread;
+
+    /// The result of a request that a server answers with these bytes.
+    fn answer(bytes: &'static [u8]) -> Result<Frame, ClientError> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let server = thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let mut request = [0; 14];
+            stream.read_exact(&mut request).unwrap();
+            assert_eq!(&request, b"*1\r\n$4\r\nPING\r\n");
+            stream.write_all(bytes).unwrap();
+        });
+        let answer = Client::connect(&address, Duration::from_secs(10)).unwrap().call(&["PING"]);
+        server.join().unwrap();
+        answer
+    }
+
+    #[test]
+    fn every_kind_of_reply() {
+        assert_eq!(answer(b"+PONG\r\n").unwrap(), Frame::Simple("PONG".into()));
+        assert_eq!(answer(b":-5\r\n").unwrap(), Frame::Integer(-5));
+        assert_eq!(answer(b"$-1\r\n").unwrap(), Frame::Null);
+        assert_eq!(answer(b"*-1\r\n").unwrap(), Frame::Null);
+        let nested = Frame::Array(vec![Frame::Bulk(Bytes::from_static(b"a\r\n")), Frame::Array(vec![])]);
+        assert_eq!(answer(b"*2\r\n$3\r\na\r\n\r\n*0\r\n").unwrap(), nested);
+        assert!(matches!(answer(b"-ERR no\r\n"), Err(ClientError::Refused { text, .. }) if text == "ERR no"));
+    }
+
+    #[test]
+    fn an_invalid_reply_is_a_different_error_from_a_lost_connection() {
+        for bytes in [&b"HTTP/1.1 400 Bad Request\r\n"[..], b":x\r\n", b"$99999999999\r\n", b"\r\n", b"+x"] {
+            assert!(matches!(answer(bytes), Err(ClientError::Nonsense { .. })), "{}", bytes.escape_ascii());
+        }
+        let deep: &[u8] = b"*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n:1\r\n";
+        assert!(matches!(answer(deep), Err(ClientError::Nonsense { .. })));
+        assert!(matches!(answer(b""), Err(ClientError::Connection { .. })));
+        assert!(matches!(answer(b"$5\r\nab"), Err(ClientError::Connection { .. })));
+    }
+}

@@ -1,0 +1,5 @@
+//! How subcommands reach running nodes.
+
+pub(super) mod access;
+pub mod client;
+pub(super) mod nodes;

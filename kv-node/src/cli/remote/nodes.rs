@@ -1,0 +1,187 @@
+//! Finds all nodes of a cluster from the address of one: asks it for its status, and then every
+//! node that a status names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::access::Access;
+use super::client::{Client, ClientError};
+use crate::archive::ArchiveStatus;
+use crate::node::status::NodeStatus;
+use crate::resp::Frame;
+
+/// How long a node may take to send its status.
+const STATUS_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// What is known of one node. Most fields are `None` for a node that cannot be reached.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct NodeReport {
+    pub(crate) id: u64,
+    pub(crate) addr: Option<String>,
+    pub(crate) peer_addr: String,
+    pub(crate) reachable: bool,
+    pub(crate) pid: Option<u32>,
+    pub(crate) role: Option<String>,
+    pub(crate) member: Option<String>,
+    pub(crate) removed: Option<bool>,
+    pub(crate) term: Option<u64>,
+    pub(crate) leader: Option<u64>,
+    pub(crate) last: Option<u64>,
+    pub(crate) committed: Option<u64>,
+    pub(crate) applied: Option<u64>,
+    pub(crate) hash_index: Option<u64>,
+    pub(crate) state_hash: Option<String>,
+    pub(crate) cluster_id: Option<String>,
+    pub(crate) feature_level: Option<u16>,
+    pub(crate) feature_level_known: Option<u16>,
+    pub(crate) upgrade_held_by: Option<Vec<u64>>,
+    pub(crate) upgrade_on_request: Option<bool>,
+    pub(crate) clock_ahead_ms: Option<i64>,
+    pub(crate) state_differs: Option<bool>,
+    pub(crate) states_undecided: Option<bool>,
+    pub(crate) version: Option<String>,
+    pub(crate) lag: Option<u64>,
+    pub(crate) uptime_s: Option<u64>,
+    pub(crate) role_reason: Option<String>,
+    pub(crate) problems: Option<Vec<String>>,
+    pub(crate) disk_free_bytes: Option<u64>,
+    pub(crate) disk_low: Option<bool>,
+    pub(crate) disk_full: Option<bool>,
+    pub(crate) archive: Option<ArchiveStatus>,
+    pub(crate) open_to: Option<String>,
+}
+
+/// Asks one node for its status.
+pub(crate) fn ask(address: &str, access: &Access) -> Result<NodeStatus, ClientError> {
+    let mut client = Client::connect_with(address, STATUS_TIME_MAX, access)?;
+    match client.call(&["KV.STATUS"])? {
+        Frame::Bulk(json) => {
+            serde_json::from_slice(&json).map_err(|_| client.nonsense("status format not recognized by this release"))
+        }
+        _ => Err(client.nonsense("the status is not a string")),
+    }
+}
+
+/// All nodes in the order of their ids: those that `address` or any node found through it knows.
+///
+/// # Errors
+///
+/// The node at `address` does not answer.
+pub(crate) fn discover(address: &str, access: &Access) -> Result<Vec<NodeReport>, ClientError> {
+    let first = ask(address, access)?;
+    let mut reports = BTreeMap::new();
+    let mut asked = BTreeSet::from([address.to_owned(), first.addr.clone()]);
+    // The address that a node announces may not work from this machine; this one does.
+    add_report(&mut reports, first, address);
+    while let Some((id, next)) = next_to_ask(&reports, &asked) {
+        asked.insert(next.clone());
+        match ask(&next, access) {
+            Ok(status) if status.id == id => add_report(&mut reports, status, &next),
+            _ => {}
+        }
+    }
+    Ok(reports.into_values().collect())
+}
+
+fn next_to_ask(reports: &BTreeMap<u64, NodeReport>, asked: &BTreeSet<String>) -> Option<(u64, String)> {
+    reports.values().filter(|report| !report.reachable).find_map(|report| {
+        let address = report.addr.as_ref().filter(|address| !asked.contains(*address))?;
+        Some((report.id, address.clone()))
+    })
+}
+
+/// Adds a node and the peers that it names to the reports.
+fn add_report(reports: &mut BTreeMap<u64, NodeReport>, status: NodeStatus, address: &str) {
+    for peer in &status.peers {
+        let known = reports.entry(peer.id).or_insert_with(|| NodeReport::unknown(peer.id, peer.peer_addr.clone()));
+        if known.addr.is_none() {
+            known.addr.clone_from(&peer.addr);
+        }
+    }
+    reports.insert(status.id, NodeReport::of(status, address));
+}
+
+impl NodeReport {
+    fn of(status: NodeStatus, address: &str) -> NodeReport {
+        NodeReport {
+            id: status.id,
+            addr: Some(address.to_owned()),
+            peer_addr: status.peer_addr,
+            reachable: true,
+            pid: Some(status.pid),
+            role: Some(status.role),
+            member: status.member,
+            removed: Some(status.removed),
+            term: Some(status.term),
+            leader: status.leader,
+            last: Some(status.last),
+            committed: Some(status.committed),
+            applied: Some(status.applied),
+            hash_index: Some(status.hash_index),
+            state_hash: Some(status.state_hash),
+            cluster_id: status.cluster_id,
+            feature_level: Some(status.feature_level),
+            feature_level_known: Some(status.feature_level_known),
+            upgrade_held_by: Some(status.upgrade_held_by),
+            upgrade_on_request: status.upgrade_on_request,
+            clock_ahead_ms: Some(status.clock_ahead_ms),
+            state_differs: Some(status.state_differs),
+            states_undecided: Some(status.states_undecided),
+            version: Some(status.version),
+            lag: Some(status.lag),
+            uptime_s: Some(status.uptime_s),
+            role_reason: Some(status.role_reason),
+            problems: Some(status.problems),
+            disk_free_bytes: status.disk_free_bytes,
+            disk_low: status.disk_free_bytes.zip(status.disk_needed_bytes).map(|(free, needed)| free < needed),
+            disk_full: Some(status.disk_full),
+            archive: status.archive,
+            open_to: status.open_to,
+        }
+    }
+
+    pub(crate) fn unknown(id: u64, peer_addr: String) -> NodeReport {
+        NodeReport {
+            id,
+            addr: None,
+            peer_addr,
+            reachable: false,
+            pid: None,
+            role: None,
+            member: None,
+            removed: None,
+            term: None,
+            leader: None,
+            last: None,
+            committed: None,
+            applied: None,
+            hash_index: None,
+            state_hash: None,
+            cluster_id: None,
+            feature_level: None,
+            feature_level_known: None,
+            upgrade_held_by: None,
+            upgrade_on_request: None,
+            clock_ahead_ms: None,
+            state_differs: None,
+            states_undecided: None,
+            version: None,
+            lag: None,
+            uptime_s: None,
+            role_reason: None,
+            problems: None,
+            disk_free_bytes: None,
+            disk_low: None,
+            disk_full: None,
+            archive: None,
+            open_to: None,
+        }
+    }
+
+    /// The node's id and address, for messages.
+    pub(crate) fn name(&self) -> String {
+        format!("node {} ({})", self.id, self.addr.as_ref().unwrap_or(&self.peer_addr))
+    }
+}

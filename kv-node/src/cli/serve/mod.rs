@@ -1,0 +1,486 @@
+//! `kv-node serve`: runs one node until it is told to stop.
+
+pub(super) mod client_tls;
+pub(super) mod data_directory;
+pub(super) mod listen;
+pub(super) mod memory_limit;
+pub(super) mod open_files;
+pub(super) mod own_id;
+pub(super) mod password_file;
+pub(super) mod peer_tls;
+pub(super) mod protected_mode;
+pub(super) mod service_manager;
+pub(super) mod signals;
+pub(super) mod watched_files;
+
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use clap::Args;
+use kv_repl::transport::Transport;
+use kv_repl::transport::tcp::Tcp;
+use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
+use kv_store::Store;
+use thiserror::Error;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+
+use self::client_tls::{ClientTlsArgs, ClientTlsError};
+use self::listen::ListenAddress;
+use self::memory_limit::set_first_limit;
+use self::open_files::{TooFewFiles, make_room};
+use self::own_id::{OwnId, OwnIdError};
+use self::password_file::PasswordFileError;
+use self::peer_tls::{PeerTlsArgs, PeerTlsError};
+use self::protected_mode::{ProtectedMode, warn_if_open};
+use self::signals::Signals;
+use super::archive::ArchiveArgs;
+use super::log::LogFormat;
+use super::settings::units::{bytes, some_bytes, some_milliseconds};
+use super::settings::unknown_variables;
+use super::{log, print_error};
+use crate::archive::{Archive, Archiving};
+use crate::backend::starting::Starting;
+use crate::monitor::counters::EARLIER_CORRUPTIONS;
+use crate::node::access::protection::is_loopback;
+use crate::node::status::history;
+use crate::node::{About, CLIENTS_COUNT_MAX, FollowerMode, Node, NodeOptions};
+use crate::{http, server};
+
+const AFTER_HELP: &str = "Sizes accept kb, mb or gb, and durations ms, s, m or h: 64MiB, 10s.";
+
+/// If the data is read within this time, clients first connect to a node that is ready.
+const QUIET_START_MAX: Duration = Duration::from_millis(250);
+const THREADS_MAX: i64 = 1024;
+/// How long a client waits while the node knows that it cannot serve. Short, so that the client
+/// tries another node soon.
+const HOPELESS_TIMEOUT: Duration = Duration::from_millis(500);
+
+// Each flag is also a variable and a key in a file: see `settings`. A comment for documentation
+// would replace what the help says of the command.
+#[derive(Debug, Args)]
+#[command(after_help = AFTER_HELP)]
+pub(super) struct ServeArgs {
+    /// Configuration file (TOML). Flags and environment variables override it; see
+    /// docs/kv-node.toml for an example
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// This node's id in --peers, or its host there, which lets all nodes share one configuration
+    #[arg(long, value_parser = OwnId::parse)]
+    pub(super) id: OwnId,
+    /// Data directory; created if it does not exist
+    #[arg(long)]
+    pub(super) dir: PathBuf,
+    /// Address for clients: HOST:PORT, or PORT for all interfaces
+    #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
+    pub(super) listen: ListenAddress,
+    /// Address at which remote clients and `kv-node status` reach this node, if it differs from
+    /// --listen. If --listen is all interfaces, the host defaults to this node's host in --peers
+    #[arg(long, value_name = "HOST[:PORT]")]
+    advertise: Option<String>,
+    /// Address for peers: HOST:PORT, or PORT for all interfaces
+    #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
+    pub(super) peer_listen: ListenAddress,
+    /// Address for monitoring over HTTP: the status page, /livez, /readyz and /metrics. HOST:PORT,
+    /// or PORT for all interfaces. Off by default
+    #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
+    pub(super) http: Option<ListenAddress>,
+    /// Every node, including this one, with its peer address: 1=ADDR,2=ADDR,3=ADDR
+    #[arg(long, value_name = "ID=ADDR,...", required = true, value_delimiter = ',', value_parser = parse_peer)]
+    pub(super) peers: Vec<(u64, String)>,
+    /// Join an existing cluster: wait until `kv-node member add` adds this node. --peers must list
+    /// this node and at least one member. Has no effect on later starts
+    #[arg(long)]
+    join: bool,
+    #[command(flatten)]
+    pub(super) peer_tls: Option<PeerTlsArgs>,
+    #[command(flatten)]
+    pub(super) client_tls: Option<ClientTlsArgs>,
+    /// File with the password that clients must send with AUTH. During a password rotation it may
+    /// have two lines, both valid. It is reloaded when it changes
+    #[arg(long, value_name = "FILE")]
+    pub(super) password_file: Option<PathBuf>,
+    /// How long a write or read waits for a leader before it fails. Keep it below the clients'
+    /// timeout (often 5 seconds), after which they retry the request
+    #[arg(long, value_name = "MS", default_value = "4s", value_parser = some_milliseconds)]
+    write_timeout_ms: u64,
+    /// What a follower does with a request that needs the leader. Use the same value on all nodes
+    #[arg(long, value_name = "MODE", value_enum, default_value_t)]
+    follower_mode: FollowerMode,
+    /// As leader, serve reads under a lease, without a round trip to a quorum. This is faster, but
+    /// relies on clocks that run at the same rate: see docs/configuration.md
+    #[arg(long)]
+    lease_reads: bool,
+    /// Maximum number of client connections; fewer if the open file limit is too low
+    #[arg(long, value_name = "COUNT", default_value_t = CLIENTS_COUNT_MAX as u32, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) max_clients: u32,
+    /// Threads that serve clients and peers. The log, checkpoints and scripts have their own.
+    /// Defaults to half the number of CPUs
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=THREADS_MAX))]
+    threads: Option<u16>,
+    /// Memory limit for the data, such as 100mb or 1gb; 0 for no limit. Applies at bootstrap only;
+    /// later, CONFIG SET maxmemory changes it on all nodes
+    #[arg(long, value_name = "SIZE", default_value = "0", value_parser = bytes)]
+    pub(super) max_memory: u64,
+    #[command(flatten)]
+    pub(super) protected_mode: ProtectedMode,
+    /// Output buffer limit: maximum bytes of unread replies per client. A client that keeps sending
+    /// requests beyond it is disconnected
+    #[arg(long, value_name = "BYTES", default_value = "256mb", value_parser = bytes)]
+    max_unread_bytes: u64,
+    /// Output buffer limit for all clients together
+    #[arg(long, value_name = "BYTES", default_value = "1gb", value_parser = bytes)]
+    max_unread_bytes_total: u64,
+    /// Script timeout. A script that exceeds it is aborted and writes nothing
+    #[arg(long, value_name = "MS", default_value = "5s", value_parser = some_milliseconds)]
+    script_timeout_ms: u64,
+    /// Write a checkpoint after this much log. A large data set waits for a log of half its size,
+    /// or of its full size if the disk has plenty of space. The log takes up to three times as much
+    #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = some_bytes)]
+    pub(super) checkpoint_log_bytes: u64,
+    /// Rate at which the log and the checkpoints are scrubbed, to detect and repair disk corruption
+    /// while the node runs. 0 disables scrubbing
+    #[arg(long, value_name = "BYTES", default_value = "256kb", value_parser = bytes)]
+    scrub_bytes_per_second: u64,
+    /// Rate at which the data in memory is audited, to detect and repair corruption such as a
+    /// flipped bit. 0 disables the audit
+    #[arg(long, value_name = "BYTES", default_value = "4mb", value_parser = bytes)]
+    audit_bytes_per_second: u64,
+    #[command(flatten)]
+    pub(super) archive: ArchiveArgs,
+    /// Log format: text, or JSON with one object per line
+    #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
+    log_format: LogFormat,
+    /// Keep a rollback possible during a rolling upgrade: write nothing that the previous release
+    /// cannot read until `kv-node upgrade` is run. Set it on every node
+    #[arg(long)]
+    hold_upgrade: bool,
+    /// Use this data directory although it is a stale copy. Only use this if all nodes were
+    /// restored from copies and no newer data exists: writes acknowledged after the copy was taken
+    /// are lost
+    #[arg(long)]
+    trust_older_copy: bool,
+    /// Serve clients although nodes in --peers belong to another cluster. This risks split brain:
+    /// each cluster may acknowledge writes that the other never sees
+    #[arg(long)]
+    ignore_other_clusters: bool,
+    /// Size of each log segment: a multiple of 4096, from 64 KiB to 1 GiB
+    #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = bytes)]
+    pub(super) log_segment_bytes: u64,
+}
+
+/// Why a node does not run: one line, which says what to do.
+#[derive(Debug, Error)]
+enum ServeError {
+    #[error("cannot create the directory {}: {source}; choose another with --dir", path.display())]
+    Directory { path: PathBuf, source: std::io::Error },
+    #[error("cannot listen on {address}: {source}; stop the process that uses the address, or set another {option}")]
+    Listen { option: &'static str, address: String, source: std::io::Error },
+    #[error("{0}")]
+    OwnId(#[from] OwnIdError),
+    #[error("cannot start: {0}")]
+    Start(#[from] StartError),
+    #[error("{0}")]
+    PeerTls(#[from] PeerTlsError),
+    #[error("{0}")]
+    ClientTls(#[from] ClientTlsError),
+    #[error("{0}")]
+    PasswordFile(#[from] PasswordFileError),
+    #[error("{0}")]
+    OpenFiles(#[from] TooFewFiles),
+    #[error("operating system error: {0}")]
+    System(#[from] std::io::Error),
+    #[error("stopped: {0}")]
+    Stopped(String),
+    /// The node cannot go on with its disk or its state in memory as it is, and has to be opened
+    /// again. It may come back as a new member.
+    #[error("stopped: {0}")]
+    MustRestart(String),
+}
+
+pub(super) fn parse_peer(text: &str) -> Result<(u64, String), String> {
+    let (id, address) = text.split_once('=').ok_or("expected ID=ADDR, for example 1=127.0.0.1:7101")?;
+    let id = id.parse().ok().filter(|id| *id > 0).ok_or_else(|| format!("{id:?} is not a node id: ids start at 1"))?;
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    port.ok_or_else(|| format!("{address:?} has no port"))?;
+    Ok((id, address.to_owned()))
+}
+
+pub(super) fn run(args: ServeArgs) -> ExitCode {
+    let log = match log::start(args.log_format) {
+        Ok(log) => log,
+        Err(error) => {
+            print_error(error);
+            return ExitCode::FAILURE;
+        }
+    };
+    if let Some(path) = &args.config {
+        info!(path = %path.display(), "loaded the configuration file; flags and environment variables override it");
+    }
+    let unknown = unknown_variables();
+    if !unknown.is_empty() {
+        warn!(variables = unknown.join(" "), "ignoring unknown environment variables");
+    }
+    let ended = loop {
+        match run_once(&args) {
+            Err(ServeError::MustRestart(reason)) => warn!(%reason, "the node stopped and is restarting"),
+            ended => break ended,
+        }
+    };
+    log.finish(ended.as_ref().err().map(|error| format!("kv-node: {error}")));
+    if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Fewer threads than processors: requests that go from thread to thread cost more than they gain,
+/// and the other threads need processors, too.
+fn default_threads() -> usize {
+    available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
+}
+
+fn run_once(args: &ServeArgs) -> Result<(), ServeError> {
+    let threads = args.threads.map_or_else(default_threads, usize::from);
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
+    let ended = runtime.block_on(serve(args));
+    // Does not wait for a thread that hangs on a disk. Nothing is lost: confirmed writes are
+    // durable.
+    runtime.shutdown_background();
+    ended
+}
+
+async fn serve(args: &ServeArgs) -> Result<(), ServeError> {
+    // Installed first, so that a signal during the start does not kill the process without a log
+    // line.
+    let mut signals = Signals::watch()?;
+    let (id, peer_address) = args.id.find(&args.peers)?;
+    let options = args.node_options()?;
+    make_directory(&args.dir)?;
+    let clients = listen("--listen", &args.listen).await?;
+    let is_reachable = !clients.iter().all(is_local);
+    let peers = listen("--peer-listen", &args.peer_listen).await?.remove(0);
+    let monitors = match &args.http {
+        Some(address) => listen("--http", address).await?,
+        None => Vec::new(),
+    };
+
+    let starting = Arc::new(Starting::new(NodeId::new(id)));
+    let about =
+        About { client_address: args.listen.to_string(), peer_address: peer_address.to_owned(), dir: args.dir.clone() };
+    let node = Node::with_options(starting.clone(), about, options);
+    // Answers from the first moment to the last.
+    let mut monitoring: JoinSet<()> = monitors.into_iter().map(|listener| http::run(listener, node.clone())).collect();
+    monitoring.spawn(history::record(node.clone()));
+    let stop = CancellationToken::new();
+    monitoring.spawn(service_manager::feed_watchdog());
+    service_manager::show("loading data from disk");
+    let mut opening = pin!(start_replica(args, id, node.client_address(), peers));
+    // If the data takes longer to read, clients may connect meanwhile and get `-LOADING`.
+    let opened = timeout(QUIET_START_MAX, &mut opening).await;
+    let mut server = Server::start(clients, &node, &stop);
+    let replica = match opened {
+        Ok(opened) => opened?,
+        Err(_) => tokio::select! {
+            opened = &mut opening => opened?,
+            () = signals.stop() => {
+                info!("stopped before the data was fully loaded");
+                return Ok(());
+            }
+            failure = server.failure() => return Err(ServeError::Stopped(failure)),
+        },
+    };
+    starting.set_ready(replica.clone());
+    node.renew_users();
+    if is_reachable && !node.always_authenticates() {
+        tokio::spawn(warn_if_open(node.clone(), replica.clone()));
+    }
+    if args.max_memory > 0 {
+        tokio::spawn(set_first_limit(replica.clone(), args.max_memory));
+    }
+    let archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
+    info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");
+    service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));
+    signals.is_ready = true;
+
+    let failure = tokio::select! {
+        () = signals.stop() => {
+            service_manager::stopping();
+            None
+        }
+        failure = replica.stopped() => Some(failure.unwrap_or_else(|| "the replica exited".to_owned())),
+        failure = server.failure() => Some(failure),
+    };
+    info!("stopping");
+    // After a failure, the other nodes archive what this one has confirmed.
+    let archiving = archiving.filter(|_| failure.is_none());
+    stop.cancel();
+    end(server, &replica, archiving, &mut signals).await;
+    monitoring.shutdown().await;
+    EARLIER_CORRUPTIONS.fetch_add(replica.stats().state_corruptions, Relaxed);
+    match failure {
+        None => Ok(()),
+        Some(reason) if replica.starts_again() => Err(ServeError::MustRestart(reason)),
+        Some(reason) => Err(ServeError::Stopped(reason)),
+    }
+}
+
+async fn end(mut server: Server, replica: &Replica<Store>, archiving: Option<Archiving>, signals: &mut Signals) {
+    let ending = async {
+        // Clients first, because their last requests still need the replica.
+        server.end().await;
+        match archiving {
+            Some(archiving) => archiving.shut_down().await,
+            None => replica.shutdown().await,
+        }
+    };
+    tokio::select! {
+        () = ending => info!("stopped"),
+        () = signals.stop() => info!("stopped immediately after a second signal"),
+    }
+}
+
+/// The tasks that accept clients, one for each address.
+struct Server(JoinSet<()>);
+
+impl Server {
+    fn start(listeners: Vec<TcpListener>, node: &Arc<Node>, stop: &CancellationToken) -> Server {
+        Server(listeners.into_iter().map(|listener| server::run(listener, node.clone(), stop.clone())).collect())
+    }
+
+    /// Waits until one of them ends, which only a defect causes.
+    async fn failure(&mut self) -> String {
+        match self.0.join_next().await {
+            Some(Err(panic)) => format!("the client listener panicked: {panic}"),
+            _ => "the client listener exited".to_owned(),
+        }
+    }
+
+    async fn end(&mut self) {
+        while let Some(ended) = self.0.join_next().await {
+            if let Err(panic) = ended {
+                error!(%panic, "the client listener panicked during shutdown");
+            }
+        }
+    }
+}
+
+fn make_directory(dir: &Path) -> Result<(), ServeError> {
+    data_directory::prepare(dir).map_err(|source| ServeError::Directory { path: dir.to_owned(), source })
+}
+
+async fn listen(option: &'static str, address: &ListenAddress) -> Result<Vec<TcpListener>, ServeError> {
+    let failed = |source| ServeError::Listen { option, address: address.to_string(), source };
+    address.bind().await.map_err(failed)
+}
+
+/// Whether only clients on this machine can connect.
+fn is_local(listener: &TcpListener) -> bool {
+    listener.local_addr().is_ok_and(|address| is_loopback(&address))
+}
+
+async fn start(joins: bool, config: ReplicaConfig, over: impl Transport) -> Result<Replica<Store>, StartError> {
+    if joins { Replica::join(config, over).await } else { Replica::open(config, over).await }
+}
+
+async fn start_replica(
+    args: &ServeArgs,
+    id: u64,
+    client_address: &str,
+    listener: TcpListener,
+) -> Result<Replica<Store>, ServeError> {
+    let mut config = ReplicaConfig::new(id, args.dir.clone(), args.peers.clone());
+    client_address.clone_into(&mut config.client_address);
+    config.write_timeout = Duration::from_millis(args.write_timeout_ms);
+    config.read_timeout = config.write_timeout;
+    config.hopeless_timeout = HOPELESS_TIMEOUT;
+    config.checkpoint_log_bytes = args.checkpoint_log_bytes;
+    config.log_segment_bytes = args.log_segment_bytes;
+    config.scrub_bytes_per_second = args.scrub_bytes_per_second;
+    config.audit_bytes_per_second = args.audit_bytes_per_second;
+    config.raises_level = !args.hold_upgrade;
+    // On every node, whether it answers reads by its lease or not: see `Options::lease`.
+    config.raft.lease = Some(config.raft.election_timeout_min * 4 / 5);
+    config.founding_mark = args.protected_mode.founding_mark();
+    config.trusts_older_copy = args.trust_older_copy;
+    config.ignores_other_clusters = args.ignore_other_clusters;
+    // No command subscribes to changes yet, so none are kept.
+    config.changes_bytes_max = 0;
+    let transport = Tcp::new(listener.into_std()?)?;
+    let started = match &args.peer_tls {
+        Some(files) => start(args.join, config, files.encrypt_and_follow(transport)?).await,
+        None => start(args.join, config, transport).await,
+    };
+    Ok(started?)
+}
+
+impl ServeArgs {
+    /// The address of this node in `--peers`; empty if it is not there.
+    pub(super) fn own_peer_address(&self) -> &str {
+        self.id.find(&self.peers).map_or("", |(_, address)| address)
+    }
+
+    /// The address at which clients are told to reach this node.
+    pub(super) fn announced_address(&self) -> String {
+        self.listen.announced(self.advertise.as_deref(), self.own_peer_address())
+    }
+
+    /// The size of the newest checkpoint, which is that of the data; 0 if there is none.
+    pub(super) fn data_bytes(&self) -> u64 {
+        let files = std::fs::read_dir(self.dir.join("checkpoints")).into_iter().flatten().flatten();
+        let checkpoints = files.filter(|file| file.path().extension().is_some_and(|end| end == "checkpoint"));
+        let newest = checkpoints.filter_map(|file| file.metadata().ok()).max_by_key(|file| file.modified().ok());
+        newest.map_or(0, |file| file.len())
+    }
+
+    /// The room that the log needs with the present data.
+    pub(super) fn log_bytes(&self) -> u64 {
+        self.log_bytes_if_due_after(self.data_bytes() / 2)
+    }
+
+    /// The files of the log with the present data. One is prepared ahead. On a disk with plenty of
+    /// room, the log may be twice as long.
+    pub(super) fn log_files(&self) -> u64 {
+        self.log_bytes_if_due_after(self.data_bytes()) / self.log_segment_bytes.max(1) + 4
+    }
+
+    /// The log reaches back to the older of two checkpoints, and grows while a third is written.
+    fn log_bytes_if_due_after(&self, bytes: u64) -> u64 {
+        self.checkpoint_log_bytes.max(bytes).saturating_mul(3)
+    }
+
+    fn node_options(&self) -> Result<NodeOptions, ServeError> {
+        Ok(NodeOptions {
+            clients_count_max: make_room(self.max_clients as usize, self.log_files())?,
+            unread_bytes_max: usize::try_from(self.max_unread_bytes).unwrap_or(usize::MAX),
+            unread_bytes_total_max: usize::try_from(self.max_unread_bytes_total).unwrap_or(usize::MAX),
+            follower_mode: self.follower_mode,
+            lease_reads: self.lease_reads,
+            advertised_address: Some(self.announced_address()),
+            script_time_max: Duration::from_millis(self.script_timeout_ms),
+            holds_upgrade: self.hold_upgrade,
+            passwords: self.password_file.as_deref().map(password_file::load).transpose()?,
+            tls: self.client_tls.as_ref().map(ClientTlsArgs::load).transpose()?,
+            archive: self.archive.options().map(|options| Arc::new(Archive::new(options))),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_loopback_address_is_for_this_machine_alone() {
+        for (address, expected) in [("127.0.0.1:0", true), ("[::1]:0", true), ("[::]:0", false), ("0.0.0.0:0", false)] {
+            // A machine may have no IPv6.
+            let Ok(listener) = TcpListener::bind(address).await else { continue };
+            assert_eq!(is_local(&listener), expected, "{address}");
+        }
+    }
+}

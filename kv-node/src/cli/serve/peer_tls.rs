@@ -1,0 +1,68 @@
+//! TLS options for connections between nodes.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::Args;
+use kv_repl::transport::Transport;
+use kv_repl::transport::tls::{Tls, TlsError, TlsFiles};
+use thiserror::Error;
+
+use super::watched_files::{Unreadable, WatchedFiles};
+use crate::cli::shell::option;
+
+/// The three options are given together, or none of them.
+#[derive(Debug, Args)]
+pub(crate) struct PeerTlsArgs {
+    /// Use mutual TLS between nodes, with this certificate (PEM). It must be valid for this node's
+    /// host in --peers
+    #[arg(long, value_name = "FILE", required = false, requires_all = ["peer_key", "peer_authority"])]
+    peer_cert: PathBuf,
+    /// Private key of --peer-cert (PEM)
+    #[arg(long, value_name = "FILE", required = false, requires = "peer_cert")]
+    peer_key: PathBuf,
+    /// CA that signed the certificates of all nodes (PEM)
+    #[arg(long, value_name = "FILE", required = false, requires = "peer_cert")]
+    peer_authority: PathBuf,
+}
+
+/// Why TLS cannot be set up.
+#[derive(Debug, Error)]
+pub(crate) enum PeerTlsError {
+    #[error("{0}")]
+    Unreadable(#[from] Unreadable),
+    #[error("cannot use the peer TLS certificates: {0}")]
+    Invalid(#[from] TlsError),
+}
+
+impl PeerTlsArgs {
+    /// The options of a command with the same files.
+    pub(crate) fn options(&self) -> [OsString; 3] {
+        let files =
+            [("peer-cert", &self.peer_cert), ("peer-key", &self.peer_key), ("peer-authority", &self.peer_authority)];
+        files.map(|(name, file)| option(name, file))
+    }
+
+    /// Wraps a transport in TLS.
+    pub(crate) fn encrypt<T: Transport>(&self, inner: T) -> Result<Tls<T>, PeerTlsError> {
+        Ok(Tls::new(inner, &as_tls_files(&self.read()?.contents))?)
+    }
+
+    /// The same. When the files change, new connections use them.
+    pub(crate) fn encrypt_and_follow<T: Transport>(&self, inner: T) -> Result<Tls<T>, PeerTlsError> {
+        let files = self.read()?;
+        let tls = Tls::new(inner, &as_tls_files(&files.contents))?;
+        let certificates = tls.certificates();
+        files.follow("the peer TLS certificates", move |files| certificates.replace(&as_tls_files(files)));
+        Ok(tls)
+    }
+
+    /// Certificate, key and authority.
+    pub(crate) fn read(&self) -> Result<WatchedFiles, Unreadable> {
+        WatchedFiles::read([&*self.peer_cert, &*self.peer_key, &*self.peer_authority])
+    }
+}
+
+fn as_tls_files(files: &[Vec<u8>]) -> TlsFiles<'_> {
+    TlsFiles::new(&files[0], &files[1], &files[2])
+}

@@ -1,0 +1,50 @@
+//! Tells systemd, or another service manager that started this process, when the node is ready,
+//! reloads and stops (`Type=notify`). Without one, nothing is sent.
+
+use sd_notify::{NotifyState, notify, watchdog_enabled};
+use tokio::time::interval;
+use tracing::warn;
+
+use super::watched_files;
+
+/// Sends the text that `systemctl status` shows.
+pub(crate) fn show(status: &str) {
+    send(&[NotifyState::Status(status)]);
+}
+
+/// The node has read its data and takes clients. The other nodes need not run yet: they may be
+/// started after this one.
+pub(crate) fn ready(status: &str) {
+    send(&[NotifyState::Ready, NotifyState::Status(status)]);
+}
+
+pub(crate) fn stopping() {
+    send(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+}
+
+/// Reads certificates and passwords again. The service manager waits until that is done.
+pub(crate) async fn reload() {
+    match NotifyState::monotonic_usec_now() {
+        Ok(now) => send(&[NotifyState::Reloading, now]),
+        Err(error) => warn!(%error, "cannot read the clock for the service manager"),
+    }
+    watched_files::read_again().await;
+    send(&[NotifyState::Ready]);
+}
+
+/// Tells the service manager that this process works, as often as it wants (`WatchdogSec=`). Like
+/// `/livez`, this depends on no disk and no other node: a restart would not help against these.
+pub(crate) async fn feed_watchdog() {
+    let Some(limit) = watchdog_enabled().filter(|limit| !limit.is_zero()) else { return };
+    let mut times = interval(limit / 3);
+    loop {
+        times.tick().await;
+        send(&[NotifyState::Watchdog]);
+    }
+}
+
+fn send(state: &[NotifyState<'_>]) {
+    if let Err(error) = notify(state) {
+        warn!(%error, "cannot reach the service manager (NOTIFY_SOCKET)");
+    }
+}

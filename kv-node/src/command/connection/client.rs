@@ -1,0 +1,416 @@
+//! `CLIENT`: shows and changes the connections of this node.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::auth::users::Users;
+use crate::command::table::{Command, help};
+use crate::command::{Action, catalog, integer};
+use crate::node::client::{Client, Replies};
+use crate::node::connections::{Connection, Unblocked, connection_line, is_subscriber};
+use crate::node::pause::Paused;
+use crate::resp::{Frame, parse_integer};
+use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
+use crate::spec::{Argument, CommandError, quote};
+
+const CLIENT: Command = Command { flags: OUTSIDE, group: "connection", since: "2.4.0", ..Command::DEFAULT };
+const ADMIN: Command = Command { flags: ADMIN_OUTSIDE, ..CLIENT };
+
+const ID: Argument = Argument::integer("client-id");
+const TYPE: Argument = Argument::string("type").after("TYPE").optional();
+const ON_OR_OFF: &[Argument] =
+    &[Argument::one_of("enabled", &[Argument::word("on", "ON"), Argument::word("off", "OFF")])];
+
+pub(crate) const COMMANDS: &[Command] = &[Command {
+    name: "client",
+    arity: -2,
+    flags: &[],
+    summary: "Manages client connections.",
+    subcommands: SUBCOMMANDS,
+    ..CLIENT
+}];
+
+const SUBCOMMANDS: &[Command] = &[
+    Command {
+        name: "client|id",
+        arity: 2,
+        since: "5.0.0",
+        summary: "Returns the id of the connection.",
+        run: |client, _| Ok(Action::Reply(Frame::count(client.id()))),
+        ..CLIENT
+    },
+    Command {
+        name: "client|info",
+        arity: 2,
+        tips: &["nondeterministic_output"],
+        since: "6.2.0",
+        summary: "Describes this connection in one line.",
+        run: |client, _| {
+            client.publish();
+            Ok(Action::Reply(Frame::verbatim(connection_line(catalog(), &client.connection))))
+        },
+        ..CLIENT
+    },
+    Command {
+        name: "client|list",
+        arity: -2,
+        tips: &["nondeterministic_output"],
+        complexity: "O(connections)",
+        summary: "Describes each client connection of this node, one per line.",
+        arguments: &[TYPE, ID.after("ID").optional_multiple()],
+        run: list,
+        ..ADMIN
+    },
+    Command {
+        name: "client|kill",
+        arity: -3,
+        complexity: "O(connections)",
+        summary: "Disconnects the client with this address, or all clients that match the filters.",
+        arguments: &[
+            Argument::string("ip:port").optional(),
+            ID.after("ID").optional(),
+            TYPE,
+            Argument::string("username").after("USER").optional(),
+            Argument::string("ip:port").after("ADDR").optional(),
+            Argument::string("ip:port").after("LADDR").optional(),
+            Argument::string("yes/no").after("SKIPME").optional(),
+            Argument::integer("maxage").after("MAXAGE").optional(),
+        ],
+        run: kill,
+        ..ADMIN
+    },
+    Command {
+        name: "client|getname",
+        arity: 2,
+        since: "2.6.9",
+        summary: "Returns the name set with CLIENT SETNAME.",
+        run: |client, _| {
+            let name = client.connection.names().name.clone();
+            Ok(Action::Reply(name.map_or(Frame::Null, Frame::Bulk)))
+        },
+        ..CLIENT
+    },
+    Command {
+        name: "client|setname",
+        arity: 3,
+        since: "2.6.9",
+        summary: "Names this connection.",
+        arguments: &[Argument::string("connection-name")],
+        run: |client, request| {
+            set_name(client, &request[2])?;
+            Ok(Action::Reply(Frame::OK))
+        },
+        ..CLIENT
+    },
+    Command {
+        name: "client|setinfo",
+        arity: 4,
+        since: "7.2.0",
+        summary: "Tells the server which library the client uses.",
+        arguments: &[Argument::one_of(
+            "attr",
+            &[Argument::string("libname").after("LIB-NAME"), Argument::string("libver").after("LIB-VER")],
+        )],
+        run: set_info,
+        ..CLIENT
+    },
+    Command {
+        name: "client|reply",
+        arity: 3,
+        since: "3.2.0",
+        summary: "Turns replies on or off for this connection, or skips the next reply.",
+        arguments: &[Argument::one_of(
+            "action",
+            &[Argument::word("on", "ON"), Argument::word("off", "OFF"), Argument::word("skip", "SKIP")],
+        )],
+        run: reply,
+        ..CLIENT
+    },
+    Command {
+        name: "client|pause",
+        arity: -3,
+        since: "3.0.0",
+        summary: "Pauses all requests, or only writes, from this node's clients.",
+        arguments: &[
+            Argument::integer("timeout"),
+            Argument::one_of("mode", &[Argument::word("write", "WRITE"), Argument::word("all", "ALL")]).optional(),
+        ],
+        run: pause,
+        ..ADMIN
+    },
+    Command {
+        name: "client|unpause",
+        arity: 2,
+        since: "6.2.0",
+        summary: "Resumes paused clients.",
+        run: |client, _| {
+            client.node.pause.end();
+            Ok(Action::Reply(Frame::OK))
+        },
+        ..ADMIN
+    },
+    Command {
+        name: "client|unblock",
+        arity: -3,
+        since: "5.0.0",
+        summary: "Interrupts another client's blocking command, by default as if it had timed out.",
+        arguments: &[
+            ID,
+            Argument::one_of("how", &[Argument::word("timeout", "TIMEOUT"), Argument::word("error", "ERROR")])
+                .optional(),
+        ],
+        run: unblock,
+        ..ADMIN
+    },
+    Command {
+        name: "client|no-evict",
+        arity: 3,
+        since: "7.0.0",
+        summary: "Has no effect: clients are never evicted to free memory.",
+        arguments: ON_OR_OFF,
+        run: |client, request| {
+            client.connection.activity.is_never_evicted.store(is_on(&request[2])?, Relaxed);
+            Ok(Action::Reply(Frame::OK))
+        },
+        ..ADMIN
+    },
+    Command {
+        name: "client|no-touch",
+        arity: 3,
+        since: "7.2.0",
+        summary: "Has no effect: key access times are not tracked.",
+        arguments: ON_OR_OFF,
+        run: |client, request| {
+            client.connection.activity.touches_nothing.store(is_on(&request[2])?, Relaxed);
+            Ok(Action::Reply(Frame::OK))
+        },
+        ..CLIENT
+    },
+    Command {
+        name: "client|getredir",
+        arity: 2,
+        since: "6.0.0",
+        summary: "Returns -1: client tracking is not supported.",
+        run: |_, _| Ok(Action::Reply(Frame::Integer(-1))),
+        ..CLIENT
+    },
+    Command {
+        name: "client|trackinginfo",
+        arity: 2,
+        since: "6.2.0",
+        summary: "Reports that client tracking is off.",
+        run: |_, _| {
+            Ok(Action::Reply(Frame::map([
+                ("flags", Frame::Set(vec![Frame::text("off")])),
+                ("redirect", Frame::Integer(-1)),
+                ("prefixes", Frame::Array(Vec::new())),
+            ])))
+        },
+        ..CLIENT
+    },
+    Command {
+        name: "client|help",
+        arity: 2,
+        flags: ANY_TIME,
+        since: "5.0.0",
+        summary: "Returns this help text.",
+        run: help,
+        ..CLIENT
+    },
+];
+
+fn is_on(word: &[u8]) -> Result<bool, CommandError> {
+    match &word.to_ascii_lowercase()[..] {
+        b"on" => Ok(true),
+        b"off" => Ok(false),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+/// Whether `kind` selects subscribers, or all other connections. `None` for types that no
+/// connection here has, because nodes do not replicate over client connections.
+fn subscribers(kind: &[u8]) -> Result<Option<bool>, CommandError> {
+    match &kind.to_ascii_lowercase()[..] {
+        b"normal" => Ok(Some(false)),
+        b"pubsub" => Ok(Some(true)),
+        b"master" | b"replica" | b"slave" => Ok(None),
+        _ => Err(CommandError::other(format!("ERR Unknown client type '{}'", quote(kind, 128)))),
+    }
+}
+
+fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    client.publish();
+    let connections = &client.node.connections;
+    let listed: Vec<Arc<Connection>> = match &request[2..] {
+        [] => connections.all(),
+        [by, kind] if by.eq_ignore_ascii_case(b"type") => {
+            let wanted = subscribers(kind)?;
+            connections.all().into_iter().filter(|one| Some(is_subscriber(one)) == wanted).collect()
+        }
+        [by, ids @ ..] if by.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
+            let ids = ids.iter().map(|id| id_of(id).ok_or(CommandError::other("ERR Invalid client ID")));
+            ids.collect::<Result<Vec<u64>, _>>()?.into_iter().filter_map(|id| connections.get(id)).collect()
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    Ok(Action::Reply(Frame::verbatim(
+        listed.iter().map(|connection| connection_line(catalog(), connection)).collect::<String>(),
+    )))
+}
+
+fn id_of(id: &[u8]) -> Option<u64> {
+    parse_integer(id).and_then(|id| u64::try_from(id).ok()).filter(|id| *id > 0)
+}
+
+/// The connections that `CLIENT KILL` closes: those that match all that is set.
+#[derive(Default)]
+struct Filter<'a> {
+    id: Option<u64>,
+    subscribers: Option<Option<bool>>,
+    address: Option<&'a Bytes>,
+    local_address: Option<&'a Bytes>,
+    user: Option<&'a Bytes>,
+    age_min: Duration,
+    spares_caller: bool,
+}
+
+impl<'a> Filter<'a> {
+    fn parse(mut options: &'a [Bytes], users: &Users) -> Result<Self, CommandError> {
+        let mut filter = Filter { spares_caller: true, ..Filter::default() };
+        while let [name, value, rest @ ..] = options {
+            options = rest;
+            match &name.to_ascii_lowercase()[..] {
+                b"id" => {
+                    let id = id_of(value).ok_or(CommandError::other("ERR client-id should be greater than 0"))?;
+                    filter.id = Some(id);
+                }
+                b"type" => filter.subscribers = Some(subscribers(value)?),
+                b"addr" => filter.address = Some(value),
+                b"laddr" => filter.local_address = Some(value),
+                b"user" if users.get(value).is_some() => filter.user = Some(value),
+                b"user" => {
+                    return Err(CommandError::other(format!("ERR No such user '{}'", quote(value, 128))));
+                }
+                b"maxage" => {
+                    let seconds =
+                        id_of(value).ok_or(CommandError::other("ERR maxage is not an integer or out of range"))?;
+                    filter.age_min = Duration::from_secs(seconds);
+                }
+                b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.spares_caller = true,
+                b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.spares_caller = false,
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        if options.is_empty() { Ok(filter) } else { Err(CommandError::Syntax) }
+    }
+
+    fn matches(&self, connection: &Connection) -> bool {
+        let is =
+            |address: Option<&Bytes>, present: &str| address.is_none_or(|wanted| &wanted[..] == present.as_bytes());
+        self.id.is_none_or(|id| id == connection.id)
+            && self.subscribers.is_none_or(|wanted| wanted == Some(is_subscriber(connection)))
+            && is(self.address, &connection.endpoints.client)
+            && is(self.local_address, &connection.endpoints.local)
+            && self.user.is_none_or(|user| *user == connection.names().user)
+            && connection.age() >= self.age_min
+    }
+}
+
+fn kill(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    // The old form has only an address, and answers differently.
+    let (filter, is_old) = match &request[2..] {
+        [address] => (Filter { address: Some(address), ..Filter::default() }, true),
+        options => (Filter::parse(options, &client.users)?, false),
+    };
+    let connections = &client.node.connections;
+    let (mut killed_count, mut kills_caller) = (0, false);
+    for connection in connections.all().iter().filter(|connection| filter.matches(connection)) {
+        if connection.id == client.id() {
+            // It still gets the reply.
+            kills_caller |= !filter.spares_caller;
+            killed_count += u64::from(!filter.spares_caller);
+        } else {
+            killed_count += u64::from(connections.kill(connection.id));
+        }
+    }
+    let reply = match (is_old, killed_count) {
+        (true, 0) => return Err(CommandError::other("ERR No such client")),
+        (true, _) => Frame::OK,
+        (false, count) => Frame::count(count),
+    };
+    Ok(if kills_caller { Action::Close(reply) } else { Action::Reply(reply) })
+}
+
+fn reply(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    client.replies = match &request[2].to_ascii_lowercase()[..] {
+        b"on" => Replies::On,
+        b"off" => Replies::Off,
+        b"skip" if client.replies == Replies::Off => Replies::Off,
+        b"skip" => Replies::SkipTwo,
+        _ => return Err(CommandError::Syntax),
+    };
+    Ok(Action::Reply(Frame::OK))
+}
+
+fn pause(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let timeout_ms =
+        parse_integer(&request[2]).ok_or(CommandError::other("ERR timeout is not an integer or out of range"))?;
+    let timeout_ms = u64::try_from(timeout_ms).map_err(|_| CommandError::other("ERR timeout is negative"))?;
+    let what = match &request[3..] {
+        [] => Paused::Everything,
+        [mode] if mode.eq_ignore_ascii_case(b"all") => Paused::Everything,
+        [mode] if mode.eq_ignore_ascii_case(b"write") => Paused::Writes,
+        _ => return Err(CommandError::other("ERR CLIENT PAUSE mode must be WRITE or ALL")),
+    };
+    let until = Instant::now().checked_add(Duration::from_millis(timeout_ms));
+    client.node.pause.begin(what, until.ok_or(CommandError::other("ERR timeout is out of range"))?);
+    Ok(Action::Reply(Frame::OK))
+}
+
+fn unblock(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let how = match &request[3..] {
+        [] => Unblocked::Timeout,
+        [how] if how.eq_ignore_ascii_case(b"timeout") => Unblocked::Timeout,
+        [how] if how.eq_ignore_ascii_case(b"error") => Unblocked::Error,
+        _ => return Err(CommandError::other("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+    };
+    let other = u64::try_from(integer(&request[2])?).ok().and_then(|id| client.node.connections.get(id));
+    Ok(Action::Reply(Frame::Integer(other.is_some_and(|other| other.unblock(how)).into())))
+}
+
+/// Whether a text has no spaces or special characters, as Redis requires of client and library
+/// names.
+fn is_plain(text: &[u8]) -> bool {
+    text.iter().all(|byte| (b'!'..=b'~').contains(byte))
+}
+
+pub(crate) fn set_name(client: &mut Client, name: &Bytes) -> Result<(), CommandError> {
+    if !is_plain(name) {
+        return Err(CommandError::other("ERR Client names cannot contain spaces, newlines or special characters."));
+    }
+    // A copy, because a slice would keep the whole read buffer in memory while the connection
+    // lives.
+    client.connection.names().name = (!name.is_empty()).then(|| Bytes::copy_from_slice(name));
+    Ok(())
+}
+
+fn set_info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (attribute, value) = (&request[2], &request[3]);
+    let names = &mut client.connection.names();
+    let (name, field) = if attribute.eq_ignore_ascii_case(b"lib-name") {
+        ("lib-name", &mut names.library)
+    } else if attribute.eq_ignore_ascii_case(b"lib-ver") {
+        ("lib-ver", &mut names.library_version)
+    } else {
+        return Err(CommandError::other(format!("ERR Unrecognized option '{}'", quote(attribute, 128))));
+    };
+    if !is_plain(value) {
+        return Err(CommandError::other(format!("ERR {name} cannot contain spaces, newlines or special characters.")));
+    }
+    *field = Bytes::copy_from_slice(value);
+    Ok(Action::Reply(Frame::OK))
+}

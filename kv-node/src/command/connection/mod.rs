@@ -1,0 +1,214 @@
+//! Commands on the connection: `PING`, `HELLO`, `AUTH` and others.
+
+pub(super) mod client;
+
+use bytes::Bytes;
+use kv_repl::Role;
+
+use super::Action;
+use super::connection::client::set_name;
+use super::generic::keyspace::check_database;
+use super::table::Command;
+use crate::auth::users::DEFAULT_USER;
+use crate::node::client::{Client, Replies};
+use crate::node::staleness::Staleness;
+use crate::node::subscriptions::Subscriptions;
+use crate::resp::{Frame, Protocol, parse_integer};
+use crate::spec::flags::ANY_TIME_FAST;
+use crate::spec::{Argument, CommandError, quote};
+use crate::{REDIS_VERSION, SERVER_NAME};
+
+const CONNECTION: Command = Command { group: "connection", flags: ANY_TIME_FAST, ..Command::DEFAULT };
+
+/// For commands that decide on the connection itself, also before a password is given.
+const SESSION: Command =
+    Command { flags: &["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"], ..CONNECTION };
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        name: "ping",
+        arity: -1,
+        tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+        flags: &["fast"],
+        summary: "Returns PONG, or the given message.",
+        arguments: &[Argument::string("message").optional()],
+        run: ping,
+        ..CONNECTION
+    },
+    Command {
+        name: "echo",
+        arity: 2,
+        summary: "Returns the message.",
+        arguments: &[Argument::string("message")],
+        run: |_, request| Ok(Action::Reply(Frame::Bulk(request[1].clone()))),
+        ..CONNECTION
+    },
+    Command {
+        name: "quit",
+        arity: -1,
+        summary: "Replies OK and disconnects.",
+        run: |_, _| Ok(Action::Close(Frame::OK)),
+        ..SESSION
+    },
+    Command {
+        name: "select",
+        arity: 2,
+        summary: "Selects a database; only database 0 exists.",
+        arguments: &[Argument::integer("index")],
+        run: select,
+        ..CONNECTION
+    },
+    Command {
+        name: "hello",
+        arity: -1,
+        since: "6.0.0",
+        summary: "Selects the protocol version, and returns server details.",
+        arguments: &[
+            Argument::integer("protover").optional(),
+            Argument::block("auth", &[Argument::string("username"), Argument::string("password")])
+                .after("AUTH")
+                .optional(),
+            Argument::string("clientname").after("SETNAME").optional(),
+        ],
+        run: hello,
+        ..SESSION
+    },
+    Command {
+        name: "auth",
+        arity: -2,
+        summary: "Authenticates as the given user, or as the default user.",
+        arguments: &[Argument::string("username").optional(), Argument::string("password")],
+        run: auth,
+        ..SESSION
+    },
+    Command {
+        name: "reset",
+        since: "6.2.0",
+        summary: "Resets the connection to its initial state.",
+        run: reset,
+        ..SESSION
+    },
+];
+
+fn ping(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let is_subscriber = !client.subscriptions.is_empty() && client.protocol == Protocol::Resp2;
+    match request {
+        // In the form of a message, because the client expects nothing else.
+        [_, rest @ ..] if is_subscriber && rest.len() < 2 => {
+            let message = rest.first().cloned().unwrap_or_default();
+            Ok(Action::Reply(Frame::Array(vec![Frame::text("pong"), Frame::Bulk(message)])))
+        }
+        [_] => Ok(Action::Reply(Frame::Simple("PONG".into()))),
+        [_, message] => Ok(Action::Reply(Frame::Bulk(message.clone()))),
+        _ => Err(CommandError::Arity("ping")),
+    }
+}
+
+fn select(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    check_database(&request[1])?;
+    Ok(Action::Reply(Frame::OK))
+}
+
+fn auth(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (user, password) = match &request[1..] {
+        // Redis' reply if no password is set. Clients with a configured password know this text and
+        // continue.
+        [_] if client.node.accepts_anyone(&client.users) => {
+            return Err(CommandError::other(
+                "ERR AUTH <password> called without any password configured for the default user. \
+             Are you sure your configuration is correct?",
+            ));
+        }
+        [password] => (DEFAULT_USER, password),
+        [user, password] => (&user[..], password),
+        _ => return Err(CommandError::Syntax),
+    };
+    let login = client.check_login("AUTH", user, password)?;
+    client.log_in(login);
+    Ok(Action::Reply(Frame::OK))
+}
+
+/// The user and password that a request logs in with, if it has any.
+pub(super) fn login_of(request: &[Bytes]) -> Option<(&[u8], &[u8])> {
+    match request {
+        [name, password] if name.eq_ignore_ascii_case(b"auth") => Some((DEFAULT_USER, password)),
+        [name, user, password] if name.eq_ignore_ascii_case(b"auth") => Some((user, password)),
+        [name, _, options @ ..] if name.eq_ignore_ascii_case(b"hello") => {
+            let login = options.windows(3).find(|words| words[0].eq_ignore_ascii_case(b"auth"))?;
+            Some((&login[1], &login[2]))
+        }
+        _ => None,
+    }
+}
+
+/// Changes nothing unless the whole request is valid.
+fn hello(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let protocol = match request.get(1) {
+        None => client.protocol,
+        Some(version) => match parse_integer(version) {
+            Some(2) => Protocol::Resp2,
+            Some(3) => Protocol::Resp3,
+            Some(_) => return Err(CommandError::other("NOPROTO unsupported protocol version")),
+            None => return Err(CommandError::other("ERR Protocol version is not an integer or out of range")),
+        },
+    };
+    let (mut name, mut login) = (None, None);
+    let mut options = request.get(2..).unwrap_or_default();
+    while let [option, rest @ ..] = options {
+        options = match rest {
+            [user, password, rest @ ..] if option.eq_ignore_ascii_case(b"AUTH") => {
+                login = Some(client.check_login("HELLO", user, password)?);
+                rest
+            }
+            [new_name, rest @ ..] if option.eq_ignore_ascii_case(b"SETNAME") => {
+                name = Some(new_name);
+                rest
+            }
+            _ => return Err(CommandError::other(format!("ERR Syntax error in HELLO option '{}'", quote(option, 128)))),
+        };
+    }
+    if client.is_locked && login.is_none() {
+        return Err(CommandError::other(
+            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
+             <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \
+             same time",
+        ));
+    }
+    if let Some(name) = name {
+        set_name(client, name)?;
+    }
+    if let Some(login) = login {
+        client.log_in(login);
+    }
+    client.protocol = protocol;
+    Ok(Action::Reply(greeting(client)))
+}
+
+/// The reply to `HELLO`. Some clients read it by position, so fields may only be added at the end.
+fn greeting(client: &Client) -> Frame {
+    let role = if client.node.backend.status().role == Role::Leader { "master" } else { "replica" };
+    Frame::map([
+        ("server", Frame::text(SERVER_NAME)),
+        ("version", Frame::text(REDIS_VERSION)),
+        ("proto", Frame::Integer(client.protocol.number())),
+        ("id", Frame::count(client.id())),
+        ("mode", Frame::text(client.node.mode())),
+        ("role", Frame::text(role)),
+        ("modules", Frame::Array(Vec::new())),
+        ("kv_version", Frame::text(env!("CARGO_PKG_VERSION"))),
+    ])
+}
+
+fn reset(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    client.protocol = Protocol::Resp2;
+    client.replies = Replies::On;
+    client.transaction = None;
+    client.subscriptions = Subscriptions::default();
+    client.watched.clear();
+    client.backup = None;
+    client.key_watch = None;
+    client.set_staleness(Staleness::None);
+    client.connection.reset();
+    client.log_out();
+    Ok(Action::Reset(Frame::Simple("RESET".into())))
+}

@@ -1,0 +1,308 @@
+//! Commands on keys of any type: `DEL`, `EXISTS`, `RENAME` and others.
+
+use std::hash::{BuildHasher, RandomState};
+
+use bytes::Bytes;
+use kv_store::{KEY_BYTES_MAX, Op, Outcome, ReadView};
+
+use super::scan;
+use crate::command::read::LONG;
+use crate::command::string::{KEY, one_if_done};
+use crate::command::table::Command;
+use crate::command::{Action, integer};
+use crate::node::client::Client;
+use crate::node::errors::reply_to_write;
+use crate::resp::{Frame, parse_integer};
+use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE};
+use crate::spec::keys::{self, Keys};
+use crate::spec::{Argument, CommandError};
+use crate::util::glob;
+
+const KEYSPACE: Command = Command { complexity: "O(log n)", ..Command::DEFAULT };
+const SERVER: Command = Command { group: "server", ..Command::DEFAULT };
+
+const MANY: Command = Command {
+    arity: -2,
+    tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
+    complexity: "O(k log n) for k keys",
+    arguments: &[KEY.multiple()],
+    ..Command::DEFAULT
+};
+const RENAME: Command = Command {
+    arity: 3,
+    flags: REMOVE,
+    complexity: "O(log n + length of the value)",
+    arguments: &[KEY, Argument::key("newkey").at(1)],
+    ..Command::DEFAULT
+};
+const CLEAR: Command = Command {
+    arity: -1,
+    flags: REMOVE,
+    group: "server",
+    categories: Some(&["keyspace", "dangerous"]),
+    tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+    summary: "Deletes all keys.",
+    arguments: &[
+        Argument::one_of("flush-type", &[Argument::word("async", "ASYNC"), Argument::word("sync", "SYNC")]).optional()
+    ],
+    run: clear,
+    ..Command::DEFAULT
+};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        name: "del",
+        flags: REMOVE,
+        keys: Keys::all(keys::REMOVE),
+        summary: "Deletes keys, and returns how many existed.",
+        run: del,
+        ..MANY
+    },
+    Command {
+        name: "unlink",
+        flags: REMOVE_FAST,
+        keys: Keys::all(keys::REMOVE),
+        since: "4.0.0",
+        summary: "Same as DEL, which does not block other clients on this server.",
+        run: del,
+        ..MANY
+    },
+    Command {
+        name: "exists",
+        flags: READ_FAST,
+        keys: Keys::all(keys::LOOK),
+        summary: "Counts how many of the given keys exist; a repeated key counts each time.",
+        run: exists,
+        ..MANY
+    },
+    Command {
+        name: "touch",
+        flags: READ_FAST,
+        keys: Keys::all(keys::LOOK),
+        since: "3.2.1",
+        summary: "Same as EXISTS: access times are not tracked.",
+        run: exists,
+        ..MANY
+    },
+    Command {
+        name: "type",
+        arity: 2,
+        flags: READ_FAST,
+        keys: Keys::one(keys::LOOK),
+        summary: "Returns the type of a value, which is always string.",
+        arguments: &[KEY],
+        run: kind,
+        ..KEYSPACE
+    },
+    Command {
+        name: "keys",
+        arity: 2,
+        flags: READ,
+        categories: Some(&["keyspace", "dangerous"]),
+        tips: &["request_policy:all_shards", "nondeterministic_output_order"],
+        complexity: "O(n)",
+        summary: "Returns all keys that match a pattern, in sorted order.",
+        arguments: &[Argument { kind: "pattern", ..Argument::string("pattern") }],
+        run: keys,
+        ..KEYSPACE
+    },
+    Command {
+        name: "scan",
+        arity: -2,
+        flags: READ,
+        tips: &["nondeterministic_output", "request_policy:special"],
+        since: "2.8.0",
+        complexity: "O(log n + keys examined) for each call",
+        summary: "Iterates over all keys with a cursor, a few per call.",
+        arguments: &[
+            Argument::integer("cursor"),
+            Argument { kind: "pattern", ..Argument::string("pattern") }.after("MATCH").optional(),
+            Argument::integer("count").after("COUNT").optional(),
+            Argument::string("type").after("TYPE").optional(),
+        ],
+        differs: "A key that exists throughout the scan is returned exactly once. A scan must continue on the node \
+             where it started: other nodes reject its cursor. Expired and invalid cursors are rejected too.",
+        run: scan::scan,
+        ..KEYSPACE
+    },
+    Command {
+        name: "randomkey",
+        flags: READ,
+        tips: &["request_policy:all_shards", "nondeterministic_output"],
+        summary: "Returns a random key.",
+        run: |_, _| Ok(Action::read(1, |view| random_key(view))),
+        ..KEYSPACE
+    },
+    Command {
+        name: "rename",
+        keys: Keys::one(keys::TAKE).then(keys::REPLACE, 2, 2),
+        summary: "Renames a key, replacing any key that already has the new name.",
+        run: rename,
+        ..RENAME
+    },
+    Command {
+        name: "renamenx",
+        flags: REMOVE_FAST,
+        keys: Keys::one(keys::TAKE).then(keys::CREATE, 2, 2),
+        summary: "Renames a key, unless the new name is taken.",
+        run: rename_if_free,
+        ..RENAME
+    },
+    Command {
+        name: "copy",
+        arity: -3,
+        flags: WRITE,
+        keys: Keys::one(keys::READ).then(keys::REPLACE, 2, 2),
+        since: "6.2.0",
+        complexity: "O(log n + length of the value)",
+        summary: "Copies a key's value and TTL to another key.",
+        arguments: &[
+            Argument::key("source"),
+            Argument::key("destination").at(1),
+            Argument::integer("destination-db").after("DB").optional(),
+            Argument::word("replace", "REPLACE").optional(),
+        ],
+        run: copy,
+        ..KEYSPACE
+    },
+    Command {
+        name: "move",
+        arity: 3,
+        flags: REMOVE_FAST,
+        keys: Keys::one(keys::READ_AND_CHANGE),
+        summary: "Always fails: there is no other database to move a key to.",
+        arguments: &[KEY, Argument::integer("db")],
+        run: move_key,
+        ..KEYSPACE
+    },
+    Command {
+        name: "swapdb",
+        arity: 3,
+        flags: REMOVE_FAST,
+        categories: Some(&["keyspace", "dangerous"]),
+        since: "4.0.0",
+        summary: "Fails for any database but 0, which is the only one.",
+        arguments: &[Argument::integer("index1"), Argument::integer("index2")],
+        run: swap,
+        ..SERVER
+    },
+    Command {
+        name: "dbsize",
+        arity: 1,
+        flags: READ_FAST,
+        categories: Some(&["keyspace"]),
+        tips: &["request_policy:all_shards", "response_policy:agg_sum"],
+        summary: "Returns the number of keys.",
+        run: |_, _| Ok(Action::read(1, |view| Frame::count(view.len()))),
+        ..SERVER
+    },
+    Command { name: "flushall", ..CLEAR },
+    Command { name: "flushdb", ..CLEAR },
+];
+
+fn del(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    // A key above the limit cannot exist, so it is skipped.
+    let keys: Vec<&[u8]> = request[1..].iter().map(|key| &key[..]).filter(|key| key.len() <= KEY_BYTES_MAX).collect();
+    if keys.is_empty() {
+        return Ok(Action::Reply(Frame::Integer(0)));
+    }
+    Action::write(&Op::Delete { keys }, reply_to_write)
+}
+
+fn exists(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let keys = request[1..].to_vec();
+    Ok(Action::read(keys.len(), move |view| Frame::count(keys.iter().filter(|key| view.get(key).is_some()).count())))
+}
+
+fn kind(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let key = request[1].clone();
+    Ok(Action::read(1, move |view| Frame::Simple(view.get(&key).map_or("none", |_| "string").into())))
+}
+
+fn keys(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let pattern = request[1].clone();
+    Ok(Action::read(LONG, move |view| {
+        let matching = view.iter().map(|(key, _)| key).filter(|key| glob::matches(&pattern, key));
+        Frame::Array(matching.map(|key| Frame::Bulk(Bytes::copy_from_slice(key))).collect())
+    }))
+}
+
+fn random_key(view: &ReadView) -> Frame {
+    let rank = RandomState::new().hash_one(()) % view.len().max(1);
+    let from = view.nth(rank).map_or(&b""[..], |(key, _)| key);
+    // The key there may have expired, and those after it, too.
+    let (key, _) = match view.range(from, None).next().or_else(|| view.iter().next()) {
+        Some(pair) => pair,
+        None => return Frame::Null,
+    };
+    Frame::Bulk(Bytes::copy_from_slice(key))
+}
+
+fn rename(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let op = Op::Copy { from: &request[1], to: &request[2], if_absent: false, remove_source: true };
+    Action::write_present(&op, &request[1], Outcome::NoSource, reply_to_write)
+}
+
+fn rename_if_free(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let op = Op::Copy { from: &request[1], to: &request[2], if_absent: true, remove_source: true };
+    Action::write_present(&op, &request[1], Outcome::NoSource, one_if_done)
+}
+
+fn copy(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let mut replaces = false;
+    let mut options = request[3..].iter();
+    while let Some(option) = options.next() {
+        match option.to_ascii_uppercase().as_slice() {
+            b"REPLACE" => replaces = true,
+            b"DB" => check_database(options.next().ok_or(CommandError::Syntax)?)?,
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    let (from, to) = (&request[1], &request[2]);
+    if from == to {
+        return Err(CommandError::other("ERR source and destination objects are the same"));
+    }
+    let op = Op::Copy { from, to, if_absent: !replaces, remove_source: false };
+    Action::write_present(&op, from, Outcome::NoSource, |outcome| match outcome {
+        Outcome::NoSource => Frame::Integer(0),
+        other => one_if_done(other),
+    })
+}
+
+/// Checks the number of a database. There is only 0.
+pub(crate) fn check_database(index: &[u8]) -> Result<(), CommandError> {
+    match i32::try_from(integer(index)?) {
+        Ok(0) => Ok(()),
+        Ok(_) => Err(CommandError::other("ERR DB index is out of range")),
+        Err(_) => Err(CommandError::other("ERR value is out of range, value must between -2147483648 and 2147483647")),
+    }
+}
+
+/// As in a Redis with one database: a key is moved nowhere, or to where it is.
+fn move_key(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    check_database(&request[2])?;
+    Err(CommandError::other("ERR source and destination objects are the same"))
+}
+
+fn swap(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let index = |argument, error| {
+        let index = parse_integer(argument).and_then(|index| i32::try_from(index).ok());
+        index.ok_or(CommandError::other(error))
+    };
+    let first = index(&request[1], "ERR invalid first DB index")?;
+    let second = index(&request[2], "ERR invalid second DB index")?;
+    if (first, second) != (0, 0) {
+        return Err(CommandError::other("ERR DB index is out of range"));
+    }
+    Ok(Action::Reply(Frame::OK))
+}
+
+/// `ASYNC` and `SYNC` make no difference: the removal never blocks clients.
+fn clear(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    match &request[1..] {
+        [] => {}
+        [mode] if mode.eq_ignore_ascii_case(b"async") || mode.eq_ignore_ascii_case(b"sync") => {}
+        _ => return Err(CommandError::Syntax),
+    }
+    Action::write(&Op::Clear, reply_to_write)
+}

@@ -1,0 +1,7 @@
+//! Commands on keys of any type.
+
+pub(super) mod dump;
+pub(super) mod expiry;
+pub(super) mod keyspace;
+pub(super) mod object;
+pub(super) mod scan;

@@ -1,0 +1,189 @@
+//! `OBJECT` and `MEMORY`: how values are stored, and what they take.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_store::{PAIR_OVERHEAD_BYTES, PairRef};
+
+use crate::command::string::KEY;
+use crate::command::table::{Command, help};
+use crate::command::{Action, integer};
+use crate::node::client::Client;
+use crate::resp::{Frame, parse_integer};
+use crate::spec::flags::{ANY_TIME, READ};
+use crate::spec::keys::{self, Keys};
+use crate::spec::{Argument, CommandError};
+
+/// Longest value that Redis stores together with its metadata.
+const EMBEDDED_BYTES_MAX: usize = 44;
+
+const OBJECT: Command = Command { since: "2.2.3", complexity: "O(log n)", ..Command::DEFAULT };
+const OF_KEY: Command = Command {
+    arity: 3,
+    flags: READ,
+    keys: Keys::at(keys::LOOK, 2),
+    tips: &["nondeterministic_output"],
+    arguments: &[KEY],
+    ..OBJECT
+};
+const MEMORY: Command = Command { group: "server", since: "4.0.0", ..Command::DEFAULT };
+const OF_NODE: Command = Command {
+    arity: 2,
+    tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+    ..MEMORY
+};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        name: "object",
+        arity: -2,
+        summary: "Inspects how a value is stored.",
+        subcommands: &[
+            Command {
+                name: "object|encoding",
+                summary: "Returns the encoding that Redis would use for the value: int, embstr or raw.",
+                differs: "The encoding depends only on the value. In Redis it also depends on the command that wrote \
+                     it: after `APPEND` it is always `raw`.",
+                run: |_, request| look(request, |pair| Frame::text(encoding(pair.value))),
+                ..OF_KEY
+            },
+            Command {
+                name: "object|refcount",
+                summary: "Returns 1: values are never shared.",
+                differs: "Always 1. Redis shares small integers.",
+                run: |_, request| look(request, |_| Frame::Integer(1)),
+                ..OF_KEY
+            },
+            Command {
+                name: "object|idletime",
+                summary: "Not supported: key access times are not tracked.",
+                differs: "Fails if the key exists: reads do not modify the replicas, so access times are not tracked.",
+                run: |_, request| look(request, |_| Frame::error("ERR idle times are not tracked by this server")),
+                ..OF_KEY
+            },
+            Command {
+                name: "object|freq",
+                since: "4.0.0",
+                summary: "Not supported: key access frequency is not tracked.",
+                run: |_, request| look(request, |_| Frame::error(NO_FREQUENCY)),
+                ..OF_KEY
+            },
+            Command {
+                name: "object|help",
+                arity: 2,
+                flags: ANY_TIME,
+                since: "6.2.0",
+                summary: "Returns this help text.",
+                run: help,
+                ..OBJECT
+            },
+        ],
+        ..OBJECT
+    },
+    Command {
+        name: "memory",
+        arity: -2,
+        summary: "Reports memory usage.",
+        subcommands: &[
+            Command {
+                name: "memory|usage",
+                arity: -3,
+                flags: READ,
+                keys: Keys::at(keys::LOOK, 2),
+                complexity: "O(log n)",
+                summary: "Returns the size of a key and its value, in bytes.",
+                arguments: &[KEY, Argument::integer("count").after("SAMPLES").optional()],
+                differs: "Returns the bytes that count toward `maxmemory`: key, value and 64 bytes of overhead.",
+                run: usage,
+                ..MEMORY
+            },
+            Command {
+                name: "memory|stats",
+                summary: "Returns the number of keys on this node, and their total size.",
+                differs: "Has only the fields `keys.count`, `keys.bytes-per-key` and `dataset.bytes`. `INFO memory` \
+                     shows the memory usage of the process.",
+                run: stats,
+                ..OF_NODE
+            },
+            Command {
+                name: "memory|doctor",
+                summary: "Reports whether the data is close to the memory limit.",
+                run: doctor,
+                ..OF_NODE
+            },
+            Command {
+                name: "memory|help",
+                arity: 2,
+                flags: ANY_TIME,
+                summary: "Returns this help text.",
+                run: help,
+                ..MEMORY
+            },
+        ],
+        ..MEMORY
+    },
+];
+
+const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note \
+                            that when switching between policies at runtime LRU and LFU data will take some time to \
+                            adjust.";
+
+/// Replies with a fact about the pair of a key, or with null if there is none.
+fn look(request: &[Bytes], fact: fn(PairRef<'_>) -> Frame) -> Result<Action, CommandError> {
+    let key = request[2].clone();
+    Ok(Action::read(1, move |view| view.get(&key).map_or(Frame::Null, fact)))
+}
+
+fn encoding(value: &[u8]) -> &'static str {
+    match value {
+        _ if parse_integer(value).is_some() => "int",
+        _ if value.len() <= EMBEDDED_BYTES_MAX => "embstr",
+        _ => "raw",
+    }
+}
+
+fn usage(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    // The option says how many members of a collection to look at, and a string has none.
+    let mut options = request[3..].iter();
+    while let Some(option) = options.next() {
+        let count = options.next().filter(|_| option.eq_ignore_ascii_case(b"samples")).ok_or(CommandError::Syntax)?;
+        if integer(count)? < 0 {
+            return Err(CommandError::Syntax);
+        }
+    }
+    let key_bytes = request[2].len() as u64;
+    let key = request[2].clone();
+    Ok(Action::read(1, move |view| match view.get(&key) {
+        Some(pair) => Frame::count(key_bytes + pair.value.len() as u64 + PAIR_OVERHEAD_BYTES),
+        None => Frame::Null,
+    }))
+}
+
+fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    let node = Arc::clone(&client.node);
+    Action::later(async move {
+        let (mut keys_count, mut bytes) = (0, 0);
+        node.backend.read(&mut |view| (keys_count, bytes) = (view.len(), view.memory_bytes()));
+        Ok(Frame::map([
+            ("keys.count", Frame::count(keys_count)),
+            ("keys.bytes-per-key", Frame::count(bytes.checked_div(keys_count).unwrap_or(0))),
+            ("dataset.bytes", Frame::count(bytes)),
+        ]))
+    })
+}
+
+fn doctor(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    let node = Arc::clone(&client.node);
+    Action::later(async move {
+        let (mut bytes, mut limit_bytes) = (0, None);
+        node.backend.read(&mut |view| (bytes, limit_bytes) = (view.memory_bytes(), view.memory_limit_bytes()));
+        Ok(Frame::text(match limit_bytes {
+            None => format!("The data uses {bytes} bytes, and there is no limit."),
+            Some(limit_bytes) if bytes > limit_bytes / 10 * 9 => format!(
+                "The data uses {bytes} bytes, and the limit is {limit_bytes}: writes are being refused, or soon will \
+                 be. Delete keys, or raise maxmemory."
+            ),
+            Some(limit_bytes) => format!("The data uses {bytes} bytes, well below the limit of {limit_bytes}."),
+        }))
+    })
+}

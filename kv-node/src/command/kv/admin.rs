@@ -1,0 +1,215 @@
+//! The commands behind `kv-node status` and `kv-node verify`, which Redis does not have.
+//!
+//! A mark is a log entry at which every replica records its state hash and keeps the state that it
+//! was computed from. Hashes recorded at one mark can be compared, because they belong to one
+//! index. Where they differ, the client finds the keys with the range commands, by bisection over
+//! the kept states.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_repl::Mark;
+use kv_store::diff::{DigestSource, KeyRange, PairSummary};
+use kv_store::{Corruption, Index, ReadView, Store};
+
+use crate::command::table::Command;
+use crate::command::{Action, integer};
+use crate::node::client::Client;
+use crate::node::status::NodeStatus;
+use crate::node::{Node, errors};
+use crate::resp::Frame;
+use crate::spec::flags::ADMIN;
+use crate::spec::{Argument, CommandError};
+use crate::util::hex::hex;
+
+/// What these commands have in common. All except `KV.STATUS` need a replica that has read its
+/// data.
+pub(crate) const OWN: Command =
+    Command { flags: &["admin", "stale"], group: "server", since: "0.1.0", ..Command::DEFAULT };
+
+const RANGE: &[Argument] = &[Argument::integer("index"), Argument::string("from"), Argument::string("to").optional()];
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        name: "kv.status",
+        flags: ADMIN,
+        summary: "Returns the role, log positions and peers of this node, as JSON.",
+        run: status,
+        ..OWN
+    },
+    Command {
+        name: "kv.mark",
+        summary: "Makes every replica record its state hash, and returns the log index of this mark.",
+        run: mark,
+        ..OWN
+    },
+    Command {
+        name: "kv.unmark",
+        arity: 2,
+        summary: "Makes every replica release the snapshot that it keeps for a mark.",
+        arguments: &[Argument::integer("index")],
+        run: unmark,
+        ..OWN
+    },
+    Command {
+        name: "kv.hash",
+        arity: -2,
+        complexity: "O(1); O(bytes stored) with AUDIT",
+        summary: "Returns the state hash recorded at a mark; AUDIT recomputes it from every stored byte.",
+        arguments: &[Argument::integer("index"), Argument::word("audit", "AUDIT").optional()],
+        run: hash,
+        ..OWN
+    },
+    Command {
+        name: "kv.digest",
+        arity: -3,
+        complexity: "O(log n)",
+        summary: "Returns the key count, size and checksum of a key range at a mark.",
+        arguments: RANGE,
+        run: |client, request| in_range(client, request, digest),
+        ..OWN
+    },
+    Command {
+        name: "kv.split",
+        arity: -3,
+        complexity: "O(log n)",
+        summary: "Returns the middle key of a key range at a mark.",
+        arguments: RANGE,
+        run: |client, request| in_range(client, request, split),
+        ..OWN
+    },
+    Command {
+        name: "kv.pairs",
+        arity: -3,
+        complexity: "O(log n)",
+        summary: "Returns the first keys of a key range at a mark, each with its version and digest.",
+        arguments: RANGE,
+        run: |client, request| in_range(client, request, pairs),
+        ..OWN
+    },
+];
+
+fn status(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    let node = Arc::clone(&client.node);
+    Action::later(async move {
+        let json = serde_json::to_string(&NodeStatus::of(&node));
+        json.map(Frame::text).map_err(|error| CommandError::other(format!("ERR {error}")))
+    })
+}
+
+fn mark(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    let node = Arc::clone(&client.node);
+    Action::later(async move {
+        let index = node.backend.mark().await;
+        Ok(index.map_or_else(|error| errors::write_error(&node, error), |index| Frame::count(index.get())))
+    })
+}
+
+fn unmark(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
+    Action::later(async move {
+        Ok(node.backend.unmark(index).await.map_or_else(|error| errors::write_error(&node, error), |()| Frame::OK))
+    })
+}
+
+pub(crate) fn log_index(text: &Bytes) -> Result<Index, CommandError> {
+    u64::try_from(integer(text)?).map(Index::new).map_err(|_| CommandError::NotAnInteger)
+}
+
+/// What this node recorded at the mark at `index`; `None` if it has not applied that index yet.
+fn marked(node: &Node, index: Index) -> Result<Option<Mark<Store>>, CommandError> {
+    if let Some(mark) = node.backend.marked(index) {
+        return Ok(Some(mark));
+    }
+    // The node applies entries meanwhile, so the order matters: once `applied` is past the mark,
+    // its record exists.
+    let applied = node.backend.status().applied;
+    match node.backend.marked(index) {
+        Some(mark) => Ok(Some(mark)),
+        None if applied < index => Ok(None),
+        None => Err(CommandError::other(format!(
+            "NOMARK no state hash for index {index}: it is not a mark, or newer marks have evicted it"
+        ))),
+    }
+}
+
+fn hash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let audit = match &request[2..] {
+        [] => false,
+        [word] if word.eq_ignore_ascii_case(b"audit") => true,
+        _ => return Err(CommandError::Syntax),
+    };
+    let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
+    Action::later(async move {
+        let Some(mark) = marked(&node, index)? else { return Ok(Frame::Null) };
+        if !audit {
+            return Ok(Frame::Map(hash_fields(&mark)));
+        }
+        // Reads every stored byte, which takes seconds for a large state, so it must not run on the
+        // runtime's own threads.
+        let audited = tokio::task::spawn_blocking(move || {
+            let mut fields = hash_fields(&mark);
+            let pairs = mark.view.audit();
+            let hash = mark.view.digest_with(&pairs);
+            if hash != mark.view.digest() {
+                let are_pairs_intact = pairs == mark.view.range_digest(b"", None);
+                node.backend.report_corruption(if are_pairs_intact { Corruption::Settings } else { Corruption::Pairs });
+            }
+            fields.push((Frame::text("audit"), Frame::text(hex(&hash))));
+            Frame::Map(fields)
+        });
+        audited.await.map_err(|error| CommandError::other(format!("ERR the audit failed: {error}")))
+    })
+}
+
+fn hash_fields(mark: &Mark<Store>) -> Vec<(Frame, Frame)> {
+    vec![
+        (Frame::text("index"), Frame::count(mark.index.get())),
+        (Frame::text("hash"), Frame::text(hex(&mark.hash))),
+        (Frame::text("replication"), Frame::text(hex(&mark.blob_hash))),
+        (Frame::text("digest"), Frame::text(hex(&mark.view.digest()))),
+        (Frame::text("keys"), Frame::count(mark.view.len())),
+    ]
+}
+
+fn in_range(
+    client: &mut Client,
+    request: &[Bytes],
+    answer: fn(&mut ReadView, &KeyRange) -> Frame,
+) -> Result<Action, CommandError> {
+    let range = match &request[2..] {
+        [from] => KeyRange { from: from.clone(), to: None },
+        [from, to] => KeyRange { from: from.clone(), to: Some(to.clone()) },
+        _ => return Err(CommandError::Syntax),
+    };
+    let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
+    Action::later(async move {
+        let mark = marked(&node, index)?;
+        Ok(mark.map_or(Frame::Null, |mut mark| answer(&mut mark.view, &range)))
+    })
+}
+
+fn digest(view: &mut ReadView, range: &KeyRange) -> Frame {
+    let Ok(digest) = view.digest_of(range);
+    Frame::Array(vec![Frame::count(digest.count), Frame::count(digest.bytes), Frame::text(digest.sum.to_string())])
+}
+
+fn split(view: &mut ReadView, range: &KeyRange) -> Frame {
+    let Ok(key) = view.middle_of(range);
+    key.map_or(Frame::Null, Frame::Bulk)
+}
+
+fn pairs(view: &mut ReadView, range: &KeyRange) -> Frame {
+    let Ok(pairs) = view.pairs_of(range);
+    Frame::Array(pairs.into_iter().map(pair_summary).collect())
+}
+
+/// Version and sum are what `kv_store::diff` compares.
+fn pair_summary(pair: PairSummary) -> Frame {
+    Frame::Array(vec![
+        Frame::Bulk(pair.key),
+        Frame::count(pair.version.index.get()),
+        Frame::Integer(pair.version.op.into()),
+        Frame::text(pair.contribution.to_string()),
+    ])
+}

@@ -1,0 +1,100 @@
+//! The commands behind `kv-node backup`. A client begins a backup, and then asks for its bytes,
+//! piece by piece. The node reads them from a view of its state, so neither the client nor the
+//! number of pairs delays other requests.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_repl::{Obstacle, ReadError};
+use kv_store::Index;
+use tracing::info;
+
+use super::admin::OWN;
+use crate::command::Action;
+use crate::command::table::Command;
+use crate::node::backups::{BACKUPS_COUNT_MAX, OpenBackup};
+use crate::node::client::Client;
+use crate::node::{Node, errors};
+use crate::resp::Frame;
+use crate::spec::{Argument, CommandError};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        name: "kv.backup",
+        arity: -1,
+        summary: "Starts a backup of all acknowledged writes or, with STALE, of this node's local state.",
+        arguments: &[Argument::word("stale", "STALE").optional()],
+        run: begin,
+        ..OWN
+    },
+    Command {
+        name: "kv.backupnext",
+        complexity: "O(bytes returned)",
+        summary: "Returns the next chunk of this connection's backup, or nil at the end.",
+        run: next,
+        ..OWN
+    },
+];
+
+fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let may_be_stale = match &request[1..] {
+        [] => false,
+        [word] if word.eq_ignore_ascii_case(b"stale") => true,
+        _ => return Err(CommandError::Syntax),
+    };
+    let (node, open) = (Arc::clone(&client.node), Arc::new(OpenBackup::default()));
+    client.backup = Some(Arc::clone(&open));
+    Action::later(async move {
+        let ready = if may_be_stale { has_data(&node) } else { node.backend.barrier().await.map(drop) };
+        Ok(ready.map_or_else(|error| errors::read_error(&node, error), |()| start(&node, &open)))
+    })
+}
+
+/// Whether the node has a state that is worth a backup, be it an old one.
+fn has_data(node: &Node) -> Result<(), ReadError> {
+    match node.backend.obstacle() {
+        Some(Obstacle::Diverged) => Err(ReadError::Diverged),
+        Some(Obstacle::NotFounded | Obstacle::NoData | Obstacle::Restoring | Obstacle::OtherBackup) => {
+            Err(ReadError::NoLeader)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn start(node: &Node, open: &Arc<OpenBackup>) -> Frame {
+    let Some(backup) = node.backend.backup().filter(|backup| backup.last_entry().index > Index::ZERO) else {
+        return errors::read_error(node, ReadError::NoLeader);
+    };
+    let (last, keys) = (backup.last_entry(), backup.view().len());
+    let fields =
+        [("index", last.index.get()), ("term", last.term.get()), ("keys", keys), ("bytes", backup.view().bytes())];
+    if !open.begin(backup, Arc::clone(&node.backup_permits)) {
+        return Frame::error(format!("ERR this node already has {BACKUPS_COUNT_MAX} backups in progress: retry later"));
+    }
+    info!(%last, keys, "backup started");
+    Frame::Map(fields.map(|(name, value)| (Frame::text(name), Frame::count(value))).into())
+}
+
+fn next(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    let ended = || {
+        CommandError::other(
+            "ERR no backup in progress: start one with KV.BACKUP, and request each chunk within a minute",
+        )
+    };
+    let open = client.backup.clone().ok_or_else(ended)?;
+    let node = Arc::clone(&client.node);
+    Action::later(async move {
+        // Copies and hashes up to a few megabytes, which must not delay other clients.
+        let piece = tokio::task::spawn_blocking(move || open.next_piece());
+        let piece = piece.await.map_err(|error| CommandError::other(format!("ERR the backup failed: {error}")))?;
+        let piece = piece.ok_or_else(ended)?.map_err(|found| {
+            node.backend.report_corruption(found);
+            CommandError::other(format!("ERR the backup failed: {found}. This node is reloading its data: retry"))
+        })?;
+        if piece.is_empty() {
+            info!("backup sent completely");
+            return Ok(Frame::Null);
+        }
+        Ok(Frame::Bulk(piece))
+    })
+}

@@ -1,0 +1,6 @@
+//! The commands that Redis does not have. Their names begin with `KV.`.
+
+pub(super) mod admin;
+pub(super) mod backup;
+pub(super) mod members;
+pub(super) mod watch;

@@ -1,0 +1,247 @@
+//! `CONFIG`: the settings that Redis clients and tools read, and the few that can be changed. The
+//! memory limit and protected mode are part of the replicated state, the others belong to one node.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_store::{Op, Outcome, VALUE_BYTES_MAX};
+use tokio::time::timeout;
+
+use crate::command::Action;
+use crate::command::table::{Command, help};
+use crate::node::access::protection::{self, yes_or_no};
+use crate::node::client::Client;
+use crate::node::connections::PROBE_AFTER;
+use crate::node::errors::reply_to_write;
+use crate::node::{Node, split_address};
+use crate::resp::{Frame, parse_integer};
+use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
+use crate::spec::{Argument, CommandError, quote};
+use crate::util::glob;
+use crate::util::units::parse_bytes;
+
+const CONFIG: Command = Command { flags: ADMIN_OUTSIDE, group: "server", since: "2.0.0", ..Command::DEFAULT };
+
+pub(crate) const COMMANDS: &[Command] = &[Command {
+    name: "config",
+    arity: -2,
+    flags: &[],
+    summary: "Reads and changes settings.",
+    subcommands: &[
+        Command {
+            name: "config|get",
+            arity: -3,
+            complexity: "O(settings)",
+            summary: "Returns the settings that match a pattern.",
+            arguments: &[Argument::string("parameter").multiple()],
+            run: get,
+            ..CONFIG
+        },
+        Command {
+            name: "config|set",
+            tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+            arity: -4,
+            complexity: "O(settings)",
+            summary: "Changes one or more settings; on an error, none is changed.",
+            arguments: &[
+                Argument::block("data", &[Argument::string("parameter"), Argument::string("value")]).multiple()
+            ],
+            run: set,
+            ..CONFIG
+        },
+        Command {
+            name: "config|resetstat",
+            arity: 2,
+            summary: "Resets the INFO counters.",
+            run: |client, _| {
+                client.node.counters.reset();
+                client.node.latencies.reset();
+                Ok(Action::Reply(Frame::OK))
+            },
+            ..CONFIG
+        },
+        Command {
+            name: "config|rewrite",
+            arity: 2,
+            since: "2.8.0",
+            summary: "Always fails: the server cannot rewrite its configuration.",
+            run: |_, _| Err(CommandError::other("ERR The server is running without a config file")),
+            ..CONFIG
+        },
+        Command {
+            name: "config|help",
+            arity: 2,
+            flags: ANY_TIME,
+            since: "5.0.0",
+            summary: "Returns this help text.",
+            run: help,
+            ..CONFIG
+        },
+    ],
+    ..CONFIG
+}];
+
+/// A setting that can be changed, and its least value.
+struct Live {
+    name: &'static str,
+    value: fn(&Node) -> &AtomicI64,
+    least: i64,
+}
+
+static LIVE: [Live; 3] = [
+    Live { name: "latency-monitor-threshold", value: |node| &node.slow.sampled_from_ms, least: 0 },
+    Live { name: "slowlog-log-slower-than", value: |node| &node.slow.logged_from_us, least: -1 },
+    Live { name: "slowlog-max-len", value: |node| &node.slow.entries_max, least: 0 },
+];
+
+/// The name of the memory limit, which all nodes have together.
+const MAX_MEMORY: &str = "maxmemory";
+/// How long `CONFIG GET` waits for the newest setting that all nodes have together. Then it returns
+/// the one that this node knows.
+const NEWEST_WITHIN: Duration = Duration::from_secs(1);
+
+/// What a pair of `CONFIG SET` changes.
+enum Change {
+    /// The setting has this value in any case.
+    None,
+    Live(&'static Live, i64),
+    /// No limit is `None`.
+    MemoryLimit(Option<u64>),
+    ProtectedMode(bool),
+}
+
+/// The memory limit as this node knows it; 0 if there is none.
+fn memory_limit(node: &Node) -> u64 {
+    let mut limit_bytes = None;
+    node.backend.read(&mut |view| limit_bytes = view.memory_limit_bytes());
+    limit_bytes.unwrap_or(0)
+}
+
+/// Every write is durable on a majority before it is confirmed. In terms of Redis' settings this is
+/// an append-only file with a sync at every write, and no periodic snapshots.
+fn fixed(node: &Node) -> [(&'static str, String); 15] {
+    [
+        ("appendfsync", "always".into()),
+        ("appendonly", "yes".into()),
+        ("bind", split_address(&node.about.client_address).0.into()),
+        ("cluster-enabled", if node.mode() == "cluster" { "yes" } else { "no" }.into()),
+        ("databases", "1".into()),
+        ("dir", node.about.dir.display().to_string()),
+        ("maxclients", node.options.clients_count_max.to_string()),
+        (MAX_MEMORY, memory_limit(node).to_string()),
+        ("maxmemory-policy", "noeviction".into()),
+        ("port", node.client_port().to_string()),
+        // Clients read this as the longest value. The parser accepts a little more, so that a value
+        // that is just too long gets an error reply and the connection stays open.
+        ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
+        ("replica-read-only", "no".into()),
+        ("save", String::new()),
+        ("tcp-keepalive", PROBE_AFTER.as_secs().to_string()),
+        ("timeout", "0".into()),
+    ]
+}
+
+fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
+    if ![MAX_MEMORY, protection::SETTING].iter().any(|name| is_wanted(&patterns, name)) {
+        return Ok(Action::Reply(settings(&client.node, &patterns)));
+    }
+    let node = Arc::clone(&client.node);
+    Action::later(async move {
+        // A client may have changed it through another node. Without a leader, the last
+        // known one is better than an error.
+        let _ = timeout(NEWEST_WITHIN, node.backend.barrier()).await;
+        Ok(settings(&node, &patterns))
+    })
+}
+
+fn is_wanted(patterns: &[Vec<u8>], name: &str) -> bool {
+    patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()))
+}
+
+fn settings(node: &Node, patterns: &[Vec<u8>]) -> Frame {
+    let live = LIVE.iter().map(|live| (live.name, (live.value)(node).load(Relaxed).to_string()));
+    // A node that belongs to no cluster yet does not know it.
+    let protected_mode = node.protected_mode().map(|is_on| (protection::SETTING, yes_or_no(is_on).to_owned()));
+    let all = fixed(node).into_iter().chain(protected_mode).chain(live);
+    let wanted = all.filter(|(name, _)| is_wanted(patterns, name));
+    Frame::Map(wanted.map(|(name, value)| (Frame::text(name), Frame::text(value))).collect())
+}
+
+fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (pairs, []) = request[2..].as_chunks::<2>() else { return Err(CommandError::Arity("config|set")) };
+    let (mut live, mut op) = (Vec::with_capacity(pairs.len()), None);
+    for (position, [name, value]) in pairs.iter().enumerate() {
+        if pairs[..position].iter().any(|[other, _]| other.eq_ignore_ascii_case(name)) {
+            return Err(refused(name, "duplicate parameter"));
+        }
+        match change(&client.node, name, value)? {
+            Change::None => {}
+            Change::Live(setting, value) => live.push((setting, value)),
+            Change::MemoryLimit(_) | Change::ProtectedMode(_) if op.is_some() => {
+                return Err(refused(name, "maxmemory and protected-mode must be set in separate commands"));
+            }
+            Change::MemoryLimit(bytes) => op = Some(Op::SetMemoryLimit { bytes }),
+            Change::ProtectedMode(is_on) => op = Some(protection::op(is_on)),
+        }
+    }
+    let node = Arc::clone(&client.node);
+    let change_live = move || live.iter().for_each(|(setting, value)| (setting.value)(&node).store(*value, Relaxed));
+    let Some(op) = op else {
+        change_live();
+        return Ok(Action::Reply(Frame::OK));
+    };
+    Action::write(&op, move |outcome| {
+        if outcome == Outcome::Done {
+            change_live();
+        }
+        reply_to_write(outcome)
+    })
+}
+
+fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError> {
+    if name.eq_ignore_ascii_case(MAX_MEMORY.as_bytes()) {
+        let bytes = std::str::from_utf8(value).ok().and_then(parse_bytes);
+        let bytes = bytes.ok_or_else(|| refused(name, "argument must be a memory value"))?;
+        return Ok(Change::MemoryLimit(Some(bytes).filter(|bytes| *bytes > 0)));
+    }
+    if name.eq_ignore_ascii_case(protection::SETTING.as_bytes()) {
+        let is_on = match &value.to_ascii_lowercase()[..] {
+            b"yes" => true,
+            b"no" => false,
+            _ => return Err(refused(name, "argument must be 'yes' or 'no'")),
+        };
+        // A store that has no settings yet cannot have another one than this node knows.
+        let is_so = !node.may_have_settings() && node.protected_mode() == Some(is_on);
+        return Ok(if is_so { Change::None } else { Change::ProtectedMode(is_on) });
+    }
+    if let Some(live) = LIVE.iter().find(|live| live.name.as_bytes().eq_ignore_ascii_case(name)) {
+        let number =
+            parse_integer(value).ok_or_else(|| refused(name, "argument couldn't be parsed into an integer"))?;
+        if number < live.least {
+            let range = format!("argument must be between {} and {} inclusive", live.least, i64::MAX);
+            return Err(refused(name, &range));
+        }
+        return Ok(Change::Live(live, number));
+    }
+    let Some((_, present)) = fixed(node).into_iter().find(|(other, _)| other.as_bytes().eq_ignore_ascii_case(name))
+    else {
+        let name = quote(name, 128);
+        let text = format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'");
+        return Err(CommandError::other(text));
+    };
+    // Many programs set what they need without reading the present value.
+    if present.as_bytes().eq_ignore_ascii_case(value) {
+        Ok(Change::None)
+    } else {
+        Err(refused(name, "can't set immutable config"))
+    }
+}
+
+fn refused(name: &[u8], reason: &str) -> CommandError {
+    let name = quote(name, 128);
+    CommandError::other(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"))
+}

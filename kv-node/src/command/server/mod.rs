@@ -1,0 +1,9 @@
+//! Commands about the server.
+
+pub(super) mod acl;
+pub(super) mod command_info;
+pub(super) mod config;
+pub(super) mod info;
+pub(super) mod replicas;
+pub(super) mod saving;
+pub(super) mod slow;

@@ -1,0 +1,114 @@
+//! `SAVE`, `BGSAVE` and `LASTSAVE`, for checkpoints; and `MODULE`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use tracing::warn;
+
+use super::info::files;
+use crate::backend::since_1970_ms;
+use crate::command::Action;
+use crate::command::table::{Command, help};
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::resp::Frame;
+use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
+use crate::spec::{Argument, CommandError};
+
+const SAVING: Command = Command {
+    flags: &["admin", "noscript", "no_async_loading"],
+    group: "server",
+    complexity: "O(n)",
+    ..Command::DEFAULT
+};
+const MODULE: Command =
+    Command { arity: 2, flags: &["admin", "noscript"], group: "server", since: "4.0.0", ..Command::DEFAULT };
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        name: "save",
+        flags: &["admin", "noscript", "no_async_loading", "no_multi"],
+        summary: "Writes a checkpoint on this node, and returns when it is on disk.",
+        differs: "Does not block other clients.",
+        run: |client, _| {
+            let node = Arc::clone(&client.node);
+            Action::later(async move { save(node).await.map(|()| Frame::OK) })
+        },
+        ..SAVING
+    },
+    Command {
+        name: "bgsave",
+        arity: -1,
+        summary: "Starts a checkpoint on this node in the background.",
+        arguments: &[Argument::word("schedule", "SCHEDULE").optional()],
+        run: save_in_background,
+        ..SAVING
+    },
+    Command {
+        name: "lastsave",
+        flags: ANY_TIME_FAST,
+        categories: Some(&["admin", "dangerous"]),
+        tips: &["nondeterministic_output"],
+        complexity: "O(1)",
+        summary: "Returns the Unix time of the last checkpoint, in seconds.",
+        run: |client, _| Ok(Action::Reply(Frame::count(last_save_s(&client.node)))),
+        ..SAVING
+    },
+    Command {
+        name: "module",
+        arity: -2,
+        flags: &[],
+        summary: "Exists for compatibility: modules are not supported.",
+        subcommands: &[
+            Command {
+                name: "module|list",
+                tips: &["nondeterministic_output_order"],
+                summary: "Returns an empty list.",
+                run: |_, _| Ok(Action::Reply(Frame::Array(Vec::new()))),
+                ..MODULE
+            },
+            Command {
+                name: "module|help",
+                flags: ANY_TIME,
+                since: "5.0.0",
+                summary: "Returns this help text.",
+                run: help,
+                ..MODULE
+            },
+        ],
+        ..MODULE
+    },
+];
+
+/// Writes a checkpoint, also if the client disconnects meanwhile.
+async fn save(node: Arc<Node>) -> Result<(), CommandError> {
+    let saved = tokio::spawn(async move {
+        node.counters.saves_running.fetch_add(1, Relaxed);
+        let saved = node.backend.checkpoint().await;
+        node.counters.saves_running.fetch_sub(1, Relaxed);
+        saved.map_err(|error| CommandError::other(format!("ERR no checkpoint was written: {error}")))
+    });
+    saved.await.unwrap_or_else(|panic| Err(CommandError::other(format!("ERR {panic}")))).map(drop)
+}
+
+fn save_in_background(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    if request.len() > 2 || request.get(1).is_some_and(|word| !word.eq_ignore_ascii_case(b"schedule")) {
+        return Err(CommandError::Syntax);
+    }
+    let node = Arc::clone(&client.node);
+    tokio::spawn(async move {
+        if let Err(error) = save(node).await {
+            warn!(%error, "BGSAVE failed");
+        }
+    });
+    Ok(Action::Reply(Frame::Simple("Background saving started".into())))
+}
+
+/// When the newest checkpoint was written; if there is none, when the node started, as in Redis.
+pub(crate) fn last_save_s(node: &Node) -> u64 {
+    let newest = files(node, "checkpoints", "checkpoint").iter().filter_map(|(_, file)| file.modified().ok()).max();
+    let saved = newest.unwrap_or_else(|| SystemTime::now() - node.uptime());
+    since_1970_ms(saved) / 1000
+}

@@ -1,0 +1,317 @@
+//! Commands on single bits of values: `SETBIT`, `BITCOUNT` and others. Bit 0 is the highest bit of
+//! the first byte.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kv_store::{Condition, Deadline, Op, VALUE_BYTES_MAX};
+
+use super::{KEY, READ_ONE, WRITE_ONE};
+use crate::command::table::Command;
+use crate::command::{Action, REDIS_VALUE_BYTES_MAX, integer};
+use crate::node::client::Client;
+use crate::resp::{Frame, parse_integer};
+use crate::spec::flags::{READ, WRITE};
+use crate::spec::keys::{self, Keys};
+use crate::spec::{Argument, CommandError};
+
+pub(crate) const READ_BITS: Command = Command { group: "bitmap", ..READ_ONE };
+pub(crate) const WRITE_BITS: Command = Command { group: "bitmap", flags: WRITE, ..WRITE_ONE };
+
+const UNIT: Argument =
+    Argument::one_of("unit", &[Argument::word("byte", "BYTE"), Argument::word("bit", "BIT")]).optional();
+
+/// Redis 7.0 looks for the key first.
+const ARGUMENTS_FIRST: &str =
+    "Invalid arguments are an error even if the key does not exist, as in Redis 7.2 and later.";
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        name: "getbit",
+        arity: 3,
+        since: "2.2.0",
+        summary: "Returns one bit of a value.",
+        arguments: &[KEY, Argument::integer("offset")],
+        run: get_bit,
+        ..READ_BITS
+    },
+    Command {
+        name: "setbit",
+        arity: 4,
+        since: "2.2.0",
+        summary: "Sets one bit of a value, and returns the previous bit.",
+        arguments: &[KEY, Argument::integer("offset"), Argument::integer("value")],
+        run: set_bit,
+        ..WRITE_BITS
+    },
+    Command {
+        name: "bitcount",
+        arity: -2,
+        flags: READ,
+        since: "2.6.0",
+        complexity: "O(log n + length of the range)",
+        summary: "Counts the 1 bits in a value, or in a range of it.",
+        arguments: &[
+            KEY,
+            Argument::block("range", &[Argument::integer("start"), Argument::integer("end"), UNIT]).optional(),
+        ],
+        differs: ARGUMENTS_FIRST,
+        run: bit_count,
+        ..READ_BITS
+    },
+    Command {
+        name: "bitpos",
+        arity: -3,
+        flags: READ,
+        since: "2.8.7",
+        complexity: "O(log n + length of the range)",
+        summary: "Returns the position of the first 1 or 0 bit in a value.",
+        arguments: &[
+            KEY,
+            Argument::integer("bit"),
+            Argument::block(
+                "range",
+                &[
+                    Argument::integer("start"),
+                    Argument::block("end-unit-block", &[Argument::integer("end"), UNIT]).optional(),
+                ],
+            )
+            .optional(),
+        ],
+        differs: ARGUMENTS_FIRST,
+        run: bit_position,
+        ..READ_BITS
+    },
+    Command {
+        name: "bitop",
+        arity: -4,
+        keys: Keys::at(keys::REPLACE, 2).then(keys::READ, 3, -1),
+        since: "2.6.0",
+        complexity: "O(log n + length of the values)",
+        summary: "Combines values with a bitwise operator, and stores the result.",
+        arguments: &[
+            Argument::one_of(
+                "operation",
+                &[
+                    Argument::word("and", "AND"),
+                    Argument::word("or", "OR"),
+                    Argument::word("xor", "XOR"),
+                    Argument::word("not", "NOT"),
+                ],
+            ),
+            Argument::key("destkey"),
+            KEY.at(1).multiple(),
+        ],
+        run: combine,
+        ..WRITE_BITS
+    },
+];
+
+const OFFSET_ERROR: &str = "ERR bit offset is not an integer or out of range";
+
+/// Reads the position of a bit. It must be within the longest possible value.
+pub(crate) fn offset(text: &[u8]) -> Result<usize, CommandError> {
+    check_offset(parse_integer(text))
+}
+
+pub(crate) fn check_offset(offset: Option<i64>) -> Result<usize, CommandError> {
+    match offset.and_then(|offset| usize::try_from(offset).ok()) {
+        Some(offset) if offset / 8 < VALUE_BYTES_MAX => Ok(offset),
+        Some(offset) if offset / 8 < REDIS_VALUE_BYTES_MAX => Err(CommandError::ValueLimit(OFFSET_ERROR)),
+        _ => Err(CommandError::other(OFFSET_ERROR)),
+    }
+}
+
+fn bit_of(value: &[u8], offset: usize) -> bool {
+    value.get(offset / 8).is_some_and(|byte| byte & mask(offset) != 0)
+}
+
+/// The bit within its byte.
+fn mask(offset: usize) -> u8 {
+    0x80 >> (offset % 8)
+}
+
+fn get_bit(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (key, offset) = (request[1].clone(), offset(&request[2])?);
+    Ok(Action::read(1, move |view| {
+        Frame::Integer(view.get(&key).is_some_and(|pair| bit_of(pair.value, offset)).into())
+    }))
+}
+
+fn set_bit(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (key, offset) = (request[1].clone(), offset(&request[2])?);
+    let is_set = match &request[3][..] {
+        b"0" => false,
+        b"1" => true,
+        _ => return Err(CommandError::other("ERR bit is not an integer or out of range")),
+    };
+    Ok(Action::Update(Box::new(move |view| {
+        let value = view.get(&key).map_or(&[][..], |pair| pair.value);
+        let before = bit_of(value, offset);
+        let reply = Frame::Integer(before.into());
+        let byte = value.get(offset / 8).copied();
+        if byte.is_some() && before == is_set {
+            return Ok((Vec::new(), reply));
+        }
+        let byte = byte.unwrap_or(0) & !mask(offset) | if is_set { mask(offset) } else { 0 };
+        let op = Op::SetRange { key: &key, offset: (offset / 8) as u64, value: &[byte] };
+        Ok((vec![op.encode()?.into()], reply))
+    })))
+}
+
+/// Which part of a value is meant.
+#[derive(Clone, Copy)]
+struct Part {
+    first: i64,
+    /// `None` for the end of the value.
+    last: Option<i64>,
+    is_in_bits: bool,
+}
+
+impl Part {
+    const WHOLE: Part = Part { first: 0, last: None, is_in_bits: false };
+
+    /// Reads `start end unit`, of which the later ones may be absent.
+    fn read(arguments: &[Bytes]) -> Result<Part, CommandError> {
+        if arguments.len() > 3 {
+            return Err(CommandError::Syntax);
+        }
+        let Some((first, rest)) = arguments.split_first() else { return Ok(Part::WHOLE) };
+        let first = integer(first)?;
+        let last = rest.first().map(|last| integer(last)).transpose()?;
+        let is_in_bits = match rest.get(1..).unwrap_or_default() {
+            [] => false,
+            [unit] if unit.eq_ignore_ascii_case(b"bit") => true,
+            [unit] if unit.eq_ignore_ascii_case(b"byte") => false,
+            _ => return Err(CommandError::Syntax),
+        };
+        Ok(Part { first, last, is_in_bits })
+    }
+
+    /// The bits of a value that are meant.
+    fn bits(self, value: &[u8]) -> Range<usize> {
+        let unit_bits = if self.is_in_bits { 1 } else { 8 };
+        let length = (value.len() * 8 / unit_bits) as i64;
+        // Negative positions count from the end. Those before the first byte mean the first byte.
+        let place = |at: i64| if at < 0 { at.saturating_add(length).max(0) } else { at };
+        let end = place(self.last.unwrap_or(-1)).saturating_add(1).min(length);
+        let first = place(self.first).min(end);
+        first as usize * unit_bits..end as usize * unit_bits
+    }
+}
+
+fn bit_count(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    if request.len() == 3 {
+        return Err(CommandError::Syntax);
+    }
+    let (key, part) = (request[1].clone(), Part::read(&request[2..])?);
+    // Both may mean the first byte if the value is shorter.
+    let is_backward = part.first < 0 && part.last.is_some_and(|last| last < 0 && part.first > last);
+    Ok(Action::read(1, move |view| match view.get(&key) {
+        Some(pair) if !is_backward => Frame::Integer(count_bits(pair.value, part.bits(pair.value))),
+        _ => Frame::Integer(0),
+    }))
+}
+
+fn count_bits(value: &[u8], bits: Range<usize>) -> i64 {
+    if bits.is_empty() {
+        return 0;
+    }
+    let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
+    let count: i64 = value[first..=last].iter().map(|byte| i64::from(byte.count_ones())).sum();
+    let before = value[first] & !(0xff >> (bits.start % 8));
+    let after = value[last] & (0x7f >> ((bits.end - 1) % 8));
+    count - i64::from(before.count_ones() + after.count_ones())
+}
+
+fn bit_position(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let is_set = match integer(&request[2])? {
+        0 => false,
+        1 => true,
+        _ => return Err(CommandError::other("ERR The bit argument must be 1 or 0.")),
+    };
+    let (key, part) = (request[1].clone(), Part::read(&request[3..])?);
+    Ok(Action::read(1, move |view| {
+        let Some(pair) = view.get(&key) else { return Frame::Integer(if is_set { -1 } else { 0 }) };
+        let bits = part.bits(pair.value);
+        let found = find_bit(pair.value, bits.clone(), is_set);
+        // Clear bits follow after the end of a value, unless the client gives an end.
+        let is_after = !is_set && part.last.is_none() && !bits.is_empty();
+        Frame::Integer(found.or(is_after.then_some(bits.end)).map_or(-1, |position| position as i64))
+    }))
+}
+
+fn find_bit(value: &[u8], bits: Range<usize>, is_set: bool) -> Option<usize> {
+    if bits.is_empty() {
+        return None;
+    }
+    let first = bits.start / 8;
+    let flip = if is_set { 0 } else { 0xff };
+    let in_first = (value[first] ^ flip) & (0xff >> (bits.start % 8));
+    let (byte, wanted) = match in_first {
+        0 => {
+            let byte = first + 1 + value[first + 1..].iter().position(|byte| *byte != flip)?;
+            (byte, value[byte] ^ flip)
+        }
+        wanted => (first, wanted),
+    };
+    Some(byte * 8 + wanted.leading_zeros() as usize).filter(|found| *found < bits.end)
+}
+
+/// How the values of several keys are combined.
+type Combine = fn(u8, u8) -> u8;
+
+fn combine(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let combine: Option<Combine> = match request[1].to_ascii_uppercase().as_slice() {
+        b"AND" => Some(|a, b| a & b),
+        b"OR" => Some(|a, b| a | b),
+        b"XOR" => Some(|a, b| a ^ b),
+        b"NOT" if request.len() == 4 => None,
+        b"NOT" => return Err(CommandError::other("ERR BITOP NOT must be called with a single source key.")),
+        _ => return Err(CommandError::Syntax),
+    };
+    let (target, sources) = (request[2].clone(), request[3..].to_vec());
+    Ok(Action::Update(Box::new(move |view| {
+        let values: Vec<&[u8]> = sources.iter().map(|key| view.get(key).map_or(&[][..], |pair| pair.value)).collect();
+        let length = values.iter().map(|value| value.len()).max().unwrap_or(0);
+        if length == 0 {
+            return Ok((vec![Op::Delete { keys: vec![&target] }.encode()?.into()], Frame::Integer(0)));
+        }
+        let mut result = values[0].to_vec();
+        match combine {
+            Some(combine) => {
+                result.resize(length, 0);
+                for value in &values[1..] {
+                    let (shared, rest) = result.split_at_mut(value.len());
+                    shared.iter_mut().zip(*value).for_each(|(byte, other)| *byte = combine(*byte, *other));
+                    rest.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
+                }
+            }
+            None => result.iter_mut().for_each(|byte| *byte = !*byte),
+        }
+        let (condition, deadline) = (Condition::Always, Deadline::None);
+        let op = Op::Put { key: &target, value: &result, condition, deadline, want_previous: false };
+        Ok((vec![op.encode()?.into()], Frame::count(length)))
+    })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn parts_are_counted_and_searched_bit_by_bit(
+            value in proptest::collection::vec(prop_oneof![Just(0), Just(0xff), any::<u8>()], 0..6),
+            (from, to) in (0usize..48, 0usize..48),
+            is_set: bool,
+        ) {
+            let bits = from.min(value.len() * 8)..to.min(value.len() * 8);
+            let count = bits.clone().filter(|bit| bit_of(&value, *bit)).count();
+            prop_assert_eq!(count_bits(&value, bits.clone()), count as i64);
+            let first = bits.clone().find(|bit| bit_of(&value, *bit) == is_set);
+            prop_assert_eq!(find_bit(&value, bits, is_set), first);
+        }
+    }
+}

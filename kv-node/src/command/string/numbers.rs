@@ -1,0 +1,86 @@
+//! Commands on values that are numbers: `INCR` and others.
+
+use bytes::Bytes;
+use kv_store::{Decimal, DecimalError, Op, Outcome};
+
+use super::{KEY, WRITE_ONE};
+use crate::command::table::Command;
+use crate::command::{Action, integer};
+use crate::node::client::Client;
+use crate::node::errors::reply_to_write;
+use crate::resp::Frame;
+use crate::spec::{Argument, CommandError};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        name: "incr",
+        arity: 2,
+        summary: "Increments an integer value by 1.",
+        arguments: &[KEY],
+        run: |_, request| increment(&request[1], 1),
+        ..WRITE_ONE
+    },
+    Command {
+        name: "decr",
+        arity: 2,
+        summary: "Decrements an integer value by 1.",
+        arguments: &[KEY],
+        run: |_, request| increment(&request[1], -1),
+        ..WRITE_ONE
+    },
+    Command {
+        name: "incrby",
+        arity: 3,
+        summary: "Increments an integer value by the given amount.",
+        arguments: &[KEY, Argument::integer("increment")],
+        run: |_, request| increment(&request[1], integer(&request[2])?),
+        ..WRITE_ONE
+    },
+    Command {
+        name: "decrby",
+        arity: 3,
+        summary: "Decrements an integer value by the given amount.",
+        arguments: &[KEY, Argument::integer("decrement")],
+        run: decrby,
+        ..WRITE_ONE
+    },
+    Command {
+        name: "incrbyfloat",
+        arity: 3,
+        since: "2.6.0",
+        summary: "Increments a decimal value by the given amount.",
+        arguments: &[KEY, Argument { kind: "double", ..Argument::string("increment") }],
+        differs: "Arithmetic is decimal and exact, with up to 38 digits and 30 decimal places. Redis rounds to 64 bits \
+             (about 19 digits) and 17 decimal places. Hexadecimal numbers are rejected.",
+        run: increment_decimal,
+        ..WRITE_ONE
+    },
+];
+
+fn increment(key: &Bytes, by: i64) -> Result<Action, CommandError> {
+    Action::write(&Op::Increment { key, by }, reply_to_write)
+}
+
+fn decrby(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let by = integer(&request[2])?.checked_neg();
+    increment(&request[1], by.ok_or(CommandError::other("ERR decrement would overflow"))?)
+}
+
+const OUT_OF_RANGE: &str = "ERR the number would have more than 38 digits, or more than 30 decimal places";
+
+fn increment_decimal(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let by = Decimal::parse(&request[2]).map_err(|error| match error {
+        DecimalError::OutOfRange => CommandError::other(OUT_OF_RANGE),
+        _ if is_infinity(&request[2]) => CommandError::other("ERR increment would produce NaN or Infinity"),
+        _ => CommandError::other("ERR value is not a valid float"),
+    })?;
+    Action::write(&Op::IncrementDecimal { key: &request[1], by }, |outcome| match outcome {
+        Outcome::Overflow => Frame::error(OUT_OF_RANGE),
+        other => reply_to_write(other),
+    })
+}
+
+fn is_infinity(text: &[u8]) -> bool {
+    let text = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(text);
+    text.eq_ignore_ascii_case(b"inf") || text.eq_ignore_ascii_case(b"infinity")
+}

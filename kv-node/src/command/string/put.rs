@@ -1,0 +1,291 @@
+//! `SET` and the commands that are like one of its forms, and `GETEX`, which shares its options.
+
+use bytes::Bytes;
+use kv_store::{Condition, Deadline, DeadlineCondition, KEY_BYTES_MAX, Op, Outcome, PutManyCondition};
+
+use super::{KEY, VALUE, WRITE_ONE, get, one_if_done};
+use crate::command::Action;
+use crate::command::generic::expiry::{TIMES, Unit};
+use crate::command::table::Command;
+use crate::node::client::Client;
+use crate::node::errors::reply_to_write;
+use crate::resp::{Frame, parse_integer};
+use crate::spec::flags::{REMOVE_FAST, WRITE};
+use crate::spec::keys::{self, Keys};
+use crate::spec::{Argument, CommandError};
+
+/// The arguments EX, PX, EXAT and PXAT, and one more.
+const fn time_or(other: Argument) -> [Argument; 5] {
+    [TIMES[0], TIMES[1], TIMES[2], TIMES[3], other]
+}
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        name: "set",
+        arity: -3,
+        flags: WRITE,
+        keys: Keys::one(keys::READ_OR_CHANGE),
+        summary: "Sets the value of a key.",
+        arguments: &[
+            KEY,
+            VALUE,
+            Argument::one_of(
+                "condition",
+                &[
+                    Argument::word("nx", "NX"),
+                    Argument::word("xx", "XX"),
+                    Argument::string("comparison-value").after("IFEQ"),
+                ],
+            )
+            .optional(),
+            Argument::word("get", "GET").optional(),
+            Argument::one_of("expiration", &time_or(Argument::word("keepttl", "KEEPTTL"))).optional(),
+        ],
+        differs: "Also supports `IFEQ value` from Valkey 8.1, which sets the key only if it has this value.",
+        run: set,
+        ..WRITE_ONE
+    },
+    Command {
+        name: "setnx",
+        arity: 3,
+        keys: Keys::one(keys::CREATE),
+        summary: "Sets a key, unless it already exists.",
+        arguments: &[KEY, VALUE],
+        run: |_, request| put(&request[1], &request[2], Condition::IfAbsent, Deadline::None, false, one_if_done),
+        ..WRITE_ONE
+    },
+    Command {
+        name: "setex",
+        arity: 4,
+        flags: WRITE,
+        keys: Keys::one(keys::REPLACE),
+        since: "2.0.0",
+        summary: "Sets a key with a TTL in seconds.",
+        arguments: &[KEY, Argument::integer("seconds"), VALUE],
+        run: |_, request| set_for("setex", Unit::EX, request),
+        ..WRITE_ONE
+    },
+    Command {
+        name: "psetex",
+        arity: 4,
+        flags: WRITE,
+        keys: Keys::one(keys::REPLACE),
+        since: "2.6.0",
+        summary: "Sets a key with a TTL in milliseconds.",
+        arguments: &[KEY, Argument::integer("milliseconds"), VALUE],
+        run: |_, request| set_for("psetex", Unit::PX, request),
+        ..WRITE_ONE
+    },
+    Command {
+        name: "getset",
+        arity: 3,
+        summary: "Sets a key, and returns its previous value.",
+        arguments: &[KEY, VALUE],
+        run: |_, request| put(&request[1], &request[2], Condition::Always, Deadline::None, true, reply_to_write),
+        ..WRITE_ONE
+    },
+    Command {
+        name: "getdel",
+        arity: 2,
+        flags: REMOVE_FAST,
+        keys: Keys::one(keys::TAKE),
+        since: "6.2.0",
+        summary: "Returns the value of a key, and deletes the key.",
+        arguments: &[KEY],
+        run: getdel,
+        ..WRITE_ONE
+    },
+    Command {
+        name: "getex",
+        arity: -2,
+        flags: REMOVE_FAST,
+        since: "6.2.0",
+        summary: "Returns the value of a key, and optionally sets or removes its TTL.",
+        arguments: &[KEY, Argument::one_of("expiration", &time_or(Argument::word("persist", "PERSIST"))).optional()],
+        run: getex,
+        ..WRITE_ONE
+    },
+    Command {
+        name: "msetex",
+        arity: -4,
+        flags: WRITE,
+        keys: Keys::counted_pairs(keys::REPLACE, 1),
+        since: "8.4.0",
+        complexity: "O(k log n) for k keys",
+        summary: "Sets several keys and their expiry atomically.",
+        arguments: &[
+            Argument::integer("numkeys"),
+            Argument::block("data", &[KEY, VALUE]).multiple(),
+            Argument::one_of("condition", &[Argument::word("nx", "NX"), Argument::word("xx", "XX")]).optional(),
+            Argument::one_of("expiration", &time_or(Argument::word("keepttl", "KEEPTTL"))).optional(),
+        ],
+        run: msetex,
+        ..WRITE_ONE
+    },
+];
+
+/// The options of `SET` or `GETEX`.
+#[derive(Default)]
+struct Options<'a> {
+    condition: Condition<'a>,
+    wants_previous: bool,
+    time: Option<Time<'a>>,
+}
+
+/// When the key is to expire.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Time<'a> {
+    Given(Unit, &'a Bytes),
+    /// `KEEPTTL`
+    Kept,
+    /// `PERSIST`
+    Removed,
+}
+
+impl<'a> Options<'a> {
+    /// Reads the options that `SET` has, or else those that `GETEX` has. As in Redis, an option may
+    /// be repeated, and then the last one counts.
+    fn read(options: &'a [Bytes], is_set: bool) -> Result<Options<'a>, CommandError> {
+        let mut found = Options::default();
+        let mut options = options.iter();
+        while let Some(option) = options.next() {
+            let name = option.to_ascii_uppercase();
+            if let Some(unit) = Unit::of_option(&name) {
+                found.set_time(Time::Given(unit, options.next().ok_or(CommandError::Syntax)?))?;
+                continue;
+            }
+            match (&name[..], is_set) {
+                (b"GET", true) => found.wants_previous = true,
+                (b"NX", true) => found.set_condition(Condition::IfAbsent)?,
+                (b"XX", true) => found.set_condition(Condition::IfPresent)?,
+                (b"IFEQ", true) => {
+                    found.set_condition(Condition::IfValue(options.next().ok_or(CommandError::Syntax)?))?;
+                }
+                (b"KEEPTTL", true) => found.set_time(Time::Kept)?,
+                (b"PERSIST", false) => found.set_time(Time::Removed)?,
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        Ok(found)
+    }
+
+    fn set_condition(&mut self, condition: Condition<'a>) -> Result<(), CommandError> {
+        let is_same = std::mem::discriminant(&self.condition) == std::mem::discriminant(&condition);
+        if self.condition != Condition::Always && !is_same {
+            return Err(CommandError::Syntax);
+        }
+        self.condition = condition;
+        Ok(())
+    }
+
+    fn set_time(&mut self, time: Time<'a>) -> Result<(), CommandError> {
+        let is_same_kind = |before| match (before, time) {
+            (Time::Given(before, _), Time::Given(now, _)) => before == now,
+            (before, now) => before == now,
+        };
+        if !self.time.is_none_or(is_same_kind) {
+            return Err(CommandError::Syntax);
+        }
+        self.time = Some(time);
+        Ok(())
+    }
+}
+
+fn set(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let options = Options::read(&request[3..], true)?;
+    let deadline = match options.time {
+        None | Some(Time::Removed) => Deadline::None,
+        Some(Time::Kept) => Deadline::Keep,
+        Some(Time::Given(unit, time)) => unit.deadline(time, "set")?,
+    };
+    put(&request[1], &request[2], options.condition, deadline, options.wants_previous, reply_to_write)
+}
+
+fn set_for(name: &'static str, unit: Unit, request: &[Bytes]) -> Result<Action, CommandError> {
+    let deadline = unit.deadline(&request[2], name)?;
+    put(&request[1], &request[3], Condition::Always, deadline, false, reply_to_write)
+}
+
+fn put(
+    key: &[u8],
+    value: &[u8],
+    condition: Condition<'_>,
+    deadline: Deadline,
+    want_previous: bool,
+    reply: fn(Outcome) -> Frame,
+) -> Result<Action, CommandError> {
+    if key.len() > KEY_BYTES_MAX && matches!(condition, Condition::IfPresent | Condition::IfValue(_)) {
+        // Such a key cannot exist, and these conditions do not create one.
+        return Ok(Action::Reply(Frame::Null));
+    }
+    Action::write(&Op::Put { key, value, condition, deadline, want_previous }, reply)
+}
+
+const ABSENT: Outcome = Outcome::Previous { value: None, done: false };
+
+fn getdel(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    Action::write_present(&Op::Take { key: &request[1] }, &request[1], ABSENT, reply_to_write)
+}
+
+fn getex(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let key = &request[1];
+    let op = match Options::read(&request[2..], false)?.time {
+        None | Some(Time::Kept) => return get(client, request),
+        // Without the condition, a key that does not expire would count as changed.
+        Some(Time::Removed) => {
+            Op::SetDeadline { key, deadline: None, condition: DeadlineCondition::IfAny, want_value: true }
+        }
+        Some(Time::Given(unit, time)) => match unit.positive_ms(time, "getex") {
+            Ok(ms) => unit.deadline_op(key, ms, DeadlineCondition::Always, true),
+            // As in Redis, an invalid time is no error if there is no key.
+            Err(error) => {
+                let key = key.clone();
+                return Ok(Action::read(1, move |view| match view.get(&key) {
+                    Some(_) => error.into_frame(),
+                    None => Frame::Null,
+                }));
+            }
+        },
+    };
+    Action::write_present(&op, key, ABSENT, reply_to_write)
+}
+
+fn msetex(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let count = parse_integer(&request[1]).filter(|count| (1..=i64::from(i32::MAX)).contains(count));
+    let count = count.ok_or(CommandError::other("ERR invalid numkeys value"))? as usize;
+    let split = request[2..].split_at_checked(count * 2);
+    let (pairs, options) = split.ok_or(CommandError::other("ERR wrong number of key-value pairs"))?;
+    let options = Options::read(options, true)?;
+    let must_exist = match options.condition {
+        _ if options.wants_previous => return Err(CommandError::Syntax),
+        Condition::Always => None,
+        Condition::IfAbsent => Some(false),
+        Condition::IfPresent => Some(true),
+        _ => return Err(CommandError::Syntax),
+    };
+    let keeps_time = options.time == Some(Time::Kept);
+    let time = match options.time {
+        Some(Time::Given(unit, time)) => Some((unit, unit.positive_ms(time, "msetex")?)),
+        _ => None,
+    };
+    let pairs = pairs.to_vec();
+    Ok(Action::Update(Box::new(move |view| {
+        let (pairs, _) = pairs.as_chunks::<2>();
+        if must_exist.is_some_and(|must_exist| pairs.iter().any(|[key, _]| view.get(key).is_some() != must_exist)) {
+            return Ok((Vec::new(), Frame::Integer(0)));
+        }
+        // One op for all values: without memory for them, none is written.
+        let values = pairs.iter().map(|[key, value]| (&key[..], &value[..])).collect();
+        let mut ops = vec![Op::PutMany { pairs: values, condition: PutManyCondition::Always }];
+        ops.extend(pairs.iter().filter_map(|[key, _]| match time {
+            Some((unit, ms)) => Some(unit.deadline_op(key, ms, DeadlineCondition::Always, false)),
+            None => {
+                let deadline = view.get(key).and_then(|pair| pair.deadline_ms).filter(|_| keeps_time);
+                let (condition, want_value) = (DeadlineCondition::Always, false);
+                deadline.map(|_| Op::SetDeadline { key, deadline, condition, want_value })
+            }
+        }));
+        let ops = ops.iter().map(|op| Ok(op.encode()?.into())).collect::<Result<_, CommandError>>()?;
+        Ok((ops, Frame::Integer(1)))
+    })))
+}

@@ -1,0 +1,5 @@
+//! What a node counts and measures of its requests.
+
+pub(crate) mod counters;
+pub(crate) mod latencies;
+pub(crate) mod slow;

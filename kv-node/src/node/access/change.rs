@@ -1,0 +1,89 @@
+//! Changes of the users, which go through the log.
+
+use bytes::Bytes;
+use kv_store::{Op, Outcome};
+
+use crate::auth::users::{DEFAULT_USER, SETTING, Users};
+use crate::node::Node;
+use crate::node::access::login::Login;
+use crate::node::errors::{self, reply_to_write};
+use crate::resp::Frame;
+use crate::spec::{Catalog, CommandError};
+
+/// What a change returns: the reply.
+pub(crate) type Changed = Result<Frame, CommandError>;
+
+const NO_ADMIN: &str = "ERR this would leave no user who can manage users: first give another user who can log in \
+     permission to run ACL SETUSER; nothing was changed";
+
+/// Changes the users as `change` says, on behalf of this login, which has sent this request. It may
+/// be called several times, if others change them meanwhile.
+pub(crate) async fn change(
+    node: &Node,
+    login: &Login,
+    request: &[Bytes],
+    change: impl Fn(&mut Users) -> Changed,
+) -> Frame {
+    loop {
+        if let Err(error) = node.backend.barrier().await {
+            return errors::read_error(node, error);
+        }
+        let users = node.renew_users();
+        match attempt(node, &users, login, request, &change).await {
+            Ok(Some(reply)) => return reply,
+            Ok(None) => {}
+            Err(refusal) => return refusal,
+        }
+    }
+}
+
+/// Returns `None` if others have changed the users meanwhile.
+async fn attempt(
+    node: &Node,
+    users: &Users,
+    login: &Login,
+    request: &[Bytes],
+    change: impl Fn(&mut Users) -> Changed,
+) -> Result<Option<Frame>, Frame> {
+    // The login or the right to do this may have been taken away since the request came.
+    login.check(node, users, request).map_err(CommandError::into_frame)?;
+    let mut changed = users.clone();
+    let reply = change(&mut changed).map_err(CommandError::into_frame)?;
+    if changed == *users {
+        return Ok(Some(reply));
+    }
+    if !changed.can_be_changed(node.catalog, node.options.passwords.is_some()) {
+        return Err(Frame::error(NO_ADMIN));
+    }
+    let text = changed.encode();
+    // No node would let anyone in whose users it cannot read.
+    if Users::decode(node.catalog, users.version, &text).as_ref() != Some(&changed) {
+        return Err(Frame::error("ERR these rules cannot be stored; nothing was changed"));
+    }
+    let op = Op::SetSetting { name: SETTING, value: Some(&text), is_rule: true };
+    let op = op.encode().map_err(|error| CommandError::from(error).into_frame())?;
+    match node.submit(vec![op.into()], users.version).await.remove(0)? {
+        Outcome::Done => {
+            node.renew_users();
+            Ok(Some(reply))
+        }
+        Outcome::OtherRules => Ok(None),
+        Outcome::TooLarge => {
+            Err(Frame::error("ERR the users would exceed their total size limit; nothing was changed"))
+        }
+        refused => Err(reply_to_write(refused)),
+    }
+}
+
+impl Users {
+    /// Whether someone can log in and change the users. No file of this server could help
+    /// otherwise, as they are in the replicated state.
+    fn can_be_changed(&self, catalog: &Catalog, has_password_file: bool) -> bool {
+        let command = catalog.find_any(b"acl|setuser").expect("it is in the table");
+        let request = ["acl", "setuser", "a"].map(|word| Bytes::from_static(word.as_bytes()));
+        self.iter().any(|(name, user)| {
+            let has_password = !user.passwords.is_empty() || has_password_file && &name[..] == DEFAULT_USER;
+            user.is_on && (user.needs_no_password || has_password) && user.check(command, &request).is_ok()
+        })
+    }
+}

@@ -1,0 +1,160 @@
+//! Who a connection has logged in as.
+//!
+//! A node that lags may accept a password that is not valid any more. So a login counts as
+//! unproven until a read or a write of the connection has shown that the users which the node knew
+//! were still in force. If they were not, the login is checked again. Later changes of the password
+//! leave the connection as it is, as in Redis.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_store::Index;
+
+use crate::auth::users::{DEFAULT_USER, Users, hash_of};
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::node::connections::connection_line;
+use crate::spec::CommandError;
+
+/// How a connection has become that of a user.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Proof {
+    /// The user needs no password.
+    None,
+    /// The SHA-256 of the password.
+    Password([u8; 32]),
+}
+
+/// The user of a connection.
+#[derive(Clone)]
+pub(crate) struct Login {
+    pub(crate) user: Bytes,
+    /// When that user was added, as in [`User::since`](crate::auth::users::User::since).
+    pub(crate) since: Index,
+    /// What has to be checked again if the users change; `None` if the login is certain.
+    unproven: Option<Proof>,
+}
+
+impl Login {
+    /// The login of a connection that has not logged in.
+    pub(crate) fn anonymous() -> Login {
+        Login { user: Bytes::from_static(DEFAULT_USER), since: Index::ZERO, unproven: Some(Proof::None) }
+    }
+
+    /// One that another node has checked.
+    pub(crate) fn known(user: Bytes, since: Index) -> Login {
+        Login { user, since, unproven: None }
+    }
+
+    /// Whether the users that the node knew were in force.
+    pub(crate) fn is_certain(&self) -> bool {
+        self.unproven.is_none()
+    }
+
+    /// Whether it is valid, as far as this node knows.
+    pub(crate) fn is_valid(&self, node: &Node, users: &Users) -> bool {
+        let is_there = users.has(&self.user, self.since);
+        is_there && self.unproven.is_none_or(|proof| node.accepts(users, &self.user, proof))
+    }
+
+    /// An error if it may not send this request under these users.
+    pub(crate) fn check(&self, node: &Node, users: &Users, request: &[Bytes]) -> Result<(), CommandError> {
+        if !self.is_valid(node, users) {
+            return Err(CommandError::NoPassword);
+        }
+        let checked = users.check(&self.user, node.catalog.resolve(request).known()?, request);
+        checked.map_err(|denied| CommandError::Denied(denied.text()))
+    }
+}
+
+impl Node {
+    /// The file with the password of the user `default` counts beside the passwords that `ACL` has
+    /// set. With such a file, that user always needs one.
+    fn accepts(&self, users: &Users, name: &[u8], proof: Proof) -> bool {
+        let Some(user) = users.get(name).filter(|user| user.is_on) else { return false };
+        let file = self.options.passwords.as_ref().filter(|_| name == DEFAULT_USER);
+        let needs_none = user.needs_no_password && file.is_none();
+        match proof {
+            Proof::None => needs_none,
+            Proof::Password(hash) => {
+                user.has_password(&hash) || file.is_some_and(|file| file.accept_hash(&hash)) || needs_none
+            }
+        }
+    }
+
+    /// Whether this is the password of a user, as far as this node knows.
+    pub(crate) fn accepts_password(&self, users: &Users, user: &[u8], password: &[u8]) -> bool {
+        self.accepts(users, user, Proof::Password(hash_of(password)))
+    }
+
+    /// Whether connections begin as those of the user `default`.
+    pub(crate) fn accepts_anyone(&self, users: &Users) -> bool {
+        self.accepts(users, DEFAULT_USER, Proof::None)
+    }
+}
+
+impl Client {
+    /// From now on, uses the newest users that the node knows. No request may wait that was checked
+    /// against others.
+    pub(crate) fn follow_users(&mut self) {
+        if self.node.users.version() == self.users.version {
+            return;
+        }
+        self.users = self.node.users.current();
+        self.is_locked |= !self.login.is_valid(&self.node, &self.users);
+    }
+
+    /// Whether its user was removed, so that the connection has to end. Another one may have the
+    /// name.
+    pub(crate) fn is_removed(&self) -> bool {
+        !self.users.has(&self.login.user, self.login.since)
+    }
+
+    /// The users that the node knew are in force, so the login is certain.
+    pub(crate) fn confirm_login(&mut self) {
+        self.login.unproven = None;
+    }
+
+    /// Checks a login. `command` is what the client has sent, for `ACL LOG`.
+    pub(crate) fn check_login(
+        &self,
+        command: &'static str,
+        user: &[u8],
+        password: &[u8],
+    ) -> Result<Login, CommandError> {
+        if !self.node.accepts_password(&self.users, user, password) {
+            self.node.refusals.note_login(command, user, connection_line(self.node.catalog, &self.connection));
+            return Err(CommandError::WrongPassword);
+        }
+        let since = self.users.get(user).map_or(Index::ZERO, |user| user.since);
+        let unproven = Some(Proof::Password(hash_of(password)));
+        Ok(Login { user: Bytes::copy_from_slice(user), since, unproven })
+    }
+
+    /// Makes the connection that of a user.
+    pub(crate) fn log_in(&mut self, login: Login) {
+        self.set_login(login);
+        self.is_locked = false;
+    }
+
+    /// Makes the connection like a new one.
+    pub(crate) fn log_out(&mut self) {
+        self.set_login(Login::anonymous());
+        self.is_locked = !self.login.is_valid(&self.node, &self.users);
+    }
+
+    fn set_login(&mut self, login: Login) {
+        let mut names = self.connection.names();
+        (names.user, names.user_since) = (login.user.clone(), login.since);
+        drop(names);
+        self.login = login;
+    }
+
+    /// A connection in whose name a request is handled once more, or by another node.
+    pub(crate) fn in_name_of(login: Login, users: Arc<Users>, node: Arc<Node>) -> Client {
+        let mut client = Client::new(0, node);
+        client.is_locked = !login.is_valid(&client.node, &users);
+        (client.login, client.users, client.is_executing) = (login, users, true);
+        client
+    }
+}

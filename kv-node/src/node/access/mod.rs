@@ -1,0 +1,6 @@
+//! Applies the users and protected mode to the clients of a running node.
+
+pub(crate) mod change;
+pub(crate) mod in_force;
+pub(crate) mod login;
+pub(crate) mod protection;

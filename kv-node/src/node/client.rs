@@ -1,0 +1,140 @@
+//! The state of one client connection.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use kv_repl::Watch;
+use kv_store::{Index, Version};
+
+use crate::auth::users::Users;
+use crate::node::Node;
+use crate::node::access::login::Login;
+use crate::node::backups::OpenBackup;
+use crate::node::connections::{Connection, Endpoints};
+use crate::node::staleness::Staleness;
+use crate::node::subscriptions::Subscriptions;
+use crate::node::transaction::{Executed, Transaction};
+use crate::resp::Protocol;
+
+/// The state of a connection. Commands change it; the session owns it.
+pub(crate) struct Client {
+    /// What other connections can see of this one.
+    pub(crate) connection: Arc<Connection>,
+    /// Whether the client has to give a password before it can do anything else.
+    pub(crate) is_locked: bool,
+    /// Whether it runs on another machine, and the node does not know yet whether it may serve it:
+    /// see [`protection`](crate::node::access::protection).
+    pub(crate) is_undecided: bool,
+    /// The user of the connection.
+    pub(crate) login: Login,
+    /// The users that its requests are checked against.
+    pub(crate) users: Arc<Users>,
+    /// The version of the protocol for replies.
+    pub(crate) protocol: Protocol,
+    /// Which replies the client wants.
+    pub(crate) replies: Replies,
+    /// The number of the command that has just run; `None` if the request was refused or queued.
+    pub(crate) ran: Option<u16>,
+    /// Whether a write has got `UNKNOWN`, and could still be executed.
+    pub(crate) is_unsettled: bool,
+    staleness: Staleness,
+    pub(crate) subscriptions: Subscriptions,
+    /// The transaction that is open, if any.
+    pub(crate) transaction: Option<Transaction>,
+    /// The watched keys, with the versions that they had.
+    pub(crate) watched: Vec<(Bytes, Version)>,
+    /// The transaction that `EXEC` has just begun, in case that it has to be checked again.
+    pub(crate) executed: Option<Box<Executed>>,
+    /// Whether its requests run together with others, so that none can wait.
+    pub(crate) is_executing: bool,
+    /// The changed keys that it is told of.
+    pub(crate) key_watch: Option<Watch>,
+    /// The request that has begun it.
+    pub(crate) watch_request: Vec<Bytes>,
+    /// The backup that it reads.
+    pub(crate) backup: Option<Arc<OpenBackup>>,
+    /// The node it is connected to.
+    pub(crate) node: Arc<Node>,
+}
+
+/// Which replies are sent, as set by `CLIENT REPLY`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Replies {
+    #[default]
+    On,
+    Off,
+    /// Neither to the present request nor to the next one.
+    SkipTwo,
+    /// Not to the present request.
+    SkipOne,
+}
+
+impl Client {
+    pub(crate) fn new(id: u64, node: Arc<Node>) -> Client {
+        Client::with_endpoints(id, Endpoints::default(), node)
+    }
+
+    pub(crate) fn with_endpoints(id: u64, endpoints: Endpoints, node: Arc<Node>) -> Client {
+        let users = node.users.current();
+        Client {
+            connection: Arc::new(Connection::new(id, endpoints)),
+            is_locked: !node.accepts_anyone(&users),
+            is_undecided: false,
+            login: Login::anonymous(),
+            users,
+            protocol: Protocol::default(),
+            replies: Replies::default(),
+            ran: None,
+            is_unsettled: false,
+            staleness: Staleness::default(),
+            subscriptions: Subscriptions::default(),
+            transaction: None,
+            watched: Vec::new(),
+            executed: None,
+            is_executing: false,
+            key_watch: None,
+            watch_request: Vec::new(),
+            backup: None,
+            node,
+        }
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.connection.id
+    }
+
+    /// Whether there are users other than the one that everyone is at first.
+    pub(crate) fn has_rules(&self) -> bool {
+        self.users.version != Index::ZERO
+    }
+
+    /// How old the state may be that the client reads.
+    pub(crate) fn staleness(&self) -> Staleness {
+        self.staleness
+    }
+
+    pub(crate) fn set_staleness(&mut self, staleness: Staleness) {
+        self.staleness = staleness;
+        self.connection.activity.is_read_only.store(staleness != Staleness::None, Relaxed);
+    }
+
+    /// Whether the present request, which has been handled, gets a reply.
+    pub(crate) fn takes_reply(&mut self) -> bool {
+        let replies = self.replies;
+        self.replies = match replies {
+            Replies::SkipTwo => Replies::SkipOne,
+            Replies::SkipOne => Replies::On,
+            same => same,
+        };
+        replies == Replies::On
+    }
+
+    /// Shows the state of the connection to the others.
+    pub(crate) fn publish(&self) {
+        let activity = &self.connection.activity;
+        activity.protocol.store(self.protocol.number() as u8, Relaxed);
+        activity.queued.store(self.transaction.as_ref().map_or(-1, |open| open.len() as i64), Relaxed);
+        activity.watched.store(self.watched.len(), Relaxed);
+    }
+}

@@ -1,0 +1,303 @@
+//! The open connections of a node, for `CLIENT LIST`, `CLIENT KILL` and `INFO`.
+//!
+//! A session notes what it does in its [`Connection`]. These are plain stores to atomics that only
+//! this session writes, so a request costs no more for being observed.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, AtomicUsize};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use kv_store::Index;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use crate::auth::users::DEFAULT_USER;
+use crate::spec::Catalog;
+
+/// TCP keepalive probes a silent client after this time, as in Redis, so that one that has vanished
+/// does not keep its connection.
+pub(crate) const PROBE_AFTER: Duration = Duration::from_secs(300);
+
+/// The open connections, by id.
+#[derive(Default)]
+pub(crate) struct Connections(Mutex<BTreeMap<u64, Open>>);
+
+struct Open {
+    connection: Arc<Connection>,
+    /// Ends the session.
+    stop: CancellationToken,
+}
+
+/// Removes a connection from the list when the session ends.
+pub(crate) struct Listed<'a> {
+    connections: &'a Connections,
+    id: u64,
+}
+
+impl Connections {
+    /// Lists a connection until the result is dropped. `stop` ends its session.
+    pub(crate) fn add(&self, connection: Arc<Connection>, stop: CancellationToken) -> Listed<'_> {
+        let id = connection.id;
+        self.0.lock().insert(id, Open { connection, stop });
+        Listed { connections: self, id }
+    }
+
+    /// All connections in the order of their ids.
+    pub(crate) fn all(&self) -> Vec<Arc<Connection>> {
+        self.0.lock().values().map(|open| Arc::clone(&open.connection)).collect()
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Connection>> {
+        self.0.lock().get(&id).map(|open| Arc::clone(&open.connection))
+    }
+
+    /// Closes a connection after its present requests.
+    pub(crate) fn end(&self, id: u64) {
+        if let Some(open) = self.0.lock().get(&id) {
+            open.stop.cancel();
+        }
+    }
+
+    /// Closes a connection at once. Returns whether it was open.
+    pub(crate) fn kill(&self, id: u64) -> bool {
+        let open = self.0.lock();
+        let Some(open) = open.get(&id) else { return false };
+        open.connection.is_killed.store(true, Relaxed);
+        open.stop.cancel();
+        true
+    }
+}
+
+impl Drop for Listed<'_> {
+    fn drop(&mut self) {
+        self.connections.0.lock().remove(&self.id);
+    }
+}
+
+/// Where a connection comes from and goes to.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Endpoints {
+    /// The address of the client.
+    pub(crate) client: String,
+    /// The address of this node that the client has connected to.
+    pub(crate) local: String,
+    /// The file descriptor.
+    pub(crate) descriptor: i32,
+}
+
+/// Who the client is, and what it has told about itself.
+#[derive(Clone, Debug)]
+pub(crate) struct Names {
+    /// The user of the connection.
+    pub(crate) user: Bytes,
+    /// When that user was added, as in [`User::since`](crate::auth::users::User::since).
+    pub(crate) user_since: Index,
+    /// Set by `CLIENT SETNAME`.
+    pub(crate) name: Option<Bytes>,
+    /// The client library.
+    pub(crate) library: Bytes,
+    /// The version of that library.
+    pub(crate) library_version: Bytes,
+}
+
+/// What other connections can see of one.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    /// Counted from 1 since the node started.
+    pub(crate) id: u64,
+    pub(crate) endpoints: Endpoints,
+    started: Instant,
+    names: Mutex<Names>,
+    /// Whether it is closed by `CLIENT KILL`.
+    is_killed: AtomicBool,
+    /// Whether its session ends, so that no command may block.
+    is_ending: AtomicBool,
+    blocked: Mutex<Option<oneshot::Sender<Unblocked>>>,
+    pub(crate) activity: Activity,
+}
+
+/// What a session is doing. Only the session itself writes it.
+#[derive(Debug)]
+pub(crate) struct Activity {
+    /// When the last requests arrived, in milliseconds since the connection was opened.
+    last_ms: AtomicU64,
+    /// The number of the last command.
+    pub(crate) command: AtomicU16,
+    /// The version of the protocol.
+    pub(crate) protocol: AtomicU8,
+    /// The number of requests in the open transaction; -1 if none is open.
+    pub(crate) queued: AtomicI64,
+    pub(crate) watched: AtomicUsize,
+    pub(crate) channels: AtomicUsize,
+    pub(crate) patterns: AtomicUsize,
+    /// Bytes of replies that the client has not read.
+    pub(crate) unread_bytes: AtomicUsize,
+    pub(crate) is_read_only: AtomicBool,
+    /// Accepted from the client, and shown. Nothing is evicted here.
+    pub(crate) is_never_evicted: AtomicBool,
+    /// Accepted from the client, and shown. Reads touch nothing here.
+    pub(crate) touches_nothing: AtomicBool,
+}
+
+/// How `CLIENT UNBLOCK` ends the command that a client waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unblocked {
+    /// As if its timeout had passed.
+    Timeout,
+    /// With an error.
+    Error,
+}
+
+impl Connection {
+    /// What the slow log shows of it.
+    pub(crate) fn address_and_name(&self) -> (String, Bytes) {
+        (self.endpoints.client.clone(), self.names().name.clone().unwrap_or_default())
+    }
+
+    pub(crate) fn new(id: u64, endpoints: Endpoints) -> Connection {
+        Connection {
+            id,
+            endpoints,
+            started: Instant::now(),
+            names: Mutex::new(Names {
+                user: Bytes::from_static(DEFAULT_USER),
+                user_since: Index::ZERO,
+                name: None,
+                library: Bytes::new(),
+                library_version: Bytes::new(),
+            }),
+            is_killed: AtomicBool::new(false),
+            is_ending: AtomicBool::new(false),
+            blocked: Mutex::new(None),
+            activity: Activity {
+                last_ms: AtomicU64::new(0),
+                command: AtomicU16::new(u16::MAX),
+                protocol: AtomicU8::new(2),
+                queued: AtomicI64::new(-1),
+                watched: AtomicUsize::new(0),
+                channels: AtomicUsize::new(0),
+                patterns: AtomicUsize::new(0),
+                unread_bytes: AtomicUsize::new(0),
+                is_read_only: AtomicBool::new(false),
+                is_never_evicted: AtomicBool::new(false),
+                touches_nothing: AtomicBool::new(false),
+            },
+        }
+    }
+
+    pub(crate) fn names(&self) -> MutexGuard<'_, Names> {
+        self.names.lock()
+    }
+
+    /// Forgets what `RESET` resets.
+    pub(crate) fn reset(&self) {
+        self.names().name = None;
+        let activity = &self.activity;
+        activity.channels.store(0, Relaxed);
+        activity.patterns.store(0, Relaxed);
+        activity.is_never_evicted.store(false, Relaxed);
+        activity.touches_nothing.store(false, Relaxed);
+    }
+
+    pub(crate) fn is_killed(&self) -> bool {
+        self.is_killed.load(Relaxed)
+    }
+
+    /// Notes that requests have arrived.
+    pub(crate) fn is_active_at(&self, now: Instant) {
+        self.activity.last_ms.store(now.saturating_duration_since(self.started).as_millis() as u64, Relaxed);
+    }
+
+    pub(crate) fn age(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// The time since the last requests arrived.
+    pub(crate) fn idle(&self) -> Duration {
+        self.age().saturating_sub(Duration::from_millis(self.activity.last_ms.load(Relaxed)))
+    }
+
+    /// Marks the client as blocked until the result is dropped or resolved.
+    pub(crate) fn block(&self) -> oneshot::Receiver<Unblocked> {
+        let (unblock, unblocked) = oneshot::channel();
+        *self.blocked.lock() = Some(unblock);
+        if self.is_ending.load(Relaxed) {
+            self.unblock(Unblocked::Timeout);
+        }
+        unblocked
+    }
+
+    /// Ends the command that the client waits for. Returns whether there was one.
+    pub(crate) fn unblock(&self, how: Unblocked) -> bool {
+        self.blocked.lock().take().is_some_and(|unblock| unblock.send(how).is_ok())
+    }
+
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.blocked.lock().as_ref().is_some_and(|unblock| !unblock.is_closed())
+    }
+
+    /// The session ends after its present requests: no command waits any longer.
+    pub(crate) fn end_waits(&self) {
+        self.is_ending.store(true, Relaxed);
+        self.unblock(Unblocked::Timeout);
+    }
+}
+
+/// A connection in the form of Redis 7.2. Clients refuse fields that they do not know.
+pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> String {
+    let (endpoints, activity) = (&connection.endpoints, &connection.activity);
+    let names = connection.names().clone();
+    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    let command =
+        catalog.by_number().get(usize::from(activity.command.load(Relaxed))).map_or("NULL", |command| command.name);
+    let unread_bytes = activity.unread_bytes.load(Relaxed);
+    let mut line = String::new();
+    let written = writeln!(
+        line,
+        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db=0 sub={} psub={} ssub=0 multi={} watch={} \
+         qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll={} omem={unread_bytes} \
+         tot-mem={unread_bytes} events=r cmd={command} user={} redir=-1 resp={} lib-name={} lib-ver={}",
+        connection.id,
+        endpoints.client,
+        endpoints.local,
+        endpoints.descriptor,
+        names.name.as_ref().map(text).unwrap_or_default(),
+        connection.age().as_secs(),
+        connection.idle().as_secs(),
+        flags(connection),
+        activity.channels.load(Relaxed),
+        activity.patterns.load(Relaxed),
+        activity.queued.load(Relaxed),
+        activity.watched.load(Relaxed),
+        usize::from(unread_bytes > 0),
+        text(&names.user),
+        activity.protocol.load(Relaxed),
+        text(&names.library),
+        text(&names.library_version),
+    );
+    written.expect("a string takes all that is written to it");
+    line
+}
+
+fn flags(connection: &Connection) -> String {
+    let activity = &connection.activity;
+    let flags = [
+        ('P', is_subscriber(connection)),
+        ('x', activity.queued.load(Relaxed) >= 0),
+        ('b', connection.is_blocked()),
+        ('r', activity.is_read_only.load(Relaxed)),
+        ('e', activity.is_never_evicted.load(Relaxed)),
+        ('T', activity.touches_nothing.load(Relaxed)),
+    ];
+    let set: String = flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).collect();
+    if set.is_empty() { "N".to_owned() } else { set }
+}
+
+pub(crate) fn is_subscriber(connection: &Connection) -> bool {
+    connection.activity.channels.load(Relaxed) + connection.activity.patterns.load(Relaxed) > 0
+}

@@ -1,0 +1,87 @@
+//! Jobs: scripts, and other requests that compute their writes from the state.
+//!
+//! Here they are made, sent to the leader (`route`, `wire`), and queued for the thread of the
+//! [executor](crate::executor).
+
+mod queue;
+mod route;
+pub(crate) mod wire;
+
+use bytes::Bytes;
+use kv_store::{Index, Version};
+
+pub(crate) use self::queue::{Done, JobQueue, Order, Place, Rest, StartExecutor};
+pub(crate) use self::route::Unanswered;
+use crate::resp::{Protocol, parse_integer};
+use crate::script::Call;
+use crate::spec::CommandError;
+
+/// Work for the executor, with the protocol for the reply, and the user whose work it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Job {
+    pub(crate) work: Work,
+    pub(crate) protocol: Protocol,
+    pub(crate) user: Bytes,
+    /// When that user was added, as in [`User::since`](crate::auth::users::User::since).
+    pub(crate) user_since: Index,
+}
+
+impl Job {
+    /// Whether it has only scripts that cannot write.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.work.items.iter().all(|item| match item {
+            Item::Request(request) => {
+                script_of(request).is_some_and(|script| script.is_read_only || script.options().no_writes)
+            }
+            Item::Reply(_) => true,
+        })
+    }
+}
+
+/// Requests that the [executor](crate::executor) runs with no others in between.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Work {
+    /// The requests, or their replies.
+    pub(crate) items: Vec<Item>,
+    /// The versions that these keys must still have.
+    pub(crate) watched: Vec<(Bytes, Version)>,
+    /// Whether the reply is an array with one item for each request.
+    pub(crate) is_transaction: bool,
+}
+
+/// A part of a [`Work`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Item {
+    /// A request.
+    Request(Vec<Bytes>),
+    /// The reply to a request that needs no data, in the bytes for its client. The node of the
+    /// client has made it, because it depends on that node.
+    Reply(Bytes),
+}
+
+impl Work {
+    /// One request by itself.
+    pub(crate) fn one(request: Vec<Bytes>) -> Work {
+        Work { items: vec![Item::Request(request)], ..Work::default() }
+    }
+}
+
+/// The script of a request, if it is `EVAL` or `EVAL_RO`.
+pub(crate) fn script_of(request: &[Bytes]) -> Option<Call<'_>> {
+    let is_read_only = request[0].eq_ignore_ascii_case(b"eval_ro");
+    if !is_read_only && !request[0].eq_ignore_ascii_case(b"eval") {
+        return None;
+    }
+    let (keys, arguments) = request.get(3..)?.split_at(keys_count(request).ok()?);
+    Some(Call { text: &request[1], keys, arguments, is_read_only })
+}
+
+/// The number of keys of a request such as `EVAL script numkeys key... arg...`.
+pub(crate) fn keys_count(request: &[Bytes]) -> Result<usize, CommandError> {
+    let count = usize::try_from(parse_integer(&request[2]).ok_or(CommandError::NotAnInteger)?)
+        .map_err(|_| CommandError::other("ERR Number of keys can't be negative"))?;
+    if count > request.len() - 3 {
+        return Err(CommandError::other("ERR Number of keys can't be greater than number of args"));
+    }
+    Ok(count)
+}

@@ -1,0 +1,47 @@
+//! The transaction that a connection has open.
+
+use bytes::Bytes;
+use kv_store::Version;
+
+use crate::spec::CommandError;
+
+/// Most bytes of the requests of a transaction. More could not be replicated.
+const BYTES_MAX: usize = kv_repl::COMMAND_BYTES_MAX;
+
+/// The requests between `MULTI` and `EXEC`.
+#[derive(Debug, Default)]
+pub(crate) struct Transaction {
+    pub(crate) requests: Vec<Vec<Bytes>>,
+    bytes: usize,
+    /// Whether a request may change the state.
+    pub(crate) writes: bool,
+    /// Whether a request was refused, so that nothing will be executed.
+    pub(crate) is_refused: bool,
+}
+
+impl Transaction {
+    /// The number of requests so far.
+    pub(crate) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Keeps a request, which is valid, for `EXEC`.
+    pub(crate) fn queue(&mut self, request: &[Bytes], writes: bool) -> Result<(), CommandError> {
+        self.bytes += request.iter().map(Bytes::len).sum::<usize>();
+        if self.bytes > BYTES_MAX {
+            self.is_refused = true;
+            self.requests.clear();
+            self.writes = false;
+            return Err(CommandError::other(format!("ERR the transaction exceeds the limit of {BYTES_MAX} bytes")));
+        }
+        self.requests.push(request.to_vec());
+        self.writes |= writes;
+        Ok(())
+    }
+}
+
+/// A transaction that `EXEC` has begun, with what was watched.
+pub(crate) struct Executed {
+    pub(crate) transaction: Transaction,
+    pub(crate) watched: Vec<(Bytes, Version)>,
+}

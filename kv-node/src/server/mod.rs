@@ -1,0 +1,206 @@
+//! Accepts clients, and runs a session for each.
+//!
+//! On shutdown no more clients are accepted, and every session finishes its current batch and sends
+//! the replies. Sessions that take too long are cut off.
+//!
+//! A panic in a session ends the server, and with it the node: an assumption about its data was
+//! wrong.
+
+mod assemble;
+pub(crate) mod session;
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use crate::auth::client_tls::ClientTls;
+use crate::monitor::counters::increment;
+use crate::node::Node;
+use crate::node::access::in_force::LOOK_INTERVAL;
+use crate::node::access::protection::is_loopback;
+use crate::node::client::Client;
+use crate::node::connections::{Endpoints, PROBE_AFTER};
+
+/// How long sessions may take to finish when the server stops.
+const STOP_TIME_MAX: Duration = Duration::from_secs(5);
+/// Pause after an accept that failed, so that a lack of file descriptors does not become a busy
+/// loop.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_secs(100);
+const PROBES: u32 = 3;
+
+/// Serves clients until `stop` is cancelled and the sessions have ended.
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use kv_node::{Node, server};
+/// use tokio::net::TcpListener;
+/// use tokio_util::sync::CancellationToken;
+///
+/// async fn serve(node: Arc<Node>) -> std::io::Result<()> {
+///     let stop = CancellationToken::new();
+///     let listener = TcpListener::bind("127.0.0.1:7001").await?;
+///     let serving = tokio::spawn(server::run(listener, node, stop.clone()));
+///     tokio::signal::ctrl_c().await?;
+///     stop.cancel();
+///     Ok(serving.await?)
+/// }
+/// ```
+///
+/// # Panics
+///
+/// If a session has panicked.
+pub async fn run(listener: TcpListener, node: Arc<Node>, stop: CancellationToken) {
+    let mut sessions = JoinSet::new();
+    let mut has_failed = false;
+    let mut look = interval(LOOK_INTERVAL);
+    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            _ = look.tick() => {
+                node.renew_users();
+                continue;
+            }
+            Some(ended) = sessions.join_next() => {
+                expect_no_panic(ended);
+                continue;
+            }
+            () = stop.cancelled() => break,
+        };
+        match accepted {
+            Ok((stream, _)) => {
+                has_failed = false;
+                match Arc::clone(&node.client_permits).try_acquire_owned() {
+                    Ok(place) => drop(sessions.spawn(serve(stream, Arc::clone(&node), stop.clone(), place))),
+                    Err(_) => refuse(&stream, &node),
+                }
+            }
+            Err(error) => {
+                if !has_failed {
+                    warn!(%error, "cannot accept clients; retrying");
+                    has_failed = true;
+                }
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+    node.is_stopping.store(true, Relaxed);
+    drop(listener);
+    let all_ended =
+        timeout(STOP_TIME_MAX, async { while sessions.join_next().await.map(expect_no_panic).is_some() {} });
+    if all_ended.await.is_err() {
+        warn!(sessions = sessions.len(), "disconnected clients whose requests did not finish in time");
+    }
+    info!("stopped serving clients");
+}
+
+fn expect_no_panic(ended: Result<(), JoinError>) {
+    // The only other error is that the task was aborted, which never happens.
+    if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
+        std::panic::resume_unwind(panic);
+    }
+}
+
+fn prepare(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let probes = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_INTERVAL).with_retries(PROBES);
+    SockRef::from(stream).set_tcp_keepalive(&probes)
+}
+
+fn endpoints(stream: &TcpStream) -> Endpoints {
+    let text = |address: io::Result<SocketAddr>| address.map(|address| address.to_string()).unwrap_or_default();
+    Endpoints { client: text(stream.peer_addr()), local: text(stream.local_addr()), descriptor: stream.as_raw_fd() }
+}
+
+async fn serve(stream: TcpStream, node: Arc<Node>, stop: CancellationToken, _place: OwnedSemaphorePermit) {
+    let id = increment(&node.counters.connection_ids);
+    increment(&node.counters.connections_accepted);
+    if let Err(error) = prepare(&stream) {
+        debug!(%error, id, "the client disconnected immediately");
+        return;
+    }
+    increment(&node.counters.connections_open);
+    let mut client = Client::with_endpoints(id, endpoints(&stream), Arc::clone(&node));
+    // A client that has disconnected has no address, and counts as one from elsewhere.
+    let is_local = stream.peer_addr().is_ok_and(|address| is_loopback(&address));
+    client.is_undecided = !is_local && !node.always_authenticates();
+    match &node.options.tls {
+        None => session::serve(stream, client, stop).await,
+        // In a box, so that other connections take no memory for it.
+        Some(tls) => Box::pin(serve_encrypted(tls, stream, client, stop)).await,
+    }
+    node.counters.connections_open.fetch_sub(1, Relaxed);
+}
+
+async fn serve_encrypted(tls: &ClientTls, stream: TcpStream, client: Client, stop: CancellationToken) {
+    match stop.run_until_cancelled(tls.accept_client(stream)).await {
+        Some(Ok(stream)) => session::serve(stream, client, stop).await,
+        // TLS itself has told the client.
+        Some(Err(error)) => tls.refused.log(&client.connection.endpoints.client, &error),
+        None => {}
+    }
+}
+
+/// Sends Redis' error for too many clients, without waiting for the client to read it.
+fn refuse(stream: &TcpStream, node: &Node) {
+    increment(&node.counters.connections_refused);
+    if node.options.tls.is_some() {
+        // Without a handshake, the client could not read it.
+        return;
+    }
+    match stream.try_write(b"-ERR max number of clients reached\r\n") {
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+        Err(error) => debug!(%error, "the client disconnected before it was refused"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+    use crate::backend::Backend;
+    use crate::backend::single::Single;
+    use crate::node::About;
+
+    #[tokio::test]
+    async fn a_silent_client_is_probed() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let connecting = TcpStream::connect(listener.local_addr().unwrap());
+        let (_near, accepted) = tokio::try_join!(connecting, listener.accept()).unwrap();
+        prepare(&accepted.0).unwrap();
+        assert!(SockRef::from(&accepted.0).keepalive().unwrap(), "it is probed when it is silent");
+    }
+
+    #[tokio::test]
+    async fn a_session_that_panics_ends_the_server() {
+        let backend = Arc::new(Single::new());
+        // The panic poisons the lock, so that every later request panics, too.
+        let poisoned = catch_unwind(AssertUnwindSafe(|| backend.read(&mut |_| panic!("a planted mistake"))));
+        assert!(poisoned.is_err());
+        let about = About { client_address: String::new(), peer_address: String::new(), dir: "/data".into() };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = tokio::spawn(run(listener, Node::new(backend, about), CancellationToken::new()));
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_all(b"KV.STATUS\r\n").await.unwrap();
+        let ended = timeout(Duration::from_secs(60), server).await.expect("the server ends");
+        assert!(ended.unwrap_err().is_panic());
+    }
+}

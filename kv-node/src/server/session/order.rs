@@ -1,0 +1,26 @@
+//! Keeps the order of a connection after a write has got `UNKNOWN`.
+//!
+//! That write could still be executed. So before the connection reads or writes again, it is
+//! settled: afterwards it has happened, or never will.
+
+use kv_repl::WriteError;
+
+use crate::node::client::Client;
+use crate::node::errors;
+use crate::resp::Frame;
+
+pub(super) fn is_unknown(reply: &Frame) -> bool {
+    reply.error_code() == Some(b"UNKNOWN")
+}
+
+/// Settles all earlier writes of this node. An error is the reply to the requests that waited.
+pub(super) async fn settle(client: &Client) -> Result<(), Frame> {
+    let node = &client.node;
+    let no_leader = || errors::write_error(node, WriteError::NoLeader);
+    if !node.cancel_unanswered_jobs().await {
+        return Err(no_leader());
+    }
+    // The writes of a node are executed in order, or skipped. So this one comes after all others.
+    let settled = node.advance_clock(client.users.version).await;
+    settled.map_err(|refusal| if is_unknown(&refusal) { no_leader() } else { refusal })
+}

@@ -1,0 +1,286 @@
+//! Clients that send many requests before they read, over a connection with tiny buffers.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::{Replica, ReplicaConfig, ReplicatedStore};
+use kv_store::{Index, Store};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, split};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::backend::single::Single;
+use crate::command::tests::node;
+use crate::node::client::Client;
+use crate::node::{About, Node, NodeOptions};
+
+/// How long a test waits for an event before it fails.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Size of the connection's buffer in each direction.
+const SOCKET_BYTES: usize = 1024;
+
+/// A client, and the session that serves it on a new node.
+struct Talk {
+    near: DuplexStream,
+    session: tokio::task::JoinHandle<()>,
+    stop: CancellationToken,
+}
+
+impl Talk {
+    fn start(options: NodeOptions) -> Talk {
+        Talk::with(Arc::new(Single::new()), options)
+    }
+
+    fn with(backend: Arc<Single>, options: NodeOptions) -> Talk {
+        Talk::to(node(backend, options))
+    }
+
+    fn to(node: Arc<Node>) -> Talk {
+        let (near, far) = tokio::io::duplex(SOCKET_BYTES);
+        let stop = CancellationToken::new();
+        let session = tokio::spawn(super::serve(far, Client::new(1, node), stop.clone()));
+        Talk { near, session, stop }
+    }
+
+    /// Sends all of it before it reads anything.
+    async fn send(&mut self, sent: &[u8]) {
+        timeout(PATIENCE, self.near.write_all(sent)).await.expect("requests are taken").expect("the session listens");
+    }
+
+    /// Reads until the server ends the connection.
+    async fn rest(mut self) -> String {
+        let mut received = Vec::new();
+        let read = timeout(PATIENCE, self.near.read_to_end(&mut received));
+        read.await.expect("replies come to an end").expect("readable");
+        drop(self.near);
+        timeout(PATIENCE, self.session).await.expect("the session ends").expect("it does not panic");
+        String::from_utf8(received).expect("text")
+    }
+
+    /// Reads as much as this text has, and compares.
+    async fn expect(&mut self, text: &str) {
+        let mut received = vec![0; text.len()];
+        let read = timeout(PATIENCE, self.near.read_exact(&mut received));
+        read.await.expect("replies come").expect("the session is there");
+        assert!(received == text.as_bytes(), "another reply than {} bytes of it", text.len());
+    }
+}
+
+fn limits(unread_bytes_max: usize, unread_bytes_total_max: usize) -> NodeOptions {
+    NodeOptions { unread_bytes_max, unread_bytes_total_max, ..NodeOptions::default() }
+}
+
+/// A request that sets a value of this length, and the reply to a `GET` of it.
+fn set(key: char, length: usize) -> (String, String) {
+    let value = key.to_string().repeat(length);
+    (format!("*3\r\n$3\r\nSET\r\n$1\r\n{key}\r\n${length}\r\n{value}\r\n"), format!("${length}\r\n{value}\r\n"))
+}
+
+#[tokio::test]
+async fn heavy_a_pipeline_may_be_sent_to_its_end_before_it_is_read() {
+    let ((set_a, a), (set_b, b)) = (set('a', 100), set('b', 100_000));
+    let mut talk = Talk::start(NodeOptions::default());
+    talk.send((set_a + &set_b + &"GET a\r\nGET b\r\nMGET a b\r\n".repeat(500)).as_bytes()).await;
+    talk.expect(&("+OK\r\n+OK\r\n".to_owned() + &format!("{a}{b}*2\r\n{a}{b}").repeat(500))).await;
+    talk.send(b"PING\r\n").await;
+    talk.expect("+PONG\r\n").await;
+}
+
+#[tokio::test]
+async fn a_client_that_ends_its_side_gets_all_replies() {
+    let mut talk = Talk::start(NodeOptions::default());
+    talk.send("PING\r\n".repeat(20_000).as_bytes()).await;
+    talk.near.shutdown().await.unwrap();
+    assert!(talk.rest().await == "+PONG\r\n".repeat(20_000));
+}
+
+/// The client keeps sending after the request that ends the connection, and must still be able to
+/// finish.
+#[tokio::test]
+async fn all_replies_before_a_disconnect_arrive() {
+    for (last, reply) in [("QUIT", "+OK"), ("*1\r\n+x", "-ERR Protocol error: expected '$', got '+'")] {
+        let mut talk = Talk::start(NodeOptions::default());
+        let pings = "PING\r\n".repeat(20_000);
+        talk.send(format!("{pings}{last}\r\n{pings}").as_bytes()).await;
+        assert!(talk.rest().await == "+PONG\r\n".repeat(20_000) + reply + "\r\n", "{last}");
+    }
+}
+
+/// Sends requests until the connection ends. Returns how many bytes were accepted.
+async fn send_without_end(talk: &mut Talk, requests: &str) -> usize {
+    let mut taken_bytes = 0;
+    while timeout(PATIENCE, talk.near.write_all(requests.as_bytes())).await.expect("no standstill").is_ok() {
+        taken_bytes += requests.len();
+    }
+    taken_bytes
+}
+
+#[tokio::test]
+async fn a_client_that_never_reads_is_disconnected_at_the_limit() {
+    let (set_a, _) = set('a', 1000);
+    for (options, bytes_max) in [(limits(1 << 20, usize::MAX), 1 << 20), (limits(usize::MAX, 1 << 20), 4 << 20)] {
+        let mut talk = Talk::start(options);
+        talk.send(set_a.as_bytes()).await;
+        let taken_bytes = send_without_end(&mut talk, &"GET a\r\n".repeat(10)).await;
+        // Each request of 7 bytes had a reply of 1000 until the limit was reached; then requests
+        // waited.
+        assert!((7000..bytes_max).contains(&taken_bytes), "{taken_bytes} bytes of requests");
+        timeout(PATIENCE, talk.session).await.expect("the session ends").expect("it does not panic");
+    }
+}
+
+/// One reply is longer than the limits, and so are those to the requests behind it.
+#[tokio::test]
+async fn a_reply_above_the_limits_is_sent_completely() {
+    let (set_a, a) = set('a', 1 << 20);
+    let mut talk = Talk::start(limits(64 << 10, 64 << 10));
+    talk.send((set_a + "MGET a a a\r\n").as_bytes()).await;
+    talk.send("GET a\r\n".repeat(10).as_bytes()).await;
+    talk.expect(&format!("+OK\r\n*3\r\n{}", a.repeat(13))).await;
+}
+
+#[tokio::test]
+async fn waiting_replies_are_sent_when_the_server_stops() {
+    let mut talk = Talk::start(NodeOptions::default());
+    talk.send("PING\r\n".repeat(20_000).as_bytes()).await;
+    talk.expect("+PONG\r\n").await;
+    talk.stop.cancel();
+    let rest = talk.rest().await;
+    assert!(!rest.is_empty() && rest == "+PONG\r\n".repeat(rest.len() / 7), "whole replies to the end");
+}
+
+#[tokio::test]
+async fn a_client_that_leaves_without_reading_ends_its_session() {
+    let mut talk = Talk::start(NodeOptions::default());
+    talk.send("PING\r\n".repeat(20_000).as_bytes()).await;
+    drop(talk.near);
+    timeout(PATIENCE, talk.session).await.expect("the session ends").expect("it does not panic");
+}
+
+/// A write may take as long as an election. Replies to earlier requests are sent meanwhile.
+#[tokio::test]
+async fn replies_do_not_wait_for_the_writes_behind_them() {
+    let backend = Arc::new(Single::unconfirmed());
+    let mut talk = Talk::with(Arc::clone(&backend), NodeOptions::default());
+    talk.send("PING\r\n".repeat(1000).as_bytes()).await;
+    talk.send(b"SET a 1\r\n").await;
+    // The requests that arrived together with the write are in the same batch.
+    let batch_count = SOCKET_BYTES / "PING\r\n".len();
+    talk.expect(&"+PONG\r\n".repeat(1000 - batch_count)).await;
+    backend.confirm();
+    talk.expect(&("+PONG\r\n".repeat(batch_count) + "+OK\r\n")).await;
+}
+
+#[tokio::test]
+async fn a_client_that_reads_while_it_sends_gets_everything() {
+    let (set_a, a) = set('a', 1000);
+    // The limit is below the length of all replies, so that requests have to wait.
+    let mut talk = Talk::start(limits(4 << 20, usize::MAX));
+    talk.send(set_a.as_bytes()).await;
+    talk.expect("+OK\r\n").await;
+    let (mut input, mut output) = split(talk.near);
+    let requests = "GET a\r\n".repeat(5000);
+    let sending = output.write_all(requests.as_bytes());
+    let expected = a.repeat(5000);
+    let mut received = vec![0; expected.len()];
+    let both = async { tokio::join!(sending, input.read_exact(&mut received)) };
+    let (sent, read) = timeout(PATIENCE, both).await.expect("no standstill");
+    sent.expect("the session listens");
+    read.expect("every request is answered");
+    assert!(received == expected.as_bytes());
+}
+
+/// A node that replicates, in a cluster of its own. It keeps so many bytes of changes.
+async fn replicating(dir: &Path, watch_bytes_max: usize, options: NodeOptions) -> (Replica<Store>, Arc<Node>) {
+    let mut config = ReplicaConfig::new(1, dir, [(1, "1")]);
+    config.log_segment_bytes = 1 << 20;
+    config.watch_bytes_max = watch_bytes_max;
+    let replica = Replica::<Store>::open(config, MemoryNetwork::new().transport("1")).await.expect("it starts");
+    let about = About { client_address: "1".into(), peer_address: "1".into(), dir: dir.into() };
+    (replica.clone(), Node::with_options(Arc::new(replica), about, options))
+}
+
+/// A watch sends real changes, also those of other clients, and can be continued.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_sends_messages_between_replies() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (replica, node) = replicating(dir.path(), 1 << 20, NodeOptions::default()).await;
+
+    let mut writer = Talk::to(node.clone());
+    writer.send(b"SET b before\r\n").await;
+    writer.expect("+OK\r\n").await;
+    // Has the indexes of the changes, among which there may be entries of the node itself.
+    let mut changes = ReplicatedStore::from(replica.clone()).watch_prefix(b"a:");
+    let mut next = async || changes.next().await.expect("the node runs").expect("it is kept").index;
+    writer.send(b"SET a:0 x\r\n").await;
+    writer.expect("+OK\r\n").await;
+    let from = next().await;
+
+    let mut watcher = Talk::to(node.clone());
+    let refused = "-ERR KV.WATCH requires RESP3: send HELLO 3 first\r\n";
+    watcher.send(b"KV.WATCH a:\r\n").await;
+    watcher.expect(refused).await;
+    // The reply to HELLO has fields of this release.
+    let request = format!("CLIENT REPLY SKIP\r\nHELLO 3\r\nKV.WATCH a: FROM {from}\r\n");
+    watcher.send(request.as_bytes()).await;
+    watcher.expect(&format!(":{from}\r\n")).await;
+
+    writer.send(b"SET b x\r\nSET a:0 y\r\nSET a:0 z NX\r\nDEL a:0\r\n").await;
+    writer.expect("+OK\r\n+OK\r\n$-1\r\n:1\r\n").await;
+    let message =
+        |index: Index, changed: &str| format!(">3\r\n$8\r\nkv.watch\r\n:{index}\r\n*1\r\n*4\r\n$3\r\na:0\r\n{changed}");
+    let (put, deleted) = (next().await, next().await);
+    let version = format!("{put}.0");
+    watcher.expect(&message(put, &format!("$1\r\nx\r\n$1\r\ny\r\n${}\r\n{version}\r\n", version.len()))).await;
+    watcher.expect(&message(deleted, "$1\r\ny\r\n_\r\n_\r\n")).await;
+    watcher.send(b"PING\r\n").await;
+    watcher.expect("+PONG\r\n").await;
+
+    watcher.send(b"KV.WATCH a: FROM 0\r\n").await;
+    watcher.expect(":0\r\n>2\r\n$12\r\nkv.watch-end\r\n").await;
+    replica.shutdown().await;
+}
+
+/// More changes come than the node keeps and the connection holds. The last message says so.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_watch_of_a_client_that_does_not_read_ends() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (replica, node) = replicating(dir.path(), 20_000, limits(10_000, 1 << 20)).await;
+    let mut watcher = Talk::to(node.clone());
+    watcher.send(b"CLIENT REPLY SKIP\r\nHELLO 3\r\nKV.WATCH a\r\n").await;
+    watcher.expect(":").await;
+    let mut writer = Talk::to(node);
+    let (set, _) = set('a', 1000);
+    for _ in 0..100 {
+        writer.send(set.as_bytes()).await;
+        writer.expect("+OK\r\n").await;
+    }
+    let mut received = Vec::new();
+    while !received.windows(12).any(|part| part == b"kv.watch-end") {
+        let read = timeout(PATIENCE, watcher.near.read_buf(&mut received)).await.expect("messages come");
+        assert!(read.expect("readable") > 0, "the connection stays open");
+    }
+    let messages = received.windows(9).filter(|part| *part == b"kv.watch\r").count();
+    assert!((1..100).contains(&messages), "{messages} of 100 changes");
+    replica.shutdown().await;
+}
+
+#[test]
+fn a_read_buffer_is_used_again_from_its_start_unless_it_has_grown() {
+    let mut buffer = bytes::BytesMut::with_capacity(super::READ_BUFFER_BYTES);
+    let start = buffer.as_ptr();
+    buffer.extend_from_slice(b"request");
+    let request = buffer.split().freeze();
+    super::rewind(&mut buffer);
+    assert_ne!(buffer.as_ptr(), start, "the request is still in use");
+    drop(request);
+    super::rewind(&mut buffer);
+    assert_eq!(buffer.as_ptr(), start);
+
+    buffer.resize(1 << 20, 0);
+    drop(buffer.split());
+    super::rewind(&mut buffer);
+    assert_eq!(buffer.capacity(), super::READ_BUFFER_BYTES);
+}

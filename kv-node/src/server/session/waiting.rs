@@ -1,0 +1,62 @@
+//! Requests that wait by themselves, outside of the reads and writes of a batch.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+
+use crate::command;
+use crate::node::access::protection::Admission;
+use crate::node::client::Client;
+use crate::node::errors;
+use crate::resp::Frame;
+use crate::spec::{CommandError, Request};
+
+/// Waits for a reply, if the user may still have it.
+pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: BoxFuture<'static, Frame>) -> Frame {
+    if command::waits_for_rights(client, request) {
+        client.node.learn_users().await;
+        client.follow_users();
+        if let Err(error) = check_again(client, request) {
+            return error.into_frame();
+        }
+    }
+    answer.await
+}
+
+fn check_again(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
+    if client.is_locked { Err(CommandError::NoPassword) } else { command::check_rights(client, request) }
+}
+
+/// Remembers the versions of the keys of a request.
+pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
+    if let Err(error) = client.node.backend.barrier().await {
+        return errors::read_error(&client.node, error);
+    }
+    let node = Arc::clone(&client.node);
+    node.renew_users();
+    client.follow_users();
+    if let Err(error) = check_again(client, request) {
+        return error.into_frame();
+    }
+    node.backend.read(&mut |view| {
+        let versions =
+            request.args[1..].iter().map(|key| (Bytes::copy_from_slice(key), command::version_of(view, key)));
+        client.watched.extend(versions);
+    });
+    Frame::OK
+}
+
+/// Whether protected mode lets a client of another machine in, or the node does not know it yet.
+pub(super) async fn admit(client: &mut Client) -> bool {
+    match client.node.admit_for_certain().await {
+        Admission::Admitted => client.is_undecided = false,
+        // The request is refused, and the connection stays.
+        Admission::Undecided => {}
+        Admission::Refused => {
+            client.node.log_refused(&client.connection.endpoints.client);
+            return false;
+        }
+    }
+    true
+}

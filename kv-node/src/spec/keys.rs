@@ -1,0 +1,186 @@
+//! Which items of a request are keys, and what a command does with them.
+
+use bytes::Bytes;
+
+use super::CommandError;
+use crate::resp::parse_integer;
+
+/// The command reads the value.
+pub(crate) const READ: KeyFlags = &["RO", "access"];
+/// The command reads only whether the key exists, or facts about it.
+pub(crate) const LOOK: KeyFlags = &["RO"];
+/// The command replaces the value.
+pub(crate) const REPLACE: KeyFlags = &["OW", "update"];
+/// The command only creates keys.
+pub(crate) const CREATE: KeyFlags = &["OW", "insert"];
+/// The command adds to the value.
+pub(crate) const INSERT: KeyFlags = &["RW", "insert"];
+/// The command changes the value or the deadline, and returns none of the value.
+pub(crate) const CHANGE: KeyFlags = &["RW", "update"];
+/// The command changes the value, and returns some of it.
+pub(crate) const READ_AND_CHANGE: KeyFlags = &["RW", "access", "update"];
+/// The same, but with some options it only reads or only writes.
+pub(crate) const READ_OR_CHANGE: KeyFlags = &["RW", "access", "update", "variable_flags"];
+/// The command returns the value, and removes the key.
+pub(crate) const TAKE: KeyFlags = &["RW", "access", "delete"];
+/// The command removes the key.
+pub(crate) const REMOVE: KeyFlags = &["RM", "delete"];
+
+/// What happens to a key, in the words of Redis.
+pub(crate) type KeyFlags = &'static [&'static str];
+
+/// The keys of a command: none, or one or two groups of them.
+#[derive(Clone, Copy)]
+pub(crate) struct Keys([Option<KeyGroup>; 2]);
+
+/// Keys that a command uses in the same way.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyGroup {
+    pub(crate) used: KeyFlags,
+    pub(crate) place: Place,
+}
+
+/// The items of a request that are keys.
+#[derive(Clone, Copy)]
+pub(crate) enum Place {
+    /// Every `step`-th item from `first` to `last`. A negative `last` counts from the end.
+    Fixed { first: usize, last: i64, step: usize },
+    /// The item at `count_at` is the number of keys that follow it. Each is the first of `step`
+    /// items.
+    Counted { count_at: usize, step: usize },
+}
+
+impl Keys {
+    pub(crate) const NONE: Keys = Keys([None; 2]);
+    /// One key, whose value is read.
+    pub(crate) const ONE: Keys = Keys::one(READ);
+
+    const fn fixed(used: KeyFlags, first: usize, last: i64, step: usize) -> Keys {
+        Keys([Some(KeyGroup { used, place: Place::Fixed { first, last, step } }), None])
+    }
+
+    /// The first argument.
+    pub(crate) const fn one(used: KeyFlags) -> Keys {
+        Keys::fixed(used, 1, 1, 1)
+    }
+
+    /// The item at this place, which is 1 for the first argument.
+    pub(crate) const fn at(used: KeyFlags, place: usize) -> Keys {
+        Keys::fixed(used, place, place as i64, 1)
+    }
+
+    /// The arguments up to this place.
+    pub(crate) const fn up_to(used: KeyFlags, last: i64) -> Keys {
+        Keys::fixed(used, 1, last, 1)
+    }
+
+    /// All arguments.
+    pub(crate) const fn all(used: KeyFlags) -> Keys {
+        Keys::fixed(used, 1, -1, 1)
+    }
+
+    /// The first of every two arguments.
+    pub(crate) const fn pairs(used: KeyFlags) -> Keys {
+        Keys::fixed(used, 1, -1, 2)
+    }
+
+    /// So many keys as the item at `count_at` says, and after it.
+    pub(crate) const fn counted(used: KeyFlags, count_at: usize) -> Keys {
+        Keys([Some(KeyGroup { used, place: Place::Counted { count_at, step: 1 } }), None])
+    }
+
+    /// The same, with a value after each key.
+    pub(crate) const fn counted_pairs(used: KeyFlags, count_at: usize) -> Keys {
+        Keys([Some(KeyGroup { used, place: Place::Counted { count_at, step: 2 } }), None])
+    }
+
+    /// Also those from `first` to `last`, which are used in another way.
+    pub(crate) const fn then(self, used: KeyFlags, first: usize, last: i64) -> Keys {
+        Keys([self.0[0], Some(KeyGroup { used, place: Place::Fixed { first, last, step: 1 } })])
+    }
+
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &KeyGroup> {
+        self.0.iter().flatten()
+    }
+
+    pub(crate) fn is_none(&self) -> bool {
+        self.0[0].is_none()
+    }
+
+    /// Whether their places depend on the arguments.
+    pub(crate) fn are_movable(&self) -> bool {
+        self.groups().any(|group| matches!(group.place, Place::Counted { .. }))
+    }
+
+    /// First, last and step of all keys together, as clients know them. All are 0 if there are no
+    /// keys at fixed places.
+    pub(crate) fn range(&self) -> (usize, i64, usize) {
+        let fixed = self.groups().filter_map(|group| match group.place {
+            Place::Fixed { first, last, step } => Some((first, last, step)),
+            Place::Counted { .. } => None,
+        });
+        fixed.reduce(|(first, _, step), (_, last, _)| (first, last, step)).unwrap_or_default()
+    }
+
+    /// The keys of a request that the command accepts, with their use.
+    pub(crate) fn of<'a>(&self, request: &'a [Bytes]) -> Result<Vec<(&'a Bytes, KeyFlags)>, CommandError> {
+        let mut found = Vec::new();
+        for KeyGroup { used, place } in self.groups() {
+            let (first, end, step) = match *place {
+                Place::Fixed { first, last, step } => {
+                    let last = if last < 0 { request.len() as i64 + last } else { last };
+                    (first, usize::try_from(last + 1).unwrap_or(0), step)
+                }
+                Place::Counted { count_at, step } => {
+                    let count = request.get(count_at).and_then(|count| parse_integer(count));
+                    let count = count.and_then(|count| usize::try_from(count).ok());
+                    let end = count.and_then(|count| count.checked_mul(step)?.checked_add(count_at + 1));
+                    let end = end.filter(|end| *end <= request.len()).ok_or(CommandError::NoSuchKeys)?;
+                    (count_at + 1, end, step)
+                }
+            };
+            found.extend(request.iter().take(end).skip(first).step_by(step).map(|key| (key, *used)));
+        }
+        Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(keys: Keys, request: &str, expected: Option<&str>) {
+        let request: Vec<Bytes> = request.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+        let found = keys.of(&request).ok();
+        let found = found.map(|keys| keys.iter().map(|(key, _)| String::from_utf8_lossy(key)).collect::<Vec<_>>());
+        assert_eq!(found.map(|keys| keys.join(" ")).as_deref(), expected);
+    }
+
+    #[test]
+    fn every_kind_of_place() {
+        check(Keys::NONE, "ping a", Some(""));
+        check(Keys::ONE, "get a", Some("a"));
+        check(Keys::at(LOOK, 2), "object encoding a", Some("a"));
+        check(Keys::all(REMOVE), "del a b c", Some("a b c"));
+        check(Keys::pairs(REPLACE), "mset a 1 b 2", Some("a b"));
+        check(Keys::at(REPLACE, 2).then(READ, 3, -1), "bitop or a b c", Some("a b c"));
+        let counted = Keys::counted(READ_AND_CHANGE, 2);
+        check(counted, "eval x 2 a b c", Some("a b"));
+        check(counted, "eval x 0 a", Some(""));
+        let counted_pairs = Keys::counted_pairs(REPLACE, 1);
+        check(counted_pairs, "msetex 2 a 1 b 2 nx", Some("a b"));
+        check(counted_pairs, "msetex 2 a 1 b", None);
+        check(counted_pairs, "msetex 9223372036854775807 a 1", None);
+        for wrong in ["eval x 4 a b c", "eval x -1 a", "eval x y", "eval x", "eval x 9223372036854775807"] {
+            check(counted, wrong, None);
+        }
+    }
+
+    #[test]
+    fn clients_get_one_range() {
+        assert_eq!(Keys::one(READ).then(REPLACE, 2, 2).range(), (1, 2, 1));
+        assert_eq!(Keys::counted(READ, 2).range(), (0, 0, 0));
+        assert!(Keys::counted(READ, 2).are_movable() && !Keys::ONE.are_movable());
+    }
+}

@@ -1,0 +1,15 @@
+//! What is known of a command without running it: its name, arguments, flags and keys.
+
+mod argument;
+mod catalog;
+mod error;
+pub(crate) mod flags;
+pub(crate) mod keys;
+mod request;
+mod row;
+
+pub(crate) use argument::Argument;
+pub(crate) use catalog::Catalog;
+pub(crate) use error::{CommandError, quote};
+pub(crate) use request::Request;
+pub(crate) use row::{CATEGORIES, Spec, is_category, subscribed};

@@ -1,0 +1,53 @@
+//! A request whose command has been looked up.
+
+use bytes::Bytes;
+use kv_store::KEY_BYTES_MAX;
+
+use super::{CommandError, Spec, quote};
+
+/// A request with its command. [`Catalog::resolve`](super::Catalog::resolve) makes it.
+#[derive(Clone, Copy)]
+pub(crate) struct Request<'a> {
+    /// The command or subcommand; `None` if there is no such.
+    pub(crate) command: Option<&'static Spec>,
+    /// All items, beginning with the name.
+    pub(crate) args: &'a [Bytes],
+    /// The command that the first item names.
+    named: Option<&'static Spec>,
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn new(named: Option<&'static Spec>, args: &'a [Bytes]) -> Request<'a> {
+        let command = named.and_then(|named| match args.get(1) {
+            Some(name) if !named.subcommands.is_empty() => named.subcommand(name),
+            _ => Some(named),
+        });
+        Request { command, args, named }
+    }
+
+    /// The command, or the error for a client that has sent an unknown one.
+    pub(crate) fn known(self) -> Result<&'static Spec, CommandError> {
+        self.command.ok_or_else(|| match self.named {
+            None => CommandError::unknown(self.args),
+            Some(container) => CommandError::UnknownSubcommand {
+                name: quote(&self.args[1], 128),
+                container: container.name.to_ascii_uppercase(),
+            },
+        })
+    }
+
+    /// Whether the command is known, and has this flag.
+    pub(crate) fn has_flag(self, flag: &str) -> bool {
+        self.command.is_some_and(|command| command.has_flag(flag))
+    }
+
+    /// The keys that can exist; `None` if the command uses keys that it does not name.
+    pub(crate) fn keys(self) -> Option<Vec<Bytes>> {
+        let command = self.command?;
+        if command.keys.is_none() && (command.has_flag("readonly") || command.has_flag("write")) {
+            return None;
+        }
+        let keys = command.keys.of(self.args).ok()?;
+        Some(keys.into_iter().map(|(key, _)| key).filter(|key| key.len() <= KEY_BYTES_MAX).cloned().collect())
+    }
+}

@@ -1,0 +1,7 @@
+//! Small helpers that know nothing of the server.
+
+pub(crate) mod blocking;
+pub(crate) mod glob;
+pub(crate) mod hex;
+pub(crate) mod slots;
+pub(crate) mod units;
