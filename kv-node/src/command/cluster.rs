@@ -16,15 +16,16 @@ use crate::node::staleness::Staleness;
 use crate::node::{FollowerMode, Node, split_address};
 use crate::resp::Frame;
 use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
-use crate::spec::{Argument, CommandError, Request};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Request};
 use crate::util::hex::hex;
 use crate::util::slots::{SLOTS_COUNT, slot_of};
 
-const CLUSTER: Command = Command { arity: 2, flags: &["stale"], group: "cluster", since: "3.0.0", ..Command::DEFAULT };
+const CLUSTER: Command =
+    Command { arity: 2, flags: Flags::STALE, group: Group::Cluster, since: "3.0.0", ..Command::DEFAULT };
 const CONNECTION: Command = Command {
     flags: ANY_TIME_FAST,
-    group: "cluster",
-    categories: Some(&["connection"]),
+    group: Group::Cluster,
+    categories: Some(&[Category::Connection]),
     since: "3.0.0",
     ..Command::DEFAULT
 };
@@ -35,7 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "cluster",
         arity: -2,
-        flags: &[],
+        flags: Flags::empty(),
         summary: "Commands for Redis Cluster clients.",
         subcommands: SUBCOMMANDS,
         ..CLUSTER
@@ -60,7 +61,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "asking",
-        flags: &["fast"],
+        flags: Flags::FAST,
         summary: "Has no effect: slots never migrate.",
         run: |_, _| Ok(Action::Reply(Frame::OK)),
         ..CONNECTION
@@ -134,7 +135,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|countkeysinslot",
         arity: 3,
-        flags: &["readonly", "stale"],
+        flags: Flags::READONLY.union(Flags::STALE),
         complexity: "O(n)",
         summary: "Counts the keys in a slot.",
         arguments: &[SLOT],
@@ -145,7 +146,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|getkeysinslot",
         tips: VARYING,
         arity: 4,
-        flags: &["readonly", "stale"],
+        flags: Flags::READONLY.union(Flags::STALE),
         complexity: "O(n)",
         summary: "Returns the first keys in a slot.",
         arguments: &[SLOT, Argument::integer("count")],
@@ -232,7 +233,7 @@ pub(super) fn redirect(client: &Client, request: Request<'_>) -> Option<CommandE
     }
     let command = request.command.filter(|command| command.accepts(request.args.len()))?;
     let may_read_here = client.staleness() != Staleness::None && node.backend.obstacle() != Some(Obstacle::Removed);
-    if may_read_here && command.flags.contains(&"readonly") {
+    if may_read_here && command.flags.contains(Flags::READONLY) {
         return None;
     }
     // Without a key there is no slot to name. Such a request is forwarded, as is any other while

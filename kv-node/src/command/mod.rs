@@ -39,7 +39,7 @@ use crate::node::jobs::Work;
 use crate::node::pause::Paused;
 use crate::resp::{Frame, parse_integer};
 use crate::script::Digest;
-use crate::spec::{CommandError, Request, Spec};
+use crate::spec::{CommandError, Flags, Group, Handling, Request, Spec};
 
 /// The longest value of Redis. A command that asks for more is a mistake of the client.
 const REDIS_VALUE_BYTES_MAX: usize = 512 << 20;
@@ -146,14 +146,9 @@ pub(crate) fn is_for_anyone(request: Request<'_>) -> bool {
 }
 
 fn is_about_node(command: &Spec) -> bool {
-    let is_closed = command.has_flag("admin") || ["pubsub", "transactions"].contains(&command.group);
-    command.name == "kv.status" || command.has_flag("loading") && !is_closed
-}
-
-/// Whether a request can make the connection that of another user.
-pub(crate) fn changes_user(request: Request<'_>) -> bool {
-    let name = &request.args[0];
-    matches!(name.len(), 4 | 5) && [&b"auth"[..], b"hello", b"reset"].iter().any(|one| name.eq_ignore_ascii_case(one))
+    let is_closed =
+        command.flags.contains(Flags::ADMIN) || matches!(command.group, Group::PubSub | Group::Transactions);
+    command.handling.contains(Handling::ABOUT_NODE) || command.flags.contains(Flags::LOADING) && !is_closed
 }
 
 /// Whether a request has to wait until the rights of its user are certain, although it is neither a
@@ -161,9 +156,9 @@ pub(crate) fn changes_user(request: Request<'_>) -> bool {
 /// Changes of the members see to it themselves.
 pub(crate) fn waits_for_rights(client: &Client, request: Request<'_>) -> bool {
     request.command.is_some_and(|command| {
-        let needs_rights = client.has_rules() || command.has_flag("admin");
-        let never_waits = ["kv.addmember", "kv.backupnext", "kv.removemember"].contains(&command.name);
-        needs_rights && !command.has_flag("loading") && !never_waits
+        let needs_rights = client.has_rules() || command.flags.contains(Flags::ADMIN);
+        let never_waits = command.handling.contains(Handling::NEVER_WAITS);
+        needs_rights && !command.flags.contains(Flags::LOADING) && !never_waits
     })
 }
 
@@ -221,7 +216,7 @@ pub(crate) fn check_rights_in_script(client: &Client, request: Request<'_>) -> R
 
 /// Handles a request of a client that has not given the password.
 fn receive_locked(client: &mut Client, request: Request<'_>) -> Action {
-    let is_open = |command: &Spec| command.flags.contains(&"no_auth");
+    let is_open = |command: &Spec| command.flags.contains(Flags::NO_AUTH);
     if http::is_http(&request.args[0]) || request.command.is_some_and(is_open) {
         dispatch(client, request)
     } else {
@@ -242,7 +237,7 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
     let command = match check(client, request) {
         Ok(command) => command,
         Err(error @ CommandError::Denied(_))
-            if client.transaction.is_some() && request.args[0].eq_ignore_ascii_case(b"exec") =>
+            if client.transaction.is_some() && request.has_handling(Handling::RUNS_QUEUED) =>
         {
             (client.transaction, client.watched) = (None, Vec::new());
             return Ok(Action::Reply(errors::aborted(error.into_frame())));
@@ -253,8 +248,8 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
         }
     };
     match &mut client.transaction {
-        Some(transaction) if !transaction::runs_at_once(command) => {
-            transaction.queue(request.args, transaction::writes(request))?;
+        Some(transaction) if !command.handling.contains(Handling::AT_ONCE) => {
+            transaction.queue(request.args, command.may_write())?;
             Ok(Action::Reply(Frame::Simple("QUEUED".into())))
         }
         _ => {
@@ -274,14 +269,14 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
         return Err(CommandError::Arity(command.name));
     }
     check_rights_to(client, command, request)?;
-    if client.node.backend.is_loading() && !command.flags.contains(&"loading") {
+    if client.node.backend.is_loading() && !command.flags.contains(Flags::LOADING) {
         return Err(CommandError::Loading);
     }
     if client.is_undecided && !is_about_node(command) {
         return Err(CommandError::Other(errors::obstacle(&client.node)));
     }
     let backend = &client.node.backend;
-    if backend.is_short_of_disk() && command.flags.contains(&"denyoom") {
+    if backend.is_short_of_disk() && command.flags.contains(Flags::DENYOOM) {
         let is_everywhere = backend.is_cluster_short_of_disk();
         return Err(if is_everywhere { CommandError::NoDiskSpaceAnywhere } else { CommandError::NoDiskSpace });
     }
@@ -294,9 +289,12 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
 pub(crate) fn is_paused(client: &Client, request: Request<'_>, paused: Paused) -> bool {
     let Some(command) = request.command else { return false };
     match paused {
-        Paused::Everything => !command.name.starts_with("client|"),
-        Paused::Writes if client.transaction.is_none() => transaction::writes(request),
-        Paused::Writes => command.name == "exec" && client.transaction.as_ref().is_some_and(|open| open.writes),
+        Paused::Everything => !command.handling.contains(Handling::NOT_PAUSED),
+        Paused::Writes if client.transaction.is_none() => command.may_write(),
+        Paused::Writes => {
+            command.handling.contains(Handling::RUNS_QUEUED)
+                && client.transaction.as_ref().is_some_and(|open| open.writes)
+        }
     }
 }
 

@@ -10,16 +10,17 @@ use super::table::Command;
 use crate::node::client::Client;
 use crate::node::subscriptions::Kind;
 use crate::resp::{Frame, Protocol};
-use crate::spec::{Argument, CommandError, Spec};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Spec};
 
 /// Most channels and patterns of a connection, and most bytes of their names.
 const COUNT_MAX: usize = 10_000;
 const BYTES_MAX: usize = 1 << 20;
 
 const PUBSUB: Command = Command {
+    handling: Handling::WHILE_SUBSCRIBED,
     arity: -1,
-    flags: &["pubsub", "noscript", "loading", "stale"],
-    group: "pubsub",
+    flags: Flags::PUBSUB.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
+    group: Group::PubSub,
     since: "2.0.0",
     complexity: "O(names)",
     ..Command::DEFAULT
@@ -63,10 +64,10 @@ pub(super) const COMMANDS: &[Command] = &[
 /// Refuses what a subscriber may not send. With version 3 of the protocol it may send everything,
 /// because messages differ from replies.
 pub(super) fn check(client: &Client, command: &Spec) -> Result<(), CommandError> {
-    if command.group == "pubsub" && client.transaction.is_some() {
+    if command.group == Group::PubSub && client.transaction.is_some() {
         return Err(CommandError::other("ERR Command not allowed inside a transaction"));
     }
-    let is_allowed = command.group == "pubsub" || matches!(command.name, "ping" | "quit" | "reset");
+    let is_allowed = command.handling.contains(Handling::WHILE_SUBSCRIBED);
     if is_allowed || client.subscriptions.is_empty() || client.protocol == Protocol::Resp3 {
         return Ok(());
     }

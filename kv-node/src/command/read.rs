@@ -16,7 +16,7 @@ use crate::monitor::counters::Lookups;
 use crate::node::Node;
 use crate::node::errors::reply_to_write;
 use crate::resp::Frame;
-use crate::spec::Request;
+use crate::spec::{Flags, Request};
 
 /// The number of keys of a read that looks at all of them, or takes long for another reason.
 pub(super) const LONG: usize = 1 << 20;
@@ -100,7 +100,7 @@ pub(crate) enum KeyUse {
 
 /// The keys that a request uses, and how.
 pub(crate) fn key_use(request: Request<'_>) -> KeyUse {
-    let writes = request.has_flag("write");
+    let writes = request.has_flag(Flags::WRITE);
     match request.keys() {
         None => KeyUse::Unnamed,
         Some(keys) if writes => KeyUse::Write(keys),

@@ -14,15 +14,15 @@ use crate::node::jobs::{Work, keys_count};
 use crate::resp::Frame;
 use crate::script::Digest;
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Request};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request};
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 const SCRIPTING: Command =
-    Command { group: "scripting", since: "2.6.0", flags: &["noscript", "stale"], ..Command::DEFAULT };
+    Command { group: Group::Scripting, since: "2.6.0", flags: Flags::NOSCRIPT.union(Flags::STALE), ..Command::DEFAULT };
 const EVAL: Command = Command {
     arity: -3,
-    flags: &["noscript", "stale", "skip_monitor", "no_mandatory_keys"],
+    flags: Flags::NOSCRIPT.union(Flags::STALE).union(Flags::SKIP_MONITOR).union(Flags::NO_MANDATORY_KEYS),
     keys: Keys::counted(keys::READ_AND_CHANGE, 2),
     complexity: "Depends on the script",
     arguments: &[
@@ -34,16 +34,21 @@ const EVAL: Command = Command {
     ..SCRIPTING
 };
 const EVAL_RO: Command = Command {
-    flags: &["readonly", "noscript", "stale", "skip_monitor", "no_mandatory_keys"],
+    flags: Flags::READONLY
+        .union(Flags::NOSCRIPT)
+        .union(Flags::STALE)
+        .union(Flags::SKIP_MONITOR)
+        .union(Flags::NO_MANDATORY_KEYS),
     keys: Keys::counted(keys::READ, 2),
     since: "7.0.0",
     ..EVAL
 };
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command { name: "eval", summary: "Runs a Lua script.", run: eval, ..EVAL },
+    Command { name: "eval", handling: Handling::MAY_WRITE, summary: "Runs a Lua script.", run: eval, ..EVAL },
     Command {
         name: "evalsha",
+        handling: Handling::MAY_WRITE,
         summary: "Runs a script from this node's script cache, by its SHA-1.",
         run: |client, request| eval_known(client, request, "EVAL"),
         ..EVAL
@@ -58,7 +63,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "script",
         arity: -2,
-        flags: &[],
+        flags: Flags::empty(),
         summary: "Manages Lua scripts.",
         subcommands: &[
             Command {
@@ -73,8 +78,9 @@ pub(super) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "script|exists",
+                handling: Handling::MAY_WRITE,
                 arity: -3,
-                flags: &["noscript"],
+                flags: Flags::NOSCRIPT,
                 tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
                 summary: "Checks which of the given scripts are cached on this node.",
                 arguments: &[Argument::string("sha1").multiple()],
@@ -84,7 +90,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "script|flush",
                 arity: -2,
-                flags: &["noscript"],
+                flags: Flags::NOSCRIPT,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
                 summary: "Clears this node's script cache.",
                 arguments: &[Argument::one_of(
@@ -99,7 +105,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 name: "script|kill",
                 arity: 2,
                 tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-                flags: &["noscript", "allow_busy"],
+                flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
                 summary: "Aborts the running script, and discards its writes.",
                 run: |client, _| {
                     let node = Arc::clone(&client.node);
@@ -110,7 +116,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "script|debug",
                 arity: 3,
-                flags: &["noscript"],
+                flags: Flags::NOSCRIPT,
                 since: "3.2.0",
                 summary: "Accepts NO only: there is no debugger.",
                 arguments: &[Argument::one_of(
@@ -123,7 +129,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command {
                 name: "script|help",
                 arity: 2,
-                flags: &["loading", "stale"],
+                flags: Flags::LOADING.union(Flags::STALE),
                 since: "5.0.0",
                 summary: "Returns this help text.",
                 run: help,
@@ -149,23 +155,16 @@ fn eval_known(client: &mut Client, request: &[Bytes], name: &'static str) -> Res
     Ok(Action::Execute(Box::new(Work::one(request))))
 }
 
-/// Commands that Redis refuses in scripts, with their subcommands.
-const REFUSED: [&str; 19] = [
-    "acl", "auth", "client", "config", "debug", "discard", "exec", "hello", "latency", "module", "monitor", "multi",
-    "quit", "reset", "role", "shutdown", "unwatch", "wait", "watch",
-];
-
 /// Whether a script may send a request. An error has the text of the reply.
 pub(crate) fn check_in_script(request: Request<'_>, is_read_only: bool) -> Result<(), &'static str> {
     let command = request.command.ok_or("ERR Unknown Redis command called from script")?;
     if !command.accepts(request.args.len()) {
         return Err("ERR Wrong number of args calling Redis command from script");
     }
-    let family = command.name.split('|').next().unwrap_or_default();
-    if command.flags.contains(&"noscript") || REFUSED.contains(&family) || family.starts_with("kv.") {
+    if command.flags.contains(Flags::NOSCRIPT) || command.handling.contains(Handling::NOT_IN_SCRIPTS) {
         return Err(NOT_IN_SCRIPT);
     }
-    if is_read_only && command.flags.contains(&"write") {
+    if is_read_only && command.flags.contains(Flags::WRITE) {
         return Err("ERR Write commands are not allowed from read-only scripts.");
     }
     Ok(())

@@ -14,7 +14,7 @@ use super::{Action, Handler, cluster, pubsub, scripting, transaction};
 use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::keys::Keys;
-use crate::spec::{Catalog, CommandError, Spec};
+use crate::spec::{Catalog, CommandError, Flags, Group, Handling, Spec};
 
 /// A row as it is written, with its handler.
 pub(super) type Command = Spec<Handler>;
@@ -25,9 +25,10 @@ impl Command {
         number: 0,
         name: "",
         arity: 1,
-        flags: &[],
+        flags: Flags::empty(),
+        handling: Handling::empty(),
         keys: Keys::NONE,
-        group: "generic",
+        group: Group::Generic,
         categories: None,
         tips: &[],
         summary: "",

@@ -26,17 +26,18 @@ use crate::node::submit::LEVEL_OF_WHOLE_UNITS;
 use crate::node::transaction::{Executed, Transaction};
 use crate::resp::Frame;
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Request, Spec};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request};
 
 const TRANSACTION: Command = Command {
-    group: "transactions",
-    flags: &["noscript", "loading", "stale", "fast", "allow_busy"],
+    group: Group::Transactions,
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST).union(Flags::ALLOW_BUSY),
     ..Command::DEFAULT
 };
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "multi",
+        handling: Handling::AT_ONCE,
         since: "1.2.0",
         summary: "Opens a transaction: commands are queued until EXEC.",
         run: multi,
@@ -44,16 +45,25 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "exec",
-        flags: &["noscript", "loading", "stale", "skip_slowlog"],
+        handling: Handling::AT_ONCE.union(Handling::RUNS_QUEUED),
+        flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::SKIP_SLOWLOG),
         since: "1.2.0",
         complexity: "Depends on the queued commands",
         summary: "Runs the queued commands atomically.",
         run: exec,
         ..TRANSACTION
     },
-    Command { name: "discard", since: "2.0.0", summary: "Discards the queued commands.", run: discard, ..TRANSACTION },
+    Command {
+        name: "discard",
+        handling: Handling::AT_ONCE,
+        since: "2.0.0",
+        summary: "Discards the queued commands.",
+        run: discard,
+        ..TRANSACTION
+    },
     Command {
         name: "watch",
+        handling: Handling::AT_ONCE,
         arity: -2,
         keys: Keys::all(keys::LOOK),
         since: "2.2.0",
@@ -74,19 +84,6 @@ pub(super) const COMMANDS: &[Command] = &[
         ..TRANSACTION
     },
 ];
-
-/// Whether a request may change the state. Scripts may.
-pub(super) fn writes(request: Request<'_>) -> bool {
-    request.command.is_some_and(|command| {
-        let is_script = command.group == "scripting" && command.arity < -2 && !command.name.ends_with("_ro");
-        command.flags.contains(&"write") || is_script
-    })
-}
-
-/// Whether a command runs at once although a transaction is open.
-pub(super) fn runs_at_once(command: &Spec) -> bool {
-    matches!(command.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
-}
 
 fn multi(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     if client.transaction.is_some() {

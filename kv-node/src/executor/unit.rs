@@ -19,7 +19,7 @@ use super::draft::Draft;
 use crate::node::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::script::Options;
-use crate::spec::Request;
+use crate::spec::{Flags, Request};
 
 /// The requests of one job, while they run.
 pub(super) struct Unit<'a> {
@@ -59,9 +59,9 @@ impl<'a> Unit<'a> {
     /// The script has sent this request, and no limit has refused it.
     pub(super) fn script_has_run(&mut self, request: Request<'_>) {
         if let Script::Undecided = self.script
-            && request.has_flag("write")
+            && request.has_flag(Flags::WRITE)
         {
-            self.decide(!request.has_flag("denyoom"));
+            self.decide(!request.has_flag(Flags::DENYOOM));
         }
     }
 

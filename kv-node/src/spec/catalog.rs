@@ -76,6 +76,7 @@ fn numbered<H: Copy>(row: &Spec<H>, handlers: &mut Vec<H>) -> Spec {
         name: row.name,
         arity: row.arity,
         flags: row.flags,
+        handling: row.handling,
         keys: row.keys,
         group: row.group,
         categories: row.categories,

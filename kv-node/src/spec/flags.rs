@@ -1,14 +1,81 @@
-//! The flags of commands.
+//! The flags of commands: those that Redis names, and those that only this server knows.
 
-pub(crate) const WRITE: &[&str] = &["write", "denyoom"];
-pub(crate) const WRITE_FAST: &[&str] = &["write", "denyoom", "fast"];
-pub(crate) const REMOVE: &[&str] = &["write"];
-pub(crate) const REMOVE_FAST: &[&str] = &["write", "fast"];
-pub(crate) const READ: &[&str] = &["readonly"];
-pub(crate) const READ_FAST: &[&str] = &["readonly", "fast"];
-pub(crate) const ANY_TIME: &[&str] = &["loading", "stale"];
-pub(crate) const ANY_TIME_FAST: &[&str] = &["loading", "stale", "fast"];
+use bitflags::bitflags;
+
+bitflags! {
+    /// The flags that `COMMAND` shows, in its order. Some are only there for that.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) struct Flags: u32 {
+        /// It changes data.
+        const WRITE = 1 << 0;
+        /// It only reads data.
+        const READONLY = 1 << 1;
+        /// It may add data, so a full memory or disk refuses it.
+        const DENYOOM = 1 << 2;
+        /// It is for operators.
+        const ADMIN = 1 << 3;
+        /// It is about subscriptions.
+        const PUBSUB = 1 << 4;
+        /// Scripts cannot call it.
+        const NOSCRIPT = 1 << 5;
+        /// It may wait.
+        const BLOCKING = 1 << 6;
+        /// It runs while the node loads its data.
+        const LOADING = 1 << 7;
+        /// It runs on a node that lags.
+        const STALE = 1 << 8;
+        const SKIP_MONITOR = 1 << 9;
+        const SKIP_SLOWLOG = 1 << 10;
+        /// It takes about the same time for any data.
+        const FAST = 1 << 11;
+        /// It needs no login and no permission.
+        const NO_AUTH = 1 << 12;
+        const NO_MANDATORY_KEYS = 1 << 13;
+        const NO_ASYNC_LOADING = 1 << 14;
+        const NO_MULTI = 1 << 15;
+        const ALLOW_BUSY = 1 << 16;
+    }
+
+    /// How this server treats a command. Clients do not see these.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) struct Handling: u16 {
+        /// It runs at once although a transaction is open.
+        const AT_ONCE = 1 << 0;
+        /// It runs the requests that a transaction has queued.
+        const RUNS_QUEUED = 1 << 1;
+        /// Scripts cannot call it, even if it lacks [`Flags::NOSCRIPT`].
+        const NOT_IN_SCRIPTS = 1 << 2;
+        /// A connection with subscriptions may send it in RESP2.
+        const WHILE_SUBSCRIBED = 1 << 3;
+        /// It can make the connection that of another user.
+        const CHANGES_USER = 1 << 4;
+        /// It counts as a write for pauses and transactions, without [`Flags::WRITE`].
+        const MAY_WRITE = 1 << 5;
+        /// It does not wait until the permissions of its user are certain.
+        const NEVER_WAITS = 1 << 6;
+        /// `CLIENT PAUSE` does not hold it up, so that a pause can be ended.
+        const NOT_PAUSED = 1 << 7;
+        /// It runs before the node knows whom it serves, even if it is for operators.
+        const ABOUT_NODE = 1 << 8;
+    }
+}
+
+impl Flags {
+    /// The names, as Redis writes them.
+    pub(crate) fn names(self) -> impl Iterator<Item = String> {
+        self.iter_names().map(|(name, _)| name.to_ascii_lowercase())
+    }
+}
+
+pub(crate) const WRITE: Flags = Flags::WRITE.union(Flags::DENYOOM);
+pub(crate) const WRITE_FAST: Flags = Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST);
+pub(crate) const REMOVE: Flags = Flags::WRITE;
+pub(crate) const REMOVE_FAST: Flags = Flags::WRITE.union(Flags::FAST);
+pub(crate) const READ: Flags = Flags::READONLY;
+pub(crate) const READ_FAST: Flags = Flags::READONLY.union(Flags::FAST);
+pub(crate) const ANY_TIME: Flags = Flags::LOADING.union(Flags::STALE);
+pub(crate) const ANY_TIME_FAST: Flags = Flags::LOADING.union(Flags::STALE).union(Flags::FAST);
 /// At any time, but not in scripts.
-pub(crate) const OUTSIDE: &[&str] = &["noscript", "loading", "stale"];
-pub(crate) const ADMIN_OUTSIDE: &[&str] = &["admin", "noscript", "loading", "stale"];
-pub(crate) const ADMIN: &[&str] = &["admin", "loading", "stale"];
+pub(crate) const OUTSIDE: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE);
+pub(crate) const ADMIN_OUTSIDE: Flags = Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE);
+pub(crate) const ADMIN: Flags = Flags::ADMIN.union(Flags::LOADING).union(Flags::STALE);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_store::KEY_BYTES_MAX;
 
-use super::{CommandError, Spec, quote};
+use super::{CommandError, Flags, Handling, Spec, quote};
 
 /// A request with its command. [`Catalog::resolve`](super::Catalog::resolve) makes it.
 #[derive(Clone, Copy)]
@@ -37,14 +37,19 @@ impl<'a> Request<'a> {
     }
 
     /// Whether the command is known, and has this flag.
-    pub(crate) fn has_flag(self, flag: &str) -> bool {
-        self.command.is_some_and(|command| command.has_flag(flag))
+    pub(crate) fn has_flag(self, flag: Flags) -> bool {
+        self.command.is_some_and(|command| command.flags.contains(flag))
+    }
+
+    /// Whether the command is known, and is treated in this way.
+    pub(crate) fn has_handling(self, handling: Handling) -> bool {
+        self.command.is_some_and(|command| command.handling.contains(handling))
     }
 
     /// The keys that can exist; `None` if the command uses keys that it does not name.
     pub(crate) fn keys(self) -> Option<Vec<Bytes>> {
         let command = self.command?;
-        if command.keys.is_none() && (command.has_flag("readonly") || command.has_flag("write")) {
+        if command.keys.is_none() && command.flags.intersects(Flags::READONLY | Flags::WRITE) {
             return None;
         }
         let keys = command.keys.of(self.args).ok()?;

@@ -1,11 +1,9 @@
 //! The description of one command.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::keys::{KeyFlags, Keys};
-use super::{Argument, CommandError};
+use super::{Argument, Category, CommandError, Flags, Group, Handling};
 
 /// One row of the table of commands. Rows are written with a handler of type `H`; those in the
 /// [`Catalog`](super::Catalog) have none.
@@ -18,14 +16,16 @@ pub(crate) struct Spec<H: 'static = ()> {
     /// Number of items of a request, including the name. If negative, the least number.
     pub(crate) arity: i32,
     /// As Redis names them.
-    pub(crate) flags: &'static [&'static str],
+    pub(crate) flags: Flags,
+    /// What the flags of Redis do not say.
+    pub(crate) handling: Handling,
     /// Which arguments are keys.
     pub(crate) keys: Keys,
     /// Family, as Redis names it.
-    pub(crate) group: &'static str,
+    pub(crate) group: Group,
     /// The categories for access control that do not follow from the flags; `None` if the family
     /// gives them.
-    pub(crate) categories: Option<&'static [&'static str]>,
+    pub(crate) categories: Option<&'static [Category]>,
     /// How clients of several servers use the command, as Redis words it.
     pub(crate) tips: &'static [&'static str],
     /// What it does, in one sentence.
@@ -46,13 +46,28 @@ pub(crate) struct Spec<H: 'static = ()> {
 }
 
 impl Spec {
-    pub(crate) fn has_flag(&self, flag: &str) -> bool {
-        self.flags.contains(&flag)
+    /// Whether it may change the state. Scripts may.
+    pub(crate) fn may_write(&self) -> bool {
+        self.flags.contains(Flags::WRITE) || self.handling.contains(Handling::MAY_WRITE)
     }
 
-    /// Whether it belongs to this category for access control.
-    pub(crate) fn is_in(&self, category: &str) -> bool {
-        self.categories().contains(category)
+    /// Whether it belongs to this category for access control, derived as in Redis.
+    pub(crate) fn is_in(&self, category: Category) -> bool {
+        let is_named = match self.categories {
+            Some(named) => named.contains(&category),
+            None => self.subcommands.is_empty() && self.group.category() == Some(category),
+        };
+        is_named
+            || match category {
+                Category::Write => self.flags.contains(Flags::WRITE),
+                Category::Read => self.flags.contains(Flags::READONLY) && self.group != Group::Scripting,
+                Category::Admin | Category::Dangerous => self.flags.contains(Flags::ADMIN),
+                Category::PubSub => self.flags.contains(Flags::PUBSUB),
+                Category::Blocking => self.flags.contains(Flags::BLOCKING),
+                Category::Fast => self.flags.contains(Flags::FAST),
+                Category::Slow => !self.flags.contains(Flags::FAST),
+                _ => false,
+            }
     }
 
     /// The keys of a request, with what the command does with them.
@@ -64,33 +79,6 @@ impl Spec {
     pub(crate) fn accepts(&self, items_count: usize) -> bool {
         let needed = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { items_count >= needed } else { items_count == needed }
-    }
-
-    /// All categories for access control, derived as in Redis.
-    pub(crate) fn categories(&self) -> BTreeSet<&'static str> {
-        let of_family: &[&str] = match self.group {
-            _ if !self.subcommands.is_empty() => &[],
-            "generic" => &["keyspace"],
-            "transactions" => &["transaction"],
-            "string" => &["string"],
-            "bitmap" => &["bitmap"],
-            "connection" => &["connection"],
-            "scripting" => &["scripting"],
-            _ => &[],
-        };
-        let mut categories: BTreeSet<_> = self.categories.unwrap_or(of_family).iter().copied().collect();
-        for flag in self.flags {
-            match *flag {
-                "write" => categories.insert("write"),
-                "readonly" if self.group != "scripting" => categories.insert("read"),
-                "admin" => categories.insert("admin") | categories.insert("dangerous"),
-                "pubsub" => categories.insert("pubsub"),
-                "blocking" => categories.insert("blocking"),
-                _ => false,
-            };
-        }
-        categories.insert(if self.flags.contains(&"fast") { "fast" } else { "slow" });
-        categories
     }
 
     /// The subcommand of this name, in any case.
@@ -111,34 +99,4 @@ pub(crate) fn subscribed<'a>(command: &Spec, request: &'a [Bytes]) -> (&'a [Byte
         "psubscribe" => (&request[1..], true),
         _ => (&[], false),
     }
-}
-
-/// The categories of Redis, in its order. Some are empty here.
-pub(crate) const CATEGORIES: [&str; 21] = [
-    "keyspace",
-    "read",
-    "write",
-    "set",
-    "sortedset",
-    "list",
-    "hash",
-    "string",
-    "bitmap",
-    "hyperloglog",
-    "geo",
-    "stream",
-    "pubsub",
-    "admin",
-    "fast",
-    "slow",
-    "blocking",
-    "dangerous",
-    "connection",
-    "transaction",
-    "scripting",
-];
-
-/// Whether there is such a category, in lower case.
-pub(crate) fn is_category(name: &str) -> bool {
-    CATEGORIES.contains(&name)
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::text::RuleError;
-use crate::spec::{Catalog, Spec, is_category};
+use crate::spec::{Catalog, Category, Flags, Spec};
 
 /// A set of commands, and the rules that have made it. The rules are stored, because releases may
 /// have different commands.
@@ -28,7 +28,7 @@ impl Commands {
     /// Whether a request of this command is allowed. Everyone may log in and leave.
     pub(super) fn allow(&self, command: &Spec, request: &[Bytes]) -> bool {
         self.allowed.get(usize::from(command.number)).copied().unwrap_or(self.begins_with_all)
-            || command.has_flag("no_auth")
+            || command.flags.contains(Flags::NO_AUTH)
             || self.first_arguments.iter().any(|(number, argument)| {
                 *number == command.number && request.get(1).is_some_and(|first| first.eq_ignore_ascii_case(argument))
             })
@@ -44,9 +44,7 @@ impl Commands {
                 *self = Commands::new(adds);
                 return Ok(());
             }
-            if !is_category(category) {
-                return Err(RuleError::Unknown);
-            }
+            let category = Category::named(category.as_bytes()).ok_or(RuleError::Unknown)?;
             catalog
                 .by_number()
                 .iter()

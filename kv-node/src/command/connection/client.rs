@@ -15,9 +15,15 @@ use crate::node::connections::{Connection, Unblocked, connection_line, is_subscr
 use crate::node::pause::Paused;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
-use crate::spec::{Argument, CommandError, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 
-const CLIENT: Command = Command { flags: OUTSIDE, group: "connection", since: "2.4.0", ..Command::DEFAULT };
+const CLIENT: Command = Command {
+    handling: Handling::NOT_IN_SCRIPTS.union(Handling::NOT_PAUSED),
+    flags: OUTSIDE,
+    group: Group::Connection,
+    since: "2.4.0",
+    ..Command::DEFAULT
+};
 const ADMIN: Command = Command { flags: ADMIN_OUTSIDE, ..CLIENT };
 
 const ID: Argument = Argument::integer("client-id");
@@ -27,8 +33,9 @@ const ON_OR_OFF: &[Argument] =
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "client",
+    handling: Handling::NOT_IN_SCRIPTS,
     arity: -2,
-    flags: &[],
+    flags: Flags::empty(),
     summary: "Manages client connections.",
     subcommands: SUBCOMMANDS,
     ..CLIENT

@@ -15,21 +15,29 @@ use crate::node::staleness::Staleness;
 use crate::node::subscriptions::Subscriptions;
 use crate::resp::{Frame, Protocol, parse_integer};
 use crate::spec::flags::ANY_TIME_FAST;
-use crate::spec::{Argument, CommandError, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 use crate::{REDIS_VERSION, SERVER_NAME};
 
-const CONNECTION: Command = Command { group: "connection", flags: ANY_TIME_FAST, ..Command::DEFAULT };
+const CONNECTION: Command = Command { group: Group::Connection, flags: ANY_TIME_FAST, ..Command::DEFAULT };
 
 /// For commands that decide on the connection itself, also before a password is given.
-const SESSION: Command =
-    Command { flags: &["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"], ..CONNECTION };
+const SESSION: Command = Command {
+    flags: Flags::NOSCRIPT
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::NO_AUTH)
+        .union(Flags::ALLOW_BUSY),
+    ..CONNECTION
+};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "ping",
+        handling: Handling::WHILE_SUBSCRIBED,
         arity: -1,
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-        flags: &["fast"],
+        flags: Flags::FAST,
         summary: "Returns PONG, or the given message.",
         arguments: &[Argument::string("message").optional()],
         run: ping,
@@ -45,6 +53,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "quit",
+        handling: Handling::AT_ONCE.union(Handling::WHILE_SUBSCRIBED),
         arity: -1,
         summary: "Replies OK and disconnects.",
         run: |_, _| Ok(Action::Close(Frame::OK)),
@@ -60,6 +69,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "hello",
+        handling: Handling::CHANGES_USER,
         arity: -1,
         since: "6.0.0",
         summary: "Selects the protocol version, and returns server details.",
@@ -75,6 +85,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "auth",
+        handling: Handling::CHANGES_USER,
         arity: -2,
         summary: "Authenticates as the given user, or as the default user.",
         arguments: &[Argument::string("username").optional(), Argument::string("password")],
@@ -83,6 +94,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "reset",
+        handling: Handling::AT_ONCE.union(Handling::WHILE_SUBSCRIBED).union(Handling::CHANGES_USER),
         since: "6.2.0",
         summary: "Resets the connection to its initial state.",
         run: reset,

@@ -20,7 +20,7 @@ use crate::node::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, Category, CommandError};
 
 /// The version that is written. Every Redis since 2.8 reads it, and strings have not changed.
 const VERSION: u16 = 6;
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: -4,
         flags: WRITE,
         keys: Keys::one(keys::REPLACE),
-        categories: Some(&["keyspace", "dangerous"]),
+        categories: Some(&[Category::Keyspace, Category::Dangerous]),
         summary: "Sets a key from a DUMP payload of this server or of Redis.",
         arguments: &[
             KEY,

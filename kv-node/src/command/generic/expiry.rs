@@ -13,7 +13,7 @@ use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::flags::{READ_FAST, REMOVE_FAST};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, quote};
 
 /// Longest relative time, so that its end, in milliseconds since 1970, fits into an `i64` for the
 /// next thousand years.
@@ -128,8 +128,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "time",
-        flags: &["fast"],
-        group: "server",
+        flags: Flags::FAST,
+        group: Group::Server,
         tips: &["nondeterministic_output"],
         since: "2.6.0",
         summary: "Returns the cluster's Unix time, as seconds and microseconds.",

@@ -15,11 +15,11 @@ use crate::node::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, Category, CommandError, Group};
 use crate::util::glob;
 
 const KEYSPACE: Command = Command { complexity: "O(log n)", ..Command::DEFAULT };
-const SERVER: Command = Command { group: "server", ..Command::DEFAULT };
+const SERVER: Command = Command { group: Group::Server, ..Command::DEFAULT };
 
 const MANY: Command = Command {
     arity: -2,
@@ -38,8 +38,8 @@ const RENAME: Command = Command {
 const CLEAR: Command = Command {
     arity: -1,
     flags: REMOVE,
-    group: "server",
-    categories: Some(&["keyspace", "dangerous"]),
+    group: Group::Server,
+    categories: Some(&[Category::Keyspace, Category::Dangerous]),
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     summary: "Deletes all keys.",
     arguments: &[
@@ -98,7 +98,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "keys",
         arity: 2,
         flags: READ,
-        categories: Some(&["keyspace", "dangerous"]),
+        categories: Some(&[Category::Keyspace, Category::Dangerous]),
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
         complexity: "O(n)",
         summary: "Returns all keys that match a pattern, in sorted order.",
@@ -179,7 +179,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "swapdb",
         arity: 3,
         flags: REMOVE_FAST,
-        categories: Some(&["keyspace", "dangerous"]),
+        categories: Some(&[Category::Keyspace, Category::Dangerous]),
         since: "4.0.0",
         summary: "Fails for any database but 0, which is the only one.",
         arguments: &[Argument::integer("index1"), Argument::integer("index2")],
@@ -190,7 +190,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "dbsize",
         arity: 1,
         flags: READ_FAST,
-        categories: Some(&["keyspace"]),
+        categories: Some(&[Category::Keyspace]),
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
         summary: "Returns the number of keys.",
         run: |_, _| Ok(Action::read(1, |view| Frame::count(view.len()))),

@@ -12,7 +12,7 @@ use crate::node::client::Client;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ANY_TIME, READ};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Group};
 
 /// Longest value that Redis stores together with its metadata.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -26,7 +26,7 @@ const OF_KEY: Command = Command {
     arguments: &[KEY],
     ..OBJECT
 };
-const MEMORY: Command = Command { group: "server", since: "4.0.0", ..Command::DEFAULT };
+const MEMORY: Command = Command { group: Group::Server, since: "4.0.0", ..Command::DEFAULT };
 const OF_NODE: Command = Command {
     arity: 2,
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],

@@ -19,19 +19,25 @@ use crate::node::status::NodeStatus;
 use crate::node::{Node, errors};
 use crate::resp::Frame;
 use crate::spec::flags::ADMIN;
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling};
 use crate::util::hex::hex;
 
 /// What these commands have in common. All except `KV.STATUS` need a replica that has read its
 /// data.
-pub(crate) const OWN: Command =
-    Command { flags: &["admin", "stale"], group: "server", since: "0.1.0", ..Command::DEFAULT };
+pub(crate) const OWN: Command = Command {
+    handling: Handling::NOT_IN_SCRIPTS,
+    flags: Flags::ADMIN.union(Flags::STALE),
+    group: Group::Server,
+    since: "0.1.0",
+    ..Command::DEFAULT
+};
 
 const RANGE: &[Argument] = &[Argument::integer("index"), Argument::string("from"), Argument::string("to").optional()];
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.status",
+        handling: Handling::NOT_IN_SCRIPTS.union(Handling::ABOUT_NODE),
         flags: ADMIN,
         summary: "Returns the role, log positions and peers of this node, as JSON.",
         run: status,

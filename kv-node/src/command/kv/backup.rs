@@ -16,7 +16,7 @@ use crate::node::backups::{BACKUPS_COUNT_MAX, OpenBackup};
 use crate::node::client::Client;
 use crate::node::{Node, errors};
 use crate::resp::Frame;
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Handling};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -29,6 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "kv.backupnext",
+        handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
         complexity: "O(bytes returned)",
         summary: "Returns the next chunk of this connection's backup, or nil at the end.",
         run: next,

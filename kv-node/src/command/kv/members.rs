@@ -21,7 +21,7 @@ use crate::node::access::login::Login;
 use crate::node::client::Client;
 use crate::node::{Node, split_address};
 use crate::resp::Frame;
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Handling};
 
 /// How long a client waits for a change. The change continues after that.
 const DONE_WITHIN: Duration = Duration::from_secs(30);
@@ -29,6 +29,7 @@ const DONE_WITHIN: Duration = Duration::from_secs(30);
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.addmember",
+        handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
         arity: -3,
         summary: "Adds a node to the cluster. It becomes a voter once it has caught up, unless LEARNER is given.",
         arguments: &[
@@ -41,6 +42,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "kv.removemember",
+        handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
         arity: 2,
         summary: "Removes a node from the cluster.",
         arguments: &[Argument::integer("id")],

@@ -13,10 +13,16 @@ use crate::node::access::change::{self, Changed};
 use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
-use crate::spec::{Argument, CATEGORIES, CommandError, Spec, quote};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Spec, quote};
 use crate::util::hex::hex;
 
-const ACL: Command = Command { flags: OUTSIDE, group: "server", since: "6.0.0", ..Command::DEFAULT };
+const ACL: Command = Command {
+    handling: Handling::NOT_IN_SCRIPTS,
+    flags: OUTSIDE,
+    group: Group::Server,
+    since: "6.0.0",
+    ..Command::DEFAULT
+};
 const ADMIN: Command = Command { flags: ADMIN_OUTSIDE, ..ACL };
 const USER: Argument = Argument::string("username");
 
@@ -29,7 +35,7 @@ const ENTRIES_COUNT: usize = 10;
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "acl",
     arity: -2,
-    flags: &[],
+    flags: Flags::empty(),
     summary: "Manages users and their permissions.",
     subcommands: SUBCOMMANDS,
     ..ACL
@@ -304,13 +310,13 @@ fn refusal(entry: Refused, now_ms: u64) -> Frame {
 
 fn cat(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let names = match &request[2..] {
-        [] => CATEGORIES.iter().copied().map(Frame::text).collect(),
+        [] => Category::ALL.into_iter().map(Category::name).map(Frame::text).collect(),
         [wanted] => {
             let wanted = quote(wanted, 128).to_ascii_lowercase();
-            if !CATEGORIES.contains(&wanted.as_str()) {
+            let Some(wanted) = Category::named(wanted.as_bytes()) else {
                 return Err(CommandError::other(format!("ERR Unknown category '{}'", quote(&request[2], 128))));
-            }
-            let is_in = |command: &&&Spec| command.categories().contains(wanted.as_str());
+            };
+            let is_in = |command: &&&Spec| command.is_in(wanted);
             catalog().by_number().iter().filter(is_in).map(|command| Frame::text(command.name)).collect()
         }
         _ => return Err(CommandError::Syntax),

@@ -9,13 +9,13 @@ use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::keys::{KeyFlags, KeyGroup, Place};
-use crate::spec::{Argument, CommandError, Spec};
+use crate::spec::{Argument, Category, CommandError, Group, Spec};
 use crate::util::glob;
 
 const SERVER: Command = Command {
     flags: ANY_TIME,
-    group: "server",
-    categories: Some(&["connection"]),
+    group: Group::Server,
+    categories: Some(&[Category::Connection]),
     since: "2.8.13",
     ..Command::DEFAULT
 };
@@ -119,15 +119,17 @@ fn info_or_null(command: Option<&'static Spec>) -> Frame {
 /// Ten fields, in the order of Redis 7.
 fn info(command: &'static Spec) -> Frame {
     let (first, last, step) = command.keys.range();
-    let movable = command.keys.are_movable().then_some("movablekeys");
+    let movable = command.keys.are_movable().then(|| "movablekeys".to_owned());
+    let mut categories: Vec<Category> = Category::ALL.into_iter().filter(|one| command.is_in(*one)).collect();
+    categories.sort_by_key(|category| category.name());
     Frame::Array(vec![
         Frame::text(command.name),
         Frame::Integer(command.arity.into()),
-        words(command.flags.iter().copied().chain(movable)),
+        words(command.flags.names().chain(movable)),
         Frame::count(first),
         Frame::Integer(last),
         Frame::count(step),
-        Frame::Set(command.categories().iter().map(|name| Frame::Simple(format!("@{name}").into())).collect()),
+        words(categories.iter().map(|category| format!("@{}", category.name()))),
         Frame::Array(command.tips.iter().copied().map(Frame::text).collect()),
         Frame::Array(command.keys.groups().map(key_group).collect()),
         Frame::Array(command.subcommands.iter().map(info).collect()),
@@ -153,8 +155,8 @@ fn key_group(group: &KeyGroup) -> Frame {
     Frame::map([("flags", words(group.used.iter().copied())), ("begin_search", begin), ("find_keys", find)])
 }
 
-fn words<'a>(words: impl Iterator<Item = &'a str>) -> Frame {
-    Frame::Set(words.map(|word| Frame::Simple(word.to_owned().into())).collect())
+fn words(words: impl Iterator<Item = impl Into<String>>) -> Frame {
+    Frame::Set(words.map(|word| Frame::Simple(word.into().into())).collect())
 }
 
 /// The fields of Redis, and `differs` if the command differs from that of Redis.
@@ -162,7 +164,7 @@ fn docs(command: &'static Spec) -> (Frame, Frame) {
     let mut fields = vec![
         (Frame::text("summary"), Frame::text(command.summary)),
         (Frame::text("since"), Frame::text(command.since)),
-        (Frame::text("group"), Frame::text(command.group)),
+        (Frame::text("group"), Frame::text(command.group.name())),
         (Frame::text("complexity"), Frame::text(command.complexity)),
     ];
     if !command.differs.is_empty() {
@@ -214,7 +216,7 @@ fn list(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             let what = what.to_ascii_lowercase();
             match kind.to_ascii_lowercase().as_slice() {
                 b"module" => names(&|_| false),
-                b"aclcat" => names(&|command| command.categories().iter().any(|name| name.as_bytes() == what)),
+                b"aclcat" => names(&|command| Category::named(&what).is_some_and(|category| command.is_in(category))),
                 b"pattern" => names(&|command| glob::matches(&what, command.name.as_bytes())),
                 _ => return Err(CommandError::Syntax),
             }

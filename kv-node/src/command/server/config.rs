@@ -19,16 +19,22 @@ use crate::node::errors::reply_to_write;
 use crate::node::{Node, split_address};
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
-use crate::spec::{Argument, CommandError, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 use crate::util::glob;
 use crate::util::units::parse_bytes;
 
-const CONFIG: Command = Command { flags: ADMIN_OUTSIDE, group: "server", since: "2.0.0", ..Command::DEFAULT };
+const CONFIG: Command = Command {
+    handling: Handling::NOT_IN_SCRIPTS,
+    flags: ADMIN_OUTSIDE,
+    group: Group::Server,
+    since: "2.0.0",
+    ..Command::DEFAULT
+};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "config",
     arity: -2,
-    flags: &[],
+    flags: Flags::empty(),
     summary: "Reads and changes settings.",
     subcommands: &[
         Command {

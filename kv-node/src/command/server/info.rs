@@ -21,7 +21,7 @@ use crate::node::status::role_name;
 use crate::node::{Node, split_address};
 use crate::resp::Frame;
 use crate::spec::flags::ANY_TIME;
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, Category, CommandError, Group};
 use crate::util::blocking::block;
 use crate::util::hex::hex;
 use crate::{REDIS_VERSION, SERVER_NAME};
@@ -32,10 +32,10 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "info",
     arity: -1,
-    categories: Some(&["dangerous"]),
+    categories: Some(&[Category::Dangerous]),
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
     flags: ANY_TIME,
-    group: "server",
+    group: Group::Server,
     summary: "Returns this node's status and statistics.",
     arguments: &[Argument::string("section").optional_multiple()],
     run: info,

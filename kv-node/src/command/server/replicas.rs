@@ -15,7 +15,7 @@ use crate::node::connections::Unblocked;
 use crate::node::followers::Copies;
 use crate::node::{Node, split_address};
 use crate::resp::{Frame, parse_integer};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling};
 
 /// Pauses between two looks at the logs of the other nodes. Most have a write a moment after the
 /// majority has it.
@@ -23,8 +23,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 const BLOCKING: Command = Command {
-    flags: &["blocking"],
-    categories: Some(&["connection"]),
+    flags: Flags::BLOCKING,
+    categories: Some(&[Category::Connection]),
     tips: &["request_policy:all_shards", "response_policy:agg_min"],
     ..Command::DEFAULT
 };
@@ -32,6 +32,7 @@ const BLOCKING: Command = Command {
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "wait",
+        handling: Handling::NOT_IN_SCRIPTS,
         arity: 3,
         since: "3.0.0",
         summary: "Waits until the given number of followers have all earlier writes on disk, and returns how many do.",
@@ -53,9 +54,10 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "role",
-        categories: Some(&["admin", "dangerous"]),
-        flags: &["noscript", "loading", "stale", "fast"],
-        group: "server",
+        handling: Handling::NOT_IN_SCRIPTS,
+        categories: Some(&[Category::Admin, Category::Dangerous]),
+        flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST),
+        group: Group::Server,
         since: "2.8.12",
         summary: "Returns this node's role, with its followers or its leader.",
         run: role,

@@ -15,21 +15,26 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling};
 
 const SAVING: Command = Command {
-    flags: &["admin", "noscript", "no_async_loading"],
-    group: "server",
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING),
+    group: Group::Server,
     complexity: "O(n)",
     ..Command::DEFAULT
 };
-const MODULE: Command =
-    Command { arity: 2, flags: &["admin", "noscript"], group: "server", since: "4.0.0", ..Command::DEFAULT };
+const MODULE: Command = Command {
+    arity: 2,
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT),
+    group: Group::Server,
+    since: "4.0.0",
+    ..Command::DEFAULT
+};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "save",
-        flags: &["admin", "noscript", "no_async_loading", "no_multi"],
+        flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING).union(Flags::NO_MULTI),
         summary: "Writes a checkpoint on this node, and returns when it is on disk.",
         differs: "Does not block other clients.",
         run: |client, _| {
@@ -49,7 +54,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "lastsave",
         flags: ANY_TIME_FAST,
-        categories: Some(&["admin", "dangerous"]),
+        categories: Some(&[Category::Admin, Category::Dangerous]),
         tips: &["nondeterministic_output"],
         complexity: "O(1)",
         summary: "Returns the Unix time of the last checkpoint, in seconds.",
@@ -58,12 +63,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "module",
+        handling: Handling::NOT_IN_SCRIPTS,
         arity: -2,
-        flags: &[],
+        flags: Flags::empty(),
         summary: "Exists for compatibility: modules are not supported.",
         subcommands: &[
             Command {
                 name: "module|list",
+                handling: Handling::NOT_IN_SCRIPTS,
                 tips: &["nondeterministic_output_order"],
                 summary: "Returns an empty list.",
                 run: |_, _| Ok(Action::Reply(Frame::Array(Vec::new()))),
@@ -71,6 +78,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "module|help",
+                handling: Handling::NOT_IN_SCRIPTS,
                 flags: ANY_TIME,
                 since: "5.0.0",
                 summary: "Returns this help text.",

@@ -11,10 +11,17 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::flags::{ADMIN, ADMIN_OUTSIDE, ANY_TIME};
-use crate::spec::{Argument, CommandError, Spec};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Spec};
 
-const SLOWLOG: Command = Command { arity: 2, flags: ADMIN, group: "server", since: "2.2.12", ..Command::DEFAULT };
-const LATENCY: Command = Command { arity: 2, flags: ADMIN_OUTSIDE, tips: SPECIAL, since: "2.8.13", ..SLOWLOG };
+const SLOWLOG: Command = Command { arity: 2, flags: ADMIN, group: Group::Server, since: "2.2.12", ..Command::DEFAULT };
+const LATENCY: Command = Command {
+    handling: Handling::NOT_IN_SCRIPTS,
+    arity: 2,
+    flags: ADMIN_OUTSIDE,
+    tips: SPECIAL,
+    since: "2.8.13",
+    ..SLOWLOG
+};
 const SPECIAL: &[&str] = &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"];
 const ALL: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 const EVENT: Argument = Argument::string("event");
@@ -26,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "slowlog",
         arity: -2,
-        flags: &[],
+        flags: Flags::empty(),
         summary: "Inspects this node's log of slow requests.",
         subcommands: &[
             Command {
@@ -71,7 +78,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "latency",
         tips: &[],
         arity: -2,
-        flags: &[],
+        flags: Flags::empty(),
         summary: "Inspects request latency on this node.",
         subcommands: &[
             Command {

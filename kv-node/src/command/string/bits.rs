@@ -13,10 +13,10 @@ use crate::node::client::Client;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Group};
 
-pub(crate) const READ_BITS: Command = Command { group: "bitmap", ..READ_ONE };
-pub(crate) const WRITE_BITS: Command = Command { group: "bitmap", flags: WRITE, ..WRITE_ONE };
+pub(crate) const READ_BITS: Command = Command { group: Group::Bitmap, ..READ_ONE };
+pub(crate) const WRITE_BITS: Command = Command { group: Group::Bitmap, flags: WRITE, ..WRITE_ONE };
 
 const UNIT: Argument =
     Argument::one_of("unit", &[Argument::word("byte", "BYTE"), Argument::word("bit", "BIT")]).optional();

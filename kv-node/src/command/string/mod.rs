@@ -16,10 +16,10 @@ use crate::node::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ, READ_FAST, WRITE, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Group};
 
 pub(super) const READ_ONE: Command =
-    Command { flags: READ_FAST, keys: Keys::ONE, group: "string", complexity: "O(log n)", ..Command::DEFAULT };
+    Command { flags: READ_FAST, keys: Keys::ONE, group: Group::String, complexity: "O(log n)", ..Command::DEFAULT };
 pub(super) const WRITE_ONE: Command = Command { flags: WRITE_FAST, keys: Keys::one(keys::READ_AND_CHANGE), ..READ_ONE };
 
 pub(super) const KEY: Argument = Argument::key("key");

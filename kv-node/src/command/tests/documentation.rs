@@ -47,7 +47,7 @@ fn supported() -> String {
         let names = catalog()
             .commands()
             .iter()
-            .filter(|command| command.group == *group && !is_own(command))
+            .filter(|command| command.group.name() == *group && !is_own(command))
             .map(with_subcommands);
         writeln!(text, "| {title} | {} |", names.collect::<Vec<_>>().join(" ")).unwrap();
     }
@@ -110,6 +110,11 @@ fn the_page_of_commands_is_up_to_date() {
 #[test]
 fn every_family_is_on_the_page() {
     for command in catalog().commands().iter().filter(|command| !is_own(command)) {
-        assert!(FAMILIES.iter().any(|(group, _)| *group == command.group), "{}: {}", command.name, command.group);
+        assert!(
+            FAMILIES.iter().any(|(group, _)| *group == command.group.name()),
+            "{}: {}",
+            command.name,
+            command.group.name()
+        );
     }
 }

@@ -10,7 +10,7 @@ use crate::backend::single::Single;
 use crate::command::catalog;
 use crate::node::{Node, NodeOptions};
 use crate::script::Digest;
-use crate::spec::Spec;
+use crate::spec::{Flags, Spec};
 
 const OK: &str = "+OK\r\n";
 const REQUIRED: &str = "-NOAUTH Authentication required.\r\n";
@@ -48,7 +48,7 @@ async fn no_command_of_the_table_runs_for_a_user_who_may_not_use_it() {
         set_user(&node, &format!("ada +@all -{name}")).await;
         let denied = format!("NOPERM this user has no permissions to run the '{name}' command");
         let reply = last(&node, &["AUTH ada pw", &request]).await;
-        if command.has_flag("no_auth") {
+        if command.flags.contains(Flags::NO_AUTH) {
             assert!(!reply.contains("NOPERM"), "{request}: {reply}");
             continue;
         }

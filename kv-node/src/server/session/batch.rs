@@ -37,7 +37,7 @@ use crate::node::staleness::Staleness;
 use crate::node::transaction::Executed;
 use crate::node::{Node, errors};
 use crate::resp::{Frame, Protocol};
-use crate::spec::{CommandError, Request};
+use crate::spec::{CommandError, Handling, Request};
 use crate::util::blocking::block;
 
 /// Reads of up to this many keys run on the live state. Longer ones run on a view of it, so that
@@ -227,7 +227,7 @@ impl<'a> Batch<'a> {
     /// checked for the same user, against the same users.
     async fn prepare(&mut self, client: &mut Client, request: Request<'_>) {
         let node = Arc::clone(&client.node);
-        if command::changes_user(request) {
+        if request.has_handling(Handling::CHANGES_USER) {
             self.finish(client, self.replies.len()).await;
         }
         if self.steps.is_empty() {
@@ -488,7 +488,7 @@ fn is_ready(client: &Client, request: Request<'_>) -> bool {
     let node = &client.node;
     node.pause.paused().is_none()
         && node.users.version() == client.users.version
-        && !command::changes_user(request)
+        && !request.has_handling(Handling::CHANGES_USER)
         && !command::is_refused(client, request)
 }
 
