@@ -4,6 +4,7 @@
 //! replica's state itself, so the session can run many actions as one: consecutive writes become
 //! one batch in the log, and consecutive reads share one barrier.
 
+mod args;
 mod cluster;
 mod connection;
 mod generic;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::auth::users::Users;
+use crate::command::args::{Arguments, Keyword};
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, integer};
 use crate::node::client::{Client, Replies};
@@ -230,21 +231,21 @@ const SUBCOMMANDS: &[Command] = &[
     },
 ];
 
-fn is_on(word: &[u8]) -> Result<bool, CommandError> {
-    match &word.to_ascii_lowercase()[..] {
-        b"on" => Ok(true),
-        b"off" => Ok(false),
+fn is_on(word: &Bytes) -> Result<bool, CommandError> {
+    match Keyword::new(word).upper() {
+        b"ON" => Ok(true),
+        b"OFF" => Ok(false),
         _ => Err(CommandError::Syntax),
     }
 }
 
 /// Whether `kind` selects subscribers, or all other connections. `None` for types that no
 /// connection here has, because nodes do not replicate over client connections.
-fn subscribers(kind: &[u8]) -> Result<Option<bool>, CommandError> {
-    match &kind.to_ascii_lowercase()[..] {
-        b"normal" => Ok(Some(false)),
-        b"pubsub" => Ok(Some(true)),
-        b"master" | b"replica" | b"slave" => Ok(None),
+fn subscribers(kind: &Bytes) -> Result<Option<bool>, CommandError> {
+    match Keyword::new(kind).upper() {
+        b"NORMAL" => Ok(Some(false)),
+        b"PUBSUB" => Ok(Some(true)),
+        b"MASTER" | b"REPLICA" | b"SLAVE" => Ok(None),
         _ => Err(CommandError::other(format!("ERR Unknown client type '{}'", quote(kind, 128)))),
     }
 }
@@ -286,33 +287,34 @@ struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    fn parse(mut options: &'a [Bytes], users: &Users) -> Result<Self, CommandError> {
+    fn parse(options: &'a [Bytes], users: &Users) -> Result<Self, CommandError> {
         let mut filter = Filter { spares_caller: true, ..Filter::default() };
-        while let [name, value, rest @ ..] = options {
-            options = rest;
-            match &name.to_ascii_lowercase()[..] {
-                b"id" => {
+        let mut options = Arguments::new(options);
+        while let Some(name) = options.keyword() {
+            let value = options.value()?;
+            match name.upper() {
+                b"ID" => {
                     let id = id_of(value).ok_or(CommandError::other("ERR client-id should be greater than 0"))?;
                     filter.id = Some(id);
                 }
-                b"type" => filter.subscribers = Some(subscribers(value)?),
-                b"addr" => filter.address = Some(value),
-                b"laddr" => filter.local_address = Some(value),
-                b"user" if users.get(value).is_some() => filter.user = Some(value),
-                b"user" => {
+                b"TYPE" => filter.subscribers = Some(subscribers(value)?),
+                b"ADDR" => filter.address = Some(value),
+                b"LADDR" => filter.local_address = Some(value),
+                b"USER" if users.get(value).is_some() => filter.user = Some(value),
+                b"USER" => {
                     return Err(CommandError::other(format!("ERR No such user '{}'", quote(value, 128))));
                 }
-                b"maxage" => {
+                b"MAXAGE" => {
                     let seconds =
                         id_of(value).ok_or(CommandError::other("ERR maxage is not an integer or out of range"))?;
                     filter.age_min = Duration::from_secs(seconds);
                 }
-                b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.spares_caller = true,
-                b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.spares_caller = false,
+                b"SKIPME" if value.eq_ignore_ascii_case(b"YES") => filter.spares_caller = true,
+                b"SKIPME" if value.eq_ignore_ascii_case(b"NO") => filter.spares_caller = false,
                 _ => return Err(CommandError::Syntax),
             }
         }
-        if options.is_empty() { Ok(filter) } else { Err(CommandError::Syntax) }
+        Ok(filter)
     }
 
     fn matches(&self, connection: &Connection) -> bool {
@@ -353,11 +355,11 @@ fn kill(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
 }
 
 fn reply(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    client.replies = match &request[2].to_ascii_lowercase()[..] {
-        b"on" => Replies::On,
-        b"off" => Replies::Off,
-        b"skip" if client.replies == Replies::Off => Replies::Off,
-        b"skip" => Replies::SkipTwo,
+    client.replies = match Keyword::new(&request[2]).upper() {
+        b"ON" => Replies::On,
+        b"OFF" => Replies::Off,
+        b"SKIP" if client.replies == Replies::Off => Replies::Off,
+        b"SKIP" => Replies::SkipTwo,
         _ => return Err(CommandError::Syntax),
     };
     Ok(Action::Reply(Frame::OK))

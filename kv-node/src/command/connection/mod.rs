@@ -10,6 +10,7 @@ use super::connection::client::set_name;
 use super::generic::keyspace::check_database;
 use super::table::Command;
 use crate::auth::users::DEFAULT_USER;
+use crate::command::args::Arguments;
 use crate::node::client::{Client, Replies};
 use crate::node::staleness::Staleness;
 use crate::node::subscriptions::Subscriptions;
@@ -165,19 +166,16 @@ fn hello(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
         },
     };
     let (mut name, mut login) = (None, None);
-    let mut options = request.get(2..).unwrap_or_default();
-    while let [option, rest @ ..] = options {
-        options = match rest {
-            [user, password, rest @ ..] if option.eq_ignore_ascii_case(b"AUTH") => {
-                login = Some(client.check_login("HELLO", user, password)?);
-                rest
-            }
-            [new_name, rest @ ..] if option.eq_ignore_ascii_case(b"SETNAME") => {
-                name = Some(new_name);
-                rest
-            }
-            _ => return Err(CommandError::other(format!("ERR Syntax error in HELLO option '{}'", quote(option, 128)))),
-        };
+    let mut options = Arguments::new(request.get(2..).unwrap_or_default());
+    while let Some(option) = options.keyword() {
+        let wrong =
+            || CommandError::other(format!("ERR Syntax error in HELLO option '{}'", quote(option.written, 128)));
+        let mut value = || options.value().map_err(|_| wrong());
+        match option.upper() {
+            b"AUTH" => login = Some(client.check_login("HELLO", value()?, value()?)?),
+            b"SETNAME" => name = Some(value()?),
+            _ => return Err(wrong()),
+        }
     }
     if client.is_locked && login.is_none() {
         return Err(CommandError::other(

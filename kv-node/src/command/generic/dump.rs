@@ -12,6 +12,7 @@
 use bytes::Bytes;
 use kv_store::{Condition, Deadline, Op, OpError, Outcome, VALUE_BYTES_MAX};
 
+use crate::command::args::Arguments;
 use crate::command::string::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, REDIS_VALUE_BYTES_MAX, integer};
@@ -89,18 +90,18 @@ fn encode(value: &[u8]) -> Vec<u8> {
 
 fn restore(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let [mut replaces, mut is_absolute] = [false; 2];
-    let mut options = request[4..].iter();
-    while let Some(option) = options.next() {
-        match option.to_ascii_uppercase().as_slice() {
+    let mut options = Arguments::new(&request[4..]);
+    while let Some(option) = options.keyword() {
+        match option.upper() {
             b"REPLACE" => replaces = true,
             b"ABSTTL" => is_absolute = true,
             b"IDLETIME" => {
-                if integer(options.next().ok_or(CommandError::Syntax)?)? < 0 {
+                if options.integer()? < 0 {
                     return Err(CommandError::other("ERR Invalid IDLETIME value, must be >= 0"));
                 }
             }
             b"FREQ" => {
-                if !(0..=255).contains(&integer(options.next().ok_or(CommandError::Syntax)?)?) {
+                if !(0..=255).contains(&options.integer()?) {
                     return Err(CommandError::other("ERR Invalid FREQ value, must be >= 0 and <= 255"));
                 }
             }

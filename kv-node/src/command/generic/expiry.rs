@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use kv_store::{Deadline, DeadlineCondition, KEY_BYTES_MAX, Op, Outcome, PairRef, ReadView};
 
+use crate::command::args::Arguments;
 use crate::command::string::{KEY, one_if_done};
 use crate::command::table::Command;
 use crate::command::{Action, Read, integer};
@@ -196,13 +197,14 @@ enum When {
 impl When {
     fn read(options: &[Bytes]) -> Result<When, CommandError> {
         let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
-        for option in options {
-            match option.to_ascii_uppercase().as_slice() {
+        let mut options = Arguments::new(options);
+        while let Some(option) = options.keyword() {
+            match option.upper() {
                 b"NX" => nx = true,
                 b"XX" => xx = true,
                 b"GT" => gt = true,
                 b"LT" => lt = true,
-                _ => return Err(CommandError::other(format!("ERR Unsupported option {}", quote(option, 128)))),
+                _ => return Err(CommandError::other(format!("ERR Unsupported option {}", quote(option.written, 128)))),
             }
         }
         if nx && (xx || gt || lt) {

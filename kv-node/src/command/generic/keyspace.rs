@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kv_store::{KEY_BYTES_MAX, Op, Outcome, ReadView};
 
 use super::scan;
+use crate::command::args::Arguments;
 use crate::command::read::LONG;
 use crate::command::string::{KEY, one_if_done};
 use crate::command::table::Command;
@@ -250,11 +251,11 @@ fn rename_if_free(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
 
 fn copy(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let mut replaces = false;
-    let mut options = request[3..].iter();
-    while let Some(option) = options.next() {
-        match option.to_ascii_uppercase().as_slice() {
+    let mut options = Arguments::new(&request[3..]);
+    while let Some(option) = options.keyword() {
+        match option.upper() {
             b"REPLACE" => replaces = true,
-            b"DB" => check_database(options.next().ok_or(CommandError::Syntax)?)?,
+            b"DB" => check_database(options.value()?)?,
             _ => return Err(CommandError::Syntax),
         }
     }
@@ -299,10 +300,10 @@ fn swap(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 /// `ASYNC` and `SYNC` make no difference: the removal never blocks clients.
 fn clear(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    match &request[1..] {
-        [] => {}
-        [mode] if mode.eq_ignore_ascii_case(b"async") || mode.eq_ignore_ascii_case(b"sync") => {}
-        _ => return Err(CommandError::Syntax),
+    let mut options = Arguments::new(&request[1..]);
+    if !options.accept("ASYNC") {
+        options.accept("SYNC");
     }
+    options.end()?;
     Action::write(&Op::Clear, reply_to_write)
 }

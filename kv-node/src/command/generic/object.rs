@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_store::{PAIR_OVERHEAD_BYTES, PairRef};
 
+use crate::command::Action;
+use crate::command::args::Arguments;
 use crate::command::string::KEY;
 use crate::command::table::{Command, help};
-use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ANY_TIME, READ};
@@ -144,10 +145,9 @@ fn encoding(value: &[u8]) -> &'static str {
 
 fn usage(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     // The option says how many members of a collection to look at, and a string has none.
-    let mut options = request[3..].iter();
-    while let Some(option) = options.next() {
-        let count = options.next().filter(|_| option.eq_ignore_ascii_case(b"samples")).ok_or(CommandError::Syntax)?;
-        if integer(count)? < 0 {
+    let mut options = Arguments::new(&request[3..]);
+    while let Some(option) = options.keyword() {
+        if option.upper() != b"SAMPLES" || options.integer()? < 0 {
             return Err(CommandError::Syntax);
         }
     }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_store::ReadView;
 
+use crate::command::args::Arguments;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::resp::{Frame, parse_integer};
@@ -57,11 +58,12 @@ pub(crate) fn scan(client: &mut Client, request: &[Bytes]) -> Result<Action, Com
 }
 
 impl Step {
-    fn read(from: Bytes, mut options: &[Bytes]) -> Result<Step, CommandError> {
+    fn read(from: Bytes, options: &[Bytes]) -> Result<Step, CommandError> {
         let mut step = Step { from, pattern: None, count: COUNT_DEFAULT, wants_strings: true };
-        while let [option, rest @ ..] = options {
-            let [value, rest @ ..] = rest else { return Err(CommandError::Syntax) };
-            match option.to_ascii_uppercase().as_slice() {
+        let mut options = Arguments::new(options);
+        while let Some(option) = options.keyword() {
+            let value = options.value()?;
+            match option.upper() {
                 b"MATCH" => step.pattern = Some(value.clone()),
                 b"COUNT" => {
                     let count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0);
@@ -70,7 +72,6 @@ impl Step {
                 b"TYPE" => step.wants_strings = value.eq_ignore_ascii_case(b"string"),
                 _ => return Err(CommandError::Syntax),
             }
-            options = rest;
         }
         Ok(step)
     }

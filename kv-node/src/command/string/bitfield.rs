@@ -5,6 +5,7 @@ use kv_store::Op;
 
 use super::KEY;
 use super::bits::{READ_BITS, WRITE_BITS, check_offset};
+use crate::command::args::Keyword;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::resp::{Frame, parse_integer};
@@ -132,7 +133,7 @@ fn read_steps(mut arguments: &[Bytes]) -> Result<Vec<Step>, CommandError> {
     let mut steps = Vec::new();
     let mut overflow = Overflow::Wrap;
     while let [name, rest @ ..] = arguments {
-        let change: fn(i64) -> Change = match (name.to_ascii_uppercase().as_slice(), rest) {
+        let change: fn(i64) -> Change = match (Keyword::new(name).upper(), rest) {
             (b"OVERFLOW", [kind, rest @ ..]) => {
                 overflow = Overflow::read(kind)?;
                 arguments = rest;
@@ -156,8 +157,8 @@ fn read_steps(mut arguments: &[Bytes]) -> Result<Vec<Step>, CommandError> {
 }
 
 impl Overflow {
-    fn read(name: &[u8]) -> Result<Overflow, CommandError> {
-        match name.to_ascii_uppercase().as_slice() {
+    fn read(name: &Bytes) -> Result<Overflow, CommandError> {
+        match Keyword::new(name).upper() {
             b"WRAP" => Ok(Overflow::Wrap),
             b"SAT" => Ok(Overflow::Saturate),
             b"FAIL" => Ok(Overflow::Fail),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_store::{Condition, Deadline, Op, VALUE_BYTES_MAX};
 
 use super::{KEY, READ_ONE, WRITE_ONE};
+use crate::command::args::Keyword;
 use crate::command::table::Command;
 use crate::command::{Action, REDIS_VALUE_BYTES_MAX, integer};
 use crate::node::client::Client;
@@ -262,7 +263,7 @@ fn find_bit(value: &[u8], bits: Range<usize>, is_set: bool) -> Option<usize> {
 type Combine = fn(u8, u8) -> u8;
 
 fn combine(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let combine: Option<Combine> = match request[1].to_ascii_uppercase().as_slice() {
+    let combine: Option<Combine> = match Keyword::new(&request[1]).upper() {
         b"AND" => Some(|a, b| a & b),
         b"OR" => Some(|a, b| a | b),
         b"XOR" => Some(|a, b| a ^ b),

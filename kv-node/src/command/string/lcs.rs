@@ -8,9 +8,10 @@ use bytes::Bytes;
 use kv_store::PairRef;
 
 use super::{KEY, READ_ONE};
+use crate::command::Action;
+use crate::command::args::Arguments;
 use crate::command::read::LONG;
 use crate::command::table::Command;
-use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::flags::READ;
@@ -51,14 +52,14 @@ struct Options {
 
 fn lcs(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let mut options = Options::default();
-    let mut rest = request[3..].iter();
-    while let Some(option) = rest.next() {
-        match option.to_ascii_uppercase().as_slice() {
+    let mut rest = Arguments::new(&request[3..]);
+    while let Some(option) = rest.keyword() {
+        match option.upper() {
             b"LEN" => options.wants_length = true,
             b"IDX" => options.wants_runs = true,
             b"WITHMATCHLEN" => options.wants_run_lengths = true,
             b"MINMATCHLEN" => {
-                let bytes_min = integer(rest.next().ok_or(CommandError::Syntax)?)?;
+                let bytes_min = rest.integer()?;
                 options.run_bytes_min = usize::try_from(bytes_min).unwrap_or(0);
             }
             _ => return Err(CommandError::Syntax),

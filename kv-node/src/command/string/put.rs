@@ -5,6 +5,7 @@ use kv_store::{Condition, Deadline, DeadlineCondition, KEY_BYTES_MAX, Op, Outcom
 
 use super::{KEY, VALUE, WRITE_ONE, get, one_if_done};
 use crate::command::Action;
+use crate::command::args::Arguments;
 use crate::command::generic::expiry::{TIMES, Unit};
 use crate::command::table::Command;
 use crate::node::client::Client;
@@ -147,19 +148,19 @@ impl<'a> Options<'a> {
     /// be repeated, and then the last one counts.
     fn read(options: &'a [Bytes], is_set: bool) -> Result<Options<'a>, CommandError> {
         let mut found = Options::default();
-        let mut options = options.iter();
-        while let Some(option) = options.next() {
-            let name = option.to_ascii_uppercase();
-            if let Some(unit) = Unit::of_option(&name) {
-                found.set_time(Time::Given(unit, options.next().ok_or(CommandError::Syntax)?))?;
+        let mut options = Arguments::new(options);
+        while let Some(option) = options.keyword() {
+            let name = option.upper();
+            if let Some(unit) = Unit::of_option(name) {
+                found.set_time(Time::Given(unit, options.value()?))?;
                 continue;
             }
-            match (&name[..], is_set) {
+            match (name, is_set) {
                 (b"GET", true) => found.wants_previous = true,
                 (b"NX", true) => found.set_condition(Condition::IfAbsent)?,
                 (b"XX", true) => found.set_condition(Condition::IfPresent)?,
                 (b"IFEQ", true) => {
-                    found.set_condition(Condition::IfValue(options.next().ok_or(CommandError::Syntax)?))?;
+                    found.set_condition(Condition::IfValue(options.value()?))?;
                 }
                 (b"KEEPTTL", true) => found.set_time(Time::Kept)?,
                 (b"PERSIST", false) => found.set_time(Time::Removed)?,

@@ -13,8 +13,9 @@
 //! A batch stops before a request that waits, such as `WAIT`. The session sends the replies so far,
 //! and then lets it go on.
 //!
-//! Requests are checked against the users that this node knows ([`users`](crate::auth::users)). If others
-//! were in force when the work was done, it did not count. Then the requests are handled once more.
+//! Requests are checked against the users that this node knows ([`users`](crate::auth::users)). If
+//! others were in force when the work was done, it did not count. Then the requests are handled
+//! once more.
 
 use std::collections::VecDeque;
 use std::mem;
