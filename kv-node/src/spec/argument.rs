@@ -8,7 +8,7 @@ pub(crate) struct Argument {
     pub(crate) token: Option<&'static str>,
     pub(crate) flags: &'static [&'static str],
     pub(crate) choices: &'static [Argument],
-    /// Which of the groups of [`Keys`] a key belongs to.
+    /// Which of the groups of [`Keys`](super::keys::Keys) a key belongs to.
     pub(crate) key_group: i64,
 }
 
