@@ -386,7 +386,7 @@ impl BackgroundScrub {
                         let paced = Duration::from_secs_f64(scrubbed.bytes as f64 / bytes_per_second.max(1) as f64);
                         pause = if scrubbed.finished { PAUSE.max(paced) } else { paced };
                     }
-                    Err(error) => tracing::warn!(%error, "cannot verify the log; will retry later"),
+                    Err(error) => tracing::warn!(%error, "cannot scrub the log; will retry later"),
                 }
             }
         };

@@ -235,7 +235,10 @@ impl<S: StateMachine> CheckpointTransfer<S> {
                 let newest = self.checkpoints.open_newest(request.needed, self.shared.agreed())?;
                 let Some(mut open) = newest else { return Ok(false) };
                 open.connection = request.connection;
-                info!(to = %request.to, last = %open.last, file_bytes = open.file_bytes, "sending a checkpoint");
+                info!(
+                    to = %request.to, last = %open.last, file_bytes = open.file_bytes,
+                    "sending a checkpoint (Raft snapshot)"
+                );
                 // An empty first piece: the follower may have received this checkpoint before.
                 send(self.next_piece(request, &mut open, 0)?);
                 open
@@ -372,7 +375,7 @@ impl<S: StateMachine> CheckpointTransfer<S> {
         }
         self.has_failed = false;
         let reused_bytes = self.own.take().map_or(0, |own| own.reused_bytes());
-        info!(last = %piece.last, file_bytes = piece.file_bytes, reused_bytes, "received a checkpoint");
+        info!(last = %piece.last, file_bytes = piece.file_bytes, reused_bytes, "received a checkpoint (Raft snapshot)");
         let complete = self.incoming.take().expect("the transfer is complete");
         let received = self.checkpoints.accept(complete, replaces_state)?;
         if !replaces_state {

@@ -431,7 +431,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             let mark = Proposal { kind: kind::MARK, payload: Bytes::new() };
             let stamp_ms = self.stamp_ms();
             if let Err(error) = self.raft.propose(now, stamp_ms, &[mark]) {
-                debug!(?error, "could not propose a state hash mark");
+                debug!(?error, "could not propose a state hash comparison");
             }
             self.marks.made(now, self.raft.last().index);
         }
@@ -468,7 +468,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let mut configuration = self.shared.core.borrow().configuration.clone();
         if *configuration != *self.newest_configuration() {
             configuration = Arc::new(self.newest_configuration().clone());
-            info!(%configuration, "membership");
+            info!(%configuration, "cluster membership");
         }
         self.shared.see_core(CoreView {
             role: self.raft.role(),

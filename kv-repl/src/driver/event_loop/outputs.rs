@@ -74,7 +74,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             Output::ReadRejected { token } => self.reads.rejected(now, token),
             Output::Role(change) => {
                 let (leader, cause) = (change.leader.map(NodeId::get), self.raft.cause());
-                info!(role = ?change.role, term = %change.term, leader, %cause, "role");
+                info!(role = ?change.role, term = %change.term, leader, %cause, "Raft state changed");
                 self.reads.leader_changed();
                 self.pump_reads(now);
                 self.settling.look(now);

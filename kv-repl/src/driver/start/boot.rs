@@ -176,7 +176,7 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
     state.keep();
     info!(
         id = %config.id, incarnation = %node.me.incarnation, term = %node.hard_state.term,
-        checkpoint = %state.applied, last = %log.reader().last(), "disk read"
+        checkpoint = %state.applied, last = %log.reader().last(), "loaded the local state from disk"
     );
     let (given_up, restored) = (Vec::new(), None);
     let mut booted = Booted { log, state, node, checkpoints, checkpoint, founding, lost, known, given_up, restored };

@@ -238,7 +238,7 @@ impl<S: StateMachine> Forming<S> {
         if let Ok(Err(error)) = spawn_blocking(move || Restored::remove(&dir)).await {
             return self.core.tell(NodeEvent::Failed(format!("cannot remove the restore marker: {error}")));
         }
-        info!("the restored cluster is complete");
+        info!("bootstrap of the restored cluster completed");
         self.shared.is_forming.store(false, Ordering::Release);
         self.context.gate.set_phase(Phase::Complete);
     }

@@ -297,8 +297,9 @@ impl<S: StateMachine, L: Log> Node<S, L> {
     /// is stopped before.
     async fn found(&mut self, inboxes: &mut Inboxes<S::Outcome>) -> Result<Option<FoundingRecord>, StartError> {
         let listed = self.context.identity.read().listed.clone();
-        let awaited = if self.config.joins { "to be added to a cluster" } else { "until all nodes are connected" };
-        info!(peers = ?listed.iter().map(|id| id.get()).collect::<Vec<_>>(), "this node has no data yet: waiting {awaited}");
+        let awaited = if self.config.joins { "to be added to a cluster" } else { "for all peers to connect" };
+        let peers: Vec<u64> = listed.iter().map(|id| id.get()).collect();
+        info!(?peers, "this node is not bootstrapped yet: waiting {awaited}");
         let mut founding = Founding::new(self.node.me, listed);
         loop {
             if let Some(configuration) = founding.voters().filter(|_| !self.config.joins) {
@@ -349,8 +350,10 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         store_record(&mut self.booted_log, &mut self.node, &record)?;
         let cluster = record.cluster_id();
         // A node that has lost its disk gets the record too, but another disk is in it.
-        self.shared.has_founded.store(record.configuration.is_voter(self.node.me), Ordering::Release);
-        info!(cluster = %short(&cluster), voters = record.configuration.voters().len(), "founded");
+        let has_founded = record.configuration.is_voter(self.node.me);
+        self.shared.has_founded.store(has_founded, Ordering::Release);
+        let event = if has_founded { "bootstrapped the cluster" } else { "joining an existing cluster" };
+        info!(cluster = %short(&cluster), voters = record.configuration.voters().len(), "{event}");
         self.announce(record.clone());
         Ok(record)
     }

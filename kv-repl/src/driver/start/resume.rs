@@ -129,7 +129,7 @@ pub(super) fn resume<S: StateMachine, L: Log>(
         };
         match reopened {
             Ok(state) => {
-                info!(last = %state.applied, path = %path.display(), "the state machine resumes from its own data");
+                info!(last = %state.applied, path = %path.display(), "the state machine resumes from persisted data");
                 found = Some(state);
             }
             Err(Unfit::Newer(what)) => return Err(StartError::Newer { path, what }),

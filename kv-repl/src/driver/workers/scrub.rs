@@ -103,7 +103,7 @@ impl<S: StateMachine> Scrub<S> {
                 (part.bytes, part.is_finished)
             }
             Err(error) => {
-                warn!(%error, "cannot verify part of the log; will retry later");
+                warn!(%error, "cannot scrub part of the log; will retry later");
                 (0, true)
             }
         }
