@@ -61,8 +61,7 @@ impl Planted {
         Some(match self {
             Planted::Repl(mistake) => return mix_for_replication(mistake),
             // kv-wal/src/tests/planted.rs.
-            Planted::Log(LogMistake::OpenedWithoutWritingAgain) => return None,
-            Planted::Log(LogMistake::DamagedTakenForTorn) => "clients=3 noise=false only=BitFlip",
+            Planted::Log(LogMistake::OpenedWithoutWritingAgain | LogMistake::DamagedTakenForTorn) => return None,
             Planted::Store(_) | Planted::Log(_) => ALL_FAULTS,
         })
     }
@@ -114,14 +113,10 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         Mistake::AcknowledgedBeforeSync | Mistake::SyncOfReplacedEntry => "clients=20",
         Mistake::AgreesWithItself | Mistake::DifferingNodeServes => "clients=6 noise=false wrong=true",
         Mistake::AppendedAfterOthers | Mistake::LockedBeforeApplied => "noise=false ms=6000 only=Delay",
-        Mistake::DelayedClockCountsAsCurrent => "clients=2 noise=false only=ClockJump,TotalPowerLoss,Delay",
-        Mistake::DerivedCommandResent => "noise=false ms=10000 only=Isolation,OneWayCut,Transfer",
         Mistake::FoundedByMajority => "clients=2 noise=false ms=4000",
         Mistake::ReadWithoutConfirmation => "noise=false ms=10000 only=Isolation,OneWayCut,Pause",
-        Mistake::ReplacedStateMixesIndexes => "noise=false wrong=true only=Delay",
         Mistake::SessionOfAnotherProcess => "clients=5 noise=false only=Wipe,Delay",
         Mistake::StampedByOwnClock => "clients=3 noise=false only=ClockJump,Transfer",
-        Mistake::UnknownSessionExecuted => "clients=10 noise=false only=Kill,Delay,Duplication",
         // `scenarios_find_planted_mistakes` in kv-repl/src/raft/tests/scenario.rs.
         Mistake::AcknowledgedToAnother
         | Mistake::ConfigurationNotReverted
@@ -133,12 +128,19 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         | Mistake::StaleAcknowledgement
         | Mistake::VoteBeforeSync
         | Mistake::VoteClearedOnStepDown => return None,
+        // kv-repl/src/driver/event_loop/origin.rs.
+        Mistake::DerivedCommandResent => return None,
+        // kv-repl/src/driver/state/replicated.rs.
+        Mistake::UnknownSessionExecuted => return None,
+        // kv-repl/src/driver/workers/applier.rs.
+        Mistake::ReplacedStateMixesIndexes => return None,
         // kv-repl/src/driver/receipts.rs.
         Mistake::ReceiptAlone => return None,
         // kv-repl/src/raft/tests/mend.rs.
         Mistake::UnreadableCountsAsDurable => return None,
         // kv-repl/src/testing/sim/scenarios.rs.
-        Mistake::OlderCopyCounts
+        Mistake::DelayedClockCountsAsCurrent
+        | Mistake::OlderCopyCounts
         | Mistake::SessionRequestSpins
         | Mistake::TimeStepsDuringSlew
         | Mistake::TtlNotExtended => return None,

@@ -115,6 +115,21 @@ pub(super) fn heavy_every_flipped_byte_is_harmless_or_reported() {
     assert!(reported > 500 && harmless > 500, "{reported} reported, {harmless} harmless");
 }
 
+/// No later header marks it as durable, but it may have been acknowledged.
+#[test]
+pub(super) fn a_corrupt_last_batch_is_reported_and_not_cut() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut log, _) = open(dir.path());
+    for indexes in [1..=3, 4..=5] {
+        log.append(&entries(1, indexes), None).unwrap();
+        log.sync().unwrap();
+    }
+    let view = View::of(&log);
+    drop(log);
+    flip(&segments(dir.path())[0], batch(1) + 20);
+    assert!(check(dir.path(), &view, "last batch").is_damaged());
+}
+
 #[test]
 fn a_lost_override_makes_its_whole_range_lost() {
     let dir = tempfile::tempdir().unwrap();

@@ -108,8 +108,8 @@ fn cut_but_not_erased() {
 }
 
 #[test]
-fn heavy_a_damaged_last_batch_taken_for_torn() {
-    expect_found(Mistake::DamagedTakenForTorn, 1, |_| damage::heavy_every_flipped_byte_is_harmless_or_reported());
+fn a_damaged_last_batch_taken_for_torn() {
+    expect_found(Mistake::DamagedTakenForTorn, 1, |_| damage::a_corrupt_last_batch_is_reported_and_not_cut());
 }
 
 #[test]

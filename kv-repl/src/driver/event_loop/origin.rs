@@ -334,6 +334,8 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
+    use crate::driver::test_util::{entry, state_at};
+    use crate::planted::assert_found;
 
     const NOW: Duration = Duration::from_secs(100);
     const LEADER: (NodeId, Term) = (NodeId::new(2), Term::new(1));
@@ -428,6 +430,27 @@ mod tests {
         origin.send_again(NOW);
         origin.answered(NOW, 5);
         assert_eq!(origin.bytes, 0);
+    }
+
+    /// The next leader lacks its entry, and may have another state than it was derived from.
+    #[test]
+    fn a_lost_derived_command_is_never_executed_and_blocks_no_later_one() {
+        assert_found(Mistake::DerivedCommandResent, "the derived command was executed", || {
+            let mut origin = origin();
+            let (session, sequence) = origin.idle_place().expect("no command is unanswered");
+            origin.sent_once(NOW, vec![SessionCommand::new(kind::COMMAND, session, sequence, "derived".into())]);
+            origin.take(&submission(1));
+            origin.aim(NOW, Some((NodeId::new(3), Term::new(2))));
+            let mut state = state_at(session - 1);
+            state.apply(&entry(session, kind::SESSION, &session_payload(origin.node, origin.nonce)));
+            let mut counts = Vec::new();
+            for (at, command) in (session + 1..).zip(origin.unsent(1 << 20)) {
+                state.apply(&entry(at, command.kind, &command.payload().concat()));
+                counts.push(state.machine.count());
+            }
+            assert_eq!(counts[0], 0, "the derived command was executed");
+            assert_eq!(counts[1..], [1], "the later command is executed");
+        });
     }
 
     #[test]

@@ -526,6 +526,7 @@ pub(crate) fn command_in(entry: &Entry) -> Option<&[u8]> {
 mod tests {
     use super::*;
     use crate::driver::test_util::{Counter, entry};
+    use crate::planted::assert_found;
     use crate::types::{Configuration, Incarnation, Kind, Member};
 
     #[test]
@@ -544,6 +545,21 @@ mod tests {
         let other = FoundingRecord { secret: [8; 32], ..record.clone() };
         assert_eq!(state.apply(&entry(4, kind::FOUNDING, &other.encode())), Effect::Nothing);
         assert_eq!((state.machine.count(), state.founding), (1, Some(record)), "nothing was wiped");
+    }
+
+    /// The command was delayed until its node had restarted. It must not overwrite later writes.
+    #[test]
+    fn a_command_of_an_ended_session_is_not_executed() {
+        assert_found(Mistake::UnknownSessionExecuted, "the late command was executed", || {
+            let mut state = Replicated::<Counter>::empty();
+            let command = |session| SessionCommand::new(kind::COMMAND, session, 1, "count".into()).payload().concat();
+            state.apply(&entry(1, kind::SESSION, &session_payload(NodeId::new(1), 5)));
+            state.apply(&entry(2, kind::SESSION, &session_payload(NodeId::new(1), 6)));
+            state.apply(&entry(3, kind::COMMAND, &command(2)));
+            assert_eq!(state.machine.count(), 1);
+            state.apply(&entry(4, kind::COMMAND, &command(1)));
+            assert_eq!(state.machine.count(), 1, "the late command was executed");
+        });
     }
 
     #[test]

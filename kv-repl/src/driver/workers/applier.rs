@@ -421,8 +421,9 @@ mod tests {
     use kv_wal::fs::RealFs;
 
     use super::*;
-    use crate::driver::state::replicated::session_payload;
+    use crate::driver::state::replicated::{SessionCommand, session_payload};
     use crate::driver::test_util::{Counter, Reset, entry, state_at};
+    use crate::planted::assert_found;
     use crate::types::kind;
 
     /// An older copy of the disk is started twice. The second process finds the session of the
@@ -504,6 +505,26 @@ mod tests {
         let later: Entries = (8..=12).map(|at| entry(at, kind::NOOP, b"")).collect();
         assert_eq!(applier.work(ApplyTask::Entries(vec![later])), Ok(()));
         assert_eq!(shared.applied(), Index::new(12));
+    }
+
+    #[test]
+    fn commands_after_an_older_replacement_are_executed_again() {
+        assert_found(Mistake::ReplacedStateMixesIndexes, "commands are missing", || {
+            let dir = tempfile::tempdir().expect("temporary directory");
+            let shared = Arc::new(Shared::new(state_at(7)));
+            let (core, _events) = CoreSender::channel();
+            let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
+            let received = received(&checkpoints, 7);
+            let mut applier = Applier::new(shared.clone(), Reset, checkpoints, core, (NodeId::new(1), 1), u64::MAX);
+            let command = SessionCommand::new(kind::COMMAND, 8, 1, "count".into()).payload().concat();
+            let log =
+                vec![entry(8, kind::SESSION, &session_payload(NodeId::new(2), 1)), entry(9, kind::COMMAND, &command)];
+            assert_eq!(applier.work(ApplyTask::Entries(vec![log.clone().into()])), Ok(()));
+            shared.is_diverged.store(true, Ordering::Release);
+            assert_eq!(applier.work(ApplyTask::Replace(received)), Ok(()));
+            assert_eq!(applier.work(ApplyTask::Entries(vec![log.into()])), Ok(()));
+            assert_eq!(shared.look().machine.count(), 1, "commands are missing from the new state");
+        });
     }
 
     fn received(checkpoints: &CheckpointDir, applied: u64) -> Received<Counter> {

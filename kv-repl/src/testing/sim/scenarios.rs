@@ -125,6 +125,20 @@ fn heavy_lost_and_delayed_messages_shorten_no_ttl() {
     }
 }
 
+/// Late replies make the clocks of the peers look slow. If the time followed them, it would step
+/// ahead when the delay ends.
+#[test]
+fn heavy_late_clock_replies_shorten_no_ttl() {
+    assert_found(Mistake::DelayedClockCountsAsCurrent, "has ended after", || {
+        let mut cluster = Simulation::with_clock_ahead(1, 0);
+        cluster.network.clock_reply_delay = Some(Duration::from_secs(2));
+        cluster.serve_for(12);
+        cluster.network.clock_reply_delay = None;
+        cluster.serve_for(10);
+        cluster.expect_right_time();
+    });
+}
+
 #[test]
 fn heavy_a_restart_of_all_nodes_with_a_wrong_clock_shortens_no_ttl() {
     assert_found(Mistake::TtlNotExtended, "has ended after", || {
