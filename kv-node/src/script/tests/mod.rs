@@ -201,3 +201,19 @@ fn cached_scripts_take_no_room_from_the_arguments_of_a_call() {
     let many = "local keys = {} for i = 1, 7000 do keys[i] = 'key' .. i end return #redis.call('del', unpack(keys))";
     assert_eq!(echo.run(many), Ok(Frame::Integer(7001)));
 }
+
+/// The order of a table's keys shows their hashes. These orders are those of Redis. Unpatched Lua
+/// skips the byte in which the keys differ, and takes quadratic time for many such strings.
+#[test]
+fn every_byte_of_a_string_is_hashed() {
+    let mut echo = Echo::new(PATIENT);
+    for (key, order) in [("i .. ('x'):rep(99)", "769813254"), ("('x'):rep(998) .. i .. 'x'", "369174258")] {
+        let script = format!(
+            "local keys, order = {{}}, ''
+             for i = 1, 9 do keys[{key}] = i end
+             for _, i in pairs(keys) do order = order .. i end
+             return order"
+        );
+        echo.check(&script, Frame::Bulk(Bytes::from(order)));
+    }
+}
