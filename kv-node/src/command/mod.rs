@@ -176,7 +176,7 @@ fn check_rights_to(client: &Client, command: &'static Spec, request: Request<'_>
     client.users.check(user, command, request.args).map_err(|denied| {
         let context = if client.transaction.is_some() { Context::Transaction } else { Context::TopLevel };
         client.node.refusals.note(&denied, context, user, connection_line(catalog(), &client.connection));
-        CommandError::Denied(denied.text())
+        CommandError::Denied(denied.text(user))
     })
 }
 
@@ -203,7 +203,7 @@ pub(crate) fn check_rights_to_script(client: &Client, request: Request<'_>) -> R
 }
 
 /// The same for a request of a script. An error has the text that the script gets.
-pub(crate) fn check_rights_in_script(client: &Client, request: Request<'_>) -> Result<(), &'static str> {
+pub(crate) fn check_rights_in_script(client: &Client, request: Request<'_>) -> Result<(), String> {
     let Some(command) = request.command else { return Ok(()) };
     if !client.has_rules() {
         return Ok(());
@@ -211,7 +211,7 @@ pub(crate) fn check_rights_in_script(client: &Client, request: Request<'_>) -> R
     let user = &client.login.user;
     client.users.check(user, command, request.args).map_err(|denied| {
         client.node.refusals.note(&denied, Context::Script, user, connection_line(catalog(), &client.connection));
-        denied.text_in_script()
+        denied.text_in_script(user)
     })
 }
 

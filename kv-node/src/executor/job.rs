@@ -116,7 +116,7 @@ struct ScriptHost<'a, 'b> {
 impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, request: &[Bytes], is_read_only: bool) -> Result<Frame, &'static str> {
         let request = self.client.node.catalog.resolve(request);
-        let checked = command::check_in_script(request, is_read_only);
+        let checked = command::check_in_script(request, is_read_only).map_err(str::to_owned);
         if let Err(refusal) = checked.and_then(|()| command::check_rights_in_script(self.client, request)) {
             return Ok(Frame::error(refusal));
         }

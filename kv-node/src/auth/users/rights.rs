@@ -18,41 +18,28 @@ pub(crate) enum Denied {
 }
 
 impl Denied {
-    /// The reply, without its code.
-    pub(crate) fn text(&self) -> String {
+    /// The reply to this user, without its code.
+    pub(crate) fn text(&self, user: &[u8]) -> String {
         match self {
-            Denied::Command(name) => format!("this user has no permissions to run the '{name}' command"),
-            Denied::Key(_) => "this user has no permissions to access one of the keys used as arguments".to_owned(),
-            Denied::Channel(_) => {
-                "this user has no permissions to access one of the channels used as arguments".to_owned()
-            }
+            Denied::Command(_) => self.details(user),
+            Denied::Key(_) => "No permissions to access a key".to_owned(),
+            Denied::Channel(_) => "No permissions to access a channel".to_owned(),
         }
     }
 
     /// The error that a script gets.
-    pub(crate) fn text_in_script(&self) -> &'static str {
-        match self {
-            Denied::Command(_) => "ERR The user executing the script can't run this command or subcommand",
-            Denied::Key(_) | Denied::Channel(_) => {
-                "ERR The user executing the script can't access at least one of the keys mentioned in the command \
-                 arguments"
-            }
-        }
+    pub(crate) fn text_in_script(&self, user: &[u8]) -> String {
+        format!("ERR ACL failure in script: {}", self.text(user))
     }
 
     /// The reply of `ACL DRYRUN`, which names the key.
-    pub(crate) fn details(&self) -> String {
-        let quoted = |text: &Bytes| String::from_utf8_lossy(text).into_owned();
-        match self {
-            Denied::Command(_) => {
-                let text = self.text();
-                text[..1].to_ascii_uppercase() + &text[1..]
-            }
-            Denied::Key(key) => format!("This user has no permissions to access the '{}' key", quoted(key)),
-            Denied::Channel(channel) => {
-                format!("This user has no permissions to access the '{}' channel", quoted(channel))
-            }
-        }
+    pub(crate) fn details(&self, user: &[u8]) -> String {
+        let action = match self {
+            Denied::Command(name) => format!("run the '{name}' command"),
+            Denied::Key(key) => format!("access the '{}' key", String::from_utf8_lossy(key)),
+            Denied::Channel(channel) => format!("access the '{}' channel", String::from_utf8_lossy(channel)),
+        };
+        format!("User {} has no permissions to {action}", String::from_utf8_lossy(user))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Rules and their texts, as Redis 7.0 has them.
+//! Rules and their texts, as Redis has them.
 
 use bytes::Bytes;
 use kv_store::Index;

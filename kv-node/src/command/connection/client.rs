@@ -104,6 +104,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "client|setname",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: 3,
         since: "2.6.9",
         summary: "Names this connection.",
@@ -116,6 +117,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "client|setinfo",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: 4,
         since: "7.2.0",
         summary: "Tells the server which library the client uses.",

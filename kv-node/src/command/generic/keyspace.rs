@@ -111,7 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "scan",
         arity: -2,
         flags: READ,
-        tips: &["nondeterministic_output", "request_policy:special"],
+        tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
         since: "2.8.0",
         complexity: "O(log n + keys examined) for each call",
         summary: "Iterates over all keys with a cursor, a few per call.",
@@ -129,7 +129,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "randomkey",
         flags: READ,
-        tips: &["request_policy:all_shards", "nondeterministic_output"],
+        tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         summary: "Returns a random key.",
         run: |_, _| Ok(Action::read(1, |view| random_key(view))),
         ..KEYSPACE

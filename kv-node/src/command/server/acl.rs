@@ -79,6 +79,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "acl|setuser",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: -3,
         complexity: "O(users)",
         summary: "Creates or updates a user on all nodes.",
@@ -89,6 +90,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "acl|deluser",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: -3,
         complexity: "O(users)",
         summary: "Deletes users on all nodes, and closes their connections.",
@@ -253,7 +255,7 @@ fn dry_run(users: &Users, request: &[Bytes]) -> Changed {
     if !command.accepts(request.len()) {
         return Err(CommandError::Arity(command.name));
     }
-    Ok(user.check(command, request).map_or_else(|denied| Frame::text(denied.details()), |()| Frame::OK))
+    Ok(user.check(command, request).map_or_else(|denied| Frame::text(denied.details(name)), |()| Frame::OK))
 }
 
 fn generate_password(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -60,6 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         },
         Command {
             name: "config|resetstat",
+            tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: 2,
             summary: "Resets the INFO counters.",
             run: |client, _| {
@@ -71,6 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         },
         Command {
             name: "config|rewrite",
+            tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: 2,
             since: "2.8.0",
             summary: "Always fails: the server cannot rewrite its configuration.",

@@ -23,8 +23,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 const BLOCKING: Command = Command {
-    flags: Flags::BLOCKING,
-    categories: Some(&[Category::Connection]),
+    categories: Some(&[Category::Blocking, Category::Connection]),
     tips: &["request_policy:all_shards", "response_policy:agg_min"],
     ..Command::DEFAULT
 };
@@ -46,6 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "waitaof",
         arity: 4,
+        flags: &["noscript"],
         since: "7.2.0",
         summary: "Like WAIT, but for both this node and the followers; returns both counts.",
         arguments: &[Argument::integer("numlocal"), Argument::integer("numreplicas"), Argument::integer("timeout")],

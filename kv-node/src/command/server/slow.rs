@@ -107,7 +107,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "latency|reset",
-                tips: ALL,
+                tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
                 arity: -2,
                 summary: "Clears the samples of the given events, or of all, and returns how many events were reset.",
                 arguments: &[EVENT.optional_multiple()],

@@ -22,10 +22,6 @@ pub(crate) const WRITE_BITS: Command = Command { group: Group::Bitmap, flags: WR
 const UNIT: Argument =
     Argument::one_of("unit", &[Argument::word("byte", "BYTE"), Argument::word("bit", "BIT")]).optional();
 
-/// Redis 7.0 looks for the key first.
-const ARGUMENTS_FIRST: &str =
-    "Invalid arguments are an error even if the key does not exist, as in Redis 7.2 and later.";
-
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "getbit",
@@ -56,7 +52,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             KEY,
             Argument::block("range", &[Argument::integer("start"), Argument::integer("end"), UNIT]).optional(),
         ],
-        differs: ARGUMENTS_FIRST,
         run: bit_count,
         ..READ_BITS
     },
@@ -79,7 +74,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             )
             .optional(),
         ],
-        differs: ARGUMENTS_FIRST,
         run: bit_position,
         ..READ_BITS
     },
@@ -202,14 +196,16 @@ impl Part {
 }
 
 fn bit_count(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    if request.len() == 3 {
-        return Err(CommandError::Syntax);
-    }
-    let (key, part) = (request[1].clone(), Part::read(&request[2..])?);
+    let (key, range) = (request[1].clone(), &request[2..]);
     // Both may mean the first byte if the value is shorter.
-    let is_backward = part.first < 0 && part.last.is_some_and(|last| last < 0 && part.first > last);
-    Ok(Action::read(1, move |view| match view.get(&key) {
-        Some(pair) if !is_backward => Frame::Integer(count_bits(pair.value, part.bits(pair.value))),
+    let is_backward = matches!(range, [first, last] | [first, last, _]
+        if parse_integer(first).zip(parse_integer(last)).is_some_and(|(first, last)| last < first && first < 0));
+    let part = if range.len() == 1 { Err(CommandError::Syntax) } else { Part::read(range) };
+    let part = part.map_err(CommandError::into_frame);
+    // As in Redis, an invalid range is no error if the key is absent.
+    Ok(Action::read(1, move |view| match (view.get(&key), &part) {
+        (Some(pair), Ok(part)) if !is_backward => Frame::Integer(count_bits(pair.value, part.bits(pair.value))),
+        (Some(_), Err(error)) if !is_backward => error.clone(),
         _ => Frame::Integer(0),
     }))
 }
@@ -231,9 +227,19 @@ fn bit_position(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         1 => true,
         _ => return Err(CommandError::other("ERR The bit argument must be 1 or 0.")),
     };
-    let (key, part) = (request[1].clone(), Part::read(&request[3..])?);
+    // Redis looks at the unit before the end.
+    let unit_checked = match &request[3..] {
+        [first, _, unit] => Part::read(&[first.clone(), first.clone(), unit.clone()]).map(drop),
+        _ => Ok(()),
+    };
+    let part = unit_checked.and_then(|()| Part::read(&request[3..])).map_err(CommandError::into_frame);
+    let key = request[1].clone();
     Ok(Action::read(1, move |view| {
         let Some(pair) = view.get(&key) else { return Frame::Integer(if is_set { -1 } else { 0 }) };
+        let part = match &part {
+            Ok(part) => part,
+            Err(error) => return error.clone(),
+        };
         let bits = part.bits(pair.value);
         let found = find_bit(pair.value, bits.clone(), is_set);
         // Clear bits follow after the end of a value, unless the client gives an end.

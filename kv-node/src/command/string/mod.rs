@@ -68,7 +68,6 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: -3,
         flags: WRITE,
         keys: Keys::pairs(keys::CREATE),
-        tips: &["request_policy:multi_shard", "response_policy:agg_min"],
         since: "1.0.1",
         complexity: "O(k log n) for k keys",
         summary: "Sets several keys atomically, unless any of them exists.",

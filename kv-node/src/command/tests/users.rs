@@ -46,7 +46,7 @@ async fn no_command_of_the_table_runs_for_a_user_who_may_not_use_it() {
     for command in catalog().by_number().iter().filter(|command| command.subcommands.is_empty()) {
         let (name, request) = (command.name, request_of(command));
         set_user(&node, &format!("ada +@all -{name}")).await;
-        let denied = format!("NOPERM this user has no permissions to run the '{name}' command");
+        let denied = format!("NOPERM User ada has no permissions to run the '{name}' command");
         let reply = last(&node, &["AUTH ada pw", &request]).await;
         if command.flags.contains(Flags::NO_AUTH) {
             assert!(!reply.contains("NOPERM"), "{request}: {reply}");
@@ -61,9 +61,8 @@ async fn no_command_of_the_table_runs_for_a_user_who_may_not_use_it() {
         let words: Vec<String> = request.split(' ').map(|word| format!("'{word}'")).collect();
         let script = format!("EVAL \"return redis.call({})\" 0", words.join(","));
         let reply = last(&node, &["AUTH ada pw", &script]).await;
-        let is_refused = ["can't run this command or subcommand", "not allowed from script", "NOPERM"]
-            .iter()
-            .any(|text| reply.contains(text));
+        let is_refused =
+            ["ACL failure in script", "not allowed from script", "NOPERM"].iter().any(|text| reply.contains(text));
         assert!(is_refused, "{request}: {reply}");
     }
     assert!(refused > 100, "{refused} commands");
@@ -73,19 +72,19 @@ async fn no_command_of_the_table_runs_for_a_user_who_may_not_use_it() {
 async fn texts_are_those_of_redis() {
     let node = new_node();
     set_user(&node, "ada on >pw ~a* &ch +@all -flushall").await;
-    let key = "-NOPERM this user has no permissions to access one of the keys used as arguments";
+    let key = "-NOPERM No permissions to access a key";
     for (request, reply) in [
-        ("FLUSHALL", "-NOPERM this user has no permissions to run the 'flushall' command"),
+        ("FLUSHALL", "-NOPERM User ada has no permissions to run the 'flushall' command"),
         ("GET x", key),
         ("MGET a x", key),
         ("WATCH x", key),
         ("EVAL x 1 x", key),
-        ("SUBSCRIBE x", "-NOPERM this user has no permissions to access one of the channels used as arguments"),
+        ("SUBSCRIBE x", "-NOPERM No permissions to access a channel"),
         ("GET", "-ERR wrong number of arguments for 'get' command"),
         ("ACL WHOAMI", "ada"),
-        ("ACL DRYRUN ada GET x", "This user has no permissions to access the 'x' key"),
+        ("ACL DRYRUN ada GET x", "User ada has no permissions to access the 'x' key"),
         ("ACL DRYRUN ada GET a", "+OK"),
-        ("ACL DRYRUN ada FLUSHALL", "This user has no permissions to run the 'flushall' command"),
+        ("ACL DRYRUN ada FLUSHALL", "User ada has no permissions to run the 'flushall' command"),
         ("ACL DRYRUN ada NOSUCH a", "-ERR Command 'NOSUCH' not found"),
         ("ACL DRYRUN bob GET a", "-ERR User 'bob' not found"),
         ("ACL SETUSER bob ~x foo", "-ERR Error in ACL SETUSER modifier 'foo': Syntax error"),
@@ -106,10 +105,7 @@ async fn texts_are_those_of_redis() {
         assert_eq!(last(&node, &["AUTH ada pw", request]).await, reply, "{request}");
     }
     let in_script = last(&node, &["AUTH ada pw", "EVAL \"return redis.pcall('get','x')\" 0"]).await;
-    assert!(
-        in_script.starts_with("-ERR The user executing the script can't access at least one of the keys"),
-        "{in_script}"
-    );
+    assert!(in_script.starts_with("-ERR ACL failure in script: No permissions to access a key"), "{in_script}");
     let exec = last(&node, &["AUTH ada pw", "ACL SETUSER ada -exec", "MULTI", "GET a", "EXEC"]).await;
     assert!(exec.starts_with("-EXECABORT Transaction discarded because of: NOPERM"), "{exec}");
 }
@@ -168,9 +164,9 @@ async fn rights_that_were_taken_away_let_nothing_slip_in() {
         assert_ne!(two.second.users.version(), two.first.users.version(), "the second node lags");
         ada.send(request).await;
         let denied = if request.starts_with("EVAL") {
-            "-ERR The user executing the script can't run this command or subcommand".to_owned()
+            format!("-ERR ACL failure in script: User ada has no permissions to run the '{name}' command")
         } else {
-            format!("-NOPERM this user has no permissions to run the '{name}' command\r\n")
+            format!("-NOPERM User ada has no permissions to run the '{name}' command\r\n")
         };
         ada.expect(&denied).await;
         assert_eq!(last(&two.first, &["GET a"]).await, "1", "{request}");
@@ -187,7 +183,7 @@ async fn what_is_still_allowed_runs_under_the_new_rights() {
     ada.check("SET a 1", OK).await;
     set_user(&two.first, "ada -append").await;
     ada.send("INCR a\r\nAPPEND a 0\r\nINCR a\r\nGET a\r\nWATCH a\r\nMULTI\r\nINCR a\r\nGET a\r\nEXEC\r\nMULTI\r\nGET a\r\nEXEC").await;
-    let denied = "-NOPERM this user has no permissions to run the 'append' command\r\n";
+    let denied = "-NOPERM User ada has no permissions to run the 'append' command\r\n";
     ada.expect(&format!(":2\r\n{denied}:3\r\n$1\r\n3\r\n{OK}{OK}+QUEUED\r\n+QUEUED\r\n")).await;
     ada.expect("*2\r\n:4\r\n$1\r\n4\r\n").await;
     ada.expect(&format!("{OK}+QUEUED\r\n*1\r\n$1\r\n4\r\n")).await;
@@ -202,7 +198,7 @@ async fn what_is_still_allowed_runs_under_the_new_rights() {
 
     set_user(&two.first, "ada -get").await;
     ada.send("MULTI\r\nINCR a\r\nGET a\r\nEXEC\r\nINCR a").await;
-    let denied = "-NOPERM this user has no permissions to run the 'get' command\r\n";
+    let denied = "-NOPERM User ada has no permissions to run the 'get' command\r\n";
     ada.expect(&format!("{OK}+QUEUED\r\n+QUEUED\r\n*2\r\n:5\r\n{denied}:6\r\n")).await;
 }
 
@@ -319,7 +315,7 @@ async fn the_right_to_one_script_is_enough_for_it() {
     let [allowed, other] = ["return 7", "return 8"].map(|text| (text, Digest::of(text.as_bytes())));
     set_user(&node, &format!("ada on >pw +evalsha|{}", allowed.1)).await;
     for ((text, name), expected) in
-        [(allowed, ":7"), (other, "-NOPERM this user has no permissions to run the 'evalsha' command")]
+        [(allowed, ":7"), (other, "-NOPERM User ada has no permissions to run the 'evalsha' command")]
     {
         assert_eq!(last(&node, &[&format!("SCRIPT LOAD \"{text}\"")]).await, name.to_string());
         assert_eq!(last(&node, &["AUTH ada pw", &format!("EVALSHA {name} 0")]).await, expected);

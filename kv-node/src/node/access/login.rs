@@ -63,7 +63,7 @@ impl Login {
             return Err(CommandError::NoPassword);
         }
         let checked = users.check(&self.user, node.catalog.resolve(request).known()?, request);
-        checked.map_err(|denied| CommandError::Denied(denied.text()))
+        checked.map_err(|denied| CommandError::Denied(denied.text(&self.user)))
     }
 }
 
