@@ -76,8 +76,7 @@ fn expect_refused(way: Way, connection: &mut Connection, request: &[&str]) {
         Err(error) => error,
     };
     let is_refused = match way {
-        // The words of Redis 7.0.
-        Way::Script => error.to_string().contains("The user executing the script can't "),
+        Way::Script => error.to_string().contains("ACL failure in script: "),
         _ => error.code() == Some("NOPERM"),
     };
     assert!(is_refused, "{request:?} by {way:?}: {error}");

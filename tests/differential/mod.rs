@@ -10,11 +10,12 @@ mod table;
 pub(crate) mod wire;
 
 use std::fmt::Write as _;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, eventually, free_port, require, say};
+use crate::cluster::{Cluster, eventually, free_port, missing, say};
 use requests::{FORMS, NEWER, Requests};
 use rules::{DIFFERENT, agree};
 use scripts::sent_by;
@@ -25,6 +26,24 @@ const SEEDS: u64 = 6;
 /// How many pipelines a seed has.
 const PIPELINES: usize = 40;
 const COMMAND: &str = "cargo test --test system differential";
+/// Where `.ci/setup` installs Redis.
+const INSTALLED: &str = "/usr/local/lib/redis-7.2/bin/redis-server";
+
+/// The program to compare with. It must be of the release that the server announces.
+fn redis_server() -> &'static str {
+    let (release, _) = kv_node::REDIS_VERSION.rsplit_once('.').expect("a version has three parts");
+    let program = if Path::new(INSTALLED).exists() { INSTALLED } else { "redis-server" };
+    let output = Command::new(program).arg("--version").output();
+    let output = output.unwrap_or_else(|_| missing(&format!("redis-server {release}")));
+    let version = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        version.contains(&format!(" v={release}.")),
+        "these tests compare with Redis {release}, but {program} is `{}`: run .ci/setup with micromamba installed, \
+         or put redis-server {release} first in PATH",
+        version.trim()
+    );
+    program
+}
 
 /// A Redis with the limits of this server.
 struct Redis {
@@ -35,11 +54,10 @@ struct Redis {
 
 impl Redis {
     fn start() -> Redis {
-        require(&["redis-server"]);
         let (port, dir) = (free_port(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
         let options =
             format!("--port {port} --bind 127.0.0.1 --databases 1 --proto-max-bulk-len 16777216 --appendonly no");
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(redis_server());
         command.args(options.split(' ')).args(["--save", ""]).arg("--dir").arg(dir.path());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("redis-server starts");
         Redis { port, child, _dir: dir }

@@ -81,7 +81,7 @@ pub(crate) const FORMS: &[&str] = &[
     "GET|DEL|TTL number",
 ];
 
-/// Commands on data that Redis 7.0 does not have. The tests compare with that release.
+/// Commands on data that Redis 7.2 does not have. The tests compare with that release.
 pub(crate) const NEWER: &[&str] = &["msetex"];
 
 const KEYS: &[&[u8]] = &[b"a", b"b", b"c", b"key:1", b"", b"\xff\x00"];

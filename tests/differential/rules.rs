@@ -15,8 +15,6 @@ pub(crate) enum Rule {
     NoErrors,
     /// If the server refuses what Redis answers.
     MayRefuse,
-    /// If both refuse it, each for another of its mistakes.
-    BothRefuse,
 }
 
 /// Replies that depend on the time, on chance, or on the order in which a server keeps its keys.
@@ -36,9 +34,6 @@ const UNPREDICTABLE: &[(&str, Rule)] = &[
 /// Where the server differs from Redis. `COMMAND DOCS` and `docs/commands.md` say how and why; a
 /// test sees to it that they do.
 pub(crate) const DIFFERENT: &[(&str, Rule)] = &[
-    ("bitcount", Rule::MayRefuse),
-    ("bitpos", Rule::MayRefuse),
-    ("bitpos", Rule::BothRefuse),
     ("dump", Rule::SameKind),
     ("memory|usage", Rule::SameKind),
     ("object|encoding", Rule::SameKind),
@@ -68,7 +63,6 @@ impl Rule {
             Rule::NoErrors => !redis.is_error() && !kv.is_error(),
             Rule::SameKind => !redis.is_error() && kind(redis) == kind(kv),
             Rule::MayRefuse => kv.is_error() && !redis.is_error(),
-            Rule::BothRefuse => kv.is_error() && redis.is_error(),
         }
     }
 }

@@ -14,11 +14,11 @@ const DIFFERENT: &[(&str, &str, &str)] = &[
     ("cluster|getkeysinslot", "flags", "it reads keys"),
     ("cluster|getkeysinslot", "categories", "it reads keys"),
     ("readonly", "arity", "it takes the greatest age that reads accept"),
-    ("command|getkeys", "arity", "as since Redis 7.2: a command may have no arguments"),
-    ("command|getkeysandflags", "arity", "as since Redis 7.2: a command may have no arguments"),
     ("time", "flags", "the time is that of the replicated clock, which is not known while the node reads its data"),
-    ("wait", "flags", "as since Redis 7.2: it blocks"),
-    ("wait", "categories", "as since Redis 7.2: it blocks"),
+    ("cluster|shards", "flags", "the members are not known while the node reads its data"),
+    ("cluster|slots", "flags", "the members are not known while the node reads its data"),
+    ("wait", "categories", "it blocks, and users may have it by `+@blocking`"),
+    ("waitaof", "categories", "it blocks, and users may have it by `+@blocking`"),
 ];
 
 const FIELDS: [&str; 9] = ["name", "arity", "flags", "first key", "last key", "step", "categories", "tips", "keys"];

@@ -154,7 +154,7 @@ fn set_repl(lua: &Lua, values: Variadic<Value>) -> Result<()> {
     match &values[..] {
         [flags] if (0..4).contains(&integer(lua, flags).unwrap_or(0)) => Ok(()),
         [_] => Err(raise_reply("ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")),
-        _ => Err(raise_reply("ERR redis.set_repl() requires two arguments.")),
+        _ => Err(raise_reply("ERR redis.set_repl() requires one argument.")),
     }
 }
 

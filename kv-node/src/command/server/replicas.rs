@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "waitaof",
         arity: 4,
-        flags: &["noscript"],
+        flags: Flags::NOSCRIPT,
         since: "7.2.0",
         summary: "Like WAIT, but for both this node and the followers; returns both counts.",
         arguments: &[Argument::integer("numlocal"), Argument::integer("numreplicas"), Argument::integer("timeout")],
