@@ -7,6 +7,7 @@ use thiserror::Error;
 
 use crate::digest::RangeDigest;
 use crate::read_view::ReadView;
+use crate::space::Space;
 use crate::store::Store;
 
 /// The memory of a store does not hold what was written to it. Do not use the store any more: load
@@ -39,10 +40,10 @@ pub struct AuditedSlice {
 }
 
 impl Store {
-    /// Verifies the memory of the pairs from the key `from` on, until they count for `bytes_max`:
-    /// their bytes, and the indexes that find them. The empty key begins a pass, whose first slice
-    /// also verifies the settings. The store may change between two slices. To let it change during
-    /// one, audit a [`fork`](Store::fork).
+    /// Verifies the memory of the pairs of space 0 from the key `from` on, until they count for
+    /// `bytes_max`: their bytes, and the indexes that find them. The empty key begins a pass, whose
+    /// first slice also verifies the settings. The store may change between two slices. To let it
+    /// change during one, audit a [`fork`](Store::fork).
     ///
     /// ```
     /// use kv_store::{Index, Op, Store};
@@ -65,11 +66,22 @@ impl Store {
     ///
     /// A corrupt length can cause a panic, here as in any read.
     pub fn audit_slice(&self, from: &[u8], bytes_max: u64) -> Result<AuditedSlice, Corruption> {
-        if from.is_empty() {
+        self.audit_slice_in(Space::ZERO, from, bytes_max)
+    }
+
+    /// Like [`audit_slice`](Store::audit_slice), for any space.
+    ///
+    /// # Errors
+    ///
+    /// The memory is corrupt.
+    pub fn audit_slice_in(&self, space: Space, from: &[u8], bytes_max: u64) -> Result<AuditedSlice, Corruption> {
+        if from.is_empty() && space == Space::ZERO {
             self.verify_settings()?;
         }
-        self.tree.audit(from, bytes_max, |key, pair| match pair.deadline_ms {
-            Some(deadline_ms) if !self.expiry.has(deadline_ms, key) => Err(Corruption::Deadlines),
+        let Some(tree) = self.tree_of(space) else { return Ok(AuditedSlice { bytes: 0, next: None }) };
+        let has_deadline = |deadline_ms, key: &[u8]| self.expiry_of(space).is_some_and(|all| all.has(deadline_ms, key));
+        tree.audit(from, bytes_max, |key, pair| match pair.deadline_ms {
+            Some(deadline_ms) if !has_deadline(deadline_ms, key) => Err(Corruption::Deadlines),
             _ => Ok(()),
         })
     }

@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 
-use crate::op::Op;
+use crate::op::{Effect, Op};
 use crate::pair::{Pair, PairRef};
+use crate::space::Space;
 use crate::store::Store;
 
 /// What comparing one key costs besides the bytes of its pairs.
@@ -41,6 +42,11 @@ pub struct KeyChange {
 }
 
 impl KeyChange {
+    /// The change of a key from one pair to another.
+    pub fn new(key: Bytes, old: Option<Pair>, new: Option<Pair>) -> KeyChange {
+        KeyChange { key, old, new }
+    }
+
     /// How many bytes it takes in memory. A large value may be shared with the store.
     pub fn bytes(&self) -> usize {
         let value = |pair: &Option<Pair>| pair.as_ref().map_or(0, |pair| pair.value.len());
@@ -48,63 +54,38 @@ impl KeyChange {
     }
 }
 
-/// What an entry may have changed.
-#[derive(Default)]
-struct Touched<'a> {
-    keys: Vec<&'a [u8]>,
-    ranges: Vec<(&'a [u8], Option<&'a [u8]>)>,
-}
-
-impl<'a> Touched<'a> {
-    fn add(&mut self, op: Op<'a>) {
-        match op {
-            Op::Put { key, .. }
-            | Op::Take { key }
-            | Op::Increment { key, .. }
-            | Op::IncrementDecimal { key, .. }
-            | Op::Append { key, .. }
-            | Op::SetRange { key, .. }
-            | Op::SetDeadline { key, .. }
-            | Op::ExpireIn { key, .. } => self.keys.push(key),
-            Op::Delete { keys } => self.keys.extend(keys),
-            Op::PutMany { pairs, .. } => self.keys.extend(pairs.into_iter().map(|(key, _)| key)),
-            Op::Copy { from, to, .. } => self.keys.extend([from, to]),
-            Op::DeleteRange { from, to } => self.ranges.push((from, to)),
-            Op::Clear => self.ranges.push((b"", None)),
-            Op::Transaction { then, otherwise, .. } => then.into_iter().chain(otherwise).for_each(|op| self.add(op)),
-            Op::UnderRules { op, .. } => self.add(*op),
-            Op::SetSetting { .. } => {}
-            Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock | Op::SetMemoryLimit { .. } => {}
-        }
-    }
-}
-
 impl Store {
-    /// The pairs that one entry has changed, in key order. `before` is a [fork](Store::fork) from
-    /// right before this store applied the entry, and `command` is its op, or empty if it only
-    /// advanced the clock.
+    /// The pairs of space 0 that one entry has changed, in key order. `before` is a
+    /// [fork](Store::fork) from right before this store applied the entry, and `command` is its op,
+    /// or empty if it only advanced the clock. [`Events`](crate::Events) cost less than a fork for
+    /// each entry.
     ///
     /// A pair that has expired counts as removed by the entry that advanced the clock to its
     /// deadline, even if a later entry frees its memory.
     ///
     /// Returns `None` if more than about `bytes_max` bytes of keys and pairs had to be compared.
     pub fn changes_since(&self, before: &Store, command: &[u8], bytes_max: usize) -> Option<Vec<KeyChange>> {
-        let mut touched = Touched::default();
+        let (mut keys, mut ranges) = (Vec::new(), Vec::new());
         if let Ok(op) = Op::decode(command) {
-            touched.add(op);
+            op.for_each_effect(&mut |effect| match effect {
+                Effect::Key(Space::ZERO, key, _) => keys.push(key),
+                Effect::Range(Space::ZERO, from, to) => ranges.push(before.range(from, to)),
+                Effect::AllSpaces => ranges.push(before.iter()),
+                Effect::Swap(Space::ZERO, _) | Effect::Swap(_, Space::ZERO) => {
+                    ranges.extend([before.iter(), self.iter()])
+                }
+                Effect::Key(..) | Effect::Range(..) | Effect::Swap(..) => {}
+            });
         }
         let mut left_bytes = bytes_max;
         let mut spend = |bytes: usize| {
             left_bytes = left_bytes.checked_sub(KEY_COST_BYTES + bytes)?;
             Some(())
         };
-        let Touched { mut keys, ranges } = touched;
-        for (from, to) in ranges {
-            // Whatever else the entry has written into the range is among the keys.
-            for (key, _) in before.range(from, to) {
-                spend(key.len())?;
-                keys.push(key);
-            }
+        // Whatever else the entry has written into a range is among the keys.
+        for (key, _) in ranges.into_iter().flatten() {
+            spend(key.len())?;
+            keys.push(key);
         }
         for key in before.expiring_until(self.clock_ms()) {
             spend(key.len())?;

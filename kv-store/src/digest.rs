@@ -22,7 +22,9 @@
 //! ```
 //!
 //! All integers are little-endian. `index` and `op` are the version of the pair. A pair without a
-//! deadline has 0 there.
+//! deadline has 0 there. For a [chunked](crate::chunks) value, the highest bit of `value bytes` is
+//! set, and the sum of its chunks stands in place of the value. A chunk is hashed like a value,
+//! with its number as `index`, all bits of `key bytes` set, no key, and zeros elsewhere.
 //!
 //! Applying entries also depends on the clock and on the memory limit, so both are hashed together
 //! with the count and the sum. All of it fits into one block of SHA-256.
@@ -35,13 +37,20 @@
 //! ```
 //!
 //! If there are settings, the state hash is the SHA-256 of this hash and of that of the settings.
+//! If spaces other than 0 have pairs, it is the SHA-256 of that result, of [`spaces_hash`] and of a
+//! 1.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 
 use sha2::{Digest as _, Sha256};
 
+use crate::chunks;
 use crate::pair::PairRef;
+use crate::space::Space;
+
+/// Set in the length of a value that is hashed in chunks.
+pub(crate) const IS_CHUNKED: u32 = 1 << 31;
 
 /// Size of the hashed state. With padding it is one block. It is shorter than any contribution's
 /// input, so the two cannot be confused.
@@ -69,8 +78,27 @@ impl Secret {
         &self.0
     }
 
-    /// The contribution of `pair` under `key` to the sum.
+    /// The contribution of `pair` under `key` to the sum, computed from its bytes.
     pub(crate) fn contribution(&self, key: &[u8], pair: &PairRef<'_>) -> Sum {
+        self.contribution_with(key, pair, pair.is_chunked().then(|| chunks::sum_of(pair.value, self)))
+    }
+
+    /// The same, but it trusts the sum that a chunked value keeps.
+    pub(crate) fn kept_contribution(&self, key: &[u8], pair: &PairRef<'_>) -> Sum {
+        self.contribution_with(key, pair, pair.chunks().map(chunks::Chunks::sum))
+    }
+
+    /// The hash of one chunk of a value.
+    pub(crate) fn chunk_hash(&self, number: usize, chunk: &[u8]) -> Sum {
+        let mut prefix = [0; PREFIX_BYTES];
+        prefix[..32].copy_from_slice(&self.0);
+        prefix[40..48].copy_from_slice(&(number as u64).to_le_bytes());
+        prefix[60..64].fill(u8::MAX);
+        prefix[64..68].copy_from_slice(&(chunk.len() as u32).to_le_bytes());
+        hash(&prefix, b"", chunk)
+    }
+
+    fn contribution_with(&self, key: &[u8], pair: &PairRef<'_>, chunks_sum: Option<Sum>) -> Sum {
         let mut prefix = [0; PREFIX_BYTES];
         prefix[..32].copy_from_slice(&self.0);
         prefix[32..40].copy_from_slice(&pair.created.get().to_le_bytes());
@@ -78,15 +106,22 @@ impl Secret {
         prefix[48..52].copy_from_slice(&pair.version.op.to_le_bytes());
         prefix[52..60].copy_from_slice(&pair.deadline_ms.unwrap_or(0).to_le_bytes());
         prefix[60..64].copy_from_slice(&(key.len() as u32).to_le_bytes());
-        prefix[64..68].copy_from_slice(&(pair.value.len() as u32).to_le_bytes());
-        #[cfg(test)]
-        crate::work::note_hashed(key.len() + pair.value.len());
-        // `finalize` fills its result byte by byte first, which takes long in test builds.
-        let mut hash = [0; 32];
-        let hasher = Sha256::new().chain_update(prefix).chain_update(key).chain_update(pair.value);
-        hasher.finalize_into((&mut hash).into());
-        Sum::from_bytes(hash)
+        let value_bytes = pair.value.len() as u32 | chunks_sum.map_or(0, |_| IS_CHUNKED);
+        prefix[64..68].copy_from_slice(&value_bytes.to_le_bytes());
+        match chunks_sum {
+            Some(sum) => hash(&prefix, key, &sum.to_bytes()),
+            None => hash(&prefix, key, pair.value),
+        }
     }
+}
+
+fn hash(prefix: &[u8; PREFIX_BYTES], key: &[u8], value: &[u8]) -> Sum {
+    #[cfg(test)]
+    crate::work::note_hashed(key.len() + value.len());
+    // `finalize` fills its result byte by byte first, which takes long in test builds.
+    let mut hash = [0; 32];
+    Sha256::new().chain_update(prefix).chain_update(key).chain_update(value).finalize_into((&mut hash).into());
+    Sum::from_bytes(hash)
 }
 
 impl fmt::Debug for Secret {
@@ -201,6 +236,24 @@ pub(crate) fn state_hash(
     state[54] = STATE_VERSION | if memory_limit_bytes.is_some() { IS_LIMITED } else { 0 };
     let hash = Sha256::digest(state).into();
     settings.map_or(hash, |settings| Sha256::new().chain_update(hash).chain_update(settings).finalize().into())
+}
+
+/// The SHA-256 of number (u32), count (u64) and sum of each space but 0, which must be in order and
+/// not empty. `None` if there is no such space.
+pub(crate) fn spaces_hash(spaces: impl Iterator<Item = (Space, RangeDigest)>) -> Option<[u8; 32]> {
+    let mut hash = None::<Sha256>;
+    for (space, pairs) in spaces.filter(|(space, _)| *space != Space::ZERO) {
+        let hash = hash.get_or_insert_default();
+        hash.update(space.get().to_le_bytes());
+        hash.update(pairs.count.to_le_bytes());
+        hash.update(pairs.sum.to_bytes());
+    }
+    hash.map(|hash| hash.finalize().into())
+}
+
+/// Adds the result of [`spaces_hash`] to a state hash.
+pub(crate) fn with_spaces(state: [u8; 32], spaces: Option<[u8; 32]>) -> [u8; 32] {
+    spaces.map_or(state, |spaces| Sha256::digest([&state[..], &spaces, &[1]].concat()).into())
 }
 
 impl AddAssign for RangeDigest {

@@ -11,6 +11,7 @@
 use kv_wal::Index;
 
 use crate::pair::{PairRef, Version};
+use crate::space::{Space, Summarized};
 use crate::tree::{Builder, Tree};
 
 const DEADLINE_BYTES: usize = size_of::<u64>();
@@ -75,6 +76,19 @@ impl Expiry {
         let (entry, _) = self.deadlines.nth(0)?;
         let (deadline, key) = entry.split_first_chunk::<DEADLINE_BYTES>().expect("every entry begins with a deadline");
         Some((u64::from_be_bytes(*deadline), key))
+    }
+}
+
+impl Summarized for Expiry {
+    /// The earliest deadline, and the first space that has it.
+    type Summary = Option<(u64, Space)>;
+
+    fn summary(&self, space: Space) -> Self::Summary {
+        self.first().map(|(deadline_ms, _)| (deadline_ms, space))
+    }
+
+    fn combine(a: Self::Summary, b: Self::Summary) -> Self::Summary {
+        a.into_iter().chain(b).min()
     }
 }
 

@@ -7,12 +7,16 @@ mod audit;
 pub mod backup;
 mod changes;
 pub mod checkpoint;
+mod chunks;
 mod decimal;
 pub mod diff;
 mod digest;
 #[cfg(feature = "durable")]
 mod durable;
+mod events;
 mod expiry;
+mod loading;
+mod mutate;
 mod op;
 mod outcome;
 mod page;
@@ -23,6 +27,7 @@ pub mod planted;
 mod planted;
 mod read_view;
 mod settings;
+mod space;
 mod store;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -42,18 +47,20 @@ pub use digest::{RangeDigest, Sum};
 pub use durable::{
     APPLY_MANY_BYTES_MAX, DamagedCheckpoint, DurableError, DurableOptions, DurableStore, Recovered, StoreStatus,
 };
+pub use events::{Event, Events, EventsPosition, Recorded};
 pub use kv_wal::{EntryId, Index, Term};
 pub use op::{
-    Compare, Condition, DELETE_RANGE_MAX, Deadline, DeadlineCondition, Failure, KEY_BYTES_MAX, OP_BYTES_MAX,
-    OP_KEYS_MAX, OUTCOME_BYTES_MAX, Op, OpError, PutManyCondition, Relation, SCAN_PAIRS_MAX,
-    TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, TRANSACTION_RANGES_MAX, TRANSACTION_VALUE_BYTES_MAX, Target,
-    VALUE_BYTES_MAX,
+    BitField, BitOperator, BitStep, Compare, Condition, DELETE_RANGE_MAX, Deadline, DeadlineCondition, Effect, Failure,
+    FieldChange, FieldOverflow, KEY_BYTES_MAX, NewDeadline, OP_BYTES_MAX, OP_KEYS_MAX, OUTCOME_BYTES_MAX, Op, OpError,
+    PutManyCondition, Relation, SCAN_PAIRS_MAX, TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX,
+    TRANSACTION_RANGES_MAX, TRANSACTION_VALUE_BYTES_MAX, Target, VALUE_BYTES_MAX,
 };
 pub use outcome::{Outcome, OutcomeError};
 pub use page::{PAGE_BYTES_MAX, Page};
 pub use pair::{Pair, PairRef, Version, VersionError};
 pub use read_view::{LiveRange, PAIR_OVERHEAD_BYTES, ReadView, end_of_prefix};
 pub use settings::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
+pub use space::Space;
 pub use store::{EXPIRED_REMOVED_MAX, Store};
 pub use transaction::{Transaction, TransactionOutcome};
 pub use tree::Range;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_wal::Index;
 use thiserror::Error;
 
+use crate::chunks::Chunks;
 use crate::tree::Large;
 use crate::wire::{Reader, Sink};
 
@@ -89,8 +90,17 @@ pub struct PairRef<'a> {
     /// the pair never expires. A stored pair never has the deadline 0, which has passed on every
     /// clock.
     pub deadline_ms: Option<u64>,
-    /// The separate allocation that holds the value, if there is one.
-    shared: Option<&'a Large>,
+    holder: Holder<'a>,
+}
+
+/// The form of a value, and the allocation that can be shared instead of copying it.
+#[derive(Clone, Copy)]
+enum Holder<'a> {
+    None,
+    Record(&'a Large),
+    Chunks(&'a Chunks),
+    /// The value is chunked, but is still in the bytes of a file.
+    ChunksInFile,
 }
 
 /// Shorter values are copied by `value_bytes`, even if they have an allocation of their own.
@@ -98,12 +108,38 @@ const SHARED_BYTES_MIN: usize = 4096;
 
 impl<'a> PairRef<'a> {
     pub(crate) const fn new(value: &'a [u8], version: Version, created: Index, deadline_ms: Option<u64>) -> Self {
-        PairRef { value, version, created, deadline_ms, shared: None }
+        PairRef { value, version, created, deadline_ms, holder: Holder::None }
     }
 
     /// Notes the allocation that holds the value, so that it can be shared.
     pub(crate) fn sharing(self, memory: &'a Large) -> Self {
-        PairRef { shared: Some(memory), ..self }
+        match memory.chunks() {
+            Some(chunks) => self.with_chunks(chunks),
+            None => PairRef { holder: Holder::Record(memory), ..self },
+        }
+    }
+
+    /// The pair with this value.
+    pub(crate) fn with_chunks(self, chunks: &'a Chunks) -> Self {
+        PairRef { value: chunks.as_ref(), holder: Holder::Chunks(chunks), ..self }
+    }
+
+    /// Notes that a value that was read from a file is chunked.
+    pub(crate) fn chunked_in_file(self) -> Self {
+        PairRef { holder: Holder::ChunksInFile, ..self }
+    }
+
+    /// Whether the value is hashed in chunks.
+    pub(crate) fn is_chunked(&self) -> bool {
+        matches!(self.holder, Holder::Chunks(_) | Holder::ChunksInFile)
+    }
+
+    /// The handle to the value, if it has one. `value` is public, and may be another one by now.
+    pub(crate) fn chunks(&self) -> Option<&'a Chunks> {
+        match self.holder {
+            Holder::Chunks(chunks) if std::ptr::eq(chunks.as_ref(), self.value) => Some(chunks),
+            _ => None,
+        }
     }
 
     /// Whether the pair has expired at this time of the replicated clock, and so is absent.
@@ -122,24 +158,25 @@ impl<'a> PairRef<'a> {
         let [begin, end] = [place(first), place(last).saturating_add(1)].map(|at| at.min(length) as usize);
         let value = self.value.get(begin..end).filter(|_| !is_backward).unwrap_or_default();
         // A small part that is kept for long must not keep the whole allocation alive.
-        PairRef { value, shared: self.shared.filter(|_| value.len() >= self.value.len() / 2), ..self }
+        let holder = if value.len() >= self.value.len() / 2 { self.holder } else { Holder::None };
+        PairRef { value, holder, ..self }
     }
 
     /// The value as owned bytes. A large value shares the memory of the store, a small one is
     /// copied.
     pub fn value_bytes(&self) -> Bytes {
-        match self.shared {
-            Some(memory) if self.value.len() >= SHARED_BYTES_MIN => {
-                Bytes::from_owner(memory.clone()).slice_ref(self.value)
-            }
-            _ => Bytes::copy_from_slice(self.value),
+        match self.holder {
+            _ if self.value.len() < SHARED_BYTES_MIN => Bytes::copy_from_slice(self.value),
+            Holder::Record(memory) => Bytes::from_owner(memory.clone()).slice_ref(self.value),
+            Holder::Chunks(chunks) => Bytes::from_owner(chunks.clone()).slice_ref(self.value),
+            Holder::None | Holder::ChunksInFile => Bytes::copy_from_slice(self.value),
         }
     }
 
     /// The pair as an owned value.
     pub fn to_pair(&self) -> Pair {
         let PairRef { version, created, deadline_ms, .. } = *self;
-        Pair { value: self.value_bytes(), version, created, deadline_ms }
+        Pair { value: self.value_bytes(), version, created, deadline_ms, chunks: self.chunks().cloned() }
     }
 
     fn fields(&self) -> (&[u8], Version, Index, Option<u64>) {
@@ -162,7 +199,7 @@ impl fmt::Debug for PairRef<'_> {
 }
 
 /// A value with its metadata, in memory of its own. The fields are those of [`PairRef`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct Pair {
     /// The value.
@@ -173,13 +210,31 @@ pub struct Pair {
     pub created: Index,
     /// The time from which the key is absent, in milliseconds of the replicated clock.
     pub deadline_ms: Option<u64>,
+    /// The handle to a large value, so that a view of this pair needs no copy.
+    pub(crate) chunks: Option<Chunks>,
+}
+
+impl PartialEq for Pair {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_ref() == other.as_ref()
+    }
+}
+
+impl Eq for Pair {}
+
+impl fmt::Debug for Pair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut pair = f.debug_struct("Pair");
+        pair.field("value", &self.value).field("version", &self.version).field("created", &self.created);
+        pair.field("deadline_ms", &self.deadline_ms).finish()
+    }
 }
 
 impl Pair {
     /// A pair that never expires. For models and tests: a [`Store`](crate::Store) makes its own
     /// pairs.
     pub fn new(value: Bytes, version: Version, created: Index) -> Pair {
-        Pair { value, version, created, deadline_ms: None }
+        Pair { value, version, created, deadline_ms: None, chunks: None }
     }
 
     /// Whether the pair has expired at this time of the replicated clock, and so is absent.
@@ -189,7 +244,11 @@ impl Pair {
 
     /// Borrows the pair.
     pub fn as_ref(&self) -> PairRef<'_> {
-        PairRef::new(&self.value, self.version, self.created, self.deadline_ms)
+        let pair = PairRef::new(&self.value, self.version, self.created, self.deadline_ms);
+        match &self.chunks {
+            Some(chunks) if std::ptr::eq(chunks.as_ref(), pair.value) => pair.with_chunks(chunks),
+            _ => pair,
+        }
     }
 }
 

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_wal::Index;
 
-use crate::digest::{RangeDigest, Secret, state_hash};
+use crate::digest::{RangeDigest, Secret, spaces_hash, state_hash, with_spaces};
 use crate::pair::{Pair, PairRef};
 use crate::settings::Settings;
+use crate::space::{Space, SpaceMap};
 use crate::tree::{self, Range, Tree};
 
 /// What each stored pair counts in [`ReadView::memory_bytes`] besides its key and value. All
@@ -45,9 +46,18 @@ pub const PAIR_OVERHEAD_BYTES: u64 = 64;
 /// [`len`](ReadView::len), [`bytes`](ReadView::bytes), [`nth`](ReadView::nth),
 /// [`rank`](ReadView::rank), [`stored`](ReadView::stored) and all digests cover the stored pairs,
 /// expired or not. That is why they are O(log n), and equal on all replicas at the same index.
+///
+/// Reads and range digests cover one [`Space`]: space 0, unless the view comes from
+/// [`space`](ReadView::space). The memory limit and the state hash cover all spaces.
 #[derive(Clone, Debug)]
 pub struct ReadView {
+    /// The pairs of the selected space.
     pub(crate) tree: Tree,
+    pub(crate) selected: Space,
+    /// The other spaces that have pairs.
+    pub(crate) others: SpaceMap<Tree>,
+    /// Whether it has ever had what only files of level 4 can hold: other spaces or chunked values.
+    pub(crate) is_extended: bool,
     pub(crate) clock_ms: u64,
     pub(crate) memory_limit_bytes: Option<u64>,
     /// `None` if there are no settings.
@@ -78,7 +88,67 @@ impl ReadView {
         for (key, pair) in pairs {
             tree.insert(&key, pair.as_ref());
         }
-        ReadView { tree, clock_ms, memory_limit_bytes: None, settings: None }
+        ReadView::new(tree, clock_ms, None)
+    }
+
+    /// A view with these pairs in space 0.
+    pub(crate) fn new(tree: Tree, clock_ms: u64, memory_limit_bytes: Option<u64>) -> ReadView {
+        let (selected, others) = (Space::ZERO, SpaceMap::EMPTY);
+        ReadView { tree, selected, others, is_extended: false, clock_ms, memory_limit_bytes, settings: None }
+    }
+
+    /// The same state, with reads that cover this space. See [`Space`] for an example.
+    pub fn space(&self, space: Space) -> ReadView {
+        let mut view = self.clone();
+        view.select(space);
+        view
+    }
+
+    /// Like [`get`](ReadView::get), in any space.
+    pub fn get_in(&self, space: Space, key: &[u8]) -> Option<PairRef<'_>> {
+        self.tree_of(space)?.get(key).filter(|pair| !pair.is_expired(self.clock_ms))
+    }
+
+    /// The spaces that have stored pairs, in order, each with the digest of its pairs.
+    pub fn spaces(&self) -> impl Iterator<Item = (Space, RangeDigest)> {
+        self.trees().into_iter().map(|(space, tree)| (space, tree.total()))
+    }
+
+    /// The number of stored pairs in all spaces but [`Space::SYSTEM`], and the size of their keys
+    /// and values.
+    pub fn total_len_and_bytes(&self) -> (u64, u64) {
+        let (all, system) = (self.total(), self.tree_of(Space::SYSTEM).map(Tree::total).unwrap_or_default());
+        (all.count - system.count, all.bytes - system.bytes)
+    }
+
+    fn total(&self) -> RangeDigest {
+        [self.tree.total(), self.others.summary()].into_iter().sum()
+    }
+
+    pub(crate) fn tree_of(&self, space: Space) -> Option<&Tree> {
+        if space == self.selected { Some(&self.tree) } else { self.others.get(space) }
+    }
+
+    /// The spaces that have stored pairs, in order.
+    pub(crate) fn trees(&self) -> Vec<(Space, &Tree)> {
+        let mut trees: Vec<_> = self.others.iter().collect();
+        trees.extend((!self.is_empty()).then_some((self.selected, &self.tree)));
+        trees.sort_unstable_by_key(|(space, _)| *space);
+        trees
+    }
+
+    pub(crate) fn select(&mut self, space: Space) {
+        if space != self.selected {
+            self.exchange(space, self.selected);
+            self.selected = space;
+        }
+    }
+
+    /// Replaces `tree` by that of the space `from`, and stores it as that of the space `to`.
+    pub(crate) fn exchange(&mut self, from: Space, to: Space) {
+        let taken = self.others.replace(from, None).unwrap_or_else(|| Tree::new(self.tree.secret().cloned()));
+        let tree = std::mem::replace(&mut self.tree, taken);
+        self.others.replace(to, (tree.total().count > 0).then_some(tree));
     }
 
     /// Returns the pair of `key`, unless it is absent or has expired.
@@ -120,9 +190,11 @@ impl ReadView {
     }
 
     /// The size that counts against the memory limit: [`bytes`](ReadView::bytes) plus
-    /// [`PAIR_OVERHEAD_BYTES`] for each stored pair. It is the same on every replica.
+    /// [`PAIR_OVERHEAD_BYTES`] for each stored pair, in all spaces. It is the same on every
+    /// replica.
     pub fn memory_bytes(&self) -> u64 {
-        self.bytes() + self.len() * PAIR_OVERHEAD_BYTES
+        let (own, others) = (self.tree.total(), self.others.summary());
+        own.bytes + others.bytes + (own.count + others.count) * PAIR_OVERHEAD_BYTES
     }
 
     /// The limit for [`memory_bytes`](ReadView::memory_bytes), above which writes that need more
@@ -191,20 +263,41 @@ impl ReadView {
         self.tree.digest(from, to)
     }
 
-    /// The state hash, in O(1). For two stores with the same secret it is equal if and only if
+    /// The state hash, in O(spaces). For two stores with the same secret it is equal if and only if
     /// their clocks, memory limits, settings and stored pairs are equal, including versions,
     /// creation indexes and deadlines.
     pub fn digest(&self) -> [u8; 32] {
         let settings = self.settings.as_ref().map(|settings| settings.hash());
-        state_hash(&self.tree.total(), self.clock_ms, self.memory_limit_bytes, settings)
+        self.hash_with(settings, |_, tree| tree.total())
     }
 
-    /// The state hash of a state with these pairs, and with the clock, the memory limit and the
-    /// settings of this view. Pass the result of [`audit`](ReadView::audit) to recompute the state
-    /// hash from the stored bytes.
+    /// The state hash of a state with these pairs in the space of this view, and with everything
+    /// else as in this view. Pass the result of [`audit`](ReadView::audit) to recompute it from the
+    /// stored bytes of that space.
     pub fn digest_with(&self, pairs: &RangeDigest) -> [u8; 32] {
         let settings = self.settings.as_ref().map(|settings| settings.computed_hash());
-        state_hash(pairs, self.clock_ms, self.memory_limit_bytes, settings)
+        self.hash_with(settings, |space, tree| if space == self.selected { *pairs } else { tree.total() })
+    }
+
+    /// The state hash, recomputed from every stored byte of all spaces. A result other than
+    /// [`digest`](ReadView::digest) means that memory is corrupt. O(bytes).
+    pub fn audited_digest(&self) -> [u8; 32] {
+        self.digest_under(self.tree.secret())
+    }
+
+    /// The state hash as it would be under this secret.
+    pub(crate) fn digest_under(&self, secret: Option<&Secret>) -> [u8; 32] {
+        let settings = self.settings.as_ref().map(|settings| settings.computed_hash());
+        self.hash_with(settings, |_, tree| {
+            tree.range(b"", None).map(|(key, pair)| tree::digest_of(key, &pair, secret)).sum()
+        })
+    }
+
+    fn hash_with(&self, settings: Option<[u8; 32]>, digest: impl Fn(Space, &Tree) -> RangeDigest) -> [u8; 32] {
+        let zero = self.tree_of(Space::ZERO).map(|tree| digest(Space::ZERO, tree)).unwrap_or_default();
+        let others = self.trees().into_iter().filter(|(space, _)| *space != Space::ZERO);
+        let others = spaces_hash(others.map(|(space, tree)| (space, digest(space, tree))));
+        with_spaces(state_hash(&zero, self.clock_ms, self.memory_limit_bytes, settings), others)
     }
 
     /// Recomputes the count, bytes and sum from every stored byte, without the sums that the tree

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use kv_wal::Index;
 
 use crate::digest::Secret;
+use crate::events::{Events, Recorder};
 use crate::expiry::Expiry;
-use crate::pair::{Pair, PairRef};
 use crate::read_view::ReadView;
 use crate::settings::Settings;
+use crate::space::{Space, SpaceMap};
 use crate::tree::Tree;
 
 /// Most expired pairs that one entry removes in addition to one for each change that its op makes
@@ -45,17 +46,16 @@ pub const EXPIRED_REMOVED_MAX: usize = 64;
 #[derive(Debug)]
 pub struct Store {
     pub(crate) state: ReadView,
+    /// The deadlines of the selected space. Between two entries that is space 0.
     pub(crate) expiry: Expiry,
+    /// Those of the other spaces that have any.
+    pub(crate) other_expiry: SpaceMap<Expiry>,
+    pub(crate) recorder: Option<Box<Recorder>>,
     level: u16,
     /// Whether ops need not name the rules in force.
     ignores_rules: bool,
-    expired_count: u64,
-}
-
-/// The state of a store at one moment, for undoing changes.
-pub(crate) struct Savepoint {
-    state: ReadView,
-    expiry: Expiry,
+    pub(crate) expired_count: u64,
+    pub(crate) changes_count: u64,
 }
 
 impl Store {
@@ -65,14 +65,13 @@ impl Store {
     /// An empty store. `secret` is the key of the state hash (see [`ReadView::digest`]). All
     /// replicas need the same secret, and clients that choose keys and values must not know it.
     pub fn new(secret: [u8; 32]) -> Self {
-        let secret = Secret::new(secret);
-        let state = ReadView { tree: Tree::new(Some(secret)), clock_ms: 0, memory_limit_bytes: None, settings: None };
-        Store::of_state(state, Expiry::new())
+        Store::of_state(ReadView::new(Tree::new(Some(Secret::new(secret))), 0, None), Expiry::new(), SpaceMap::EMPTY)
     }
 
-    /// A store with the given state, and the deadlines of its pairs.
-    pub(crate) fn of_state(state: ReadView, expiry: Expiry) -> Self {
-        Store { state, expiry, level: 1, ignores_rules: false, expired_count: 0 }
+    /// A store with the given state, and the deadlines of space 0 and of the others.
+    pub(crate) fn of_state(state: ReadView, expiry: Expiry, other_expiry: SpaceMap<Expiry>) -> Self {
+        let (recorder, level, ignores_rules) = (None, 1, false);
+        Store { state, expiry, other_expiry, recorder, level, ignores_rules, expired_count: 0, changes_count: 0 }
     }
 
     /// The feature level: see [`Store::set_level`].
@@ -145,7 +144,7 @@ impl Store {
     }
 
     /// An independent copy, in O(1): the two share memory until one of them changes it. Ops can be
-    /// tried on the copy.
+    /// tried on the copy, which records no events.
     ///
     /// ```
     /// use kv_store::{Index, Op, Outcome, Store};
@@ -159,7 +158,8 @@ impl Store {
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
     pub fn fork(&self) -> Store {
-        Store { state: self.state.clone(), expiry: self.expiry.clone(), ..*self }
+        let (state, expiry, other_expiry) = (self.state.clone(), self.expiry.clone(), self.other_expiry.clone());
+        Store { state, expiry, other_expiry, recorder: None, ..*self }
     }
 
     /// The current state, in O(1). Later changes do not show in the view.
@@ -168,30 +168,62 @@ impl Store {
     }
 
     /// Advances the replicated clock to the timestamp of an entry, unless the clock is later
-    /// already. Then removes expired pairs in order of deadline and key, at most
+    /// already. Then removes expired pairs in order of deadline, space and key, at most
     /// [`EXPIRED_REMOVED_MAX`]. Returns how many were removed.
     ///
     /// [`Store::apply`] does this first, so only entries without a command need this call. Only the
     /// replicated clock decides whether a pair has expired, never the machine's clock.
     pub fn advance_clock(&mut self, stamp_ms: u64) -> usize {
-        self.state.clock_ms = self.state.clock_ms.max(stamp_ms);
+        if stamp_ms > self.state.clock_ms {
+            self.record_expiry_until(stamp_ms);
+            self.state.clock_ms = stamp_ms;
+        }
         self.remove_expired(EXPIRED_REMOVED_MAX)
     }
 
-    /// Removes up to `most` expired pairs in order of deadline and key. Returns how many.
-    pub(crate) fn remove_expired(&mut self, most: usize) -> usize {
-        (0..most).take_while(|_| self.remove_first_expired()).count()
-    }
-
-    /// The earliest deadline of all pairs, in milliseconds of the replicated clock. It may have
+    /// The earliest deadline in any space, in milliseconds of the replicated clock. It may have
     /// passed: expired pairs stay stored until an entry removes them.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.expiry.first().map(|(deadline_ms, _)| deadline_ms)
+        self.first_deadline().map(|(deadline_ms, _)| deadline_ms)
     }
 
-    /// The number of stored pairs that have a deadline, including expired ones.
+    /// The number of stored pairs of space 0 that have a deadline, including expired ones.
     pub fn deadlines_count(&self) -> u64 {
         self.expiry.count()
+    }
+
+    /// The same for any space.
+    pub fn deadlines_count_in(&self, space: Space) -> u64 {
+        self.expiry_of(space).map_or(0, Expiry::count)
+    }
+
+    /// How many changes its ops have made, as a [`Version`](crate::Version) counts them. If an
+    /// entry leaves this number as it is, its op has changed no pair. Each `Store` counts from
+    /// zero.
+    pub fn changes_count(&self) -> u64 {
+        self.changes_count
+    }
+
+    /// Records [`Events`] from now on, which the caller must take after each entry. Calling it
+    /// again changes only what is recorded.
+    ///
+    /// While the events have more than `bytes_max`, further ones lack their pairs. If all keys of a
+    /// space change at once and do not fit, there is one [`Unlisted`](crate::Event::Unlisted)
+    /// event. A small change of a value of 16 KiB or more has its pairs only if the key begins with
+    /// one of the `watched` prefixes, because keeping them costs a copy of the value.
+    pub fn record_events(&mut self, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) {
+        let events = self.recorder.take().map(|recorder| recorder.events).unwrap_or_default();
+        self.recorder = Some(Box::new(Recorder::new(events, bytes_max, watched)));
+    }
+
+    /// Records no more events, and drops those that were not taken.
+    pub fn stop_recording(&mut self) {
+        self.recorder = None;
+    }
+
+    /// The events that were not taken yet; `None` if it records none.
+    pub fn events_mut(&mut self) -> Option<&mut Events> {
+        self.recorder.as_mut().map(|recorder| &mut recorder.events)
     }
 
     /// How many pairs it has removed because they had expired. Each `Store` counts from zero, also
@@ -203,51 +235,6 @@ impl Store {
     /// The keys that are present now, and will have expired when the clock is at `clock_ms`.
     pub(crate) fn expiring_until(&self, clock_ms: u64) -> impl Iterator<Item = &[u8]> {
         self.expiry.between(self.state.clock_ms, clock_ms)
-    }
-
-    fn remove_first_expired(&mut self) -> bool {
-        let Some((deadline_ms, key)) = self.expiry.first() else { return false };
-        if deadline_ms > self.state.clock_ms {
-            return false;
-        }
-        let key = Bytes::copy_from_slice(key);
-        let removed = self.remove(&key);
-        assert!(removed.is_some(), "every deadline belongs to a stored pair");
-        self.expired_count += 1;
-        true
-    }
-
-    /// Sets the pair of `key`, and updates the digests and the deadlines. A key that is present
-    /// keeps its creation index.
-    pub(crate) fn overwrite(&mut self, key: &[u8], pair: PairRef<'_>) {
-        let replaced = self.state.tree.overwrite(key, pair, self.state.clock_ms);
-        let before = replaced.and_then(|replaced| replaced.deadline_ms);
-        self.expiry.change(key, before, pair.deadline_ms);
-    }
-
-    /// Removes and returns the pair of `key`, even if it has expired.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Pair> {
-        let removed = self.state.tree.remove(key)?;
-        self.expiry.change(key, removed.deadline_ms, None);
-        Some(removed)
-    }
-
-    /// Removes all pairs. The clock, the memory limit and the settings stay.
-    pub(crate) fn clear(&mut self) {
-        self.state.tree = Tree::new(self.state.tree.secret().cloned());
-        self.expiry = Expiry::new();
-    }
-
-    /// Remembers the current state, in O(1). While the savepoint exists, nodes are copied before
-    /// they change.
-    pub(crate) fn savepoint(&self) -> Savepoint {
-        Savepoint { state: self.state.clone(), expiry: self.expiry.clone() }
-    }
-
-    /// Undoes all changes since the savepoint.
-    pub(crate) fn restore(&mut self, savepoint: Savepoint) {
-        let Savepoint { state, expiry } = savepoint;
-        *self = Store { state, expiry, ..*self };
     }
 }
 
@@ -263,8 +250,13 @@ impl Deref for Store {
 impl Store {
     /// Panics if an invariant is violated.
     pub(crate) fn invariants(&self) {
-        self.state.tree.invariants();
+        assert_eq!(self.state.selected, Space::ZERO);
+        for (space, tree) in self.state.trees() {
+            tree.invariants();
+            self.expiry_of(space).unwrap_or(&Expiry::new()).check(tree);
+        }
         self.expiry.check(&self.state.tree);
-        assert_eq!(self.state.audit(), self.state.tree.total());
+        assert!(self.other_expiry.iter().all(|(space, _)| self.state.others.get(space).is_some()));
+        assert_eq!(self.state.audited_digest(), self.state.digest());
     }
 }

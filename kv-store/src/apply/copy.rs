@@ -9,29 +9,41 @@
 //! | present | yes | | no | `Done` | nothing changes |
 //! | present | no | | | `Done` | the target is written, and the source removed if requested |
 
-use super::{Applying, Draft};
+use super::Applying;
 use crate::outcome::Outcome;
+use crate::space::Space;
 
 impl Applying<'_> {
-    pub(super) fn copy(&mut self, from: &[u8], to: &[u8], if_absent: bool, remove_source: bool) -> Outcome {
-        let Some(source) = self.live(from) else { return Outcome::NoSource };
-        if if_absent && self.live(to).is_some() {
+    pub(super) fn copy(
+        &mut self,
+        from: &[u8],
+        space: Space,
+        to: &[u8],
+        if_absent: bool,
+        remove_source: bool,
+    ) -> Outcome {
+        let Some(length) = self.live(from).map(|source| source.value.len()) else { return Outcome::NoSource };
+        if if_absent && self.store.get_in(space, to).is_some() {
             return Outcome::NotDone;
         }
-        if from == to {
+        if from == to && space == self.store.selected {
             return Outcome::Done;
         }
         // The source is removed at the same time, so a rename to a key that is not longer always
         // fits.
         let freed = if remove_source { self.stored_bytes(from) } else { 0 };
-        if !self.has_memory_for(to, source.value.len(), freed) {
+        if !self.in_space(space, |entry| entry.has_memory_for(to, length, freed)) {
             return Outcome::OutOfMemory;
         }
-        let draft = Draft::new(source.value.to_vec(), source.deadline_ms);
+        let source = self.live(from).expect("it was found above");
+        let (draft, is_shared) = (self.same_value(&source, source.deadline_ms), self.shared_value(&source).is_some());
         if remove_source {
             self.remove(from);
+        } else if is_shared {
+            // The next write to either key has to copy the value.
+            self.lent_bytes += length;
         }
-        self.write(to, draft);
+        self.in_space(space, |entry| entry.write(to, draft));
         Outcome::Done
     }
 }

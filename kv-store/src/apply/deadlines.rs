@@ -10,10 +10,11 @@
 //! | `IfAny` | no | yes | yes | yes |
 //! | `IfLater` | no | yes | no | no |
 //! | `IfEarlier` | unless the new one is none | no | no | yes |
+//! | `IfAnyAndEarlier` | no | no | no | yes |
 
 use std::cmp::Ordering;
 
-use super::{Applying, Draft};
+use super::Applying;
 use crate::op::DeadlineCondition;
 use crate::outcome::Outcome;
 
@@ -38,7 +39,7 @@ impl Applying<'_> {
                 self.remove(key);
                 outcome
             }
-            Some(pair) => self.write_if_allowed(key, Draft::new(pair.value.to_vec(), deadline), outcome),
+            Some(pair) => self.write_if_allowed(key, self.same_value(&pair, deadline), outcome),
             None => outcome,
         }
     }
@@ -52,6 +53,7 @@ fn holds(condition: DeadlineCondition, before: Option<u64>, new: Option<u64>) ->
         DeadlineCondition::IfAny => before.is_some(),
         DeadlineCondition::IfLater => order(new, before).is_gt(),
         DeadlineCondition::IfEarlier => order(new, before).is_lt(),
+        DeadlineCondition::IfAnyAndEarlier => before.is_some() && order(new, before).is_lt(),
     }
 }
 
@@ -66,7 +68,7 @@ mod tests {
 
     #[test]
     fn every_condition_on_every_pair_of_deadlines() {
-        use DeadlineCondition::{Always, IfAny, IfEarlier, IfLater, IfNone};
+        use DeadlineCondition::{Always, IfAny, IfAnyAndEarlier, IfEarlier, IfLater, IfNone};
         // The columns: the deadline before, and the new one.
         let deadlines = [
             (None, None),
@@ -82,6 +84,7 @@ mod tests {
             (IfAny, [false, false, true, true, true, true]),
             (IfLater, [false, false, true, true, false, false]),
             (IfEarlier, [false, true, false, false, false, true]),
+            (IfAnyAndEarlier, [false, false, false, false, false, true]),
         ];
         for (condition, expected) in table {
             assert_eq!(deadlines.map(|(before, new)| holds(condition, before, new)), expected, "{condition:?}");

@@ -9,6 +9,8 @@
 //! |---|---|
 //! | `put.rs` | put, put many |
 //! | `remove.rs` | delete, take, delete range, clear |
+//! | `spaces.rs` | ops in other spaces, swap, clear all |
+//! | `bits.rs` | change bits, combine bits |
 //! | `numbers.rs` | increments |
 //! | `parts.rs` | append, set range |
 //! | `deadlines.rs` | set deadline, expire in |
@@ -18,6 +20,7 @@
 //! | `settings.rs` | settings |
 //! | `transaction.rs` | transactions and their conditions |
 
+mod bits;
 mod copy;
 mod deadlines;
 mod memory;
@@ -27,13 +30,15 @@ mod put;
 mod reads;
 mod remove;
 mod settings;
+mod spaces;
 mod transaction;
 
 use std::borrow::Cow;
 
 use kv_wal::Index;
 
-use crate::op::Op;
+use crate::chunks::{CHUNKED_BYTES_MIN, CHUNKED_SINCE, Chunks};
+use crate::op::{Deadline, Op};
 use crate::outcome::Outcome;
 use crate::pair::{Pair, PairRef, Version};
 use crate::store::Store;
@@ -79,6 +84,10 @@ impl Store {
             op => entry.run(&op),
         };
         let changes = entry.changes;
+        if let Some(recorder) = &mut self.recorder {
+            recorder.finish_entry(&self.state);
+        }
+        self.changes_count += u64::from(changes);
         self.remove_expired(changes as usize);
         outcome
     }
@@ -102,14 +111,26 @@ struct Applying<'a> {
     scanned_bytes: usize,
     /// How many bytes of values it has written.
     value_bytes: usize,
+    /// Whether large values count against the limits only as far as they are copied.
+    counts_copies: bool,
+    /// The size of the large values that its outcomes share with the store.
+    shared_bytes: usize,
+    /// The part of that for which no write has counted a copy yet.
+    lent_bytes: usize,
     /// The memory limit that each of its ops must keep.
     memory_limit_bytes: Option<u64>,
 }
 
 /// A new value for a key, before it has a version.
 struct Draft<'a> {
-    value: Cow<'a, [u8]>,
+    value: Value<'a>,
     deadline_ms: Option<u64>,
+}
+
+enum Value<'a> {
+    Bytes(Cow<'a, [u8]>),
+    /// That of a stored pair.
+    Shared(Chunks),
 }
 
 impl<'a> Draft<'a> {
@@ -119,7 +140,14 @@ impl<'a> Draft<'a> {
         if let Cow::Owned(built) = &value {
             crate::work::note_built(built.len());
         }
-        Draft { value, deadline_ms }
+        Draft { value: Value::Bytes(value), deadline_ms }
+    }
+
+    fn value_bytes(&self) -> usize {
+        match &self.value {
+            Value::Bytes(bytes) => bytes.len(),
+            Value::Shared(chunks) => chunks.as_ref().len(),
+        }
     }
 
     /// A new value that keeps the deadline of the key's present pair.
@@ -139,6 +167,9 @@ impl<'a> Applying<'a> {
             scanned_pairs: 0,
             scanned_bytes: 0,
             value_bytes: 0,
+            counts_copies: false,
+            shared_bytes: 0,
+            lent_bytes: 0,
         }
     }
 
@@ -148,11 +179,17 @@ impl<'a> Applying<'a> {
             Op::Put { key, value, condition, deadline, want_previous } => {
                 self.put(key, value, *condition, *deadline, *want_previous)
             }
-            Op::PutMany { pairs, condition } => self.put_many(pairs, *condition),
+            Op::PutMany { pairs, condition } => self.put_many(pairs, *condition, Deadline::None),
+            Op::PutManyUntil { pairs, condition, deadline } => self.put_many(pairs, *condition, *deadline),
             Op::Delete { keys } => self.delete(keys),
             Op::Take { key } => self.take(key),
             Op::DeleteRange { from, to } => self.delete_range(from, *to),
             Op::Clear => self.clear(),
+            Op::ClearAll => self.clear_all(),
+            Op::SwapSpaces { a, b } => self.swap_spaces(*a, *b),
+            Op::InSpace { space, op } => self.in_space(*space, |entry| entry.run(op)),
+            Op::ChangeBits { key, steps } => self.change_bits(key, steps),
+            Op::CombineBits { key, operator, sources } => self.combine_bits(key, *operator, sources),
             Op::Increment { key, by } => self.increment(key, *by),
             Op::IncrementDecimal { key, by } => self.increment_decimal(key, *by),
             Op::Append { key, value } => self.append(key, value),
@@ -164,7 +201,12 @@ impl<'a> Applying<'a> {
                 let deadline_ms = self.store.clock_ms().saturating_add_signed(*after_ms);
                 self.set_deadline(key, Some(deadline_ms), *condition, *want_value)
             }
-            Op::Copy { from, to, if_absent, remove_source } => self.copy(from, to, *if_absent, *remove_source),
+            Op::Copy { from, to, if_absent, remove_source } => {
+                self.copy(from, self.store.selected, to, *if_absent, *remove_source)
+            }
+            Op::CopyToSpace { from, space, to, if_absent, remove_source } => {
+                self.copy(from, *space, to, *if_absent, *remove_source)
+            }
             Op::Get { key } => self.get(key),
             Op::GetRange { key, first, last } => self.get_range(key, *first, *last),
             Op::Scan { from, to, limit } => self.scan(from, *to, *limit),
@@ -185,7 +227,7 @@ impl<'a> Applying<'a> {
     /// build a large value must check the limit before they build it: a refused op should cost no
     /// more than its own bytes.
     fn write_if_allowed(&mut self, key: &[u8], draft: Draft<'_>, outcome: Outcome) -> Outcome {
-        if !self.has_passed(draft.deadline_ms) && !self.has_memory_for(key, draft.value.len(), 0) {
+        if !self.has_passed(draft.deadline_ms) && !self.has_memory_for(key, draft.value_bytes(), 0) {
             return Outcome::OutOfMemory;
         }
         self.write(key, draft);
@@ -195,15 +237,47 @@ impl<'a> Applying<'a> {
     /// Writes `key`, which the memory limit must allow. If the deadline has passed, the key is
     /// absent afterwards.
     fn write(&mut self, key: &[u8], draft: Draft<'_>) {
-        let version = Version { index: self.index, op: self.changes };
-        self.changes += 1;
+        let (version, length) = (self.next_version(), draft.value_bytes());
         if self.has_passed(draft.deadline_ms) {
             self.store.remove(key);
             return;
         }
-        let Draft { value, deadline_ms } = draft;
-        self.value_bytes += value.len();
-        self.store.overwrite(key, PairRef::new(&value, version, self.index, deadline_ms));
+        let pair = PairRef::new(b"", version, self.index, draft.deadline_ms);
+        self.count_written(length, if let Value::Shared(_) = draft.value { 0 } else { length });
+        match draft.value {
+            Value::Shared(chunks) => self.store.overwrite(key, pair.with_chunks(&chunks)),
+            Value::Bytes(bytes) if length >= CHUNKED_BYTES_MIN && self.store.level() >= CHUNKED_SINCE => {
+                let chunks = Chunks::new(bytes.into_owned(), Some(self.store.secret()));
+                self.store.overwrite(key, pair.with_chunks(&chunks));
+            }
+            Value::Bytes(bytes) => {
+                self.store.overwrite(key, PairRef::new(&bytes, version, self.index, pair.deadline_ms))
+            }
+        }
+    }
+
+    /// Counts a change, and returns its version.
+    fn next_version(&mut self) -> Version {
+        self.changes += 1;
+        Version { index: self.index, op: self.changes - 1 }
+    }
+
+    /// Counts the write of a value of this length, for which so many bytes were copied.
+    fn count_written(&mut self, length: usize, copied_bytes: usize) {
+        self.value_bytes += if self.counts_copies { copied_bytes } else { length };
+    }
+
+    /// The handle to the value of a pair, if a write may keep it.
+    fn shared_value<'p>(&self, pair: &PairRef<'p>) -> Option<&'p Chunks> {
+        pair.chunks().filter(|_| self.store.level() >= CHUNKED_SINCE)
+    }
+
+    /// A draft with the value of a stored pair.
+    fn same_value(&self, pair: &PairRef<'_>, deadline_ms: Option<u64>) -> Draft<'static> {
+        match self.shared_value(pair) {
+            Some(chunks) => Draft { value: Value::Shared(chunks.clone()), deadline_ms },
+            None => Draft::new(pair.value.to_vec(), deadline_ms),
+        }
     }
 
     fn has_passed(&self, deadline_ms: Option<u64>) -> bool {

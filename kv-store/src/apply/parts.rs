@@ -1,5 +1,6 @@
-//! Writes to a part of a value. The new value is built only after the write has been allowed.
-//! Otherwise a short op could make the store build 16 MiB again and again without writing them.
+//! Writes to parts of a value. A chunked value changes in place. Any other one is built anew, but
+//! only after the write has been allowed: otherwise a short op could make the store build 16 MiB
+//! again and again without writing them.
 
 use super::{Applying, Draft};
 use crate::op::VALUE_BYTES_MAX;
@@ -7,40 +8,46 @@ use crate::outcome::Outcome;
 
 impl Applying<'_> {
     pub(super) fn append(&mut self, key: &[u8], more: &[u8]) -> Outcome {
+        self.write_parts(key, &[(self.live(key).map_or(0, |pair| pair.value.len()), more)])
+    }
+
+    pub(super) fn set_range(&mut self, key: &[u8], offset: u64, part: &[u8]) -> Outcome {
+        if part.is_empty() {
+            return Outcome::Length(self.live(key).map_or(0, |pair| pair.value.len() as u64));
+        }
+        // An offset that does not fit into a `usize` is above the limit on every machine.
+        self.write_parts(key, &[(usize::try_from(offset).unwrap_or(usize::MAX), part)])
+    }
+
+    /// Writes each part at its offset. Zeros fill gaps. Returns the new length, or a failure.
+    pub(super) fn write_parts(&mut self, key: &[u8], parts: &[(usize, impl AsRef<[u8]>)]) -> Outcome {
+        let parts = || parts.iter().map(|(offset, part)| (*offset, part.as_ref()));
         let present = self.live(key);
         let before = present.map_or(&b""[..], |pair| pair.value);
-        let length = before.len() + more.len();
+        let length = parts().map(|(offset, part)| offset.saturating_add(part.len())).fold(before.len(), usize::max);
         if length > VALUE_BYTES_MAX {
             return Outcome::TooLarge;
         }
         if !self.has_memory_for(key, length, 0) {
             return Outcome::OutOfMemory;
         }
-        self.write(key, Draft::over(present, [before, more].concat()));
-        Outcome::Length(length as u64)
-    }
-
-    pub(super) fn set_range(&mut self, key: &[u8], offset: u64, part: &[u8]) -> Outcome {
-        let present = self.live(key);
-        let before = present.map_or(&b""[..], |pair| pair.value);
-        if part.is_empty() {
-            return Outcome::Length(before.len() as u64);
+        if present.is_some_and(|pair| self.shared_value(&pair).is_some()) {
+            let written_bytes = parts().map(|(_, part)| part.len()).sum::<usize>().max(length - before.len());
+            // If an outcome of this entry shares the value, the write has to copy it.
+            let copied_bytes = before.len().min(self.lent_bytes);
+            self.lent_bytes -= copied_bytes;
+            self.count_written(length, written_bytes + copied_bytes);
+            let (version, secret) = (self.next_version(), self.store.secret().clone());
+            self.store.change_chunks(key, version, |chunks| {
+                parts().for_each(|(offset, part)| chunks.write(offset, part, &secret));
+            });
+        } else {
+            let mut value = Vec::with_capacity(length);
+            value.extend_from_slice(before);
+            value.resize(length, 0);
+            parts().for_each(|(offset, part)| value[offset..][..part.len()].copy_from_slice(part));
+            self.write(key, Draft::over(present, value));
         }
-        // An offset that does not fit into a `usize` is above the limit on every machine.
-        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
-        let end = offset.saturating_add(part.len());
-        if end > VALUE_BYTES_MAX {
-            return Outcome::TooLarge;
-        }
-        let length = before.len().max(end);
-        if !self.has_memory_for(key, length, 0) {
-            return Outcome::OutOfMemory;
-        }
-        let mut value = Vec::with_capacity(length);
-        value.extend_from_slice(before);
-        value.resize(length, 0);
-        value[offset..end].copy_from_slice(part);
-        self.write(key, Draft::over(present, value));
         Outcome::Length(length as u64)
     }
 }

@@ -41,39 +41,53 @@ impl Applying<'_> {
         if !done {
             return outcome;
         }
-        let draft = match deadline {
-            Deadline::None => Draft::new(value, None),
-            Deadline::Keep => Draft::over(present, value),
-            Deadline::At(deadline_ms) => Draft::new(value, Some(deadline_ms)),
+        self.write_if_allowed(key, Draft::new(value, self.deadline_ms(deadline, || present)), outcome)
+    }
+
+    /// The deadline that a put gives a key.
+    fn deadline_ms<'p>(&self, deadline: Deadline, present: impl FnOnce() -> Option<PairRef<'p>>) -> Option<u64> {
+        match deadline {
+            Deadline::None => None,
+            Deadline::Keep => present().and_then(|pair| pair.deadline_ms),
+            Deadline::At(deadline_ms) => Some(deadline_ms),
             Deadline::In(after_ms) => {
                 let is_wrong = planted::is(Mistake::DeadlineInWholeSeconds);
                 let after_ms = if is_wrong { after_ms / 1000 * 1000 } else { after_ms };
-                Draft::new(value, Some(self.store.clock_ms().saturating_add(after_ms)))
+                Some(self.store.clock_ms().saturating_add(after_ms))
             }
-        };
-        self.write_if_allowed(key, draft, outcome)
+        }
     }
 
-    pub(super) fn put_many(&mut self, pairs: &[(&[u8], &[u8])], condition: PutManyCondition) -> Outcome {
-        let is_free = |(key, _): &(&[u8], &[u8])| self.live(key).is_none();
-        if condition == PutManyCondition::IfNonePresent && !pairs.iter().all(is_free) {
+    pub(super) fn put_many(
+        &mut self,
+        pairs: &[(&[u8], &[u8])],
+        condition: PutManyCondition,
+        deadline: Deadline,
+    ) -> Outcome {
+        let mut present = pairs.iter().map(|(key, _)| self.live(key).is_some());
+        let holds = match condition {
+            PutManyCondition::Always => true,
+            PutManyCondition::IfNonePresent => !present.any(|is_present| is_present),
+            PutManyCondition::IfAllPresent => present.all(|is_present| is_present),
+        };
+        if !holds {
             return Outcome::NotDone;
         }
         // If even new keys would fit, no pair can be refused, and no savepoint is needed.
         let new_bytes = pairs.iter().map(|(key, value)| memory::pair_bytes(key, value.len())).sum();
         if self.may_grow_by(new_bytes) {
-            self.write_all(pairs);
+            self.write_all(pairs, deadline);
             return Outcome::Done;
         }
-        self.put_many_or_undo(pairs)
+        self.put_many_or_undo(pairs, deadline)
     }
 
     /// Writes all pairs, and undoes them if the state is above the limit at the end. The total is
     /// known only then, because later pairs may be smaller than the pairs that they replace.
-    fn put_many_or_undo(&mut self, pairs: &[(&[u8], &[u8])]) -> Outcome {
+    fn put_many_or_undo(&mut self, pairs: &[(&[u8], &[u8])], deadline: Deadline) -> Outcome {
         let (savepoint, changes, value_bytes) = (self.store.savepoint(), self.changes, self.value_bytes);
         let before = self.store.memory_bytes();
-        self.write_all(pairs);
+        self.write_all(pairs, deadline);
         if self.store.memory_bytes() <= before || self.may_grow_by(0) {
             return Outcome::Done;
         }
@@ -82,11 +96,11 @@ impl Applying<'_> {
         Outcome::OutOfMemory
     }
 
-    fn write_all(&mut self, pairs: &[(&[u8], &[u8])]) {
+    fn write_all(&mut self, pairs: &[(&[u8], &[u8])], deadline: Deadline) {
         for chunk in pairs.chunks(PREFETCHED_PAIRS) {
             self.store.prefetch(chunk.iter().map(|(key, _)| *key));
             for (key, value) in chunk {
-                self.write(key, Draft::new(*value, None));
+                self.write(key, Draft::new(*value, self.deadline_ms(deadline, || self.live(key))));
             }
         }
     }

@@ -3,12 +3,21 @@
 use bytes::Bytes;
 
 use super::{Applying, OUTCOME_HEADER_BYTES_MAX};
+use crate::chunks::CHUNKED_BYTES_MIN;
 use crate::op::{OUTCOME_BYTES_MAX, SCAN_PAIRS_MAX};
 use crate::outcome::{self, Outcome};
 
 impl Applying<'_> {
-    pub(super) fn get(&self, key: &[u8]) -> Outcome {
-        Outcome::Value(self.live(key).map(|pair| pair.to_pair()))
+    pub(super) fn get(&mut self, key: &[u8]) -> Outcome {
+        let pair = self.live(key).map(|pair| pair.to_pair());
+        if let Some(length) = pair.as_ref().map(|pair| pair.value.len())
+            && length >= CHUNKED_BYTES_MIN
+            && self.counts_copies
+        {
+            self.shared_bytes += length;
+            self.lent_bytes += length;
+        }
+        Outcome::Value(pair)
     }
 
     pub(super) fn get_range(&self, key: &[u8], first: i64, last: i64) -> Outcome {

@@ -10,11 +10,11 @@ use std::cmp::Ordering;
 
 use super::{Applying, OUTCOME_HEADER_BYTES_MAX};
 use crate::digest::Sum;
+use crate::mutate::Savepoint;
 use crate::op::{Compare, Failure, OUTCOME_BYTES_MAX, Op, Relation, TRANSACTION_VALUE_BYTES_MAX, Target};
 use crate::outcome::Outcome;
 use crate::pair::PairRef;
 use crate::planted::{self, Mistake};
-use crate::store::Savepoint;
 
 impl Applying<'_> {
     /// Whether all conditions hold.
@@ -26,6 +26,7 @@ impl Applying<'_> {
                 Relation::NotEqual => !self.is_unchanged(compare.key, to, sum),
                 Relation::Less | Relation::Greater => false,
             },
+            Target::VersionIn(space, _) => holds(compare, self.store.get_in(space, compare.key)),
             _ => holds(compare, self.live(compare.key)),
         })
     }
@@ -49,12 +50,13 @@ impl Applying<'_> {
                 None
             }
         };
+        self.counts_copies = matches!(failure, Failure::GoOnWithinLimits | Failure::UndoWithoutMemoryLimit);
         let mut outcomes = Vec::with_capacity(ops.len());
         let mut bytes = OUTCOME_HEADER_BYTES_MAX;
         for (number, op) in (0..).zip(ops) {
             let outcome = self.run(op);
             bytes += outcome.encoded_bytes();
-            if bytes > OUTCOME_BYTES_MAX || self.value_bytes > TRANSACTION_VALUE_BYTES_MAX {
+            if bytes - self.shared_bytes > OUTCOME_BYTES_MAX || self.value_bytes > TRANSACTION_VALUE_BYTES_MAX {
                 self.undo(savepoint);
                 return Outcome::TooLarge;
             }
@@ -94,7 +96,9 @@ fn undoes(failure: Failure, outcome: &Outcome) -> bool {
 pub(crate) fn holds(compare: &Compare<'_>, present: Option<PairRef<'_>>) -> bool {
     let order = match compare.target {
         Target::Value(value) => present.map(|pair| pair.value[..].cmp(value)),
-        Target::Version(version) => Some(present.map_or_else(Default::default, |pair| pair.version).cmp(&version)),
+        Target::Version(version) | Target::VersionIn(_, version) => {
+            Some(present.map_or_else(Default::default, |pair| pair.version).cmp(&version))
+        }
         Target::Created(index) => Some(present.map_or_else(Default::default, |pair| pair.created).cmp(&index)),
         Target::Present => Some(present.is_some().cmp(&true)),
         Target::Range { .. } => None,

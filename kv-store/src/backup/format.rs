@@ -29,16 +29,22 @@
 //! it, and the first from that of the header. The footer repeats that of the last block, and its
 //! own continues from that of the header: so the two ends of a file can be checked without the
 //! rest.
+//!
+//! Version 2 has what level 4 brings. After the blocks of space 0, blocks of kind 3 have the number
+//! of another space (u32) before their pairs. Pairs may be chunked, as in a checkpoint.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
 
 use super::{BackupError, BackupSummary};
 use crate::pair::PairRef;
+use crate::space::Space;
 use crate::wire::Reader;
 
-/// The version of this format that this release writes, and the only one that it reads.
-pub const FORMAT_VERSION: u32 = 1;
+/// The newest version of this format. This release reads all versions.
+pub const FORMAT_VERSION: u32 = 2;
+/// The version for a state with nothing of level 4, which every release reads.
+const FORMAT_VERSION_PLAIN: u32 = 1;
 
 pub(super) const MAGIC: [u8; 8] = *b"KVBACKUP";
 pub(super) const HEADER_BYTES: usize = 81;
@@ -47,6 +53,7 @@ pub(super) const FOOTER_BYTES: usize = 57;
 
 pub(super) const KIND_PAIRS: u8 = 1;
 pub(super) const KIND_FOOTER: u8 = 2;
+pub(super) const KIND_PAIRS_OF_SPACE: u8 = 3;
 
 /// The number, size and hash of the pairs so far.
 #[derive(Clone, Debug, Default)]
@@ -54,12 +61,21 @@ pub(super) struct Content {
     pairs_count: u64,
     bytes: u64,
     hash: Sha256,
+    /// The space of the last pair.
+    space: Space,
 }
 
 impl Content {
-    pub(super) fn add(&mut self, key: &[u8], pair: &PairRef<'_>) {
-        self.pairs_count += 1;
-        self.bytes += (key.len() + pair.value.len()) as u64;
+    pub(super) fn add(&mut self, space: Space, key: &[u8], pair: &PairRef<'_>) {
+        if space != std::mem::replace(&mut self.space, space) {
+            // No key has this length.
+            self.hash.update(u32::MAX.to_le_bytes());
+            self.hash.update(space.get().to_le_bytes());
+        }
+        if space != Space::SYSTEM {
+            self.pairs_count += 1;
+            self.bytes += (key.len() + pair.value.len()) as u64;
+        }
         self.hash.update((key.len() as u32).to_le_bytes());
         self.hash.update((pair.value.len() as u32).to_le_bytes());
         self.hash.update(pair.deadline_ms.unwrap_or(0).to_le_bytes());
@@ -69,16 +85,17 @@ impl Content {
 
     /// Adds the count, size and hash to a summary.
     pub(super) fn complete(self, header: BackupSummary) -> BackupSummary {
-        let Content { pairs_count, bytes, hash } = self;
+        let Content { pairs_count, bytes, hash, .. } = self;
         BackupSummary { pairs_count, bytes, hash: hash.finalize().into(), ..header }
     }
 }
 
 /// Encodes the fields of the header, and returns its checksum too.
-pub(super) fn header(summary: &BackupSummary) -> ([u8; HEADER_BYTES], u32) {
+pub(super) fn header(summary: &BackupSummary, is_extended: bool) -> ([u8; HEADER_BYTES], u32) {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
-    header[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+    let version = if is_extended { FORMAT_VERSION } else { FORMAT_VERSION_PLAIN };
+    header[8..12].copy_from_slice(&version.to_le_bytes());
     header[16..24].copy_from_slice(&summary.last.term.get().to_le_bytes());
     header[24..32].copy_from_slice(&summary.last.index.get().to_le_bytes());
     header[32..40].copy_from_slice(&summary.clock_ms.to_le_bytes());
@@ -90,22 +107,30 @@ pub(super) fn header(summary: &BackupSummary) -> ([u8; HEADER_BYTES], u32) {
     (header, crc)
 }
 
-/// Decodes a header: the summary without what the footer has, and the checksum. Checks the version
-/// before the checksum, because another version may store its checksum elsewhere.
-pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<(BackupSummary, u32), BackupError> {
+/// A decoded header.
+pub(super) struct Header {
+    /// Without what the footer has.
+    pub(super) summary: BackupSummary,
+    pub(super) crc: u32,
+    /// Whether the backup may have what level 4 brings.
+    pub(super) is_extended: bool,
+}
+
+/// Checks the version before the checksum, because another version may store that elsewhere.
+pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, BackupError> {
     let damaged = BackupError::Damaged { offset: 0 };
     let mut reader = Reader::new(&header[MAGIC.len()..]);
     let mut number = || reader.u32().expect("the header is longer");
     let (version, crc) = (number(), number());
-    if version != FORMAT_VERSION {
-        let mut ours = *header;
-        ours[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+    let known = FORMAT_VERSION_PLAIN..=FORMAT_VERSION;
+    if !known.contains(&version) {
+        let fits = |version: u32| {
+            let mut ours = *header;
+            ours[8..12].copy_from_slice(&version.to_le_bytes());
+            header_checksum(&ours) == crc
+        };
         // If only the version differs, the version is damaged. It is not another format.
-        return Err(if header_checksum(&ours) == crc {
-            damaged
-        } else {
-            BackupError::UnknownVersion { found: version }
-        });
+        return Err(if known.into_iter().any(fits) { damaged } else { BackupError::UnknownVersion { found: version } });
     }
     if header_checksum(header) != crc {
         return Err(damaged);
@@ -119,7 +144,9 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<(BackupSummary,
     };
     let cluster = reader.array().expect("the header ends with it");
     let last = EntryId::new(Term::new(term), Index::new(index));
-    Ok((BackupSummary { last, clock_ms, memory_limit_bytes, cluster, pairs_count: 0, bytes: 0, hash: [0; 32] }, crc))
+    let summary =
+        BackupSummary { last, clock_ms, memory_limit_bytes, cluster, pairs_count: 0, bytes: 0, hash: [0; 32] };
+    Ok(Header { summary, crc, is_extended: version == FORMAT_VERSION })
 }
 
 fn header_checksum(header: &[u8; HEADER_BYTES]) -> u32 {
@@ -128,17 +155,17 @@ fn header_checksum(header: &[u8; HEADER_BYTES]) -> u32 {
 
 /// Sets the kind, length and checksum of a block whose body is complete, and returns the checksum.
 /// `before` is that of the block before it.
-pub(super) fn seal_block(block: &mut [u8], before: u32) -> u32 {
+pub(super) fn seal_block(block: &mut [u8], kind: u8, before: u32) -> u32 {
     let (header, body) = block.split_first_chunk_mut::<BLOCK_HEADER_BYTES>().expect("a block has a header");
-    let crc = block_checksum(before, body);
-    header[0] = KIND_PAIRS;
+    let crc = block_checksum(before, kind, body);
+    header[0] = kind;
     header[1..5].copy_from_slice(&(body.len() as u32).to_le_bytes());
     header[5..].copy_from_slice(&crc.to_le_bytes());
     crc
 }
 
-pub(super) fn block_checksum(before: u32, body: &[u8]) -> u32 {
-    let crc = crc32c::crc32c_append(before, &[KIND_PAIRS]);
+pub(super) fn block_checksum(before: u32, kind: u8, body: &[u8]) -> u32 {
+    let crc = crc32c::crc32c_append(before, &[kind]);
     crc32c::crc32c_append(crc32c::crc32c_append(crc, &(body.len() as u32).to_le_bytes()), body)
 }
 

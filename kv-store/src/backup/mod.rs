@@ -19,7 +19,6 @@ use thiserror::Error;
 
 use crate::digest::Secret;
 use crate::read_view::ReadView;
-use crate::tree;
 
 pub use format::FORMAT_VERSION;
 pub use reader::{inspect, read, verify};
@@ -46,7 +45,7 @@ impl ReadView {
         if self.tree.secret().is_some_and(|secret| secret.bytes() == zeros.bytes()) {
             return self.digest();
         }
-        self.digest_with(&self.stored().map(|(key, pair)| tree::digest_of(key, &pair, Some(&zeros))).sum())
+        self.digest_under(Some(&zeros))
     }
 }
 
@@ -62,13 +61,13 @@ pub struct BackupSummary {
     pub memory_limit_bytes: Option<u64>,
     /// The identity of the cluster that the state comes from; zeros if it has none.
     pub cluster: [u8; 32],
-    /// The number of pairs.
+    /// The number of pairs in all spaces but [`Space::SYSTEM`](crate::Space::SYSTEM).
     pub pairs_count: u64,
-    /// The size of all keys and values.
+    /// The size of their keys and values.
     pub bytes: u64,
-    /// The SHA-256 of keys, values and deadlines. Two backups have the same hash if and only if a
-    /// client sees no difference between the two states, apart from versions. It depends neither on
-    /// a secret nor on the cluster; `FORMAT.md` says how to compute it.
+    /// The SHA-256 of spaces, keys, values and deadlines. Two backups have the same hash if and
+    /// only if a client sees no difference between the two states, apart from versions. It depends
+    /// neither on a secret nor on the cluster; `FORMAT.md` says how to compute it.
     pub hash: [u8; 32],
 }
 
@@ -84,8 +83,8 @@ pub enum BackupError {
     NotABackup,
     /// The backup has a format that this release does not read.
     #[error(
-        "the backup has format version {found}, but this release reads only version {FORMAT_VERSION}: use the release \
-         that made it, or a newer one"
+        "the backup has format version {found}, but this release reads versions up to {FORMAT_VERSION}: use the \
+         release that made it, or a newer one"
     )]
     UnknownVersion {
         /// The version of the backup.

@@ -5,15 +5,19 @@
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
-use super::format::{self, BLOCK_HEADER_BYTES, Content, FOOTER_BYTES, HEADER_BYTES, KIND_FOOTER, KIND_PAIRS, MAGIC};
+use super::format::{
+    self, BLOCK_HEADER_BYTES, Content, FOOTER_BYTES, HEADER_BYTES, Header, KIND_FOOTER, KIND_PAIRS,
+    KIND_PAIRS_OF_SPACE, MAGIC,
+};
 use super::{BackupError, BackupSummary};
 use crate::checkpoint::format::{BLOCK_BYTES_MAX, read_pair};
 use crate::digest::Secret;
-use crate::expiry::Deadlines;
+use crate::loading::Loading;
 use crate::pair::PairRef;
 use crate::read_view::ReadView;
+use crate::space::Space;
 use crate::store::Store;
-use crate::tree::Builder;
+use crate::tree::Tree;
 use crate::wire::Reader;
 
 /// Size of the read buffer.
@@ -28,15 +32,15 @@ const INPUT_BYTES: usize = 128 << 10;
 /// Reading failed, the data is not a whole and undamaged backup, or this release does not read its
 /// format.
 pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSummary), BackupError> {
-    let secret = Some(Secret::new(secret));
-    let (mut builder, mut deadlines) = (Builder::new(secret), Deadlines::default());
-    let summary = scan(input, |key, pair| {
-        assert!(builder.push(key, pair), "the keys are in order");
-        deadlines.add(key, pair);
-    })?;
-    let BackupSummary { clock_ms, memory_limit_bytes, .. } = summary;
-    let state = ReadView { tree: builder.finish(), clock_ms, memory_limit_bytes, settings: None };
-    Ok((Store::of_state(state, deadlines.finish()), summary))
+    let mut input = Input::new(input);
+    let header = input.header()?;
+    let BackupSummary { clock_ms, memory_limit_bytes, .. } = header.summary;
+    let mut empty = ReadView::new(Tree::new(Some(Secret::new(secret))), clock_ms, memory_limit_bytes);
+    empty.is_extended = header.is_extended;
+    let mut loading = Loading::new(empty);
+    let summary =
+        scan(input, &header, |space, key, pair| assert!(loading.push(space, key, pair), "they are in order"))?;
+    Ok((loading.finish(), summary))
 }
 
 /// Reads a backup from `input`, up to its end, verifies every byte, and keeps none of them. See
@@ -46,7 +50,9 @@ pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSumm
 ///
 /// As for [`read`].
 pub fn verify(input: &mut dyn Read) -> Result<BackupSummary, BackupError> {
-    scan(input, |_, _| ())
+    let mut input = Input::new(input);
+    let header = input.header()?;
+    scan(input, &header, |_, _, _| ())
 }
 
 /// Reads only the first and the last bytes of a backup, which say what is in it. The pairs may be
@@ -69,7 +75,7 @@ pub fn verify(input: &mut dyn Read) -> Result<BackupSummary, BackupError> {
 pub fn inspect(file: &mut (impl Read + Seek)) -> Result<BackupSummary, BackupError> {
     let bytes = file.seek(SeekFrom::End(0))?;
     file.seek(SeekFrom::Start(0))?;
-    let (header, header_crc) = Input::new(&mut *file).header()?;
+    let Header { summary: header, crc: header_crc, .. } = Input::new(&mut *file).header()?;
     let offset = bytes.saturating_sub(FOOTER_BYTES as u64).max(HEADER_BYTES as u64);
     file.seek(SeekFrom::Start(offset))?;
     let mut footer = Vec::new();
@@ -78,18 +84,22 @@ pub fn inspect(file: &mut (impl Read + Seek)) -> Result<BackupSummary, BackupErr
     footer.ok_or(BackupError::Incomplete { bytes })
 }
 
-/// Reads and verifies a backup, and gives each pair to `take`.
-fn scan(input: &mut dyn Read, mut take: impl FnMut(&[u8], &PairRef<'_>)) -> Result<BackupSummary, BackupError> {
-    let mut input = Input::new(input);
-    let (header, header_crc) = input.header()?;
+/// Reads and verifies a backup after its header, and gives each pair to `take`.
+fn scan(
+    mut input: Input<&mut dyn Read>,
+    header: &Header,
+    mut take: impl FnMut(Space, &[u8], &PairRef<'_>),
+) -> Result<BackupSummary, BackupError> {
+    let Header { summary: header, crc: header_crc, is_extended } = *header;
     let (mut content, mut crc) = (Content::default(), header_crc);
-    let (mut body, mut before) = (Vec::new(), None::<Vec<u8>>);
+    let (mut body, mut before) = (Vec::new(), None::<(Space, Vec<u8>)>);
     loop {
         let offset = input.offset;
         let damaged = || BackupError::Damaged { offset };
         let [kind] = input.array()?;
         match kind {
-            KIND_PAIRS => crc = input.block(crc, &mut body)?,
+            KIND_PAIRS => crc = input.block(crc, kind, &mut body)?,
+            KIND_PAIRS_OF_SPACE if is_extended => crc = input.block(crc, kind, &mut body)?,
             KIND_FOOTER => {
                 let footer = input.footer()?;
                 let computed = format::footer(&content.complete(header), header_crc, crc);
@@ -99,17 +109,18 @@ fn scan(input: &mut dyn Read, mut take: impl FnMut(&[u8], &PairRef<'_>)) -> Resu
             _ => return Err(damaged()),
         }
         let mut pairs = Reader::new(&body);
+        let space = Space::new(if kind == KIND_PAIRS { 0 } else { pairs.u32().ok_or_else(damaged)? });
         while pairs.remaining() > 0 {
-            let (key, pair) = read_pair(&mut pairs).ok_or_else(damaged)?;
-            let is_next = before.as_deref().is_none_or(|before| before < key);
+            let (key, pair) = read_pair(&mut pairs, is_extended).ok_or_else(damaged)?;
+            let is_next = before.as_ref().is_none_or(|before| (before.0, &before.1[..]) < (space, key));
             if !is_next || pair.version.index > header.last.index {
                 return Err(damaged());
             }
-            take(key, &pair);
-            content.add(key, &pair);
+            take(space, key, &pair);
+            content.add(space, key, &pair);
             let before = before.get_or_insert_default();
-            before.clear();
-            before.extend_from_slice(key);
+            before.0 = space;
+            key.clone_into(&mut before.1);
         }
     }
 }
@@ -138,7 +149,7 @@ impl<R: Read> Input<R> {
         Ok(bytes.try_into().expect("so many were read"))
     }
 
-    fn header(&mut self) -> Result<(BackupSummary, u32), BackupError> {
+    fn header(&mut self) -> Result<Header, BackupError> {
         let mut header = Vec::with_capacity(HEADER_BYTES);
         let taken = self.take(HEADER_BYTES, &mut header);
         let magic = &header[..header.len().min(MAGIC.len())];
@@ -150,7 +161,7 @@ impl<R: Read> Input<R> {
     }
 
     /// Reads the rest of a block into `body`, after its kind, and returns its checksum.
-    fn block(&mut self, before: u32, body: &mut Vec<u8>) -> Result<u32, BackupError> {
+    fn block(&mut self, before: u32, kind: u8, body: &mut Vec<u8>) -> Result<u32, BackupError> {
         let damaged = BackupError::Damaged { offset: self.offset - 1 };
         let rest = self.array::<{ BLOCK_HEADER_BYTES - 1 }>()?;
         let mut reader = Reader::new(&rest);
@@ -160,7 +171,7 @@ impl<R: Read> Input<R> {
         }
         body.clear();
         self.take(length as usize, body)?;
-        if format::block_checksum(before, body) == crc { Ok(crc) } else { Err(damaged) }
+        if format::block_checksum(before, kind, body) == crc { Ok(crc) } else { Err(damaged) }
     }
 
     /// Reads the rest of the footer, after its kind.

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use kv_wal::EntryId;
 
 use super::BackupSummary;
-use super::format::{self, BLOCK_HEADER_BYTES, Content};
+use super::format::{self, BLOCK_HEADER_BYTES, Content, KIND_PAIRS, KIND_PAIRS_OF_SPACE};
 use crate::audit::{Corruption, verify_total};
 use crate::checkpoint::format::{BLOCK_BYTES, write_pair};
 use crate::digest::RangeDigest;
 use crate::read_view::ReadView;
+use crate::space::Space;
 
 /// The bytes of a backup, as an iterator of pieces. Each has about 64 KiB, or one longer pair. They
 /// are made when they are asked for, so a backup takes no memory but for its view, and may be
@@ -45,7 +46,9 @@ pub struct Backup {
     /// The checksum of the last piece.
     crc: u32,
     content: Content,
-    /// The digest of the stored pairs so far, hashed from their bytes.
+    /// The spaces that are not complete yet, the present one last.
+    spaces: Vec<Space>,
+    /// The digest of its stored pairs so far, hashed from their bytes.
     hashed: RangeDigest,
     next: Next,
 }
@@ -53,7 +56,7 @@ pub struct Backup {
 /// The piece that comes next.
 enum Next {
     Header,
-    /// The pairs from this key on, or the footer if there are none.
+    /// The pairs from this key on, then those of the next space, or the footer.
     Pairs(Vec<u8>),
     Nothing,
     /// Nothing, and the footer was left out.
@@ -74,7 +77,8 @@ impl Backup {
             hash: [0; 32],
         };
         let (content, hashed) = (Content::default(), RangeDigest::default());
-        Backup { view, header, header_crc: 0, crc: 0, content, hashed, next: Next::Header }
+        let spaces = view.trees().into_iter().rev().map(|(space, _)| space).collect();
+        Backup { view, header, header_crc: 0, crc: 0, content, spaces, hashed, next: Next::Header }
     }
 
     /// The last entry that the backup includes.
@@ -92,34 +96,46 @@ impl Backup {
         if let Next::Corrupt(found) = self.next { Some(found) } else { None }
     }
 
-    /// The next block, which begins with the first pair at or after `from`.
-    fn block(&mut self, from: &[u8]) -> Option<Bytes> {
-        let (mut block, mut last) = (vec![0; BLOCK_HEADER_BYTES], None);
-        for (key, pair) in self.view.stored_range(from, None) {
+    /// The next block of any space, or else the footer.
+    fn block_or_footer(&mut self, mut from: &[u8]) -> Result<Bytes, Corruption> {
+        while let Some(&space) = self.spaces.last() {
+            if let Some(block) = self.block(space, from) {
+                return Ok(block);
+            }
+            let tree = self.view.tree_of(space).expect("the space has pairs");
+            verify_total(mem::take(&mut self.hashed), tree.total())?;
+            self.spaces.pop();
+            from = b"";
+        }
+        self.view.verify_settings()?;
+        let summary = mem::take(&mut self.content).complete(self.header);
+        Ok(Bytes::copy_from_slice(&format::footer(&summary, self.header_crc, self.crc)))
+    }
+
+    /// The next block of a space, which begins with the first pair at or after `from`.
+    fn block(&mut self, space: Space, from: &[u8]) -> Option<Bytes> {
+        let (mut block, mut kind, mut last) = (vec![0; BLOCK_HEADER_BYTES], KIND_PAIRS, None);
+        if space != Space::ZERO {
+            block.extend(space.get().to_le_bytes());
+            kind = KIND_PAIRS_OF_SPACE;
+        }
+        let empty_bytes = block.len();
+        for (key, pair) in self.view.tree_of(space)?.range(from, None) {
             self.hashed += self.view.digest_of_one(key, &pair);
             last = Some(key);
             if pair.is_expired(self.view.clock_ms()) {
                 continue;
             }
             write_pair(&mut block, key, &pair);
-            self.content.add(key, &pair);
+            self.content.add(space, key, &pair);
             if block.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES {
                 break;
             }
         }
-        let last = last.filter(|_| block.len() > BLOCK_HEADER_BYTES)?;
+        let last = last.filter(|_| block.len() > empty_bytes)?;
         self.next = Next::Pairs([last, &[0]].concat());
-        self.crc = format::seal_block(&mut block, self.crc);
+        self.crc = format::seal_block(&mut block, kind, self.crc);
         Some(Bytes::from(block))
-    }
-
-    fn footer(&mut self) -> Option<Bytes> {
-        if let Err(found) = verify_total(self.hashed, self.view.tree.total()).and(self.view.verify_settings()) {
-            self.next = Next::Corrupt(found);
-            return None;
-        }
-        let summary = mem::take(&mut self.content).complete(self.header);
-        Some(Bytes::copy_from_slice(&format::footer(&summary, self.header_crc, self.crc)))
     }
 }
 
@@ -130,11 +146,11 @@ impl Iterator for Backup {
         match mem::replace(&mut self.next, Next::Nothing) {
             Next::Header => {
                 self.next = Next::Pairs(Vec::new());
-                let (header, crc) = format::header(&self.header);
+                let (header, crc) = format::header(&self.header, self.view.is_extended);
                 (self.header_crc, self.crc) = (crc, crc);
                 Some(Bytes::copy_from_slice(&header))
             }
-            Next::Pairs(from) => self.block(&from).or_else(|| self.footer()),
+            Next::Pairs(from) => self.block_or_footer(&from).map_err(|found| self.next = Next::Corrupt(found)).ok(),
             ended @ (Next::Nothing | Next::Corrupt(_)) => {
                 self.next = ended;
                 None

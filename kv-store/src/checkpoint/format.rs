@@ -2,7 +2,7 @@
 //! reasons.
 //!
 //! ```text
-//! checkpoint := header  block(blob)*  [block(settings)]  block(pairs)*  footer
+//! checkpoint := header  block(blob)*  [block(settings)]  block(pairs)*  (block(space)  block(pairs)+)*  footer
 //!
 //! header, 81 bytes
 //!  0           8          12        16       24        32                64         72            80          81
@@ -14,7 +14,7 @@
 //! block, 9 bytes and its body
 //!  0      1          5         9
 //!  +------+----------+---------+----------------+
-//!  | kind |  length  | crc32c  |  body          |       kind: 1 a piece of the blob, 2 pairs, 4 settings
+//!  | kind |  length  | crc32c  |  body          |       kind: 1 a piece of the blob, 2 pairs, 4 settings, 5 space
 //!  +------+----------+---------+----------------+
 //!     u8      u32        u32     `length` bytes
 //!
@@ -36,12 +36,18 @@
 //! All integers are little-endian. Each crc32c covers all other bytes of its header or block. A
 //! pair without a deadline has 0 there, and so has a state without a memory limit. A state without
 //! settings has version 2 and no block for them. With settings it has version 3.
+//!
+//! Version 4 may have settings, and has what level 4 brings. A block with the number of a space
+//! (u32) precedes its pairs, unless that is 0. The footer has count and sum of space 0, and its
+//! SHA-256 ends with the hash of the other spaces. The highest bit of `value bytes` says that the
+//! value is chunked.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
 
 use super::{CheckpointError, Part};
-use crate::digest::{RangeDigest, Secret, Sum};
+use crate::chunks::CHUNKED_BYTES_MIN;
+use crate::digest::{IS_CHUNKED, RangeDigest, Secret, Sum};
 use crate::op::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::pair::{PairRef, Version};
 use crate::read_view::ReadView;
@@ -50,7 +56,10 @@ use crate::wire::Reader;
 
 /// The newest version of this format that this release reads. It writes the lowest one that has
 /// room for the state.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
+
+/// The version for a state with settings, but with nothing of level 4.
+const FORMAT_VERSION_WITH_SETTINGS: u32 = 3;
 
 /// The version without settings.
 const FORMAT_VERSION_PLAIN: u32 = 2;
@@ -82,6 +91,7 @@ const KIND_BLOB: u8 = 1;
 const KIND_PAIRS: u8 = 2;
 const KIND_FOOTER: u8 = 3;
 const KIND_SETTINGS: u8 = 4;
+const KIND_SPACE: u8 = 5;
 
 /// The kinds of parts after the header. The first byte of a part says which it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +99,8 @@ pub(super) enum Kind {
     Blob,
     Settings,
     Pairs,
+    /// The number of the space of the following pairs.
+    Space,
     Footer,
 }
 
@@ -98,6 +110,7 @@ impl Kind {
             Kind::Blob => KIND_BLOB,
             Kind::Settings => KIND_SETTINGS,
             Kind::Pairs => KIND_PAIRS,
+            Kind::Space => KIND_SPACE,
             Kind::Footer => KIND_FOOTER,
         }
     }
@@ -107,6 +120,7 @@ impl Kind {
             KIND_BLOB => Some(Kind::Blob),
             KIND_SETTINGS => Some(Kind::Settings),
             KIND_PAIRS => Some(Kind::Pairs),
+            KIND_SPACE => Some(Kind::Space),
             KIND_FOOTER => Some(Kind::Footer),
             _ => None,
         }
@@ -116,7 +130,11 @@ impl Kind {
 pub(super) fn header(last: EntryId, view: &ReadView) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
-    let version = if view.settings.is_some() { FORMAT_VERSION } else { FORMAT_VERSION_PLAIN };
+    let version = match view.settings {
+        _ if view.is_extended => FORMAT_VERSION,
+        Some(_) => FORMAT_VERSION_WITH_SETTINGS,
+        None => FORMAT_VERSION_PLAIN,
+    };
     header[8..12].copy_from_slice(&version.to_le_bytes());
     header[16..24].copy_from_slice(&last.term.get().to_le_bytes());
     header[24..32].copy_from_slice(&last.index.get().to_le_bytes());
@@ -150,7 +168,7 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, Checkpo
     if fields.magic != MAGIC {
         return Err(CheckpointError::NotACheckpoint { found: fields.magic });
     }
-    let versions = [FORMAT_VERSION_PLAIN, FORMAT_VERSION];
+    let versions = [FORMAT_VERSION_PLAIN, FORMAT_VERSION_WITH_SETTINGS, FORMAT_VERSION];
     if !versions.contains(&fields.version) {
         // If only the version differs, the version is damaged. It is not another format.
         let is_damaged = versions.iter().any(|ours| header_checksum(&with_version(header, *ours)) == fields.crc);
@@ -167,10 +185,10 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, Checkpo
         _ => return Err(CheckpointError::Malformed { part: Part::Header }),
     };
     let secret = Secret::new(fields.secret);
-    let empty =
-        ReadView { tree: Tree::new(Some(secret)), clock_ms: fields.clock_ms, memory_limit_bytes, settings: None };
+    let mut empty = ReadView::new(Tree::new(Some(secret)), fields.clock_ms, memory_limit_bytes);
+    empty.is_extended = fields.version == FORMAT_VERSION;
     let last = EntryId::new(Term::new(fields.term), Index::new(fields.index));
-    Ok(Header { last, empty, has_settings: fields.version == FORMAT_VERSION })
+    Ok(Header { last, empty, has_settings: fields.version == FORMAT_VERSION_WITH_SETTINGS })
 }
 
 fn with_version(header: &[u8; HEADER_BYTES], version: u32) -> [u8; HEADER_BYTES] {
@@ -242,7 +260,7 @@ pub(super) fn ends_block(key: &[u8], pair_bytes: usize) -> bool {
 
 pub(crate) fn write_pair(body: &mut Vec<u8>, key: &[u8], pair: &PairRef<'_>) {
     body.extend((key.len() as u32).to_le_bytes());
-    body.extend((pair.value.len() as u32).to_le_bytes());
+    body.extend((pair.value.len() as u32 | if pair.is_chunked() { IS_CHUNKED } else { 0 }).to_le_bytes());
     body.extend(pair.version.index.get().to_le_bytes());
     body.extend(pair.version.op.to_le_bytes());
     body.extend(pair.created.get().to_le_bytes());
@@ -253,10 +271,12 @@ pub(crate) fn write_pair(body: &mut Vec<u8>, key: &[u8], pair: &PairRef<'_>) {
 
 /// Decodes a pair and its key. Returns `None` if the bytes are too few or a length exceeds its
 /// limit.
-pub(crate) fn read_pair<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], PairRef<'a>)> {
+pub(crate) fn read_pair<'a>(reader: &mut Reader<'a>, is_extended: bool) -> Option<(&'a [u8], PairRef<'a>)> {
     let key_bytes = reader.u32()? as usize;
-    let value_bytes = reader.u32()? as usize;
-    if key_bytes > KEY_BYTES_MAX || value_bytes > VALUE_BYTES_MAX {
+    let length = reader.u32()?;
+    let is_chunked = is_extended && length & IS_CHUNKED != 0;
+    let value_bytes = if is_chunked { length & !IS_CHUNKED } else { length } as usize;
+    if key_bytes > KEY_BYTES_MAX || value_bytes > VALUE_BYTES_MAX || is_chunked && value_bytes < CHUNKED_BYTES_MIN {
         return None;
     }
     let version = Version { index: Index::new(reader.u64()?), op: reader.u32()? };
@@ -264,7 +284,8 @@ pub(crate) fn read_pair<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], PairRe
     let deadline_ms = Some(reader.u64()?).filter(|deadline_ms| *deadline_ms > 0);
     let key = reader.bytes(key_bytes)?;
     let value = reader.bytes(value_bytes)?;
-    Some((key, PairRef::new(value, version, created, deadline_ms)))
+    let pair = PairRef::new(value, version, created, deadline_ms);
+    Some((key, if is_chunked { pair.chunked_in_file() } else { pair }))
 }
 
 pub(super) fn footer_body(total: &RangeDigest) -> [u8; FOOTER_BODY_BYTES] {
@@ -281,9 +302,10 @@ pub(super) fn hash(
     blob: &[u8],
     settings: &[u8],
     footer: &[u8; FOOTER_BODY_BYTES],
+    spaces: Option<[u8; 32]>,
 ) -> [u8; 32] {
     let hash = Sha256::new().chain_update(header).chain_update(blob).chain_update(settings);
-    hash.chain_update(footer).finalize().into()
+    hash.chain_update(footer).chain_update(spaces.as_ref().map_or(&[][..], |spaces| spaces)).finalize().into()
 }
 
 /// Compares the count and the sum in a footer with those of the pairs that were read.

@@ -10,11 +10,11 @@ use bytes::Bytes;
 
 use super::format::{self, BLOB_BYTES_MAX, BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, FOOTER_BODY_BYTES, Header, Kind};
 use super::{CheckpointError, CheckpointMeta, Part};
-use crate::expiry::Deadlines;
-use crate::read_view::ReadView;
+use crate::digest::spaces_hash;
+use crate::loading::Loading;
 use crate::settings::Settings;
+use crate::space::Space;
 use crate::store::Store;
-use crate::tree::Builder;
 use crate::wire::Reader;
 
 /// Size of the read buffer.
@@ -31,9 +31,9 @@ pub fn read(input: &mut dyn Read) -> Result<(Store, CheckpointMeta), CheckpointE
     let mut input = Input(BufReader::with_capacity(INPUT_BYTES, input));
     let header = input.array()?;
     let Header { last, empty, has_settings } = format::read_header(&header)?;
-    let builder = Builder::new(Some(empty.secret().clone()));
+    let is_extended = empty.is_extended;
     let mut content =
-        Content { empty, blob: Vec::new(), settings: Vec::new(), builder, deadlines: Deadlines::default() };
+        Content { loading: Loading::new(empty), space: Space::ZERO, blob: Vec::new(), settings: Vec::new() };
     let mut body = Vec::new();
     let mut before = Kind::Blob;
     for part in (0..).map(Part::Block) {
@@ -42,7 +42,9 @@ pub fn read(input: &mut dyn Read) -> Result<(Store, CheckpointMeta), CheckpointE
         match (before, kind) {
             // Settings come before pairs and footer, if the header says that there are some.
             (Kind::Blob, Kind::Pairs | Kind::Footer) if has_settings => return Err(malformed()),
+            (Kind::Space, Kind::Space | Kind::Footer) => return Err(malformed()),
             (_, Kind::Footer) => break,
+            (_, Kind::Space) | (Kind::Blob, Kind::Settings) if is_extended => input.block(part, kind, &mut body)?,
             (Kind::Blob, Kind::Blob) | (_, Kind::Pairs) => input.block(part, kind, &mut body)?,
             (Kind::Blob, Kind::Settings) if has_settings => input.block(part, kind, &mut body)?,
             _ => return Err(malformed()),
@@ -51,22 +53,22 @@ pub fn read(input: &mut dyn Read) -> Result<(Store, CheckpointMeta), CheckpointE
         before = kind;
     }
     let footer = input.array::<FOOTER_BODY_BYTES>()?;
-    if input.array()? != format::hash(&header, &content.blob, &content.settings, &footer) {
+    let (hash, store) = (input.array()?, content.loading.finish());
+    if hash != format::hash(&header, &content.blob, &content.settings, &footer, spaces_hash(store.spaces())) {
         return Err(CheckpointError::Hash);
     }
     input.end()?;
-    content.finish(&footer).map(|(store, blob)| (store, CheckpointMeta { last, blob }))
+    format::check_footer(&footer, &store.tree.total())?;
+    Ok((store, CheckpointMeta { last, blob: Bytes::from(content.blob) }))
 }
 
 /// The parts that have been read.
 struct Content {
-    /// The state without its pairs.
-    empty: ReadView,
+    loading: Loading,
+    /// The space of the next pairs.
+    space: Space,
     blob: Vec<u8>,
-    /// As they are encoded.
     settings: Vec<u8>,
-    builder: Builder,
-    deadlines: Deadlines,
 }
 
 impl Content {
@@ -75,6 +77,7 @@ impl Content {
             Kind::Blob => self.take_blob(part, body),
             Kind::Settings => self.take_settings(part, body),
             Kind::Pairs => self.take_pairs(part, body),
+            Kind::Space => self.take_space(part, body),
             Kind::Footer => unreachable!("the footer is not a block"),
         }
     }
@@ -89,7 +92,7 @@ impl Content {
 
     fn take_settings(&mut self, part: Part, body: &[u8]) -> Result<(), CheckpointError> {
         let settings = Settings::decode(body).ok_or(CheckpointError::Malformed { part })?;
-        self.empty.settings = Some(Arc::new(settings));
+        self.loading.state.settings = Some(Arc::new(settings));
         self.settings.extend_from_slice(body);
         Ok(())
     }
@@ -97,20 +100,19 @@ impl Content {
     fn take_pairs(&mut self, part: Part, body: &[u8]) -> Result<(), CheckpointError> {
         let mut reader = Reader::new(body);
         while reader.remaining() > 0 {
-            let (key, pair) = format::read_pair(&mut reader).ok_or(CheckpointError::Malformed { part })?;
-            if !self.builder.push(key, &pair) {
+            let (key, pair) = format::read_pair(&mut reader, self.loading.state.is_extended)
+                .ok_or(CheckpointError::Malformed { part })?;
+            if !self.loading.push(self.space, key, &pair) {
                 return Err(CheckpointError::Order { part });
             }
-            self.deadlines.add(key, &pair);
         }
         Ok(())
     }
 
-    fn finish(self, footer: &[u8; FOOTER_BODY_BYTES]) -> Result<(Store, Bytes), CheckpointError> {
-        let tree = self.builder.finish();
-        format::check_footer(footer, &tree.total())?;
-        let state = ReadView { tree, ..self.empty };
-        Ok((Store::of_state(state, self.deadlines.finish()), Bytes::from(self.blob)))
+    fn take_space(&mut self, part: Part, body: &[u8]) -> Result<(), CheckpointError> {
+        let space = body.try_into().map(u32::from_le_bytes).ok().map(Space::new);
+        self.space = space.filter(|space| *space > self.space).ok_or(CheckpointError::Malformed { part })?;
+        Ok(())
     }
 }
 

@@ -1,7 +1,8 @@
 //! Corrects the checksums of a changed checkpoint, so that tests reach the checks after them.
 
 use super::format::{self, BLOCK_HEADER_BYTES, FOOTER_BODY_BYTES, HEADER_BYTES, Kind};
-use crate::digest::{RangeDigest, Secret};
+use crate::digest::{RangeDigest, Secret, spaces_hash};
+use crate::space::Space;
 use crate::wire::Reader;
 
 /// Sets every checksum, count, sum and hash in `bytes`, as far as the bytes have the structure of a
@@ -10,12 +11,12 @@ pub(crate) fn reseal(bytes: &mut [u8]) {
     let Some((header, mut rest)) = bytes.split_first_chunk_mut::<HEADER_BYTES>() else { return };
     format::seal_header(header);
     let secret = Secret::new(header[32..64].try_into().expect("32 bytes"));
-    let (mut blob, mut settings, mut total) = (Vec::new(), Vec::new(), RangeDigest::default());
+    let (mut blob, mut settings, mut totals) = (Vec::new(), Vec::new(), vec![(Space::ZERO, RangeDigest::default())]);
     while let Some(kind) = rest.first().and_then(|kind| Kind::of_byte(*kind)) {
         if kind == Kind::Footer {
             let Some((footer, hash)) = rest[1..].split_first_chunk_mut::<FOOTER_BODY_BYTES>() else { return };
-            *footer = format::footer_body(&total);
-            let expected = format::hash(header, &blob, &settings, footer);
+            *footer = format::footer_body(&totals[0].1);
+            let expected = format::hash(header, &blob, &settings, footer, spaces_hash(totals.into_iter()));
             hash.iter_mut().zip(expected).for_each(|(byte, expected)| *byte = expected);
             return;
         }
@@ -26,7 +27,11 @@ pub(crate) fn reseal(bytes: &mut [u8]) {
         match kind {
             Kind::Blob => blob.extend_from_slice(body),
             Kind::Settings => settings.extend_from_slice(body),
-            _ => total += digest_of(body, &secret),
+            Kind::Space => {
+                let number = Reader::new(body).u32().unwrap_or(0);
+                totals.push((Space::new(number), RangeDigest::default()));
+            }
+            _ => totals.last_mut().expect("space 0 is first").1 += digest_of(body, &secret),
         }
         rest = after;
     }
@@ -34,6 +39,6 @@ pub(crate) fn reseal(bytes: &mut [u8]) {
 
 fn digest_of(body: &[u8], secret: &Secret) -> RangeDigest {
     let mut reader = Reader::new(body);
-    let pairs = std::iter::from_fn(|| format::read_pair(&mut reader));
+    let pairs = std::iter::from_fn(|| format::read_pair(&mut reader, true));
     pairs.map(|(key, pair)| RangeDigest::of_one(key.len(), pair.value.len(), secret.contribution(key, &pair))).sum()
 }

@@ -150,7 +150,7 @@ fn every_cut_is_reported_as_an_early_end() {
 
 #[test]
 fn foreign_bytes_and_other_versions_are_told_apart() {
-    for version in [1, 4] {
+    for version in [1, 5] {
         let mut other = small();
         other[8] = version;
         let error = read(&mut &other[..]).unwrap_err();
@@ -218,7 +218,7 @@ fn the_footer_is_checked_against_the_pairs() {
         bytes[footer + at] ^= 1;
         let hash = bytes.len() - 32;
         let (header, body) = (*bytes.first_chunk().unwrap(), bytes[footer + 1..hash].try_into().unwrap());
-        bytes[hash..].copy_from_slice(&format::hash(&header, b"blob of the caller", b"", &body));
+        bytes[hash..].copy_from_slice(&format::hash(&header, b"blob of the caller", b"", &body, None));
         read(&mut &bytes[..]).unwrap_err()
     };
     assert!(matches!(with_footer_changed(1), CheckpointError::Count { found: 4, computed: 5 }));

@@ -5,9 +5,10 @@ use std::io::{self, Write};
 use super::CheckpointMeta;
 use super::format::{self, BLOB_BYTES_MAX, BLOCK_BYTES, BLOCK_HEADER_BYTES, Kind};
 use crate::audit::{Corruption, verify_total};
-use crate::digest::RangeDigest;
+use crate::digest::{RangeDigest, spaces_hash};
 use crate::read_view::ReadView;
-use crate::tree::digest_of;
+use crate::space::Space;
+use crate::tree::{Tree, digest_of};
 
 /// Writes the state of `view` as a checkpoint. `meta.last` must be the last entry that the view
 /// includes.
@@ -43,7 +44,7 @@ pub fn write(view: &ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io:
 /// # Errors
 ///
 /// As for [`write()`].
-pub fn write_owned(view: ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io::Result<()> {
+pub fn write_owned(mut view: ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io::Result<()> {
     let invalid = |why| Err(io::Error::new(io::ErrorKind::InvalidInput, why));
     if meta.blob.len() > BLOB_BYTES_MAX {
         return invalid("the checkpoint's blob is too large");
@@ -53,8 +54,8 @@ pub fn write_owned(view: ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -
     };
     let corrupt = |found: Corruption| io::Error::new(io::ErrorKind::InvalidData, found);
     view.verify_settings().map_err(corrupt)?;
-    let (total, mut hashed) = (view.tree.total(), RangeDigest::default());
-    let (header, footer) = (format::header(meta.last, &view), format::footer_body(&total));
+    view.select(Space::ZERO);
+    let (header, footer) = (format::header(meta.last, &view), format::footer_body(&view.tree.total()));
     out.write_all(&header)?;
     let mut block = Block::new();
     for piece in meta.blob.chunks(BLOCK_BYTES) {
@@ -64,21 +65,31 @@ pub fn write_owned(view: ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -
     let settings = view.settings.as_ref().map_or_else(Vec::new, |settings| settings.encode());
     block.0.extend_from_slice(&settings);
     block.write(Kind::Settings, out)?;
-    view.tree.drain(|key, pair| {
-        let begin = block.0.len();
-        format::write_pair(&mut block.0, key, &pair);
-        hashed += digest_of(key, &pair, Some(&secret));
-        if block.0.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES || format::ends_block(key, block.0.len() - begin) {
-            block.write(Kind::Pairs, out)?;
+    let spaces = spaces_hash(view.spaces());
+    let trees: Vec<(Space, Tree)> = view.trees().into_iter().map(|(space, tree)| (space, tree.clone())).collect();
+    drop(view);
+    for (space, tree) in trees {
+        if space != Space::ZERO {
+            block.0.extend(space.get().to_le_bytes());
+            block.write(Kind::Space, out)?;
         }
-        Ok(())
-    })?;
-    // A checkpoint that cannot be loaded must not take the place of an older one and its log.
-    verify_total(hashed, total).map_err(corrupt)?;
-    block.write(Kind::Pairs, out)?;
+        let (total, mut hashed) = (tree.total(), RangeDigest::default());
+        tree.drain(|key, pair| {
+            let begin = block.0.len();
+            format::write_pair(&mut block.0, key, &pair);
+            hashed += digest_of(key, &pair, Some(&secret));
+            if block.0.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES || format::ends_block(key, block.0.len() - begin) {
+                block.write(Kind::Pairs, out)?;
+            }
+            Ok(())
+        })?;
+        // A checkpoint that cannot be loaded must not take the place of an older one and its log.
+        verify_total(hashed, total).map_err(corrupt)?;
+        block.write(Kind::Pairs, out)?;
+    }
     out.write_all(&[Kind::Footer.byte()])?;
     out.write_all(&footer)?;
-    out.write_all(&format::hash(&header, &meta.blob, &settings, &footer))?;
+    out.write_all(&format::hash(&header, &meta.blob, &settings, &footer, spaces))?;
     out.flush()
 }
 

@@ -4,6 +4,7 @@ use kv_wal::Index;
 
 use crate::digest::Sum;
 use crate::pair::Version;
+use crate::space::Space;
 
 /// When a put happens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,6 +51,8 @@ pub enum PutManyCondition {
     Always,
     /// Only if none of the keys is present.
     IfNonePresent,
+    /// Only if all of the keys are present. Since [level 4](crate::Op#levels).
+    IfAllPresent,
 }
 
 /// When a deadline is set. The pair must be present in any case. A pair without a deadline counts
@@ -68,6 +71,8 @@ pub enum DeadlineCondition {
     IfLater,
     /// Only if the new one is earlier.
     IfEarlier,
+    /// Only if it has one, and the new one is earlier. Since [level 4](crate::Op#levels).
+    IfAnyAndEarlier,
 }
 
 /// A condition of a [`Transaction`](crate::Op::Transaction): compares a part of the pair of `key`
@@ -128,6 +133,8 @@ pub enum Target<'a> {
         /// The [sum](crate::RangeDigest::sum) of the pairs.
         sum: Sum,
     },
+    /// Like `Version`, for the key in this space. Since [level 4](crate::Op#levels).
+    VersionIn(Space, Version),
 }
 
 /// The relation of a pair to an operand.
@@ -145,6 +152,12 @@ pub enum Relation {
 }
 
 /// What happens to a transaction if one of its ops fails.
+///
+/// With the variants of level 4, values of 16 KiB or more count against the limits of a transaction
+/// only as far as they are copied. So `Get` and a new deadline count for nothing, and a write to a
+/// part for its own bytes, or for the whole value if a `Get` came before it. The outcome shares
+/// these values with the store, and may exceed [`OUTCOME_BYTES_MAX`](crate::OUTCOME_BYTES_MAX) when
+/// it is encoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {

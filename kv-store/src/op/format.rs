@@ -1,4 +1,4 @@
-//! The encoding of an op. Only this file knows it.
+//! The encoding of an op. Only this file and `decode.rs` know it.
 //!
 //! ```text
 //! op               := version:u8 (2)  body
@@ -10,14 +10,14 @@
 //! Delete           := tag 2   count:varint  count x bytes(key)
 //! Increment        := tag 3   bytes(key)  by:signed
 //! Append           := tag 4   bytes(key)  bytes(value)
-//! PutMany          := tag 5   condition:u8 (Always, IfNonePresent)  count:varint  count x (bytes(key) bytes(value))
+//! PutMany          := tag 5   condition:u8 (Always, IfNonePresent, IfAllPresent)  many(bytes(key) bytes(value))
 //! Clear            := tag 6
 //! Take             := tag 7   bytes(key)
 //! DeleteRange      := tag 8   flags:u8  bytes(from)  [bytes(to)]                 flags: bit 0 has an end
 //! IncrementDecimal := tag 9   bytes(key)  mantissa:signed  scale:u8
 //! SetRange         := tag 10  bytes(key)  offset:varint  bytes(value)
 //! SetDeadline      := tag 11  flags:u8  bytes(key)  [deadline:varint]
-//!                       flags: bits 0-2 condition: Always, IfNone, IfAny, IfLater, IfEarlier
+//!                       flags: bits 0-2 condition: Always, IfNone, IfAny, IfLater, IfEarlier, IfAnyAndEarlier
 //!                              bit 3 has a deadline    bit 4 want value
 //! Copy             := tag 12  flags:u8  bytes(from)  bytes(to)                   flags: bit 0 if absent, bit 1 remove source
 //! Get              := tag 13  bytes(key)
@@ -30,9 +30,22 @@
 //! Clock            := tag 19
 //! SetSetting       := tag 20  flags:u8  bytes(name)  [bytes(value)]              flags: bit 0 has a value, bit 1 is a rule
 //! UnderRules       := tag 21  rules:varint  body
+//! InSpace          := tag 22  space:varint  body
+//! ClearAll         := tag 23
+//! SwapSpaces       := tag 24  a:varint  b:varint
+//! CopyToSpace      := tag 25  flags:u8  bytes(from)  bytes(to)  space:varint     flags: as for Copy
+//! PutManyUntil     := tag 26  flags:u8  many(bytes(key) bytes(value))  [deadline:varint]
+//!                       flags: bits 0-1 condition, as for PutMany    bits 3-4 deadline, as for Put
+//! ChangeBits       := tag 27  bytes(key)  many(step)
+//! CombineBits      := tag 28  operator:u8 (And, Or, Xor, Nor)  bytes(key)  many(bytes(source))
 //!
-//! compare          := target:u8 (Value, Version, Created, Present, Range)  relation:u8 (Equal, NotEqual, Less, Greater)
-//!                     bytes(key)  [bytes(value) | version | created:varint | nothing | range]
+//! step             := flags:u8  bits:u8  offset:varint  [number:signed]
+//!                       flags: bits 0-1 change: None, Set, Add    bits 2-3 overflow: Wrap, Saturate, Fail
+//!                              bit 4 is signed
+//!
+//! compare          := target:u8 (Value, Version, Created, Present, Range, VersionIn)
+//!                     relation:u8 (Equal, NotEqual, Less, Greater)  bytes(key)
+//!                     [bytes(value) | version | created:varint | nothing | range | space:varint version]
 //! range            := flags:u8  [bytes(to)]  sum:32                              flags: bit 0 has an end
 //! version          := index:varint  op:varint
 //! many(x)          := count:varint  count x x
@@ -46,17 +59,13 @@
 use kv_wal::Index;
 
 use super::Op;
-use super::condition::{Compare, Condition, Deadline, DeadlineCondition, Failure, PutManyCondition, Relation, Target};
-use super::limits::{self, OP_BYTES_MAX, OpError};
-use crate::decimal::Decimal;
-use crate::digest::Sum;
-use crate::pair::Version;
-use crate::wire::{Counter, Reader, Sink};
+use super::bits::{BitStep, FieldChange};
+use super::condition::{Compare, Condition, Deadline, Target};
+use super::limits::{OP_BYTES_MAX, OpError};
+use crate::space::Space;
+use crate::wire::{Counter, Sink};
 
 pub(super) const FORMAT_VERSION: u8 = 2;
-
-/// An op of this length can name tens of thousands of keys.
-const SLOW_BYTES_MIN: usize = 256 << 10;
 
 pub(super) const TAG_PUT: u8 = 1;
 pub(super) const TAG_DELETE: u8 = 2;
@@ -79,12 +88,19 @@ pub(super) const TAG_EXPIRE_IN: u8 = 18;
 pub(super) const TAG_CLOCK: u8 = 19;
 pub(super) const TAG_SET_SETTING: u8 = 20;
 pub(super) const TAG_UNDER_RULES: u8 = 21;
+pub(super) const TAG_IN_SPACE: u8 = 22;
+pub(super) const TAG_CLEAR_ALL: u8 = 23;
+pub(super) const TAG_SWAP_SPACES: u8 = 24;
+pub(super) const TAG_COPY_TO_SPACE: u8 = 25;
+pub(super) const TAG_PUT_MANY_UNTIL: u8 = 26;
+pub(super) const TAG_CHANGE_BITS: u8 = 27;
+pub(super) const TAG_COMBINE_BITS: u8 = 28;
 
 /// The bits of `Put` that say what it does to the deadline, and their value for `Deadline::In`.
-const DEADLINE_BITS: u8 = 0b11 << 3;
-const DEADLINE_IN: u8 = 3 << 3;
+pub(super) const DEADLINE_BITS: u8 = 0b11 << 3;
+pub(super) const DEADLINE_IN: u8 = 3 << 3;
 
-impl<'a> Op<'a> {
+impl Op<'_> {
     /// Encodes the op as the bytes that replicas apply.
     ///
     /// # Errors
@@ -104,33 +120,6 @@ impl<'a> Op<'a> {
         Ok(out)
     }
 
-    /// Decodes an op. It borrows its keys and values from `bytes`.
-    ///
-    /// # Errors
-    ///
-    /// The bytes are not exactly one op within the limits, in a format that this release knows.
-    pub fn decode(bytes: &'a [u8]) -> Result<Op<'a>, OpError> {
-        if bytes.len() > OP_BYTES_MAX {
-            return Err(OpError::TooLong { bytes: bytes.len() });
-        }
-        let mut reader = Reader::new(bytes);
-        let version = reader.u8().ok_or(OpError::Malformed)?;
-        if version != FORMAT_VERSION {
-            return Err(OpError::UnknownVersion { found: version });
-        }
-        let op = match reader.u8().ok_or(OpError::Malformed)? {
-            TAG_UNDER_RULES => {
-                let (rules, tag) = (Index::new(some(reader.varint())?), some(reader.u8())?);
-                Op::UnderRules { rules, op: Box::new(read_whole(&mut reader, tag)?) }
-            }
-            tag => read_whole(&mut reader, tag)?,
-        };
-        match reader.remaining() {
-            0 => Ok(op),
-            bytes => Err(OpError::Trailing { bytes }),
-        }
-    }
-
     /// Encodes an [`Op::UnderRules`] of the bytes that [`Op::encode`] returned for another op. The
     /// result may be a little longer than [`OP_BYTES_MAX`]: then replicas refuse it as invalid.
     pub fn encode_under(rules: Index, encoded: &[u8]) -> Vec<u8> {
@@ -141,52 +130,17 @@ impl<'a> Op<'a> {
         out
     }
 
-    /// Like [`Op::level`], but for the bytes that [`Op::encode`] returned. It decodes only ops that
-    /// contain others. For any other bytes, the result has no meaning.
-    pub fn level_of(encoded: &[u8]) -> u16 {
-        match encoded {
-            [_, TAG_PUT, flags, ..] if flags & DEADLINE_BITS == DEADLINE_IN => 2,
-            [_, TAG_EXPIRE_IN | TAG_CLOCK, ..] => 2,
-            [_, TAG_SET_SETTING, ..] => 3,
-            [_, TAG_UNDER_RULES, ..] => Op::decode(encoded).map_or(3, |op| op.level()),
-            [_, TAG_TRANSACTION, ..] => Op::decode(encoded).map_or(1, |op| op.level()),
-            _ => 1,
+    /// Encodes [`Op::in_space`] of the bytes that [`Op::encode`] returned for an op that is allowed
+    /// there.
+    pub fn encode_in(space: Space, encoded: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(encoded.len() + 6);
+        out.push(FORMAT_VERSION);
+        if space != Space::ZERO {
+            out.push(TAG_IN_SPACE);
+            write_space(&mut out, space);
         }
-    }
-
-    /// Whether the op in the bytes that [`Op::encode`] returned can take long whatever its
-    /// keys are: it is long itself, or works on a range. A transaction is judged by its length.
-    pub fn may_be_slow(encoded: &[u8]) -> bool {
-        let mut reader = Reader::new(encoded.get(1..).unwrap_or_default());
-        let tag = match reader.u8() {
-            Some(TAG_UNDER_RULES) => reader.varint().and_then(|_| reader.u8()),
-            tag => tag,
-        };
-        encoded.len() >= SLOW_BYTES_MIN || matches!(tag, Some(TAG_CLEAR | TAG_DELETE_RANGE | TAG_SCAN))
-    }
-
-    /// The first key in the bytes that [`Op::encode`] returned, for
-    /// [`ReadView::prefetch`](crate::ReadView::prefetch). It decodes nothing after the key. Ranges
-    /// and transactions have `None`. For any other bytes, the result has no meaning.
-    pub fn first_key_of(encoded: &[u8]) -> Option<&[u8]> {
-        let mut reader = Reader::new(encoded.get(1..)?);
-        let mut tag = reader.u8()?;
-        if tag == TAG_UNDER_RULES {
-            reader.varint()?;
-            tag = reader.u8()?;
-        }
-        // Flags are below 128, so they read as numbers.
-        let numbers_before = match tag {
-            TAG_GET | TAG_GET_RANGE | TAG_TAKE | TAG_APPEND | TAG_SET_RANGE => 0,
-            TAG_INCREMENT | TAG_INCREMENT_DECIMAL => 0,
-            TAG_PUT | TAG_DELETE | TAG_SET_DEADLINE | TAG_EXPIRE_IN | TAG_COPY => 1,
-            TAG_PUT_MANY => 2,
-            _ => return None,
-        };
-        for _ in 0..numbers_before {
-            reader.varint()?;
-        }
-        read_key(&mut reader).ok()
+        out.extend_from_slice(encoded.get(1..).unwrap_or_default());
+        out
     }
 
     pub(super) fn tag(&self) -> u8 {
@@ -212,98 +166,143 @@ impl<'a> Op<'a> {
             Op::Transaction { .. } => TAG_TRANSACTION,
             Op::SetSetting { .. } => TAG_SET_SETTING,
             Op::UnderRules { .. } => TAG_UNDER_RULES,
+            Op::InSpace { .. } => TAG_IN_SPACE,
+            Op::ClearAll => TAG_CLEAR_ALL,
+            Op::SwapSpaces { .. } => TAG_SWAP_SPACES,
+            Op::CopyToSpace { .. } => TAG_COPY_TO_SPACE,
+            Op::PutManyUntil { .. } => TAG_PUT_MANY_UNTIL,
+            Op::ChangeBits { .. } => TAG_CHANGE_BITS,
+            Op::CombineBits { .. } => TAG_COMBINE_BITS,
         }
     }
 
     /// Writes the tag and the fields.
-    fn write(&self, out: &mut impl Sink) {
+    fn write<S: Sink>(&self, out: &mut S) {
         out.u8(self.tag());
         match self {
             Op::Put { key, value, condition, deadline, want_previous } => {
                 write_put(out, key, value, *condition, *deadline, *want_previous);
             }
-            Op::Delete { keys } => write_many(out, keys, |out, key| out.bytes(key)),
+            Op::Delete { keys } => out.many(keys, |out, key| out.bytes(key)),
             Op::Take { key } | Op::Get { key } => out.bytes(key),
             Op::DeleteRange { from, to } => write_range(out, from, *to),
-            Op::Increment { key, by } => {
-                out.bytes(key);
-                out.signed(*by);
+            Op::Increment { key, by } => out.key(key).signed(*by),
+            Op::IncrementDecimal { key, by } => by.write(out.key(key)),
+            Op::Append { key, value } => out.key(key).bytes(value),
+            Op::SetRange { key, offset, value } => out.key(key).number(*offset).bytes(value),
+            Op::PutMany { pairs, condition } => write_pairs(out.flags(*condition as u8), pairs),
+            Op::PutManyUntil { pairs, condition, deadline } => {
+                write_pairs(out.flags(*condition as u8 | deadline_bits(*deadline)), pairs);
+                write_deadline(out, *deadline);
             }
-            Op::IncrementDecimal { key, by } => {
-                out.bytes(key);
-                by.write(out);
-            }
-            Op::Append { key, value } => {
-                out.bytes(key);
-                out.bytes(value);
-            }
-            Op::SetRange { key, offset, value } => {
-                out.bytes(key);
-                out.varint(*offset);
-                out.bytes(value);
-            }
-            Op::PutMany { pairs, condition } => {
-                out.u8(u8::from(*condition == PutManyCondition::IfNonePresent));
-                write_many(out, pairs, |out, (key, value)| {
-                    out.bytes(key);
-                    out.bytes(value);
-                });
+            Op::ChangeBits { key, steps } => out.key(key).many(steps, write_step),
+            Op::CombineBits { key, operator, sources } => {
+                out.flags(*operator as u8).key(key).many(sources, |out, key| out.bytes(key));
             }
             Op::SetDeadline { key, deadline, condition, want_value } => {
-                out.u8(*condition as u8 | flag(3, deadline.is_some()) | flag(4, *want_value));
-                out.bytes(key);
+                out.flags(*condition as u8 | flag(3, deadline.is_some()) | flag(4, *want_value)).bytes(key);
                 deadline.iter().for_each(|deadline_ms| out.varint(*deadline_ms));
             }
             Op::ExpireIn { key, after_ms, condition, want_value } => {
-                out.u8(*condition as u8 | flag(4, *want_value));
-                out.bytes(key);
-                out.signed(*after_ms);
+                out.flags(*condition as u8 | flag(4, *want_value)).key(key).signed(*after_ms);
             }
             Op::Copy { from, to, if_absent, remove_source } => {
-                out.u8(flag(0, *if_absent) | flag(1, *remove_source));
-                out.bytes(from);
-                out.bytes(to);
+                out.flags(flag(0, *if_absent) | flag(1, *remove_source)).key(from).bytes(to);
+            }
+            Op::CopyToSpace { from, space, to, if_absent, remove_source } => {
+                write_space(out.flags(flag(0, *if_absent) | flag(1, *remove_source)).key(from).key(to), *space);
             }
             Op::GetRange { key, first, last } => {
-                out.bytes(key);
-                out.signed(*first);
+                out.key(key).signed(*first);
                 out.signed(*last);
             }
             Op::Scan { from, to, limit } => {
                 write_range(out, from, *to);
                 out.varint(u64::from(*limit));
             }
-            Op::Clock | Op::Clear => {}
+            Op::Clock | Op::Clear | Op::ClearAll => {}
+            Op::SwapSpaces { a, b } => [a, b].into_iter().for_each(|space| write_space(out, *space)),
+            Op::InSpace { space, op } => op.write(out.number(space.get().into())),
             Op::SetMemoryLimit { bytes } => {
                 out.u8(flag(0, bytes.is_some()));
                 bytes.iter().for_each(|bytes| out.varint(*bytes));
             }
             Op::Transaction { conditions, then, otherwise, failure } => {
-                out.u8(*failure as u8);
-                write_many(out, conditions, |out, compare| write_compare(out, compare));
-                write_many(out, then, |out, op| op.write(out));
-                write_many(out, otherwise, |out, op| op.write(out));
+                out.flags(*failure as u8).many(conditions, |out, compare| write_compare(out, compare));
+                out.many(then, |out, op| op.write(out));
+                out.many(otherwise, |out, op| op.write(out));
             }
             Op::SetSetting { name, value, is_rule } => {
-                out.u8(flag(0, value.is_some()) | flag(1, *is_rule));
-                out.bytes(name);
+                out.flags(flag(0, value.is_some()) | flag(1, *is_rule)).bytes(name);
                 value.iter().for_each(|value| out.bytes(value));
             }
-            Op::UnderRules { rules, op } => {
-                out.varint(rules.get());
-                op.write(out);
-            }
+            Op::UnderRules { rules, op } => op.write(out.number(rules.get())),
         }
     }
 }
+
+/// Writes fields that others follow.
+trait Fields: Sink + Sized {
+    fn flags(&mut self, flags: u8) -> &mut Self {
+        self.u8(flags);
+        self
+    }
+
+    fn key(&mut self, key: &[u8]) -> &mut Self {
+        self.bytes(key);
+        self
+    }
+
+    fn number(&mut self, number: u64) -> &mut Self {
+        self.varint(number);
+        self
+    }
+
+    fn many<T>(&mut self, many: &[T], write: impl Fn(&mut Self, &T)) {
+        self.varint(many.len() as u64);
+        many.iter().for_each(|one| write(self, one));
+    }
+}
+
+impl<S: Sink> Fields for S {}
 
 fn flag(bit: u8, is_set: bool) -> u8 {
     u8::from(is_set) << bit
 }
 
-fn write_many<S: Sink, T>(out: &mut S, many: &[T], write: impl Fn(&mut S, &T)) {
-    out.varint(many.len() as u64);
-    many.iter().for_each(|one| write(out, one));
+fn write_space(out: &mut impl Sink, space: Space) {
+    out.varint(space.get().into());
+}
+
+fn write_pairs(out: &mut impl Sink, pairs: &[(&[u8], &[u8])]) {
+    out.many(pairs, |out, (key, value)| out.key(key).bytes(value));
+}
+
+fn write_step(out: &mut impl Sink, step: &BitStep) {
+    let (change, number) = match step.change {
+        FieldChange::None => (0, None),
+        FieldChange::Set(number) => (1, Some(number)),
+        FieldChange::Add(number) => (2, Some(number)),
+    };
+    out.u8(change | (step.overflow as u8) << 2 | flag(4, step.field.is_signed));
+    out.u8(step.field.bits);
+    out.varint(step.field.offset.into());
+    number.into_iter().for_each(|number| out.signed(number));
+}
+
+fn deadline_bits(deadline: Deadline) -> u8 {
+    match deadline {
+        Deadline::None => 0,
+        Deadline::Keep => 1 << 3,
+        Deadline::At(_) => 2 << 3,
+        Deadline::In(_) => DEADLINE_IN,
+    }
+}
+
+fn write_deadline(out: &mut impl Sink, deadline: Deadline) {
+    if let Deadline::At(ms) | Deadline::In(ms) = deadline {
+        out.varint(ms);
+    }
 }
 
 fn write_put(
@@ -321,18 +320,8 @@ fn write_put(
         Condition::IfValue(_) => 3,
         Condition::IfVersion(_) => 4,
     };
-    let deadline_bits = match deadline {
-        Deadline::None => 0,
-        Deadline::Keep => 1 << 3,
-        Deadline::At(_) => 2 << 3,
-        Deadline::In(_) => DEADLINE_IN,
-    };
-    out.u8(condition_bits | deadline_bits | flag(5, want_previous));
-    out.bytes(key);
-    out.bytes(value);
-    if let Deadline::At(ms) | Deadline::In(ms) = deadline {
-        out.varint(ms);
-    }
+    out.flags(condition_bits | deadline_bits(deadline) | flag(5, want_previous)).key(key).bytes(value);
+    write_deadline(out, deadline);
     match condition {
         Condition::IfValue(value) => out.bytes(value),
         Condition::IfVersion(version) => version.write(out),
@@ -353,6 +342,7 @@ fn write_compare(out: &mut impl Sink, compare: &Compare<'_>) {
         Target::Created(_) => 2,
         Target::Present => 3,
         Target::Range { .. } => 4,
+        Target::VersionIn(..) => 5,
     });
     out.u8(compare.relation as u8);
     out.bytes(compare.key);
@@ -361,225 +351,11 @@ fn write_compare(out: &mut impl Sink, compare: &Compare<'_>) {
         Target::Version(version) => version.write(out),
         Target::Created(index) => out.varint(index.get()),
         Target::Present => {}
+        Target::VersionIn(space, version) => version.write(out.number(space.get().into())),
         Target::Range { to, sum } => {
             out.u8(flag(0, to.is_some()));
             to.iter().for_each(|to| out.bytes(to));
             out.put(&sum.to_bytes());
         }
     }
-}
-
-/// Reads the fields of any op but `UnderRules`.
-fn read_whole<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> {
-    match tag {
-        TAG_SET_MEMORY_LIMIT => read_set_memory_limit(reader),
-        TAG_TRANSACTION => read_transaction(reader),
-        TAG_SET_SETTING => read_set_setting(reader),
-        tag => read_simple(reader, tag),
-    }
-}
-
-/// Reads the fields of an op of a kind that is allowed in a transaction.
-fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> {
-    Ok(match tag {
-        TAG_PUT => read_put(reader)?,
-        TAG_DELETE => Op::Delete { keys: read_many(reader, limits::check_key_count, read_key)? },
-        TAG_TAKE => Op::Take { key: read_key(reader)? },
-        TAG_DELETE_RANGE => {
-            let (from, to) = read_range(reader)?;
-            Op::DeleteRange { from, to }
-        }
-        TAG_INCREMENT => Op::Increment { key: read_key(reader)?, by: some(reader.signed())? },
-        TAG_INCREMENT_DECIMAL => Op::IncrementDecimal { key: read_key(reader)?, by: some(Decimal::read(reader))? },
-        TAG_APPEND => Op::Append { key: read_key(reader)?, value: read_value(reader)? },
-        TAG_SET_RANGE => {
-            Op::SetRange { key: read_key(reader)?, offset: some(reader.varint())?, value: read_value(reader)? }
-        }
-        TAG_PUT_MANY => read_put_many(reader)?,
-        TAG_SET_DEADLINE => read_set_deadline(reader)?,
-        TAG_COPY => {
-            let flags = read_flags(reader, 0b11)?;
-            let (from, to) = (read_key(reader)?, read_key(reader)?);
-            Op::Copy { from, to, if_absent: flags & 1 != 0, remove_source: flags & 2 != 0 }
-        }
-        TAG_GET => Op::Get { key: read_key(reader)? },
-        TAG_GET_RANGE => {
-            Op::GetRange { key: read_key(reader)?, first: some(reader.signed())?, last: some(reader.signed())? }
-        }
-        TAG_SCAN => {
-            let (from, to) = read_range(reader)?;
-            Op::Scan { from, to, limit: some(reader.varint_u32())? }
-        }
-        TAG_EXPIRE_IN => {
-            let flags = read_flags(reader, 0b0001_0111)?;
-            let condition = deadline_condition(flags)?;
-            let (key, after_ms) = (read_key(reader)?, some(reader.signed())?);
-            Op::ExpireIn { key, after_ms, condition, want_value: flags >> 4 != 0 }
-        }
-        TAG_CLOCK => Op::Clock,
-        TAG_CLEAR => Op::Clear,
-        found => return Err(OpError::UnknownTag { found }),
-    })
-}
-
-fn read_put<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let flags = read_flags(reader, 0b0011_1111)?;
-    let (key, value) = (read_key(reader)?, read_value(reader)?);
-    let deadline = match (flags & DEADLINE_BITS) >> 3 {
-        0 => Deadline::None,
-        1 => Deadline::Keep,
-        2 => Deadline::At(some(reader.varint())?),
-        _ => Deadline::In(some(reader.varint())?),
-    };
-    let condition = match flags & 0b111 {
-        0 => Condition::Always,
-        1 => Condition::IfAbsent,
-        2 => Condition::IfPresent,
-        3 => Condition::IfValue(read_value(reader)?),
-        4 => Condition::IfVersion(some(Version::read(reader))?),
-        _ => return Err(OpError::UnknownFlags { found: flags }),
-    };
-    Ok(Op::Put { key, value, condition, deadline, want_previous: flags >> 5 != 0 })
-}
-
-fn read_put_many<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let condition = match read_flags(reader, 1)? {
-        0 => PutManyCondition::Always,
-        _ => PutManyCondition::IfNonePresent,
-    };
-    let pairs = read_many(reader, limits::check_key_count, |r| Ok((read_key(r)?, read_value(r)?)))?;
-    Ok(Op::PutMany { pairs, condition })
-}
-
-fn read_set_deadline<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let flags = read_flags(reader, 0b0001_1111)?;
-    let condition = deadline_condition(flags)?;
-    let key = read_key(reader)?;
-    let deadline = if flags & 0b1000 != 0 { Some(some(reader.varint())?) } else { None };
-    Ok(Op::SetDeadline { key, deadline, condition, want_value: flags >> 4 != 0 })
-}
-
-fn deadline_condition(flags: u8) -> Result<DeadlineCondition, OpError> {
-    Ok(match flags & 0b111 {
-        0 => DeadlineCondition::Always,
-        1 => DeadlineCondition::IfNone,
-        2 => DeadlineCondition::IfAny,
-        3 => DeadlineCondition::IfLater,
-        4 => DeadlineCondition::IfEarlier,
-        _ => return Err(OpError::UnknownFlags { found: flags }),
-    })
-}
-
-fn read_set_memory_limit<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let bytes = if read_flags(reader, 1)? != 0 { Some(some(reader.varint())?) } else { None };
-    Ok(Op::SetMemoryLimit { bytes })
-}
-
-fn read_set_setting<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let flags = read_flags(reader, 0b11)?;
-    let name = read_bytes(reader, limits::check_setting_name)?;
-    let value = if flags & 1 != 0 { Some(read_bytes(reader, limits::check_setting)?) } else { None };
-    Ok(Op::SetSetting { name, value, is_rule: flags & 2 != 0 })
-}
-
-fn read_transaction<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let failure = match read_flags(reader, 0b11)? {
-        0 => Failure::Undo,
-        1 => Failure::GoOn,
-        2 => Failure::GoOnWithinLimits,
-        _ => Failure::UndoWithoutMemoryLimit,
-    };
-    let conditions = read_many(reader, limits::check_condition_count, read_compare)?;
-    limits::check_ranges(&conditions)?;
-    let mut keys = 0;
-    let mut read_op = |reader: &mut Reader<'a>| {
-        let op = read_op_in_transaction(reader)?;
-        keys += op.listed_keys();
-        limits::check_key_count(keys)?;
-        Ok(op)
-    };
-    let then = read_many(reader, limits::check_op_count, &mut read_op)?;
-    let check_rest = |count: usize| limits::check_op_count(then.len().saturating_add(count));
-    let otherwise = read_many(reader, check_rest, &mut read_op)?;
-    Ok(Op::Transaction { conditions, then, otherwise, failure })
-}
-
-fn read_op_in_transaction<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    match some(reader.u8())? {
-        tag @ (TAG_TRANSACTION | TAG_SET_MEMORY_LIMIT | TAG_SET_SETTING | TAG_UNDER_RULES) => {
-            Err(OpError::NotInTransaction { tag })
-        }
-        tag => read_simple(reader, tag),
-    }
-}
-
-fn read_compare<'a>(reader: &mut Reader<'a>) -> Result<Compare<'a>, OpError> {
-    let target = read_flags(reader, 0b111)?;
-    let relation = match read_flags(reader, 0b11)? {
-        0 => Relation::Equal,
-        1 => Relation::NotEqual,
-        2 => Relation::Less,
-        _ => Relation::Greater,
-    };
-    let key = read_key(reader)?;
-    let target = match target {
-        0 => Target::Value(read_value(reader)?),
-        1 => Target::Version(some(Version::read(reader))?),
-        2 => Target::Created(Index::new(some(reader.varint())?)),
-        3 => Target::Present,
-        4 => {
-            let has_end = read_flags(reader, 1)? != 0;
-            let to = if has_end { Some(read_key(reader)?) } else { None };
-            Target::Range { to, sum: Sum::from_bytes(some(reader.array())?) }
-        }
-        found => return Err(OpError::UnknownFlags { found }),
-    };
-    Ok(Compare { key, target, relation })
-}
-
-fn read_flags(reader: &mut Reader<'_>, known: u8) -> Result<u8, OpError> {
-    let flags = some(reader.u8())?;
-    if flags & !known == 0 { Ok(flags) } else { Err(OpError::UnknownFlags { found: flags }) }
-}
-
-fn read_range<'a>(reader: &mut Reader<'a>) -> Result<(&'a [u8], Option<&'a [u8]>), OpError> {
-    let has_end = read_flags(reader, 1)? != 0;
-    let from = read_key(reader)?;
-    Ok((from, if has_end { Some(read_key(reader)?) } else { None }))
-}
-
-fn read_key<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], OpError> {
-    read_bytes(reader, limits::check_key)
-}
-
-fn read_value<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], OpError> {
-    read_bytes(reader, limits::check_value)
-}
-
-fn read_bytes<'a>(reader: &mut Reader<'a>, check: fn(usize) -> Result<(), OpError>) -> Result<&'a [u8], OpError> {
-    let bytes = read_count(reader)?;
-    check(bytes)?;
-    some(reader.bytes(bytes))
-}
-
-/// Reads a count, then that many items, each of at least one byte.
-fn read_many<'a, T>(
-    reader: &mut Reader<'a>,
-    check: impl Fn(usize) -> Result<(), OpError>,
-    mut read: impl FnMut(&mut Reader<'a>) -> Result<T, OpError>,
-) -> Result<Vec<T>, OpError> {
-    let count = read_count(reader)?;
-    check(count)?;
-    if reader.remaining() < count {
-        return Err(OpError::Malformed);
-    }
-    (0..count).map(|_| read(reader)).collect()
-}
-
-fn read_count(reader: &mut Reader<'_>) -> Result<usize, OpError> {
-    Ok(usize::try_from(some(reader.varint())?).unwrap_or(usize::MAX))
-}
-
-fn some<T>(read: Option<T>) -> Result<T, OpError> {
-    read.ok_or(OpError::Malformed)
 }

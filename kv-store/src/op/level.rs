@@ -5,10 +5,13 @@
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.1.1 | `ExpireIn`, `Clock`, `Deadline::In`, `Target::Range` |
 //! | 3 | 0.1.1 | `SetSetting`, `UnderRules` |
-//! | 4 | 0.1.2 | `Failure::GoOnWithinLimits`, `Failure::UndoWithoutMemoryLimit` |
+//! | 4 | 0.1.2 | spaces; chunked values; ops on bits; `PutManyUntil`; two `Failure`s; two conditions; transactions of more than 65,536 ops |
 
 use super::Op;
-use super::condition::{Deadline, Failure, Target};
+use super::condition::{Deadline, DeadlineCondition, Failure, PutManyCondition, Target};
+
+/// Most ops of a transaction below level 4.
+const TRANSACTION_OPS_MAX_BEFORE: usize = 1 << 16;
 
 impl Op<'_> {
     /// The lowest [feature level](crate::Store::set_level) at which a store knows the op. Below it,
@@ -24,13 +27,22 @@ impl Op<'_> {
     pub fn level(&self) -> u16 {
         match self {
             Op::Transaction { failure: Failure::GoOnWithinLimits | Failure::UndoWithoutMemoryLimit, .. } => 4,
+            Op::Transaction { then, otherwise, .. } if then.len() + otherwise.len() > TRANSACTION_OPS_MAX_BEFORE => 4,
+            Op::InSpace { .. } | Op::ClearAll | Op::SwapSpaces { .. } | Op::CopyToSpace { .. } => 4,
+            Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::PutManyUntil { .. } => 4,
+            Op::PutMany { condition: PutManyCondition::IfAllPresent, .. }
+            | Op::ExpireIn { condition: DeadlineCondition::IfAnyAndEarlier, .. }
+            | Op::SetDeadline { condition: DeadlineCondition::IfAnyAndEarlier, .. } => 4,
             Op::UnderRules { op, .. } => op.level().max(3),
             Op::SetSetting { .. } => 3,
             Op::ExpireIn { .. } | Op::Clock | Op::Put { deadline: Deadline::In(_), .. } => 2,
             Op::Transaction { conditions, then, otherwise, .. } => {
-                let has_range = conditions.iter().any(|compare| matches!(compare.target, Target::Range { .. }));
-                let of_ops = then.iter().chain(otherwise).map(Op::level).max().unwrap_or(1);
-                if has_range { of_ops.max(2) } else { of_ops }
+                let of_conditions = conditions.iter().map(|compare| match compare.target {
+                    Target::Value(_) | Target::Version(_) | Target::Created(_) | Target::Present => 1,
+                    Target::Range { .. } => 2,
+                    Target::VersionIn(..) => 4,
+                });
+                then.iter().chain(otherwise).map(Op::level).chain(of_conditions).max().unwrap_or(1)
             }
             Op::Put { .. }
             | Op::Delete { .. }

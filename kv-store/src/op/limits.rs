@@ -30,11 +30,12 @@ pub const TRANSACTION_CONDITIONS_MAX: usize = 1 << 16;
 /// hashes some of the pairs at the ends of its range.
 pub const TRANSACTION_RANGES_MAX: usize = 1 << 10;
 
-/// Most ops in a transaction, both branches together.
-pub const TRANSACTION_OPS_MAX: usize = 1 << 16;
+/// Most ops in a transaction, both branches together. More than 65,536 need
+/// [level 4](crate::Op#levels).
+pub const TRANSACTION_OPS_MAX: usize = 1 << 20;
 
 /// Most bytes of values that a transaction writes. A short op can write much: an append to a large
-/// value writes all of it.
+/// value writes all of it, unless the [`Failure`](crate::Failure) is one of level 4.
 pub const TRANSACTION_VALUE_BYTES_MAX: usize = 64 << 20;
 
 /// Longest encoded op, in bytes. It has room for the largest value, and fits into an entry.
@@ -117,6 +118,9 @@ pub enum OpError {
         /// Its tag.
         tag: u8,
     },
+    /// A [`BitField`](crate::BitField) is too wide or empty, or begins after the longest value.
+    #[error("invalid width or offset of a bit field")]
+    InvalidBitField,
     /// The bytes end within the op, or contain a number that is not in canonical form.
     #[error("the op is truncated or malformed")]
     Malformed,
@@ -163,7 +167,19 @@ impl Op<'_> {
                 check_key_count(keys.len())?;
                 keys.iter().try_for_each(|key| check_key(key.len()))
             }
-            Op::PutMany { pairs, .. } => {
+            Op::ChangeBits { key, steps } => {
+                check_key(key.len()).and(check_key_count(steps.len()))?;
+                steps.iter().try_for_each(|step| step.field.check())
+            }
+            Op::CombineBits { key, sources, .. } => {
+                check_key_count(sources.len())?;
+                sources.iter().chain([key]).try_for_each(|key| check_key(key.len()))
+            }
+            Op::InSpace { op, .. } => match **op {
+                Op::InSpace { .. } => Err(OpError::NotInTransaction { tag: op.tag() }),
+                _ => op.check_limits_in_transaction(),
+            },
+            Op::PutMany { pairs, .. } | Op::PutManyUntil { pairs, .. } => {
                 check_key_count(pairs.len())?;
                 pairs.iter().try_for_each(|(key, value)| check_key(key.len()).and(check_value(value.len())))
             }
@@ -178,8 +194,10 @@ impl Op<'_> {
                 check_key(from.len())?;
                 check_key(to.map_or(0, <[u8]>::len))
             }
-            Op::Copy { from, to, .. } => check_key(from.len()).and(check_key(to.len())),
-            Op::Clock | Op::Clear | Op::SetMemoryLimit { .. } => Ok(()),
+            Op::Copy { from, to, .. } | Op::CopyToSpace { from, to, .. } => {
+                check_key(from.len()).and(check_key(to.len()))
+            }
+            Op::Clock | Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::SetMemoryLimit { .. } => Ok(()),
             Op::SetSetting { name, value, .. } => {
                 check_setting_name(name.len())?;
                 check_setting(value.map_or(0, <[u8]>::len))
@@ -202,13 +220,15 @@ impl Op<'_> {
     /// The number of keys that the op lists.
     pub(super) fn listed_keys(&self) -> usize {
         match self {
-            Op::Delete { keys } => keys.len(),
-            Op::PutMany { pairs, .. } => pairs.len(),
+            Op::Delete { keys } | Op::CombineBits { sources: keys, .. } => keys.len(),
+            Op::PutMany { pairs, .. } | Op::PutManyUntil { pairs, .. } => pairs.len(),
+            Op::ChangeBits { steps, .. } => steps.len(),
+            Op::InSpace { op, .. } => op.listed_keys(),
             _ => 0,
         }
     }
 
-    /// Recursion stops after one step, because an op in a transaction contains no ops.
+    /// Recursion stops soon, because an op in a transaction contains at most one other op.
     fn check_limits_in_transaction(&self) -> Result<(), OpError> {
         match self {
             Op::Transaction { .. } | Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::UnderRules { .. } => {
@@ -224,7 +244,7 @@ fn check_compare(compare: &Compare<'_>) -> Result<(), OpError> {
     match compare.target {
         Target::Value(value) => check_value(value.len()),
         Target::Range { to, .. } => check_key(to.map_or(0, <[u8]>::len)),
-        Target::Version(_) | Target::Created(_) | Target::Present => Ok(()),
+        Target::Version(_) | Target::VersionIn(..) | Target::Created(_) | Target::Present => Ok(()),
     }
 }
 

@@ -4,12 +4,17 @@
 //! and each replica decodes it when it applies the entry. Keys and values are not copied by
 //! decoding: they are slices of the entry.
 
+mod bits;
 mod condition;
+mod decode;
+mod effects;
 mod format;
 mod level;
 mod limits;
 
+pub use bits::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
 pub use condition::{Compare, Condition, Deadline, DeadlineCondition, Failure, PutManyCondition, Relation, Target};
+pub use effects::{Effect, NewDeadline};
 pub use limits::{
     DELETE_RANGE_MAX, KEY_BYTES_MAX, OP_BYTES_MAX, OP_KEYS_MAX, OUTCOME_BYTES_MAX, OpError, SCAN_PAIRS_MAX,
     TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, TRANSACTION_RANGES_MAX, TRANSACTION_VALUE_BYTES_MAX,
@@ -21,6 +26,7 @@ use format::FORMAT_VERSION;
 use kv_wal::Index;
 
 use crate::decimal::Decimal;
+use crate::space::Space;
 
 /// A mutation that all replicas apply, or a read at a fixed position in the log. It borrows its
 /// keys and values.
@@ -134,6 +140,36 @@ pub enum Op<'a> {
         /// When the put happens.
         condition: PutManyCondition,
     },
+    /// Like `PutMany`, with a deadline for all keys (Redis: MSETEX). Since [level 4](Op#levels).
+    PutManyUntil {
+        /// The keys and their new values.
+        pairs: Vec<(&'a [u8], &'a [u8])>,
+        /// When the put happens.
+        condition: PutManyCondition,
+        /// The new deadline of each key.
+        deadline: Deadline,
+    },
+    /// Reads and writes integers within a value, one step after the other (Redis: BITFIELD,
+    /// SETBIT). The value grows to hold every field that a step sets or adds to. If no byte
+    /// changes, the key is not written. Outcome `Integers` with the result of each step, or
+    /// `TooLarge`. Since [level 4](Op#levels).
+    ChangeBits {
+        /// The key.
+        key: &'a [u8],
+        /// The steps; at most [`OP_KEYS_MAX`].
+        steps: Vec<BitStep>,
+    },
+    /// Sets a key to a bitwise combination of values, without a deadline (Redis: BITOP). Shorter
+    /// and absent values count as filled with zeros. An empty result removes the key. Outcome
+    /// `Length`. Since [level 4](Op#levels).
+    CombineBits {
+        /// The key to set.
+        key: &'a [u8],
+        /// How the values are combined.
+        operator: BitOperator,
+        /// The keys of the values.
+        sources: Vec<&'a [u8]>,
+    },
     /// Sets or removes the deadline of a pair (Redis: the EXPIRE family, PERSIST, GETEX). Outcome
     /// `Done`, `NotDone` if the key is absent or the condition does not hold, or `Previous` if
     /// `want_value` is set. A deadline that has passed already removes the pair. This counts as a
@@ -174,6 +210,20 @@ pub enum Op<'a> {
         /// Whether to remove `from`.
         remove_source: bool,
     },
+    /// Like `Copy`, with a target in any space (Redis: MOVE, COPY with DB). Since
+    /// [level 4](Op#levels).
+    CopyToSpace {
+        /// The source key.
+        from: &'a [u8],
+        /// The space of the target.
+        space: Space,
+        /// The target key.
+        to: &'a [u8],
+        /// Whether the copy happens only if `to` is absent.
+        if_absent: bool,
+        /// Whether to remove `from`.
+        remove_source: bool,
+    },
     /// Reads a key at this position in the log, for transactions. Outcome `Value`.
     Get {
         /// The key.
@@ -204,8 +254,27 @@ pub enum Op<'a> {
     /// Reads the replicated clock at this position in the log (Redis: TIME). Outcome `Integer`, in
     /// milliseconds. Since [level 2](Op#levels).
     Clock,
-    /// Removes all pairs (Redis: FLUSHALL). Outcome `Done`.
+    /// Removes all pairs of its space (Redis: FLUSHDB). Outcome `Done`.
     Clear,
+    /// Removes the pairs of all spaces but [`Space::SYSTEM`] (Redis: FLUSHALL). Outcome `Done`.
+    /// Since [level 4](Op#levels).
+    ClearAll,
+    /// Exchanges the pairs of two spaces, which keep their versions (Redis: SWAPDB). Outcome
+    /// `Done`. Since [level 4](Op#levels).
+    SwapSpaces {
+        /// One space.
+        a: Space,
+        /// The other one.
+        b: Space,
+    },
+    /// An op on the keys of another space than 0, with its outcome. [`Op::in_space`] makes one.
+    /// Since [level 4](Op#levels).
+    InSpace {
+        /// The space.
+        space: Space,
+        /// Any op that is allowed in a transaction, but another `InSpace`.
+        op: Box<Op<'a>>,
+    },
     /// Sets the limit for [`memory_bytes`](crate::ReadView::memory_bytes), above which writes that
     /// need more memory are refused. Pairs that are stored already stay. Outcome `Done`.
     SetMemoryLimit {

@@ -192,7 +192,7 @@ fn claimed_lengths_are_checked_before_memory_is_allocated() {
         (b"\x02\x04\x00\xff\xff\xff\x7f", OpError::ValueTooLong { bytes: 0x0FFF_FFFF }),
         (b"\x02\x10\x00\xff\xff\xff\x7f", OpError::TooManyConditions { count: 0x0FFF_FFFF }),
         (b"\x02\x10\x00\x00\xff\xff\xff\x7f", OpError::TooManyOps { count: 0x0FFF_FFFF }),
-        (b"\x02\x10\x00\x00\x01\x06\x80\x80\x04", OpError::TooManyOps { count: TRANSACTION_OPS_MAX + 1 }),
+        (b"\x02\x10\x00\x00\x01\x06\x80\x80\x40", OpError::TooManyOps { count: TRANSACTION_OPS_MAX + 1 }),
     ] {
         assert_eq!(Op::decode(bytes), Err(error));
     }
@@ -208,7 +208,7 @@ fn the_error_names_what_is_unknown() {
         (b"\x02\x63", OpError::UnknownTag { found: 99 }),
         (b"\x02\x01\x05\x00\x00", OpError::UnknownFlags { found: 5 }),
         (b"\x02\x12\x08\x00\x00", OpError::UnknownFlags { found: 8 }),
-        (b"\x02\x10\x00\x01\x05\x00\x00", OpError::UnknownFlags { found: 5 }),
+        (b"\x02\x10\x00\x01\x06\x00\x00", OpError::UnknownFlags { found: 6 }),
         (b"\x02\x01\x40\x00\x00", OpError::UnknownFlags { found: 0x40 }),
         (b"\x02\x0c\x04", OpError::UnknownFlags { found: 4 }),
         (b"\x02\x06\x00", OpError::Trailing { bytes: 1 }),
@@ -241,6 +241,40 @@ fn transactions_do_not_nest() {
     // Nested as deeply as the limit on bytes allows.
     let deep = [&[2][..], &[TAG_TRANSACTION, 0, 0, 1].repeat(1 << 20)].concat();
     assert_eq!(Op::decode(&deep), Err(OpError::NotInTransaction { tag: TAG_TRANSACTION }));
+}
+
+#[test]
+fn golden_bytes_of_spaces_and_bits() {
+    let (key, space, pairs) = (&b"k"[..], Space::new(300), vec![(&b"k"[..], &b"v"[..])]);
+    let field = BitField { offset: 300, bits: 7, is_signed: true };
+    let steps = vec![BitStep { field, change: FieldChange::Add(-2), overflow: FieldOverflow::Fail }];
+    let (all, earlier) = (PutManyCondition::IfAllPresent, DeadlineCondition::IfAnyAndEarlier);
+    let watched = Compare { key, target: Target::VersionIn(space, VERSION), relation: Relation::Equal };
+    check_golden(
+        4,
+        &[
+            (Op::Clear.in_space(space), b"\x16\xac\x02\x06"),
+            (Op::ClearAll, b"\x17"),
+            (Op::SwapSpaces { a: Space::ZERO, b: space }, b"\x18\x00\xac\x02"),
+            (
+                Op::CopyToSpace { from: key, space, to: b"t", if_absent: true, remove_source: false },
+                b"\x19\x01\x01k\x01t\xac\x02",
+            ),
+            (
+                Op::PutManyUntil { pairs: pairs.clone(), condition: all, deadline: Deadline::In(9) },
+                b"\x1a\x1a\x01\x01k\x01v\x09",
+            ),
+            (Op::PutMany { pairs, condition: all }, b"\x05\x02\x01\x01k\x01v"),
+            (Op::ChangeBits { key, steps }, b"\x1b\x01k\x01\x1a\x07\xac\x02\x03"),
+            (Op::CombineBits { key, operator: BitOperator::Nor, sources: vec![b"s"] }, b"\x1c\x03\x01k\x01\x01s"),
+            (Op::ExpireIn { key, after_ms: 1, condition: earlier, want_value: false }, b"\x12\x05\x01k\x02"),
+            (transaction(vec![watched], vec![]), b"\x10\x00\x01\x05\x00\x01k\xac\x02\xac\x02\x02\x00\x00"),
+        ],
+    );
+    assert_eq!(Op::encode_in(space, &Op::Clear.encode().unwrap()), b"\x02\x16\xac\x02\x06");
+    assert_eq!([1 << 16, 70_000].map(|count| transaction(vec![], vec![Op::Clear; count]).level()), [1, 4]);
+    let deep = [&[2][..], &[TAG_IN_SPACE, 1].repeat(1 << 20)].concat();
+    assert_eq!(Op::decode(&deep), Err(OpError::NotInTransaction { tag: TAG_IN_SPACE }));
 }
 
 fn transaction<'a>(conditions: Vec<Compare<'a>>, then: Vec<Op<'a>>) -> Op<'a> {
@@ -308,7 +342,35 @@ impl Material {
             TAG_SCAN => Op::Scan { from: key, to, limit: offset as u32 },
             TAG_SET_MEMORY_LIMIT => Op::SetMemoryLimit { bytes: self.deadline },
             TAG_SET_SETTING => Op::SetSetting { name: key, value: to, is_rule: self.choice == 0 },
-            _ => Op::Clear,
+            TAG_CLEAR => Op::Clear,
+            _ => self.op_of_level_4(key, value),
+        }
+    }
+
+    fn op_of_level_4<'a>(&'a self, key: &'a [u8], value: &'a [u8]) -> Op<'a> {
+        let (choice, space) = (usize::from(self.choice), Space::new(self.number as u32));
+        match self.tag {
+            TAG_IN_SPACE => Op::InSpace { space, op: Box::new(Op::Append { key, value }) },
+            TAG_SWAP_SPACES => Op::SwapSpaces { a: space, b: Space::new(self.choice.into()) },
+            TAG_COPY_TO_SPACE => {
+                Op::CopyToSpace { from: key, space, to: value, if_absent: self.flag, remove_source: choice == 0 }
+            }
+            TAG_PUT_MANY_UNTIL => Op::PutManyUntil {
+                pairs: self.pairs.iter().map(|(k, v)| (&k[..], &v[..])).collect(),
+                condition: [PutManyCondition::IfNonePresent, PutManyCondition::IfAllPresent][choice % 2],
+                deadline: self.deadline.map_or(Deadline::Keep, if self.flag { Deadline::At } else { Deadline::In }),
+            },
+            TAG_CHANGE_BITS => {
+                let field = BitField { offset: space.get() >> 6, bits: self.choice + 1, is_signed: self.flag };
+                let change = [FieldChange::None, FieldChange::Set(self.number), FieldChange::Add(-1)][choice % 3];
+                let overflow = [FieldOverflow::Wrap, FieldOverflow::Saturate, FieldOverflow::Fail][choice / 2];
+                Op::ChangeBits { key, steps: vec![BitStep { field, change, overflow }; self.pairs.len()] }
+            }
+            TAG_COMBINE_BITS => {
+                let operator = [BitOperator::And, BitOperator::Or, BitOperator::Xor, BitOperator::Nor][choice % 4];
+                Op::CombineBits { key, operator, sources: self.pairs.iter().map(|(_, key)| &key[..]).collect() }
+            }
+            _ => Op::ClearAll,
         }
     }
 
@@ -331,7 +393,7 @@ impl Material {
 
 fn material() -> impl Strategy<Value = Material> {
     let pairs = vec((vec(any::<u8>(), 0..20), vec(any::<u8>(), 0..20)), 0..5);
-    (TAG_PUT..=TAG_SET_SETTING, pairs, any::<i64>(), 0u8..5, option::of(any::<u64>()), any::<bool>()).prop_map(
+    (TAG_PUT..=TAG_COMBINE_BITS, pairs, any::<i64>(), 0u8..5, option::of(any::<u64>()), any::<bool>()).prop_map(
         |(tag, pairs, number, choice, deadline, flag)| Material { tag, pairs, number, choice, deadline, flag },
     )
 }
@@ -354,8 +416,10 @@ fn first_key<'a>(op: &Op<'a>) -> Option<&'a [u8]> {
         Op::Increment { key, .. } | Op::IncrementDecimal { key, .. } => Some(key),
         Op::SetDeadline { key, .. } | Op::ExpireIn { key, .. } => Some(key),
         Op::Delete { keys } => keys.first().copied(),
-        Op::PutMany { pairs, .. } => pairs.first().map(|(key, _)| *key),
-        Op::UnderRules { op, .. } => first_key(op),
+        Op::PutMany { pairs, .. } | Op::PutManyUntil { pairs, .. } => pairs.first().map(|(key, _)| *key),
+        Op::UnderRules { op, .. } | Op::InSpace { space: Space::ZERO, op } => first_key(op),
+        Op::ChangeBits { key, .. } | Op::CombineBits { key, .. } | Op::CopyToSpace { from: key, .. } => Some(key),
+        Op::InSpace { .. } | Op::ClearAll | Op::SwapSpaces { .. } => None,
         Op::DeleteRange { .. } | Op::Scan { .. } | Op::Clear | Op::Clock | Op::Transaction { .. } => None,
         Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => None,
     }

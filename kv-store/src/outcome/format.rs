@@ -9,6 +9,7 @@
 //! Previous    := tag 2   flags:u8  [bytes(value)]          flags: bit 0 done, bit 1 has a value
 //! Count       := tag 3   count:varint
 //! Integer     := tag 4   number:signed
+//! Integers    := tag 19  count:varint  count x (flags:u8  [number:signed])    flags: bit 0 has a number
 //! Length      := tag 5   bytes:varint
 //! Decimal     := tag 13  mantissa:signed  scale:u8
 //! Value       := tag 14  flags:u8  [pair]                  flags: bit 0 has a pair
@@ -53,6 +54,7 @@ const TAG_PAIRS: u8 = 15;
 const TAG_TRANSACTION: u8 = 16;
 const TAG_FAILED: u8 = 17;
 const TAG_OTHER_RULES: u8 = 18;
+const TAG_INTEGERS: u8 = 19;
 
 impl Outcome {
     /// Appends the encoded outcome to `out`.
@@ -103,6 +105,14 @@ impl Outcome {
             Outcome::Integer(number) => {
                 out.u8(TAG_INTEGER);
                 out.signed(*number);
+            }
+            Outcome::Integers(numbers) => {
+                out.u8(TAG_INTEGERS);
+                out.varint(numbers.len() as u64);
+                for number in numbers {
+                    out.u8(u8::from(number.is_some()));
+                    number.iter().for_each(|number| out.signed(*number));
+                }
             }
             Outcome::Length(bytes) => {
                 out.u8(TAG_LENGTH);
@@ -197,6 +207,10 @@ impl Source<'_> {
             }
             TAG_COUNT => Outcome::Count(self.reader.varint()?),
             TAG_INTEGER => Outcome::Integer(self.reader.signed()?),
+            TAG_INTEGERS => Outcome::Integers(self.many(OUTCOME_BYTES_MAX, |source| match source.flags(1)? {
+                0 => Some(None),
+                _ => source.reader.signed().map(Some),
+            })?),
             TAG_LENGTH => Outcome::Length(self.reader.varint()?),
             TAG_DECIMAL => Outcome::Decimal(Decimal::read(&mut self.reader)?),
             TAG_VALUE => Outcome::Value(if self.flags(1)? != 0 { Some(self.pair()?) } else { None }),
@@ -212,7 +226,7 @@ impl Source<'_> {
         let version = Version::read(&mut self.reader)?;
         let created = Index::new(self.reader.varint()?);
         let deadline_ms = if has_deadline { Some(self.reader.varint()?) } else { None };
-        Some(Pair { value: self.slice()?, version, created, deadline_ms })
+        Some(Pair { value: self.slice()?, version, created, deadline_ms, chunks: None })
     }
 
     fn slice(&mut self) -> Option<Bytes> {
@@ -239,7 +253,7 @@ mod tests {
 
     fn pair(deadline_ms: Option<u64>) -> Pair {
         let version = Version { index: Index::new(300), op: 2 };
-        Pair { value: Bytes::from_static(b"v"), version, created: Index::new(5), deadline_ms }
+        Pair { value: Bytes::from_static(b"v"), version, created: Index::new(5), deadline_ms, chunks: None }
     }
 
     fn decimal(text: &str) -> Outcome {

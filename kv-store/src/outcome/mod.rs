@@ -44,6 +44,8 @@ pub enum Outcome {
     Count(u64),
     /// The number after an increment.
     Integer(i64),
+    /// The result of each step on the bits of a value; `None` where the number did not fit.
+    Integers(Vec<Option<i64>>),
     /// The number after a decimal increment.
     Decimal(Decimal),
     /// The length of the value after an append or a write to a part of it, in bytes.
@@ -115,6 +117,7 @@ impl Outcome {
             | Outcome::Previous { .. }
             | Outcome::Count(_)
             | Outcome::Integer(_)
+            | Outcome::Integers(_)
             | Outcome::Decimal(_)
             | Outcome::Length(_)
             | Outcome::Value(_)

@@ -8,6 +8,7 @@ use super::leaf::Leaf;
 use super::remove::refill;
 use super::sorted::Sorted;
 use super::{INNER_CHILDREN_MAX, LEAF_PAIRS_MAX, Node, Subtree, Tree, fill};
+use crate::chunks::Chunks;
 use crate::digest::{RangeDigest, Secret, Sum};
 use crate::pair::PairRef;
 
@@ -41,7 +42,10 @@ impl Builder {
         if count == LEAF_PAIRS {
             self.close_leaf();
         }
-        self.open.insert(self.open.count(), key, pair, Sum::ZERO);
+        // It is hashed with its leaf.
+        let chunks = pair.is_chunked().then(|| Chunks::new(pair.value.to_vec(), None));
+        let pair = chunks.as_ref().map_or(*pair, |chunks| pair.with_chunks(chunks));
+        self.open.insert(self.open.count(), key, &pair, Sum::ZERO);
         true
     }
 

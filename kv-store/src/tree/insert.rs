@@ -4,12 +4,12 @@ use triomphe::Arc;
 
 use super::leaf::Leaf;
 use super::sorted::Sorted;
-use super::{INNER_CHILDREN_MAX, Node, Subtree, Tree, digest_of};
+use super::{INNER_CHILDREN_MAX, Node, Subtree, Tree, kept_digest_of};
 use crate::digest::{RangeDigest, Secret};
 use crate::pair::PairRef;
 
 /// The pair to insert, and what the leaf has found out.
-struct Insertion<'a> {
+struct Insertion<'a, 'b> {
     key: &'a [u8],
     pair: PairRef<'a>,
     /// If the present pair has not expired at this time, the key keeps its creation index.
@@ -20,7 +20,11 @@ struct Insertion<'a> {
     /// The digest of the replaced pair.
     removed: RangeDigest,
     replaced: Option<Replaced>,
+    observe: Option<Observe<'b>>,
 }
+
+/// Sees the stored pair, if there is one, and the pair that replaces it.
+pub(crate) type Observe<'a> = &'a mut dyn FnMut(Option<PairRef<'_>>, PairRef<'_>);
 
 /// What the caller needs to know of a replaced pair.
 pub(crate) struct Replaced {
@@ -31,21 +35,34 @@ pub(crate) struct Replaced {
 impl Tree {
     /// Sets the pair of `key`. Returns the deadline of the pair that it replaces.
     pub(crate) fn insert(&mut self, key: &[u8], pair: PairRef<'_>) -> Option<Replaced> {
-        self.set(key, pair, None)
+        self.set(key, pair, None, None)
     }
 
     /// As [`Tree::insert`], but a key that is present at `clock_ms` keeps its creation index. So a
     /// write needs no lookup before it.
-    pub(crate) fn overwrite(&mut self, key: &[u8], pair: PairRef<'_>, clock_ms: u64) -> Option<Replaced> {
-        self.set(key, pair, Some(clock_ms))
+    pub(crate) fn overwrite(
+        &mut self,
+        key: &[u8],
+        pair: PairRef<'_>,
+        clock_ms: u64,
+        observe: Option<Observe<'_>>,
+    ) -> Option<Replaced> {
+        self.set(key, pair, Some(clock_ms), observe)
     }
 
-    fn set(&mut self, key: &[u8], pair: PairRef<'_>, clock_ms: Option<u64>) -> Option<Replaced> {
+    fn set(
+        &mut self,
+        key: &[u8],
+        pair: PairRef<'_>,
+        clock_ms: Option<u64>,
+        observe: Option<Observe<'_>>,
+    ) -> Option<Replaced> {
         if key < &*self.root.from {
             self.root.from = key.into();
         }
         let (secret, none) = (self.secret.as_ref(), RangeDigest::default());
-        let mut insertion = Insertion { key, pair, clock_ms, secret, added: none, removed: none, replaced: None };
+        let mut insertion =
+            Insertion { key, pair, clock_ms, secret, added: none, removed: none, replaced: None, observe };
         if let Some(right) = self.root.insert(&mut insertion) {
             // The root of an empty tree begins at the empty key. Use the first real key now, so
             // that the heads of the new root can tell its children apart.
@@ -58,7 +75,7 @@ impl Tree {
 
 impl Subtree {
     /// Returns the right part of the node, if it had to be split.
-    fn insert(&mut self, insertion: &mut Insertion<'_>) -> Option<Subtree> {
+    fn insert(&mut self, insertion: &mut Insertion<'_, '_>) -> Option<Subtree> {
         let right = match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => insert_pair(leaf, insertion),
             Node::Inner(children) => insert_below(children, insertion),
@@ -69,7 +86,7 @@ impl Subtree {
     }
 }
 
-fn insert_pair(leaf: &mut Leaf, insertion: &mut Insertion<'_>) -> Option<Subtree> {
+fn insert_pair(leaf: &mut Leaf, insertion: &mut Insertion<'_, '_>) -> Option<Subtree> {
     let Insertion { key, mut pair, clock_ms, secret, .. } = *insertion;
     match leaf.find(key) {
         Ok(at) => {
@@ -77,21 +94,26 @@ fn insert_pair(leaf: &mut Leaf, insertion: &mut Insertion<'_>) -> Option<Subtree
             if clock_ms.is_some_and(|clock_ms| !present.is_expired(clock_ms)) {
                 pair.created = present.created;
             }
+            insertion.observe.iter_mut().for_each(|observe| observe(Some(present), pair));
             insertion.replaced = Some(Replaced { deadline_ms: present.deadline_ms });
             insertion.removed = leaf.digest_at(at, secret);
-            insertion.added = digest_of(key, &pair, secret);
+            insertion.added = kept_digest_of(key, &pair, secret);
             leaf.replace(at, key, &pair, insertion.added.sum);
             None
         }
         Err(at) => {
-            insertion.added = digest_of(key, &pair, secret);
+            insertion.observe.iter_mut().for_each(|observe| observe(None, pair));
+            insertion.added = kept_digest_of(key, &pair, secret);
             let right = leaf.insert_or_split(at, key, &pair, insertion.added.sum)?;
             Some(Subtree::new(Node::Leaf(right), secret))
         }
     }
 }
 
-fn insert_below(children: &mut Sorted<Subtree, INNER_CHILDREN_MAX>, insertion: &mut Insertion<'_>) -> Option<Subtree> {
+fn insert_below(
+    children: &mut Sorted<Subtree, INNER_CHILDREN_MAX>,
+    insertion: &mut Insertion<'_, '_>,
+) -> Option<Subtree> {
     let at = children.child_of(insertion.key);
     // The first child is the only one that can begin after the key.
     if at == 0 && insertion.key < &*children[0].from {

@@ -17,8 +17,9 @@ use super::heads::Heads;
 use super::large::Large;
 use super::places::Places;
 use super::{LEAF_PAIRS_MAX, fill, record, sorted};
+use crate::chunks::Chunks;
 use crate::digest::{RangeDigest, Secret, Sum};
-use crate::pair::PairRef;
+use crate::pair::{PairRef, Version};
 
 /// Longest record inside a leaf. Longer ones get their own allocation.
 const RECORD_BYTES_MAX: usize = 384;
@@ -116,11 +117,14 @@ impl Leaf {
     /// Flips a bit in the record at `at`, `from_end` bytes before its last one.
     #[cfg(test)]
     pub(super) fn flip_bit(&mut self, at: usize, from_end: usize) {
-        let mut record = self.record(at).to_vec();
-        *record.iter_mut().nth_back(from_end).expect("the record is long enough") ^= 1;
+        let (mut record, mut chunks) = (self.record(at).to_vec(), self.pair(at).1.chunks().cloned());
+        match &mut chunks {
+            Some(chunks) => chunks.flip_bit(chunks.as_ref().len() - 1 - from_end),
+            None => *record.iter_mut().nth_back(from_end).expect("the record is long enough") ^= 1,
+        }
         if self.is_large(at) {
             let place = self.large_before(at);
-            self.large[place] = Large::of(record.len(), |out| out.copy_from_slice(&record));
+            self.large[place] = Large::of(record.len(), chunks, |out| out.copy_from_slice(&record));
         } else {
             let start = self.start(at);
             self.records[start..][..record.len()].copy_from_slice(&record);
@@ -139,8 +143,12 @@ impl Leaf {
             if record::contribution(self.record(at)).is_none() {
                 continue;
             }
+            if let Some(secret) = secret.filter(|_| self.is_large(at)) {
+                let place = self.large_before(at);
+                self.large[place].change_chunks(|chunks| chunks.hash(secret));
+            }
             let (key, pair) = self.pair(at);
-            let contribution = super::digest_of(key, &pair, secret).sum;
+            let contribution = super::kept_digest_of(key, &pair, secret).sum;
             let set = |record: &mut [u8]| record::set_contribution(record, contribution);
             if self.is_large(at) {
                 let place = self.large_before(at);
@@ -157,6 +165,28 @@ impl Leaf {
     /// the sum.
     pub(super) fn replace(&mut self, at: usize, key: &[u8], pair: &PairRef<'_>, contribution: Sum) {
         self.put(at, key, pair, contribution);
+    }
+
+    /// Changes the chunked value at `at`, and gives it this version. Returns its new digest.
+    pub(super) fn change_chunks(
+        &mut self,
+        at: usize,
+        key: &[u8],
+        version: Version,
+        secret: Option<&Secret>,
+        change: impl FnOnce(&mut Chunks),
+    ) -> RangeDigest {
+        let (_, before) = self.pair(at);
+        let mut chunks = before.chunks().expect("the value is chunked").clone();
+        let pair = PairRef::new(b"", version, before.created, before.deadline_ms);
+        // Without the record this is the only handle, unless a view has one.
+        self.large.remove(self.large_before(at));
+        self.large_places.remove(at);
+        change(&mut chunks);
+        let pair = pair.with_chunks(&chunks);
+        let digest = super::kept_digest_of(key, &pair, secret);
+        self.put(at, key, &pair, digest.sum);
+        digest
     }
 
     /// Inserts a pair at `at`, as returned by [`Leaf::find`]. The leaf must not be full.
@@ -255,8 +285,8 @@ impl Leaf {
 
     /// Writes the record of a pair at `at`, replacing the record there.
     fn put(&mut self, at: usize, key: &[u8], pair: &PairRef<'_>, contribution: Sum) {
-        let bytes = record::bytes(key, pair);
-        if bytes <= RECORD_BYTES_MAX {
+        let (bytes, chunks) = (record::bytes(key, pair), pair.chunks().cloned());
+        if bytes <= RECORD_BYTES_MAX && chunks.is_none() {
             if self.is_large(at) {
                 self.large.remove(self.large_before(at));
                 self.large_places.remove(at);
@@ -271,11 +301,11 @@ impl Leaf {
         let write = |out: &mut [u8]| record::write(key, pair, contribution, out);
         if self.is_large(at) {
             let before = &mut self.large[place];
-            if before.len() != bytes || !before.change(write) {
-                *before = Large::of(bytes, write);
+            if before.len() != bytes || chunks.is_some() || before.chunks().is_some() || !before.change(write) {
+                *before = Large::of(bytes, chunks, write);
             }
         } else {
-            sorted::insert(&mut self.large, place, Large::of(bytes, write));
+            sorted::insert(&mut self.large, place, Large::of(bytes, chunks, write));
             self.large_places.add(at);
         }
     }
@@ -358,7 +388,6 @@ fn tight_copy(records: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pair::Version;
     use kv_wal::Index;
 
     #[test]

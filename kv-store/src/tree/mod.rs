@@ -21,6 +21,7 @@
 mod audit;
 mod build;
 mod cache;
+mod change;
 mod drain;
 mod fill;
 mod hashing;
@@ -43,8 +44,10 @@ use triomphe::Arc;
 
 use crate::digest::{RangeDigest, Secret, Sum};
 use crate::pair::PairRef;
+use crate::space::{Space, Summarized};
 
 pub(crate) use build::Builder;
+pub(crate) use insert::Observe;
 pub(crate) use large::Large;
 use leaf::Leaf;
 pub use range::Range;
@@ -101,7 +104,26 @@ impl Tree {
     }
 }
 
-/// The digest of one pair.
+impl Summarized for Tree {
+    type Summary = RangeDigest;
+
+    fn summary(&self, _: Space) -> RangeDigest {
+        self.total()
+    }
+
+    fn combine(mut a: RangeDigest, b: RangeDigest) -> RangeDigest {
+        a += b;
+        a
+    }
+}
+
+/// Like [`digest_of`], but it trusts the sum that a chunked value keeps.
+fn kept_digest_of(key: &[u8], pair: &PairRef<'_>, secret: Option<&Secret>) -> RangeDigest {
+    let contribution = secret.map_or(Sum::ZERO, |secret| secret.kept_contribution(key, pair));
+    RangeDigest::of_one(key.len(), pair.value.len(), contribution)
+}
+
+/// The digest of one pair, computed from its bytes.
 pub(crate) fn digest_of(key: &[u8], pair: &PairRef<'_>, secret: Option<&Secret>) -> RangeDigest {
     let contribution = secret.map_or(Sum::ZERO, |secret| secret.contribution(key, pair));
     RangeDigest::of_one(key.len(), pair.value.len(), contribution)

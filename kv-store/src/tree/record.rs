@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! record := flags:u8  index  [created]  [op:u32]  [deadline:u64]  [contribution:32]
-//!           key length  key  value, to the end
+//!           key length  key  value, to the end; none if it is chunked
 //! flags  := bits 0-2: bytes of `index` and `created`, less one
 //!           bit 3: created is there, and is not the index of the version
 //!           bit 4: op is there, and is not 0
@@ -102,7 +102,11 @@ impl Layout {
 /// The length of the record of a pair.
 pub(super) fn bytes(key: &[u8], pair: &PairRef<'_>) -> usize {
     let length_bytes = if key.len() < usize::from(LONG_KEY) { 1 } else { 5 };
-    Layout::of(key, pair).key_length_at + length_bytes + key.len() + pair.value.len()
+    Layout::of(key, pair).key_length_at + length_bytes + key.len() + inline_value(pair).len()
+}
+
+fn inline_value<'a>(pair: &PairRef<'a>) -> &'a [u8] {
+    if pair.chunks().is_some() { b"" } else { pair.value }
 }
 
 /// Writes the record of a pair to `out`, whose length must be that returned by [`bytes`].
@@ -135,7 +139,7 @@ pub(super) fn write(key: &[u8], pair: &PairRef<'_>, contribution: Sum, out: &mut
         put(&(key.len() as u32).to_le_bytes());
     }
     put(key);
-    put(pair.value);
+    put(inline_value(pair));
     assert!(rest.is_empty(), "the record has the computed length");
 }
 

@@ -7,6 +7,7 @@ mod model;
 pub mod random;
 #[cfg(feature = "durable")]
 mod releases;
+mod spaces;
 mod twin;
 
 fn hex(bytes: &[u8]) -> String {

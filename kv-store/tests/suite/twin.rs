@@ -283,7 +283,7 @@ impl Twin {
                 let owned = inside.map(|(key, pair)| (Bytes::copy_from_slice(key), pair.clone()));
                 Outcome::Pairs(owned.take(limit as usize).collect())
             }
-            Op::Clear => {
+            Op::Clear | Op::ClearAll => {
                 self.pairs.clear();
                 self.changes += 1;
                 Outcome::Done

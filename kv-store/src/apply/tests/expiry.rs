@@ -17,7 +17,7 @@ fn the_clock_never_goes_back() {
 
 #[test]
 fn a_pair_is_absent_from_its_deadline_on() {
-    let pair = Pair { value: Bytes::new(), version: Version::default(), created: Index::ZERO, deadline_ms: Some(2000) };
+    let pair = Pair { deadline_ms: Some(2000), ..Pair::new(Bytes::new(), Version::default(), Index::ZERO) };
     assert_eq!([1999, 2000, 2001].map(|clock_ms| pair.is_expired(clock_ms)), [false, true, true]);
 
     let mut replica = Replica::new();

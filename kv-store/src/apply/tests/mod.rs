@@ -1,5 +1,6 @@
 mod costs;
 mod expiry;
+mod large;
 mod levels;
 mod memory;
 mod settings;

@@ -249,7 +249,7 @@ proptest! {
         stored.iter().for_each(|(key, deadline_ms)| drop(replica.put_until(key, b"5", Deadline::At(*deadline_ms))));
         let state = replica.store.view();
         let expiry = Expiry::of(&state.tree);
-        let mut twin = Store::of_state(state, expiry);
+        let mut twin = Store::of_state(state, expiry, crate::space::SpaceMap::EMPTY);
         let mut ops: Vec<_> = steps.iter().map(|(a, b, choice, deadline_ms)| match choice {
             0 => Op::Put { key: a, value: b, condition: Condition::Always, deadline: Deadline::At(*deadline_ms), want_previous: true },
             1 => Op::Delete { keys: vec![a, b] },

@@ -1,0 +1,67 @@
+//! Ops on the bits of values.
+
+use std::collections::BTreeMap;
+
+use super::{Applying, Draft};
+use crate::op::{BitOperator, BitStep, FieldChange};
+use crate::outcome::Outcome;
+
+impl Applying<'_> {
+    pub(super) fn change_bits(&mut self, key: &[u8], steps: &[BitStep]) -> Outcome {
+        let value = self.live(key).map_or(&b""[..], |pair| pair.value);
+        let (mut written, mut numbers) = (BTreeMap::<usize, u8>::new(), Vec::with_capacity(steps.len()));
+        for step in steps {
+            let byte_at = |at| written.get(&at).or(value.get(at)).copied().unwrap_or(0);
+            let before = step.field.number_in(byte_at);
+            let after = step.changed(before);
+            if step.change != FieldChange::None {
+                // The value gets room for the field even if its number stays.
+                let bytes = step.field.bytes_with(after.unwrap_or(before), byte_at);
+                written.extend(bytes);
+            }
+            numbers.push(if let FieldChange::Set(_) = step.change { after.map(|_| before) } else { after });
+        }
+        let mut parts: Vec<(usize, Vec<u8>)> = Vec::new();
+        for (at, byte) in written.into_iter().filter(|(at, byte)| value.get(*at) != Some(byte)) {
+            match parts.last_mut() {
+                Some((offset, part)) if *offset + part.len() == at => part.push(byte),
+                _ => parts.push((at, vec![byte])),
+            }
+        }
+        match (!parts.is_empty()).then(|| self.write_parts(key, &parts)) {
+            Some(failure) if failure.is_failure() => failure,
+            _ => Outcome::Integers(numbers),
+        }
+    }
+
+    pub(super) fn combine_bits(&mut self, key: &[u8], operator: BitOperator, sources: &[&[u8]]) -> Outcome {
+        let values: Vec<&[u8]> = sources.iter().map(|key| self.live(key).map_or(&b""[..], |pair| pair.value)).collect();
+        let length = values.iter().map(|value| value.len()).max().unwrap_or(0);
+        if length == 0 {
+            self.remove(key);
+            return Outcome::Length(0);
+        }
+        if !self.has_memory_for(key, length, 0) {
+            return Outcome::OutOfMemory;
+        }
+        let mut result = values[0].to_vec();
+        result.resize(length, 0);
+        for value in &values[1..] {
+            let (shared, rest) = result.split_at_mut(value.len());
+            let bytes = shared.iter_mut().zip(*value);
+            match operator {
+                BitOperator::And => {
+                    bytes.for_each(|(byte, other)| *byte &= other);
+                    rest.fill(0);
+                }
+                BitOperator::Or | BitOperator::Nor => bytes.for_each(|(byte, other)| *byte |= other),
+                BitOperator::Xor => bytes.for_each(|(byte, other)| *byte ^= other),
+            }
+        }
+        if operator == BitOperator::Nor {
+            result.iter_mut().for_each(|byte| *byte = !*byte);
+        }
+        self.write(key, Draft::new(result, None));
+        Outcome::Length(length as u64)
+    }
+}

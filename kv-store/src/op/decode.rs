@@ -1,0 +1,378 @@
+//! Decodes ops, as `format.rs` describes them, and answers questions about encoded ones.
+
+use kv_wal::Index;
+
+use super::Op;
+use super::bits::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
+use super::condition::{Compare, Condition, Deadline, DeadlineCondition, Failure, PutManyCondition, Relation, Target};
+use super::format::*;
+use super::limits::{self, OP_BYTES_MAX, OpError};
+use crate::decimal::Decimal;
+use crate::digest::Sum;
+use crate::pair::Version;
+use crate::space::Space;
+use crate::wire::Reader;
+
+/// An op of this length can name tens of thousands of keys.
+const SLOW_BYTES_MIN: usize = 256 << 10;
+
+impl<'a> Op<'a> {
+    /// Decodes an op. It borrows its keys and values from `bytes`.
+    ///
+    /// # Errors
+    ///
+    /// The bytes are not exactly one op within the limits, in a format that this release knows.
+    pub fn decode(bytes: &'a [u8]) -> Result<Op<'a>, OpError> {
+        if bytes.len() > OP_BYTES_MAX {
+            return Err(OpError::TooLong { bytes: bytes.len() });
+        }
+        let mut reader = Reader::new(bytes);
+        let version = reader.u8().ok_or(OpError::Malformed)?;
+        if version != FORMAT_VERSION {
+            return Err(OpError::UnknownVersion { found: version });
+        }
+        let op = match reader.u8().ok_or(OpError::Malformed)? {
+            TAG_UNDER_RULES => {
+                let (rules, tag) = (Index::new(some(reader.varint())?), some(reader.u8())?);
+                Op::UnderRules { rules, op: Box::new(read_whole(&mut reader, tag)?) }
+            }
+            tag => read_whole(&mut reader, tag)?,
+        };
+        match reader.remaining() {
+            0 => Ok(op),
+            bytes => Err(OpError::Trailing { bytes }),
+        }
+    }
+
+    /// Like [`Op::level`], but for the bytes that [`Op::encode`] returned. It does not decode the
+    /// most frequent ops. For any other bytes, the result has no meaning.
+    pub fn level_of(encoded: &[u8]) -> u16 {
+        match encoded {
+            [_, TAG_PUT, flags, ..] => 1 + u16::from(flags & DEADLINE_BITS == DEADLINE_IN),
+            [_, TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET, ..] | [_, TAG_PUT_MANY, 0 | 1, ..] => 1,
+            [_, TAG_IN_SPACE, ..] => 4,
+            _ => Op::decode(encoded).map_or(1, |op| op.level()),
+        }
+    }
+
+    /// Whether the op in the bytes that [`Op::encode`] returned can take long whatever its keys
+    /// are: it is long itself, or works on a range or on many values.
+    pub fn may_be_slow(encoded: &[u8]) -> bool {
+        match unwrapped(encoded) {
+            _ if encoded.len() >= SLOW_BYTES_MIN => true,
+            Some((_, TAG_PUT | TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET | TAG_PUT_MANY, _)) => false,
+            _ => Op::decode(encoded).is_ok_and(|op| op.is_slow()),
+        }
+    }
+
+    /// The first key in the bytes that [`Op::encode`] returned, for
+    /// [`ReadView::prefetch`](crate::ReadView::prefetch). It decodes nothing after the key. Ranges,
+    /// transactions and ops in other spaces than 0 have `None`. For any other bytes, the result has
+    /// no meaning.
+    pub fn first_key_of(encoded: &[u8]) -> Option<&[u8]> {
+        let (Space::ZERO, tag, mut reader) = unwrapped(encoded)? else { return None };
+        // Flags are below 128, so they read as numbers.
+        let numbers_before = match tag {
+            TAG_GET | TAG_GET_RANGE | TAG_TAKE | TAG_APPEND | TAG_SET_RANGE => 0,
+            TAG_INCREMENT | TAG_INCREMENT_DECIMAL | TAG_CHANGE_BITS => 0,
+            TAG_PUT | TAG_DELETE | TAG_SET_DEADLINE | TAG_EXPIRE_IN | TAG_COPY | TAG_COPY_TO_SPACE
+            | TAG_COMBINE_BITS => 1,
+            TAG_PUT_MANY | TAG_PUT_MANY_UNTIL => 2,
+            _ => return None,
+        };
+        for _ in 0..numbers_before {
+            reader.varint()?;
+        }
+        read_key(&mut reader).ok()
+    }
+}
+
+/// The space, the tag and the fields of the op within `UnderRules` and `InSpace`.
+fn unwrapped(encoded: &[u8]) -> Option<(Space, u8, Reader<'_>)> {
+    let mut reader = Reader::new(encoded.get(1..)?);
+    let (mut space, mut tag) = (Space::ZERO, reader.u8()?);
+    if tag == TAG_UNDER_RULES {
+        tag = reader.varint().and_then(|_| reader.u8())?;
+    }
+    if tag == TAG_IN_SPACE {
+        (space, tag) = (read_space(&mut reader).ok()?, reader.u8()?);
+    }
+    Some((space, tag, reader))
+}
+
+/// Reads the fields of any op but `UnderRules`.
+fn read_whole<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> {
+    match tag {
+        TAG_SET_MEMORY_LIMIT => read_set_memory_limit(reader),
+        TAG_TRANSACTION => read_transaction(reader),
+        TAG_SET_SETTING => read_set_setting(reader),
+        tag => read_simple(reader, tag),
+    }
+}
+
+/// Reads the fields of an op of a kind that is allowed in a transaction.
+fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> {
+    Ok(match tag {
+        TAG_PUT => read_put(reader)?,
+        TAG_DELETE => Op::Delete { keys: read_many(reader, limits::check_key_count, read_key)? },
+        TAG_TAKE => Op::Take { key: read_key(reader)? },
+        TAG_DELETE_RANGE => {
+            let (from, to) = read_range(reader)?;
+            Op::DeleteRange { from, to }
+        }
+        TAG_INCREMENT => Op::Increment { key: read_key(reader)?, by: some(reader.signed())? },
+        TAG_INCREMENT_DECIMAL => Op::IncrementDecimal { key: read_key(reader)?, by: some(Decimal::read(reader))? },
+        TAG_APPEND => Op::Append { key: read_key(reader)?, value: read_value(reader)? },
+        TAG_SET_RANGE => {
+            Op::SetRange { key: read_key(reader)?, offset: some(reader.varint())?, value: read_value(reader)? }
+        }
+        TAG_PUT_MANY => {
+            let condition = put_many_condition(read_flags(reader, 0b11)?)?;
+            Op::PutMany { pairs: read_pairs(reader)?, condition }
+        }
+        TAG_PUT_MANY_UNTIL => {
+            let flags = read_flags(reader, 0b11 | DEADLINE_BITS)?;
+            let (condition, pairs) = (put_many_condition(flags)?, read_pairs(reader)?);
+            Op::PutManyUntil { pairs, condition, deadline: read_deadline(reader, flags)? }
+        }
+        TAG_CHANGE_BITS => {
+            Op::ChangeBits { key: read_key(reader)?, steps: read_many(reader, limits::check_key_count, read_step)? }
+        }
+        TAG_COMBINE_BITS => read_combine_bits(reader)?,
+        TAG_SET_DEADLINE => read_set_deadline(reader)?,
+        TAG_COPY | TAG_COPY_TO_SPACE => read_copy(reader, tag)?,
+        TAG_GET => Op::Get { key: read_key(reader)? },
+        TAG_GET_RANGE => {
+            Op::GetRange { key: read_key(reader)?, first: some(reader.signed())?, last: some(reader.signed())? }
+        }
+        TAG_SCAN => {
+            let (from, to) = read_range(reader)?;
+            Op::Scan { from, to, limit: some(reader.varint_u32())? }
+        }
+        TAG_EXPIRE_IN => {
+            let flags = read_flags(reader, 0b0001_0111)?;
+            let condition = deadline_condition(flags)?;
+            let (key, after_ms) = (read_key(reader)?, some(reader.signed())?);
+            Op::ExpireIn { key, after_ms, condition, want_value: flags >> 4 != 0 }
+        }
+        TAG_CLOCK => Op::Clock,
+        TAG_CLEAR => Op::Clear,
+        TAG_CLEAR_ALL => Op::ClearAll,
+        TAG_SWAP_SPACES => Op::SwapSpaces { a: read_space(reader)?, b: read_space(reader)? },
+        TAG_IN_SPACE => {
+            let (space, tag) = (read_space(reader)?, some(reader.u8())?);
+            if tag == TAG_IN_SPACE {
+                return Err(OpError::NotInTransaction { tag });
+            }
+            Op::InSpace { space, op: Box::new(read_contained(reader, tag)?) }
+        }
+        found => return Err(OpError::UnknownTag { found }),
+    })
+}
+
+fn read_put<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
+    let flags = read_flags(reader, 0b0011_1111)?;
+    let (key, value) = (read_key(reader)?, read_value(reader)?);
+    let deadline = read_deadline(reader, flags)?;
+    let condition = match flags & 0b111 {
+        0 => Condition::Always,
+        1 => Condition::IfAbsent,
+        2 => Condition::IfPresent,
+        3 => Condition::IfValue(read_value(reader)?),
+        4 => Condition::IfVersion(some(Version::read(reader))?),
+        _ => return Err(OpError::UnknownFlags { found: flags }),
+    };
+    Ok(Op::Put { key, value, condition, deadline, want_previous: flags >> 5 != 0 })
+}
+
+fn read_deadline(reader: &mut Reader<'_>, flags: u8) -> Result<Deadline, OpError> {
+    Ok(match (flags & DEADLINE_BITS) >> 3 {
+        0 => Deadline::None,
+        1 => Deadline::Keep,
+        2 => Deadline::At(some(reader.varint())?),
+        _ => Deadline::In(some(reader.varint())?),
+    })
+}
+
+fn put_many_condition(flags: u8) -> Result<PutManyCondition, OpError> {
+    let all = [PutManyCondition::Always, PutManyCondition::IfNonePresent, PutManyCondition::IfAllPresent];
+    all.get(usize::from(flags & 0b11)).copied().ok_or(OpError::UnknownFlags { found: flags })
+}
+
+type Pairs<'a> = Vec<(&'a [u8], &'a [u8])>;
+
+fn read_pairs<'a>(reader: &mut Reader<'a>) -> Result<Pairs<'a>, OpError> {
+    read_many(reader, limits::check_key_count, |reader| Ok((read_key(reader)?, read_value(reader)?)))
+}
+
+fn read_step(reader: &mut Reader<'_>) -> Result<BitStep, OpError> {
+    let flags = read_flags(reader, 0b1_1111)?;
+    let (bits, offset) = (some(reader.u8())?, some(reader.varint_u32())?);
+    let field = BitField { offset, bits, is_signed: flags >> 4 != 0 };
+    field.check()?;
+    let unknown = OpError::UnknownFlags { found: flags };
+    let change = match flags & 0b11 {
+        0 => FieldChange::None,
+        1 => FieldChange::Set(some(reader.signed())?),
+        2 => FieldChange::Add(some(reader.signed())?),
+        _ => return Err(unknown),
+    };
+    let overflows = [FieldOverflow::Wrap, FieldOverflow::Saturate, FieldOverflow::Fail];
+    Ok(BitStep { field, change, overflow: *overflows.get(usize::from(flags >> 2 & 0b11)).ok_or(unknown)? })
+}
+
+fn read_combine_bits<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
+    let operators = [BitOperator::And, BitOperator::Or, BitOperator::Xor, BitOperator::Nor];
+    let (operator, key) = (operators[usize::from(read_flags(reader, 0b11)?)], read_key(reader)?);
+    Ok(Op::CombineBits { key, operator, sources: read_many(reader, limits::check_key_count, read_key)? })
+}
+
+fn read_copy<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> {
+    let flags = read_flags(reader, 0b11)?;
+    let (from, to, if_absent, remove_source) = (read_key(reader)?, read_key(reader)?, flags & 1 != 0, flags & 2 != 0);
+    Ok(match tag {
+        TAG_COPY => Op::Copy { from, to, if_absent, remove_source },
+        _ => Op::CopyToSpace { from, space: read_space(reader)?, to, if_absent, remove_source },
+    })
+}
+
+fn read_space(reader: &mut Reader<'_>) -> Result<Space, OpError> {
+    some(reader.varint_u32()).map(Space::new)
+}
+
+fn read_set_deadline<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
+    let flags = read_flags(reader, 0b0001_1111)?;
+    let condition = deadline_condition(flags)?;
+    let key = read_key(reader)?;
+    let deadline = if flags & 0b1000 != 0 { Some(some(reader.varint())?) } else { None };
+    Ok(Op::SetDeadline { key, deadline, condition, want_value: flags >> 4 != 0 })
+}
+
+fn deadline_condition(flags: u8) -> Result<DeadlineCondition, OpError> {
+    Ok(match flags & 0b111 {
+        0 => DeadlineCondition::Always,
+        1 => DeadlineCondition::IfNone,
+        2 => DeadlineCondition::IfAny,
+        3 => DeadlineCondition::IfLater,
+        4 => DeadlineCondition::IfEarlier,
+        5 => DeadlineCondition::IfAnyAndEarlier,
+        _ => return Err(OpError::UnknownFlags { found: flags }),
+    })
+}
+
+fn read_set_memory_limit<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
+    let bytes = if read_flags(reader, 1)? != 0 { Some(some(reader.varint())?) } else { None };
+    Ok(Op::SetMemoryLimit { bytes })
+}
+
+fn read_set_setting<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
+    let flags = read_flags(reader, 0b11)?;
+    let name = read_bytes(reader, limits::check_setting_name)?;
+    let value = if flags & 1 != 0 { Some(read_bytes(reader, limits::check_setting)?) } else { None };
+    Ok(Op::SetSetting { name, value, is_rule: flags & 2 != 0 })
+}
+
+fn read_transaction<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
+    let failure = match read_flags(reader, 0b11)? {
+        0 => Failure::Undo,
+        1 => Failure::GoOn,
+        2 => Failure::GoOnWithinLimits,
+        _ => Failure::UndoWithoutMemoryLimit,
+    };
+    let conditions = read_many(reader, limits::check_condition_count, read_compare)?;
+    limits::check_ranges(&conditions)?;
+    let mut keys = 0;
+    let mut read_op = |reader: &mut Reader<'a>| {
+        let tag = some(reader.u8())?;
+        let op = read_contained(reader, tag)?;
+        keys += op.listed_keys();
+        limits::check_key_count(keys)?;
+        Ok(op)
+    };
+    let then = read_many(reader, limits::check_op_count, &mut read_op)?;
+    let check_rest = |count: usize| limits::check_op_count(then.len().saturating_add(count));
+    let otherwise = read_many(reader, check_rest, &mut read_op)?;
+    Ok(Op::Transaction { conditions, then, otherwise, failure })
+}
+
+/// Reads the fields of an op within a transaction or an `InSpace`.
+fn read_contained<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> {
+    match tag {
+        TAG_TRANSACTION | TAG_SET_MEMORY_LIMIT | TAG_SET_SETTING | TAG_UNDER_RULES => {
+            Err(OpError::NotInTransaction { tag })
+        }
+        tag => read_simple(reader, tag),
+    }
+}
+
+fn read_compare<'a>(reader: &mut Reader<'a>) -> Result<Compare<'a>, OpError> {
+    let target = read_flags(reader, 0b111)?;
+    let relation = match read_flags(reader, 0b11)? {
+        0 => Relation::Equal,
+        1 => Relation::NotEqual,
+        2 => Relation::Less,
+        _ => Relation::Greater,
+    };
+    let key = read_key(reader)?;
+    let target = match target {
+        0 => Target::Value(read_value(reader)?),
+        1 => Target::Version(some(Version::read(reader))?),
+        2 => Target::Created(Index::new(some(reader.varint())?)),
+        3 => Target::Present,
+        4 => {
+            let has_end = read_flags(reader, 1)? != 0;
+            let to = if has_end { Some(read_key(reader)?) } else { None };
+            Target::Range { to, sum: Sum::from_bytes(some(reader.array())?) }
+        }
+        5 => Target::VersionIn(read_space(reader)?, some(Version::read(reader))?),
+        found => return Err(OpError::UnknownFlags { found }),
+    };
+    Ok(Compare { key, target, relation })
+}
+
+fn read_flags(reader: &mut Reader<'_>, known: u8) -> Result<u8, OpError> {
+    let flags = some(reader.u8())?;
+    if flags & !known == 0 { Ok(flags) } else { Err(OpError::UnknownFlags { found: flags }) }
+}
+
+fn read_range<'a>(reader: &mut Reader<'a>) -> Result<(&'a [u8], Option<&'a [u8]>), OpError> {
+    let has_end = read_flags(reader, 1)? != 0;
+    let from = read_key(reader)?;
+    Ok((from, if has_end { Some(read_key(reader)?) } else { None }))
+}
+
+fn read_key<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], OpError> {
+    read_bytes(reader, limits::check_key)
+}
+
+fn read_value<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], OpError> {
+    read_bytes(reader, limits::check_value)
+}
+
+fn read_bytes<'a>(reader: &mut Reader<'a>, check: fn(usize) -> Result<(), OpError>) -> Result<&'a [u8], OpError> {
+    let bytes = read_count(reader)?;
+    check(bytes)?;
+    some(reader.bytes(bytes))
+}
+
+/// Reads a count, then that many items, each of at least one byte.
+fn read_many<'a, T>(
+    reader: &mut Reader<'a>,
+    check: impl Fn(usize) -> Result<(), OpError>,
+    mut read: impl FnMut(&mut Reader<'a>) -> Result<T, OpError>,
+) -> Result<Vec<T>, OpError> {
+    let count = read_count(reader)?;
+    check(count)?;
+    if reader.remaining() < count {
+        return Err(OpError::Malformed);
+    }
+    (0..count).map(|_| read(reader)).collect()
+}
+
+fn read_count(reader: &mut Reader<'_>) -> Result<usize, OpError> {
+    Ok(usize::try_from(some(reader.varint())?).unwrap_or(usize::MAX))
+}
+
+fn some<T>(read: Option<T>) -> Result<T, OpError> {
+    read.ok_or(OpError::Malformed)
+}

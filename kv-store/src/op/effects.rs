@@ -1,0 +1,198 @@
+//! What can be said of an op without applying it. Every match here is exhaustive, so a new op does
+//! not compile until it has an answer to each question.
+
+use super::Op;
+use super::condition::{Condition, Deadline, DeadlineCondition, PutManyCondition};
+use crate::space::Space;
+
+/// Something that an op may change: see [`Op::for_each_effect`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect<'a> {
+    /// It may write or remove this key.
+    Key(Space, &'a [u8], NewDeadline<'a>),
+    /// It removes the keys from the first one up to the second one; `None` means no end.
+    Range(Space, &'a [u8], Option<&'a [u8]>),
+    /// It exchanges the pairs of two spaces.
+    Swap(Space, Space),
+    /// It removes the pairs of all spaces but [`Space::SYSTEM`].
+    AllSpaces,
+}
+
+/// Where the deadline of a written key comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewDeadline<'a> {
+    /// The key has none afterwards.
+    None,
+    /// It stays.
+    Kept,
+    /// The op has a fixed time.
+    Fixed,
+    /// The op has a TTL, which counts from the time of its entry.
+    Relative,
+    /// It is that of this key.
+    Copied(Space, &'a [u8]),
+}
+
+impl From<Deadline> for NewDeadline<'_> {
+    fn from(deadline: Deadline) -> Self {
+        match deadline {
+            Deadline::None => NewDeadline::None,
+            Deadline::Keep => NewDeadline::Kept,
+            Deadline::At(_) => NewDeadline::Fixed,
+            Deadline::In(_) => NewDeadline::Relative,
+        }
+    }
+}
+
+impl<'a> Op<'a> {
+    /// This op in another space: [`Op::InSpace`], or the op itself for space 0.
+    pub fn in_space(self, space: Space) -> Op<'a> {
+        if space == Space::ZERO { self } else { Op::InSpace { space, op: Box::new(self) } }
+    }
+
+    /// Calls `visit` with everything that the op may change, in order. For a transaction, that is
+    /// the effects of both branches.
+    ///
+    /// ```
+    /// use kv_store::{Effect, NewDeadline, Op, Space};
+    ///
+    /// let mut effects = Vec::new();
+    /// Op::Take { key: b"k" }.for_each_effect(&mut |effect| effects.push(effect));
+    /// assert_eq!(effects, [Effect::Key(Space::ZERO, b"k", NewDeadline::None)]);
+    /// ```
+    pub fn for_each_effect(&self, visit: &mut dyn FnMut(Effect<'a>)) {
+        self.effects_in(Space::ZERO, visit);
+    }
+
+    fn effects_in(&self, here: Space, visit: &mut dyn FnMut(Effect<'a>)) {
+        let mut write = |key: &'a [u8], deadline| visit(Effect::Key(here, key, deadline));
+        match self {
+            Op::Put { key, deadline, .. } => write(key, (*deadline).into()),
+            Op::PutMany { pairs, .. } => pairs.iter().for_each(|(key, _)| write(key, NewDeadline::None)),
+            Op::PutManyUntil { pairs, deadline, .. } => {
+                pairs.iter().for_each(|(key, _)| write(key, (*deadline).into()));
+            }
+            Op::Delete { keys } => keys.iter().for_each(|key| write(key, NewDeadline::None)),
+            Op::Take { key } | Op::SetDeadline { key, deadline: None, .. } | Op::CombineBits { key, .. } => {
+                write(key, NewDeadline::None);
+            }
+            Op::Increment { key, .. }
+            | Op::IncrementDecimal { key, .. }
+            | Op::Append { key, .. }
+            | Op::SetRange { key, .. }
+            | Op::ChangeBits { key, .. } => write(key, NewDeadline::Kept),
+            Op::SetDeadline { key, .. } => write(key, NewDeadline::Fixed),
+            Op::ExpireIn { key, .. } => write(key, NewDeadline::Relative),
+            Op::Copy { from, to, remove_source, .. } | Op::CopyToSpace { from, to, remove_source, .. } => {
+                let target = if let Op::CopyToSpace { space, .. } = self { *space } else { here };
+                visit(Effect::Key(target, to, NewDeadline::Copied(here, from)));
+                if *remove_source {
+                    visit(Effect::Key(here, from, NewDeadline::Kept));
+                }
+            }
+            Op::DeleteRange { from, to } => visit(Effect::Range(here, from, *to)),
+            Op::Clear => visit(Effect::Range(here, b"", None)),
+            Op::ClearAll => visit(Effect::AllSpaces),
+            Op::SwapSpaces { a, b } => visit(Effect::Swap(*a, *b)),
+            Op::InSpace { space, op } => op.effects_in(*space, visit),
+            Op::UnderRules { op, .. } => op.effects_in(here, visit),
+            Op::Transaction { then, otherwise, .. } => {
+                then.iter().chain(otherwise).for_each(|op| op.effects_in(here, visit));
+            }
+            Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => {}
+            Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => {}
+        }
+    }
+
+    /// Whether it has the same outcome, and leaves its keys the same, whatever they were before.
+    /// Only the memory limit may still refuse it.
+    pub fn is_blind(&self) -> bool {
+        match self {
+            Op::Put { condition, deadline, want_previous, .. } => {
+                *condition == Condition::Always && *deadline != Deadline::Keep && !want_previous
+            }
+            Op::PutMany { condition, .. } => *condition == PutManyCondition::Always,
+            Op::PutManyUntil { condition, deadline, .. } => {
+                *condition == PutManyCondition::Always && *deadline != Deadline::Keep
+            }
+            Op::Clear | Op::ClearAll => true,
+            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_blind(),
+            Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } | Op::SwapSpaces { .. } => false,
+            Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
+            Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
+            Op::SetDeadline { .. } | Op::ExpireIn { .. } | Op::Transaction { .. } => false,
+            Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,
+            Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => false,
+        }
+    }
+
+    /// Whether it can take long whatever its own length is.
+    pub(super) fn is_slow(&self) -> bool {
+        match self {
+            Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::DeleteRange { .. } | Op::Scan { .. } => true,
+            Op::CombineBits { .. } => true,
+            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_slow(),
+            Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::is_slow),
+            Op::Put { .. } | Op::PutMany { .. } | Op::PutManyUntil { .. } | Op::Delete { .. } | Op::Take { .. } => {
+                false
+            }
+            Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
+            Op::ChangeBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
+            Op::SetDeadline { .. } | Op::ExpireIn { .. } | Op::Get { .. } | Op::GetRange { .. } | Op::Clock => false,
+            Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => false,
+        }
+    }
+
+    /// Replaces each TTL of the op, in milliseconds, by what `change` returns for it. Returns
+    /// whether it has any.
+    pub fn change_ttls(&mut self, change: &mut dyn FnMut(u64) -> u64) -> bool {
+        self.change_times(&mut |time| match time {
+            Time::Deadline(Deadline::In(after_ms)) => {
+                *after_ms = change(*after_ms);
+                true
+            }
+            Time::Expiry(Some(after_ms @ 1..), _) => {
+                *after_ms = i64::try_from(change(after_ms.unsigned_abs())).unwrap_or(i64::MAX);
+                true
+            }
+            Time::Deadline(_) | Time::Expiry(..) => false,
+        })
+    }
+
+    /// Makes an op that sets the deadline of a present key do so whatever deadline the key has.
+    /// Returns whether the op has changed.
+    pub fn remove_deadline_conditions(&mut self) -> bool {
+        self.change_times(&mut |time| match time {
+            Time::Expiry(_, condition) => std::mem::take(condition) != DeadlineCondition::Always,
+            Time::Deadline(_) => false,
+        })
+    }
+
+    /// Returns whether any call of `change` has returned true.
+    fn change_times(&mut self, change: &mut dyn FnMut(Time<'_>) -> bool) -> bool {
+        match self {
+            Op::Put { deadline, .. } | Op::PutManyUntil { deadline, .. } => change(Time::Deadline(deadline)),
+            Op::ExpireIn { after_ms, condition, .. } => change(Time::Expiry(Some(after_ms), condition)),
+            Op::SetDeadline { condition, .. } => change(Time::Expiry(None, condition)),
+            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.change_times(change),
+            Op::Transaction { then, otherwise, .. } => {
+                then.iter_mut().chain(otherwise).fold(false, |has_any, op| op.change_times(change) | has_any)
+            }
+            Op::PutMany { .. } | Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } => false,
+            Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
+            Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
+            Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,
+            Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => {
+                false
+            }
+        }
+    }
+}
+
+/// A part of an op that is about time.
+enum Time<'a> {
+    /// The deadline of a put.
+    Deadline(&'a mut Deadline),
+    /// The TTL for a present key, unless its time is fixed, and when it is set.
+    Expiry(Option<&'a mut i64>, &'a mut DeadlineCondition),
+}
