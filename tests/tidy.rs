@@ -122,7 +122,7 @@ const DRIVER: [(&str, &[&str]); 28] = [
     ("host", &["config", "traits"]),
     ("machines", &["traits"]),
     ("state", &["machines", "traits"]),
-    ("error", &["config", "state"]),
+    ("error", &["config", "obstacle", "state"]),
     ("changes", &["error", "reads", "state"]),
     ("observer", &["state", "traits"]),
     ("events", &["error", "lock", "state"]),

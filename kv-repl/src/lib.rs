@@ -52,13 +52,13 @@ pub use kv_store;
 #[cfg(feature = "store")]
 #[doc(no_inline)]
 pub use kv_store::{
-    Condition, Deadline, KeyChange, Op, Outcome, Page, Pair, ReadView, Store, Transaction, TransactionOutcome, Version,
-    VersionError, end_of_prefix,
+    Condition, Deadline, KeyChange, Op, Outcome, Page, Pair, ReadView, Space, Store, Transaction, TransactionOutcome,
+    Version, VersionError, end_of_prefix,
 };
 pub use message::CALL_BYTES_MAX;
 pub use raft::Role;
 #[cfg(feature = "store")]
-pub use store::{ReplicatedStore, StoreError, Update, Watch};
+pub use store::{KeyTracker, ReplicatedStore, StoreError, Update, Watch};
 pub use types::NodeId;
 pub(crate) use types::{configuration, entries, levels};
 

@@ -90,8 +90,8 @@ pub struct ReplicaConfig {
     /// [`Replica::changes`](crate::Replica::changes). Zero keeps none.
     pub changes_bytes_max: usize,
     /// How many bytes of the newest changes of keys are kept for watches of a
-    /// [`ReplicatedStore`](crate::ReplicatedStore), from the first watch on. A watch that falls
-    /// further behind ends with an error.
+    /// [`ReplicatedStore`](crate::ReplicatedStore), from the first watch on. Values of 16 KiB or
+    /// more have as many bytes again. A watch that falls further behind ends with an error.
     pub watch_bytes_max: usize,
     /// How often the replicas compare their states, if anything has been written: each notes its
     /// state hash at the same entry. A replica whose hash differs from the majority's refuses all

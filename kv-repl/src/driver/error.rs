@@ -3,6 +3,7 @@
 use thiserror::Error;
 
 use crate::driver::config::{COMMAND_BYTES_MAX, VOTERS_MAX};
+use crate::driver::obstacle::Obstacle;
 use crate::message::{CALL_BYTES_MAX, CallRefusal};
 use crate::raft;
 use crate::types::ADDRESS_BYTES_MAX;
@@ -303,6 +304,10 @@ pub enum ChangesError {
     /// [`ReplicaConfig::changes_bytes_max`](crate::ReplicaConfig::changes_bytes_max) is zero.
     #[error("this node keeps no change history")]
     NotKept,
+    /// This node cannot serve, and the watch [requires](crate::Watch::require_leader) that.
+    /// Continue on another node.
+    #[error("this node receives no changes: {0}")]
+    Unavailable(Obstacle),
 }
 
 fn gone(from: Index, oldest: Index) -> String {

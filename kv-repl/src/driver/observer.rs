@@ -1,5 +1,5 @@
-//! Shows each entry, with the state before and after it, to a part of this crate that knows the
-//! state machine. Nothing is observed until that part begins, and then the applier pays for it.
+//! Shows each entry, with the state, to a part of this crate that knows the state machine.
+//! Nothing is observed until that part begins, and then the applier pays for it.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,11 +11,14 @@ use crate::types::{Entry, Index};
 
 /// Sees the entries as they are applied. The state is locked for writing during all calls.
 pub(crate) trait Observer<S: StateMachine>: Any + Send + Sync {
+    /// A batch of entries follows.
+    fn begin_batch(&self, state: &mut Replicated<S>);
+
     /// Applies an entry with [`Replicated::apply`], and returns the same effect.
     fn apply(&self, state: &mut Replicated<S>, entry: &Entry) -> Effect<S::Outcome>;
 
     /// A batch of entries has been applied. Returns whether to show the next ones too.
-    fn finish_batch(&self) -> bool;
+    fn finish_batch(&self, state: &mut Replicated<S>) -> bool;
 
     /// The state was replaced by a received one, whose last entry is `last`.
     fn state_replaced(&self, last: Index);

@@ -1,34 +1,39 @@
-//! The newest changes of keys, which all watches of a node share.
+//! The one stream of events from apply, which all watches of a node share.
 //!
 //! ```text
-//!   dropped   | from ... update ... update ... | next: not applied yet
-//!                              ^ position of a watch
+//!   dropped   | from ... events ... events ... | next: not applied yet
+//!                              ^ the first unread entry of a watch
 //! ```
 //!
-//! The applier computes the changes of an entry while it applies it, and adds them here. It never
-//! waits for a watch. A watch that reads too slowly finds that its position was dropped, and ends
-//! with an error.
+//! The store records events while it applies an entry. The applier moves them here, and tells the
+//! watches that they concern. It never waits for a watch. One that reads too slowly finds that its
+//! entry was dropped, and ends with an error. One that nothing concerns never falls behind.
 //!
 //! The history begins with the first watch. When no watch is left, it goes on until it is full, so
-//! that a watch can be resumed. Then it ends, and the applier has no more work with it.
+//! that a watch can be resumed. Then it ends, unless it is kept for ever.
 //!
 //! If the state differs from the majority's, watches may have been told wrong values. So all of
 //! them end, and none can be resumed from before the entry at which the state was right again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use kv_store::{KeyChange, Outcome, Store};
+use bytes::Bytes;
+use kv_store::{Event, KeyChange, Outcome, Recorded, Space, Store};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
+use super::recent::Recent;
+use super::subscribers::{Selection, Subscriber, SubscriberId, Subscribers};
 use crate::driver::error::ChangesError;
 use crate::driver::observer::Observer;
-use crate::driver::state::replicated::{COMMAND_HEADER_BYTES, Effect, Replicated};
-use crate::types::{Entry, Index, kind};
+use crate::driver::state::replicated::{Effect, Replicated};
+use crate::types::{Entry, Index};
 
-/// A watch takes about this many bytes of updates at once.
-const PART_BYTES: usize = 1 << 20;
+/// A watch looks at about this many events at once, during which the applier may have to wait.
+const PART_EVENTS: usize = 1024;
+/// For so many ended watches, large values are still kept for a while.
+const ENDED_COUNT_MAX: usize = 256;
 
 /// All changes of one entry that a [`Watch`](crate::Watch) selects. The changes of a transaction
 /// are in one update, so a copy of the data never shows a part of them.
@@ -43,30 +48,29 @@ pub struct Update {
     pub changes: Vec<KeyChange>,
 }
 
-impl Update {
-    fn bytes(&self) -> usize {
-        size_of::<Update>() + self.changes.iter().map(KeyChange::bytes).sum::<usize>()
-    }
-}
-
 /// The newest changes of a node.
 pub(super) struct History {
     kept: Mutex<Kept>,
-    /// Wakes the watches.
-    news: watch::Sender<()>,
     bytes_max: usize,
 }
 
-#[derive(Default)]
 struct Kept {
-    updates: VecDeque<Arc<Update>>,
-    bytes: usize,
-    /// The first entry from which on all changes are kept.
+    recent: Recent,
+    /// The first entry from which on all events are kept.
     from: Index,
     /// The first entry that has not been applied. `None` while nothing is kept.
     next: Option<Index>,
-    /// Whether the last batch of entries has pushed out older changes.
+    subscribers: Subscribers,
+    /// Watches that may come back, each with `added_bytes` at its end.
+    ended: VecDeque<(Selection, u64)>,
+    /// The size of all events so far.
+    added_bytes: u64,
+    /// Whether the store does not know the present watches yet.
+    is_outdated: bool,
+    /// Whether the last batch of entries has pushed out older events.
     is_full: bool,
+    /// Whether it goes on without watches.
+    is_permanent: bool,
     /// Whether the state differs from the majority's. Then no changes are told.
     is_wrong: bool,
 }
@@ -75,112 +79,224 @@ impl Kept {
     /// Forgets everything before the entry `next`. If the state has been beyond it, it also takes
     /// later entries until a watch can be resumed.
     fn restart(&mut self, next: Index) {
+        if let Some(before) = self.next {
+            self.subscribers.iter_mut().for_each(|subscriber| subscriber.tell(before));
+        }
         let passed = self.next.filter(|passed| *passed > next).map_or(next, Index::next);
-        let (from, is_wrong) = (self.from.max(passed), self.is_wrong);
-        *self = Kept { from, next: Some(next), is_wrong, ..Kept::default() };
+        (self.from, self.next) = (self.from.max(passed), Some(next));
+        self.recent.clear();
+    }
+
+    fn check(&self, from: Index) -> Result<(), ChangesError> {
+        if self.is_wrong {
+            Err(ChangesError::Gone { from, oldest: self.from.max(from).next() })
+        } else if from < self.from {
+            Err(ChangesError::Gone { from, oldest: self.from })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The prefixes of the keys whose large values a watch may ask for.
+    fn watched(&mut self) -> Arc<[(Space, Bytes)]> {
+        let live = self.subscribers.iter_mut().filter(|one| one.wants_pairs).map(|one| &one.selection);
+        let all = live.chain(self.ended.iter().map(|(selection, _)| selection));
+        let distinct: BTreeSet<_> = all.map(|selection| (selection.space, selection.key.clone())).collect();
+        distinct.into_iter().collect()
     }
 }
 
-/// Some updates for a watch.
-pub(super) struct Part {
-    pub(super) updates: Vec<Arc<Update>>,
-    /// The first entry that is not covered.
-    pub(super) next: Index,
+/// The place of one watch in a history.
+pub(super) struct Subscription {
+    history: Arc<History>,
+    id: SubscriberId,
+    /// Is notified when there may be something to read.
+    pub(super) news: Arc<Notify>,
+}
+
+/// What a watch has read.
+#[derive(Debug, PartialEq)]
+pub(super) enum Part {
+    /// These updates, which may be none. More may follow at once.
+    Updates(Vec<Update>),
+    /// Nothing is left.
+    End,
+    /// It wants this entry next, and this node has not reached the one before.
+    Ahead(Index),
 }
 
 impl History {
     pub(super) fn new(bytes_max: usize) -> History {
-        History { kept: Mutex::default(), news: watch::Sender::new(()), bytes_max }
+        let kept = Kept {
+            recent: Recent::new(bytes_max),
+            from: Index::ZERO,
+            next: None,
+            subscribers: Subscribers::default(),
+            ended: VecDeque::new(),
+            added_bytes: 0,
+            is_outdated: false,
+            is_full: false,
+            is_permanent: false,
+            is_wrong: false,
+        };
+        History { kept: Mutex::new(kept), bytes_max }
     }
 
-    /// Begins to keep changes from the entry `next` on, unless it does so already. The state must
-    /// be locked. The receiver is told of news, and keeps the history alive.
-    pub(super) fn begin(&self, next: Index, is_wrong: bool) -> watch::Receiver<()> {
+    /// Begins to keep events from the entry `next` on, unless it does so already. The state must be
+    /// locked until this has a subscriber, or is permanent.
+    pub(super) fn begin(&self, next: Index, is_wrong: bool) {
         let mut kept = self.kept.lock();
         kept.is_wrong = is_wrong;
         if kept.next.is_none() {
             kept.restart(next);
         }
-        self.news.subscribe()
     }
 
-    /// The updates from the entry `from` on. Without any, the next entry is still `from`.
-    pub(super) fn part_from(&self, from: Index) -> Result<Part, ChangesError> {
+    pub(super) fn make_permanent(&self) {
+        self.kept.lock().is_permanent = true;
+    }
+
+    /// Subscribes to the entries that are not applied yet.
+    pub(super) fn subscribe(self: &Arc<History>, selection: Selection, wants_pairs: bool) -> Subscription {
+        let (mut kept, news) = (self.kept.lock(), Arc::<Notify>::default());
+        kept.is_outdated |= wants_pairs;
+        let unread_from = kept.next.filter(|_| wants_pairs || kept.is_wrong);
+        let id = kept.subscribers.add(Subscriber { selection, wants_pairs, unread_from, news: news.clone() });
+        Subscription { history: self.clone(), id, news }
+    }
+
+    /// Whether an entry from `from` on has changed one of these keys, or that is unknown.
+    pub(super) fn may_have_changed(&self, keys: &[(Space, &[u8])], from: Index) -> bool {
         let kept = self.kept.lock();
-        if kept.is_wrong {
-            return Err(ChangesError::Gone { from, oldest: kept.from.max(from).next() });
-        }
-        if from < kept.from {
-            return Err(ChangesError::Gone { from, oldest: kept.from });
-        }
-        let start = kept.updates.partition_point(|update| update.index < from);
-        let (mut updates, mut bytes) = (Vec::new(), 0);
-        for update in kept.updates.range(start..) {
-            if bytes >= PART_BYTES {
-                return Ok(Part { updates, next: update.index });
-            }
-            bytes += update.bytes();
-            updates.push(update.clone());
-        }
-        Ok(Part { updates, next: from.max(kept.next.unwrap_or(from)) })
-    }
-
-    /// Whether this node has not reached the entry before `from`.
-    pub(super) fn is_before(&self, from: Index) -> bool {
-        self.kept.lock().next.is_some_and(|next| next < from)
-    }
-
-    /// Adds the changes of an entry; `None` if they are too large to be kept.
-    fn add(&self, index: Index, stamp_ms: u64, changes: Option<Vec<KeyChange>>) {
-        let mut kept = self.kept.lock();
-        let Some(changes) = changes else {
-            kept.restart(index.next());
-            kept.is_full = true;
-            return;
+        let concerns = |event| match event {
+            Event::Changed { space, key, .. } => keys.contains(&(space, key)),
+            Event::Unlisted { space } => keys.iter().any(|key| key.0 == space),
+            _ => false,
         };
-        kept.next = Some(index.next());
-        if changes.is_empty() {
-            return;
+        kept.check(from).is_err() || kept.recent.entries_from(from).any(|(.., mut events)| events.any(concerns))
+    }
+}
+
+impl Subscription {
+    /// Continues with the entry `next`.
+    pub(super) fn seek(&self, next: Index) {
+        self.history.kept.lock().subscribers.get(self.id).unread_from = Some(next);
+    }
+
+    /// The first entry that may concern it and that it has not read, and whether there is one.
+    pub(super) fn next(&self) -> (Index, bool) {
+        let mut kept = self.history.kept.lock();
+        let unread_from = kept.subscribers.get(self.id).unread_from;
+        (unread_from.or(kept.next).expect("a history with a subscriber goes on"), unread_from.is_some())
+    }
+
+    pub(super) fn read(&self) -> Result<Part, ChangesError> {
+        let kept = &mut *self.history.kept.lock();
+        let Some(from) = kept.subscribers.get(self.id).unread_from else { return Ok(Part::End) };
+        kept.check(from)?;
+        if kept.next.is_some_and(|next| next < from) {
+            return Ok(Part::Ahead(from));
         }
-        let update = Update { index, stamp_ms, changes };
-        kept.bytes += update.bytes();
-        kept.updates.push_back(Arc::new(update));
-        while kept.bytes > self.bytes_max
-            && let Some(oldest) = kept.updates.pop_front()
-        {
-            kept.bytes -= oldest.bytes();
-            kept.from = kept.from.max(oldest.index.next());
-            kept.is_full = true;
+        let subscriber = kept.subscribers.get(self.id);
+        let (mut updates, mut events_count) = (Vec::new(), 0);
+        subscriber.unread_from = None;
+        for (index, stamp_ms, events) in kept.recent.entries_from(from) {
+            let counted = events.inspect(|_| events_count += 1);
+            let Some(changes) = changes(counted, &subscriber.selection) else {
+                subscriber.unread_from = Some(index);
+                let gone = ChangesError::Gone { from: index, oldest: index.next() };
+                return if updates.is_empty() { Err(gone) } else { Ok(Part::Updates(updates)) };
+            };
+            updates.extend((!changes.is_empty()).then_some(Update { index, stamp_ms, changes }));
+            if events_count >= PART_EVENTS {
+                subscriber.unread_from = Some(index.next());
+                break;
+            }
+        }
+        Ok(Part::Updates(updates))
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let kept = &mut *self.history.kept.lock();
+        let Subscriber { selection, wants_pairs, .. } = kept.subscribers.remove(self.id);
+        if wants_pairs {
+            kept.ended.push_back((selection, kept.added_bytes));
+            kept.ended.drain(..kept.ended.len().saturating_sub(ENDED_COUNT_MAX));
         }
     }
 }
 
+/// What the events of one entry have made of the selected keys; `None` if not all of it was kept.
+fn changes<'a>(events: impl Iterator<Item = Event<'a>>, selection: &Selection) -> Option<Vec<KeyChange>> {
+    let mut sides = BTreeMap::<&[u8], [Recorded<'_>; 2]>::new();
+    for event in events {
+        match event {
+            Event::Changed { space, key, old, new } if selection.has(space, key) => {
+                sides.entry(key).or_insert([old, new])[1] = new;
+            }
+            Event::Unlisted { space } if space == selection.space => return None,
+            _ => {}
+        }
+    }
+    let pair = |side: Recorded<'_>| if side.is_absent() { Some(None) } else { side.to_pair().map(Some) };
+    let mut changes = Vec::new();
+    for (key, [old, new]) in sides {
+        let (old, new) = (pair(old)?, pair(new)?);
+        if old.as_ref().map(|pair| pair.version) != new.as_ref().map(|pair| pair.version) {
+            changes.push(KeyChange::new(Bytes::copy_from_slice(key), old, new));
+        }
+    }
+    Some(changes)
+}
+
 impl Observer<Store> for History {
     fn apply(&self, state: &mut Replicated<Store>, entry: &Entry) -> Effect<Outcome> {
-        let before = state.machine.fork();
         let effect = state.apply(entry);
-        let payload = entry.payload();
-        let command = payload.get(COMMAND_HEADER_BYTES..).filter(|_| entry.kind() == kind::COMMAND);
-        let changes = state.machine.changes_since(&before, command.unwrap_or_default(), self.bytes_max);
-        self.add(entry.index(), state.stamp_ms(), changes);
+        let (index, stamp_ms, kept) = (entry.index(), state.stamp_ms(), &mut *self.kept.lock());
+        kept.next = Some(index.next());
+        match state.machine.events_mut() {
+            Some(events) if events.is_empty() => {}
+            Some(events) => {
+                if !kept.subscribers.is_empty() {
+                    events.iter().for_each(|event| kept.subscribers.tell(index, &event));
+                }
+                kept.added_bytes += (events.bytes() + events.large_bytes()) as u64;
+                if let Some(dropped) = kept.recent.add(index, stamp_ms, events) {
+                    (kept.from, kept.is_full) = (kept.from.max(dropped.next()), true);
+                }
+            }
+            // This entry has created the store.
+            None => state.machine.record_events(self.bytes_max, kept.watched()),
+        }
         effect
     }
 
-    fn finish_batch(&self) -> bool {
-        let is_full = std::mem::take(&mut self.kept.lock().is_full);
-        if self.news.receiver_count() > 0 {
-            self.news.send_replace(());
-            return true;
+    fn begin_batch(&self, state: &mut Replicated<Store>) {
+        let kept = &mut *self.kept.lock();
+        let is_forgotten = |(_, at): &mut (Selection, u64)| kept.added_bytes - *at > self.bytes_max as u64;
+        while kept.ended.pop_front_if(is_forgotten).is_some() {
+            kept.is_outdated = true;
         }
-        if is_full {
-            *self.kept.lock() = Kept::default();
+        if std::mem::take(&mut kept.is_outdated) || state.machine.events_mut().is_none() {
+            state.machine.record_events(self.bytes_max, kept.watched());
         }
-        !is_full
+    }
+
+    fn finish_batch(&self, state: &mut Replicated<Store>) -> bool {
+        let mut kept = self.kept.lock();
+        let ends = std::mem::take(&mut kept.is_full) && kept.subscribers.is_empty() && !kept.is_permanent;
+        if ends {
+            kept.recent.clear();
+            kept.next = None;
+            state.machine.stop_recording();
+        }
+        !ends
     }
 
     fn state_replaced(&self, last: Index) {
         self.kept.lock().restart(last.next());
-        self.news.send_replace(());
     }
 
     fn state_compared(&self, is_diverged: bool) {
@@ -189,131 +305,8 @@ impl Observer<Store> for History {
         if let Some(next) = kept.next {
             kept.restart(next);
         }
-        drop(kept);
-        self.news.send_replace(());
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use kv_store::Op;
-
-    use super::*;
-    use crate::driver::state::replicated::SessionCommand;
-    use crate::types::{EntryId, Term};
-
-    /// A state machine that is observed, and the next entry.
-    struct Observed {
-        state: Replicated<Store>,
-        history: History,
-    }
-
-    impl Observed {
-        fn new(bytes_max: usize) -> Observed {
-            Observed { state: Replicated::empty(), history: History::new(bytes_max) }
-        }
-
-        /// Applies entries that set a key each. Returns whether the history goes on.
-        fn apply(&mut self, count: usize, value: &[u8]) -> bool {
-            for _ in 0..count {
-                let index = self.state.applied.index.next();
-                // The first command of a session is the first entry after the one that opened it.
-                let entry = match index.get() {
-                    1 => self.entry(index, kind::SESSION, &[0; 16]),
-                    at => {
-                        let op = Op::Append { key: format!("key {at}").as_bytes(), value }.encode();
-                        let op = op.expect("within the limits");
-                        let command = SessionCommand::new(kind::COMMAND, 1, at - 1, op.into());
-                        self.entry(index, kind::COMMAND, &command.payload().concat())
-                    }
-                };
-                let effect = self.history.apply(&mut self.state, &entry);
-                assert!(!matches!(effect, Effect::Nothing | Effect::Gap { .. }), "{effect:?}");
-            }
-            self.history.finish_batch()
-        }
-
-        fn entry(&self, index: Index, kind: crate::types::Kind, payload: &[u8]) -> Entry {
-            Entry::encode(&mut bytes::BytesMut::new(), EntryId::new(Term::new(1), index), 5, kind, payload)
-        }
-
-        fn indexes_from(&self, from: u64) -> Result<Vec<u64>, ChangesError> {
-            let part = self.history.part_from(Index::new(from))?;
-            Ok(part.updates.iter().map(|update| update.index.get()).collect())
-        }
-    }
-
-    #[test]
-    fn the_oldest_updates_are_dropped_and_the_gap_is_reported() {
-        let mut observed = Observed::new(10_000);
-        let watch = observed.history.begin(Index::new(1), false);
-        assert!(observed.apply(4, b"v"));
-        assert_eq!(observed.indexes_from(1), Ok(vec![2, 3, 4]));
-        assert!(observed.apply(5, &[7; 3000]), "there is a watch");
-        let oldest = observed.history.kept.lock().from;
-        assert!(oldest > Index::new(4) && observed.history.kept.lock().bytes <= 10_000);
-        assert_eq!(observed.indexes_from(2), Err(ChangesError::Gone { from: Index::new(2), oldest }));
-        assert_eq!(observed.indexes_from(oldest.get()), Ok((oldest.get()..=9).collect()));
-
-        assert!(observed.apply(1, &[7; 20_000]), "one update is larger than the limit");
-        let gone = ChangesError::Gone { from: Index::new(10), oldest: Index::new(11) };
-        assert_eq!(observed.indexes_from(10), Err(gone));
-        assert_eq!(observed.indexes_from(11), Ok(vec![]));
-        drop(watch);
-    }
-
-    #[test]
-    fn without_a_watch_the_history_ends_when_it_is_full() {
-        let mut observed = Observed::new(10_000);
-        drop(observed.history.begin(Index::new(1), false));
-        assert!(observed.apply(4, b"v"), "a watch may come back");
-        assert_eq!(observed.indexes_from(3), Ok(vec![3, 4]));
-        while observed.apply(1, &[7; 1000]) {}
-        let next = observed.state.applied.index.next();
-        let _watch = observed.history.begin(next, false);
-        let gone = ChangesError::Gone { from: Index::new(4), oldest: next };
-        assert_eq!(observed.indexes_from(4), Err(gone), "the next watch begins a new history");
-    }
-
-    /// What the watches were told may be wrong, whether they have read it yet or not.
-    #[test]
-    fn watches_end_when_the_state_differs_and_do_not_go_on_after_it_was_replaced() {
-        let mut observed = Observed::new(usize::MAX);
-        let _watch = observed.history.begin(Index::new(1), false);
-        observed.apply(6, b"v");
-        assert_eq!(observed.indexes_from(7), Ok(vec![]));
-        observed.history.state_compared(true);
-        for from in [3, 7, 9] {
-            assert!(observed.indexes_from(from).is_err(), "{from}");
-        }
-        observed.apply(2, b"v");
-        // The received state ends with entry 4.
-        let mut right = Observed { state: Replicated::empty(), history: observed.history };
-        right.history.state_replaced(Index::new(4));
-        right.history.state_compared(false);
-        for at in [4, 7, 9] {
-            assert!(right.indexes_from(at).is_err(), "a watch was told everything before {at}");
-        }
-        right.apply(12, b"v");
-        assert!(right.indexes_from(9).is_err());
-        assert_eq!(right.indexes_from(10), Ok(vec![10, 11, 12]));
-    }
-
-    #[test]
-    fn a_large_history_is_read_in_parts() {
-        let mut observed = Observed::new(usize::MAX);
-        let _watch = observed.history.begin(Index::new(1), false);
-        observed.apply(8, &vec![7; PART_BYTES / 3]);
-        let (mut from, mut seen) = (Index::new(1), Vec::new());
-        loop {
-            let part = observed.history.part_from(from).expect("it is kept");
-            if part.next == from {
-                break;
-            }
-            assert!(part.updates.len() <= 4);
-            seen.extend(part.updates.iter().map(|update| update.index.get()));
-            from = part.next;
-        }
-        assert_eq!(seen, [2, 3, 4, 5, 6, 7, 8]);
-    }
-}
+mod tests;

@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use kv_store::checkpoint::{self, CheckpointError, FORMAT_VERSION};
-use kv_store::{CheckpointMeta, Corruption, Deadline, Op, Outcome, ReadView, Store};
+use kv_store::{CheckpointMeta, Corruption, Op, Outcome, ReadView, Space, Store};
 
 use crate::driver::audit::{Audit, AuditedSlice, StateCorruption};
 use crate::driver::traits::{BoxError, StateMachine};
@@ -47,7 +47,7 @@ impl StateMachine for Store {
 
     fn extend_ttls(command: &[u8], extend: &mut dyn FnMut(u64) -> u64) -> Option<Bytes> {
         let mut op = Op::decode(command).ok()?;
-        if !extend_ttls(&mut op, extend) {
+        if !op.change_ttls(extend) {
             return None;
         }
         op.encode().ok().map(Bytes::from)
@@ -64,8 +64,13 @@ impl StateMachine for Store {
     fn audit(&self, from: &[u8], bytes_max: u64) -> Option<Audit> {
         let (store, from) = (self.fork(), from.to_vec());
         Some(Box::new(move || {
-            let slice = store.audit_slice(&from, bytes_max).map_err(StateCorruption::new)?;
-            Ok(AuditedSlice::new(slice.bytes, slice.next))
+            // A position is the number of a space, then a key.
+            let (number, key) = from.split_first_chunk().unwrap_or((&[0; 4], b""));
+            let space = Space::new(u32::from_be_bytes(*number));
+            let slice = store.audit_slice_in(space, key, bytes_max).map_err(StateCorruption::new)?;
+            let next_space = || store.spaces().map(|(next, _)| (next, Vec::new())).find(|(next, _)| *next > space);
+            let next = slice.next.map(|key| (space, key)).or_else(next_space);
+            Ok(AuditedSlice::new(slice.bytes, next.map(|(space, key)| [&space.get().to_be_bytes()[..], &key].concat())))
         }))
     }
 
@@ -95,27 +100,28 @@ impl StateMachine for Store {
     }
 }
 
-/// Returns whether the op has a TTL.
-fn extend_ttls(op: &mut Op<'_>, extend: &mut dyn FnMut(u64) -> u64) -> bool {
-    match op {
-        Op::Put { deadline: Deadline::In(after_ms), .. } => *after_ms = extend(*after_ms),
-        Op::ExpireIn { after_ms: after_ms @ 1.., .. } => {
-            *after_ms = i64::try_from(extend(after_ms.unsigned_abs())).unwrap_or(i64::MAX);
-        }
-        Op::UnderRules { op, .. } => return extend_ttls(op, extend),
-        Op::Transaction { then, otherwise, .. } => {
-            return then.iter_mut().chain(otherwise).fold(false, |has_any, op| extend_ttls(op, extend) | has_any);
-        }
-        _ => return false,
-    }
-    true
-}
-
 #[cfg(test)]
 mod tests {
-    use kv_store::{Condition, DeadlineCondition, Failure};
+    use kv_store::{Condition, Deadline, DeadlineCondition, Failure};
 
     use super::*;
+
+    #[test]
+    fn a_pass_of_the_audit_covers_every_space() {
+        let mut store = Store::new([7; 32]);
+        store.set_level(Store::LEVEL_MAX);
+        for (index, space) in [(1, Space::new(3)), (2, Space::new(3)), (3, Space::SYSTEM)] {
+            let key = [index];
+            let op = Op::Append { key: &key, value: b"v" }.in_space(space);
+            store.apply(Index::new(index.into()), 0, &op.encode().unwrap());
+        }
+        let (mut from, mut bytes) = (Some(Vec::new()), 0);
+        while let Some(position) = from {
+            let slice = StateMachine::audit(&store, &position, 1).unwrap()().unwrap();
+            (from, bytes) = (slice.next, bytes + slice.bytes);
+        }
+        assert_eq!(bytes, store.memory_bytes());
+    }
 
     #[test]
     fn every_ttl_of_an_op_is_extended_and_nothing_else() {
@@ -129,7 +135,7 @@ mod tests {
             let otherwise = vec![put(Deadline::In(ms))];
             let transaction = Op::Transaction { conditions: Vec::new(), then, otherwise, failure: Failure::Undo };
             let under_rules = Op::UnderRules { rules: Index::new(3), op: Box::new(transaction.clone()) };
-            [put(Deadline::In(ms)), expire(ms as i64), transaction, under_rules]
+            [put(Deadline::In(ms)), expire(ms as i64).in_space(Space::new(1)), transaction, under_rules]
         };
         let extended = |op: &Op<'_>| Store::extend_ttls(&op.encode().unwrap(), &mut |ms| ms + 50);
         for (op, expected) in with_ttl(100).iter().zip(with_ttl(150)) {

@@ -4,6 +4,9 @@ mod calls;
 mod error;
 mod history;
 mod machine;
+mod recent;
+mod subscribers;
+mod tracker;
 mod watch;
 
 use std::fmt;
@@ -15,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 pub use self::error::StoreError;
 pub use self::history::Update;
+pub use self::tracker::KeyTracker;
 pub use self::watch::Watch;
 use crate::driver::handle::replica::Replica;
 use crate::driver::machines::Machines;

@@ -2,19 +2,27 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use kv_store::KeyChange;
+use kv_store::{Space, Store};
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
 
 use super::ReplicatedStore;
-use super::history::{History, Part, Update};
+use super::history::{History, Part, Subscription, Update};
+use super::subscribers::Selection;
 use crate::driver::error::ChangesError;
+use crate::driver::handle::replica::{Inner, Replica};
+use crate::driver::obstacle::Obstacle;
 use crate::driver::reads::{ReadRequest, catch_up};
 use crate::types::Index;
+
+/// How often a watch that requires a leader looks for one.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The changes of a key or of all keys with a prefix, entry by entry: see
 /// [`ReplicatedStore::watch_key`] and [`ReplicatedStore::watch_prefix`].
@@ -24,11 +32,11 @@ use crate::types::Index;
 /// updates.
 ///
 /// A node keeps the newest
-/// [`ReplicaConfig::watch_bytes_max`](crate::ReplicaConfig::watch_bytes_max) bytes of changes. A
-/// watch that falls further behind ends with [`ChangesError::Gone`], and never delays the node. The
-/// same happens if the node was so far behind the others that it got a whole state from them, or if
-/// its state was [wrong](crate::Replica::is_diverged). Then read the state, and continue after its
-/// index.
+/// [`ReplicaConfig::watch_bytes_max`](crate::ReplicaConfig::watch_bytes_max) bytes of changes, and
+/// as many of values of 16 KiB or more. A watch whose next change is no longer there ends with
+/// [`ChangesError::Gone`], and never delays the node. The same happens if the node was so far
+/// behind the others that it got a whole state from them, or if its state was
+/// [wrong](crate::Replica::is_diverged). Then read the state, and continue after its index.
 ///
 /// This keeps a copy of all flags up to date:
 ///
@@ -62,12 +70,10 @@ use crate::types::Index;
 #[doc = include_str!("../doc/store_end.md")]
 /// ```
 pub struct Watch {
-    history: Arc<History>,
-    selection: Selection,
-    /// The first entry that `ready` does not cover.
-    next: Index,
-    ready: VecDeque<Arc<Update>>,
-    news: watch::Receiver<()>,
+    subscription: Subscription,
+    ready: VecDeque<Update>,
+    node: Weak<Inner<Store>>,
+    leader_check: Option<LeaderCheck>,
     /// Tell whether the cluster has reached an entry that this node has not.
     reads: mpsc::Sender<ReadRequest>,
     /// Why the node has stopped, if it has.
@@ -75,46 +81,41 @@ pub struct Watch {
     is_over: bool,
 }
 
-enum Selection {
-    Key(Bytes),
-    Prefix(Bytes),
-}
-
-impl Selection {
-    fn has(&self, key: &[u8]) -> bool {
-        match self {
-            Selection::Key(selected) => key == selected,
-            Selection::Prefix(prefix) => key.starts_with(prefix),
-        }
-    }
-
-    /// The selected part of an update, if there is any.
-    fn of(&self, update: &Update) -> Option<Update> {
-        let selected = update.changes.iter().filter(|change| self.has(&change.key));
-        let changes: Vec<KeyChange> = selected.cloned().collect();
-        let Update { index, stamp_ms, .. } = *update;
-        (!changes.is_empty()).then_some(Update { index, stamp_ms, changes })
-    }
+struct LeaderCheck {
+    patience: Duration,
+    due_at: Instant,
+    /// Since when the node cannot serve.
+    missing_since: Option<Instant>,
 }
 
 impl Watch {
     /// Continues after the entry `last`, which may be from a watch of another node. So the updates
     /// of a watch that was interrupted go on without a gap, if this node still has them.
     ///
-    /// A node keeps no changes before its first watch. To be able to continue on each node, hold a
-    /// watch on each from its start. It need not be read: `let _kept = store.watch_prefix(b"");`
+    /// A node keeps no changes before its first watch, unless you call
+    /// [`keep_history`](ReplicatedStore::keep_history). It keeps a small change of a value of 16
+    /// KiB or more only if one of its watches selects the key, or has done so recently.
     ///
     /// If this node has not reached that entry yet, the watch waits for it. If the cluster has not,
     /// the index is from another one, and the watch ends with [`ChangesError::Gone`].
     #[must_use]
     pub fn after(self, last: Index) -> Watch {
-        Watch { next: last.next(), ready: VecDeque::new(), is_over: false, ..self }
+        self.subscription.seek(last.next());
+        Watch { ready: VecDeque::new(), is_over: false, ..self }
+    }
+
+    /// Ends the watch with [`ChangesError::Unavailable`] when this node has been unable to serve
+    /// for this long: for example, because it is cut off or was removed. Without this, a watch on
+    /// such a node is silent. It must then be read within a Tokio runtime.
+    #[must_use]
+    pub fn require_leader(self, patience: Duration) -> Watch {
+        Watch { leader_check: Some(LeaderCheck { patience, due_at: Instant::now(), missing_since: None }), ..self }
     }
 
     /// The last entry that this watch covers, also if it changed no selected pair: the place to
     /// [continue after](Watch::after).
     pub fn position(&self) -> Index {
-        self.ready.front().map_or(self.next, |update| update.index).prev()
+        self.ready.front().map_or_else(|| self.subscription.next().0, |update| update.index).prev()
     }
 
     /// Waits for the next update. Returns `None` when the node has stopped, or after an error. If
@@ -126,46 +127,67 @@ impl Watch {
     /// if the cluster has not reached that entry.
     pub async fn next(&mut self) -> Option<Result<Update, ChangesError>> {
         while !self.is_over {
-            while let Some(update) = self.ready.pop_front() {
-                if let Some(selected) = self.selection.of(&update) {
-                    return Some(Ok(selected));
-                }
+            if let Some(update) = self.ready.pop_front() {
+                return Some(Ok(update));
             }
-            let has_stopped = self.stopped.borrow().is_some();
-            self.news.mark_unchanged();
-            match self.history.part_from(self.next) {
-                Ok(Part { next, .. }) if next == self.next && has_stopped => self.is_over = true,
-                Ok(Part { next, .. }) if next == self.next && self.history.is_before(next) => {
-                    match catch_up(&self.reads).await {
-                        Some(applied) if applied.next() < next => {
-                            self.is_over = true;
-                            return Some(Err(ChangesError::Gone { from: next, oldest: applied.next() }));
-                        }
-                        Some(_) => {}
-                        None => {
-                            let _ = self.stopped.wait_for(Option::is_some).await;
-                        }
-                    }
-                }
-                Ok(Part { next, .. }) if next == self.next => {
-                    tokio::select! {
-                        _ = self.news.changed() => {}
-                        _ = self.stopped.wait_for(Option::is_some) => {}
-                    }
-                }
-                Ok(Part { next, updates }) => (self.next, self.ready) = (next, updates.into()),
-                Err(error) => {
-                    self.is_over = true;
-                    return Some(Err(error));
-                }
+            if let Err(error) = self.read_or_wait().await {
+                self.is_over = true;
+                return Some(Err(error));
             }
         }
         None
     }
 
+    async fn read_or_wait(&mut self) -> Result<(), ChangesError> {
+        let has_stopped = self.stopped.borrow().is_some();
+        let ahead = match self.subscription.read()? {
+            Part::Updates(updates) => {
+                self.ready = updates.into();
+                return Ok(());
+            }
+            Part::End => None,
+            Part::Ahead(next) => Some(next),
+        };
+        let news = async {
+            let Some(from) = ahead else {
+                self.subscription.news.notified().await;
+                return Ok(());
+            };
+            match catch_up(&self.reads).await {
+                Some(applied) if applied.next() < from => Err(ChangesError::Gone { from, oldest: applied.next() }),
+                Some(_) => Ok(()),
+                None => std::future::pending().await,
+            }
+        };
+        self.is_over = has_stopped;
+        tokio::select! {
+            biased;
+            _ = self.stopped.wait_for(Option::is_some) => Ok(()),
+            result = news => result,
+            error = leader_lost(&mut self.leader_check, &self.node) => Err(error),
+        }
+    }
+
     /// The updates as a [`Stream`](futures::Stream).
     pub fn into_stream(self) -> BoxStream<'static, Result<Update, ChangesError>> {
         stream::unfold(self, |mut watch| async move { watch.next().await.map(|item| (item, watch)) }).boxed()
+    }
+}
+
+/// Returns when the node has been unable to serve for too long. Cancel safe.
+async fn leader_lost(check: &mut Option<LeaderCheck>, node: &Weak<Inner<Store>>) -> ChangesError {
+    let Some(check) = check else { return std::future::pending().await };
+    loop {
+        sleep_until(check.due_at).await;
+        let (now, obstacle) = (Instant::now(), node.upgrade().and_then(|inner| Replica { inner }.obstacle()));
+        check.due_at = now + LEADER_CHECK_INTERVAL;
+        match obstacle.filter(|obstacle| *obstacle != Obstacle::CatchingUp) {
+            None => check.missing_since = None,
+            Some(obstacle) if now >= *check.missing_since.get_or_insert(now) + check.patience => {
+                return ChangesError::Unavailable(obstacle);
+            }
+            Some(_) => {}
+        }
     }
 }
 
@@ -192,24 +214,40 @@ impl ReplicatedStore {
     #[doc = include_str!("../doc/store_end.md")]
     /// ```
     pub fn watch_key(&self, key: &[u8]) -> Watch {
-        self.watch_selected(Selection::Key(Bytes::copy_from_slice(key)))
+        self.watch_selected(Selection { space: Space::ZERO, key: Bytes::copy_from_slice(key), is_prefix: false })
     }
 
     /// Watches all keys that begin with `prefix`, from the present state of this node on. The empty
     /// prefix selects all keys. See [`Watch`] for an example.
     pub fn watch_prefix(&self, prefix: &[u8]) -> Watch {
-        self.watch_selected(Selection::Prefix(Bytes::copy_from_slice(prefix)))
+        self.watch_prefix_in(Space::ZERO, prefix)
+    }
+
+    /// Like [`watch_prefix`](ReplicatedStore::watch_prefix), in any space.
+    pub fn watch_prefix_in(&self, space: Space, prefix: &[u8]) -> Watch {
+        self.watch_selected(Selection { space, key: Bytes::copy_from_slice(prefix), is_prefix: true })
+    }
+
+    /// Keeps the newest changes from now on, whether or not this node has a watch. Call it on every
+    /// node, so that a watch can [continue](Watch::after) on any of them.
+    pub fn keep_history(&self) {
+        self.with_history(|history| history.make_permanent());
     }
 
     fn watch_selected(&self, selection: Selection) -> Watch {
+        let (inner, subscription) =
+            (&self.replica.inner, self.with_history(|history| history.subscribe(selection, true)));
+        let (reads, stopped, node) = (inner.reads.clone(), inner.shared.stopped.subscribe(), Arc::downgrade(inner));
+        Watch { subscription, ready: VecDeque::new(), node, leader_check: None, reads, stopped, is_over: false }
+    }
+
+    /// No entry is applied during `work`, and the history has all entries after it.
+    pub(super) fn with_history<T>(&self, work: impl FnOnce(&Arc<History>) -> T) -> T {
         let inner = &self.replica.inner;
-        // While the state is locked, no entry is applied: the history has all entries after it.
-        let (history, next, news) = self.replica.local(|_, applied| {
+        self.replica.local(|_, applied| {
             let history = inner.shared.observation.begin(|| History::new(inner.watch_bytes_max));
-            let news = history.begin(applied.next(), self.replica.is_diverged());
-            (history, applied.next(), news)
-        });
-        let (reads, stopped) = (inner.reads.clone(), inner.shared.stopped.subscribe());
-        Watch { history, selection, next, ready: VecDeque::new(), news, reads, stopped, is_over: false }
+            history.begin(applied.next(), self.replica.is_diverged());
+            work(&history)
+        })
     }
 }

@@ -174,6 +174,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             let (mut log_bytes, mut commands) = (0, 0);
             let mut state = self.shared.state.write();
             let observer = self.shared.observation.observer();
+            observer.inspect(|observer| observer.begin_batch(&mut state));
             while effects.len() < CHUNK_ENTRIES
                 && log_bytes < CHUNK_BYTES
                 && let Some(entry) = entries.next()
@@ -204,7 +205,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             state.commit()?;
             let applied = state.applied.index;
             let (deadline_ms, stamp_ms) = (state.machine.next_deadline_ms(), state.stamp_ms());
-            if observer.is_some_and(|observer| !observer.finish_batch()) {
+            if observer.is_some_and(|observer| !observer.finish_batch(&mut state)) {
                 self.shared.observation.end();
             }
             drop(state);

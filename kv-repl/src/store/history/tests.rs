@@ -1,0 +1,170 @@
+use kv_store::{Condition, Deadline, Op};
+
+use super::*;
+use crate::driver::state::replicated::SessionCommand;
+use crate::types::{EntryId, Term, kind};
+
+const LARGE: usize = 20_000;
+
+/// A state machine that is observed.
+struct Observed {
+    state: Replicated<Store>,
+    history: Arc<History>,
+}
+
+impl Observed {
+    /// Entry 1 opens a session.
+    fn new(bytes_max: usize) -> Observed {
+        Observed::with(Arc::new(History::new(bytes_max)))
+    }
+
+    fn with(history: Arc<History>) -> Observed {
+        let mut observed = Observed { state: Replicated::empty(), history };
+        observed.state.machine.set_level(Store::LEVEL_MAX);
+        observed.history.begin(Index::new(1), false);
+        observed.entry(kind::SESSION, &[0; 16]);
+        observed
+    }
+
+    /// Returns whether the history goes on.
+    fn entry(&mut self, kind: crate::types::Kind, payload: &[u8]) -> bool {
+        let id = EntryId::new(Term::new(1), self.state.applied.index.next());
+        self.history.begin_batch(&mut self.state);
+        let effect = self.history.apply(&mut self.state, &Entry::encode(&mut Default::default(), id, 5, kind, payload));
+        assert!(!matches!(effect, Effect::Nothing | Effect::Gap { .. }), "{effect:?}");
+        self.history.finish_batch(&mut self.state)
+    }
+
+    fn run(&mut self, op: Op<'_>) -> bool {
+        let command =
+            SessionCommand::new(kind::COMMAND, 1, self.state.applied.index.get(), op.encode().unwrap().into());
+        self.entry(kind::COMMAND, &command.payload().concat())
+    }
+
+    /// Sets a key so many times, to a value of this length.
+    fn set(&mut self, count: usize, key: &str, bytes: usize) -> bool {
+        let (key, value, condition) = (key.as_bytes(), &vec![7; bytes], Condition::Always);
+        (0..count).all(|_| self.run(Op::Put { key, value, condition, deadline: Deadline::None, want_previous: false }))
+    }
+
+    fn subscribe(&self, prefix: &'static str, wants_pairs: bool) -> Subscription {
+        let is_wrong = self.history.kept.lock().is_wrong;
+        self.history.begin(self.state.applied.index.next(), is_wrong);
+        self.history.subscribe(Selection { space: Space::ZERO, key: prefix.into(), is_prefix: true }, wants_pairs)
+    }
+
+    fn resume(&self, prefix: &'static str, from: u64) -> Result<Vec<u64>, ChangesError> {
+        let watch = self.subscribe(prefix, true);
+        watch.seek(Index::new(from));
+        read_all(&watch)
+    }
+}
+
+fn read_all(watch: &Subscription) -> Result<Vec<u64>, ChangesError> {
+    let mut indexes = Vec::new();
+    while let Part::Updates(updates) = watch.read()? {
+        indexes.extend(updates.iter().map(|update| update.index.get()));
+    }
+    Ok(indexes)
+}
+
+#[test]
+fn only_a_watch_with_unread_changes_falls_behind() {
+    let mut observed = Observed::new(10_000);
+    let [idle, slow] = ["idle", "k"].map(|prefix| observed.subscribe(prefix, true));
+    assert_eq!(read_all(&idle), Ok(vec![]));
+    assert!(observed.set(20, "k", 1000), "there is a watch");
+    let oldest = observed.history.kept.lock().from;
+    assert_eq!(read_all(&slow), Err(ChangesError::Gone { from: Index::new(2), oldest }));
+    assert_eq!(observed.resume("k", oldest.get()), Ok((oldest.get()..=21).collect()));
+
+    assert_eq!(idle.next(), (Index::new(22), false), "it has made progress");
+    assert!(futures::FutureExt::now_or_never(idle.news.notified()).is_none(), "nothing has woken it");
+    observed.set(1, "idle", 1);
+    assert_eq!(read_all(&idle), Ok(vec![22]));
+}
+
+#[test]
+fn large_writes_to_other_keys_end_no_watch() {
+    let mut observed = Observed::new(100_000);
+    let [small, large] = ["small", "large"].map(|prefix| observed.subscribe(prefix, true));
+    observed.set(1, "small", 1);
+    observed.set(20, "large", 10 * LARGE);
+    assert_eq!(read_all(&small), Ok(vec![2]));
+    assert_eq!(read_all(&large), Err(ChangesError::Gone { from: Index::new(3), oldest: Index::new(4) }));
+}
+
+#[test]
+fn a_small_change_of_a_large_value_is_kept_only_for_a_recent_watch() {
+    let mut observed = Observed::new(10 * LARGE);
+    observed.history.make_permanent();
+    observed.set(1, "k", LARGE);
+    observed.run(Op::Append { key: b"k", value: b"x" });
+    assert!(observed.resume("k", 3).is_err());
+    observed.run(Op::Append { key: b"k", value: b"y" });
+    assert_eq!(observed.resume("k", 4), Ok(vec![4]));
+    observed.set(10, "other", LARGE);
+    observed.run(Op::Append { key: b"k", value: b"z" });
+    assert!(observed.resume("k", 15).is_err());
+}
+
+#[test]
+fn a_key_that_comes_and_goes_has_changed() {
+    let mut observed = Observed::new(10_000);
+    let [lock, other] = ["lock", "other"].map(|key| observed.subscribe(key, false));
+    let then = vec![Op::Append { key: b"lock", value: b"" }, Op::Take { key: b"lock" }];
+    observed.run(Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Default::default() });
+    assert_eq!([lock.next().1, other.next().1], [true, false]);
+    assert_eq!(observed.resume("lock", 2), Ok(vec![]), "a watch sees only the result of an entry");
+    let may_have_changed = |observed: &Observed, space, key: &str, from| {
+        observed.history.may_have_changed(&[(Space::new(space), key.as_bytes())], Index::new(from))
+    };
+    let asked = [(0, "lock", 2), (0, "lock", 3), (1, "lock", 2), (0, "other", 2)];
+    assert_eq!(
+        asked.map(|(space, key, from)| may_have_changed(&observed, space, key, from)),
+        [true, false, false, false]
+    );
+    observed.set(20, "k", 1000);
+    assert!(may_have_changed(&observed, 0, "other", 2) && !other.next().1, "only a subscriber still knows");
+}
+
+#[test]
+fn without_a_watch_the_history_ends_when_it_is_full() {
+    let mut observed = Observed::new(10_000);
+    assert!(observed.set(3, "k", 1), "a watch may come back");
+    assert_eq!(observed.resume("", 3), Ok(vec![3, 4]));
+    assert!(!observed.set(20, "k", 1000) && observed.state.machine.events_mut().is_none());
+    let gone = ChangesError::Gone { from: Index::new(4), oldest: observed.state.applied.index.next() };
+    assert_eq!(observed.resume("", 4), Err(gone), "the next watch begins a new history");
+}
+
+/// What the watches were told may be wrong, whether they have read it yet or not.
+#[test]
+fn watches_end_when_the_state_differs_and_do_not_go_on_after_it_was_replaced() {
+    let mut observed = Observed::new(usize::MAX);
+    let idle = observed.subscribe("idle", true);
+    observed.set(5, "k", 1);
+    assert_eq!((read_all(&idle), observed.resume("", 7)), (Ok(vec![]), Ok(vec![])));
+    observed.history.state_compared(true);
+    assert!(read_all(&idle).is_err() && [3, 7, 9].iter().all(|from| observed.resume("", *from).is_err()));
+    observed.set(2, "k", 1);
+    // The received state ends with entry 4.
+    observed.history.state_replaced(Index::new(4));
+    observed.history.state_compared(false);
+    for at in [4, 7, 9] {
+        assert!(observed.resume("", at).is_err(), "a watch was told everything before {at}");
+    }
+    let mut right = Observed::with(observed.history);
+    right.set(11, "k", 1);
+    assert!(right.resume("", 9).is_err());
+    assert_eq!(right.resume("", 10), Ok(vec![10, 11, 12]));
+}
+
+#[test]
+fn a_long_history_is_read_in_parts() {
+    let mut observed = Observed::new(usize::MAX);
+    let watch = observed.subscribe("", true);
+    observed.set(PART_EVENTS + 2, "k", 1);
+    assert!(matches!(watch.read(), Ok(Part::Updates(updates)) if updates.len() == PART_EVENTS));
+    assert_eq!(read_all(&watch), Ok(vec![PART_EVENTS as u64 + 2, PART_EVENTS as u64 + 3]));
+}
