@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kv_repl::Replica;
-use kv_store::{Index, Store, Sum};
+use kv_store::{Index, RangeDigest, Space, Store};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
 use tracing::warn;
@@ -27,15 +27,15 @@ pub(super) struct Hashes {
     computing: JoinSet<Result<(HashName, Duration), WriteError>>,
     /// A hash whose entry the archive does not have yet.
     computed: Option<HashName>,
-    /// The sum of the pairs at the last hash.
-    sum: Option<Sum>,
+    /// The digests of the spaces at the last hash.
+    sum: Option<Vec<(Space, RangeDigest)>>,
     next_at: Option<Instant>,
 }
 
 impl Hashes {
     /// Begins to compute a hash of the present state, if one is due.
     pub(super) fn begin_if_due(&mut self, replica: &Replica<Store>, interval: Duration) {
-        let sum = |store: &Store| Some(store.range_digest(b"", None).sum);
+        let sum = |store: &Store| Some(store.spaces().collect());
         let is_busy = !self.computing.is_empty() || self.computed.is_some();
         let is_early = self.next_at.is_some_and(|at| Instant::now() < at);
         if is_busy || is_early || replica.local(|store, _| sum(store)) == self.sum {
@@ -48,7 +48,7 @@ impl Hashes {
         self.computing.spawn(async move {
             let started = Instant::now();
             // A hash of corrupt memory would make a restore refuse the right state.
-            let hash_and_audit = move || (view.portable_digest(), view.audit() == view.range_digest(b"", None));
+            let hash_and_audit = move || (view.portable_digest(), view.audited_digest() == view.digest());
             let (hash, is_intact) = spawn_blocking(hash_and_audit).await?;
             match is_intact && faults(&replica) == faults_before && !replica.is_diverged() {
                 true => Ok((HashName { last, hash }, started.elapsed())),

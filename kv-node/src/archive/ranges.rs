@@ -285,7 +285,11 @@ mod tests {
         let mut both = one_holds_and_one_does_not(Hints::default());
         assert_eq!((both.undecided(), both.are_equal()), (vec![2, 4], false));
         assert!(both.replay.undecided[&Index::new(2)].to_string().ends_with("which changes \"held\""));
-        let watched = crate::command::unchanged(b"held", Version { index: Index::new(2), op: 0 });
+        let watched = Compare {
+            key: b"held",
+            target: Target::Version(Version { index: Index::new(2), op: 0 }),
+            relation: Relation::Equal,
+        };
         both.run(&Op::Transaction {
             conditions: vec![watched],
             then: vec![],

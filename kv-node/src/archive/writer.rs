@@ -416,7 +416,7 @@ impl<'a> Writer<'a> {
         }
         let Some(base) = &self.base else { return true };
         let age_ms = u128::from(self.replica.clock_ms().saturating_sub(base.clock_ms));
-        let data_bytes = self.replica.local(|store, _| store.bytes());
+        let data_bytes = self.replica.local(|store, _| store.total_len_and_bytes().1);
         self.last_change > base.last.index
             && (age_ms >= self.archive.options.copy_interval.as_millis()
                 || self.copying.entry_bytes > ENTRY_BYTES_MAX.max(data_bytes * ENTRY_BYTES_FACTOR))

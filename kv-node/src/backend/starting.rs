@@ -8,8 +8,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use kv_repl::types::{Incarnation, Levels, Member};
 use kv_repl::{
-    LevelError, Mark, MembershipError, NodeId, Obstacle, ReadError, Replica, ReplicaStatus, Role, Stats, TransferError,
-    Watch, WriteError,
+    LevelError, Mark, MembershipError, NodeId, Obstacle, ReadError, Replica, ReplicaStatus, ReplicatedStore, Role,
+    Stats, TransferError, Watch, WriteError,
 };
 use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
 use parking_lot::Mutex;
@@ -33,6 +33,7 @@ impl Starting {
 
     /// Passes all further requests on to `replica`.
     pub(crate) fn set_ready(&self, replica: Replica<Store>) {
+        ReplicatedStore::from(replica.clone()).keep_history();
         let mut answer = self.answer.lock();
         if let Some(answer) = answer.take() {
             Backend::serve_calls(&replica, answer);

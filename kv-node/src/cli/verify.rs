@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use kv_store::Index;
+use kv_store::{Index, Space};
 use serde::Serialize;
 use serde_json::json;
 
@@ -56,7 +56,7 @@ pub(super) struct VerifyArgs {
 #[serde(tag = "kind", rename_all = "snake_case")]
 enum Difference {
     /// A key that only one of the two nodes has, or whose value or version differs.
-    Key { node: u64, reference: u64, key: String, how: &'static str },
+    Key { node: u64, reference: u64, db: u32, key: String, how: &'static str },
     /// There may be more keys than are listed.
     MoreKeys { node: u64, listed: usize },
     /// The pairs are equal, and what the store keeps beside them differs: settings, such as the
@@ -224,8 +224,13 @@ impl fmt::Display for Verdict {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Difference::Key { node, reference, key, how } => {
-                write!(f, "node {node}: key \"{key}\": {how} (compared with node {reference})")
+            Difference::Key { node, reference, db, key, how } => {
+                let place = match Space::new(*db) {
+                    Space::ZERO => String::new(),
+                    Space::SYSTEM => " among the loaded scripts".to_owned(),
+                    _ => format!(" in database {db}"),
+                };
+                write!(f, "node {node}: key \"{key}\"{place}: {how} (compared with node {reference})")
             }
             Difference::MoreKeys { node, listed } => {
                 write!(f, "node {node}: more than the {listed} listed keys may differ")

@@ -336,7 +336,7 @@ fn keys_in(view: &ReadView, slot: u16) -> impl Iterator<Item = &[u8]> {
 
 fn count_keys(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let slot = slot(&request[2], "ERR Invalid slot")?;
-    Ok(Action::read(LONG, move |view| Frame::count(keys_in(view, slot).count())))
+    Ok(Action::read(LONG, move |view| Frame::count(keys_in(&view.database(), slot).count())))
 }
 
 fn get_keys(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -344,7 +344,8 @@ fn get_keys(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let slot = slot(&request[2], INVALID)?;
     let count = usize::try_from(integer(&request[3])?).map_err(|_| CommandError::other(INVALID))?;
     Ok(Action::read(LONG, move |view| {
-        let keys = keys_in(view, slot).take(count);
+        let database = view.database();
+        let keys = keys_in(&database, slot).take(count);
         Frame::Array(keys.map(|key| Frame::Bulk(Bytes::copy_from_slice(key))).collect())
     }))
 }

@@ -24,14 +24,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{KEY_BYTES_MAX, Op, Outcome, ReadView};
+use kv_store::{KEY_BYTES_MAX, Op, Outcome, Space};
 
 pub(crate) use self::kv::watch::{next_message, permitted_message};
-pub(crate) use self::read::{CountedView, KeyUse, LoggedRead, Read, key_use};
-pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script};
+pub(crate) use self::read::{CountedView, LoggedRead, Read};
+pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
 pub(crate) use self::server::info::process_memory_bytes;
 pub(crate) use self::table::catalog;
-pub(crate) use self::transaction::{are_unchanged, not_allowed, unchanged, version_of};
+pub(crate) use self::transaction::not_allowed;
 use crate::auth::users::Context;
 use crate::node::client::Client;
 use crate::node::connections::connection_line;
@@ -58,10 +58,7 @@ pub(crate) enum Action {
     },
     /// Read the state.
     Read(Read),
-    /// Compute ops from the state, and replicate them. The state must not change in between, so the
-    /// [executor](crate::executor) runs the request.
-    Update(Update),
-    /// Run a transaction that is not a single op.
+    /// Let the leader run scripts, or requests that have no op in this cluster.
     Execute(Box<Work>),
     /// Remember the versions of the keys of this request, for the next transaction.
     Watch,
@@ -78,9 +75,6 @@ pub(crate) enum Action {
 
 /// Turns the outcome of an op into the reply.
 pub(crate) type Reply = Box<dyn FnOnce(Outcome) -> Frame + Send>;
-
-/// Computes encoded ops and the reply from the state.
-pub(crate) type Update = Box<dyn FnOnce(&ReadView) -> Result<(Vec<Bytes>, Frame), CommandError> + Send>;
 
 impl Action {
     fn write(op: &Op<'_>, reply: impl FnOnce(Outcome) -> Frame + Send + 'static) -> Result<Action, CommandError> {
@@ -104,6 +98,18 @@ impl Action {
         Ok(Action::Later(Box::pin(async move { answer.await.unwrap_or_else(CommandError::into_frame) })))
     }
 
+    /// The same action on the keys of another database than 0.
+    fn in_database(self, space: Space) -> Action {
+        match self {
+            Action::Write { op, reply } => Action::Write { op: Op::encode_in(space, &op).into(), reply },
+            Action::Read(mut read) => {
+                read.space = space;
+                Action::Read(read)
+            }
+            other => other,
+        }
+    }
+
     /// Reads up to so many keys.
     fn read(keys_count: usize, run: impl FnOnce(&CountedView<'_>) -> Frame + Send + 'static) -> Action {
         Action::Read(Read::new(keys_count, run))
@@ -124,7 +130,12 @@ pub(crate) fn receive(client: &mut Client, request: Request<'_>) -> Action {
             client.transaction.iter_mut().for_each(|transaction| transaction.is_refused = true);
             Action::Reply(error.into_frame())
         }
-        _ => dispatch(client, request),
+        _ => match dispatch(client, request) {
+            Action::Write { op, .. } if client.node.must_lower(&op) && !request.has_handling(Handling::RUNS_QUEUED) => {
+                Action::Execute(Box::new(Work::one(client.database, request.args.to_vec())))
+            }
+            action => action,
+        },
     }
 }
 
@@ -257,7 +268,9 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
             let action = table::handler_of(command)(client, request.args);
             // Last, because `EXEC` runs other commands.
             client.ran = Some(command.number);
-            action
+            let is_elsewhere =
+                client.database != Space::ZERO && command.flags.intersects(Flags::WRITE | Flags::READONLY);
+            if is_elsewhere { action.map(|action| action.in_database(client.database)) } else { action }
         }
     }
 }

@@ -6,17 +6,17 @@
 //! on a view that has only these.
 
 use std::cell::Cell;
-use std::ops::Deref;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use kv_store::{Failure, Op, Outcome, PairRef, ReadView};
+use futures::future::BoxFuture;
+use kv_store::{Failure, Op, Outcome, PairRef, ReadView, Space};
 
 use crate::monitor::counters::Lookups;
 use crate::node::Node;
 use crate::node::errors::reply_to_write;
 use crate::resp::Frame;
-use crate::spec::{Flags, Request};
+use crate::spec::Request;
 
 /// The number of keys of a read that looks at all of them, or takes long for another reason.
 pub(super) const LONG: usize = 1 << 20;
@@ -24,33 +24,38 @@ pub(super) const LONG: usize = 1 << 20;
 /// The replicated clock may be so old when a reply tells the time.
 const CLOCK_AGE_MAX_MS: u64 = 5;
 
-/// The state, as reads see it. Counts the keys that they look up.
+/// One database, as reads see it. Counts the keys that they look up.
 pub(crate) struct CountedView<'a> {
-    view: &'a ReadView,
+    state: &'a ReadView,
+    space: Cell<Space>,
+    /// Whether it has only the parts of the values that its read has asked for.
+    has_parts: bool,
     lookups: &'a Lookups,
     found: Cell<u64>,
     missed: Cell<u64>,
 }
 
 impl<'a> CountedView<'a> {
-    pub(crate) fn new(view: &'a ReadView, lookups: &'a Lookups) -> CountedView<'a> {
-        CountedView { view, lookups, found: Cell::default(), missed: Cell::default() }
+    pub(crate) fn new(state: &'a ReadView, lookups: &'a Lookups) -> CountedView<'a> {
+        let (space, found, missed) = Default::default();
+        CountedView { state, space, has_parts: false, lookups, found, missed }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<PairRef<'_>> {
-        let pair = self.view.get(key);
+        let pair = self.state.get_in(self.space.get(), key);
         let count = if pair.is_some() { &self.found } else { &self.missed };
         count.set(count.get() + 1);
         pair
     }
-}
 
-/// For everything that is no lookup of one key.
-impl Deref for CountedView<'_> {
-    type Target = ReadView;
+    /// All keys of the database.
+    pub(super) fn database(&self) -> ReadView {
+        self.state.space(self.space.get())
+    }
 
-    fn deref(&self) -> &ReadView {
-        self.view
+    /// The whole state.
+    pub(super) fn state(&self) -> &ReadView {
+        self.state
     }
 }
 
@@ -71,12 +76,51 @@ pub(crate) struct Read {
     pub(crate) keys_count: usize,
     /// Whether the reply depends on the time, as that of `TTL` does.
     pub(crate) tells_time: bool,
+    /// The database of its keys.
+    pub(crate) space: Space,
+    /// What has to be done before it runs.
+    pub(crate) preparation: Option<BoxFuture<'static, ()>>,
+    extent: Extent,
     run: Box<dyn FnOnce(&CountedView<'_>) -> Frame + Send>,
+}
+
+/// What a read needs of the keys that its request names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Values,
+    /// These bytes of the values, as in `GETRANGE`. An op that reads them holds no large value,
+    /// which the next write would have to copy.
+    Part(i64, i64),
+    /// It needs more than these keys.
+    State,
 }
 
 impl Read {
     pub(super) fn new(keys_count: usize, run: impl FnOnce(&CountedView<'_>) -> Frame + Send + 'static) -> Read {
-        Read { keys_count, tells_time: false, run: Box::new(run) }
+        let (space, extent) = (Space::ZERO, Extent::Values);
+        Read { keys_count, tells_time: false, space, preparation: None, extent, run: Box::new(run) }
+    }
+
+    /// A read of the bytes from `first` to `last` of one value.
+    pub(super) fn of_part(
+        key: Bytes,
+        (first, last): (i64, i64),
+        run: impl FnOnce(Option<PairRef<'_>>) -> Frame + Send + 'static,
+    ) -> Read {
+        let read = Read::new(1, move |view| {
+            run(view.get(&key).map(|pair| if view.has_parts { pair } else { pair.part(first, last) }))
+        });
+        Read { extent: Extent::Part(first, last), ..read }
+    }
+
+    /// A read that looks at no value.
+    pub(super) fn without_values(self) -> Read {
+        Read { extent: Extent::Part(1, 0), ..self }
+    }
+
+    /// A read of more than the keys that its request names.
+    pub(super) fn of_state(self) -> Read {
+        Read { extent: Extent::State, ..self }
     }
 
     /// A read whose reply depends on the time.
@@ -84,27 +128,15 @@ impl Read {
         Read { tells_time: true, ..self }
     }
 
+    /// The keys that it reads; `None` if its request does not name them.
+    pub(crate) fn keys(&self, request: Request<'_>) -> Option<Vec<Bytes>> {
+        request.keys().filter(|_| self.extent != Extent::State)
+    }
+
     /// Reads the state, and returns the reply.
     pub(crate) fn run(self, view: &CountedView<'_>) -> Frame {
+        view.space.set(self.space);
         (self.run)(view)
-    }
-}
-
-/// The keys that a request uses.
-pub(crate) enum KeyUse {
-    Read(Vec<Bytes>),
-    Write(Vec<Bytes>),
-    /// It uses keys that it does not name.
-    Unnamed,
-}
-
-/// The keys that a request uses, and how.
-pub(crate) fn key_use(request: Request<'_>) -> KeyUse {
-    let writes = request.has_flag(Flags::WRITE);
-    match request.keys() {
-        None => KeyUse::Unnamed,
-        Some(keys) if writes => KeyUse::Write(keys),
-        Some(keys) => KeyUse::Read(keys),
     }
 }
 
@@ -122,16 +154,20 @@ impl LoggedRead {
 
     /// The ops that read what it needs. In a transaction they stand among others.
     pub(crate) fn ops(&self) -> impl Iterator<Item = Op<'_>> {
+        let get = |key| match self.read.extent {
+            Extent::Part(first, last) => Op::GetRange { key, first, last },
+            Extent::Values | Extent::State => Op::Get { key },
+        };
         let clock = self.read.tells_time.then_some(Op::Clock);
-        self.keys.iter().map(|key| Op::Get { key }).chain(clock)
+        self.keys.iter().map(move |key| get(key).in_space(self.read.space)).chain(clock)
     }
 
     /// The ops as one.
-    pub(crate) fn op(&self) -> Bytes {
+    pub(crate) fn op(&self, failure: Failure) -> Bytes {
         let mut ops: Vec<Op<'_>> = self.ops().collect();
         let op = match ops.len() {
             1 => ops.remove(0),
-            _ => Op::Transaction { conditions: Vec::new(), then: ops, otherwise: Vec::new(), failure: Failure::GoOn },
+            _ => Op::Transaction { conditions: Vec::new(), then: ops, otherwise: Vec::new(), failure },
         };
         op.encode().expect("reads of a few keys are within all limits").into()
     }
@@ -160,7 +196,10 @@ impl LoggedRead {
             Some(Some(Outcome::Integer(clock_ms))) => clock_ms.unsigned_abs(),
             Some(refused) => return reply_to_write(refused.unwrap_or(Outcome::Invalid)),
         };
-        self.read.run(&CountedView::new(&ReadView::of_pairs(clock_ms, pairs), lookups))
+        let state = ReadView::of_pairs(clock_ms, pairs);
+        let mut view = CountedView::new(&state, lookups);
+        view.has_parts = true;
+        (self.read.run)(&view)
     }
 }
 
@@ -176,10 +215,11 @@ impl Node {
         }
         let mut needs_time = false;
         self.backend.read(&mut |view| {
-            let has_expired = |key: &Bytes| view.get(key).is_some_and(|pair| pair.is_expired(now_ms));
             let concerns = |(read, request): (&Read, Request<'_>)| {
+                let has_expired =
+                    |key: &Bytes| view.get_in(read.space, key).is_some_and(|pair| pair.is_expired(now_ms));
                 read.tells_time && now_ms > view.clock_ms() + CLOCK_AGE_MAX_MS
-                    || is_due && request.keys().is_none_or(|keys| keys.iter().any(has_expired))
+                    || is_due && read.keys(request).is_none_or(|keys| keys.iter().any(has_expired))
             };
             needs_time = now_ms > view.clock_ms() && reads.clone().any(concerns);
         });

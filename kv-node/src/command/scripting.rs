@@ -1,22 +1,31 @@
 //! `EVAL`, `EVALSHA` and `SCRIPT`.
 //!
-//! The leader runs scripts, but each node knows the texts that its own clients have sent. So
-//! `EVALSHA` becomes `EVAL` before the [executor](crate::executor) gets it.
+//! `SCRIPT LOAD` stores a script in the system space, where the [executor](crate::executor) finds
+//! it by its SHA-1. The scripts of `EVAL` are only in a cache of the client's node. For them,
+//! `EVALSHA` becomes `EVAL` before the executor gets it. So do loaded ones until the cluster is
+//! upgraded.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Action;
+use kv_store::{Condition, Deadline, Op, Outcome, ReadView, Space, VALUE_BYTES_MAX, end_of_prefix};
+
 use super::table::{Command, help};
+use super::{Action, Read};
 use crate::node::client::Client;
+use crate::node::errors::reply_to_write;
 use crate::node::jobs::{Work, keys_count};
+use crate::node::submit::LEVEL_OF_DATABASES;
 use crate::resp::Frame;
-use crate::script::Digest;
+use crate::script::{Digest, Texts};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request};
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
+/// In the system space, the key of a script is this and its SHA-1.
+const KEY_PREFIX: &str = "script/";
 
 const SCRIPTING: Command =
     Command { group: Group::Scripting, since: "2.6.0", flags: Flags::NOSCRIPT.union(Flags::STALE), ..Command::DEFAULT };
@@ -49,14 +58,14 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "evalsha",
         handling: Handling::MAY_WRITE,
-        summary: "Runs a script from this node's script cache, by its SHA-1.",
+        summary: "Runs a cached script, by its SHA-1.",
         run: |client, request| eval_known(client, request, "EVAL"),
         ..EVAL
     },
     Command { name: "eval_ro", summary: "Runs a read-only Lua script.", run: eval, ..EVAL_RO },
     Command {
         name: "evalsha_ro",
-        summary: "Runs a read-only script from this node's script cache, by its SHA-1.",
+        summary: "Runs a cached read-only script, by its SHA-1.",
         run: |client, request| eval_known(client, request, "EVAL_RO"),
         ..EVAL_RO
     },
@@ -71,18 +80,17 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: 3,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
                 complexity: "O(length of the script)",
-                summary: "Caches a script on this node, and returns its SHA-1.",
+                summary: "Caches a script on all nodes, and returns its SHA-1.",
                 arguments: &[Argument::string("script")],
                 run: load,
                 ..SCRIPTING
             },
             Command {
                 name: "script|exists",
-                handling: Handling::MAY_WRITE,
                 arity: -3,
                 flags: Flags::NOSCRIPT,
                 tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
-                summary: "Checks which of the given scripts are cached on this node.",
+                summary: "Checks which of the given scripts are cached.",
                 arguments: &[Argument::string("sha1").multiple()],
                 run: exists,
                 ..SCRIPTING
@@ -92,7 +100,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 arity: -2,
                 flags: Flags::NOSCRIPT,
                 tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-                summary: "Clears this node's script cache.",
+                summary: "Removes the loaded scripts, and those that this node has cached for EVAL.",
                 arguments: &[Argument::one_of(
                     "flush-type",
                     &[Argument::word("async", "ASYNC"), Argument::word("sync", "SYNC")],
@@ -143,16 +151,34 @@ pub(super) const COMMANDS: &[Command] = &[
 fn eval(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     keys_count(request)?;
     client.node.scripts.add(&request[1], client.node.options.script_time_max).map_err(CommandError::other)?;
-    Ok(Action::Execute(Box::new(Work::one(request.to_vec()))))
+    Ok(Action::Execute(Box::new(Work::one(client.database, request.to_vec()))))
 }
 
 fn eval_known(client: &mut Client, request: &[Bytes], name: &'static str) -> Result<Action, CommandError> {
     keys_count(request)?;
-    let text = Digest::parse(&request[1]).and_then(|digest| client.node.scripts.get(digest));
-    let text = text.ok_or(CommandError::other(NO_SCRIPT))?;
-    let mut request = request.to_vec();
-    (request[0], request[1]) = (Bytes::from_static(name.as_bytes()), text);
-    Ok(Action::Execute(Box::new(Work::one(request))))
+    let digest = Digest::parse(&request[1]).ok_or(CommandError::other(NO_SCRIPT))?;
+    let request = match client.node.scripts.get(digest) {
+        Some(text) => with_text(request, name, text),
+        None if client.node.has_level(LEVEL_OF_DATABASES) => request.to_vec(),
+        None => return Err(CommandError::other(NO_SCRIPT)),
+    };
+    Ok(Action::Execute(Box::new(Work::one(client.database, request))))
+}
+
+fn with_text(request: &[Bytes], name: &'static str, text: Bytes) -> Vec<Bytes> {
+    [Bytes::from_static(name.as_bytes()), text].into_iter().chain(request[2..].iter().cloned()).collect()
+}
+
+/// Turns `EVALSHA` into `EVAL` with a loaded script of this state. `None` for other requests.
+pub(crate) fn with_loaded_script(state: &ReadView, request: &[Bytes]) -> Option<Result<Vec<Bytes>, Frame>> {
+    let names = [("evalsha", "EVAL"), ("evalsha_ro", "EVAL_RO")];
+    let (_, name) = names.into_iter().find(|(by_digest, _)| request[0].eq_ignore_ascii_case(by_digest.as_bytes()))?;
+    let loaded = Digest::parse(request.get(1)?).and_then(|digest| state.get_in(Space::SYSTEM, &key_of(digest)));
+    Some(loaded.map(|pair| with_text(request, name, pair.value_bytes())).ok_or(Frame::error(NO_SCRIPT)))
+}
+
+fn key_of(digest: Digest) -> Vec<u8> {
+    [KEY_PREFIX.as_bytes(), &digest.to_hex()].concat()
 }
 
 /// Whether a script may send a request. An error has the text of the reply.
@@ -173,14 +199,39 @@ pub(crate) fn check_in_script(request: Request<'_>, is_read_only: bool) -> Resul
 pub(crate) const NOT_IN_SCRIPT: &str = "ERR This Redis command is not allowed from script";
 
 fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let digest =
-        client.node.scripts.add(&request[2], client.node.options.script_time_max).map_err(CommandError::other)?;
-    Ok(Action::Reply(Frame::text(digest.to_string())))
+    let (node, text) = (Arc::clone(&client.node), request[2].clone());
+    let digest = Texts::check(&text, node.options.script_time_max).map_err(CommandError::other)?;
+    let name = Frame::text(digest.to_string());
+    if !node.has_level(LEVEL_OF_DATABASES) || text.len() > VALUE_BYTES_MAX {
+        node.scripts.insert(digest, &text);
+        return Ok(Action::Reply(name));
+    }
+    let (key, condition, deadline) = (&key_of(digest), Condition::IfAbsent, Deadline::None);
+    let op = Op::Put { key, value: &request[2], condition, deadline, want_previous: false };
+    Action::write(&op.in_space(Space::SYSTEM), move |outcome| match outcome {
+        Outcome::Done | Outcome::NotDone => name,
+        // The script may be the one that frees memory.
+        Outcome::OutOfMemory => {
+            node.scripts.insert(digest, &text);
+            name
+        }
+        refused => reply_to_write(refused),
+    })
 }
 
 fn exists(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let is_known = |name: &Bytes| Digest::parse(name).is_some_and(|digest| client.node.scripts.get(digest).is_some());
-    Ok(Action::Reply(Frame::Array(request[2..].iter().map(|name| Frame::Integer(is_known(name).into())).collect())))
+    let digests = request[2..].iter().map(|name| Digest::parse(name));
+    let is_cached = |digest: Option<Digest>| digest.is_some_and(|digest| client.node.scripts.get(digest).is_some());
+    let scripts: Vec<(Option<Digest>, bool)> = digests.map(|digest| (digest, is_cached(digest))).collect();
+    if !client.node.has_level(LEVEL_OF_DATABASES) || scripts.iter().all(|(_, is_cached)| *is_cached) {
+        return Ok(Action::Reply(Frame::Array(scripts.iter().map(|script| Frame::Integer(script.1.into())).collect())));
+    }
+    let read = Read::new(scripts.len(), move |view| {
+        let is_loaded = |digest| view.state().get_in(Space::SYSTEM, &key_of(digest)).is_some();
+        let exists = |(digest, is_cached): (Option<Digest>, bool)| is_cached || digest.is_some_and(is_loaded);
+        Frame::Array(scripts.into_iter().map(|script| Frame::Integer(exists(script).into())).collect())
+    });
+    Ok(Action::Read(read.of_state()))
 }
 
 fn flush(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -190,7 +241,15 @@ fn flush(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
         _ => return Err(CommandError::other("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
     }
     client.node.scripts.clear();
-    Ok(Action::Reply(Frame::OK))
+    if !client.node.has_level(LEVEL_OF_DATABASES) {
+        return Ok(Action::Reply(Frame::OK));
+    }
+    let end = end_of_prefix(KEY_PREFIX.as_bytes());
+    let op = Op::DeleteRange { from: KEY_PREFIX.as_bytes(), to: end.as_deref() };
+    Action::write(&op.in_space(Space::SYSTEM), |outcome| match outcome {
+        Outcome::Count(_) => Frame::OK,
+        refused => reply_to_write(refused),
+    })
 }
 
 fn debug(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -2,8 +2,8 @@
 //!
 //! Requests between `MULTI` and `EXEC` are checked and kept. `EXEC` makes one op of them, which all
 //! replicas apply at once: the watched versions are its conditions, and reads are ops like writes.
-//! If a command has no op, the [executor](crate::executor) runs the transaction instead. A
-//! transaction that only reads is a read.
+//! If a command has no op, or a watched key was absent, the [executor](crate::executor) runs the
+//! transaction instead. A transaction that only reads is a read.
 //!
 //! As in Redis, a command with a mistake fails alone. A limit of the server discards the whole
 //! transaction.
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_store::{Compare, Failure, Op, Outcome, ReadView, Relation, Target, Version};
+use kv_store::{Op, Outcome, Space};
 
 use super::read::{CountedView, LoggedRead, Read};
 use super::table::Command;
@@ -22,9 +22,10 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::errors::{self, reply_to_write};
 use crate::node::jobs::{Item, Work};
-use crate::node::submit::LEVEL_OF_WHOLE_UNITS;
+use crate::node::submit::LEVEL_OF_DATABASES;
 use crate::node::transaction::{Executed, Transaction};
-use crate::resp::Frame;
+use crate::node::watched::{Absent, Watching, unchanged};
+use crate::resp::{Frame, Protocol};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request};
 
@@ -112,56 +113,80 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     if transaction.is_refused {
         return Err(CommandError::other("EXECABORT Transaction discarded because of previous errors."));
     }
-    client.is_executing = true;
-    let requests = &transaction.requests;
-    let part = |request: &Vec<Bytes>| match Part::of(client, catalog().resolve(request)) {
-        Err(error) if !error.is_limit() || !transaction.writes => Ok(Part::Ready(error.into_frame())),
-        part => part,
-    };
-    let parts: Result<Vec<Part>, CommandError> = requests.iter().map(part).collect();
-    client.is_executing = false;
-    let parts = match parts {
+    let absent = Absent::of(&watched);
+    if absent == Absent::Changed {
+        return Ok(Action::Reply(Frame::NullArray));
+    }
+    let parts = match parts(client, &transaction) {
         Ok(parts) => parts,
         Err(limit) => return Ok(Action::Reply(errors::aborted(limit.into_frame()))),
     };
-    let has_ops = parts.iter().any(|part| matches!(part, Part::Write(..)));
-    if parts.iter().any(|part| matches!(part, Part::Work(_))) || has_ops && may_be_split(&client.node) {
-        let items = parts.into_iter().zip(requests).map(|(part, request)| part.into_item(client, request)).collect();
-        return Ok(Action::Execute(Box::new(Work { items, watched, is_transaction: true })));
+    let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(..)));
+    let absent_until = match absent {
+        Absent::UnchangedUntil(index) if client.node.has_level(LEVEL_OF_DATABASES) => Some(index),
+        _ => None,
+    };
+    let needs_leader = has_ops && (absent_until.is_some() || may_be_split(&client.node));
+    if needs_leader || parts.iter().any(|(_, part)| matches!(part, Part::Work(_))) {
+        let items = items(parts, &transaction.requests, client.protocol);
+        let watched = watched.into_iter().map(|one| one.watched).collect();
+        return Ok(Action::Execute(Box::new(Work { items, watched, absent_until, is_transaction: true })));
     }
-    let keys_count = watched.len() + requests.iter().map(Vec::len).sum::<usize>();
+    let keys_count = watched.len() + transaction.requests.iter().map(Vec::len).sum::<usize>();
     client.executed = Some(Box::new(Executed { transaction, watched: watched.clone() }));
-    if has_ops {
-        return write(parts, &watched, Arc::clone(&client.node));
+    let parts: Vec<Part> = parts.into_iter().map(|(_, part)| part).collect();
+    if has_ops { write(parts, &watched, Arc::clone(&client.node)) } else { Ok(read(parts, watched, keys_count)) }
+}
+
+/// Handles the requests. Returns each with its database, or the limit that discards all of them.
+fn parts(client: &mut Client, transaction: &Transaction) -> Result<Vec<(Space, Part)>, CommandError> {
+    client.is_executing = true;
+    let part = |request: &Vec<Bytes>| match (client.database, Part::of(client, catalog().resolve(request))) {
+        (space, Err(error)) if !error.is_limit() || !transaction.writes => Ok((space, Part::Ready(error.into_frame()))),
+        (space, part) => Ok((space, part?)),
+    };
+    let parts = transaction.requests.iter().map(part).collect();
+    client.is_executing = false;
+    parts
+}
+
+/// What the executor gets.
+fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol) -> Vec<Item> {
+    let (mut items, mut selected) = (Vec::with_capacity(parts.len()), Space::ZERO);
+    for ((space, part), request) in parts.into_iter().zip(requests) {
+        if std::mem::replace(&mut selected, space) != space {
+            items.push(Item::Database(space));
+        }
+        items.push(match part {
+            Part::Ready(frame) => Item::Reply(frame.to_bytes(protocol)),
+            Part::Work(item) => item,
+            Part::Write(..) | Part::Read(..) => Item::Request(request.clone()),
+        });
     }
+    items
+}
+
+fn read(parts: Vec<Part>, watched: Vec<Watching>, keys_count: usize) -> Action {
     let tells_time = parts.iter().any(|part| matches!(part, Part::Read(read, _) if read.tells_time));
     let read = Read::new(keys_count, move |view| {
-        if !are_unchanged(&watched, view) {
+        if Absent::of(&watched) == Absent::Changed
+            || !watched.iter().all(|one| one.watched.has_version_in(view.state()))
+        {
             return Frame::NullArray;
         }
         Frame::Array(parts.into_iter().map(|part| part.read(view)).collect())
     });
-    Ok(Action::Read(if tells_time { read.timed() } else { read }))
+    Action::Read(if tells_time { read.timed() } else { read }.of_state())
 }
 
 /// Whether the memory limit could refuse some ops of a transaction and let others pass, because the
 /// cluster is not upgraded yet. The executor decides for all of them at every level.
 fn may_be_split(node: &Node) -> bool {
     let mut has_limit = false;
-    if !node.has_level(LEVEL_OF_WHOLE_UNITS) {
+    if !node.has_level(LEVEL_OF_DATABASES) {
         node.backend.read(&mut |view| has_limit = view.memory_limit_bytes().is_some());
     }
     has_limit
-}
-
-/// Whether the watched keys have the versions that they had when they were watched.
-pub(crate) fn are_unchanged(watched: &[(Bytes, Version)], view: &ReadView) -> bool {
-    watched.iter().all(|(key, version)| version_of(view, key) == *version)
-}
-
-/// The version of a key; 0.0 if it is absent.
-pub(crate) fn version_of(view: &ReadView, key: &[u8]) -> Version {
-    view.get(key).map_or_else(Version::default, |pair| pair.version)
 }
 
 /// A command of a transaction.
@@ -180,22 +205,13 @@ impl Part {
         let work = || Part::Work(Item::Request(request.args.to_vec()));
         Ok(match try_dispatch(client, request)? {
             Action::Reply(frame) => Part::Ready(frame),
+            Action::Write { op, .. } if client.node.must_lower(&op) => work(),
             Action::Write { op, reply } => Part::Write(op, reply),
-            Action::Read(read) => request.keys().map_or_else(work, |keys| Part::Read(read, keys)),
+            Action::Read(read) => read.keys(request).map_or_else(work, |keys| Part::Read(read, keys)),
             Action::Later(answer) => Part::Ready(answer.now_or_never().unwrap_or_else(not_allowed)),
-            Action::Update(_) => work(),
-            Action::Execute(work) => work.items.into_iter().next().map_or(Part::Ready(Frame::Null), Part::Work),
+            Action::Execute(mut work) => work.items.pop().map_or(Part::Ready(Frame::Null), Part::Work),
             Action::Watch | Action::Reset(_) | Action::Close(_) | Action::Abort => Part::Ready(not_allowed()),
         })
-    }
-
-    /// What the executor gets of it.
-    fn into_item(self, client: &Client, request: &[Bytes]) -> Item {
-        match self {
-            Part::Ready(frame) => Item::Reply(frame.to_bytes(client.protocol)),
-            Part::Work(item) => item,
-            Part::Write(..) | Part::Read(..) => Item::Request(request.to_vec()),
-        }
     }
 
     fn read(self, view: &CountedView<'_>) -> Frame {
@@ -219,8 +235,11 @@ enum Expected {
     Read(LoggedRead),
 }
 
-fn write(parts: Vec<Part>, watched: &[(Bytes, Version)], node: Arc<Node>) -> Result<Action, CommandError> {
-    let conditions = watched.iter().map(|(key, version)| unchanged(key, *version)).collect();
+fn write(parts: Vec<Part>, watched: &[Watching], node: Arc<Node>) -> Result<Action, CommandError> {
+    let conditions = watched
+        .iter()
+        .map(|Watching { watched, .. }| unchanged(watched.space, &watched.key, watched.version))
+        .collect();
     let mut written = Vec::new();
     let mut expected = Vec::with_capacity(parts.len());
     for part in parts {
@@ -240,14 +259,9 @@ fn write(parts: Vec<Part>, watched: &[(Bytes, Version)], node: Arc<Node>) -> Res
             Expected::Read(read) => ops.extend(read.ops()),
         }
     }
-    let failure = if node.has_level(LEVEL_OF_WHOLE_UNITS) { Failure::GoOnWithinLimits } else { Failure::GoOn };
+    let failure = node.transaction_failure();
     let op = Op::Transaction { conditions, then: ops, otherwise: Vec::new(), failure }.encode()?.into();
     Ok(Action::Write { op, reply: Box::new(move |outcome| replies(expected, outcome, &node.counters.lookups)) })
-}
-
-/// The condition that a key has this version.
-pub(crate) fn unchanged(key: &[u8], version: Version) -> Compare<'_> {
-    Compare { key, target: Target::Version(version), relation: Relation::Equal }
 }
 
 fn replies(expected: Vec<Expected>, outcome: Outcome, lookups: &Lookups) -> Frame {

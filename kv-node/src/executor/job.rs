@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_store::{Condition, Deadline, Op, Outcome, PutManyCondition};
+use kv_store::Outcome;
+use tokio::runtime::Handle;
 
 use super::draft::{Draft, Excess};
 use super::unit::Unit;
 use crate::auth::users::Users;
-use crate::command::{self, Action, CountedView, KeyUse};
+use crate::command::{self, Action, CountedView};
 use crate::node::access::login::Login;
 use crate::node::client::Client;
 use crate::node::jobs::{Item, Job, Work, script_of};
@@ -41,8 +42,8 @@ impl Runner {
         job: &Job,
     ) -> Result<Frame, Discarded> {
         let watched = &job.work.watched;
-        draft.read(watched.iter().map(|(key, _)| key));
-        if !command::are_unchanged(watched, draft.state()) {
+        watched.iter().for_each(|one| draft.read(one.space, one.key.clone()));
+        if !watched.iter().all(|one| one.has_version_in(draft.state())) {
             return Ok(Frame::NullArray);
         }
         let login = Login::known(job.user.clone(), job.user_since);
@@ -68,14 +69,16 @@ impl Runner {
                     replies.push(Frame::Encoded(reply.clone()));
                     continue;
                 }
-                Item::Request(request) => client.node.catalog.resolve(request),
+                Item::Database(space) => {
+                    client.database = *space;
+                    continue;
+                }
+                Item::Request(request) => request,
             };
-            let reply = match script_of(request.args) {
-                Some(script) => self.run_script(client, &mut unit, request, &script)?,
-                None => match call(client, unit.draft, request) {
-                    Ok(reply) => reply.unwrap_or_else(command::not_allowed),
-                    Err(Limit(error)) => unit.meet_limit(error)?,
-                },
+            let reply = match command::with_loaded_script(unit.draft.state(), request) {
+                None => self.run_request(client, &mut unit, request)?,
+                Some(Ok(request)) => self.run_request(client, &mut unit, &request)?,
+                Some(Err(unknown)) => unknown,
             };
             unit.draft.hold(reply.size_bytes());
             match unit.draft.excess() {
@@ -85,6 +88,17 @@ impl Runner {
             }
         }
         unit.end().map(|()| replies)
+    }
+
+    fn run_request(&mut self, client: &mut Client, unit: &mut Unit<'_>, request: &[Bytes]) -> Result<Frame, Frame> {
+        let request = client.node.catalog.resolve(request);
+        match script_of(request.args) {
+            Some(script) => self.run_script(client, unit, request, &script),
+            None => match call(client, unit.draft, request) {
+                Ok(reply) => Ok(reply.unwrap_or_else(command::not_allowed)),
+                Err(Limit(error)) => unit.meet_limit(error),
+            },
+        }
     }
 
     fn run_script(
@@ -98,8 +112,11 @@ impl Runner {
             return Ok(error.into_frame());
         }
         unit.begin_script(script.options());
+        let database = client.database;
         let mut host = ScriptHost { client, unit, limit: None };
         let reply = self.engine.run(script, &mut host);
+        // A script selects a database only for itself.
+        host.client.database = database;
         host.unit.end_script();
         host.limit.map_or(reply, Err)
     }
@@ -149,61 +166,26 @@ struct Limit(Frame);
 
 /// Runs a request on the copy of the state. `None` if it cannot be run there.
 fn call(client: &mut Client, draft: &mut Draft, request: Request<'_>) -> Result<Option<Frame>, Limit> {
-    let failed = |error: CommandError| match error.is_limit() {
-        true => Err(Limit(error.into_frame())),
-        false => Ok(Some(error.into_frame())),
-    };
+    let space = client.database;
     Ok(match command::try_dispatch(client, request) {
-        Err(error) => return failed(error),
+        Err(error) if error.is_limit() => return Err(Limit(error.into_frame())),
+        Err(error) => Some(error.into_frame()),
         Ok(Action::Reply(frame)) => Some(frame),
-        Ok(Action::Write { op, reply }) => {
-            let used = note_keys(draft, request, &op);
-            Some(reply(apply(draft, op, &used)?))
-        }
-        Ok(Action::Read(read)) => {
-            note_keys(draft, request, &[]);
+        Ok(Action::Write { op, reply }) => match draft.apply(op, space, || request.keys()) {
+            limit @ (Outcome::OutOfMemory | Outcome::TooLarge | Outcome::Invalid) => {
+                return Err(Limit(errors::reply_to_write(limit)));
+            }
+            outcome => Some(reply(outcome)),
+        },
+        Ok(Action::Read(mut read)) => {
+            match read.keys(request) {
+                Some(keys) => keys.into_iter().for_each(|key| draft.read(read.space, key)),
+                None => draft.read_all(read.space),
+            }
+            read.preparation.take().into_iter().for_each(|preparation| Handle::current().block_on(preparation));
             Some(read.run(&CountedView::new(draft.state(), &client.node.counters.lookups)))
-        }
-        Ok(Action::Update(update)) => {
-            let used = note_keys(draft, request, &[]);
-            let (ops, reply) = match update(draft.state()) {
-                Ok(computed) => computed,
-                Err(error) => return failed(error),
-            };
-            // They were computed from this state, so only a limit can refuse them.
-            ops.into_iter().try_for_each(|op| apply(draft, op, &used).map(drop))?;
-            Some(reply)
         }
         Ok(Action::Later(answer)) => answer.now_or_never(),
         Ok(Action::Execute(_) | Action::Watch | Action::Reset(_) | Action::Close(_) | Action::Abort) => None,
     })
-}
-
-fn apply(draft: &mut Draft, op: Bytes, used: &KeyUse) -> Result<Outcome, Limit> {
-    match draft.apply(op, used) {
-        limit @ (Outcome::OutOfMemory | Outcome::TooLarge | Outcome::Invalid) => {
-            Err(Limit(errors::reply_to_write(limit)))
-        }
-        outcome => Ok(outcome),
-    }
-}
-
-/// Notes the keys that a request reads, and returns all that it uses.
-fn note_keys(draft: &mut Draft, request: Request<'_>, op: &[u8]) -> KeyUse {
-    let used = command::key_use(request);
-    match &used {
-        _ if is_blind(op) => {}
-        KeyUse::Read(keys) | KeyUse::Write(keys) => draft.read(keys),
-        KeyUse::Unnamed => draft.read_everything(),
-    }
-    used
-}
-
-/// Whether an op has the same effect and outcome in every state.
-fn is_blind(op: &[u8]) -> bool {
-    match Op::decode(op) {
-        Ok(Op::Put { condition: Condition::Always, deadline, want_previous: false, .. }) => deadline != Deadline::Keep,
-        Ok(Op::PutMany { condition: PutManyCondition::Always, .. } | Op::Clear) => true,
-        _ => false,
-    }
 }

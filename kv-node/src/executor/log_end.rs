@@ -187,6 +187,7 @@ impl<'a> Round<'a> {
         let started = Instant::now();
         let (draft, reply, took_before, guard) = match task.kept.remove(&number) {
             Some(Kept::Reply(reply)) => return (discard(task, number, reply), None),
+            _ if self.tip.breaks_watch(self.node, &task.jobs()[number].work) => return (Frame::NullArray, None),
             Some(Kept::Slow { draft, reply, took }) if draft.is_valid_in(self.tip.state()) => {
                 (*draft, reply, took, Guard::LaterLock)
             }

@@ -15,7 +15,7 @@
 //! | `log_end` | the rounds of the leader |
 //! | `own_state` | the rounds of any other node: for read-only scripts, or if no leader can be called |
 //! | `job`, `unit` | runs one job, whole or not at all |
-//! | `draft`, `tip` | what a job has read and written, and the entry for that |
+//! | `draft`, `writes`, `tip` | what a job has read and written, and the entry for that |
 
 mod draft;
 mod job;
@@ -26,6 +26,7 @@ mod task;
 mod tests;
 mod tip;
 mod unit;
+mod writes;
 
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};

@@ -84,9 +84,13 @@ fn run_job(
     node: &Arc<Node>,
     runtime: &Handle,
 ) -> Step {
+    let job = task.next_job().expect("a waiting task has a job");
+    if tip.breaks_watch(node, &job.work) {
+        return Step::Read(Frame::NullArray);
+    }
     let mut draft = tip.draft();
     draft.hold(task.replies_bytes);
-    let reply = match runner.run(node, users, &mut draft, task.next_job().expect("a waiting task has a job")) {
+    let reply = match runner.run(node, users, &mut draft, job) {
         Ok(reply) => reply,
         Err(Discarded(reply)) => return Step::Read(reply),
     };
@@ -104,7 +108,7 @@ fn run_job(
     match runtime.block_on(node.submit(vec![command], users.version)).remove(0) {
         Ok(Outcome::Transaction { held: false, .. } | Outcome::OtherRules) => Step::Conflict,
         Ok(outcome) => Step::Wrote(refusal(outcome).unwrap_or(reply)),
-        Err(refusal) if refusal.error_code() == Some(b"UNKNOWN") => Step::Unknown,
+        Err(refusal) if refusal.is_unknown() => Step::Unknown,
         Err(refusal) => Step::Wrote(refusal),
     }
 }

@@ -11,7 +11,10 @@ use futures::future::join_all;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::Levels;
 use kv_repl::{COMMAND_BYTES_MAX, Replica, ReplicaConfig, Role};
-use kv_store::{Condition, Deadline, DeadlineCondition, Index, Op, Outcome, Store, TRANSACTION_OPS_MAX};
+use kv_store::{
+    BitField, BitStep, Condition, Deadline, DeadlineCondition, FieldChange, FieldOverflow, Index, Op, Outcome, PairRef,
+    Space, Store,
+};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio_util::sync::CancellationToken;
@@ -19,7 +22,6 @@ use tokio_util::sync::CancellationToken;
 use super::draft::Draft;
 use super::tip::{Guard, Tip};
 use crate::auth::users::DEFAULT_USER;
-use crate::command::KeyUse;
 use crate::node::client::Client;
 use crate::node::jobs::{Job, Work};
 use crate::node::{About, Node, NodeOptions};
@@ -110,7 +112,7 @@ impl Cluster {
 }
 
 fn job(words: &[&str]) -> Job {
-    let work = Work::one(words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect());
+    let work = Work::one(Space::ZERO, words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect());
     Job { work, protocol: Protocol::Resp3, user: Bytes::from_static(DEFAULT_USER), user_since: Index::ZERO }
 }
 
@@ -321,12 +323,14 @@ fn store_with(op: &Op<'_>) -> Store {
 
 fn write(draft: &mut Draft, op: &Op<'_>, keys: &[&'static str]) {
     let keys = keys.iter().map(|key| Bytes::from_static(key.as_bytes())).collect();
-    assert!(!draft.apply(op.encode().expect("within the limits").into(), &KeyUse::Write(keys)).is_failure());
+    assert!(!draft.apply(op.encode().expect("within the limits").into(), Space::ZERO, || Some(keys)).is_failure());
 }
 
 #[test]
 fn heavy_ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
-    let store = store_with(&Op::Clear);
+    // At this level a transaction has at most 65,536 ops.
+    let mut store = store_with(&Op::Clear);
+    store.set_level(3);
     let (mut tip, value) = (Tip::new(store.fork(), Index::new(1), 1000), vec![0; COMMAND_BYTES_MAX / 2]);
     for (keys, is_refused) in [(&["a", "a", "a"][..], false), (&["a", "b"], true)] {
         let mut draft = tip.draft();
@@ -340,9 +344,9 @@ fn heavy_ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
     assert!(tip.state().get(b"b").is_none(), "the next job sees nothing of a refused one");
 
     let mut draft = tip.draft();
-    (0..=TRANSACTION_OPS_MAX).for_each(|_| write(&mut draft, &Op::Increment { key: b"n", by: 1 }, &["n"]));
+    (0..66_000).for_each(|_| write(&mut draft, &Op::Increment { key: b"n", by: 1 }, &["n"]));
     assert!(tip.add(&draft, Guard::Lock).expect("it fits").len() < 100);
-    assert_eq!(tip.state().get(b"n").expect("it is set").value, (TRANSACTION_OPS_MAX + 1).to_string().as_bytes());
+    assert_eq!(tip.state().get(b"n").expect("it is set").value, b"66000");
 }
 
 /// Time stands still while a script runs, so its second op sees the key. The entry comes later.
@@ -378,7 +382,7 @@ fn conditions_may_need_a_higher_level_than_the_state_has() {
     store.set_level(1);
     let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
     let mut draft = tip.draft();
-    draft.read_everything();
+    draft.read_all(Space::ZERO);
     write(&mut draft, &put(b"k", Deadline::None), &["k"]);
     let command = tip.add(&draft, Guard::Conditions).expect("it fits");
     store.set_level(2);
@@ -410,12 +414,12 @@ fn a_slow_job_is_valid_until_something_that_it_has_read_changes() {
     };
     let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
     let mut draft = tip.draft();
-    draft.read(&[Bytes::from_static(b"read"), Bytes::from_static(b"absent")]);
+    ["read", "absent"].into_iter().for_each(|key| draft.read(Space::ZERO, key.into()));
     assert!(draft.is_valid_in(&later(put(b"other", Deadline::None), 1999)));
     assert!(!draft.is_valid_in(&later(put(b"other", Deadline::None), 2000)), "the key has expired");
     assert!(!draft.is_valid_in(&later(put(b"read", Deadline::None), 1000)));
     assert!(!draft.is_valid_in(&later(put(b"absent", Deadline::None), 1000)));
-    draft.read_everything();
+    draft.read_all(Space::ZERO);
     assert!(draft.is_valid_in(&store));
     assert!(!draft.is_valid_in(&later(put(b"other", Deadline::None), 1000)));
 
@@ -424,6 +428,56 @@ fn a_slow_job_is_valid_until_something_that_it_has_read_changes() {
     write(&mut earlier, &put(b"read", Deadline::None), &["read"]);
     tip.add(&earlier, Guard::Lock).expect("it fits");
     let mut draft = tip.draft();
-    draft.read(&[Bytes::from_static(b"read")]);
+    draft.read(Space::ZERO, "read".into());
     assert!(!draft.is_valid_in(&later(Op::Append { key: b"read", value: b"x" }, 1000)));
+}
+
+/// Whatever a job does in whichever spaces, its final values lead to the same keys.
+#[test]
+fn final_values_follow_keys_through_swaps_and_flushes() {
+    let (one, two) = (Space::new(1), Space::new(2));
+    let moved = Op::CopyToSpace { from: b"a", space: two, to: b"m", if_absent: false, remove_source: true };
+    let ops = [
+        put(b"b", Deadline::In(500)),
+        put(b"a", Deadline::None).in_space(one),
+        Op::SwapSpaces { a: Space::ZERO, b: one },
+        Op::Append { key: b"a", value: b"x" },
+        moved,
+        Op::Clear.in_space(one),
+        put(b"s", Deadline::None).in_space(Space::SYSTEM),
+        Op::ClearAll,
+    ];
+    let contents = |store: &Store| {
+        let pairs = |(space, _)| {
+            let pair = |(key, pair): (&[u8], PairRef<'_>)| (space, key.to_vec(), pair.value.to_vec(), pair.deadline_ms);
+            store.space(space).iter().map(pair).collect::<Vec<_>>()
+        };
+        store.spaces().flat_map(pairs).collect::<Vec<_>>()
+    };
+    for chosen in 0..1 << ops.len() {
+        let mut store = store_with(&put(b"a", Deadline::At(9000)));
+        let mut draft = Tip::new(store.fork(), Index::new(1), 1000).draft();
+        for (_, op) in ops.iter().enumerate().filter(|(at, _)| chosen >> at & 1 == 1) {
+            draft.apply(op.encode().expect("short").into(), Space::ZERO, || None);
+        }
+        let then = draft.final_values().expect("they fit");
+        let op = Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure: Default::default() };
+        store.apply(Index::new(2), 1000, &op.encode().expect("short"));
+        assert_eq!(contents(&store), contents(draft.state()), "{chosen:b}");
+    }
+}
+
+#[test]
+fn an_op_that_the_cluster_does_not_know_is_logged_as_the_bytes_that_it_changes() {
+    let mut store = store_with(&Op::SetRange { key: b"k", offset: 9999, value: b"x" });
+    store.set_level(3);
+    let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
+    let mut draft = tip.draft();
+    let field = BitField { offset: 8 * 500, bits: 8, is_signed: false };
+    let steps = vec![BitStep { field, change: FieldChange::Set(7), overflow: FieldOverflow::Wrap }];
+    write(&mut draft, &Op::ChangeBits { key: b"k", steps }, &["k"]);
+    let command = tip.add(&draft, Guard::Lock).expect("it fits");
+    assert!(command.len() < 20 && Op::level_of(&command) == 1, "{:?}", Op::decode(&command));
+    store.apply(Index::new(2), 1000, &command);
+    assert_eq!(field.read(store.get(b"k").expect("it is set").value), 7);
 }

@@ -6,20 +6,27 @@
 
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
-use kv_store::{Failure, Index, Op, OpError, Outcome, ReadView, Store};
+use kv_store::{Failure, Index, Op, OpError, Outcome, ReadView, Space, Store};
 
 use super::draft::Draft;
+use crate::node::Node;
 use crate::node::errors::reply_to_write;
-use crate::node::submit::LEVEL_OF_WHOLE_UNITS;
+use crate::node::jobs::Work;
+use crate::node::submit::LEVEL_OF_DATABASES;
 use crate::resp::Frame;
 
 /// What [`Op::encode_under`] adds to a command at most.
 const RULES_BYTES_MAX: usize = 11;
 
+const NO_CONDITION: &str = "ERR only the leader can write after reading all keys of a database other than 0, and this \
+     request cannot be sent to it; nothing was written";
+
 pub(super) struct Tip {
     state: Store,
     /// The state before its clock was advanced, if keys have expired by that.
     before_expiry: Option<ReadView>,
+    /// The keys that its jobs have written; `None` if they have changed ranges or whole spaces.
+    written: Option<Vec<(Space, Bytes)>>,
     /// The last entry of the log.
     applied: Index,
     /// The index of the last op. It means nothing outside of this copy.
@@ -46,7 +53,7 @@ impl Tip {
         state.advance_clock(now_ms);
         // Permissions are checked for each request, against the users of this state.
         state.ignore_rules();
-        Tip { state, before_expiry, applied, index: applied }
+        Tip { state, before_expiry, written: Some(Vec::new()), applied, index: applied }
     }
 
     pub(super) fn state(&self) -> &Store {
@@ -62,14 +69,28 @@ impl Tip {
         self.before_expiry.as_ref().is_some_and(|stored| draft.has_seen_expiry(stored))
     }
 
+    /// Whether a watched key that was absent may have come and gone since the client's node has
+    /// looked: in the log, or in a job of this tip.
+    pub(super) fn breaks_watch(&self, node: &Node, work: &Work) -> bool {
+        let Some(until) = work.absent_until else { return false };
+        let absent = work.watched.iter().filter(|one| one.was_absent());
+        let keys: Vec<(Space, &[u8])> = absent.map(|one| (one.space, &one.key[..])).collect();
+        self.written.as_ref().is_none_or(|written| written.iter().any(|(space, key)| keys.contains(&(*space, key))))
+            || node.store().is_some_and(|store| store.may_have_changed(&keys, until))
+    }
+
     /// Whether replicas accept every command that this copy has accepted. Below level 4 the memory
     /// limit could still refuse one, so no other job may build on it.
     pub(super) fn is_exact(&self) -> bool {
-        self.state.memory_limit_bytes().is_none() || self.state.level() >= LEVEL_OF_WHOLE_UNITS
+        self.state.memory_limit_bytes().is_none() || self.state.level() >= LEVEL_OF_DATABASES
     }
 
     /// Adds the writes of a job. Returns its command, or the reply if no entry can hold them.
     pub(super) fn add(&mut self, draft: &Draft, guard: Guard) -> Result<Bytes, Frame> {
+        match (&mut self.written, draft.writes().keys()) {
+            (Some(written), Some(keys)) => written.extend(keys.cloned()),
+            _ => self.written = None,
+        }
         let ops = draft.ops(guard != Guard::Lock);
         // The job has applied this very command.
         if let (Some([op]), Guard::Lock, None) = (ops, guard, self.state.memory_limit_bytes())
@@ -91,12 +112,12 @@ impl Tip {
 
     /// Encodes a transaction with these ops, and applies it. After an error the state is as before.
     fn apply(&mut self, draft: &Draft, ops: Result<Vec<Op<'_>>, OpError>, guard: Guard) -> Result<Bytes, Frame> {
-        let (conditions, witness) = if guard == Guard::Conditions { draft.conditions() } else { Default::default() };
+        let conditions = if guard == Guard::Conditions { draft.conditions() } else { Some(Default::default()) };
+        let (conditions, witness) = conditions.ok_or(Frame::error(NO_CONDITION))?;
         let otherwise = witness.iter().map(|key| Op::Get { key }).collect();
         let failure = match (self.state.memory_limit_bytes(), guard) {
-            (None, _) => Failure::Undo,
-            _ if !self.is_exact() => Failure::Undo,
-            (_, Guard::Conditions) if !draft.is_exempt() => Failure::GoOnWithinLimits,
+            _ if self.state.level() < LEVEL_OF_DATABASES => Failure::Undo,
+            (Some(_), Guard::Conditions) if !draft.is_exempt() => Failure::GoOnWithinLimits,
             // The job was checked against the limit when it ran.
             _ => Failure::UndoWithoutMemoryLimit,
         };

@@ -96,7 +96,7 @@ fn log(page: &mut Page, stats: &Stats) {
 
 fn data(page: &mut Page, node: &Node) {
     let (mut keys_count, mut data_bytes) = (0, 0);
-    node.backend.read(&mut |view| (keys_count, data_bytes) = (view.len(), view.bytes()));
+    node.backend.read(&mut |view| (keys_count, data_bytes) = view.total_len_and_bytes());
     page.gauge("kv_keys", "Keys in the store.", keys_count);
     page.gauge("kv_data_bytes", "Size of all keys and values in memory.", data_bytes);
     page.gauge("kv_process_memory_bytes", "Memory used by the process.", command::process_memory_bytes());

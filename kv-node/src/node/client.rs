@@ -5,7 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kv_repl::Watch;
-use kv_store::{Index, Version};
+use kv_store::{Index, Space};
+use tokio::time::Interval;
+
+use crate::node::watched::Watching;
 
 use crate::auth::users::Users;
 use crate::node::Node;
@@ -42,20 +45,28 @@ pub(crate) struct Client {
     pub(crate) subscriptions: Subscriptions,
     /// The transaction that is open, if any.
     pub(crate) transaction: Option<Transaction>,
-    /// The watched keys, with the versions that they had.
-    pub(crate) watched: Vec<(Bytes, Version)>,
+    pub(crate) watched: Vec<Watching>,
+    /// The selected database.
+    pub(crate) database: Space,
     /// The transaction that `EXEC` has just begun, in case that it has to be checked again.
     pub(crate) executed: Option<Box<Executed>>,
     /// Whether its requests run together with others, so that none can wait.
     pub(crate) is_executing: bool,
     /// The changed keys that it is told of.
-    pub(crate) key_watch: Option<Watch>,
+    pub(crate) key_watch: Option<KeyWatch>,
     /// The request that has begun it.
     pub(crate) watch_request: Vec<Bytes>,
     /// The backup that it reads.
     pub(crate) backup: Option<Arc<OpenBackup>>,
     /// The node it is connected to.
     pub(crate) node: Arc<Node>,
+}
+
+/// What `KV.WATCH` has begun.
+pub(crate) struct KeyWatch {
+    pub(crate) changes: Watch,
+    /// When a quiet watch tells its position.
+    pub(crate) progress: Option<Interval>,
 }
 
 /// Which replies are sent, as set by `CLIENT REPLY`.
@@ -91,6 +102,7 @@ impl Client {
             subscriptions: Subscriptions::default(),
             transaction: None,
             watched: Vec::new(),
+            database: Space::ZERO,
             executed: None,
             is_executing: false,
             key_watch: None,
@@ -135,6 +147,7 @@ impl Client {
         let activity = &self.connection.activity;
         activity.protocol.store(self.protocol.number() as u8, Relaxed);
         activity.queued.store(self.transaction.as_ref().map_or(-1, |open| open.len() as i64), Relaxed);
+        activity.database.store(self.database.get(), Relaxed);
         activity.watched.store(self.watched.len(), Relaxed);
     }
 }

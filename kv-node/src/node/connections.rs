@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -132,6 +132,7 @@ pub(crate) struct Activity {
     pub(crate) protocol: AtomicU8,
     /// The number of requests in the open transaction; -1 if none is open.
     pub(crate) queued: AtomicI64,
+    pub(crate) database: AtomicU32,
     pub(crate) watched: AtomicUsize,
     pub(crate) channels: AtomicUsize,
     pub(crate) patterns: AtomicUsize,
@@ -179,6 +180,7 @@ impl Connection {
                 command: AtomicU16::new(u16::MAX),
                 protocol: AtomicU8::new(2),
                 queued: AtomicI64::new(-1),
+                database: AtomicU32::new(0),
                 watched: AtomicUsize::new(0),
                 channels: AtomicUsize::new(0),
                 patterns: AtomicUsize::new(0),
@@ -259,8 +261,8 @@ pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> Str
     let mut line = String::new();
     let written = writeln!(
         line,
-        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db=0 sub={} psub={} ssub=0 multi={} watch={} \
-         qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll={} omem={unread_bytes} \
+        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub=0 multi={} \
+         watch={} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll={} omem={unread_bytes} \
          tot-mem={unread_bytes} events=r cmd={command} user={} redir=-1 resp={} lib-name={} lib-ver={}",
         connection.id,
         endpoints.client,
@@ -270,6 +272,7 @@ pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> Str
         connection.age().as_secs(),
         connection.idle().as_secs(),
         flags(connection),
+        activity.database.load(Relaxed),
         activity.channels.load(Relaxed),
         activity.patterns.load(Relaxed),
         activity.queued.load(Relaxed),

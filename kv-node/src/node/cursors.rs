@@ -1,20 +1,43 @@
-//! The cursors of `SCAN` that a node remembers.
+//! The cursors of `SCAN`.
+//!
+//! A cursor is a number, and a key does not fit in one. The rank of a key would fit, but it changes
+//! when an earlier key is removed, and the scan would then skip keys. So the node that makes a
+//! cursor remembers its next key, and the other nodes ask it. A cursor is random but for its lowest
+//! byte, which is that of the node's id.
+//!
+//! Cursors that no client has used yet are kept apart from used ones. So a scan, however long,
+//! pushes out only the past positions of other scans.
+//!
+//! ```text
+//! call   := 5  cursor:u64
+//! answer := 1  key | nothing
+//! ```
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
 
 use bytes::Bytes;
+use kv_repl::NodeId;
 use parking_lot::Mutex;
+use tokio::time::timeout;
 
-/// Most cursors that a node remembers.
-const CURSORS_COUNT_MAX: usize = 4096;
-/// Most bytes of keys it remembers for them.
-const CURSORS_BYTES_MAX: usize = 16 << 20;
+use crate::node::Node;
+
+/// Most cursors of unfinished scans that a node remembers, and most that were used already.
+const OPEN_COUNT_MAX: usize = 1 << 16;
+const USED_COUNT_MAX: usize = 1 << 12;
+/// Most bytes of keys for each of the two kinds.
+const KEYS_BYTES_MAX: usize = 16 << 20;
 /// Cursors stay below this, because some clients keep numbers as doubles.
 const CURSOR_MAX: u64 = 1 << 53;
+/// How long another node may take to tell the key of a cursor.
+const CALL_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The next key for each cursor that this node has returned. The oldest cursors are forgotten when
-/// there are too many.
+const CALL: u8 = 5;
+const KNOWN: u8 = 1;
+
+/// The next key for each cursor that this node has made.
 #[derive(Default)]
 pub(crate) struct Cursors {
     remembered: Mutex<Remembered>,
@@ -23,42 +46,84 @@ pub(crate) struct Cursors {
 
 #[derive(Default)]
 struct Remembered {
-    next_keys: HashMap<u64, Bytes>,
-    oldest_first: VecDeque<u64>,
+    open: Newest,
+    used: Newest,
+    /// Counts all insertions.
+    time: u64,
+}
+
+/// Cursors with their keys, of which the oldest are forgotten.
+#[derive(Default)]
+struct Newest {
+    keys: HashMap<u64, (u64, Bytes)>,
+    by_time: BTreeMap<u64, u64>,
     bytes: usize,
-    drawn_count: u64,
 }
 
 impl Cursors {
-    /// A new cursor for a scan that continues at `next_key`.
-    pub(crate) fn remember(&self, next_key: Bytes) -> u64 {
-        let mut remembered = self.remembered.lock();
-        let cursor = loop {
-            remembered.drawn_count += 1;
-            let cursor = self.numbers.hash_one(remembered.drawn_count) % CURSOR_MAX;
-            if cursor != 0 && !remembered.next_keys.contains_key(&cursor) {
-                break cursor;
+    /// A new cursor of this node, for a scan that continues at `next_key`.
+    pub(crate) fn remember(&self, node: NodeId, next_key: Bytes) -> u64 {
+        let Remembered { open, used, time } = &mut *self.remembered.lock();
+        loop {
+            *time += 1;
+            let cursor = self.numbers.hash_one(*time) % CURSOR_MAX & !0xff | node.get() & 0xff;
+            if cursor > 0xff && !open.keys.contains_key(&cursor) && !used.keys.contains_key(&cursor) {
+                open.insert(cursor, *time, next_key, OPEN_COUNT_MAX);
+                return cursor;
             }
-        };
-        remembered.insert(cursor, next_key);
-        cursor
+        }
     }
 
-    /// The key at which the scan of `cursor` continues.
+    /// The key at which the scan of `cursor` continues, if this node knows it. It may be asked
+    /// again, for example after a lost reply.
     pub(crate) fn next_key(&self, cursor: u64) -> Option<Bytes> {
-        self.remembered.lock().next_keys.get(&cursor).cloned()
+        let Remembered { open, used, time } = &mut *self.remembered.lock();
+        let key = open.remove(cursor).or_else(|| used.remove(cursor))?;
+        *time += 1;
+        used.insert(cursor, *time, key.clone(), USED_COUNT_MAX);
+        Some(key)
+    }
+
+    /// The answer to a call of another node, if it asks for a cursor.
+    pub(crate) fn answer_call(&self, request: &[u8]) -> Option<Bytes> {
+        let cursor = u64::from_le_bytes(request.strip_prefix(&[CALL])?.try_into().ok()?);
+        Some(self.next_key(cursor).map(|key| [&[KNOWN], &key[..]].concat().into()).unwrap_or_default())
     }
 }
 
-impl Remembered {
-    fn insert(&mut self, cursor: u64, next_key: Bytes) {
-        self.bytes += next_key.len();
-        self.next_keys.insert(cursor, next_key);
-        self.oldest_first.push_back(cursor);
-        while self.oldest_first.len() > CURSORS_COUNT_MAX || self.bytes > CURSORS_BYTES_MAX {
-            let Some(oldest) = self.oldest_first.pop_front() else { break };
-            self.bytes -= self.next_keys.remove(&oldest).map_or(0, |key| key.len());
+impl Newest {
+    fn insert(&mut self, cursor: u64, time: u64, key: Bytes, count_max: usize) {
+        self.bytes += key.len();
+        self.keys.insert(cursor, (time, key));
+        self.by_time.insert(time, cursor);
+        while (self.keys.len() > count_max || self.bytes > KEYS_BYTES_MAX)
+            && let Some((_, &oldest)) = self.by_time.first_key_value()
+        {
+            self.remove(oldest);
         }
+    }
+
+    fn remove(&mut self, cursor: u64) -> Option<Bytes> {
+        let (time, key) = self.keys.remove(&cursor)?;
+        self.by_time.remove(&time);
+        self.bytes -= key.len();
+        Some(key)
+    }
+}
+
+impl Node {
+    /// The key of a cursor that another node has made, if that node still tells it.
+    pub(crate) async fn ask_for_cursor(&self, cursor: u64) -> Option<Bytes> {
+        let request = Bytes::from([&[CALL][..], &cursor.to_le_bytes()].concat());
+        let peers = self.backend.status().peers.into_iter().map(|peer| peer.id);
+        for peer in peers.filter(|peer| peer.get() & 0xff == cursor & 0xff) {
+            if let Ok(Ok(answer)) = timeout(CALL_TIME_MAX, self.backend.call_node(peer, request.clone())).await
+                && answer.first() == Some(&KNOWN)
+            {
+                return Some(answer.slice(1..));
+            }
+        }
+        None
     }
 }
 
@@ -66,23 +131,23 @@ impl Remembered {
 mod tests {
     use super::*;
 
-    #[test]
-    fn memory_for_cursors_is_bounded_and_the_oldest_are_forgotten_first() {
-        let cursors = Cursors::default();
-        let first = cursors.remember(Bytes::from_static(b"k"));
-        for _ in 0..CURSORS_COUNT_MAX - 1 {
-            cursors.remember(Bytes::from_static(b"k"));
-        }
-        assert!(cursors.next_key(first).is_some());
-        let last = cursors.remember(Bytes::from_static(b"k"));
-        assert_eq!((cursors.next_key(first), cursors.next_key(last)), (None, Some(Bytes::from_static(b"k"))));
+    const NODE: NodeId = NodeId::new(2);
 
-        let long = Bytes::from(vec![0; CURSORS_BYTES_MAX / 4]);
-        for _ in 0..10 {
-            cursors.remember(long.clone());
+    #[test]
+    fn a_long_scan_pushes_out_only_used_cursors() {
+        let cursors = Cursors::default();
+        let [waiting, used] = ["a", "b"].map(|key| cursors.remember(NODE, key.into()));
+        assert_eq!([used; 2].map(|cursor| cursors.next_key(cursor)), [Some("b".into()), Some("b".into())]);
+        for _ in 0..USED_COUNT_MAX {
+            cursors.next_key(cursors.remember(NODE, "k".into()));
         }
-        let remembered = cursors.remembered.lock();
-        assert!(remembered.bytes <= CURSORS_BYTES_MAX);
-        assert_eq!(remembered.next_keys.len(), remembered.oldest_first.len());
+        assert_eq!([waiting, used].map(|cursor| cursors.next_key(cursor)), [Some("a".into()), None]);
+    }
+
+    #[test]
+    fn memory_is_bounded() {
+        let (cursors, long) = (Cursors::default(), Bytes::from(vec![0; KEYS_BYTES_MAX / 4]));
+        let made = [(); 5].map(|()| cursors.remember(NODE, long.clone()));
+        assert_eq!(made.map(|cursor| cursors.next_key(cursor).is_some()), [false, true, true, true, true]);
     }
 }

@@ -115,6 +115,9 @@ pub(crate) fn reply_to_write(outcome: Outcome) -> Frame {
         Outcome::Previous { value, .. } => value.map_or(Frame::Null, Frame::Bulk),
         Outcome::Count(count) | Outcome::Length(count) => Frame::count(count),
         Outcome::Integer(number) => Frame::Integer(number),
+        Outcome::Integers(numbers) => {
+            Frame::Array(numbers.into_iter().map(|number| number.map_or(Frame::Null, Frame::Integer)).collect())
+        }
         Outcome::Decimal(number) => Frame::Bulk(number.to_string().into()),
         Outcome::Value(pair) => pair.map_or(Frame::Null, |pair| Frame::Bulk(pair.value)),
         Outcome::Pairs(pairs) => {

@@ -14,6 +14,7 @@ pub(crate) mod status;
 pub(crate) mod submit;
 pub(crate) mod subscriptions;
 pub(crate) mod transaction;
+pub(crate) mod watched;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU16};
@@ -22,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use kv_repl::{NodeId, ReplicatedStore};
 use tokio::sync::Semaphore;
 
 use crate::archive::{Archive, Turns};
@@ -78,7 +80,7 @@ pub struct Node {
     pub(crate) history: History,
     pub(crate) connections: Connections,
     pub(crate) pause: Pause,
-    pub(crate) cursors: Arc<Cursors>,
+    pub(crate) cursors: Cursors,
     pub(crate) confirmed: Confirmed,
     /// The users that this node knows.
     pub(crate) users: InForce,
@@ -104,6 +106,7 @@ pub struct Node {
     start_executor: StartExecutor,
     /// For the thread of the executor, which must not keep the node alive.
     me: Weak<Node>,
+    id: OnceLock<NodeId>,
     started: Instant,
 }
 
@@ -137,6 +140,8 @@ pub struct NodeOptions {
     /// Address at which clients on other machines reach this node, if it differs from
     /// [`About::client_address`].
     pub advertised_address: Option<String>,
+    /// The number of databases that clients of this node can select.
+    pub databases_count: u32,
     /// How long a script may run. Then it is stopped, and has written nothing.
     pub script_time_max: Duration,
     /// How this node serves clients while it is a follower.
@@ -173,6 +178,7 @@ impl Default for NodeOptions {
             advertised_address: None,
             follower_mode: FollowerMode::Forward,
             lease_reads: false,
+            databases_count: 16,
             script_time_max: Duration::from_secs(5),
             holds_upgrade: false,
             tls: None,
@@ -204,7 +210,7 @@ impl Node {
             history: History::default(),
             connections: Connections::default(),
             pause: Pause::default(),
-            cursors: Arc::default(),
+            cursors: Cursors::default(),
             confirmed: Confirmed::default(),
             users: InForce::default(),
             refusals: Refusals::default(),
@@ -219,8 +225,10 @@ impl Node {
             start_executor,
             catalog,
             me: me.clone(),
+            id: OnceLock::new(),
             started: Instant::now(),
         });
+        node.store().inspect(|store| store.keep_history());
         let me = node.me.clone();
         node.backend.serve_calls(Box::new(move |request| match me.upgrade() {
             Some(node) => node.answer_call(request).boxed(),
@@ -233,6 +241,15 @@ impl Node {
     pub(crate) fn executor(&self) -> &JobQueue {
         self.executor
             .get_or_init(|| JobQueue::start(self.start_executor, self.me.clone(), self.options.script_time_max))
+    }
+
+    /// The replicated store, if the backend is one.
+    pub(crate) fn store(&self) -> Option<ReplicatedStore> {
+        self.backend.replica().cloned().map(ReplicatedStore::from)
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        *self.id.get_or_init(|| self.backend.status().me.id)
     }
 
     pub(crate) fn uptime(&self) -> Duration {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::{Index, Op, Outcome};
+use kv_store::{Effect, Failure, Index, Op, Outcome, Space};
 use tokio::time::{Instant, sleep};
 
 use crate::node::{Node, errors};
@@ -14,10 +14,11 @@ use crate::resp::Frame;
 /// start.
 pub(crate) const LEVEL_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) const LEVEL_PAUSE: Duration = Duration::from_millis(5);
-/// The feature level of the store from which a transaction says how the memory limit applies to it.
-pub(crate) const LEVEL_OF_WHOLE_UNITS: u16 = 4;
+/// The feature level of the store that brings databases, ops on bits, and transactions that say how
+/// the memory limit applies to them.
+pub(crate) const LEVEL_OF_DATABASES: u16 = 4;
 
-const TOO_NEW: &str = "ERR this command is not available until the rolling upgrade is complete: 'kv-node status' shows \
+pub(crate) const TOO_NEW: &str = "ERR this command is not available until the rolling upgrade is complete: 'kv-node status' shows \
      which node is not upgraded yet; nothing was written";
 
 impl Node {
@@ -30,7 +31,7 @@ impl Node {
         }
         let levels: Vec<u16> = ops.iter().map(|op| Op::level_of(op)).collect();
         let needed = levels.iter().copied().max().unwrap_or(1);
-        let present = if needed > self.level.load(Relaxed) { self.wait_for_level(needed).await } else { needed };
+        let present = self.wait_for_level(needed).await;
         let mut levels_left = levels.iter();
         ops.retain(|_| levels_left.next().is_some_and(|level| *level <= present));
         if users != Index::ZERO {
@@ -59,6 +60,20 @@ impl Node {
         self.level.load(Relaxed) >= needed || self.read_level() >= needed
     }
 
+    /// Whether the cluster does not know an op yet, but can do without it: the leader runs it, and
+    /// logs the values that result.
+    pub(crate) fn must_lower(&self, op: &[u8]) -> bool {
+        self.level.load(Relaxed) < LEVEL_OF_DATABASES
+            && Op::level_of(op) == LEVEL_OF_DATABASES
+            && Op::decode(op).is_ok_and(|op| can_lower(&op))
+            && !self.has_level(LEVEL_OF_DATABASES)
+    }
+
+    /// What happens to a transaction of a client if one of its ops fails.
+    pub(crate) fn transaction_failure(&self) -> Failure {
+        if self.has_level(LEVEL_OF_DATABASES) { Failure::GoOnWithinLimits } else { Failure::GoOn }
+    }
+
     fn read_level(&self) -> u16 {
         let present = self.backend.level();
         self.level.fetch_max(present, Relaxed);
@@ -67,7 +82,10 @@ impl Node {
 
     /// The feature level of the cluster's store, as soon as it is the needed one or a moment has
     /// passed.
-    async fn wait_for_level(&self, needed: u16) -> u16 {
+    pub(crate) async fn wait_for_level(&self, needed: u16) -> u16 {
+        if self.level.load(Relaxed) >= needed {
+            return needed;
+        }
         let until = Instant::now() + LEVEL_TIME_MAX;
         loop {
             let present = self.read_level();
@@ -77,4 +95,14 @@ impl Node {
             sleep(LEVEL_PAUSE).await;
         }
     }
+}
+
+/// Whether ops of earlier levels can do what this one does: it changes only database 0.
+pub(crate) fn can_lower(op: &Op<'_>) -> bool {
+    let mut can_lower = !matches!(op, Op::InSpace { .. });
+    op.for_each_effect(&mut |effect| {
+        can_lower &=
+            matches!(effect, Effect::Key(Space::ZERO, ..) | Effect::Range(Space::ZERO, ..) | Effect::AllSpaces);
+    });
+    can_lower
 }

@@ -1,8 +1,8 @@
 //! The transaction that a connection has open.
 
 use bytes::Bytes;
-use kv_store::Version;
 
+use crate::node::watched::Watching;
 use crate::spec::CommandError;
 
 /// Most bytes of the requests of a transaction. More could not be replicated.
@@ -43,5 +43,5 @@ impl Transaction {
 /// A transaction that `EXEC` has begun, with what was watched.
 pub(crate) struct Executed {
     pub(crate) transaction: Transaction,
-    pub(crate) watched: Vec<(Bytes, Version)>,
+    pub(crate) watched: Vec<Watching>,
 }

@@ -115,6 +115,19 @@ impl Frame {
         )
     }
 
+    /// Whether it says that a write may or may not be executed.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.error_code() == Some(b"UNKNOWN")
+    }
+
+    /// Whether it is an array, and no null.
+    pub(crate) fn is_array(&self) -> bool {
+        match self {
+            Frame::Encoded(bytes) => matches!(bytes[..], [b'*', b'0'..=b'9', ..]),
+            other => matches!(other, Frame::Array(_)),
+        }
+    }
+
     /// The first word of an error; `None` for other replies.
     pub(crate) fn error_code(&self) -> Option<&[u8]> {
         let text = match self {

@@ -79,6 +79,11 @@ impl Digest {
         Digest(Sha1::digest(text).into())
     }
 
+    /// In lower case.
+    pub(crate) fn to_hex(self) -> [u8; 40] {
+        std::array::from_fn(|at| b"0123456789abcdef"[usize::from(self.0[at / 2] >> (4 - at % 2 * 4) & 15)])
+    }
+
     /// Reads what a client has sent: 40 hexadecimal digits of either case.
     pub(crate) fn parse(name: &[u8]) -> Option<Digest> {
         let (pairs, []) = name.as_chunks::<2>() else { return None };

@@ -39,6 +39,17 @@ impl Texts {
             return Ok(digest);
         }
         check(text, Limits::of(time_max))?;
+        self.insert(digest, text);
+        Ok(digest)
+    }
+
+    /// The name of a script. An error says why it cannot be compiled.
+    pub(crate) fn check(text: &[u8], time_max: Duration) -> Result<Digest, String> {
+        check(text, Limits::of(time_max)).map(|()| Digest::of(text))
+    }
+
+    /// Remembers a script that was checked.
+    pub(crate) fn insert(&self, digest: Digest, text: &[u8]) {
         let mut known = self.0.lock();
         // A copy, because a slice would keep the whole read buffer in memory.
         if known.texts.insert(digest, Bytes::copy_from_slice(text)).is_none() {
@@ -49,7 +60,6 @@ impl Texts {
             let Some(oldest) = known.oldest_first.pop_front() else { break };
             known.bytes -= known.texts.remove(&oldest).map_or(0, |text| text.len());
         }
-        Ok(digest)
     }
 
     pub(crate) fn clear(&self) {

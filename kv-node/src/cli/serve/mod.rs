@@ -139,6 +139,9 @@ pub(super) struct ServeArgs {
     /// Output buffer limit for all clients together
     #[arg(long, value_name = "BYTES", default_value = "1gb", value_parser = bytes)]
     max_unread_bytes_total: u64,
+    /// Number of databases that clients can SELECT. Use the same on all nodes
+    #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=i64::from(i32::MAX)))]
+    databases: u32,
     /// Script timeout. A script that exceeds it is aborted and writes nothing
     #[arg(long, value_name = "MS", default_value = "5s", value_parser = some_milliseconds)]
     script_timeout_ms: u64,
@@ -462,6 +465,7 @@ impl ServeArgs {
             follower_mode: self.follower_mode,
             lease_reads: self.lease_reads,
             advertised_address: Some(self.announced_address()),
+            databases_count: self.databases,
             script_time_max: Duration::from_millis(self.script_timeout_ms),
             holds_upgrade: self.hold_upgrade,
             passwords: self.password_file.as_deref().map(password_file::load).transpose()?,

@@ -31,6 +31,8 @@ pub(super) struct MarkRecord {
     pub(super) digest: [u8; 32],
     /// `digest`, computed again from every stored byte.
     pub(super) audit: [u8; 32],
+    /// The spaces that have keys. Earlier releases name none.
+    pub(super) spaces: Vec<u32>,
 }
 
 /// Waits until the node has applied the mark at `index`, and returns its record. An error says why
@@ -55,8 +57,19 @@ pub(super) fn record_at(node: &NodeReport, index: Index, access: &Access) -> Res
         replication: field("replication")?,
         digest: field("digest")?,
         audit: field("audit")?,
+        spaces: spaces(&fields),
         client,
     })
+}
+
+fn spaces(fields: &[Frame]) -> Vec<u32> {
+    let numbers = fields.as_chunks::<2>().0.iter().flat_map(|pair| match pair {
+        [Frame::Bulk(name), Frame::Array(numbers)] if name == "spaces" => &numbers[..],
+        _ => &[],
+    });
+    numbers
+        .filter_map(|number| if let Frame::Integer(number) = number { u32::try_from(*number).ok() } else { None })
+        .collect()
 }
 
 fn hash_field(fields: &[Frame], name: &str) -> Option<[u8; 32]> {

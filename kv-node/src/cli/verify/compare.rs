@@ -1,5 +1,7 @@
 //! Finds the keys in which two nodes differ, by bisection over the states that they kept at a mark.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use kv_store::diff::{self, DiffError, DifferenceKind, DigestSource, KeyRange, PairSummary};
 use kv_store::{Index, RangeDigest, Sum, Version};
@@ -23,16 +25,22 @@ pub(super) fn differences(
         found.push(Difference::ReplicationState { node, reference: reference_id });
     }
     if other.digest != reference.digest {
-        let mut a = StateAtMark { client: &mut reference.client, index };
-        let mut b = StateAtMark { client: &mut other.client, index };
-        let keys = diff::diff(&mut a, &mut b, count_max)?;
+        let spaces: BTreeSet<u32> = reference.spaces.iter().chain(&other.spaces).copied().chain([0]).collect();
+        let mut keys = Vec::new();
+        for space in spaces {
+            let mut a = StateAtMark { client: &mut reference.client, index, space };
+            let mut b = StateAtMark { client: &mut other.client, index, space };
+            let differing = diff::diff(&mut a, &mut b, count_max - keys.len())?;
+            keys.extend(differing.into_iter().map(|difference| (space, difference)));
+        }
         let count = keys.len();
         if count == 0 {
             found.push(Difference::Settings { node, reference: reference_id });
         }
-        found.extend(keys.into_iter().map(|difference| Difference::Key {
+        found.extend(keys.into_iter().map(|(db, difference)| Difference::Key {
             node,
             reference: reference_id,
+            db,
             key: difference.key.escape_ascii().to_string(),
             how: match difference.kind {
                 DifferenceKind::OnlyInA => "missing here",
@@ -51,11 +59,12 @@ pub(super) fn differences(
 struct StateAtMark<'a> {
     client: &'a mut Client,
     index: Index,
+    space: u32,
 }
 
 impl StateAtMark<'_> {
     fn ask(&mut self, command: &'static str, range: &KeyRange) -> Result<Frame, ClientError> {
-        let index = self.index.to_string();
+        let index = if self.space == 0 { self.index.to_string() } else { format!("{}/{}", self.index, self.space) };
         let mut request = vec![command.as_bytes(), index.as_bytes(), &range.from];
         request.extend(range.to.as_deref());
         self.client.call(&request)

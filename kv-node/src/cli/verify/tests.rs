@@ -74,7 +74,7 @@ fn every_differing_key_is_named_against_the_majority() {
     };
     let nodes = nodes(&[(change, [3; 32]), (SAME, [3; 32]), (SAME, [3; 32])]);
     let verdict = Verdict::of(nodes.index, nodes.reports, &Access::default());
-    let key = |key: &str, how| Difference::Key { node: 1, reference: 2, key: key.to_owned(), how };
+    let key = |key: &str, how| Difference::Key { node: 1, reference: 2, db: 0, key: key.to_owned(), how };
     let expected =
         [key("key005", "another value or version"), key("key009", "missing here"), key("only\\x00", "only here")];
     assert_eq!(verdict.differences, expected);
@@ -123,8 +123,11 @@ fn a_node_that_does_not_answer_never_counts_as_equal() {
 
 #[test]
 fn a_difference_is_one_line_of_text_or_one_json_object() {
-    let key = Difference::Key { node: 2, reference: 1, key: "a\\x00".to_owned(), how: "missing here" };
+    let key = Difference::Key { node: 2, reference: 1, db: 0, key: "a\\x00".to_owned(), how: "missing here" };
     assert_eq!(key.to_string(), "node 2: key \"a\\x00\": missing here (compared with node 1)");
     let json = serde_json::to_value(&key).unwrap();
-    assert_eq!(json, json!({"kind": "key", "node": 2, "reference": 1, "key": "a\\x00", "how": "missing here"}));
+    assert_eq!(
+        json,
+        json!({"kind": "key", "node": 2, "reference": 1, "db": 0, "key": "a\\x00", "how": "missing here"})
+    );
 }

@@ -7,7 +7,7 @@ use kv_repl::Role;
 
 use super::Action;
 use super::connection::client::set_name;
-use super::generic::keyspace::check_database;
+use super::generic::keyspace::database;
 use super::table::Command;
 use crate::auth::users::DEFAULT_USER;
 use crate::command::args::Arguments;
@@ -63,7 +63,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "select",
         arity: 2,
-        summary: "Selects a database; only database 0 exists.",
+        summary: "Selects the database of this connection.",
         arguments: &[Argument::integer("index")],
         run: select,
         ..CONNECTION
@@ -117,8 +117,8 @@ fn ping(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     }
 }
 
-fn select(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    check_database(&request[1])?;
+fn select(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    client.database = database(client, &request[1])?;
     Ok(Action::Reply(Frame::OK))
 }
 
@@ -215,6 +215,7 @@ fn reset(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     client.transaction = None;
     client.subscriptions = Subscriptions::default();
     client.watched.clear();
+    client.database = kv_store::Space::ZERO;
     client.backup = None;
     client.key_watch = None;
     client.set_staleness(Staleness::None);

@@ -4,7 +4,7 @@
 //! of the node that takes the command plays no part.
 
 use bytes::Bytes;
-use kv_store::{Deadline, DeadlineCondition, KEY_BYTES_MAX, Op, Outcome, PairRef, ReadView};
+use kv_store::{Deadline, DeadlineCondition, Op, Outcome, PairRef, ReadView};
 
 use crate::command::args::Arguments;
 use crate::command::string::{KEY, one_if_done};
@@ -136,7 +136,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Returns the cluster's Unix time, as seconds and microseconds.",
         differs: "Returns the replicated clock, which is used for expiry. It has millisecond resolution, and is \
              unavailable while the node is loading its data.",
-        run: |_, _| Ok(Action::Read(Read::new(1, |view| time(view)).timed())),
+        run: |_, _| Ok(Action::Read(Read::new(1, |view| time(view.state())).timed())),
         ..Command::DEFAULT
     },
 ];
@@ -186,67 +186,40 @@ impl Unit {
 }
 
 /// When `EXPIRE` and its like set the deadline.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum When {
-    Is(DeadlineCondition),
-    /// `XX LT`: the key has a deadline, and the new one is earlier. The store has no such
-    /// condition.
-    IfAnyAndEarlier,
-}
-
-impl When {
-    fn read(options: &[Bytes]) -> Result<When, CommandError> {
-        let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
-        let mut options = Arguments::new(options);
-        while let Some(option) = options.keyword() {
-            match option.upper() {
-                b"NX" => nx = true,
-                b"XX" => xx = true,
-                b"GT" => gt = true,
-                b"LT" => lt = true,
-                _ => return Err(CommandError::other(format!("ERR Unsupported option {}", quote(option.written, 128)))),
-            }
+fn condition(options: &[Bytes]) -> Result<DeadlineCondition, CommandError> {
+    let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
+    let mut options = Arguments::new(options);
+    while let Some(option) = options.keyword() {
+        match option.upper() {
+            b"NX" => nx = true,
+            b"XX" => xx = true,
+            b"GT" => gt = true,
+            b"LT" => lt = true,
+            _ => return Err(CommandError::other(format!("ERR Unsupported option {}", quote(option.written, 128)))),
         }
-        if nx && (xx || gt || lt) {
-            let error = "ERR NX and XX, GT or LT options at the same time are not compatible";
-            return Err(CommandError::other(error));
-        }
-        Ok(match (nx, xx, gt, lt) {
-            (.., true, true) => {
-                return Err(CommandError::other("ERR GT and LT options at the same time are not compatible"));
-            }
-            (true, ..) => When::Is(DeadlineCondition::IfNone),
-            // A key without a deadline counts as having the latest one, so XX adds nothing to GT.
-            (_, _, true, _) => When::Is(DeadlineCondition::IfLater),
-            (_, true, _, true) => When::IfAnyAndEarlier,
-            (.., true) => When::Is(DeadlineCondition::IfEarlier),
-            (_, true, ..) => When::Is(DeadlineCondition::IfAny),
-            _ => When::Is(DeadlineCondition::Always),
-        })
     }
+    if nx && (xx || gt || lt) {
+        let error = "ERR NX and XX, GT or LT options at the same time are not compatible";
+        return Err(CommandError::other(error));
+    }
+    Ok(match (nx, xx, gt, lt) {
+        (.., true, true) => {
+            return Err(CommandError::other("ERR GT and LT options at the same time are not compatible"));
+        }
+        (true, ..) => DeadlineCondition::IfNone,
+        // A key without a deadline counts as having the latest one, so XX adds nothing to GT.
+        (_, _, true, _) => DeadlineCondition::IfLater,
+        (_, true, _, true) => DeadlineCondition::IfAnyAndEarlier,
+        (.., true) => DeadlineCondition::IfEarlier,
+        (_, true, ..) => DeadlineCondition::IfAny,
+        _ => DeadlineCondition::Always,
+    })
 }
 
 fn expire(command: &'static str, unit: Unit, request: &[Bytes]) -> Result<Action, CommandError> {
-    let when = When::read(&request[3..])?;
+    let condition = condition(&request[3..])?;
     let (key, ms) = (&request[1], unit.ms(&request[2], command)?);
-    match when {
-        When::Is(condition) => {
-            Action::write_present(&unit.deadline_op(key, ms, condition, false), key, Outcome::NotDone, one_if_done)
-        }
-        When::IfAnyAndEarlier if key.len() > KEY_BYTES_MAX => Ok(Action::Reply(Frame::Integer(0))),
-        When::IfAnyAndEarlier => {
-            let key = key.clone();
-            Ok(Action::Update(Box::new(move |view| {
-                let new_ms = if unit.is_relative { ms.saturating_add_unsigned(view.clock_ms()) } else { ms };
-                let before_ms = view.get(&key).and_then(|pair| pair.deadline_ms);
-                if before_ms.is_none_or(|before_ms| i128::from(new_ms) >= i128::from(before_ms)) {
-                    return Ok((Vec::new(), Frame::Integer(0)));
-                }
-                let op = unit.deadline_op(&key, ms, DeadlineCondition::IfEarlier, false);
-                Ok((vec![op.encode()?.into()], Frame::Integer(1)))
-            })))
-        }
-    }
+    Action::write_present(&unit.deadline_op(key, ms, condition, false), key, Outcome::NotDone, one_if_done)
 }
 
 fn persist(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -262,7 +235,7 @@ fn tell(request: &[Bytes], unit: Unit) -> Result<Action, CommandError> {
         let tell = |pair: PairRef<'_>| match pair.deadline_ms {
             None => -1,
             Some(deadline_ms) => {
-                let ms = if unit.is_relative { deadline_ms - view.clock_ms() } else { deadline_ms };
+                let ms = if unit.is_relative { deadline_ms - view.state().clock_ms() } else { deadline_ms };
                 // Rounded, as Redis does it.
                 let ms = i64::try_from(ms).unwrap_or(i64::MAX);
                 if unit.milliseconds == 1 { ms } else { ms.saturating_add(500) / 1000 }
@@ -270,7 +243,7 @@ fn tell(request: &[Bytes], unit: Unit) -> Result<Action, CommandError> {
         };
         Frame::Integer(view.get(&key).map_or(-2, tell))
     });
-    Ok(Action::Read(if unit.is_relative { read.timed() } else { read }))
+    Ok(Action::Read(if unit.is_relative { read.timed() } else { read }.without_values()))
 }
 
 fn time(view: &ReadView) -> Frame {

@@ -3,14 +3,14 @@
 use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
-use kv_store::{KEY_BYTES_MAX, Op, Outcome, ReadView};
+use kv_store::{KEY_BYTES_MAX, Op, Outcome, ReadView, Space};
 
 use super::scan;
 use crate::command::args::Arguments;
 use crate::command::read::LONG;
 use crate::command::string::{KEY, one_if_done};
 use crate::command::table::Command;
-use crate::command::{Action, integer};
+use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
@@ -32,7 +32,7 @@ const MANY: Command = Command {
 const RENAME: Command = Command {
     arity: 3,
     flags: REMOVE,
-    complexity: "O(log n + length of the value)",
+    complexity: "O(log n)",
     arguments: &[KEY, Argument::key("newkey").at(1)],
     ..Command::DEFAULT
 };
@@ -42,11 +42,9 @@ const CLEAR: Command = Command {
     group: Group::Server,
     categories: Some(&[Category::Keyspace, Category::Dangerous]),
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    summary: "Deletes all keys.",
     arguments: &[
         Argument::one_of("flush-type", &[Argument::word("async", "ASYNC"), Argument::word("sync", "SYNC")]).optional()
     ],
-    run: clear,
     ..Command::DEFAULT
 };
 
@@ -121,8 +119,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             Argument::integer("count").after("COUNT").optional(),
             Argument::string("type").after("TYPE").optional(),
         ],
-        differs: "A key that exists throughout the scan is returned exactly once. A scan must continue on the node \
-             where it started: other nodes reject its cursor. Expired and invalid cursors are rejected too.",
+        differs: "A cursor is valid on every node. A key that exists throughout the scan is returned once. If the \
+             node that made the cursor is gone, the scan starts over, and returns keys again.",
         run: scan::scan,
         ..KEYSPACE
     },
@@ -131,7 +129,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: READ,
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         summary: "Returns a random key.",
-        run: |_, _| Ok(Action::read(1, |view| random_key(view))),
+        run: |_, _| Ok(Action::read(1, |view| random_key(&view.database()))),
         ..KEYSPACE
     },
     Command {
@@ -155,7 +153,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: Keys::one(keys::READ).then(keys::REPLACE, 2, 2),
         since: "6.2.0",
-        complexity: "O(log n + length of the value)",
         summary: "Copies a key's value and TTL to another key.",
         arguments: &[
             Argument::key("source"),
@@ -171,7 +168,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: 3,
         flags: REMOVE_FAST,
         keys: Keys::one(keys::READ_AND_CHANGE),
-        summary: "Always fails: there is no other database to move a key to.",
+        summary: "Moves a key to another database, unless it exists there.",
         arguments: &[KEY, Argument::integer("db")],
         run: move_key,
         ..KEYSPACE
@@ -182,7 +179,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: REMOVE_FAST,
         categories: Some(&[Category::Keyspace, Category::Dangerous]),
         since: "4.0.0",
-        summary: "Fails for any database but 0, which is the only one.",
+        summary: "Exchanges the keys of two databases.",
         arguments: &[Argument::integer("index1"), Argument::integer("index2")],
         run: swap,
         ..SERVER
@@ -193,12 +190,22 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: READ_FAST,
         categories: Some(&[Category::Keyspace]),
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
-        summary: "Returns the number of keys.",
-        run: |_, _| Ok(Action::read(1, |view| Frame::count(view.len()))),
+        summary: "Returns the number of keys in the selected database.",
+        run: |_, _| Ok(Action::read(1, |view| Frame::count(view.database().len()))),
         ..SERVER
     },
-    Command { name: "flushall", ..CLEAR },
-    Command { name: "flushdb", ..CLEAR },
+    Command {
+        name: "flushall",
+        summary: "Deletes the keys of all databases.",
+        run: |_, request| clear(&Op::ClearAll, request),
+        ..CLEAR
+    },
+    Command {
+        name: "flushdb",
+        summary: "Deletes the keys of the selected database.",
+        run: |_, request| clear(&Op::Clear, request),
+        ..CLEAR
+    },
 ];
 
 fn del(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -212,18 +219,22 @@ fn del(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn exists(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let keys = request[1..].to_vec();
-    Ok(Action::read(keys.len(), move |view| Frame::count(keys.iter().filter(|key| view.get(key).is_some()).count())))
+    let read =
+        Read::new(keys.len(), move |view| Frame::count(keys.iter().filter(|key| view.get(key).is_some()).count()));
+    Ok(Action::Read(read.without_values()))
 }
 
 fn kind(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = request[1].clone();
-    Ok(Action::read(1, move |view| Frame::Simple(view.get(&key).map_or("none", |_| "string").into())))
+    let read = Read::new(1, move |view| Frame::Simple(view.get(&key).map_or("none", |_| "string").into()));
+    Ok(Action::Read(read.without_values()))
 }
 
 fn keys(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let pattern = request[1].clone();
     Ok(Action::read(LONG, move |view| {
-        let matching = view.iter().map(|(key, _)| key).filter(|key| glob::matches(&pattern, key));
+        let database = view.database();
+        let matching = database.iter().map(|(key, _)| key).filter(|key| glob::matches(&pattern, key));
         Frame::Array(matching.map(|key| Frame::Bulk(Bytes::copy_from_slice(key))).collect())
     }))
 }
@@ -249,61 +260,71 @@ fn rename_if_free(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
     Action::write_present(&op, &request[1], Outcome::NoSource, one_if_done)
 }
 
-fn copy(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let mut replaces = false;
+fn copy(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (mut replaces, mut space) = (false, client.database);
     let mut options = Arguments::new(&request[3..]);
     while let Some(option) = options.keyword() {
         match option.upper() {
             b"REPLACE" => replaces = true,
-            b"DB" => check_database(options.value()?)?,
+            b"DB" => space = database(client, options.value()?)?,
             _ => return Err(CommandError::Syntax),
         }
     }
-    let (from, to) = (&request[1], &request[2]);
-    if from == to {
-        return Err(CommandError::other("ERR source and destination objects are the same"));
-    }
-    let op = Op::Copy { from, to, if_absent: !replaces, remove_source: false };
+    transfer(client, &request[1], (space, &request[2]), !replaces, false)
+}
+
+fn move_key(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    transfer(client, &request[1], (database(client, &request[2])?, &request[1]), true, true)
+}
+
+/// Copies or moves a key to a key of any database.
+fn transfer(
+    client: &Client,
+    from: &[u8],
+    (space, to): (Space, &[u8]),
+    if_absent: bool,
+    remove_source: bool,
+) -> Result<Action, CommandError> {
+    let op = match space == client.database {
+        true if from == to => return Err(CommandError::other("ERR source and destination objects are the same")),
+        true => Op::Copy { from, to, if_absent, remove_source },
+        false => Op::CopyToSpace { from, space, to, if_absent, remove_source },
+    };
     Action::write_present(&op, from, Outcome::NoSource, |outcome| match outcome {
         Outcome::NoSource => Frame::Integer(0),
         other => one_if_done(other),
     })
 }
 
-/// Checks the number of a database. There is only 0.
-pub(crate) fn check_database(index: &[u8]) -> Result<(), CommandError> {
-    match i32::try_from(integer(index)?) {
-        Ok(0) => Ok(()),
-        Ok(_) => Err(CommandError::other("ERR DB index is out of range")),
-        Err(_) => Err(CommandError::other("ERR value is out of range, value must between -2147483648 and 2147483647")),
-    }
+/// Reads the number of a database.
+pub(crate) fn database(client: &Client, number: &[u8]) -> Result<Space, CommandError> {
+    let number = i32::try_from(integer(number)?)
+        .map_err(|_| CommandError::other("ERR value is out of range, value must between -2147483648 and 2147483647"))?;
+    check_database(client, number)
 }
 
-/// As in a Redis with one database: a key is moved nowhere, or to where it is.
-fn move_key(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    check_database(&request[2])?;
-    Err(CommandError::other("ERR source and destination objects are the same"))
+fn check_database(client: &Client, number: i32) -> Result<Space, CommandError> {
+    let number = u32::try_from(number).ok().filter(|number| *number < client.node.options.databases_count);
+    number.map(Space::new).ok_or(CommandError::other("ERR DB index is out of range"))
 }
 
-fn swap(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let index = |argument, error| {
-        let index = parse_integer(argument).and_then(|index| i32::try_from(index).ok());
-        index.ok_or(CommandError::other(error))
+fn swap(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let number = |argument, error| {
+        let number = parse_integer(argument).and_then(|number| i32::try_from(number).ok());
+        number.ok_or(CommandError::other(error))
     };
-    let first = index(&request[1], "ERR invalid first DB index")?;
-    let second = index(&request[2], "ERR invalid second DB index")?;
-    if (first, second) != (0, 0) {
-        return Err(CommandError::other("ERR DB index is out of range"));
-    }
-    Ok(Action::Reply(Frame::OK))
+    let a = number(&request[1], "ERR invalid first DB index")?;
+    let b = number(&request[2], "ERR invalid second DB index")?;
+    let (a, b) = (check_database(client, a)?, check_database(client, b)?);
+    if a == b { Ok(Action::Reply(Frame::OK)) } else { Action::write(&Op::SwapSpaces { a, b }, reply_to_write) }
 }
 
 /// `ASYNC` and `SYNC` make no difference: the removal never blocks clients.
-fn clear(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn clear(op: &Op<'_>, request: &[Bytes]) -> Result<Action, CommandError> {
     let mut options = Arguments::new(&request[1..]);
     if !options.accept("ASYNC") {
         options.accept("SYNC");
     }
     options.end()?;
-    Action::write(&Op::Clear, reply_to_write)
+    Action::write(op, reply_to_write)
 }

@@ -163,7 +163,7 @@ fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
     Action::later(async move {
         let (mut keys_count, mut bytes) = (0, 0);
-        node.backend.read(&mut |view| (keys_count, bytes) = (view.len(), view.memory_bytes()));
+        node.backend.read(&mut |view| (keys_count, bytes) = (view.total_len_and_bytes().0, view.memory_bytes()));
         Ok(Frame::map([
             ("keys.count", Frame::count(keys_count)),
             ("keys.bytes-per-key", Frame::count(bytes.checked_div(keys_count).unwrap_or(0))),

@@ -1,25 +1,18 @@
 //! `SCAN`: returns all keys in order, a few with each call.
 //!
-//! The cursor that a client passes from call to call is a number, and a key does not fit in one.
-//! The position of a key would fit, but it changes when an earlier key is removed, and the scan
-//! would then skip keys. So the node remembers the next key for each cursor that it has returned.
-//! The cursors are random, so that another node or a later process does not mistake one for its
-//! own.
-//!
-//! A scan returns every key that exists during the whole scan exactly once, and a key that is added
-//! or removed meanwhile at most once. A cursor may be used again, for example after a lost reply.
-//! The node refuses a cursor that it does not know, because the scan began at another node, or so
-//! long ago that the cursor was forgotten. Any other reply could leave out keys.
+//! A scan returns every key that exists during the whole scan, whichever nodes get its calls. It
+//! returns no key twice, unless no node knows its [cursor](crate::node::cursors) any more. Then it
+//! starts over, because any other position could leave out keys.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kv_store::ReadView;
 
 use crate::command::args::Arguments;
-use crate::command::{Action, integer};
+use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
-use crate::resp::{Frame, parse_integer};
+use crate::resp::Frame;
 use crate::spec::CommandError;
 use crate::util::glob;
 
@@ -32,7 +25,6 @@ const COUNT_DEFAULT: usize = 10;
 
 /// The arguments of one call.
 struct Step {
-    from: Bytes,
     pattern: Option<Bytes>,
     count: usize,
     /// Whether keys of the type string are wanted. There are no others.
@@ -40,26 +32,33 @@ struct Step {
 }
 
 pub(crate) fn scan(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let cursors = Arc::clone(&client.node.cursors);
-    let from = match parse_integer(&request[1]).map(u64::try_from) {
-        Some(Ok(0)) => Bytes::new(),
-        Some(Ok(cursor)) => cursors.next_key(cursor).ok_or(CommandError::other(
-            "ERR unknown cursor: continue the scan on the node where it started, or restart it with cursor 0",
-        ))?,
-        _ => return Err(CommandError::other("ERR invalid cursor")),
+    let cursor = str::from_utf8(&request[1]).ok().and_then(|cursor| cursor.parse::<u64>().ok());
+    let cursor = cursor.ok_or(CommandError::other("ERR invalid cursor"))?;
+    let (step, node, from) = (Step::read(&request[2..])?, Arc::clone(&client.node), Arc::new(OnceLock::new()));
+    let preparation = {
+        let (node, from) = (Arc::clone(&node), Arc::clone(&from));
+        async move {
+            let next_key = match node.cursors.next_key(cursor) {
+                None if cursor != 0 => node.ask_for_cursor(cursor).await,
+                known => known,
+            };
+            from.get_or_init(|| next_key.unwrap_or_default());
+        }
     };
-    let step = Step::read(from, &request[2..])?;
-    Ok(Action::read(step.count, move |view| {
-        let (keys, next_key) = step.take(view);
-        let cursor = next_key.map_or(0, |key| cursors.remember(key));
+    let id = node.id();
+    let mut read = Read::new(step.count, move |view| {
+        let (keys, next_key) = step.take(&view.database(), from.get().expect("the read was prepared"));
+        let cursor = next_key.map_or(0, |key| node.cursors.remember(id, key));
         let keys = keys.into_iter().map(Frame::Bulk).collect();
         Frame::Array(vec![Frame::text(cursor.to_string()), Frame::Array(keys)])
-    }))
+    });
+    read.preparation = Some(Box::pin(preparation));
+    Ok(Action::Read(read))
 }
 
 impl Step {
-    fn read(from: Bytes, options: &[Bytes]) -> Result<Step, CommandError> {
-        let mut step = Step { from, pattern: None, count: COUNT_DEFAULT, wants_strings: true };
+    fn read(options: &[Bytes]) -> Result<Step, CommandError> {
+        let mut step = Step { pattern: None, count: COUNT_DEFAULT, wants_strings: true };
         let mut options = Arguments::new(options);
         while let Some(option) = options.keyword() {
             let value = options.value()?;
@@ -78,10 +77,10 @@ impl Step {
 
     /// The keys that this call returns, and the key where the next call continues, unless the scan
     /// is finished.
-    fn take(&self, view: &ReadView) -> (Vec<Bytes>, Option<Bytes>) {
+    fn take(&self, view: &ReadView, from: &[u8]) -> (Vec<Bytes>, Option<Bytes>) {
         let mut keys = Vec::new();
         let mut bytes = 0;
-        for (visited_count, (key, _)) in view.range(&self.from, None).enumerate() {
+        for (visited_count, (key, _)) in view.range(from, None).enumerate() {
             if visited_count == self.count || bytes >= REPLY_BYTES_MAX {
                 return (keys, Some(Bytes::copy_from_slice(key)));
             }
@@ -97,7 +96,6 @@ impl Step {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::cursors::Cursors;
     use kv_store::{Index, Op, PutManyCondition, Store};
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
@@ -124,15 +122,14 @@ mod tests {
                 index += 1;
                 apply(&mut store, index, &put(key.as_bytes()));
             }
-            let cursors = Cursors::default();
             let mut changes = changes.into_iter().filter(|(key, _)| !stays.contains(key));
             let mut seen: BTreeMap<Bytes, usize> = BTreeMap::new();
             let mut from = Bytes::new();
             loop {
-                let (keys, next_key) = Step { from, pattern: None, count, wants_strings: true }.take(&store);
+                let (keys, next_key) = Step { pattern: None, count, wants_strings: true }.take(&store, &from);
                 keys.into_iter().for_each(|key| *seen.entry(key).or_default() += 1);
                 let Some(next_key) = next_key else { break };
-                from = cursors.next_key(cursors.remember(next_key)).unwrap();
+                from = next_key;
                 for (key, present) in changes.by_ref().take(2) {
                     index += 1;
                     let key = key.as_bytes();

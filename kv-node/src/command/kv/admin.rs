@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_repl::Mark;
 use kv_store::diff::{DigestSource, KeyRange, PairSummary};
-use kv_store::{Corruption, Index, ReadView, Store};
+use kv_store::{Corruption, Index, ReadView, Space, Store};
 
 use crate::command::table::Command;
 use crate::command::{Action, integer};
@@ -118,7 +118,7 @@ fn unmark(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     })
 }
 
-pub(crate) fn log_index(text: &Bytes) -> Result<Index, CommandError> {
+pub(crate) fn log_index(text: &[u8]) -> Result<Index, CommandError> {
     u64::try_from(integer(text)?).map(Index::new).map_err(|_| CommandError::NotAnInteger)
 }
 
@@ -155,10 +155,10 @@ fn hash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         // runtime's own threads.
         let audited = tokio::task::spawn_blocking(move || {
             let mut fields = hash_fields(&mark);
-            let pairs = mark.view.audit();
-            let hash = mark.view.digest_with(&pairs);
+            let hash = mark.view.audited_digest();
             if hash != mark.view.digest() {
-                let are_pairs_intact = pairs == mark.view.range_digest(b"", None);
+                let is_intact = |(space, digest)| mark.view.space(space).audit() == digest;
+                let are_pairs_intact = mark.view.spaces().all(is_intact);
                 node.backend.report_corruption(if are_pairs_intact { Corruption::Settings } else { Corruption::Pairs });
             }
             fields.push((Frame::text("audit"), Frame::text(hex(&hash))));
@@ -174,7 +174,8 @@ fn hash_fields(mark: &Mark<Store>) -> Vec<(Frame, Frame)> {
         (Frame::text("hash"), Frame::text(hex(&mark.hash))),
         (Frame::text("replication"), Frame::text(hex(&mark.blob_hash))),
         (Frame::text("digest"), Frame::text(hex(&mark.view.digest()))),
-        (Frame::text("keys"), Frame::count(mark.view.len())),
+        (Frame::text("keys"), Frame::count(mark.view.total_len_and_bytes().0)),
+        (Frame::text("spaces"), Frame::Array(mark.view.spaces().map(|(space, _)| Frame::count(space.get())).collect())),
     ]
 }
 
@@ -188,10 +189,13 @@ fn in_range(
         [from, to] => KeyRange { from: from.clone(), to: Some(to.clone()) },
         _ => return Err(CommandError::Syntax),
     };
-    let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
+    // `index/space` names another space than 0.
+    let mut place = request[1].splitn(2, |byte| *byte == b'/');
+    let (node, index) = (Arc::clone(&client.node), log_index(place.next().unwrap_or_default())?);
+    let space = u32::try_from(place.next().map_or(Ok(0), integer)?).map_err(|_| CommandError::NotAnInteger)?;
     Action::later(async move {
         let mark = marked(&node, index)?;
-        Ok(mark.map_or(Frame::Null, |mut mark| answer(&mut mark.view, &range)))
+        Ok(mark.map_or(Frame::Null, |mark| answer(&mut mark.view.space(Space::new(space)), &range)))
     })
 }
 

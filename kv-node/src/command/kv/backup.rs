@@ -66,9 +66,8 @@ fn start(node: &Node, open: &Arc<OpenBackup>) -> Frame {
     let Some(backup) = node.backend.backup().filter(|backup| backup.last_entry().index > Index::ZERO) else {
         return errors::read_error(node, ReadError::NoLeader);
     };
-    let (last, keys) = (backup.last_entry(), backup.view().len());
-    let fields =
-        [("index", last.index.get()), ("term", last.term.get()), ("keys", keys), ("bytes", backup.view().bytes())];
+    let (last, (keys, bytes)) = (backup.last_entry(), backup.view().total_len_and_bytes());
+    let fields = [("index", last.index.get()), ("term", last.term.get()), ("keys", keys), ("bytes", bytes)];
     if !open.begin(backup, Arc::clone(&node.backup_permits)) {
         return Frame::error(format!("ERR this node already has {BACKUPS_COUNT_MAX} backups in progress: retry later"));
     }

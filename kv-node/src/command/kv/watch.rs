@@ -1,14 +1,18 @@
 //! `KV.WATCH`: messages about changed keys.
 
 use std::future::pending;
+use std::time::Duration;
 
 use bytes::Bytes;
-use kv_repl::{KeyChange, Obstacle, Pair, ReadError, Watch};
+use futures::future::OptionFuture;
+use kv_repl::{KeyChange, Obstacle, Pair, ReadError, Space};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::admin::{OWN, log_index};
+use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::command::{Action, catalog, check_rights};
-use crate::node::client::Client;
+use crate::node::client::{Client, KeyWatch};
 use crate::node::errors;
 use crate::resp::{Frame, Protocol};
 use crate::spec::{Argument, CommandError};
@@ -17,33 +21,50 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.watch",
     arity: -2,
     summary: "Sends a push message for each change to a key with the given prefix. Requires RESP3.",
-    arguments: &[Argument::string("prefix"), Argument::integer("index").after("FROM").optional()],
+    arguments: &[
+        Argument::string("prefix"),
+        Argument::integer("index").after("FROM").optional(),
+        Argument::integer("milliseconds").after("PROGRESS").optional(),
+    ],
     run: begin,
     ..OWN
 }];
 
 fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let seen = match &request[2..] {
-        [] => None,
-        [from, index] if from.eq_ignore_ascii_case(b"from") => Some(log_index(index)?),
-        _ => return Err(CommandError::Syntax),
-    };
+    let (mut seen, mut progress, mut options) = (None, None, Arguments::new(&request[2..]));
+    while let Some(option) = options.keyword() {
+        match option.upper() {
+            b"FROM" => seen = Some(log_index(options.value()?)?),
+            b"PROGRESS" => progress = Some(progress_interval(options.integer()?)?),
+            _ => return Err(CommandError::Syntax),
+        }
+    }
     if client.protocol != Protocol::Resp3 {
         return Err(CommandError::other("ERR KV.WATCH requires RESP3: send HELLO 3 first"));
     }
     if client.node.backend.obstacle() == Some(Obstacle::Diverged) {
         return Ok(Action::Reply(errors::read_error(&client.node, ReadError::Diverged)));
     }
-    let Some(mut watch) = client.node.backend.watch_prefix(&request[1]) else {
-        return Err(CommandError::other("ERR this node does not support KV.WATCH"));
+    let watch = match client.node.store() {
+        Some(store) => Some(store.watch_prefix_in(client.database, &request[1]).require_leader(store.write_timeout())),
+        None => client.node.backend.watch_prefix(&request[1]).filter(|_| client.database == Space::ZERO),
     };
+    let mut watch = watch.ok_or(CommandError::other("ERR this node does not support KV.WATCH"))?;
     if let Some(seen) = seen {
         watch = watch.after(seen);
     }
     let position = watch.position();
-    client.key_watch = Some(watch);
+    client.key_watch = Some(KeyWatch { changes: watch, progress });
     client.watch_request = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
     Ok(Action::Reply(Frame::count(position.get())))
+}
+
+fn progress_interval(milliseconds: i64) -> Result<Interval, CommandError> {
+    let period = u32::try_from(milliseconds).ok().filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into()));
+    let period = period.ok_or(CommandError::other("ERR PROGRESS must be from 1 to 4294967295 milliseconds"))?;
+    let mut interval = interval_at(Instant::now() + period, period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    Ok(interval)
 }
 
 /// The message, if the user of the connection may still have it. Otherwise the watch ends.
@@ -65,11 +86,16 @@ pub(crate) fn permitted_message(client: &mut Client, message: Frame) -> Frame {
 }
 
 /// Waits for the next message of a connection's watch; for ever, if it has none. Cancel safe.
-pub(crate) async fn next_message(open: &mut Option<Watch>) -> Frame {
-    let next = match open {
-        Some(watch) => watch.next().await,
-        None => pending().await,
+pub(crate) async fn next_message(open: &mut Option<KeyWatch>) -> Frame {
+    let Some(KeyWatch { changes, progress }) = open else { return pending().await };
+    let next = tokio::select! {
+        biased;
+        next = changes.next() => next,
+        Some(_) = OptionFuture::from(progress.as_mut().map(Interval::tick)) => {
+            return Frame::Push(vec![Frame::text("kv.watch-progress"), Frame::count(changes.position().get())]);
+        }
     };
+    progress.iter_mut().for_each(Interval::reset);
     match next {
         Some(Ok(update)) => {
             let changes = update.changes.into_iter().map(changed).collect();

@@ -136,7 +136,7 @@ fn fixed(node: &Node) -> [(&'static str, String); 15] {
         ("appendonly", "yes".into()),
         ("bind", split_address(&node.about.client_address).0.into()),
         ("cluster-enabled", if node.mode() == "cluster" { "yes" } else { "no" }.into()),
-        ("databases", "1".into()),
+        ("databases", node.options.databases_count.to_string()),
         ("dir", node.about.dir.display().to_string()),
         ("maxclients", node.options.clients_count_max.to_string()),
         (MAX_MEMORY, memory_limit(node).to_string()),

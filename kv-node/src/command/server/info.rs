@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use kv_repl::{NodeId, ReplicaStatus, Role, Stats};
 use kv_store::Index;
+use kv_store::Space;
 
 use super::saving::last_save_s;
 use crate::command::Action;
@@ -352,10 +353,13 @@ pub(crate) fn files(node: &Node, part: &str, suffix: &str) -> Vec<(PathBuf, Meta
 }
 
 fn keyspace(text: &mut String, Facts { node, .. }: &Facts<'_>) {
-    let mut keys_count = 0;
-    node.backend.read(&mut |view| keys_count = view.len());
-    if keys_count > 0 {
-        let expires_count = node.backend.deadlines_count();
-        field(text, "db0", format_args!("keys={keys_count},expires={expires_count},avg_ttl=0"));
+    let (mut spaces, store) = (Vec::new(), node.backend.fork());
+    node.backend.read(&mut |view| spaces = view.spaces().filter(|(space, _)| *space != Space::SYSTEM).collect());
+    for (space, pairs) in spaces {
+        let expires_count = match &store {
+            Some((store, _)) => store.deadlines_count_in(space),
+            None => node.backend.deadlines_count(),
+        };
+        field(text, &format!("db{space}"), format_args!("keys={},expires={expires_count},avg_ttl=0", pairs.count));
     }
 }

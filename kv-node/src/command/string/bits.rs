@@ -4,13 +4,16 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use kv_store::{Condition, Deadline, Op, VALUE_BYTES_MAX};
+use kv_store::{
+    BitField, BitOperator, BitStep, FieldChange, FieldOverflow, KEY_BYTES_MAX, Op, Outcome, VALUE_BYTES_MAX,
+};
 
 use super::{KEY, READ_ONE, WRITE_ONE};
 use crate::command::args::Keyword;
 use crate::command::table::Command;
-use crate::command::{Action, REDIS_VALUE_BYTES_MAX, integer};
+use crate::command::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
 use crate::node::client::Client;
+use crate::node::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys};
@@ -105,53 +108,38 @@ pub(crate) const COMMANDS: &[Command] = &[
 const OFFSET_ERROR: &str = "ERR bit offset is not an integer or out of range";
 
 /// Reads the position of a bit. It must be within the longest possible value.
-pub(crate) fn offset(text: &[u8]) -> Result<usize, CommandError> {
+pub(crate) fn offset(text: &[u8]) -> Result<u32, CommandError> {
     check_offset(parse_integer(text))
 }
 
-pub(crate) fn check_offset(offset: Option<i64>) -> Result<usize, CommandError> {
+pub(crate) fn check_offset(offset: Option<i64>) -> Result<u32, CommandError> {
     match offset.and_then(|offset| usize::try_from(offset).ok()) {
-        Some(offset) if offset / 8 < VALUE_BYTES_MAX => Ok(offset),
+        Some(offset) if offset / 8 < VALUE_BYTES_MAX => Ok(offset as u32),
         Some(offset) if offset / 8 < REDIS_VALUE_BYTES_MAX => Err(CommandError::ValueLimit(OFFSET_ERROR)),
         _ => Err(CommandError::other(OFFSET_ERROR)),
     }
 }
 
-fn bit_of(value: &[u8], offset: usize) -> bool {
-    value.get(offset / 8).is_some_and(|byte| byte & mask(offset) != 0)
-}
-
-/// The bit within its byte.
-fn mask(offset: usize) -> u8 {
-    0x80 >> (offset % 8)
-}
-
 fn get_bit(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (key, offset) = (request[1].clone(), offset(&request[2])?);
-    Ok(Action::read(1, move |view| {
-        Frame::Integer(view.get(&key).is_some_and(|pair| bit_of(pair.value, offset)).into())
-    }))
+    let (byte, field) = ((offset / 8).into(), BitField { offset: offset % 8, bits: 1, is_signed: false });
+    Ok(Action::Read(Read::of_part(key, (byte, byte), move |part| {
+        Frame::Integer(part.map_or(0, |part| field.read(part.value)))
+    })))
 }
 
 fn set_bit(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (key, offset) = (request[1].clone(), offset(&request[2])?);
-    let is_set = match &request[3][..] {
-        b"0" => false,
-        b"1" => true,
+    let field = BitField { offset: offset(&request[2])?, bits: 1, is_signed: false };
+    let change = match &request[3][..] {
+        b"0" => FieldChange::Set(0),
+        b"1" => FieldChange::Set(1),
         _ => return Err(CommandError::other("ERR bit is not an integer or out of range")),
     };
-    Ok(Action::Update(Box::new(move |view| {
-        let value = view.get(&key).map_or(&[][..], |pair| pair.value);
-        let before = bit_of(value, offset);
-        let reply = Frame::Integer(before.into());
-        let byte = value.get(offset / 8).copied();
-        if byte.is_some() && before == is_set {
-            return Ok((Vec::new(), reply));
-        }
-        let byte = byte.unwrap_or(0) & !mask(offset) | if is_set { mask(offset) } else { 0 };
-        let op = Op::SetRange { key: &key, offset: (offset / 8) as u64, value: &[byte] };
-        Ok((vec![op.encode()?.into()], reply))
-    })))
+    let steps = vec![BitStep { field, change, overflow: FieldOverflow::Wrap }];
+    Action::write(&Op::ChangeBits { key: &request[1], steps }, |outcome| match outcome {
+        Outcome::Integers(before) => before[0].map_or(Frame::Null, Frame::Integer),
+        refused => reply_to_write(refused),
+    })
 }
 
 /// Which part of a value is meant.
@@ -265,47 +253,29 @@ fn find_bit(value: &[u8], bits: Range<usize>, is_set: bool) -> Option<usize> {
     Some(byte * 8 + wanted.leading_zeros() as usize).filter(|found| *found < bits.end)
 }
 
-/// How the values of several keys are combined.
-type Combine = fn(u8, u8) -> u8;
-
 fn combine(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let combine: Option<Combine> = match Keyword::new(&request[1]).upper() {
-        b"AND" => Some(|a, b| a & b),
-        b"OR" => Some(|a, b| a | b),
-        b"XOR" => Some(|a, b| a ^ b),
-        b"NOT" if request.len() == 4 => None,
+    let operator = match Keyword::new(&request[1]).upper() {
+        b"AND" => BitOperator::And,
+        b"OR" => BitOperator::Or,
+        b"XOR" => BitOperator::Xor,
+        b"NOT" if request.len() == 4 => BitOperator::Nor,
         b"NOT" => return Err(CommandError::other("ERR BITOP NOT must be called with a single source key.")),
         _ => return Err(CommandError::Syntax),
     };
-    let (target, sources) = (request[2].clone(), request[3..].to_vec());
-    Ok(Action::Update(Box::new(move |view| {
-        let values: Vec<&[u8]> = sources.iter().map(|key| view.get(key).map_or(&[][..], |pair| pair.value)).collect();
-        let length = values.iter().map(|value| value.len()).max().unwrap_or(0);
-        if length == 0 {
-            return Ok((vec![Op::Delete { keys: vec![&target] }.encode()?.into()], Frame::Integer(0)));
-        }
-        let mut result = values[0].to_vec();
-        match combine {
-            Some(combine) => {
-                result.resize(length, 0);
-                for value in &values[1..] {
-                    let (shared, rest) = result.split_at_mut(value.len());
-                    shared.iter_mut().zip(*value).for_each(|(byte, other)| *byte = combine(*byte, *other));
-                    rest.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
-                }
-            }
-            None => result.iter_mut().for_each(|byte| *byte = !*byte),
-        }
-        let (condition, deadline) = (Condition::Always, Deadline::None);
-        let op = Op::Put { key: &target, value: &result, condition, deadline, want_previous: false };
-        Ok((vec![op.encode()?.into()], Frame::count(length)))
-    })))
+    // A key above the limit cannot exist, and an absent value changes only the result of AND.
+    let counts = |key: &&[u8]| key.len() <= KEY_BYTES_MAX || operator == BitOperator::And;
+    let sources = request[3..].iter().map(|key| &key[..]).filter(counts).collect();
+    Action::write(&Op::CombineBits { key: &request[2], operator, sources }, reply_to_write)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    fn bit_of(value: &[u8], offset: usize) -> bool {
+        value[offset / 8] & 0x80 >> (offset % 8) != 0
+    }
 
     proptest! {
         #[test]

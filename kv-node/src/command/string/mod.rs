@@ -7,10 +7,10 @@ pub(super) mod numbers;
 pub(super) mod put;
 
 use bytes::Bytes;
-use kv_store::{Op, Outcome, PutManyCondition};
+use kv_store::{Op, Outcome, PairRef, PutManyCondition};
 
 use super::table::Command;
-use super::{Action, REDIS_VALUE_BYTES_MAX, integer};
+use super::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
 use crate::resp::Frame;
@@ -80,7 +80,7 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: 3,
         keys: Keys::one(keys::INSERT),
         since: "2.0.0",
-        complexity: "O(log n + length of the new value)",
+        complexity: "O(log n + length of the change)",
         summary: "Appends to a value, and returns its new length.",
         arguments: &[KEY, VALUE],
         run: |_, request| Action::write(&Op::Append { key: &request[1], value: &request[2] }, reply_to_write),
@@ -109,7 +109,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: Keys::one(keys::CHANGE),
         since: "2.2.0",
-        complexity: "O(log n + length of the new value)",
+        complexity: "O(log n + length of the change)",
         summary: "Overwrites a value from an offset on, and returns its new length.",
         arguments: &[KEY, Argument::integer("offset"), VALUE],
         run: set_range,
@@ -140,9 +140,8 @@ fn value_or_null(value: Option<Bytes>) -> Frame {
 
 fn get_range(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (key, first, last) = (request[1].clone(), integer(&request[2])?, integer(&request[3])?);
-    Ok(Action::read(1, move |view| {
-        Frame::Bulk(view.get(&key).map(|pair| pair.part(first, last).value_bytes()).unwrap_or_default())
-    }))
+    let reply = |part: Option<PairRef<'_>>| Frame::Bulk(part.map(|part| part.value_bytes()).unwrap_or_default());
+    Ok(Action::Read(Read::of_part(key, (first, last), reply)))
 }
 
 fn set_range(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

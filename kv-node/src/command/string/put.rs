@@ -170,6 +170,15 @@ impl<'a> Options<'a> {
         Ok(found)
     }
 
+    /// The deadline for a put. `command` is named in the error.
+    fn deadline(&self, command: &'static str) -> Result<Deadline, CommandError> {
+        match self.time {
+            None | Some(Time::Removed) => Ok(Deadline::None),
+            Some(Time::Kept) => Ok(Deadline::Keep),
+            Some(Time::Given(unit, time)) => unit.deadline(time, command),
+        }
+    }
+
     fn set_condition(&mut self, condition: Condition<'a>) -> Result<(), CommandError> {
         let is_same = std::mem::discriminant(&self.condition) == std::mem::discriminant(&condition);
         if self.condition != Condition::Always && !is_same {
@@ -194,11 +203,7 @@ impl<'a> Options<'a> {
 
 fn set(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let options = Options::read(&request[3..], true)?;
-    let deadline = match options.time {
-        None | Some(Time::Removed) => Deadline::None,
-        Some(Time::Kept) => Deadline::Keep,
-        Some(Time::Given(unit, time)) => unit.deadline(time, "set")?,
-    };
+    let deadline = options.deadline("set")?;
     put(&request[1], &request[2], options.condition, deadline, options.wants_previous, reply_to_write)
 }
 
@@ -257,36 +262,13 @@ fn msetex(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let split = request[2..].split_at_checked(count * 2);
     let (pairs, options) = split.ok_or(CommandError::other("ERR wrong number of key-value pairs"))?;
     let options = Options::read(options, true)?;
-    let must_exist = match options.condition {
+    let condition = match options.condition {
         _ if options.wants_previous => return Err(CommandError::Syntax),
-        Condition::Always => None,
-        Condition::IfAbsent => Some(false),
-        Condition::IfPresent => Some(true),
+        Condition::Always => PutManyCondition::Always,
+        Condition::IfAbsent => PutManyCondition::IfNonePresent,
+        Condition::IfPresent => PutManyCondition::IfAllPresent,
         _ => return Err(CommandError::Syntax),
     };
-    let keeps_time = options.time == Some(Time::Kept);
-    let time = match options.time {
-        Some(Time::Given(unit, time)) => Some((unit, unit.positive_ms(time, "msetex")?)),
-        _ => None,
-    };
-    let pairs = pairs.to_vec();
-    Ok(Action::Update(Box::new(move |view| {
-        let (pairs, _) = pairs.as_chunks::<2>();
-        if must_exist.is_some_and(|must_exist| pairs.iter().any(|[key, _]| view.get(key).is_some() != must_exist)) {
-            return Ok((Vec::new(), Frame::Integer(0)));
-        }
-        // One op for all values: without memory for them, none is written.
-        let values = pairs.iter().map(|[key, value]| (&key[..], &value[..])).collect();
-        let mut ops = vec![Op::PutMany { pairs: values, condition: PutManyCondition::Always }];
-        ops.extend(pairs.iter().filter_map(|[key, _]| match time {
-            Some((unit, ms)) => Some(unit.deadline_op(key, ms, DeadlineCondition::Always, false)),
-            None => {
-                let deadline = view.get(key).and_then(|pair| pair.deadline_ms).filter(|_| keeps_time);
-                let (condition, want_value) = (DeadlineCondition::Always, false);
-                deadline.map(|_| Op::SetDeadline { key, deadline, condition, want_value })
-            }
-        }));
-        let ops = ops.iter().map(|op| Ok(op.encode()?.into())).collect::<Result<_, CommandError>>()?;
-        Ok((ops, Frame::Integer(1)))
-    })))
+    let pairs = pairs.as_chunks::<2>().0.iter().map(|[key, value]| (&key[..], &value[..])).collect();
+    Action::write(&Op::PutManyUntil { pairs, condition, deadline: options.deadline("msetex")? }, one_if_done)
 }

@@ -39,7 +39,7 @@ fn keys() {
     check(&["SET a 1", "FLUSHALL ASYNC", "DBSIZE", "FLUSHDB x"], "+OK\r\n+OK\r\n:0\r\n-ERR syntax error\r\n");
     check(&["MSET a1 1 a2 2 b 3", "SCAN 0 MATCH a*"], "+OK\r\n*2\r\n$1\r\n0\r\n*2\r\n$2\r\na1\r\n$2\r\na2\r\n");
     check(&["SCAN x", "SCAN 0 COUNT 0"], "-ERR invalid cursor\r\n-ERR syntax error\r\n");
-    assert!(talk("SCAN 17\r\n").starts_with("-ERR unknown cursor"));
+    check(&["SET a 1", "SCAN 17"], "+OK\r\n*2\r\n$1\r\n0\r\n*1\r\n$1\r\na\r\n");
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn connection() {
         &["PING", "ping hi", "ECHO x", "PING a b"],
         "+PONG\r\n$2\r\nhi\r\n$1\r\nx\r\n-ERR wrong number of arguments for 'ping' command\r\n",
     );
-    check(&["SELECT 0", "SELECT 1"], "+OK\r\n-ERR DB index is out of range\r\n");
+    check(&["SELECT 15", "SELECT 16"], "+OK\r\n-ERR DB index is out of range\r\n");
     check(&["CLIENT ID", "CLIENT GETNAME", "CLIENT SETNAME me", "CLIENT GETNAME"], ":42\r\n$-1\r\n+OK\r\n$2\r\nme\r\n");
     check(
         &["CLIENT SETINFO lib-name x", "CLIENT SETINFO LIB-VER 1", "CLIENT SETINFO lib-name \"a b\""],
@@ -199,7 +199,7 @@ fn the_limit_of_clients_is_reported() {
 fn configuration() {
     check(
         &["CONFIG GET save", "CONFIG GET databases"],
-        "*2\r\n$4\r\nsave\r\n$0\r\n\r\n*2\r\n$9\r\ndatabases\r\n$1\r\n1\r\n",
+        "*2\r\n$4\r\nsave\r\n$0\r\n\r\n*2\r\n$9\r\ndatabases\r\n$2\r\n16\r\n",
     );
     check(&["CONFIG GET APPENDONLY port"], "*4\r\n$10\r\nappendonly\r\n$3\r\nyes\r\n$4\r\nport\r\n$4\r\n7001\r\n");
     check(

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::{check, converse, exchange, node, talk, talk_to};
+use crate::backend::Backend;
 use crate::backend::single::Single;
 use crate::node::NodeOptions;
 use crate::resp::Frame;
@@ -73,7 +74,8 @@ fn a_killed_script_has_written_nothing() {
     let sent = requests.join("\r\n") + "\r\n";
     let replies = runtime.block_on(async {
         let kill = async {
-            while node.kill_script().await != Frame::OK {
+            // Not the first script.
+            while backend.fork().is_none_or(|(state, _)| state.is_empty()) || node.kill_script().await != Frame::OK {
                 tokio::task::yield_now().await;
             }
         };

@@ -81,7 +81,7 @@ fn keys_get_other_names() {
         "+OK\r\n:0\r\n:1\r\n:1\r\n:0\r\n*2\r\n$1\r\n1\r\n$1\r\n1\r\n",
     );
     check(
-        &["COPY a a", "COPY a b DB 1", "COPY a b DB", "COPY a b DB x"],
+        &["COPY a a", "COPY a b DB 16", "COPY a b DB", "COPY a b DB x"],
         &format!(
             "-ERR source and destination objects are the same\r\n-ERR DB index is out of range\r\n{SYNTAX}{NOT_AN_INTEGER}"
         ),
@@ -120,17 +120,36 @@ fn how_values_are_stored() {
 }
 
 #[test]
-fn there_is_one_database() {
+fn there_are_sixteen_databases() {
     let out_of_range = "-ERR DB index is out of range\r\n";
-    check(&["MOVE a 0", "MOVE a 1"], &format!("-ERR source and destination objects are the same\r\n{out_of_range}"));
+    check(&["MOVE a 0", "MOVE a 16"], &format!("-ERR source and destination objects are the same\r\n{out_of_range}"));
     check(
-        &["SWAPDB 0 0", "SWAPDB 0 1", "SWAPDB x 0"],
+        &["SWAPDB 0 0", "SWAPDB 0 16", "SWAPDB x 0"],
         &format!("+OK\r\n{out_of_range}-ERR invalid first DB index\r\n"),
     );
     let no_index = "-ERR value is out of range, value must between -2147483648 and 2147483647\r\n";
     check(
-        &["SELECT 1", "SELECT 2147483648", "COPY a b DB -2147483649", "SWAPDB 0 2147483648"],
+        &["SELECT -1", "SELECT 2147483648", "COPY a b DB -2147483649", "SWAPDB 0 2147483648"],
         &format!("{out_of_range}{no_index}{no_index}-ERR invalid second DB index\r\n"),
+    );
+}
+
+/// A transaction that only reads is no op, so it must not be taken for a read of no keys.
+#[test]
+fn a_transaction_that_only_reads_sees_the_writes_before_it_in_a_pipeline() {
+    check(&["SET a 1", "MULTI", "GET a", "EXEC", "SET a 2"], "+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n$1\r\n1\r\n+OK\r\n");
+}
+
+#[test]
+fn select_counts_only_in_a_transaction_that_is_executed_and_only_within_a_script() {
+    let selects = ["MULTI", "SELECT 1", "SET b 1", "EXEC", "EXISTS a"];
+    let queued = "+OK\r\n+QUEUED\r\n+QUEUED\r\n";
+    check(&[&["SET a 1"][..], &selects].concat(), &format!("+OK\r\n{queued}*2\r\n+OK\r\n+OK\r\n:0\r\n"));
+    check(&[&["WATCH a", "SET a 1"][..], &selects].concat(), &format!("+OK\r\n+OK\r\n{queued}*-1\r\n:1\r\n"));
+    let script = "EVAL \"redis.call('select', 1) redis.call('set', 'a', 1)\" 0";
+    check(
+        &[script, "EXISTS a", "SELECT 1", "EXISTS a", "RESET", "EXISTS a"],
+        "$-1\r\n:0\r\n+OK\r\n:1\r\n+RESET\r\n:0\r\n",
     );
 }
 

@@ -8,10 +8,11 @@ mod route;
 pub(crate) mod wire;
 
 use bytes::Bytes;
-use kv_store::{Index, Version};
+use kv_store::{Index, Space};
 
 pub(crate) use self::queue::{Done, JobQueue, Order, Place, Rest, StartExecutor};
 pub(crate) use self::route::Unanswered;
+use crate::node::watched::Watched;
 use crate::resp::{Protocol, parse_integer};
 use crate::script::Call;
 use crate::spec::CommandError;
@@ -30,11 +31,18 @@ impl Job {
     /// Whether it has only scripts that cannot write.
     pub(crate) fn is_read_only(&self) -> bool {
         self.work.items.iter().all(|item| match item {
+            Item::Request(request) if request[0].eq_ignore_ascii_case(b"evalsha_ro") => true,
             Item::Request(request) => {
                 script_of(request).is_some_and(|script| script.is_read_only || script.options().no_writes)
             }
-            Item::Reply(_) => true,
+            Item::Reply(_) | Item::Database(_) => true,
         })
+    }
+
+    /// Whether it uses another database than 0, which earlier releases do not know.
+    pub(crate) fn uses_databases(&self) -> bool {
+        self.work.items.iter().any(|item| matches!(item, Item::Database(_)))
+            || self.work.watched.iter().any(|watched| watched.space != Space::ZERO)
     }
 }
 
@@ -44,7 +52,9 @@ pub(crate) struct Work {
     /// The requests, or their replies.
     pub(crate) items: Vec<Item>,
     /// The versions that these keys must still have.
-    pub(crate) watched: Vec<(Bytes, Version)>,
+    pub(crate) watched: Vec<Watched>,
+    /// No entry after this one may have changed those of them that were absent.
+    pub(crate) absent_until: Option<Index>,
     /// Whether the reply is an array with one item for each request.
     pub(crate) is_transaction: bool,
 }
@@ -57,12 +67,15 @@ pub(crate) enum Item {
     /// The reply to a request that needs no data, in the bytes for its client. The node of the
     /// client has made it, because it depends on that node.
     Reply(Bytes),
+    /// The next requests are in this database; the first ones are in 0. It has no reply.
+    Database(Space),
 }
 
 impl Work {
     /// One request by itself.
-    pub(crate) fn one(request: Vec<Bytes>) -> Work {
-        Work { items: vec![Item::Request(request)], ..Work::default() }
+    pub(crate) fn one(database: Space, request: Vec<Bytes>) -> Work {
+        let selection = (database != Space::ZERO).then_some(Item::Database(database));
+        Work { items: selection.into_iter().chain([Item::Request(request)]).collect(), ..Work::default() }
     }
 }
 

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Done, Job, Place, Rest, wire};
 use crate::backend::CallRefused;
+use crate::node::submit::{LEVEL_OF_DATABASES, TOO_NEW};
 use crate::node::{Node, errors};
 use crate::resp::Frame;
 
@@ -69,6 +70,14 @@ impl Node {
     /// Sends the jobs that have no reply yet to where they run.
     async fn attempt(&self, jobs: &Arc<[Job]>, replies: &[Frame]) -> Done {
         let left = &jobs[replies.len()..];
+        if let Some(first) = left.iter().position(Job::uses_databases)
+            && self.wait_for_level(LEVEL_OF_DATABASES).await < LEVEL_OF_DATABASES
+        {
+            return match first {
+                0 => Done { replies: vec![Frame::error(TOO_NEW)], rest: Rest::NotExecuted },
+                _ => Box::pin(self.attempt(&jobs[..replies.len() + first].into(), replies)).await,
+            };
+        }
         let called = match self.backend.replica() {
             _ if left.iter().all(Job::is_read_only) => None,
             None => self.call_without_receipts(left).await,
@@ -197,6 +206,9 @@ impl Node {
             return answer;
         }
         if let Some(answer) = self.answer_about_itself(&request).await {
+            return answer;
+        }
+        if let Some(answer) = self.cursors.answer_call(&request) {
             return answer;
         }
         if let Some(answer) = self.turns.answer_call(&request, || self.backend.role()) {

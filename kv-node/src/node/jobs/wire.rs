@@ -11,6 +11,9 @@
 //! job     := protocol:u8 (2, 3)  is transaction:u8  many(watched)  many(item)
 //! item    := kind:u8 (0)  many(bytes)   a request
 //!          | kind:u8 (1)  bytes         the reply to one
+//!          | kind:u8 (2)  space:u32     the database of the next requests
+//!          | kind:u8 (3)  space:u32  watched      a watched key of another database than 0
+//!          | kind:u8 (4)  index:u64     until when the absent watched keys were unchanged
 //! watched := bytes  index:u64  op:u32
 //! replies := many(bytes), each as the client gets it
 //! many(x) := count:u32  count x x
@@ -18,15 +21,17 @@
 //! ```
 //!
 //! Numbers are little-endian. A cluster in which a node knows no version 2 has no other users.
+//! Kinds from 2 on need store level 4.
 //! Version 4 needs replication level 5. Without jobs, it cancels the work with that receipt id.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use kv_repl::{CALL_BYTES_MAX, ReceiptId};
-use kv_store::{Index, Version};
+use kv_store::{Index, Space, Version};
 
 use super::{Done, Job, Rest};
 use crate::auth::users::DEFAULT_USER;
 use crate::node::jobs::{Item, Work};
+use crate::node::watched::Watched;
 use crate::resp::{Frame, Protocol};
 
 const VERSION: u8 = 1;
@@ -34,6 +39,9 @@ const VERSION_WITH_USERS: u8 = 2;
 const VERSION_WITH_RECEIPTS: u8 = 4;
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;
+const DATABASE: u8 = 2;
+const WATCHED: u8 = 3;
+const ABSENT_UNTIL: u8 = 4;
 
 /// Takes the place of a reply that does not fit into an answer or a receipt.
 const TOO_LARGE: &[u8] = b"-UNKNOWN the command has run, but its reply is too large to be forwarded by the leader\r\n";
@@ -59,13 +67,7 @@ pub(crate) fn encode_jobs(jobs: &[Job], receipts: Option<ReceiptId>) -> Bytes {
             out.put_u64_le(job.user_since.get());
         }
         out.put_u8(job.protocol.number() as u8);
-        out.put_u8(job.work.is_transaction.into());
-        put_many(out, &job.work.watched, |out, (key, version)| {
-            put_bytes(out, key);
-            out.put_u64_le(version.index.get());
-            out.put_u32_le(version.op);
-        });
-        put_many(out, &job.work.items, put_item);
+        put_work(out, &job.work);
     });
     out.freeze()
 }
@@ -93,33 +95,70 @@ fn take_job(from: &mut Bytes, has_user: bool) -> Result<Job, TryGetError> {
         (Bytes::from_static(DEFAULT_USER), Index::ZERO)
     };
     let protocol = if from.try_get_u8()? == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
+    Ok(Job { work: take_work(from)?, protocol, user, user_since })
+}
+
+fn put_work(out: &mut BytesMut, work: &Work) {
+    let (in_zero, elsewhere): (Vec<_>, Vec<_>) = work.watched.iter().partition(|one| one.space == Space::ZERO);
+    out.put_u8(work.is_transaction.into());
+    put_many(out, &in_zero, |out, watched| put_watched(out, watched));
+    out.put_u32_le((elsewhere.len() + work.absent_until.iter().len() + work.items.len()) as u32);
+    for watched in elsewhere {
+        out.put_u8(WATCHED);
+        out.put_u32_le(watched.space.get());
+        put_watched(out, watched);
+    }
+    if let Some(index) = work.absent_until {
+        out.put_u8(ABSENT_UNTIL);
+        out.put_u64_le(index.get());
+    }
+    for item in &work.items {
+        match item {
+            Item::Request(request) => {
+                out.put_u8(REQUEST);
+                put_many(out, request, put_bytes);
+            }
+            Item::Reply(reply) => {
+                out.put_u8(REPLY);
+                put_bytes(out, reply);
+            }
+            Item::Database(space) => {
+                out.put_u8(DATABASE);
+                out.put_u32_le(space.get());
+            }
+        }
+    }
+}
+
+fn take_work(from: &mut Bytes) -> Result<Work, TryGetError> {
     let is_transaction = from.try_get_u8()? != 0;
-    let watched = take_many(from, |from| {
-        let key = take_bytes(from)?;
-        Ok((key, Version { index: Index::new(from.try_get_u64_le()?), op: from.try_get_u32_le()? }))
-    })?;
-    let items = take_many(from, take_item)?;
-    Ok(Job { work: Work { items, watched, is_transaction }, protocol, user, user_since })
-}
-
-fn put_item(out: &mut BytesMut, item: &Item) {
-    match item {
-        Item::Request(request) => {
-            out.put_u8(REQUEST);
-            put_many(out, request, put_bytes);
-        }
-        Item::Reply(reply) => {
-            out.put_u8(REPLY);
-            put_bytes(out, reply);
+    let watched = take_many(from, |from| take_watched(Space::ZERO, from))?;
+    let mut work = Work { watched, is_transaction, ..Work::default() };
+    for _ in 0..from.try_get_u32_le()? {
+        match from.try_get_u8()? {
+            REPLY => work.items.push(Item::Reply(take_bytes(from)?)),
+            DATABASE => work.items.push(Item::Database(Space::new(from.try_get_u32_le()?))),
+            WATCHED => work.watched.push(take_watched(Space::new(from.try_get_u32_le()?), from)?),
+            ABSENT_UNTIL => work.absent_until = Some(Index::new(from.try_get_u64_le()?)),
+            _ => work.items.push(Item::Request(take_many(from, take_bytes)?)),
         }
     }
+    Ok(work)
 }
 
-fn take_item(from: &mut Bytes) -> Result<Item, TryGetError> {
-    match from.try_get_u8()? {
-        REPLY => take_bytes(from).map(Item::Reply),
-        _ => take_many(from, take_bytes).map(Item::Request),
-    }
+fn put_watched(out: &mut BytesMut, watched: &Watched) {
+    put_bytes(out, &watched.key);
+    out.put_u64_le(watched.version.index.get());
+    out.put_u32_le(watched.version.op);
+}
+
+fn take_watched(space: Space, from: &mut Bytes) -> Result<Watched, TryGetError> {
+    let key = take_bytes(from)?;
+    Ok(Watched {
+        space,
+        key,
+        version: Version { index: Index::new(from.try_get_u64_le()?), op: from.try_get_u32_le()? },
+    })
 }
 
 /// Encodes replies, each with its job. Those that would exceed `bytes_max` become errors.
@@ -188,8 +227,13 @@ mod tests {
         let words = |words: &[&'static str]| words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect();
         let version = Version { index: Index::new(7), op: 3 };
         let work = Work {
-            items: vec![Item::Request(words(&["GET", ""])), Item::Reply(Bytes::from_static(b"+PONG\r\n"))],
-            watched: vec![(Bytes::from_static(b"key"), version)],
+            items: vec![
+                Item::Database(Space::new(3)),
+                Item::Request(words(&["GET", ""])),
+                Item::Reply(Bytes::from_static(b"+PONG\r\n")),
+            ],
+            watched: [0, 2].map(|number| Watched { space: Space::new(number), key: "key".into(), version }).into(),
+            absent_until: Some(Index::new(9)),
             is_transaction: true,
         };
         let default = || Bytes::from_static(DEFAULT_USER);

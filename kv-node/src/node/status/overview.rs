@@ -86,7 +86,7 @@ impl Overview {
     async fn of(node: &Node) -> Overview {
         let status = node.backend.status();
         let (mut keys, mut data_bytes) = (0, 0);
-        node.backend.read(&mut |view| (keys, data_bytes) = (view.len(), view.bytes()));
+        node.backend.read(&mut |view| (keys, data_bytes) = view.total_len_and_bytes());
         let marks = node.backend.state_hashes().into_iter().map(|(index, hash)| (index.get(), hex(&hash)));
         let state = (status.hash_index.get(), hex(&status.state_hash));
         Overview {

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{Outcome, ReadView};
+use kv_store::{Outcome, ReadView, Space};
 
 use super::order;
 use super::waiting::{admit, later, watch};
@@ -106,6 +106,8 @@ pub(super) struct Batch<'a> {
     steps: VecDeque<(usize, Step<'a>)>,
     /// The places of replies that the client does not want.
     unwanted: Vec<usize>,
+    /// The places of the requests that have selected another database, each with the one before.
+    deselected: Vec<(usize, Space)>,
     /// How many requests are counted in the histograms of their commands.
     counted: usize,
     began: Instant,
@@ -124,6 +126,7 @@ impl<'a> Batch<'a> {
             wait: None,
             steps: VecDeque::with_capacity(requests.len()),
             unwanted: Vec::new(),
+            deselected: Vec::new(),
             counted: 0,
             began,
         }
@@ -167,7 +170,7 @@ impl<'a> Batch<'a> {
             Some(Wait::Reply(answer)) => {
                 let (slot, started) = (self.replies.len() - 1, Instant::now());
                 self.replies[slot].frame = later(client, self.requests[slot], answer).await;
-                client.is_unsettled |= order::is_unknown(&self.replies[slot].frame);
+                client.is_unsettled |= self.replies[slot].frame.is_unknown();
                 self.count(&node, slot + 1, started.elapsed());
             }
         }
@@ -188,6 +191,7 @@ impl<'a> Batch<'a> {
                     return Next::Close;
                 }
             }
+            let database = client.database;
             let action = receive(client, request);
             let slot = self.add_reply(client);
             match action {
@@ -216,6 +220,9 @@ impl<'a> Batch<'a> {
                         Ok(step) => self.steps.push_back((slot, step)),
                         Err(frame) => self.replies[slot].frame = frame,
                     }
+                    if client.database != database {
+                        self.deselect(client, slot, database).await;
+                    }
                 }
             }
         }
@@ -239,6 +246,18 @@ impl<'a> Batch<'a> {
             self.finish(client, self.replies.len()).await;
             node.learn_users().await;
             client.follow_users();
+        }
+    }
+
+    /// The request at `slot` has selected another database. Within a transaction, that counts only
+    /// if the transaction is executed.
+    async fn deselect(&mut self, client: &mut Client, slot: usize, before: Space) {
+        self.deselected.push((slot, before));
+        if self.requests[slot].has_handling(Handling::RUNS_QUEUED) {
+            self.finish(client, slot + 1).await;
+            if !self.replies[slot].frame.is_array() {
+                client.database = before;
+            }
         }
     }
 
@@ -283,7 +302,7 @@ impl<'a> Batch<'a> {
                 }
             };
             let end = self.steps.front().map_or(count, |(slot, _)| *slot);
-            client.is_unsettled |= self.replies[first..end].iter().any(|reply| order::is_unknown(&reply.frame));
+            client.is_unsettled |= self.replies[first..end].iter().any(|reply| reply.frame.is_unknown());
             let took = started.elapsed();
             node.slow.note(kind, took, &self.requests[first..end], || client.connection.address_and_name());
             self.count(&node, end, took);
@@ -313,7 +332,7 @@ impl<'a> Batch<'a> {
                 }
                 Step::Read { read, request, again, .. } => {
                     let read = LoggedRead::new(read, request.keys().unwrap_or_default());
-                    ops.push(read.op());
+                    ops.push(read.op(client.node.transaction_failure()));
                     let node = Arc::clone(&client.node);
                     let reply = move |outcome: Outcome| read.reply(outcome, &node.counters.lookups);
                     replies.push((slot, Box::new(reply), again));
@@ -360,7 +379,11 @@ impl<'a> Batch<'a> {
                 Ok(_) if client.is_locked => Err(CommandError::NoPassword.into_frame()),
                 // It is checked where it runs.
                 Ok(work) => Ok(Step::Execute(work)),
-                Err(outdated) => once_more(client, self.requests[slot], outdated, self.replies[slot].protocol),
+                Err(outdated) => {
+                    let next_change = self.deselected.iter().find(|(at, _)| *at >= slot);
+                    let database = next_change.map_or(client.database, |(_, before)| *before);
+                    once_more(client, self.requests[slot], outdated, (self.replies[slot].protocol, database))
+                }
             };
             match handled {
                 Ok(step) => self.steps.push_back((slot, step)),
@@ -377,7 +400,7 @@ impl<'a> Batch<'a> {
                 Step::Write { .. } => (count, read_keys) = (position + 1, 0),
                 // Only a read between two writes has to be an op.
                 Step::Read { read, request, .. } if read_keys + read.keys_count <= LOGGED_KEYS_MAX => {
-                    if request.keys().is_none() {
+                    if read.keys(*request).is_none() {
                         return count;
                     }
                     read_keys += read.keys_count;
@@ -399,6 +422,9 @@ impl<'a> Batch<'a> {
             if let Step::Read { read, request, again, .. } = step {
                 reads.push(Reading { slot, read, request, again });
             }
+        }
+        for preparation in reads.iter_mut().filter_map(|one| one.read.preparation.take()) {
+            preparation.await;
         }
         let mut waited = node.wait_for_state(accepted).await.map_err(|error| errors::read_error(&node, error));
         let needs_time = waited.is_ok() && node.needs_time(reads.iter().map(|one| (&one.read, one.request)));
@@ -506,11 +532,11 @@ fn once_more<'a>(
     client: &Client,
     request: Request<'a>,
     outdated: Outdated,
-    protocol: Protocol,
+    (protocol, database): (Protocol, Space),
 ) -> Result<Step<'a>, Frame> {
     let (login, users) = (client.login.clone(), Arc::clone(&client.users));
     let mut then = Client::in_name_of(login, users, Arc::clone(&client.node));
-    (then.protocol, then.is_executing) = (protocol, false);
+    (then.protocol, then.database, then.is_executing) = (protocol, database, false);
     then.set_staleness(outdated.staleness);
     if let Some(executed) = outdated.again {
         (then.transaction, then.watched) = (Some(executed.transaction), executed.watched);
@@ -530,7 +556,8 @@ struct Reading<'a> {
 impl Reading<'_> {
     /// The keys of nearly all reads are their first arguments.
     fn likely_keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.request.args[1..].iter().take(self.read.keys_count).map(|key| &key[..])
+        let count = if self.read.space == Space::ZERO { self.read.keys_count } else { 0 };
+        self.request.args[1..].iter().take(count).map(|key| &key[..])
     }
 }
 
@@ -540,7 +567,6 @@ fn step(action: Action, request: Request<'_>, staleness: Staleness, again: Again
         Action::Reply(frame) | Action::Reset(frame) | Action::Close(frame) => Err(frame),
         Action::Write { op, reply } => Ok(Step::Write { op, reply, again }),
         Action::Read(read) => Ok(Step::Read { read, request, staleness, again }),
-        Action::Update(_) => Ok(Step::Execute(Work::one(request.args.to_vec()))),
         Action::Execute(work) => Ok(Step::Execute(*work)),
         Action::Watch | Action::Later(_) | Action::Abort => unreachable!("neither a write nor a read"),
     }

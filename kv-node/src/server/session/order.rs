@@ -9,10 +9,6 @@ use crate::node::client::Client;
 use crate::node::errors;
 use crate::resp::Frame;
 
-pub(super) fn is_unknown(reply: &Frame) -> bool {
-    reply.error_code() == Some(b"UNKNOWN")
-}
-
 /// Settles all earlier writes of this node. An error is the reply to the requests that waited.
 pub(super) async fn settle(client: &Client) -> Result<(), Frame> {
     let node = &client.node;
@@ -22,5 +18,5 @@ pub(super) async fn settle(client: &Client) -> Result<(), Frame> {
     }
     // The writes of a node are executed in order, or skipped. So this one comes after all others.
     let settled = node.advance_clock(client.users.version).await;
-    settled.map_err(|refusal| if is_unknown(&refusal) { no_leader() } else { refusal })
+    settled.map_err(|refusal| if refusal.is_unknown() { no_leader() } else { refusal })
 }

@@ -238,8 +238,12 @@ async fn a_watch_sends_messages_between_replies() {
     watcher.send(b"PING\r\n").await;
     watcher.expect("+PONG\r\n").await;
 
-    watcher.send(b"KV.WATCH a: FROM 0\r\n").await;
-    watcher.expect(":0\r\n>2\r\n$12\r\nkv.watch-end\r\n").await;
+    watcher.send(format!("KV.WATCH quiet PROGRESS 1 FROM {deleted}\r\n").as_bytes()).await;
+    watcher.expect(&format!(":{deleted}\r\n>2\r\n$17\r\nkv.watch-progress\r\n:")).await;
+
+    let mut watcher = Talk::to(node.clone());
+    watcher.send(b"CLIENT REPLY SKIP\r\nHELLO 3\r\nKV.WATCH a: FROM 9999\r\n").await;
+    watcher.expect(":9999\r\n>2\r\n$12\r\nkv.watch-end\r\n").await;
     replica.shutdown().await;
 }
 

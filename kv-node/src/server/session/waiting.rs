@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use crate::command;
@@ -39,11 +38,7 @@ pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
     if let Err(error) = check_again(client, request) {
         return error.into_frame();
     }
-    node.backend.read(&mut |view| {
-        let versions =
-            request.args[1..].iter().map(|key| (Bytes::copy_from_slice(key), command::version_of(view, key)));
-        client.watched.extend(versions);
-    });
+    client.watched.extend(request.args[1..].iter().map(|key| node.watch(client.database, key)));
     Frame::OK
 }
 
