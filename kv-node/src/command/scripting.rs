@@ -13,6 +13,7 @@ use kv_store::{Condition, Deadline, Op, Outcome, ReadView, Space, VALUE_BYTES_MA
 
 use super::table::{Command, help};
 use super::{Action, Read};
+use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
 use crate::node::jobs::{Work, keys_count};
@@ -157,12 +158,25 @@ fn eval(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
 fn eval_known(client: &mut Client, request: &[Bytes], name: &'static str) -> Result<Action, CommandError> {
     keys_count(request)?;
     let digest = Digest::parse(&request[1]).ok_or(CommandError::other(NO_SCRIPT))?;
-    let request = match client.node.scripts.get(digest) {
+    let request = match known_text(&client.node, digest) {
         Some(text) => with_text(request, name, text),
         None if client.node.has_level(LEVEL_OF_DATABASES) => request.to_vec(),
         None => return Err(CommandError::other(NO_SCRIPT)),
     };
     Ok(Action::Execute(Box::new(Work::one(client.database, request))))
+}
+
+/// The text of a script that need not be looked up in the replicated state.
+///
+/// A restored state has loaded scripts before its new cluster has the feature level for them. Until
+/// then they cannot change, so this node's copy is current.
+fn known_text(node: &Node, digest: Digest) -> Option<Bytes> {
+    let mut text = node.scripts.get(digest);
+    if text.is_none() && !node.has_level(LEVEL_OF_DATABASES) {
+        let key = key_of(digest);
+        node.backend.read(&mut |state| text = state.get_in(Space::SYSTEM, &key).map(|pair| pair.value_bytes()));
+    }
+    text
 }
 
 fn with_text(request: &[Bytes], name: &'static str, text: Bytes) -> Vec<Bytes> {
@@ -221,7 +235,7 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
 
 fn exists(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let digests = request[2..].iter().map(|name| Digest::parse(name));
-    let is_cached = |digest: Option<Digest>| digest.is_some_and(|digest| client.node.scripts.get(digest).is_some());
+    let is_cached = |digest: Option<Digest>| digest.is_some_and(|digest| known_text(&client.node, digest).is_some());
     let scripts: Vec<(Option<Digest>, bool)> = digests.map(|digest| (digest, is_cached(digest))).collect();
     if !client.node.has_level(LEVEL_OF_DATABASES) || scripts.iter().all(|(_, is_cached)| *is_cached) {
         return Ok(Action::Reply(Frame::Array(scripts.iter().map(|script| Frame::Integer(script.1.into())).collect())));
