@@ -17,7 +17,7 @@ async function single(ports) {
       assert.deepEqual(await client.multi().append(key, "!").get(key).exec(), [4, "one!"]);
       assert.equal(await client.clientGetName(), "shop");
       assert.equal((await client.clientInfo()).name, "shop");
-      assert.equal((await client.configGet("databases")).databases, "1");
+      assert.equal((await client.configGet("databases")).databases, "16");
       assert.match(await client.info("replication"), /^role:(master|slave)\r$/m);
       const seen = [];
       for await (const keys of client.scanIterator({ MATCH: key + "*" })) seen.push(...keys);

@@ -305,6 +305,16 @@ impl Cluster {
         })
     }
 
+    /// Waits until these nodes of a new cluster are at the feature level that brings databases and
+    /// replicated scripts. That is a moment after the first election.
+    pub fn await_databases(&self, ids: &[usize]) {
+        for id in ids {
+            eventually("a write to database 1", || {
+                redis::pipe().cmd("SELECT").arg(1).del("absent").exec(&mut self.client(*id))
+            });
+        }
+    }
+
     /// Waits until all nodes have applied the same index.
     pub fn settle(&self) -> u64 {
         eventually("all nodes at one applied index", || {

@@ -12,14 +12,21 @@ use serde_json::Value;
 
 use crate::archive::{archived, expect_equal, json, restore, state, sub_dir};
 use crate::cluster::{Cluster, Setup, eventually, say};
-use crate::differential::wire::{Connection, Reply, words};
+use crate::differential::requests::DATABASES;
+use crate::differential::wire::{Connection, Reply, several, words};
 use workload::Unit;
 
 /// The workload has this many parts. Every second one runs at a memory limit.
 const ROUNDS: usize = 8;
 
-/// Value and absolute deadline of each key.
-type Dump = BTreeMap<Reply, Vec<Reply>>;
+/// Value and absolute deadline of each key of each database.
+type Dump = BTreeMap<(&'static str, Reply), Vec<Reply>>;
+
+/// Small changes of values that are large enough to be changed in place, and hashed in chunks.
+const LARGE: &str = "SETRANGE large 16383 ab; APPEND large cd; SETRANGE large 40000 ef; SETBIT large 131072 1; \
+                     COPY large copy REPLACE; BITFIELD copy INCRBY u16 131064 77; EXPIRE copy 100000";
+/// A script that is loaded after each round, and its SHA-1.
+const LOADED: [&str; 2] = ["return(7)", "bc70ae583496ef68242126e5f723b4224435af02"];
 
 #[test]
 fn every_copy_has_the_same_state_after_every_command() {
@@ -30,6 +37,7 @@ fn every_copy_has_the_same_state_after_every_command() {
     let arguments = ["--archive", archive, "--archive-interval", "100ms", "--checkpoint-log-bytes", "20kb"];
     let mut cluster = Cluster::start_with(Setup { arguments: arguments.map(str::to_owned).into(), ..Setup::default() });
     archived(&cluster, &[1, 2, 3], &Value::from(1));
+    cluster.await_databases(&[1, 2, 3]);
 
     let states = run_workload(&cluster, seed);
     let (last, expected) = (states.last().expect("a round"), dump(&cluster, cluster.leader()));
@@ -81,7 +89,13 @@ fn run_workload(cluster: &Cluster, seed: u64) -> Vec<Value> {
         // A last FLUSHALL must not leave an empty state to compare.
         confirmed(cluster, "CONFIG SET maxmemory 0");
         confirmed(cluster, &format!("SET round:{round} done EX 100000"));
-        await_short_deadlines(cluster);
+        confirmed(cluster, &format!("SCRIPT LOAD {}", LOADED[0]));
+        for database in DATABASES {
+            eventually("changes of large values", || {
+                without_errors(select(cluster, 1, database)?.ask_all(&several(LARGE)))
+            });
+            await_short_deadlines(cluster, database);
+        }
         states.push(state(cluster, 1));
     }
     assert!(refused > 0, "the memory limit was never reached");
@@ -110,6 +124,15 @@ fn connect(cluster: &Cluster, id: usize) -> Connection {
     eventually("a connection", || Connection::open(&cluster.address(id)))
 }
 
+fn select(cluster: &Cluster, id: usize, database: &str) -> Result<Connection, String> {
+    let mut connection = connect(cluster, id);
+    without_errors(vec![connection.ask(&format!("SELECT {database}"))]).map(|_| connection)
+}
+
+fn without_errors(replies: Vec<Reply>) -> Result<Vec<Reply>, String> {
+    replies.iter().find(|reply| reply.is_error()).map(|error| format!("{error:?}")).map_or(Ok(replies), Err)
+}
+
 /// Sends a request until it is no error: the workload also changes the leader.
 fn confirmed(cluster: &Cluster, request: &str) -> Reply {
     eventually(request, || match connect(cluster, 1).ask(request) {
@@ -119,10 +142,11 @@ fn confirmed(cluster: &Cluster, request: &str) -> Reply {
 }
 
 /// Keys that expire soon would make two copies from different moments differ.
-fn await_short_deadlines(cluster: &Cluster) {
+fn await_short_deadlines(cluster: &Cluster, database: &str) {
     eventually("short deadlines pass", || {
-        let mut connection = connect(cluster, 1);
-        let ttls = ask_of_each_key(&mut connection, &confirmed(cluster, "KEYS *"), "PTTL");
+        let mut connection = select(cluster, 1, database)?;
+        let keys = without_errors(vec![connection.ask("KEYS *")])?;
+        let ttls = ask_of_each_key(&mut connection, &keys[0], "PTTL");
         let is_lasting = |ttl: &Reply| ttl.integer().is_some_and(|ms| ms == -1 || ms > 10_000);
         if ttls.iter().all(is_lasting) { Ok(()) } else { Err(format!("{ttls:?}")) }
     });
@@ -138,8 +162,14 @@ fn ask_of_each_key(connection: &mut Connection, keys: &Reply, command: &str) -> 
 
 /// What a node has. It answers each read from its own state, once that is current.
 fn dump(cluster: &Cluster, id: usize) -> Dump {
+    let run_script = || without_errors(vec![connect(cluster, id).ask(&format!("EVALSHA {} 0", LOADED[1]))]);
+    assert_eq!(eventually("the loaded script", run_script)[0].integer(), Some(7));
+    DATABASES.into_iter().flat_map(|database| dump_database(cluster, id, database)).collect()
+}
+
+fn dump_database(cluster: &Cluster, id: usize, database: &'static str) -> Dump {
     eventually("the keys of a node", || {
-        let mut connection = connect(cluster, id);
+        let mut connection = select(cluster, id, database)?;
         let keys = connection.ask("KEYS *");
         let [values, deadlines] =
             ["GET", "PEXPIRETIME"].map(|command| ask_of_each_key(&mut connection, &keys, command));
@@ -147,7 +177,7 @@ fn dump(cluster: &Cluster, id: usize) -> Dump {
             return Err(format!("{error:?}"));
         }
         let fields = values.into_iter().zip(deadlines).map(|(value, deadline)| vec![value, deadline]);
-        Ok(keys.items().iter().cloned().zip(fields).collect())
+        Ok(keys.items().iter().map(|key| (database, key.clone())).zip(fields).collect())
     })
 }
 

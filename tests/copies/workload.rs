@@ -48,7 +48,7 @@ const MORE_FORMS: &[&str] = &[
     "KV.DIGEST|KV.SPLIT|KV.PAIRS 1 k",
     "KV.ADDMEMBER 0 nowhere",
     "KV.REMOVEMEMBER 9",
-    "KV.WATCH k",
+    "KV.WATCH k ?PROGRESS=1000",
 ];
 /// The SHA-1 of the script that `SCRIPT LOAD` sends.
 const LOADED_SHA: &str = "d510f482cf910d8a56c69a480c13ebb42beb5b4e";
@@ -100,7 +100,8 @@ fn one_of_each(requests: &mut Requests, table: &BTreeSet<String>) -> Vec<Request
     by_name.into_values().collect()
 }
 
-/// A unit with other commands around this one. Its own key shows whether it was applied.
+/// A unit with other commands around this one, in any database. Its own key shows whether it was
+/// applied.
 fn unit(requests: &mut Requests, way: Way, request: Request, number: usize) -> Unit {
     let mut other = || loop {
         let form = FORMS[requests.rng.usize(..FORMS.len())];
@@ -110,7 +111,8 @@ fn unit(requests: &mut Requests, way: Way, request: Request, number: usize) -> U
         }
     };
     let all = vec![other(), request.clone(), words(&format!("SET unit:{number} done")), other()];
-    match way {
+    let select = requests.of("SELECT db");
+    let unit = match way {
         Way::Alone => vec![request],
         Way::Pipelined => all,
         Way::InMulti => {
@@ -123,5 +125,6 @@ fn unit(requests: &mut Requests, way: Way, request: Request, number: usize) -> U
             script[1].splice(..0, first_line.bytes());
             vec![script]
         }
-    }
+    };
+    [vec![select], unit].concat()
 }

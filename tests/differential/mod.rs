@@ -7,6 +7,7 @@ pub(crate) mod requests;
 mod rules;
 pub(crate) mod scripts;
 mod table;
+mod ways;
 pub(crate) mod wire;
 
 use std::fmt::Write as _;
@@ -16,7 +17,7 @@ use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, eventually, free_port, missing, say};
-use requests::{FORMS, NEWER, Requests};
+use requests::{FORMS, NEWER_FORMS, Requests};
 use rules::{DIFFERENT, agree};
 use scripts::sent_by;
 use wire::{Connection, Reply, Request, show_request, words};
@@ -56,7 +57,7 @@ impl Redis {
     fn start() -> Redis {
         let (port, dir) = (free_port(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
         let options =
-            format!("--port {port} --bind 127.0.0.1 --databases 1 --proto-max-bulk-len 16777216 --appendonly no");
+            format!("--port {port} --bind 127.0.0.1 --databases 16 --proto-max-bulk-len 16777216 --appendonly no");
         let mut command = Command::new(redis_server());
         command.args(options.split(' ')).args(["--save", ""]).arg("--dir").arg(dir.path());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("redis-server starts");
@@ -83,6 +84,7 @@ fn number(name: &str) -> Option<u64> {
 #[test]
 fn random_requests_get_the_replies_of_redis() {
     let (redis, cluster) = (Redis::start(), Cluster::start());
+    cluster.await_databases(&[1, 2, 3]);
     let seeds = match number("KV_DIFFERENTIAL_SEED") {
         Some(seed) => seed..=seed,
         None => 1..=number("KV_DIFFERENTIAL_SEEDS").unwrap_or(SEEDS),
@@ -121,11 +123,15 @@ impl Run {
         self.redis.ask_all(&start);
         self.kv.ask_all(&start);
         self.compare(&[words("SET text word")])?;
-        for _ in 0..PIPELINES {
+        for number in 1..=PIPELINES {
             let pipeline = self.pipeline();
             self.compare(&pipeline)?;
+            // Not only at the end, because `FLUSHALL` hides differences.
+            if number % 10 == 0 {
+                (0..16).rev().try_for_each(|database| self.compare_data(database))?;
+            }
         }
-        self.compare_data()
+        Ok(())
     }
 
     /// Requests that are sent at once. One of three pipelines is a transaction.
@@ -138,8 +144,8 @@ impl Run {
         let count = self.requests.rng.usize(..4.min(count + 1));
         let mut before: Vec<Request> = pipeline.drain(..count).collect();
         if self.requests.rng.bool() {
-            // The node tells only by its value whether an absent key has been written.
-            before.splice(..0, [words("MSET a 1 b 2"), words("WATCH a b")]);
+            let watch = ["WATCH k k", "SELECT db", "WATCH k", "SELECT db"];
+            before.splice(..0, watch.map(|form| self.requests.of(form)));
         }
         before.push(words("MULTI"));
         let end = if self.requests.rng.u32(..8) == 0 { "DISCARD" } else { "EXEC" };
@@ -169,9 +175,9 @@ impl Run {
         Ok(())
     }
 
-    /// Both have the same keys, values and deadlines.
-    fn compare_data(&mut self) -> Result<(), String> {
-        self.compare(&[words("KEYS *")])?;
+    /// Both have the same keys, values and deadlines in this database.
+    fn compare_data(&mut self, database: u32) -> Result<(), String> {
+        self.compare(&[words(&format!("SELECT {database}")), words("KEYS *")])?;
         let keys: Vec<Vec<u8>> = self.redis.ask("KEYS *").items().iter().filter_map(bytes).collect();
         let of_key = |name: &str| keys.iter().map(|key| vec![name.into(), key.clone()]).collect::<Vec<Request>>();
         self.compare(&[of_key("GET"), of_key("PEXPIRETIME")].concat())
@@ -212,6 +218,7 @@ fn every_command_on_data_is_compared() {
     let mut kv = Connection::open(&node.address(1)).expect("the node listens");
     let compared: Vec<String> = FORMS
         .iter()
+        .chain(NEWER_FORMS)
         .flat_map(|form| form.split(' ').next())
         .flat_map(|name| name.split('|'))
         .map(str::to_lowercase)
@@ -220,8 +227,7 @@ fn every_command_on_data_is_compared() {
         let names = kv.ask(&format!("COMMAND LIST FILTERBY ACLCAT {category}"));
         assert!(!names.items().is_empty(), "no command is in {category}");
         for name in names.items().iter().filter_map(Reply::text) {
-            let is_known = compared.contains(&name) || NEWER.contains(&name.as_str());
-            assert!(is_known, "{name} is not among the FORMS of random requests");
+            assert!(compared.contains(&name), "{name} is not among the FORMS of random requests");
         }
     }
 }

@@ -54,9 +54,9 @@ pub(crate) const FORMS: &[&str] = &[
     "RANDOMKEY",
     "DBSIZE",
     "RENAME|RENAMENX k k",
-    "COPY k k ?REPLACE ?DB=0|DB=1",
-    "MOVE k 0|1|x",
-    "SWAPDB 0|x 0|1",
+    "COPY k k ?REPLACE ?DB=db",
+    "MOVE k db",
+    "SWAPDB db db",
     "OBJECT ENCODING|REFCOUNT|IDLETIME|FREQ k",
     "MEMORY USAGE k ?SAMPLES=int",
     "DUMP k",
@@ -71,7 +71,7 @@ pub(crate) const FORMS: &[&str] = &[
     "TIME",
     "PING ?v",
     "ECHO v",
-    "SELECT 0|1|x",
+    "SELECT db",
     "FLUSHALL|FLUSHDB ?ASYNC|SYNC",
     "COMMAND GETKEYS MSET|SET|BITOP|GET|DEL k k k",
     // Sums of these are exact in binary and in decimal notation.
@@ -82,9 +82,14 @@ pub(crate) const FORMS: &[&str] = &[
 ];
 
 /// Commands on data that Redis 7.2 does not have. The tests compare with that release.
-pub(crate) const NEWER: &[&str] = &["msetex"];
+pub(crate) const NEWER_FORMS: &[&str] = &["MSETEX 2 k v k v ?NX|XX ?EX=soon|KEEPTTL"];
 
-const KEYS: &[&[u8]] = &[b"a", b"b", b"c", b"key:1", b"", b"\xff\x00"];
+/// Drawn more often, so that keys travel between databases.
+const DATABASE_FORMS: &[&str] = &["SELECT db", "MOVE k db", "COPY k k DB db ?REPLACE", "SWAPDB db db", "MSET k v k v"];
+/// The databases that requests use.
+pub(crate) const DATABASES: [&str; 3] = ["0", "1", "15"];
+
+pub(crate) const KEYS: &[&[u8]] = &[b"a", b"b", b"c", b"key:1", b"", b"\xff\x00"];
 const VALUES: &[&[u8]] = &[
     b"",
     b"0",
@@ -157,7 +162,8 @@ impl Requests {
     }
 
     fn one(&mut self) -> Request {
-        let form = FORMS[self.rng.usize(..FORMS.len())];
+        let forms = if self.rng.u32(..6) == 0 { DATABASE_FORMS } else { FORMS };
+        let form = forms[self.rng.usize(..forms.len())];
         let mut request = self.of(form);
         self.spoil(&mut request);
         if has_no_defined_reply(&request) { self.one() } else { request }
@@ -209,6 +215,8 @@ impl Requests {
             "offset" => self.rng.u32(..200).to_string().into(),
             "bit" if self.rng.u32(..20) == 0 => b"2".to_vec(),
             "bit" => self.rng.u32(..2).to_string().into(),
+            "db" if self.rng.u32(..10) == 0 => self.one_of(&["16", "-1", "x", "2147483648"]),
+            "db" => self.one_of(&DATABASES),
             "field" => self.one_of(FIELDS),
             "pattern" => self.one_of(PATTERNS),
             "sum" => self.one_of(SUMS),

@@ -34,9 +34,14 @@ impl Connection {
 
     /// Sends requests at once, and returns their replies.
     pub(crate) fn ask_all(&mut self, requests: &[Request]) -> Vec<Reply> {
+        self.send(requests);
+        requests.iter().map(|_| self.receive()).collect()
+    }
+
+    /// Sends requests, and does not wait for their replies.
+    pub(crate) fn send(&mut self, requests: &[Request]) {
         let bytes: Vec<u8> = requests.iter().flat_map(encode).collect();
         self.stream.get_mut().write_all(&bytes).expect("requests are taken");
-        requests.iter().map(|_| self.receive()).collect()
     }
 
     /// Sends requests that may have any number of replies, and returns all that the server sends.
@@ -56,7 +61,7 @@ impl Connection {
         self.ask_all(&[words(request)]).remove(0)
     }
 
-    fn receive(&mut self) -> Reply {
+    pub(crate) fn receive(&mut self) -> Reply {
         let mut line = Vec::new();
         self.stream.read_until(b'\n', &mut line).expect("a reply");
         assert!(line.ends_with(b"\r\n"), "the connection has ended");
@@ -70,7 +75,7 @@ impl Connection {
                 bytes.truncate(length);
                 Reply::Bulk(kind, bytes)
             }
-            (b'*' | b'~' | b'%', Ok(count)) => {
+            (b'*' | b'~' | b'%' | b'>', Ok(count)) => {
                 let count = if kind == b'%' { 2 * count } else { count };
                 Reply::Many(kind, (0..count).map(|_| self.receive()).collect())
             }
@@ -81,6 +86,11 @@ impl Connection {
 
 pub(crate) fn words(request: &str) -> Request {
     request.split(' ').map(|word| word.as_bytes().to_vec()).collect()
+}
+
+/// Requests that are separated by semicolons.
+pub(crate) fn several(requests: &str) -> Vec<Request> {
+    requests.split("; ").map(words).collect()
 }
 
 fn encode(request: &Request) -> Vec<u8> {

@@ -1,0 +1,141 @@
+//! A command means the same alone, in a pipeline, in `MULTI` and in a script. In none of these ways
+//! does the log grow with the size of the values.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use kv_wal::{Index, Log, Options};
+
+use super::requests::{DATABASES, FORMS, KEYS, NEWER_FORMS, Requests};
+use super::rules::agree;
+use super::scripts::script;
+use super::wire::{Connection, Reply, Request, several, show_request, words};
+use crate::cluster::Cluster;
+
+/// Most bytes that a small request may add to the log, with the writes around it.
+const LOGGED_BYTES_MAX: usize = 2000;
+/// How often a form is drawn. Of each of its commands, one request that fails is sent, and at most
+/// two that do not.
+const DRAWS: usize = 20;
+
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Alone,
+    Pipelined,
+    InMulti,
+    InScript,
+}
+
+#[test]
+fn every_command_is_the_same_in_four_ways_on_small_values() {
+    four_ways(20);
+}
+
+#[test]
+fn every_command_is_the_same_in_four_ways_on_large_values() {
+    four_ways(100_000);
+}
+
+fn four_ways(value_bytes: usize) {
+    let mut node = Cluster::prepare_one();
+    node.run_with(1, &["--write-timeout-ms", "50000", "--script-timeout-ms", "50000"]);
+    node.await_databases(&[1]);
+    let mut kv = Connection::open(&node.address(1)).expect("the node listens");
+    let (start, mut failures, mut logged) = (starting_data(value_bytes), Vec::new(), Vec::new());
+    for request in requests(&mut kv, &starting_data(20)) {
+        let [alone, others @ ..] = [Way::Alone, Way::Pipelined, Way::InMulti, Way::InScript].map(|way| {
+            kv.ask_all(&start);
+            let first = next_index(&mut kv);
+            let reply = send(&mut kv, way, &request);
+            let name = format!("{} ({way:?})", show_request(&request));
+            logged.push((name.clone(), first..next_index(&mut kv)));
+            (name, reply, data(&mut kv), way)
+        });
+        for (name, reply, data, way) in others {
+            let is_rounded = matches!(way, Way::InScript) && is_inexact(&alone.1);
+            if !is_rounded && !agree(&request, &alone.1, &reply) {
+                failures.push(format!("{name}: {reply:?}, but alone {:?}", alone.1));
+            }
+            let mut pairs = alone.2.iter().zip(&data);
+            if let Some(pair) = pairs.find(|((request, alone), (_, other))| !agree(request, alone, other)) {
+                failures.push(format!(
+                    "{name}: after it, {}: {:?}, but alone {:?}",
+                    show_request(&pair.0.0),
+                    pair.1.1,
+                    pair.0.1
+                ));
+            }
+        }
+    }
+    node.kill(1);
+    let (log, _) = Log::open(&node.dir(1).join("log"), Options::default().with_segment_bytes(4 << 20)).expect("a log");
+    let bytes_of = |indexes: Range<Index>| log.reader().iter(indexes).map(|entry| entry.expect("kept").frame().len());
+    let sizes: Vec<(String, usize)> =
+        logged.into_iter().map(|(name, indexes)| (name, bytes_of(indexes).sum())).collect();
+    assert!(sizes.iter().filter(|(_, bytes)| *bytes > 0).count() > sizes.len() / 2, "the writes are not in the log");
+    let large = sizes.iter().filter(|(_, bytes)| *bytes > LOGGED_BYTES_MAX);
+    failures.extend(large.map(|(name, bytes)| format!("{name}: {bytes} bytes in the log")));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Values of this size with and without a deadline, a number, and absent keys.
+fn starting_data(value_bytes: usize) -> Vec<Request> {
+    several(&format!(
+        "SELECT 0; MULTI; FLUSHALL; MSET a first b second c 7 text word; SETRANGE a {value_bytes} x; \
+         SETRANGE b {value_bytes} yz; PEXPIREAT b 4150000000000; COPY a key:1; COPY b a DB 1; EXEC"
+    ))
+}
+
+/// Requests for each command of each form. Most random ones fail or do nothing, so they are tried.
+fn requests(kv: &mut Connection, start: &[Request]) -> Vec<Request> {
+    let (mut random, mut chosen) = (Requests::new(1), Vec::new());
+    for form in FORMS.iter().chain(NEWER_FORMS) {
+        let mut seen = BTreeSet::new();
+        for _ in 0..DRAWS {
+            let request = random.of(form);
+            let reply = kv.ask_all(&[start, std::slice::from_ref(&request)].concat()).pop().expect("a reply");
+            let is_on_value = request.iter().take(3).any(|word| word == b"a" || word == b"b");
+            if seen.insert((request[0].to_ascii_lowercase(), (!reply.is_error()).then_some(is_on_value))) {
+                chosen.push(request);
+            }
+        }
+    }
+    chosen
+}
+
+/// Returns the reply to the request. The writes around it change no data, in whichever database.
+fn send(kv: &mut Connection, way: Way, request: &Request) -> Reply {
+    let mut all = several("SET other 1; DEL other; SET other 2; DEL other");
+    all.insert(2, request.clone());
+    let requests = match way {
+        Way::Alone => return kv.ask_all(std::slice::from_ref(request)).remove(0),
+        Way::Pipelined => return kv.ask_all(&all).remove(2),
+        Way::InMulti => [several("MULTI"), all, several("EXEC")].concat(),
+        Way::InScript => vec![script("EVAL", &all)],
+    };
+    let last = kv.ask_all(&requests).pop().expect("a reply");
+    last.items().get(2).unwrap_or(&last).clone()
+}
+
+/// Whether a reply has a number that Lua cannot express.
+fn is_inexact(reply: &Reply) -> bool {
+    reply.integer().is_some_and(|number| number.unsigned_abs() >= 1 << 53) || reply.items().iter().any(is_inexact)
+}
+
+fn next_index(kv: &mut Connection) -> Index {
+    let status: serde_json::Value = serde_json::from_str(&kv.ask("KV.STATUS").text().expect("a text")).expect("JSON");
+    Index::new(status["last"].as_u64().expect("an index") + 1)
+}
+
+/// Requests for all keys, values and deadlines, with their replies.
+fn data(kv: &mut Connection) -> Vec<(Request, Reply)> {
+    let mut requests = Vec::new();
+    for database in DATABASES {
+        requests.extend([words(&format!("SELECT {database}")), words("KEYS *")]);
+        for key in KEYS.iter().copied().chain([&b"number"[..], b"text"]) {
+            requests.extend(["GET", "PEXPIRETIME"].map(|name| vec![name.into(), key.to_vec()]));
+        }
+    }
+    let replies = kv.ask_all(&requests);
+    requests.into_iter().zip(replies).collect()
+}
