@@ -13,6 +13,7 @@ mod hostile;
 mod http;
 mod manual;
 mod network;
+mod one_server;
 mod operator;
 mod recover;
 mod releases;

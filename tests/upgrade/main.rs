@@ -3,6 +3,7 @@
 
 #[path = "../cluster/mod.rs"]
 mod cluster;
+mod level_4;
 mod nodes;
 mod writer;
 

@@ -14,7 +14,12 @@ impl Nodes {
     /// Starts three nodes that write checkpoints very often, and waits until they are at the
     /// feature level of their release.
     pub(crate) fn start_all(old: Release) -> Nodes {
-        let arguments = vec!["--checkpoint-log-bytes=12000".to_owned()];
+        Nodes::start_all_with(old, &[])
+    }
+
+    /// The same with more arguments.
+    pub(crate) fn start_all_with(old: Release, more: &[&str]) -> Nodes {
+        let arguments = ["--checkpoint-log-bytes=12000"].iter().chain(more).map(|word| (*word).to_owned()).collect();
         let mut nodes = Nodes { cluster: Cluster::prepare(Setup { arguments, ..Setup::default() }), old };
         (1..=3).for_each(|id| nodes.start(id, old));
         nodes.leader();
@@ -92,6 +97,23 @@ impl Nodes {
     /// Waits until one node is the leader and the others follow it. Returns its id.
     pub(crate) fn leader(&self) -> usize {
         self.cluster.leader_among(&[1, 2, 3])
+    }
+
+    /// A connection to a node, in this database.
+    pub(crate) fn client(&self, id: usize, database: u32) -> redis::Connection {
+        let mut client = self.cluster.client(id);
+        if database != 0 {
+            redis::cmd("SELECT").arg(database).exec(&mut client).expect("the node has databases");
+        }
+        client
+    }
+
+    /// Makes this node the leader.
+    pub(crate) fn lead(&self, id: usize) {
+        eventually("the chosen leader", || match self.leader() {
+            leader if leader == id => Ok(()),
+            leader => Err(format!("{:?}", redis::cmd("KV.TRANSFERLEADER").arg(id).exec(&mut self.client(leader, 0)))),
+        });
     }
 
     pub(crate) fn addresses(&self) -> [String; 3] {
