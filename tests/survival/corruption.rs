@@ -22,9 +22,14 @@ fn value(padding: usize) -> String {
 /// Flips a bit in the stored value of [`KEY`]. Only the store has a key directly before its value,
 /// so buffers and entries of the log stay intact.
 fn flip_bit(cluster: &Cluster, id: usize) {
+    flip_bit_after(cluster, id, KEY);
+}
+
+/// Flips a bit in each copy of the value that comes directly after this text.
+fn flip_bit_after(cluster: &Cluster, id: usize, before: &str) {
     let pid = cluster.ask(id).expect("it runs")["pid"].as_u64().expect("a number");
     let memory = File::options().read(true).write(true).open(format!("/proc/{pid}/mem")).expect("it is a child");
-    let (record, mut flipped) = (format!("{KEY}{MARKER}"), 0);
+    let (record, mut flipped) = (format!("{before}{MARKER}"), 0);
     cluster.pause(id);
     for line in std::fs::read_to_string(format!("/proc/{pid}/maps")).expect("it is a child").lines() {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -41,7 +46,7 @@ fn flip_bit(cluster: &Cluster, id: usize) {
             }
             for (offset, _) in part[..read].windows(record.len()).enumerate().filter(|(_, is)| *is == record.as_bytes())
             {
-                memory.write_all_at(&[b'1' ^ 8], at + (offset + KEY.len() + 1) as u64).expect("writable");
+                memory.write_all_at(&[b'1' ^ 8], at + (offset + before.len() + 1) as u64).expect("writable");
                 flipped += 1;
             }
         }
@@ -105,11 +110,13 @@ fn a_flipped_bit_on_a_follower_and_on_the_leader_is_repaired() {
 fn a_single_node_repairs_itself_from_its_checkpoint_and_its_log() {
     let (mut cluster, http_port) = (Cluster::prepare_one(), free_port());
     cluster.run_with(1, &[&format!("--http=127.0.0.1:{http_port}")]);
-    for (count, padding) in [(1, 0), (2, 100_000)] {
+    cluster.await_databases(&[1]);
+    // A large value is stored apart from its key, so all of its copies in memory are hit.
+    for (count, padding, before) in [(1, 0, KEY), (2, 100_000, "")] {
         write(&cluster, 1, &value(padding));
         redis::cmd("SAVE").exec(&mut cluster.client(1)).expect("a checkpoint is written");
         let _: () = cluster.client(1).set("after the checkpoint", count).expect("confirmed");
-        flip_bit(&cluster, 1);
+        flip_bit_after(&cluster, 1, before);
         expect_repaired(&cluster, 1, count, &value(padding));
         assert_eq!(eventually("an answer", || cluster.client(1).get::<_, usize>("after the checkpoint")), count);
     }
