@@ -10,6 +10,7 @@ use super::table::Command;
 use crate::node::client::Client;
 use crate::node::subscriptions::Kind;
 use crate::resp::{Frame, Protocol};
+use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Spec};
 
 /// Most channels and patterns of a connection, and most bytes of their names.
@@ -31,6 +32,7 @@ const PATTERN: Argument = Argument::string("pattern");
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "subscribe",
+        reach: Reach::Channels,
         arity: -2,
         summary: "Subscribes to channels. Nothing is ever published.",
         arguments: &[CHANNEL.multiple()],
@@ -46,6 +48,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "psubscribe",
+        reach: Reach::Patterns,
         arity: -2,
         summary: "Subscribes to channel patterns. Nothing is ever published.",
         arguments: &[PATTERN.multiple()],

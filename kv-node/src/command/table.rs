@@ -13,7 +13,7 @@ use super::string::{self, bitfield, bits, lcs, numbers, put};
 use super::{Action, Handler, cluster, pubsub, scripting, transaction};
 use crate::node::client::Client;
 use crate::resp::Frame;
-use crate::spec::keys::Keys;
+use crate::spec::keys::{Keys, Reach};
 use crate::spec::{Catalog, CommandError, Flags, Group, Handling, Spec};
 
 /// A row as it is written, with its handler.
@@ -28,6 +28,7 @@ impl Command {
         flags: Flags::empty(),
         handling: Handling::empty(),
         keys: Keys::NONE,
+        reach: Reach::Keys,
         group: Group::Generic,
         categories: None,
         tips: &[],

@@ -102,7 +102,7 @@ pub async fn run(listener: TcpListener, node: Arc<Node>, stop: CancellationToken
     let all_ended =
         timeout(STOP_TIME_MAX, async { while sessions.join_next().await.map(expect_no_panic).is_some() {} });
     if all_ended.await.is_err() {
-        warn!(sessions = sessions.len(), "disconnected clients whose requests did not finish in time");
+        warn!(sessions = sessions.len(), "shutdown timeout: disconnected clients with unfinished requests");
     }
     info!("stopped serving clients");
 }

@@ -78,6 +78,7 @@ fn numbered<H: Copy>(row: &Spec<H>, handlers: &mut Vec<H>) -> Spec {
         flags: row.flags,
         handling: row.handling,
         keys: row.keys,
+        reach: row.reach,
         group: row.group,
         categories: row.categories,
         tips: row.tips,

@@ -1,33 +1,77 @@
 //! Which items of a request are keys, and what a command does with them.
 
+use bitflags::bitflags;
 use bytes::Bytes;
 
 use super::CommandError;
 use crate::resp::parse_integer;
 
 /// The command reads the value.
-pub(crate) const READ: KeyFlags = &["RO", "access"];
+pub(crate) const READ: KeyFlags = KeyFlags::RO.union(KeyFlags::ACCESS);
 /// The command reads only whether the key exists, or facts about it.
-pub(crate) const LOOK: KeyFlags = &["RO"];
+pub(crate) const LOOK: KeyFlags = KeyFlags::RO;
 /// The command replaces the value.
-pub(crate) const REPLACE: KeyFlags = &["OW", "update"];
+pub(crate) const REPLACE: KeyFlags = KeyFlags::OW.union(KeyFlags::UPDATE);
 /// The command only creates keys.
-pub(crate) const CREATE: KeyFlags = &["OW", "insert"];
+pub(crate) const CREATE: KeyFlags = KeyFlags::OW.union(KeyFlags::INSERT);
 /// The command adds to the value.
-pub(crate) const INSERT: KeyFlags = &["RW", "insert"];
+pub(crate) const INSERT: KeyFlags = KeyFlags::RW.union(KeyFlags::INSERT);
 /// The command changes the value or the deadline, and returns none of the value.
-pub(crate) const CHANGE: KeyFlags = &["RW", "update"];
+pub(crate) const CHANGE: KeyFlags = KeyFlags::RW.union(KeyFlags::UPDATE);
 /// The command changes the value, and returns some of it.
-pub(crate) const READ_AND_CHANGE: KeyFlags = &["RW", "access", "update"];
+pub(crate) const READ_AND_CHANGE: KeyFlags = KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE);
 /// The same, but with some options it only reads or only writes.
-pub(crate) const READ_OR_CHANGE: KeyFlags = &["RW", "access", "update", "variable_flags"];
+pub(crate) const READ_OR_CHANGE: KeyFlags =
+    KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE).union(KeyFlags::VARIABLE_FLAGS);
 /// The command returns the value, and removes the key.
-pub(crate) const TAKE: KeyFlags = &["RW", "access", "delete"];
+pub(crate) const TAKE: KeyFlags = KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE);
 /// The command removes the key.
-pub(crate) const REMOVE: KeyFlags = &["RM", "delete"];
+pub(crate) const REMOVE: KeyFlags = KeyFlags::RM.union(KeyFlags::DELETE);
 
-/// What happens to a key, in the words of Redis.
-pub(crate) type KeyFlags = &'static [&'static str];
+bitflags! {
+    /// What happens to a key, as `COMMAND` shows it and in its order.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub(crate) struct KeyFlags: u16 {
+        const RO = 1 << 0;
+        const RW = 1 << 1;
+        const OW = 1 << 2;
+        const RM = 1 << 3;
+        const ACCESS = 1 << 4;
+        const UPDATE = 1 << 5;
+        const INSERT = 1 << 6;
+        const DELETE = 1 << 7;
+        const VARIABLE_FLAGS = 1 << 8;
+    }
+}
+
+impl KeyFlags {
+    /// In the words of Redis, which has the first four in capitals.
+    pub(crate) fn names(self) -> impl Iterator<Item = String> {
+        self.iter_names().map(|(name, _)| if name.len() == 2 { name.to_owned() } else { name.to_ascii_lowercase() })
+    }
+}
+
+/// What a user needs permissions for, beside the command itself.
+#[derive(Clone, Copy)]
+pub(crate) enum Reach {
+    /// The keys that it names, as their flags say.
+    Keys,
+    /// The same, but the request decides the flags.
+    KeysAs(fn(&[Bytes]) -> KeyFlags),
+    /// The values of all keys that begin with its first argument.
+    Prefix,
+    /// The values of all keys.
+    AllValues,
+    /// The channels in its arguments.
+    Channels,
+    /// The patterns of channels in its arguments.
+    Patterns,
+}
+
+/// Whether any argument from this place on is one of these words.
+pub(crate) fn has_option(request: &[Bytes], from: usize, words: &[&str]) -> bool {
+    request.iter().skip(from).any(|option| words.iter().any(|word| option.eq_ignore_ascii_case(word.as_bytes())))
+}
 
 /// The keys of a command: none, or one or two groups of them.
 #[derive(Clone, Copy)]

@@ -9,7 +9,7 @@ pub(crate) mod keys;
 mod request;
 mod row;
 
-pub(crate) use argument::Argument;
+pub(crate) use argument::{Argument, ArgumentKind};
 pub(crate) use catalog::Catalog;
 pub(crate) use error::{CommandError, quote};
 pub(crate) use flags::{Flags, Handling};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::keys::{KeyFlags, Keys};
+use super::keys::{KeyFlags, Keys, Reach};
 use super::{Argument, Category, CommandError, Flags, Group, Handling};
 
 /// One row of the table of commands. Rows are written with a handler of type `H`; those in the
@@ -21,6 +21,7 @@ pub(crate) struct Spec<H: 'static = ()> {
     pub(crate) handling: Handling,
     /// Which arguments are keys.
     pub(crate) keys: Keys,
+    pub(crate) reach: Reach,
     /// Family, as Redis names it.
     pub(crate) group: Group,
     /// The categories for access control that do not follow from the flags; `None` if the family
@@ -94,9 +95,9 @@ impl Spec {
 
 /// The channels that a request subscribes to, and whether they are patterns.
 pub(crate) fn subscribed<'a>(command: &Spec, request: &'a [Bytes]) -> (&'a [Bytes], bool) {
-    match command.name {
-        "subscribe" => (&request[1..], false),
-        "psubscribe" => (&request[1..], true),
+    match command.reach {
+        Reach::Channels => (&request[1..], false),
+        Reach::Patterns => (&request[1..], true),
         _ => (&[], false),
     }
 }

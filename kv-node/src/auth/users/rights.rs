@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::selector::{Selector, Use};
 use super::{User, Users};
+use crate::spec::keys::{KeyFlags, Reach};
 use crate::spec::{Spec, subscribed};
 
 /// What a user may not do.
@@ -93,31 +94,17 @@ impl Selector {
 
 /// What a request does with a key, by the flags of the command. Some commands only read or only
 /// write with some options.
-fn key_use(command: &Spec, flags: &[&str], request: &[Bytes]) -> Use {
-    // The number of arguments may be wrong.
-    let has = |from: usize, words: &[&str]| {
-        let mut options = request.get(from..).unwrap_or_default().iter();
-        options.any(|option| words.iter().any(|word| option.eq_ignore_ascii_case(word.as_bytes())))
-    };
-    let mut used = Use {
-        reads: flags.contains(&"access"),
-        writes: ["insert", "update", "delete"].iter().any(|flag| flags.contains(flag)),
-    };
-    if flags.contains(&"variable_flags") {
-        match command.name {
-            "set" => used.reads = has(3, &["get", "ifeq"]),
-            "bitfield" => used.writes = has(2, &["set", "incrby"]),
-            _ => {}
-        }
-    }
-    used
+fn key_use(command: &Spec, flags: KeyFlags, request: &[Bytes]) -> Use {
+    let flags = if let Reach::KeysAs(by_options) = command.reach { by_options(request) } else { flags };
+    let writes = flags.intersects(KeyFlags::INSERT | KeyFlags::UPDATE | KeyFlags::DELETE);
+    Use { reads: flags.contains(KeyFlags::ACCESS), writes }
 }
 
 /// The prefix of all keys whose values a request returns without naming them.
 fn read_prefix(command: &Spec, request: &[Bytes]) -> Option<Bytes> {
-    match command.name {
-        "kv.watch" => request.get(1).cloned(),
-        "kv.backup" | "kv.backupnext" => Some(Bytes::new()),
-        _ => None,
+    match command.reach {
+        Reach::Prefix => request.get(1).cloned(),
+        Reach::AllValues => Some(Bytes::new()),
+        Reach::Keys | Reach::KeysAs(_) | Reach::Channels | Reach::Patterns => None,
     }
 }

@@ -45,6 +45,6 @@ pub(crate) async fn feed_watchdog() {
 
 fn send(state: &[NotifyState<'_>]) {
     if let Err(error) = notify(state) {
-        warn!(%error, "cannot reach the service manager (NOTIFY_SOCKET)");
+        warn!(%error, "cannot notify systemd (NOTIFY_SOCKET)");
     }
 }

@@ -37,8 +37,8 @@ const CONDITION: Argument = Argument::one_of(
 pub(crate) const TIMES: [Argument; 4] = [
     Argument::integer("seconds").after("EX"),
     Argument::integer("milliseconds").after("PX"),
-    Argument { kind: "unix-time", ..Argument::integer("unix-time-seconds") }.after("EXAT"),
-    Argument { kind: "unix-time", ..Argument::integer("unix-time-milliseconds") }.after("PXAT"),
+    Argument::unix_time("unix-time-seconds").after("EXAT"),
+    Argument::unix_time("unix-time-milliseconds").after("PXAT"),
 ];
 
 const EXPIRE: Command = Command {
@@ -77,7 +77,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "expireat",
         since: "1.2.0",
         summary: "Makes a key expire at a Unix time, in seconds.",
-        arguments: &[KEY, Argument { kind: "unix-time", ..Argument::integer("unix-time-seconds") }, CONDITION],
+        arguments: &[KEY, Argument::unix_time("unix-time-seconds"), CONDITION],
         run: |_, request| expire("expireat", Unit::EXAT, request),
         ..EXPIRE
     },
@@ -85,7 +85,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "pexpireat",
         since: "2.6.0",
         summary: "Makes a key expire at a Unix time, in milliseconds.",
-        arguments: &[KEY, Argument { kind: "unix-time", ..Argument::integer("unix-time-milliseconds") }, CONDITION],
+        arguments: &[KEY, Argument::unix_time("unix-time-milliseconds"), CONDITION],
         run: |_, request| expire("pexpireat", Unit::PXAT, request),
         ..EXPIRE
     },

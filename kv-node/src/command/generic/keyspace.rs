@@ -101,7 +101,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
         complexity: "O(n)",
         summary: "Returns all keys that match a pattern, in sorted order.",
-        arguments: &[Argument { kind: "pattern", ..Argument::string("pattern") }],
+        arguments: &[Argument::pattern("pattern")],
         run: keys,
         ..KEYSPACE
     },
@@ -115,7 +115,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Iterates over all keys with a cursor, a few per call.",
         arguments: &[
             Argument::integer("cursor"),
-            Argument { kind: "pattern", ..Argument::string("pattern") }.after("MATCH").optional(),
+            Argument::pattern("pattern").after("MATCH").optional(),
             Argument::integer("count").after("COUNT").optional(),
             Argument::string("type").after("TYPE").optional(),
         ],

@@ -16,11 +16,13 @@ use crate::node::backups::{BACKUPS_COUNT_MAX, OpenBackup};
 use crate::node::client::Client;
 use crate::node::{Node, errors};
 use crate::resp::Frame;
+use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Handling};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "kv.backup",
+        reach: Reach::AllValues,
         arity: -1,
         summary: "Starts a backup of all acknowledged writes or, with STALE, of this node's local state.",
         arguments: &[Argument::word("stale", "STALE").optional()],
@@ -29,6 +31,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "kv.backupnext",
+        reach: Reach::AllValues,
         handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
         complexity: "O(bytes returned)",
         summary: "Returns the next chunk of this connection's backup, or nil at the end.",
@@ -92,7 +95,7 @@ fn next(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
             CommandError::other(format!("ERR the backup failed: {found}. This node is reloading its data: retry"))
         })?;
         if piece.is_empty() {
-            info!("backup sent completely");
+            info!("backup completed");
             return Ok(Frame::Null);
         }
         Ok(Frame::Bulk(piece))

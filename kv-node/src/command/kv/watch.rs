@@ -15,10 +15,12 @@ use crate::command::{Action, catalog, check_rights};
 use crate::node::client::{Client, KeyWatch};
 use crate::node::errors;
 use crate::resp::{Frame, Protocol};
+use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError};
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "kv.watch",
+    reach: Reach::Prefix,
     arity: -2,
     summary: "Sends a push message for each change to a key with the given prefix. Requires RESP3.",
     arguments: &[

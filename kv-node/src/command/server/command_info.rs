@@ -9,7 +9,7 @@ use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::keys::{KeyFlags, KeyGroup, Place};
-use crate::spec::{Argument, Category, CommandError, Group, Spec};
+use crate::spec::{Argument, ArgumentKind, Category, CommandError, Group, Spec};
 use crate::util::glob;
 
 const SERVER: Command = Command {
@@ -67,7 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
                 &[
                     Argument::string("module-name").after("MODULE"),
                     Argument::string("category").after("ACLCAT"),
-                    Argument { kind: "pattern", ..Argument::string("pattern") }.after("PATTERN"),
+                    Argument::pattern("pattern").after("PATTERN"),
                 ],
             )
             .after("FILTERBY")
@@ -152,7 +152,7 @@ fn key_group(group: &KeyGroup) -> Frame {
         }
     };
     let begin = typed("index", Frame::map([("index", Frame::count(first))]));
-    Frame::map([("flags", words(group.used.iter().copied())), ("begin_search", begin), ("find_keys", find)])
+    Frame::map([("flags", words(group.used.names())), ("begin_search", begin), ("find_keys", find)])
 }
 
 fn words(words: impl Iterator<Item = impl Into<String>>) -> Frame {
@@ -181,16 +181,19 @@ fn docs(command: &'static Spec) -> (Frame, Frame) {
 }
 
 fn argument_docs(argument: &Argument) -> Frame {
-    let mut fields =
-        vec![(Frame::text("name"), Frame::text(argument.name)), (Frame::text("type"), Frame::text(argument.kind))];
-    if argument.kind == "key" {
+    let mut fields = vec![
+        (Frame::text("name"), Frame::text(argument.name)),
+        (Frame::text("type"), Frame::text(argument.kind.name())),
+    ];
+    if argument.kind == ArgumentKind::Key {
         fields.push((Frame::text("key_spec_index"), Frame::Integer(argument.key_group)));
     }
     if let Some(token) = argument.token {
         fields.push((Frame::text("token"), Frame::text(token)));
     }
-    if !argument.flags.is_empty() {
-        fields.push((Frame::text("flags"), words(argument.flags.iter().copied())));
+    if argument.is_optional || argument.is_multiple {
+        let flags = [argument.is_optional.then_some("optional"), argument.is_multiple.then_some("multiple")];
+        fields.push((Frame::text("flags"), words(flags.into_iter().flatten())));
     }
     if !argument.choices.is_empty() {
         let parts = argument.choices.iter().map(argument_docs).collect();
@@ -233,7 +236,7 @@ fn get_keys(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn get_keys_and_flags(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let with_flags =
-        |(key, used): (&Bytes, KeyFlags)| Frame::Array(vec![Frame::Bulk(key.clone()), words(used.iter().copied())]);
+        |(key, used): (&Bytes, KeyFlags)| Frame::Array(vec![Frame::Bulk(key.clone()), words(used.names())]);
     Ok(Action::Reply(Frame::Array(keys(&request[2..])?.into_iter().map(with_flags).collect())))
 }
 

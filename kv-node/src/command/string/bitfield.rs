@@ -10,7 +10,7 @@ use crate::command::table::Command;
 use crate::command::{Action, Read, integer};
 use crate::node::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
-use crate::spec::keys::{self, Keys};
+use crate::spec::keys::{self, Keys, Reach};
 use crate::spec::{Argument, CommandError};
 
 const ENCODING: Argument = Argument::string("encoding");
@@ -27,6 +27,9 @@ const OVERFLOW: Argument = Argument::one_of(
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "bitfield",
+        reach: Reach::KeysAs(|request| {
+            if keys::has_option(request, 2, &["set", "incrby"]) { keys::READ_AND_CHANGE } else { keys::READ }
+        }),
         arity: -2,
         keys: Keys::one(keys::READ_OR_CHANGE),
         since: "3.2.0",

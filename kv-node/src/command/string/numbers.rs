@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: 3,
         since: "2.6.0",
         summary: "Increments a decimal value by the given amount.",
-        arguments: &[KEY, Argument { kind: "double", ..Argument::string("increment") }],
+        arguments: &[KEY, Argument::double("increment")],
         differs: "Arithmetic is decimal and exact, with up to 38 digits and 30 decimal places. Redis rounds to 64 bits \
              (about 19 digits) and 17 decimal places. Hexadecimal numbers are rejected.",
         run: increment_decimal,

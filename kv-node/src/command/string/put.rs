@@ -12,7 +12,7 @@ use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{REMOVE_FAST, WRITE};
-use crate::spec::keys::{self, Keys};
+use crate::spec::keys::{self, Keys, Reach};
 use crate::spec::{Argument, CommandError};
 
 /// The arguments EX, PX, EXAT and PXAT, and one more.
@@ -23,6 +23,9 @@ const fn time_or(other: Argument) -> [Argument; 5] {
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "set",
+        reach: Reach::KeysAs(|request| {
+            if keys::has_option(request, 3, &["get", "ifeq"]) { keys::READ_AND_CHANGE } else { keys::REPLACE }
+        }),
         arity: -3,
         flags: WRITE,
         keys: Keys::one(keys::READ_OR_CHANGE),

@@ -328,7 +328,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
 }
 
 fn log_disconnect(connection: &Connection, bound: Bound) {
-    warn!(client = connection.id, limit = bound.name(), "disconnected a client that does not read its replies");
+    warn!(client = connection.id, limit = bound.name(), "disconnected a client: output buffer limit exceeded");
 }
 
 /// Requests that arrived together, and the error or end of input after them, if any.
