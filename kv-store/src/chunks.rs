@@ -14,7 +14,7 @@ pub(crate) const CHUNKED_BYTES_MIN: usize = 16 << 10;
 /// The feature level at which that begins.
 pub(crate) const CHUNKED_SINCE: u16 = 4;
 
-const CHUNK_BYTES: usize = 4 << 10;
+pub(crate) const CHUNK_BYTES: usize = 4 << 10;
 
 /// A shared handle to the bytes and their sum.
 #[derive(Clone, Debug)]

@@ -8,6 +8,8 @@
 //! side  := kind:u8  [index:u64  op:u32  created:u64  deadline:u64  [length:u32  value]]
 //! ```
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,8 +21,9 @@ use crate::read_view::ReadView;
 use crate::space::Space;
 use crate::wire::Reader;
 
-const UNLISTED: u8 = 0;
-const CHANGED: u8 = 1;
+const CHANGED: u8 = 0;
+const UNLISTED_REMOVED: u8 = 1;
+const UNLISTED_ADDED: u8 = 2;
 
 const ABSENT: u8 = 0;
 const OMITTED: u8 = 1;
@@ -46,6 +49,8 @@ pub enum Event<'a> {
     Unlisted {
         /// The space.
         space: Space,
+        /// Whether they were added. Otherwise they were removed, or have expired.
+        are_added: bool,
     },
 }
 
@@ -151,8 +156,8 @@ impl Events {
         let mut large = self.large[from.large..].iter();
         std::iter::from_fn(move || {
             let (kind, space) = (reader.u8()?, Space::new(reader.u32()?));
-            if kind == UNLISTED {
-                return Some(Event::Unlisted { space });
+            if kind != CHANGED {
+                return Some(Event::Unlisted { space, are_added: kind == UNLISTED_ADDED });
             }
             let key = read_bytes(&mut reader)?;
             let (old, new) = (read_side(&mut reader, &mut large)?, read_side(&mut reader, &mut large)?);
@@ -252,12 +257,14 @@ pub(crate) struct Recorder {
     /// The prefixes of the keys whose large values are kept even if that costs a copy.
     pub(crate) watched: Arc<[(Space, Bytes)]>,
     /// The watched keys whose large value this entry has kept, each with the start of that event.
-    pending: Vec<(Space, Bytes, usize)>,
+    pending: BTreeMap<(Space, Bytes), usize>,
+    /// The size of the spaces whose keys this entry has listed.
+    pub(crate) listed_bytes: u64,
 }
 
 impl Recorder {
     pub(crate) fn new(events: Events, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) -> Recorder {
-        Recorder { events, bytes_max, watched, pending: Vec::new() }
+        Recorder { events, bytes_max, watched, pending: BTreeMap::new(), listed_bytes: 0 }
     }
 
     /// Whether this many more bytes fit.
@@ -278,8 +285,8 @@ impl Recorder {
     /// next write copy it. So there is only one for a watched key, and only once in an entry.
     pub(crate) fn changed_in_place<'a>(&mut self, space: Space, key: &[u8], old: impl FnOnce() -> PairRef<'a>) {
         let is_watched = self.watched.iter().any(|watched| watched.0 == space && key.starts_with(&watched.1));
-        if is_watched && !self.pending.iter().any(|pending| (pending.0, &pending.1[..]) == (space, key)) {
-            self.pending.push((space, Bytes::copy_from_slice(key), self.events.packed.len()));
+        if is_watched && let Entry::Vacant(pending) = self.pending.entry((space, Bytes::copy_from_slice(key))) {
+            pending.insert(self.events.packed.len());
             self.put(space, key, [Side::Inline(old()), Side::Omitted]);
         } else {
             self.put(space, key, [Side::Omitted; 2]);
@@ -288,14 +295,15 @@ impl Recorder {
 
     /// Adds the final pairs of the watched keys that the entry has changed in place.
     pub(crate) fn finish_entry(&mut self, state: &ReadView) {
-        for (space, key, _) in std::mem::take(&mut self.pending) {
+        self.listed_bytes = 0;
+        while let Some(((space, key), _)) = self.pending.pop_first() {
             self.put(space, &key, [Side::Omitted, state.get_in(space, &key).map_or(Side::Absent, Side::Inline)]);
         }
     }
 
     /// Drops the events after `end`.
     pub(crate) fn undo(&mut self, end: EventsPosition) {
-        self.pending.retain(|(.., start)| *start < end.packed);
+        self.pending.retain(|_, start| *start < end.packed);
         self.events.truncate(end);
     }
 
@@ -312,7 +320,7 @@ impl Recorder {
         }
     }
 
-    pub(crate) fn unlisted(&mut self, space: Space) {
-        self.events.put_head(UNLISTED, space);
+    pub(crate) fn unlisted(&mut self, space: Space, are_added: bool) {
+        self.events.put_head(if are_added { UNLISTED_ADDED } else { UNLISTED_REMOVED }, space);
     }
 }

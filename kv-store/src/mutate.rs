@@ -102,9 +102,12 @@ impl Store {
     fn record_all(&mut self, space: Space, recording: Recording) {
         let (Some(recorder), Some(tree)) = (&mut self.recorder, self.state.tree_of(space)) else { return };
         let total = tree.total();
-        if total.count > 0 && !recorder.has_room(total.bytes + total.count * PAIR_OVERHEAD_BYTES) {
-            return recorder.unlisted(space);
+        let bytes = total.bytes + total.count * PAIR_OVERHEAD_BYTES;
+        if bytes > 0 && !recorder.has_room(recorder.listed_bytes + bytes) {
+            return recorder.unlisted(space, matches!(recording, Recording::Added));
         }
+        // Expired pairs take time too, although they have no events.
+        recorder.listed_bytes += total.count;
         for (key, pair) in tree.range(b"", None).filter(|(_, pair)| !pair.is_expired(self.state.clock_ms)) {
             match recording {
                 Recording::Removed => recorder.changed(space, key, Some(pair), None),
@@ -124,7 +127,7 @@ impl Store {
         for (space, expiry) in [(state.selected, &*expiry)].into_iter().chain(other_expiry.iter_where(is_due)) {
             for key in expiry.between(state.clock_ms, clock_ms) {
                 if !recorder.has_room(0) {
-                    recorder.unlisted(space);
+                    recorder.unlisted(space, false);
                     break;
                 }
                 recorder.changed(space, key, state.get_in(space, key), None);

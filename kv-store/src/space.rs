@@ -106,6 +106,9 @@ impl<T: Summarized> SpaceMap<T> {
         };
         let own = node.value.as_ref().map(|value| value.summary(node.space)).unwrap_or_default();
         node.summary = node.children.iter().map(SpaceMap::summary).fold(own, T::combine);
+        if node.value.is_none() && node.children.iter().all(|child| child.0.is_none()) {
+            self.0 = None;
+        }
         previous
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_wal::Index;
 
+use crate::chunks::CHUNKED_SINCE;
 use crate::digest::Secret;
 use crate::events::{Events, Recorder};
 use crate::expiry::Expiry;
@@ -54,6 +55,8 @@ pub struct Store {
     level: u16,
     /// Whether ops need not name the rules in force.
     ignores_rules: bool,
+    /// Whether large values are written as chunks, once the level allows it.
+    may_chunk: bool,
     pub(crate) expired_count: u64,
     pub(crate) changes_count: u64,
 }
@@ -70,8 +73,18 @@ impl Store {
 
     /// A store with the given state, and the deadlines of space 0 and of the others.
     pub(crate) fn of_state(state: ReadView, expiry: Expiry, other_expiry: SpaceMap<Expiry>) -> Self {
-        let (recorder, level, ignores_rules) = (None, 1, false);
-        Store { state, expiry, other_expiry, recorder, level, ignores_rules, expired_count: 0, changes_count: 0 }
+        let (recorder, level, ignores_rules, may_chunk) = (None, 1, false, true);
+        Store {
+            state,
+            expiry,
+            other_expiry,
+            recorder,
+            level,
+            ignores_rules,
+            may_chunk,
+            expired_count: 0,
+            changes_count: 0,
+        }
     }
 
     /// The feature level: see [`Store::set_level`].
@@ -136,6 +149,18 @@ impl Store {
     /// [`fork`](Store::fork) on which ops are tried before they are made.
     pub fn ignore_rules(&mut self) {
         self.ignores_rules = true;
+    }
+
+    /// For a log that does not say where its level rises. Its conditions on ranges have the sums of
+    /// values that were not chunked, and must give the same results when it is replayed.
+    #[cfg(feature = "durable")]
+    pub(crate) fn never_chunk(&mut self) {
+        self.may_chunk = false;
+    }
+
+    /// Whether large values are written as chunks.
+    pub(crate) fn writes_chunks(&self) -> bool {
+        self.may_chunk && self.level >= CHUNKED_SINCE
     }
 
     /// Whether an op that was checked against these rules may be applied.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Applying, Draft};
+use crate::chunks::CHUNK_BYTES;
 use crate::op::{BitOperator, BitStep, FieldChange};
 use crate::outcome::Outcome;
 
@@ -24,7 +25,11 @@ impl Applying<'_> {
         let mut parts: Vec<(usize, Vec<u8>)> = Vec::new();
         for (at, byte) in written.into_iter().filter(|(at, byte)| value.get(*at) != Some(byte)) {
             match parts.last_mut() {
-                Some((offset, part)) if *offset + part.len() == at => part.push(byte),
+                // Each part costs the hash of a chunk.
+                Some((offset, part)) if at - (*offset + part.len()) < CHUNK_BYTES => {
+                    part.extend((*offset + part.len()..at).map(|between| value.get(between).copied().unwrap_or(0)));
+                    part.push(byte);
+                }
                 _ => parts.push((at, vec![byte])),
             }
         }
@@ -35,8 +40,11 @@ impl Applying<'_> {
     }
 
     pub(super) fn combine_bits(&mut self, key: &[u8], operator: BitOperator, sources: &[&[u8]]) -> Outcome {
-        let values: Vec<&[u8]> = sources.iter().map(|key| self.live(key).map_or(&b""[..], |pair| pair.value)).collect();
-        let length = values.iter().map(|value| value.len()).max().unwrap_or(0);
+        // Each value is read once, however often it is named.
+        let mut counts = BTreeMap::<&[u8], usize>::new();
+        sources.iter().for_each(|source| *counts.entry(source).or_default() += 1);
+        let value = |source| self.live(source).map_or(&b""[..], |pair| pair.value);
+        let length = counts.keys().map(|source| value(source).len()).max().unwrap_or(0);
         if length == 0 {
             self.remove(key);
             return Outcome::Length(0);
@@ -44,20 +52,20 @@ impl Applying<'_> {
         if !self.has_memory_for(key, length, 0) {
             return Outcome::OutOfMemory;
         }
-        let mut result = values[0].to_vec();
-        result.resize(length, 0);
-        for value in &values[1..] {
-            let (shared, rest) = result.split_at_mut(value.len());
-            let bytes = shared.iter_mut().zip(*value);
+        let mut result = vec![if operator == BitOperator::And { u8::MAX } else { 0 }; length];
+        for (source, count) in counts {
+            let (bytes, shortest) = (result.iter_mut().zip(value(source)), value(source).len());
             match operator {
                 BitOperator::And => {
                     bytes.for_each(|(byte, other)| *byte &= other);
-                    rest.fill(0);
+                    result.truncate(shortest);
                 }
                 BitOperator::Or | BitOperator::Nor => bytes.for_each(|(byte, other)| *byte |= other),
+                BitOperator::Xor if count % 2 == 0 => {}
                 BitOperator::Xor => bytes.for_each(|(byte, other)| *byte ^= other),
             }
         }
+        result.resize(length, 0);
         if operator == BitOperator::Nor {
             result.iter_mut().for_each(|byte| *byte = !*byte);
         }

@@ -26,6 +26,7 @@ impl Applying<'_> {
         condition: DeadlineCondition,
         want_value: bool,
     ) -> Outcome {
+        self.lend_to_savepoint(key);
         let present = self.live(key);
         let done = present.is_some_and(|pair| holds(condition, pair.deadline_ms, deadline));
         let outcome = match (want_value, done) {

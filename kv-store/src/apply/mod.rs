@@ -37,7 +37,7 @@ use std::borrow::Cow;
 
 use kv_wal::Index;
 
-use crate::chunks::{CHUNKED_BYTES_MIN, CHUNKED_SINCE, Chunks};
+use crate::chunks::{CHUNKED_BYTES_MIN, Chunks};
 use crate::op::{Deadline, Op};
 use crate::outcome::Outcome;
 use crate::pair::{Pair, PairRef, Version};
@@ -115,8 +115,10 @@ struct Applying<'a> {
     counts_copies: bool,
     /// The size of the large values that its outcomes share with the store.
     shared_bytes: usize,
-    /// The part of that for which no write has counted a copy yet.
+    /// The size of the large values that something else shares, and that no write has copied yet.
     lent_bytes: usize,
+    /// How many bytes of large values it may have copied.
+    copied_bytes: usize,
     /// The memory limit that each of its ops must keep.
     memory_limit_bytes: Option<u64>,
 }
@@ -170,6 +172,7 @@ impl<'a> Applying<'a> {
             counts_copies: false,
             shared_bytes: 0,
             lent_bytes: 0,
+            copied_bytes: 0,
         }
     }
 
@@ -246,7 +249,7 @@ impl<'a> Applying<'a> {
         self.count_written(length, if let Value::Shared(_) = draft.value { 0 } else { length });
         match draft.value {
             Value::Shared(chunks) => self.store.overwrite(key, pair.with_chunks(&chunks)),
-            Value::Bytes(bytes) if length >= CHUNKED_BYTES_MIN && self.store.level() >= CHUNKED_SINCE => {
+            Value::Bytes(bytes) if length >= CHUNKED_BYTES_MIN && self.store.writes_chunks() => {
                 let chunks = Chunks::new(bytes.into_owned(), Some(self.store.secret()));
                 self.store.overwrite(key, pair.with_chunks(&chunks));
             }
@@ -262,14 +265,21 @@ impl<'a> Applying<'a> {
         Version { index: self.index, op: self.changes - 1 }
     }
 
-    /// Counts the write of a value of this length, for which so many bytes were copied.
-    fn count_written(&mut self, length: usize, copied_bytes: usize) {
-        self.value_bytes += if self.counts_copies { copied_bytes } else { length };
+    /// Counts the write of a value of this length, of which so many bytes are new.
+    fn count_written(&mut self, length: usize, new_bytes: usize) {
+        self.value_bytes += if self.counts_copies { new_bytes } else { length };
     }
 
     /// The handle to the value of a pair, if a write may keep it.
     fn shared_value<'p>(&self, pair: &PairRef<'p>) -> Option<&'p Chunks> {
-        pair.chunks().filter(|_| self.store.level() >= CHUNKED_SINCE)
+        pair.chunks().filter(|_| self.store.writes_chunks())
+    }
+
+    /// Notes that a large value is about to get a new version. If this is its first one of the
+    /// entry, the savepoint of the transaction shares it.
+    fn lend_to_savepoint(&mut self, key: &[u8]) {
+        let shared = self.live(key).filter(|pair| pair.chunks().is_some() && pair.version.index != self.index);
+        self.lent_bytes += shared.map_or(0, |pair| pair.value.len());
     }
 
     /// A draft with the value of a stored pair.

@@ -33,10 +33,12 @@ impl Applying<'_> {
         }
         if present.is_some_and(|pair| self.shared_value(&pair).is_some()) {
             let written_bytes = parts().map(|(_, part)| part.len()).sum::<usize>().max(length - before.len());
-            // If an outcome of this entry shares the value, the write has to copy it.
-            let copied_bytes = before.len().min(self.lent_bytes);
+            let before_bytes = before.len();
+            self.lend_to_savepoint(key);
+            let copied_bytes = before_bytes.min(self.lent_bytes);
             self.lent_bytes -= copied_bytes;
-            self.count_written(length, written_bytes + copied_bytes);
+            self.copied_bytes += copied_bytes;
+            self.count_written(length, written_bytes);
             let (version, secret) = (self.next_version(), self.store.secret().clone());
             self.store.change_chunks(key, version, |chunks| {
                 parts().for_each(|(offset, part)| chunks.write(offset, part, &secret));

@@ -11,7 +11,10 @@ use std::cmp::Ordering;
 use super::{Applying, OUTCOME_HEADER_BYTES_MAX};
 use crate::digest::Sum;
 use crate::mutate::Savepoint;
-use crate::op::{Compare, Failure, OUTCOME_BYTES_MAX, Op, Relation, TRANSACTION_VALUE_BYTES_MAX, Target};
+use crate::op::{
+    Compare, Failure, OUTCOME_BYTES_MAX, Op, Relation, TRANSACTION_COPIED_BYTES_MAX, TRANSACTION_VALUE_BYTES_MAX,
+    Target,
+};
 use crate::outcome::Outcome;
 use crate::pair::PairRef;
 use crate::planted::{self, Mistake};
@@ -56,7 +59,9 @@ impl Applying<'_> {
         for (number, op) in (0..).zip(ops) {
             let outcome = self.run(op);
             bytes += outcome.encoded_bytes();
-            if bytes - self.shared_bytes > OUTCOME_BYTES_MAX || self.value_bytes > TRANSACTION_VALUE_BYTES_MAX {
+            let has_written_too_much =
+                self.value_bytes > TRANSACTION_VALUE_BYTES_MAX || self.copied_bytes > TRANSACTION_COPIED_BYTES_MAX;
+            if bytes - self.shared_bytes > OUTCOME_BYTES_MAX || has_written_too_much {
                 self.undo(savepoint);
                 return Outcome::TooLarge;
             }

@@ -78,6 +78,7 @@ pub(super) fn open(fs: Arc<dyn Fs>, dir: &Path, options: &DurableOptions) -> Res
     // There is no other replica that might not know the newest ops. An older release refuses the
     // directory once it has one of them: see `identity.rs`.
     store.set_level(Store::LEVEL_MAX);
+    store.never_chunk();
     let mut applied = AppliedState { store, last: checkpoint.unwrap_or(Index::ZERO) };
     let replayed_bytes = replay(&log, &mut applied, dir)?;
 

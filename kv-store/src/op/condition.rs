@@ -153,11 +153,11 @@ pub enum Relation {
 
 /// What happens to a transaction if one of its ops fails.
 ///
-/// With the variants of level 4, values of 16 KiB or more count against the limits of a transaction
-/// only as far as they are copied. So `Get` and a new deadline count for nothing, and a write to a
-/// part for its own bytes, or for the whole value if a `Get` came before it. The outcome shares
-/// these values with the store, and may exceed [`OUTCOME_BYTES_MAX`](crate::OUTCOME_BYTES_MAX) when
-/// it is encoded.
+/// With the variants of level 4, a write to a part of a value of 16 KiB or more counts only its own
+/// bytes as written, and a `Get` of it counts for nothing. The outcome shares these values with the
+/// store, and may exceed [`OUTCOME_BYTES_MAX`](crate::OUTCOME_BYTES_MAX) when it is encoded. The
+/// whole value counts against [`TRANSACTION_COPIED_BYTES_MAX`](crate::TRANSACTION_COPIED_BYTES_MAX)
+/// at a `Copy`, at the first write to it, and at a write after a `Get`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {

@@ -13,8 +13,8 @@ use crate::pair::Version;
 use crate::space::Space;
 use crate::wire::Reader;
 
-/// An op of this length can name tens of thousands of keys.
-const SLOW_BYTES_MIN: usize = 256 << 10;
+/// An op of this length can name ten thousand keys.
+const SLOW_BYTES_MIN: usize = 64 << 10;
 
 impl<'a> Op<'a> {
     /// Decodes an op. It borrows its keys and values from `bytes`.

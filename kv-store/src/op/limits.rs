@@ -38,6 +38,9 @@ pub const TRANSACTION_OPS_MAX: usize = 1 << 20;
 /// value writes all of it, unless the [`Failure`](crate::Failure) is one of level 4.
 pub const TRANSACTION_VALUE_BYTES_MAX: usize = 64 << 20;
 
+/// Most bytes of large values that a transaction may have to copy: see [`Failure`](crate::Failure).
+pub const TRANSACTION_COPIED_BYTES_MAX: usize = 1 << 30;
+
 /// Longest encoded op, in bytes. It has room for the largest value, and fits into an entry.
 pub const OP_BYTES_MAX: usize = 32 << 20;
 

@@ -31,7 +31,7 @@ use kv_wal::Index;
 
 use super::{Outcome, OutcomeError};
 use crate::decimal::Decimal;
-use crate::op::{OUTCOME_BYTES_MAX, TRANSACTION_OPS_MAX};
+use crate::op::{OP_KEYS_MAX, OUTCOME_BYTES_MAX, TRANSACTION_OPS_MAX};
 use crate::pair::{Pair, PairRef, Version};
 use crate::wire::{Counter, Reader, Sink};
 
@@ -207,7 +207,7 @@ impl Source<'_> {
             }
             TAG_COUNT => Outcome::Count(self.reader.varint()?),
             TAG_INTEGER => Outcome::Integer(self.reader.signed()?),
-            TAG_INTEGERS => Outcome::Integers(self.many(OUTCOME_BYTES_MAX, |source| match source.flags(1)? {
+            TAG_INTEGERS => Outcome::Integers(self.many(OP_KEYS_MAX, |source| match source.flags(1)? {
                 0 => Some(None),
                 _ => source.reader.signed().map(Some),
             })?),

@@ -184,5 +184,5 @@ fn too_many_changes_of_a_space_are_one_event() {
     store.record_events(1000, Default::default());
     store.apply(Index::new(2), 0, &Op::Clear.encode().unwrap());
     let events: Vec<_> = store.events_mut().unwrap().iter().collect();
-    assert!(matches!(events[..], [Event::Unlisted { space: Space::ZERO }]), "{events:?}");
+    assert!(matches!(events[..], [Event::Unlisted { space: Space::ZERO, are_added: false }]), "{events:?}");
 }

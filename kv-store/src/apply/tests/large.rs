@@ -66,8 +66,8 @@ fn a_transaction_copies_a_value_once_also_if_it_is_watched() {
 fn only_transactions_of_level_4_count_what_is_copied() {
     let changes: Vec<_> = (0..70).map(|_| Op::Append { key: b"k", value: b"x" }).collect();
     let reads = vec![Op::Get { key: b"k" }; 70];
-    let both = reads.iter().zip(&changes).flat_map(|(read, change)| [read.clone(), change.clone()]).collect();
-    for (ops, fits) in [(changes, true), (reads, true), (both, false)] {
+    let copies = vec![Op::Copy { from: b"k", to: b"l", if_absent: false, remove_source: false }; 1025];
+    for (ops, fits) in [(changes, true), (reads, true), (copies, false)] {
         assert_eq!(apply(&mut large(), &transaction(ops.clone(), Failure::GoOn)), Outcome::TooLarge);
         assert_eq!(apply(&mut large(), &transaction(ops, Failure::GoOnWithinLimits)) != Outcome::TooLarge, fits);
     }
@@ -93,4 +93,15 @@ fn a_flipped_bit_is_found_also_after_its_chunk_was_written() {
     assert_eq!(replica.store.audit_slice(b"", 1), Err(Corruption::Pairs));
     apply(&mut replica, &Op::SetRange { key: b"k", offset: LARGE as u64 - 1, value: b"x" });
     assert_eq!(replica.store.audit_slice(b"", 1), Err(Corruption::Pairs));
+}
+
+#[test]
+fn many_steps_hash_each_chunk_once() {
+    let mut replica = large();
+    let steps = (0..1000).flat_map(|byte| match set_bit(b"k", 16 * byte) {
+        Op::ChangeBits { steps, .. } => steps,
+        _ => unreachable!("it sets a bit"),
+    });
+    assert!(hashed_bytes(|| drop(apply(&mut replica, &Op::ChangeBits { key: b"k", steps: steps.collect() }))) < 20_000);
+    assert_eq!(replica.store.get(b"k").unwrap().value[1996..2002], [128, 0, 128, 0, 0, 0]);
 }

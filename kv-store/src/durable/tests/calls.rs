@@ -57,3 +57,25 @@ fn every_put_reports_a_full_store() {
     assert!(refused.iter().all(|error| matches!(error, Some(DurableError::OutOfMemory))), "{refused:?}");
     store.close().unwrap();
 }
+
+/// The log of an earlier release has range conditions with such sums, and they must hold again.
+#[test]
+fn a_large_value_has_the_sum_that_it_had_before_level_4() {
+    let fixture = Fixture::new();
+    let (store, _) = fixture.open(SMALL).unwrap();
+    let value = [7; crate::chunks::CHUNKED_BYTES_MIN];
+    let put = Op::Put {
+        key: b"k",
+        value: &value,
+        condition: Condition::Always,
+        deadline: Deadline::None,
+        want_previous: false,
+    };
+    store.apply(&put).unwrap();
+    let view = store.view();
+    let mut earlier = Store::new(*view.secret().bytes());
+    earlier.set_level(3);
+    earlier.apply(Index::new(1), view.clock_ms(), &put.encode().unwrap());
+    assert_eq!(view.range_digest(b"", None), earlier.range_digest(b"", None));
+    store.close().unwrap();
+}
