@@ -15,7 +15,7 @@
 //! If the state differs from the majority's, watches may have been told wrong values. So all of
 //! them end, and none can be resumed from before the entry at which the state was right again.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -80,7 +80,7 @@ impl Kept {
     /// later entries until a watch can be resumed.
     fn restart(&mut self, next: Index) {
         if let Some(before) = self.next {
-            self.subscribers.iter_mut().for_each(|subscriber| subscriber.tell(before));
+            self.subscribers.tell_all(before);
         }
         let passed = self.next.filter(|passed| *passed > next).map_or(next, Index::next);
         (self.from, self.next) = (self.from.max(passed), Some(next));
@@ -144,9 +144,10 @@ impl History {
 
     /// Begins to keep events from the entry `next` on, unless it does so already. The state must be
     /// locked until this has a subscriber, or is permanent.
-    pub(super) fn begin(&self, next: Index, is_wrong: bool) {
+    pub(super) fn begin(&self, next: Index, is_wrong: impl FnOnce() -> bool) {
         let mut kept = self.kept.lock();
-        kept.is_wrong = is_wrong;
+        // Under this lock, because the result of a comparison can arrive at any time.
+        kept.is_wrong = is_wrong();
         if kept.next.is_none() {
             kept.restart(next);
         }
@@ -160,17 +161,18 @@ impl History {
     pub(super) fn subscribe(self: &Arc<History>, selection: Selection, wants_pairs: bool) -> Subscription {
         let (mut kept, news) = (self.kept.lock(), Arc::<Notify>::default());
         kept.is_outdated |= wants_pairs;
-        let unread_from = kept.next.filter(|_| wants_pairs || kept.is_wrong);
+        let unread_from = kept.next.filter(|next| kept.check(*next).is_err());
         let id = kept.subscribers.add(Subscriber { selection, wants_pairs, unread_from, news: news.clone() });
         Subscription { history: self.clone(), id, news }
     }
 
-    /// Whether an entry from `from` on has changed one of these keys, or that is unknown.
-    pub(super) fn may_have_changed(&self, keys: &[(Space, &[u8])], from: Index) -> bool {
+    /// Whether an entry from `from` on has written one of these keys, or that is unknown.
+    pub(super) fn may_have_written(&self, keys: &HashSet<(Space, &[u8])>, from: Index) -> bool {
+        let spaces: BTreeSet<Space> = keys.iter().map(|(space, _)| *space).collect();
         let kept = self.kept.lock();
-        let concerns = |event| match event {
-            Event::Changed { space, key, .. } => keys.contains(&(space, key)),
-            Event::Unlisted { space } => keys.iter().any(|key| key.0 == space),
+        let concerns = |event: Event<'_>| match event {
+            Event::Changed { space, key, new, .. } => !new.is_absent() && keys.contains(&(space, key)),
+            Event::Unlisted { space, are_added } => are_added && spaces.contains(&space),
             _ => false,
         };
         kept.check(from).is_err() || kept.recent.entries_from(from).any(|(.., mut events)| events.any(concerns))
@@ -181,6 +183,11 @@ impl Subscription {
     /// Continues with the entry `next`.
     pub(super) fn seek(&self, next: Index) {
         self.history.kept.lock().subscribers.get(self.id).unread_from = Some(next);
+    }
+
+    /// Counts all entries so far as read.
+    pub(super) fn skip(&self) {
+        self.history.kept.lock().subscribers.get(self.id).unread_from = None;
     }
 
     /// The first entry that may concern it and that it has not read, and whether there is one.
@@ -236,7 +243,7 @@ fn changes<'a>(events: impl Iterator<Item = Event<'a>>, selection: &Selection) -
             Event::Changed { space, key, old, new } if selection.has(space, key) => {
                 sides.entry(key).or_insert([old, new])[1] = new;
             }
-            Event::Unlisted { space } if space == selection.space => return None,
+            Event::Unlisted { space, .. } if space == selection.space => return None,
             _ => {}
         }
     }

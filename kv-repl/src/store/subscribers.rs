@@ -1,7 +1,7 @@
 //! Which watches an event concerns. An event that concerns none costs a few lookups, and wakes
 //! nothing.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,7 +29,7 @@ pub(super) struct SubscriberId(u64);
 
 pub(super) struct Subscriber {
     pub(super) selection: Selection,
-    /// Whether it reads pairs, or only asks whether a key has changed.
+    /// Whether it reads pairs, or only asks whether a key was written: then removals are no news.
     pub(super) wants_pairs: bool,
     /// The first entry that may concern it and that it has not read; `None` if there is none.
     pub(super) unread_from: Option<Index>,
@@ -38,8 +38,10 @@ pub(super) struct Subscriber {
 
 impl Subscriber {
     pub(super) fn tell(&mut self, index: Index) {
-        self.unread_from.get_or_insert(index);
-        self.news.notify_one();
+        if self.unread_from.is_none() {
+            self.unread_from = Some(index);
+            self.news.notify_one();
+        }
     }
 }
 
@@ -47,13 +49,15 @@ impl Subscriber {
 pub(super) struct Subscribers {
     all: HashMap<SubscriberId, Subscriber>,
     by_space: BTreeMap<Space, InSpace>,
+    /// So that an entry tells all subscribers of a space only once.
+    last_unlisted: HashMap<(Space, bool), Index>,
     added_count: u64,
 }
 
 #[derive(Default)]
 struct InSpace {
     /// By key or prefix.
-    ids: HashMap<Bytes, Vec<SubscriberId>>,
+    ids: HashMap<Bytes, HashSet<SubscriberId>>,
     /// How many prefixes have each length.
     prefix_lengths: BTreeMap<usize, usize>,
 }
@@ -75,7 +79,7 @@ impl Subscribers {
         self.added_count += 1;
         let (id, Selection { space, key, is_prefix }) = (SubscriberId(self.added_count), &subscriber.selection);
         let in_space = self.by_space.entry(*space).or_default();
-        in_space.ids.entry(key.clone()).or_default().push(id);
+        in_space.ids.entry(key.clone()).or_default().insert(id);
         if *is_prefix {
             *in_space.prefix_lengths.entry(key.len()).or_default() += 1;
         }
@@ -88,7 +92,7 @@ impl Subscribers {
         let Selection { space, key, is_prefix } = &subscriber.selection;
         let InSpace { ids, prefix_lengths } = self.by_space.get_mut(space).expect("it was added");
         let same = ids.get_mut(key).expect("it was added");
-        same.retain(|other| *other != id);
+        same.remove(&id);
         if same.is_empty() {
             ids.remove(key);
         }
@@ -102,21 +106,30 @@ impl Subscribers {
         subscriber
     }
 
+    /// Tells all of them that the entries from `index` on are lost.
+    pub(super) fn tell_all(&mut self, index: Index) {
+        self.last_unlisted.clear();
+        self.iter_mut().for_each(|one| one.tell(index));
+    }
+
     /// Tells those that an event of this entry concerns.
     pub(super) fn tell(&mut self, index: Index, event: &Event<'_>) {
         match *event {
-            Event::Changed { space, key, .. } => {
+            Event::Changed { space, key, new, .. } => {
                 let Some(InSpace { ids, prefix_lengths }) = self.by_space.get(&space) else { return };
                 let lengths = prefix_lengths.range(..key.len()).map(|(length, _)| *length).chain([key.len()]);
                 for id in lengths.filter_map(|length| ids.get(&key[..length])).flatten() {
                     let subscriber = self.all.get_mut(id).expect("both maps have the same subscribers");
-                    if subscriber.selection.has(space, key) {
+                    if subscriber.selection.has(space, key) && (subscriber.wants_pairs || !new.is_absent()) {
                         subscriber.tell(index);
                     }
                 }
             }
-            Event::Unlisted { space } => {
-                self.iter_mut().filter(|one| one.selection.space == space).for_each(|one| one.tell(index));
+            Event::Unlisted { space, are_added }
+                if self.last_unlisted.insert((space, are_added), index) != Some(index) =>
+            {
+                let concerns = |one: &&mut Subscriber| one.selection.space == space && (one.wants_pairs || are_added);
+                self.iter_mut().filter(concerns).for_each(|one| one.tell(index));
             }
             _ => {}
         }

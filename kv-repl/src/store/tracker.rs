@@ -1,5 +1,6 @@
-//! Tells whether a key has changed, also if it was created and removed again.
+//! Tells whether a key was written, also if it was removed again.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -10,23 +11,33 @@ use super::history::Subscription;
 use super::subscribers::Selection;
 use crate::types::Index;
 
-/// Notices any change of one key on this node. Unlike a version, it also shows that an absent key
-/// was present meanwhile. It keeps no values, and so works for any length of time.
+/// Notices every write of one key on this node, but no removal. Unlike a version, it also shows
+/// that an absent key was present meanwhile. It keeps no values, and so works for any length of
+/// time.
 pub struct KeyTracker(Subscription);
 
 impl KeyTracker {
-    /// The last entry that this node has applied, if none has changed the key since
+    /// The last entry that this node has applied, if none has written the key since
     /// [`ReplicatedStore::track_key`]. `None` if one has, or if the node has received a whole
     /// state.
-    pub fn unchanged_until(&self) -> Option<Index> {
-        let (next, has_changed) = self.0.next();
-        (!has_changed).then(|| next.prev())
+    pub fn unwritten_until(&self) -> Option<Index> {
+        let (next, was_written) = self.0.next();
+        (!was_written).then(|| next.prev())
+    }
+
+    /// Waits until [`unwritten_until`](KeyTracker::unwritten_until) would return `None`, and then
+    /// tracks the key anew. Cancel safe.
+    pub async fn written(&mut self) {
+        while self.unwritten_until().is_some() {
+            self.0.news.notified().await;
+        }
+        self.0.skip();
     }
 }
 
 impl fmt::Debug for KeyTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("KeyTracker").field("unchanged_until", &self.unchanged_until()).finish()
+        f.debug_struct("KeyTracker").field("unwritten_until", &self.unwritten_until()).finish()
     }
 }
 
@@ -37,12 +48,12 @@ impl ReplicatedStore {
     #[doc = include_str!("../doc/store.md")]
     /// let lock = store.track_key(kv_repl::Space::ZERO, b"lock");
     /// store.put(b"other", b"").await?;
-    /// let until = lock.unchanged_until().expect("another key has changed");
+    /// let until = lock.unwritten_until().expect("another key was written");
     ///
     /// store.put(b"lock", b"").await?;
     /// store.delete(b"lock").await?;
-    /// assert_eq!(lock.unchanged_until(), None);
-    /// assert!(store.may_have_changed(&[(kv_repl::Space::ZERO, b"lock")], until));
+    /// assert_eq!(lock.unwritten_until(), None);
+    /// assert!(store.may_have_written(&[(kv_repl::Space::ZERO, &b"lock"[..])].into(), until));
     #[doc = include_str!("../doc/store_end.md")]
     /// ```
     pub fn track_key(&self, space: Space, key: &[u8]) -> KeyTracker {
@@ -50,10 +61,10 @@ impl ReplicatedStore {
         KeyTracker(self.with_history(|history| history.subscribe(selection, false)))
     }
 
-    /// Whether an entry after `last` that this node has applied has changed any of these keys. It
+    /// Whether an entry after `last` that this node has applied has written any of these keys. It
     /// is also true if the node no longer has all these changes: see
     /// [`keep_history`](ReplicatedStore::keep_history).
-    pub fn may_have_changed(&self, keys: &[(Space, &[u8])], last: Index) -> bool {
-        self.with_history(|history| history.may_have_changed(keys, last.next()))
+    pub fn may_have_written(&self, keys: &HashSet<(Space, &[u8])>, last: Index) -> bool {
+        self.with_history(|history| history.may_have_written(keys, last.next()))
     }
 }

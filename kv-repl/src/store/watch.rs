@@ -246,7 +246,7 @@ impl ReplicatedStore {
         let inner = &self.replica.inner;
         self.replica.local(|_, applied| {
             let history = inner.shared.observation.begin(|| History::new(inner.watch_bytes_max));
-            history.begin(applied.next(), self.replica.is_diverged());
+            history.begin(applied.next(), || self.replica.is_diverged());
             work(&history)
         })
     }

@@ -21,7 +21,7 @@ impl Observed {
     fn with(history: Arc<History>) -> Observed {
         let mut observed = Observed { state: Replicated::empty(), history };
         observed.state.machine.set_level(Store::LEVEL_MAX);
-        observed.history.begin(Index::new(1), false);
+        observed.history.begin(Index::new(1), || false);
         observed.entry(kind::SESSION, &[0; 16]);
         observed
     }
@@ -49,7 +49,7 @@ impl Observed {
 
     fn subscribe(&self, prefix: &'static str, wants_pairs: bool) -> Subscription {
         let is_wrong = self.history.kept.lock().is_wrong;
-        self.history.begin(self.state.applied.index.next(), is_wrong);
+        self.history.begin(self.state.applied.index.next(), || is_wrong);
         self.history.subscribe(Selection { space: Space::ZERO, key: prefix.into(), is_prefix: true }, wants_pairs)
     }
 
@@ -72,7 +72,6 @@ fn read_all(watch: &Subscription) -> Result<Vec<u64>, ChangesError> {
 fn only_a_watch_with_unread_changes_falls_behind() {
     let mut observed = Observed::new(10_000);
     let [idle, slow] = ["idle", "k"].map(|prefix| observed.subscribe(prefix, true));
-    assert_eq!(read_all(&idle), Ok(vec![]));
     assert!(observed.set(20, "k", 1000), "there is a watch");
     let oldest = observed.history.kept.lock().from;
     assert_eq!(read_all(&slow), Err(ChangesError::Gone { from: Index::new(2), oldest }));
@@ -116,16 +115,20 @@ fn a_key_that_comes_and_goes_has_changed() {
     observed.run(Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Default::default() });
     assert_eq!([lock.next().1, other.next().1], [true, false]);
     assert_eq!(observed.resume("lock", 2), Ok(vec![]), "a watch sees only the result of an entry");
-    let may_have_changed = |observed: &Observed, space, key: &str, from| {
-        observed.history.may_have_changed(&[(Space::new(space), key.as_bytes())], Index::new(from))
+    let may_have_written = |observed: &Observed, space, key: &str, from| {
+        observed.history.may_have_written(&[(Space::new(space), key.as_bytes())].into(), Index::new(from))
     };
     let asked = [(0, "lock", 2), (0, "lock", 3), (1, "lock", 2), (0, "other", 2)];
     assert_eq!(
-        asked.map(|(space, key, from)| may_have_changed(&observed, space, key, from)),
+        asked.map(|(space, key, from)| may_have_written(&observed, space, key, from)),
         [true, false, false, false]
     );
     observed.set(20, "k", 1000);
-    assert!(may_have_changed(&observed, 0, "other", 2) && !other.next().1, "only a subscriber still knows");
+    assert!(may_have_written(&observed, 0, "other", 2) && !other.next().1, "only a subscriber still knows");
+
+    observed.set(1, "large", LARGE);
+    observed.run(Op::Clear);
+    assert!(!may_have_written(&observed, 0, "other", 24) && !other.next().1, "removals are no writes");
 }
 
 #[test]
