@@ -19,7 +19,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use kv_repl::{BoxError, StateMachine};
-use kv_store::{Compare, Index, OP_BYTES_MAX, Op, Outcome, ReadView, Store, Sum, Target};
+use kv_store::{Compare, Effect, Index, OP_BYTES_MAX, Op, Outcome, ReadView, Store, Sum, Target};
 
 use super::Point;
 use crate::archive::witness::Witness;
@@ -51,13 +51,15 @@ pub(super) struct Machine {
     hints: Hints,
     /// No pair was written after this entry.
     last_write: Index,
+    /// The last entry that may have swapped older pairs into space 0.
+    last_swap: Index,
     pub(super) undecided: BTreeMap<Index, Undecided>,
 }
 
 impl Machine {
     /// Begins with the state after the entry `last`.
     pub(super) fn new(store: Store, last: Index, hints: Hints) -> Machine {
-        Machine { store, hints, last_write: last, undecided: BTreeMap::new() }
+        Machine { store, hints, last_write: last, last_swap: Index::ZERO, undecided: BTreeMap::new() }
     }
 
     /// The command with sums under this store's secret for all ranges that count as unchanged, and
@@ -102,6 +104,9 @@ impl Machine {
         let pairs = || state.stored_range(from, to).map(|(_, pair)| pair);
         if self.last_write > witness.applied && pairs().any(|pair| pair.version.index > witness.applied) {
             return Some(false);
+        }
+        if self.last_swap > witness.applied {
+            return None;
         }
         let may_have_expired = state.next_deadline_ms().is_some_and(|first_ms| first_ms <= witness.clock_ms);
         (!may_have_expired || !pairs().any(|pair| pair.is_expired(witness.clock_ms))).then_some(true)
@@ -171,6 +176,13 @@ impl StateMachine for Machine {
         };
         if self.sum() != before {
             self.last_write = index;
+            Op::decode(command).iter().for_each(|op| {
+                op.for_each_effect(&mut |effect| {
+                    if let Effect::Swap(..) = effect {
+                        self.last_swap = index;
+                    }
+                });
+            });
         }
         outcome
     }

@@ -251,7 +251,7 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
         Err(error @ CommandError::Denied(_))
             if client.transaction.is_some() && request.has_handling(Handling::RUNS_QUEUED) =>
         {
-            (client.transaction, client.watched) = (None, Vec::new());
+            (client.transaction, client.watched) = Default::default();
             return Ok(Action::Reply(errors::aborted(error.into_frame())));
         }
         Err(error) => {

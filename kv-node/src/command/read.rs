@@ -78,7 +78,7 @@ pub(crate) struct Read {
     pub(crate) tells_time: bool,
     /// The database of its keys.
     pub(crate) space: Space,
-    /// What has to be done before it runs.
+    /// What should be done before it runs. It also works without.
     pub(crate) preparation: Option<BoxFuture<'static, ()>>,
     extent: Extent,
     run: Box<dyn FnOnce(&CountedView<'_>) -> Frame + Send>,

@@ -28,6 +28,9 @@ const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 /// In the system space, the key of a script is this and its SHA-1.
 const KEY_PREFIX: &str = "script/";
 
+/// More than a loaded script takes beside its text.
+const ROOM_BYTES: u64 = 256;
+
 const SCRIPTING: Command =
     Command { group: Group::Scripting, since: "2.6.0", flags: Flags::NOSCRIPT.union(Flags::STALE), ..Command::DEFAULT };
 const EVAL: Command = Command {
@@ -216,8 +219,18 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let (node, text) = (Arc::clone(&client.node), request[2].clone());
     let digest = Texts::check(&text, node.options.script_time_max).map_err(CommandError::other)?;
     let name = Frame::text(digest.to_string());
-    if !node.has_level(LEVEL_OF_DATABASES) || text.len() > VALUE_BYTES_MAX {
+    let mut is_full = false;
+    node.backend.read(&mut |state| {
+        is_full = state
+            .memory_limit_bytes()
+            .is_some_and(|limit| state.memory_bytes() + text.len() as u64 + ROOM_BYTES > limit);
+    });
+    let stays_here = is_full || text.len() > VALUE_BYTES_MAX || !node.has_level(LEVEL_OF_DATABASES);
+    // The rest of a transaction is handled before the op is applied.
+    if stays_here || client.is_executing {
         node.scripts.insert(digest, &text);
+    }
+    if stays_here {
         return Ok(Action::Reply(name));
     }
     let (key, condition, deadline) = (&key_of(digest), Condition::IfAbsent, Deadline::None);
@@ -237,15 +250,20 @@ fn exists(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     let digests = request[2..].iter().map(|name| Digest::parse(name));
     let is_cached = |digest: Option<Digest>| digest.is_some_and(|digest| known_text(&client.node, digest).is_some());
     let scripts: Vec<(Option<Digest>, bool)> = digests.map(|digest| (digest, is_cached(digest))).collect();
-    if !client.node.has_level(LEVEL_OF_DATABASES) || scripts.iter().all(|(_, is_cached)| *is_cached) {
-        return Ok(Action::Reply(Frame::Array(scripts.iter().map(|script| Frame::Integer(script.1.into())).collect())));
+    let is_certain = !client.node.has_level(LEVEL_OF_DATABASES) || scripts.iter().all(|(_, is_cached)| *is_cached);
+    let count = scripts.len();
+    let reply = move |state: &ReadView| {
+        let is_loaded = |digest| state.get_in(Space::SYSTEM, &key_of(digest)).is_some();
+        let exists = |(digest, is_cached): &(Option<Digest>, bool)| *is_cached || digest.is_some_and(is_loaded);
+        Frame::Array(scripts.iter().map(|script| Frame::Integer(exists(script).into())).collect())
+    };
+    // Within a transaction the leader would answer, which has another cache.
+    if is_certain || client.is_executing {
+        let mut frame = Frame::Null;
+        client.node.backend.read(&mut |state| frame = reply(state));
+        return Ok(Action::Reply(frame));
     }
-    let read = Read::new(scripts.len(), move |view| {
-        let is_loaded = |digest| view.state().get_in(Space::SYSTEM, &key_of(digest)).is_some();
-        let exists = |(digest, is_cached): (Option<Digest>, bool)| is_cached || digest.is_some_and(is_loaded);
-        Frame::Array(scripts.into_iter().map(|script| Frame::Integer(exists(script).into())).collect())
-    });
-    Ok(Action::Read(read.of_state()))
+    Ok(Action::Read(Read::new(count, move |view| reply(view.state())).of_state()))
 }
 
 fn flush(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

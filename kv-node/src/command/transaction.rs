@@ -24,7 +24,7 @@ use crate::node::errors::{self, reply_to_write};
 use crate::node::jobs::{Item, Work};
 use crate::node::submit::LEVEL_OF_DATABASES;
 use crate::node::transaction::{Executed, Transaction};
-use crate::node::watched::{Absent, Watching, unchanged};
+use crate::node::watched::{Tracked, Watches, unchanged};
 use crate::resp::{Frame, Protocol};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request};
@@ -113,26 +113,20 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     if transaction.is_refused {
         return Err(CommandError::other("EXECABORT Transaction discarded because of previous errors."));
     }
-    let absent = Absent::of(&watched);
-    if absent == Absent::Changed {
-        return Ok(Action::Reply(Frame::NullArray));
-    }
+    let Tracked::Unwritten(absent_until) = watched.tracked() else { return Ok(Action::Reply(Frame::NullArray)) };
     let parts = match parts(client, &transaction) {
         Ok(parts) => parts,
         Err(limit) => return Ok(Action::Reply(errors::aborted(limit.into_frame()))),
     };
     let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(..)));
-    let absent_until = match absent {
-        Absent::UnchangedUntil(index) if client.node.has_level(LEVEL_OF_DATABASES) => Some(index),
-        _ => None,
-    };
+    let absent_until = absent_until.filter(|_| client.node.has_level(LEVEL_OF_DATABASES));
     let needs_leader = has_ops && (absent_until.is_some() || may_be_split(&client.node));
     if needs_leader || parts.iter().any(|(_, part)| matches!(part, Part::Work(_))) {
         let items = items(parts, &transaction.requests, client.protocol);
-        let watched = watched.into_iter().map(|one| one.watched).collect();
+        let watched = watched.iter().cloned().collect();
         return Ok(Action::Execute(Box::new(Work { items, watched, absent_until, is_transaction: true })));
     }
-    let keys_count = watched.len() + transaction.requests.iter().map(Vec::len).sum::<usize>();
+    let keys_count = watched.iter().len() + transaction.requests.iter().map(Vec::len).sum::<usize>();
     client.executed = Some(Box::new(Executed { transaction, watched: watched.clone() }));
     let parts: Vec<Part> = parts.into_iter().map(|(_, part)| part).collect();
     if has_ops { write(parts, &watched, Arc::clone(&client.node)) } else { Ok(read(parts, watched, keys_count)) }
@@ -166,12 +160,10 @@ fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol)
     items
 }
 
-fn read(parts: Vec<Part>, watched: Vec<Watching>, keys_count: usize) -> Action {
+fn read(parts: Vec<Part>, watched: Watches, keys_count: usize) -> Action {
     let tells_time = parts.iter().any(|part| matches!(part, Part::Read(read, _) if read.tells_time));
     let read = Read::new(keys_count, move |view| {
-        if Absent::of(&watched) == Absent::Changed
-            || !watched.iter().all(|one| one.watched.has_version_in(view.state()))
-        {
+        if watched.tracked() == Tracked::Written || !watched.iter().all(|one| one.has_version_in(view.state())) {
             return Frame::NullArray;
         }
         Frame::Array(parts.into_iter().map(|part| part.read(view)).collect())
@@ -235,11 +227,8 @@ enum Expected {
     Read(LoggedRead),
 }
 
-fn write(parts: Vec<Part>, watched: &[Watching], node: Arc<Node>) -> Result<Action, CommandError> {
-    let conditions = watched
-        .iter()
-        .map(|Watching { watched, .. }| unchanged(watched.space, &watched.key, watched.version))
-        .collect();
+fn write(parts: Vec<Part>, watched: &Watches, node: Arc<Node>) -> Result<Action, CommandError> {
+    let conditions = watched.iter().map(|watched| unchanged(watched.space, &watched.key, watched.version)).collect();
     let mut written = Vec::new();
     let mut expected = Vec::with_capacity(parts.len());
     for part in parts {

@@ -1,6 +1,7 @@
 //! A copy of the state on which one job runs, with notes of what the job reads and writes.
 
 use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
@@ -43,6 +44,8 @@ pub(super) struct Draft {
     is_exempt: bool,
     /// What the job holds beside the state.
     held_bytes: usize,
+    /// How long it has waited for other nodes.
+    pub(super) waited: Duration,
 }
 
 /// What a job has too much of.
@@ -70,6 +73,7 @@ impl Draft {
             changes_count: 0,
             is_exempt: false,
             held_bytes: 0,
+            waited: Duration::ZERO,
         }
     }
 
@@ -162,7 +166,8 @@ impl Draft {
         if self.state.changes_count() == changes_count {
             return outcome;
         }
-        self.writes.add(&op, &encoded);
+        let states = [&*self.state, &self.before];
+        self.writes.add(&op, &encoded, |space, key| states.iter().all(|state| state.get_in(space, key).is_none()));
         self.changes_count += 1;
         self.ops_bytes += encoded.len();
         if !is_lowered && self.ops_bytes <= COMMAND_BYTES_MAX && self.changes_count <= TRANSACTION_OPS_MAX {

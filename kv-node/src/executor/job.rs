@@ -1,6 +1,7 @@
 //! Runs the requests of a job on the copy of the state.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -18,6 +19,10 @@ use crate::node::{Node, errors};
 use crate::resp::Frame;
 use crate::script::{Call, Engine, Host};
 use crate::spec::{CommandError, Request};
+
+/// After waiting this long for other nodes, a job does without them, because all other jobs wait
+/// too.
+const WAIT_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// What jobs share while the thread lives.
 pub(super) struct Runner {
@@ -182,7 +187,11 @@ fn call(client: &mut Client, draft: &mut Draft, request: Request<'_>) -> Result<
                 Some(keys) => keys.into_iter().for_each(|key| draft.read(read.space, key)),
                 None => draft.read_all(read.space),
             }
-            read.preparation.take().into_iter().for_each(|preparation| Handle::current().block_on(preparation));
+            if let Some(preparation) = read.preparation.take().filter(|_| draft.waited < WAIT_TIME_MAX) {
+                let started = Instant::now();
+                Handle::current().block_on(preparation);
+                draft.waited += started.elapsed();
+            }
             Some(read.run(&CountedView::new(draft.state(), &client.node.counters.lookups)))
         }
         Ok(Action::Later(answer)) => answer.now_or_never(),

@@ -4,6 +4,8 @@
 //! transaction, it has the final values of the keys instead. The next job gets the state that
 //! results from the encoded command, so it sees what the replicas will have.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{Failure, Index, Op, OpError, Outcome, ReadView, Space, Store};
@@ -25,7 +27,7 @@ pub(super) struct Tip {
     state: Store,
     /// The state before its clock was advanced, if keys have expired by that.
     before_expiry: Option<ReadView>,
-    /// The keys that its jobs have written; `None` if they have changed ranges or whole spaces.
+    /// The keys that its jobs have written; `None` if not all of them are known.
     written: Option<Vec<(Space, Bytes)>>,
     /// The last entry of the log.
     applied: Index,
@@ -74,9 +76,11 @@ impl Tip {
     pub(super) fn breaks_watch(&self, node: &Node, work: &Work) -> bool {
         let Some(until) = work.absent_until else { return false };
         let absent = work.watched.iter().filter(|one| one.was_absent());
-        let keys: Vec<(Space, &[u8])> = absent.map(|one| (one.space, &one.key[..])).collect();
-        self.written.as_ref().is_none_or(|written| written.iter().any(|(space, key)| keys.contains(&(*space, key))))
-            || node.store().is_some_and(|store| store.may_have_changed(&keys, until))
+        let keys: HashSet<(Space, &[u8])> = absent.map(|one| (one.space, &one.key[..])).collect();
+        self.written
+            .as_ref()
+            .is_none_or(|written| written.iter().any(|(space, key)| keys.contains(&(*space, &key[..]))))
+            || node.store().is_some_and(|store| store.may_have_written(&keys, until))
     }
 
     /// Whether replicas accept every command that this copy has accepted. Below level 4 the memory

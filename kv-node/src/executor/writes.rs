@@ -23,13 +23,21 @@ pub(super) struct Writes {
     /// The keys that were written since, each with whether its deadline was given as a TTL.
     keys: HashMap<(Space, Bytes), bool>,
     has_fixed_deadline: bool,
+    /// Whether keys were written that are not among `keys`.
+    has_other_keys: bool,
 }
 
 impl Writes {
-    /// Notes an op that has changed something. It borrows from `encoded`.
-    pub(super) fn add(&mut self, op: &Op<'_>, encoded: &Bytes) {
+    /// Notes an op that has changed something. `was_absent` says whether a key is absent now, and
+    /// was so when the job began.
+    pub(super) fn add(&mut self, op: &Op<'_>, encoded: &Bytes, was_absent: impl Fn(Space, &[u8]) -> bool) {
         op.for_each_effect(&mut |effect| {
+            let keys_count = self.keys.len();
             match effect {
+                // As one of several keys of `DEL`.
+                Effect::Key(space, key, _) if self.wide_ops.is_empty() && !op.is_blind() && was_absent(space, key) => {
+                    return;
+                }
                 Effect::Key(space, key, deadline) => return self.add_key(space, key, deadline),
                 Effect::Range(space, from, to) => {
                     self.keys.retain(|(at, key), _| *at != space || **key < *from || to.is_some_and(|to| **key >= *to));
@@ -48,6 +56,7 @@ impl Writes {
                     self.keys = self.keys.drain().map(|((space, key), ttl)| ((swapped(space), key), ttl)).collect();
                 }
             }
+            self.has_other_keys |= self.keys.len() < keys_count || matches!(effect, Effect::Swap(..));
             self.wide_ops.push(encoded.clone());
         });
     }
@@ -76,9 +85,9 @@ impl Writes {
         self.has_fixed_deadline
     }
 
-    /// The written keys; `None` if ranges or whole spaces were changed too.
+    /// The written keys; `None` if not all of them are known.
     pub(super) fn keys(&self) -> Option<impl Iterator<Item = &(Space, Bytes)>> {
-        self.wide_ops.is_empty().then(|| self.keys.keys())
+        (!self.has_other_keys).then(|| self.keys.keys())
     }
 
     /// Ops that turn `before` into `after`. They must also do so in any state that differs from

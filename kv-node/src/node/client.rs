@@ -8,7 +8,7 @@ use kv_repl::Watch;
 use kv_store::{Index, Space};
 use tokio::time::Interval;
 
-use crate::node::watched::Watching;
+use crate::node::watched::Watches;
 
 use crate::auth::users::Users;
 use crate::node::Node;
@@ -45,7 +45,7 @@ pub(crate) struct Client {
     pub(crate) subscriptions: Subscriptions,
     /// The transaction that is open, if any.
     pub(crate) transaction: Option<Transaction>,
-    pub(crate) watched: Vec<Watching>,
+    pub(crate) watched: Watches,
     /// The selected database.
     pub(crate) database: Space,
     /// The transaction that `EXEC` has just begun, in case that it has to be checked again.
@@ -101,7 +101,7 @@ impl Client {
             staleness: Staleness::default(),
             subscriptions: Subscriptions::default(),
             transaction: None,
-            watched: Vec::new(),
+            watched: Watches::default(),
             database: Space::ZERO,
             executed: None,
             is_executing: false,
@@ -148,6 +148,6 @@ impl Client {
         activity.protocol.store(self.protocol.number() as u8, Relaxed);
         activity.queued.store(self.transaction.as_ref().map_or(-1, |open| open.len() as i64), Relaxed);
         activity.database.store(self.database.get(), Relaxed);
-        activity.watched.store(self.watched.len(), Relaxed);
+        activity.watched.store(self.watched.iter().len(), Relaxed);
     }
 }

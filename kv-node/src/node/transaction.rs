@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::node::watched::Watching;
+use crate::node::watched::Watches;
 use crate::spec::CommandError;
 
 /// Most bytes of the requests of a transaction. More could not be replicated.
@@ -43,5 +43,5 @@ impl Transaction {
 /// A transaction that `EXEC` has begun, with what was watched.
 pub(crate) struct Executed {
     pub(crate) transaction: Transaction,
-    pub(crate) watched: Vec<Watching>,
+    pub(crate) watched: Watches,
 }

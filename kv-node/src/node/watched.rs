@@ -1,9 +1,11 @@
 //! The keys of `WATCH`.
 //!
-//! A key that was present is unchanged as long as it has its version. One that was absent may have
-//! come and gone, which only the events of apply show. The client's node tracks them from `WATCH`
-//! to `EXEC`, and the leader looks at those after that, up to the end of its log.
+//! A key must still have its version. That does not show an absent key that has come and gone, or a
+//! database that was swapped and swapped back: only the events of apply do. The client's node
+//! tracks them from `WATCH` to `EXEC`. For absent keys, the leader looks at those after that, up to
+//! the end of its log.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,12 +22,16 @@ pub(crate) struct Watched {
     pub(crate) version: Version,
 }
 
-/// A key that a connection watches.
-#[derive(Clone)]
-pub(crate) struct Watching {
-    pub(crate) watched: Watched,
-    /// Only for a key that was absent.
-    tracker: Option<Arc<KeyTracker>>,
+/// The keys that a connection watches. Only a backend with events has trackers.
+#[derive(Clone, Default)]
+pub(crate) struct Watches(BTreeMap<(Space, Bytes), (Watched, Option<Arc<KeyTracker>>)>);
+
+/// What this node's events say of the watched keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tracked {
+    Written,
+    /// None was written. If some were absent, that holds for them up to this entry.
+    Unwritten(Option<Index>),
 }
 
 impl Watched {
@@ -43,35 +49,36 @@ impl Watched {
     }
 }
 
-impl Node {
-    /// Watches a key from the present state of this node on.
-    pub(crate) fn watch(&self, space: Space, key: &[u8]) -> Watching {
-        // It begins before the version is read, so it misses nothing after that.
-        let tracker = self.store().map(|store| Arc::new(store.track_key(space, key)));
-        let mut watched = None;
-        self.backend.read(&mut |state| watched = Some(Watched::in_state(state, space, Bytes::copy_from_slice(key))));
-        let watched = watched.expect("the backend has called the closure");
-        Watching { tracker: tracker.filter(|_| watched.was_absent()), watched }
+impl Watches {
+    /// Watches a key from the present state of this node on, unless it is watched already.
+    pub(crate) fn add(&mut self, node: &Node, space: Space, key: &[u8]) {
+        self.0.entry((space, Bytes::copy_from_slice(key))).or_insert_with_key(|(_, key)| {
+            // It begins before the version is read, so it misses nothing after that.
+            let (tracker, mut watched) = (node.store().map(|store| Arc::new(store.track_key(space, key))), None);
+            node.backend.read(&mut |state| watched = Some(Watched::in_state(state, space, key.clone())));
+            (watched.expect("the backend has called the closure"), tracker)
+        });
     }
-}
 
-/// What this node's events say of the watched keys that were absent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Absent {
-    /// There are none, or the backend has no events.
-    Untracked,
-    UnchangedUntil(Index),
-    Changed,
-}
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
+    }
 
-impl Absent {
-    pub(crate) fn of(watching: &[Watching]) -> Absent {
-        let trackers = watching.iter().filter_map(|one| one.tracker.as_ref());
-        match trackers.map(|tracker| tracker.unchanged_until()).min() {
-            None => Absent::Untracked,
-            Some(Some(index)) => Absent::UnchangedUntil(index),
-            Some(None) => Absent::Changed,
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Watched> {
+        self.0.values().map(|(watched, _)| watched)
+    }
+
+    pub(crate) fn tracked(&self) -> Tracked {
+        let mut absent_until = None;
+        for (watched, tracker) in self.0.values() {
+            match tracker.as_ref().map(|tracker| tracker.unwritten_until()) {
+                Some(None) => return Tracked::Written,
+                // The first one is the earliest.
+                Some(until) if watched.was_absent() => absent_until = absent_until.or(until),
+                _ => {}
+            }
         }
+        Tracked::Unwritten(absent_until)
     }
 }
 

@@ -119,8 +119,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             Argument::integer("count").after("COUNT").optional(),
             Argument::string("type").after("TYPE").optional(),
         ],
-        differs: "A cursor is valid on every node. A key that exists throughout the scan is returned once. If the \
-             node that made the cursor is gone, the scan starts over, and returns keys again.",
+        differs: "A cursor is valid on every node. A key that exists throughout the scan is returned once. If no \
+             node knows the cursor any more, the scan starts over, and returns keys again.",
         run: scan::scan,
         ..KEYSPACE
     },

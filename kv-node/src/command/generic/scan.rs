@@ -7,6 +7,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use kv_store::ReadView;
 
 use crate::command::args::Arguments;
@@ -34,25 +35,21 @@ struct Step {
 pub(crate) fn scan(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let cursor = str::from_utf8(&request[1]).ok().and_then(|cursor| cursor.parse::<u64>().ok());
     let cursor = cursor.ok_or(CommandError::other("ERR invalid cursor"))?;
-    let (step, node, from) = (Step::read(&request[2..])?, Arc::clone(&client.node), Arc::new(OnceLock::new()));
-    let preparation = {
+    let (step, node) = (Step::read(&request[2..])?, Arc::clone(&client.node));
+    let known = if cursor == 0 { Some(Bytes::new()) } else { node.cursors.next_key(cursor) };
+    let from = Arc::new(known.map_or_else(OnceLock::new, OnceLock::from));
+    let preparation = from.get().is_none().then(|| {
         let (node, from) = (Arc::clone(&node), Arc::clone(&from));
-        async move {
-            let next_key = match node.cursors.next_key(cursor) {
-                None if cursor != 0 => node.ask_for_cursor(cursor).await,
-                known => known,
-            };
-            from.get_or_init(|| next_key.unwrap_or_default());
-        }
-    };
+        async move { _ = from.set(node.ask_for_cursor(cursor).await.unwrap_or_default()) }.boxed()
+    });
     let id = node.id();
     let mut read = Read::new(step.count, move |view| {
-        let (keys, next_key) = step.take(&view.database(), from.get().expect("the read was prepared"));
+        let (keys, next_key) = step.take(&view.database(), from.get_or_init(Bytes::new));
         let cursor = next_key.map_or(0, |key| node.cursors.remember(id, key));
         let keys = keys.into_iter().map(Frame::Bulk).collect();
         Frame::Array(vec![Frame::text(cursor.to_string()), Frame::Array(keys)])
     });
-    read.preparation = Some(Box::pin(preparation));
+    read.preparation = preparation;
     Ok(Action::Read(read))
 }
 

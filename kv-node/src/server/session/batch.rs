@@ -220,8 +220,8 @@ impl<'a> Batch<'a> {
                         Ok(step) => self.steps.push_back((slot, step)),
                         Err(frame) => self.replies[slot].frame = frame,
                     }
-                    if client.database != database {
-                        self.deselect(client, slot, database).await;
+                    if client.database != database && !self.deselect(client, slot, database).await {
+                        return Next::Close;
                     }
                 }
             }
@@ -250,8 +250,8 @@ impl<'a> Batch<'a> {
     }
 
     /// The request at `slot` has selected another database. Within a transaction, that counts only
-    /// if the transaction is executed.
-    async fn deselect(&mut self, client: &mut Client, slot: usize, before: Space) {
+    /// if the transaction is executed. Returns `false` if that is unknown.
+    async fn deselect(&mut self, client: &mut Client, slot: usize, before: Space) -> bool {
         self.deselected.push((slot, before));
         if self.requests[slot].has_handling(Handling::RUNS_QUEUED) {
             self.finish(client, slot + 1).await;
@@ -259,6 +259,7 @@ impl<'a> Batch<'a> {
                 client.database = before;
             }
         }
+        !self.replies[slot].frame.is_unknown()
     }
 
     /// Adds the reply to a request that has been handled, and returns its place. It is empty yet.

@@ -38,7 +38,7 @@ pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
     if let Err(error) = check_again(client, request) {
         return error.into_frame();
     }
-    client.watched.extend(request.args[1..].iter().map(|key| node.watch(client.database, key)));
+    request.args[1..].iter().for_each(|key| client.watched.add(&node, client.database, key));
     Frame::OK
 }
 
