@@ -34,6 +34,7 @@ fn last(connection: &mut Connection, requests: &str) -> String {
 fn locks_scripts_and_cursors_hold_on_every_node() {
     let mut cluster = start(&[]);
     holders_of_a_lock_never_overlap(&cluster);
+    only_changes_of_its_keys_abort_a_transaction(&cluster);
     loaded_scripts_are_known_everywhere(&mut cluster);
     a_scan_goes_from_node_to_node(&mut cluster);
 }
@@ -66,6 +67,23 @@ fn holders_of_a_lock_never_overlap(cluster: &Cluster) {
     assert_eq!(last(&mut connect(cluster, 1), "INCRBY turns 0"), ":60");
 }
 
+fn only_changes_of_its_keys_abort_a_transaction(cluster: &Cluster) {
+    let (mut client, mut other) = (connect(cluster, 1), connect(cluster, 2));
+    for (watched, meanwhile, aborts) in [
+        ("present", "SWAPDB 0 1; SWAPDB 0 1", true),
+        ("absent", "MULTI; SET absent 1; FLUSHDB; EXEC", true),
+        ("absent", "FLUSHALL", false),
+        ("absent", "EVAL return(redis.call('del','absent','present')) 0", false),
+        ("present present", "SELECT 1; SET present 2; FLUSHDB; SELECT 0", false),
+    ] {
+        assert_eq!(last(&mut client, &format!("SET present 1; WATCH {watched}")), "+OK");
+        assert!(!last(&mut other, meanwhile).starts_with('-'), "{meanwhile}");
+        // The read waits until this node has applied those changes.
+        let reply = last(&mut client, "EXISTS present; MULTI; SET result 1; EXEC");
+        assert_eq!(reply != "*[+OK]", aborts, "{meanwhile}: {reply}");
+    }
+}
+
 fn loaded_scripts_are_known_everywhere(cluster: &mut Cluster) {
     let leader = cluster.leader();
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
@@ -78,6 +96,10 @@ fn loaded_scripts_are_known_everywhere(cluster: &mut Cluster) {
         assert_eq!(last(&mut client, &format!("MULTI; {run}; EXEC")), "*[:0]", "node {id}");
     };
     expect_known(cluster, others[0]);
+    let seven = "bc70ae583496ef68242126e5f723b4224435af02";
+    let requests = format!("MULTI; SCRIPT LOAD return(7); SCRIPT EXISTS {seven}; EVALSHA {seven} 0; EXEC");
+    let replies = last(&mut connect(cluster, others[1]), &requests);
+    assert!(replies.ends_with("*[:1], :7]"), "{replies}");
     cluster.kill(leader);
     others.into_iter().for_each(|id| expect_known(cluster, id));
     cluster.run(leader);

@@ -66,7 +66,7 @@ impl Cursors {
         let Remembered { open, used, time } = &mut *self.remembered.lock();
         loop {
             *time += 1;
-            let cursor = self.numbers.hash_one(*time) % CURSOR_MAX & !0xff | node.get() & 0xff;
+            let cursor = ((self.numbers.hash_one(*time) % CURSOR_MAX) & !0xff) | (node.get() & 0xff);
             if cursor > 0xff && !open.keys.contains_key(&cursor) && !used.keys.contains_key(&cursor) {
                 open.insert(cursor, *time, next_key, OPEN_COUNT_MAX);
                 return cursor;

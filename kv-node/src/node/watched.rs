@@ -24,7 +24,9 @@ pub(crate) struct Watched {
 
 /// The keys that a connection watches. Only a backend with events has trackers.
 #[derive(Clone, Default)]
-pub(crate) struct Watches(BTreeMap<(Space, Bytes), (Watched, Option<Arc<KeyTracker>>)>);
+pub(crate) struct Watches(BTreeMap<(Space, Bytes), Watch>);
+
+type Watch = (Watched, Option<Arc<KeyTracker>>);
 
 /// What this node's events say of the watched keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
