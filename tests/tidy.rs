@@ -355,6 +355,7 @@ const STARTED: &[(&str, &str)] = &[
     ("kv-wal/src/scrub.rs", "joined by its owner"),
     ("kv-wal/src/wal.rs", "all waiters are told that the log is closed"),
     ("kv-store/src/durable/background.rs", "it poisons the store"),
+    ("kv-store/src/collection/large.rs", "it only frees memory"),
     ("kv-store/src/tree/hashing.rs", "joined in the call that starts it"),
     ("kv-repl/src/driver/start/boot.rs", "awaited"),
     ("kv-repl/src/driver/host.rs", "reads for a peer, and always answers"),

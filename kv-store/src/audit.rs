@@ -5,6 +5,7 @@
 
 use thiserror::Error;
 
+use crate::collection::Elements;
 use crate::digest::RangeDigest;
 use crate::read_view::ReadView;
 use crate::space::Space;
@@ -82,7 +83,10 @@ impl Store {
         let has_deadline = |deadline_ms, key: &[u8]| self.expiry_of(space).is_some_and(|all| all.has(deadline_ms, key));
         tree.audit(from, bytes_max, |key, pair| match pair.deadline_ms {
             Some(deadline_ms) if !has_deadline(deadline_ms, key) => Err(Corruption::Deadlines),
-            _ => Ok(()),
+            _ => match pair.elements() {
+                Some(Elements::Large(collection)) => collection.audit(),
+                _ => Ok(()),
+            },
         })
     }
 }

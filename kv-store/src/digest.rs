@@ -26,6 +26,10 @@
 //! set, and the sum of its chunks stands in place of the value. A chunk is hashed like a value,
 //! with its number as `index`, all bits of `key bytes` set, no key, and zeros elsewhere.
 //!
+//! For a packed [collection](crate::collection), bit 30 of `value bytes` is set. For a large one
+//! it is bit 29 and the kind, and the sum of its elements stands in place of the value. An element
+//! is hashed like a pair with zeros as its metadata.
+//!
 //! Applying entries also depends on the clock and on the memory limit, so both are hashed together
 //! with the count and the sum. All of it fits into one block of SHA-256.
 //!
@@ -46,11 +50,25 @@ use std::ops::{Add, AddAssign, Sub, SubAssign};
 use sha2::{Digest as _, Sha256};
 
 use crate::chunks;
+use crate::collection::Elements;
 use crate::pair::PairRef;
 use crate::space::Space;
 
 /// Set in the length of a value that is hashed in chunks.
 pub(crate) const IS_CHUNKED: u32 = 1 << 31;
+/// Set in the length of a packed collection.
+pub(crate) const IS_PACKED: u32 = 1 << 30;
+/// With its kind, this stands in place of the length of a large collection.
+pub(crate) const IS_COLLECTION: u32 = 1 << 29;
+
+/// The length and the form of a value, as hashes and files have them.
+pub(crate) fn length_and_form(pair: &PairRef<'_>) -> u32 {
+    match pair.elements() {
+        None => pair.value.len() as u32 | if pair.is_chunked() { IS_CHUNKED } else { 0 },
+        Some(Elements::Packed(bytes)) => bytes.len() as u32 | IS_PACKED,
+        Some(Elements::Large(collection)) => collection.kind() as u32 | IS_COLLECTION,
+    }
+}
 
 /// Size of the hashed state. With padding it is one block. It is shorter than any contribution's
 /// input, so the two cannot be confused.
@@ -80,12 +98,20 @@ impl Secret {
 
     /// The contribution of `pair` under `key` to the sum, computed from its bytes.
     pub(crate) fn contribution(&self, key: &[u8], pair: &PairRef<'_>) -> Sum {
-        self.contribution_with(key, pair, pair.is_chunked().then(|| chunks::sum_of(pair.value, self)))
+        let parts_sum = match pair.elements() {
+            Some(Elements::Large(collection)) => Some(collection.digest_under(self).sum),
+            _ => pair.is_chunked().then(|| chunks::sum_of(pair.value, self)),
+        };
+        self.contribution_with(key, pair, parts_sum)
     }
 
-    /// The same, but it trusts the sum that a chunked value keeps.
+    /// The same, but it trusts the sum that a chunked value or a large collection keeps.
     pub(crate) fn kept_contribution(&self, key: &[u8], pair: &PairRef<'_>) -> Sum {
-        self.contribution_with(key, pair, pair.chunks().map(chunks::Chunks::sum))
+        let parts_sum = match pair.elements() {
+            Some(Elements::Large(collection)) => Some(collection.elements().total().sum),
+            _ => pair.chunks().map(chunks::Chunks::sum),
+        };
+        self.contribution_with(key, pair, parts_sum)
     }
 
     /// The hash of one chunk of a value.
@@ -98,7 +124,7 @@ impl Secret {
         hash(&prefix, b"", chunk)
     }
 
-    fn contribution_with(&self, key: &[u8], pair: &PairRef<'_>, chunks_sum: Option<Sum>) -> Sum {
+    fn contribution_with(&self, key: &[u8], pair: &PairRef<'_>, parts_sum: Option<Sum>) -> Sum {
         let mut prefix = [0; PREFIX_BYTES];
         prefix[..32].copy_from_slice(&self.0);
         prefix[32..40].copy_from_slice(&pair.created.get().to_le_bytes());
@@ -106,11 +132,10 @@ impl Secret {
         prefix[48..52].copy_from_slice(&pair.version.op.to_le_bytes());
         prefix[52..60].copy_from_slice(&pair.deadline_ms.unwrap_or(0).to_le_bytes());
         prefix[60..64].copy_from_slice(&(key.len() as u32).to_le_bytes());
-        let value_bytes = pair.value.len() as u32 | chunks_sum.map_or(0, |_| IS_CHUNKED);
-        prefix[64..68].copy_from_slice(&value_bytes.to_le_bytes());
-        match chunks_sum {
+        prefix[64..68].copy_from_slice(&length_and_form(pair).to_le_bytes());
+        match parts_sum {
             Some(sum) => hash(&prefix, key, &sum.to_bytes()),
-            None => hash(&prefix, key, pair.value),
+            None => hash(&prefix, key, pair.stored_bytes()),
         }
     }
 }

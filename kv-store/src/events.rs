@@ -16,6 +16,7 @@ use bytes::Bytes;
 use kv_wal::Index;
 
 use crate::chunks::CHUNKED_BYTES_MIN;
+use crate::collection::Kind;
 use crate::pair::{Pair, PairRef, Version};
 use crate::read_view::ReadView;
 use crate::space::Space;
@@ -29,6 +30,8 @@ const ABSENT: u8 = 0;
 const OMITTED: u8 = 1;
 const INLINE: u8 = 2;
 const HANDLE: u8 = 3;
+/// This plus its kind stands for a collection. Its elements are not recorded.
+const COLLECTION: u8 = 3;
 
 /// A change that apply has made. See [`Events`].
 #[derive(Clone, Copy, Debug)]
@@ -213,7 +216,10 @@ impl Events {
 
     fn put_pair(&mut self, pair: &PairRef<'_>) {
         let is_large = pair.value.len() >= CHUNKED_BYTES_MIN;
-        let mut head = [if is_large { HANDLE } else { INLINE }; 29];
+        let mut head = match pair.kind() {
+            Kind::String => [if is_large { HANDLE } else { INLINE }; 29],
+            kind => [COLLECTION + kind as u8; 29],
+        };
         head[1..9].copy_from_slice(&pair.version.index.get().to_le_bytes());
         head[9..13].copy_from_slice(&pair.version.op.to_le_bytes());
         head[13..21].copy_from_slice(&pair.created.get().to_le_bytes());
@@ -244,7 +250,8 @@ fn read_side<'a>(reader: &mut Reader<'a>, large: &mut impl Iterator<Item = &'a O
     let pair = |value| PairRef::new(value, version, created, deadline_ms);
     Some(match kind {
         INLINE => Side::Inline(pair(read_bytes(reader)?)),
-        _ => large.next()?.as_ref().map_or(Side::Omitted, |value| Side::Handle(pair(b""), value)),
+        HANDLE => large.next()?.as_ref().map_or(Side::Omitted, |value| Side::Handle(pair(b""), value)),
+        _ => Side::Inline(pair(read_bytes(reader)?).with_kind(Kind::of_byte(kind - COLLECTION)?)),
     })
 }
 

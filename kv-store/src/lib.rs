@@ -8,6 +8,7 @@ pub mod backup;
 mod changes;
 pub mod checkpoint;
 mod chunks;
+mod collection;
 mod decimal;
 pub mod diff;
 mod digest;
@@ -15,6 +16,7 @@ mod digest;
 mod durable;
 mod events;
 mod expiry;
+mod item;
 mod loading;
 mod mutate;
 mod op;
@@ -41,6 +43,11 @@ pub use audit::{AuditedSlice, Corruption};
 pub use backup::{Backup, BackupError, BackupSummary};
 pub use changes::KeyChange;
 pub use checkpoint::{CheckpointError, CheckpointMeta};
+pub use collection::{
+    Aggregate, CollectionOp, Combination, End, HashOp, HashRef, Kind, ListOp, ListRef, Score, ScoreCondition,
+    Selection, SetOp, SetOperator, SetRef, SortedRange, SortedSetOp, SortedSetRef, WrongType, random_ranks,
+    ranks_between,
+};
 pub use decimal::{DECIMAL_SCALE_MAX, DECIMAL_TEXT_BYTES_MAX, Decimal, DecimalError};
 pub use digest::{RangeDigest, Sum};
 #[cfg(feature = "durable")]

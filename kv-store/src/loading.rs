@@ -2,8 +2,10 @@
 
 use std::mem;
 
+use crate::collection::{CollectionBuilder, Kind};
 use crate::expiry::{Deadlines, Expiry};
-use crate::pair::PairRef;
+use crate::item::Item;
+use crate::pair::{Body, PairRef};
 use crate::read_view::ReadView;
 use crate::space::{Space, SpaceMap};
 use crate::store::Store;
@@ -16,23 +18,60 @@ pub(crate) struct Loading {
     open: Space,
     builder: Builder,
     deadlines: Deadlines,
+    /// The large collection whose elements are arriving, with its key and metadata.
+    collection: Option<(Vec<u8>, PairRef<'static>, CollectionBuilder)>,
 }
 
 impl Loading {
     /// Begins with a state without pairs.
     pub(crate) fn new(state: ReadView) -> Loading {
         let builder = Builder::new(Some(state.secret().clone()));
-        Loading { state, expiry: SpaceMap::EMPTY, open: Space::ZERO, builder, deadlines: Deadlines::default() }
+        Loading {
+            state,
+            expiry: SpaceMap::EMPTY,
+            open: Space::ZERO,
+            builder,
+            deadlines: Deadlines::default(),
+            collection: None,
+        }
     }
 
-    /// Adds a pair. Returns `false`, and does not add it, if it is not after the previous one.
+    /// Adds an item. Returns `false` if it cannot follow the previous one.
     #[must_use]
-    pub(crate) fn push(&mut self, space: Space, key: &[u8], pair: &PairRef<'_>) -> bool {
+    pub(crate) fn push(&mut self, space: Space, item: Item<'_>) -> bool {
+        let (key, pair) = match item {
+            Item::Pair(key, pair) => (key, pair),
+            Item::Element(key, value) => {
+                return space == self.open
+                    && self.collection.as_mut().is_some_and(|(.., elements)| elements.push(key, value));
+            }
+        };
+        if !self.close_collection() || space < self.open {
+            return false;
+        }
         if space > self.open {
             self.close_space();
             self.open = space;
         }
-        let is_next = space == self.open && self.builder.push(key, pair);
+        if pair.kind() == Kind::String || pair.is_packed() {
+            return self.push_whole(key, &pair);
+        }
+        self.collection =
+            Some((key.to_vec(), pair.metadata(), CollectionBuilder::new(pair.kind(), self.state.secret())));
+        true
+    }
+
+    /// Call this after the last item. Returns `false` if that leaves an invalid collection.
+    #[must_use]
+    pub(crate) fn close_collection(&mut self) -> bool {
+        let Some((key, pair, elements)) = self.collection.take() else { return true };
+        elements
+            .finish()
+            .is_some_and(|collection| self.push_whole(&key, &pair.with_body(&Body::Collection(collection))))
+    }
+
+    fn push_whole(&mut self, key: &[u8], pair: &PairRef<'_>) -> bool {
+        let is_next = self.builder.push(key, pair);
         if is_next {
             self.deadlines.add(key, pair);
         }

@@ -6,9 +6,10 @@
 use bytes::Bytes;
 
 use crate::chunks::Chunks;
+use crate::collection::{Collection, Kind};
 use crate::events::EventsPosition;
 use crate::expiry::Expiry;
-use crate::pair::{Pair, PairRef, Version};
+use crate::pair::{Body, Pair, PairRef, Version};
 use crate::read_view::{PAIR_OVERHEAD_BYTES, ReadView};
 use crate::space::{Space, SpaceMap};
 use crate::store::Store;
@@ -49,7 +50,7 @@ impl Store {
     /// Sets the pair of `key`. A key that is present keeps its creation index.
     pub(crate) fn overwrite(&mut self, key: &[u8], pair: PairRef<'_>) {
         let ReadView { selected, clock_ms, .. } = self.state;
-        self.state.is_extended |= selected != Space::ZERO || pair.is_chunked();
+        self.state.is_extended |= selected != Space::ZERO || pair.is_chunked() || pair.kind() != Kind::String;
         let mut record = self.recorder.as_mut().map(|recorder| {
             move |old: Option<PairRef<'_>>, new: PairRef<'_>| {
                 recorder.changed(selected, key, old.filter(|old| !old.is_expired(clock_ms)), Some(new));
@@ -65,7 +66,33 @@ impl Store {
         if let Some(recorder) = &mut self.recorder {
             recorder.changed_in_place(self.state.selected, key, || self.state.get(key).expect("the key is live"));
         }
-        self.state.tree.change_chunks(key, version, change);
+        self.state.tree.change_body(key, |body| {
+            let Body::Chunks(mut chunks) = body else { unreachable!("the value is chunked") };
+            change(&mut chunks);
+            (Body::Chunks(chunks), Some(version))
+        });
+    }
+
+    /// Edits the value of `key`, which must be live and a large collection. `change` returns its
+    /// new version if it has changed anything.
+    pub(crate) fn change_collection(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(Collection) -> (Collection, Option<Version>),
+    ) {
+        let old =
+            self.recorder.as_ref().and_then(|_| self.state.get(key)).map(|old| old.metadata().with_kind(old.kind()));
+        let mut version = None;
+        self.state.tree.change_body(key, |body| {
+            let Body::Collection(mut collection) = body else { unreachable!("the value is a large collection") };
+            (collection, version) = change(collection);
+            (Body::Collection(collection), version)
+        });
+        if let (Some(recorder), Some(old), Some(version)) = (&mut self.recorder, old, version) {
+            let mut new = old;
+            new.version = version;
+            recorder.changed(self.state.selected, key, Some(old), Some(new));
+        }
     }
 
     /// Removes and returns the pair of `key`, even if it has expired.

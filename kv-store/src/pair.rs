@@ -8,6 +8,7 @@ use kv_wal::Index;
 use thiserror::Error;
 
 use crate::chunks::Chunks;
+use crate::collection::{Collection, Elements, Kind};
 use crate::tree::Large;
 use crate::wire::{Reader, Sink};
 
@@ -77,10 +78,10 @@ impl FromStr for Version {
 }
 
 /// A value with its metadata, borrowed from a store or a view. [`to_pair`](PairRef::to_pair) makes
-/// an owned [`Pair`].
+/// an owned [`Pair`]. The elements of a collection are not compared by `==`.
 #[derive(Clone, Copy)]
 pub struct PairRef<'a> {
-    /// The value.
+    /// The value of a string; empty for any other [`kind`](PairRef::kind).
     pub value: &'a [u8],
     /// The last write of the pair.
     pub version: Version,
@@ -101,6 +102,17 @@ enum Holder<'a> {
     Chunks(&'a Chunks),
     /// The value is chunked, but is still in the bytes of a file.
     ChunksInFile,
+    Packed(&'a [u8]),
+    Collection(&'a Collection),
+    /// A collection whose elements are not at hand.
+    Kind(Kind),
+}
+
+/// A value outside its record, which changes in place.
+#[derive(Clone, Debug)]
+pub(crate) enum Body {
+    Chunks(Chunks),
+    Collection(Collection),
 }
 
 /// Shorter values are copied by `value_bytes`, even if they have an allocation of their own.
@@ -113,9 +125,77 @@ impl<'a> PairRef<'a> {
 
     /// Notes the allocation that holds the value, so that it can be shared.
     pub(crate) fn sharing(self, memory: &'a Large) -> Self {
-        match memory.chunks() {
-            Some(chunks) => self.with_chunks(chunks),
-            None => PairRef { holder: Holder::Record(memory), ..self },
+        match (memory.body(), self.holder) {
+            (Some(body), _) => self.with_body(body),
+            (None, Holder::None) => PairRef { holder: Holder::Record(memory), ..self },
+            (None, _) => self,
+        }
+    }
+
+    /// The pair with this value.
+    pub(crate) fn with_body(self, body: &'a Body) -> Self {
+        match body {
+            Body::Chunks(chunks) => self.with_chunks(chunks),
+            Body::Collection(collection) => PairRef { value: b"", holder: Holder::Collection(collection), ..self },
+        }
+    }
+
+    /// The pair with this packed collection.
+    pub(crate) fn with_packed(self, packed: &'a [u8]) -> Self {
+        PairRef { value: b"", holder: Holder::Packed(packed), ..self }
+    }
+
+    /// The pair as one of this kind, without elements.
+    pub(crate) fn with_kind(self, kind: Kind) -> Self {
+        if kind == Kind::String { self } else { PairRef { value: b"", holder: Holder::Kind(kind), ..self } }
+    }
+
+    /// The same version, creation index and deadline, with an empty string.
+    pub(crate) fn metadata(&self) -> PairRef<'static> {
+        PairRef::new(b"", self.version, self.created, self.deadline_ms)
+    }
+
+    /// The type of the value.
+    pub fn kind(&self) -> Kind {
+        match self.holder {
+            Holder::Kind(kind) => kind,
+            _ => self.elements().map_or(Kind::String, Elements::kind),
+        }
+    }
+
+    /// The size of the value, as the memory limit counts it.
+    pub fn size_bytes(&self) -> u64 {
+        self.elements().map_or(self.value.len() as u64, Elements::size_bytes)
+    }
+
+    /// Whether it is a small collection, whose elements are stored together.
+    pub fn is_packed(&self) -> bool {
+        matches!(self.holder, Holder::Packed(_))
+    }
+
+    pub(crate) fn elements(&self) -> Option<Elements<'a>> {
+        match self.holder {
+            Holder::Packed(bytes) => Some(Elements::Packed(bytes)),
+            Holder::Collection(collection) => Some(Elements::Large(collection)),
+            _ => None,
+        }
+    }
+
+    /// The bytes of a string or of a packed collection.
+    pub(crate) fn stored_bytes(&self) -> &'a [u8] {
+        if let Holder::Packed(bytes) = self.holder { bytes } else { self.value }
+    }
+
+    /// Whether the value is outside its record.
+    pub(crate) fn has_body(&self) -> bool {
+        matches!(self.holder, Holder::Collection(_)) || self.chunks().is_some()
+    }
+
+    /// A handle to the value, if it is outside its record.
+    pub(crate) fn body(&self) -> Option<Body> {
+        match self.holder {
+            Holder::Collection(collection) => Some(Body::Collection(collection.clone())),
+            _ => self.chunks().cloned().map(Body::Chunks),
         }
     }
 
@@ -169,18 +249,25 @@ impl<'a> PairRef<'a> {
             _ if self.value.len() < SHARED_BYTES_MIN => Bytes::copy_from_slice(self.value),
             Holder::Record(memory) => Bytes::from_owner(memory.clone()).slice_ref(self.value),
             Holder::Chunks(chunks) => Bytes::from_owner(chunks.clone()).slice_ref(self.value),
-            Holder::None | Holder::ChunksInFile => Bytes::copy_from_slice(self.value),
+            _ => Bytes::copy_from_slice(self.value),
         }
     }
 
-    /// The pair as an owned value.
+    /// The pair as an owned value. Of a collection it has the kind, but not the elements.
     pub fn to_pair(&self) -> Pair {
         let PairRef { version, created, deadline_ms, .. } = *self;
-        Pair { value: self.value_bytes(), version, created, deadline_ms, chunks: self.chunks().cloned() }
+        Pair {
+            value: self.value_bytes(),
+            version,
+            created,
+            deadline_ms,
+            kind: self.kind(),
+            chunks: self.chunks().cloned(),
+        }
     }
 
-    fn fields(&self) -> (&[u8], Version, Index, Option<u64>) {
-        (self.value, self.version, self.created, self.deadline_ms)
+    fn fields(&self) -> (&[u8], Version, Index, Option<u64>, Kind) {
+        (self.value, self.version, self.created, self.deadline_ms, self.kind())
     }
 }
 
@@ -202,7 +289,7 @@ impl fmt::Debug for PairRef<'_> {
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Pair {
-    /// The value.
+    /// The value of a string; empty for any other kind.
     pub value: Bytes,
     /// The last write of the pair.
     pub version: Version,
@@ -210,6 +297,8 @@ pub struct Pair {
     pub created: Index,
     /// The time from which the key is absent, in milliseconds of the replicated clock.
     pub deadline_ms: Option<u64>,
+    /// The type of the value.
+    pub kind: Kind,
     /// The handle to a large value, so that a view of this pair needs no copy.
     pub(crate) chunks: Option<Chunks>,
 }
@@ -226,7 +315,7 @@ impl fmt::Debug for Pair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut pair = f.debug_struct("Pair");
         pair.field("value", &self.value).field("version", &self.version).field("created", &self.created);
-        pair.field("deadline_ms", &self.deadline_ms).finish()
+        pair.field("deadline_ms", &self.deadline_ms).field("kind", &self.kind).finish()
     }
 }
 
@@ -234,7 +323,7 @@ impl Pair {
     /// A pair that never expires. For models and tests: a [`Store`](crate::Store) makes its own
     /// pairs.
     pub fn new(value: Bytes, version: Version, created: Index) -> Pair {
-        Pair { value, version, created, deadline_ms: None, chunks: None }
+        Pair { value, version, created, deadline_ms: None, kind: Kind::String, chunks: None }
     }
 
     /// Whether the pair has expired at this time of the replicated clock, and so is absent.
@@ -247,7 +336,7 @@ impl Pair {
         let pair = PairRef::new(&self.value, self.version, self.created, self.deadline_ms);
         match &self.chunks {
             Some(chunks) if std::ptr::eq(chunks.as_ref(), pair.value) => pair.with_chunks(chunks),
-            _ => pair,
+            _ => pair.with_kind(self.kind),
         }
     }
 }

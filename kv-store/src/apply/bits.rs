@@ -9,7 +9,8 @@ use crate::outcome::Outcome;
 
 impl Applying<'_> {
     pub(super) fn change_bits(&mut self, key: &[u8], steps: &[BitStep]) -> Outcome {
-        let value = self.live(key).map_or(&b""[..], |pair| pair.value);
+        let Ok(present) = self.string(key) else { return Outcome::WrongType };
+        let value = present.map_or(&b""[..], |pair| pair.value);
         let (mut written, mut numbers) = (BTreeMap::<usize, u8>::new(), Vec::with_capacity(steps.len()));
         for step in steps {
             let byte_at = |at| written.get(&at).or(value.get(at)).copied().unwrap_or(0);
@@ -43,6 +44,9 @@ impl Applying<'_> {
         // Each value is read once, however often it is named.
         let mut counts = BTreeMap::<&[u8], usize>::new();
         sources.iter().for_each(|source| *counts.entry(source).or_default() += 1);
+        if counts.keys().any(|source| self.string(source).is_err()) {
+            return Outcome::WrongType;
+        }
         let value = |source| self.live(source).map_or(&b""[..], |pair| pair.value);
         let length = counts.keys().map(|source| value(source).len()).max().unwrap_or(0);
         if length == 0 {

@@ -22,7 +22,7 @@ impl Applying<'_> {
         if_absent: bool,
         remove_source: bool,
     ) -> Outcome {
-        let Some(length) = self.live(from).map(|source| source.value.len()) else { return Outcome::NoSource };
+        let Some(length) = self.live(from).map(|source| source.size_bytes() as usize) else { return Outcome::NoSource };
         if if_absent && self.store.get_in(space, to).is_some() {
             return Outcome::NotDone;
         }

@@ -14,7 +14,7 @@
 
 use std::cmp::Ordering;
 
-use super::Applying;
+use super::{Applying, is_collection};
 use crate::op::DeadlineCondition;
 use crate::outcome::Outcome;
 
@@ -28,6 +28,9 @@ impl Applying<'_> {
     ) -> Outcome {
         self.lend_to_savepoint(key);
         let present = self.live(key);
+        if want_value && is_collection(present) {
+            return Outcome::WrongType;
+        }
         let done = present.is_some_and(|pair| holds(condition, pair.deadline_ms, deadline));
         let outcome = match (want_value, done) {
             (true, done) => Outcome::Previous { value: present.map(|pair| pair.value_bytes()), done },

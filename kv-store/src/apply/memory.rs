@@ -31,7 +31,7 @@ impl Applying<'_> {
 
     /// The size of the stored pair of `key` that counts against the limit.
     pub(super) fn stored_bytes(&self, key: &[u8]) -> u64 {
-        self.store.state.tree.get(key).map_or(0, |pair| pair_bytes(key, pair.value.len()))
+        self.store.state.tree.get(key).map_or(0, |pair| pair_bytes(key, pair.size_bytes() as usize))
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `remove.rs` | delete, take, delete range, clear |
 //! | `spaces.rs` | ops in other spaces, swap, clear all |
 //! | `bits.rs` | change bits, combine bits |
+//! | `collections.rs` | what the ops in [`collection`](crate::collection) share |
 //! | `numbers.rs` | increments |
 //! | `parts.rs` | append, set range |
 //! | `deadlines.rs` | set deadline, expire in |
@@ -21,6 +22,7 @@
 //! | `transaction.rs` | transactions and their conditions |
 
 mod bits;
+mod collections;
 mod copy;
 mod deadlines;
 mod memory;
@@ -38,10 +40,12 @@ use std::borrow::Cow;
 use kv_wal::Index;
 
 use crate::chunks::{CHUNKED_BYTES_MIN, Chunks};
+use crate::collection::{Elements, Kind, WrongType};
 use crate::op::{Deadline, Op};
 use crate::outcome::Outcome;
-use crate::pair::{Pair, PairRef, Version};
+use crate::pair::{Body, Pair, PairRef, Version};
 use crate::store::Store;
+pub(crate) use numbers::{add_decimal, add_integer, parse_integer};
 pub(crate) use transaction::holds;
 
 impl Store {
@@ -97,7 +101,7 @@ impl Store {
 const OUTCOME_HEADER_BYTES_MAX: usize = 16;
 
 /// The entry that is being applied, and its use of the limits.
-struct Applying<'a> {
+pub(crate) struct Applying<'a> {
     store: &'a mut Store,
     index: Index,
     /// The number of changes that stand: pairs written, and pairs removed by an op that names their
@@ -131,8 +135,9 @@ struct Draft<'a> {
 
 enum Value<'a> {
     Bytes(Cow<'a, [u8]>),
-    /// That of a stored pair.
-    Shared(Chunks),
+    Packed(Vec<u8>),
+    /// That of a stored pair, or a new large collection.
+    Shared(Body),
 }
 
 impl<'a> Draft<'a> {
@@ -148,7 +153,9 @@ impl<'a> Draft<'a> {
     fn value_bytes(&self) -> usize {
         match &self.value {
             Value::Bytes(bytes) => bytes.len(),
-            Value::Shared(chunks) => chunks.as_ref().len(),
+            Value::Packed(bytes) => bytes.len(),
+            Value::Shared(Body::Chunks(chunks)) => chunks.as_ref().len(),
+            Value::Shared(Body::Collection(collection)) => collection.size_bytes() as usize,
         }
     }
 
@@ -193,6 +200,7 @@ impl<'a> Applying<'a> {
             Op::InSpace { space, op } => self.in_space(*space, |entry| entry.run(op)),
             Op::ChangeBits { key, steps } => self.change_bits(key, steps),
             Op::CombineBits { key, operator, sources } => self.combine_bits(key, *operator, sources),
+            Op::Collection { key, op } => op.apply(self, key),
             Op::Increment { key, by } => self.increment(key, *by),
             Op::IncrementDecimal { key, by } => self.increment_decimal(key, *by),
             Op::Append { key, value } => self.append(key, value),
@@ -222,8 +230,13 @@ impl<'a> Applying<'a> {
     }
 
     /// The pair of `key`, unless it has expired.
-    fn live(&self, key: &[u8]) -> Option<PairRef<'_>> {
+    pub(crate) fn live(&self, key: &[u8]) -> Option<PairRef<'_>> {
         self.store.state.get(key)
+    }
+
+    /// The same, for an op on strings.
+    fn string(&self, key: &[u8]) -> Result<Option<PairRef<'_>>, WrongType> {
+        Some(self.live(key)).filter(|present| !is_collection(*present)).ok_or(WrongType)
     }
 
     /// Writes `key` and returns `outcome`, unless the memory limit refuses the write. Ops that
@@ -246,9 +259,14 @@ impl<'a> Applying<'a> {
             return;
         }
         let pair = PairRef::new(b"", version, self.index, draft.deadline_ms);
-        self.count_written(length, if let Value::Shared(_) = draft.value { 0 } else { length });
         match draft.value {
-            Value::Shared(chunks) => self.store.overwrite(key, pair.with_chunks(&chunks)),
+            Value::Bytes(_) => self.count_written(length, length),
+            Value::Shared(Body::Chunks(_)) => self.count_written(length, 0),
+            Value::Packed(_) | Value::Shared(Body::Collection(_)) => {}
+        }
+        match draft.value {
+            Value::Packed(bytes) => self.store.overwrite(key, pair.with_packed(&bytes)),
+            Value::Shared(body) => self.store.overwrite(key, pair.with_body(&body)),
             Value::Bytes(bytes) if length >= CHUNKED_BYTES_MIN && self.store.writes_chunks() => {
                 let chunks = Chunks::new(bytes.into_owned(), Some(self.store.secret()));
                 self.store.overwrite(key, pair.with_chunks(&chunks));
@@ -259,10 +277,16 @@ impl<'a> Applying<'a> {
         }
     }
 
+    /// The version of the next change.
+    pub(crate) fn version(&self) -> Version {
+        Version { index: self.index, op: self.changes }
+    }
+
     /// Counts a change, and returns its version.
     fn next_version(&mut self) -> Version {
+        let version = self.version();
         self.changes += 1;
-        Version { index: self.index, op: self.changes - 1 }
+        version
     }
 
     /// Counts the write of a value of this length, of which so many bytes are new.
@@ -284,10 +308,13 @@ impl<'a> Applying<'a> {
 
     /// A draft with the value of a stored pair.
     fn same_value(&self, pair: &PairRef<'_>, deadline_ms: Option<u64>) -> Draft<'static> {
-        match self.shared_value(pair) {
-            Some(chunks) => Draft { value: Value::Shared(chunks.clone()), deadline_ms },
-            None => Draft::new(pair.value.to_vec(), deadline_ms),
-        }
+        let value = match (pair.elements(), self.shared_value(pair)) {
+            (Some(Elements::Packed(bytes)), _) => Value::Packed(bytes.to_vec()),
+            (Some(Elements::Large(collection)), _) => Value::Shared(Body::Collection(collection.clone())),
+            (None, Some(chunks)) => Value::Shared(Body::Chunks(chunks.clone())),
+            (None, None) => return Draft::new(pair.value.to_vec(), deadline_ms),
+        };
+        Draft { value, deadline_ms }
     }
 
     fn has_passed(&self, deadline_ms: Option<u64>) -> bool {
@@ -301,6 +328,10 @@ impl<'a> Applying<'a> {
         self.changes += 1;
         Some(removed)
     }
+}
+
+fn is_collection(present: Option<PairRef<'_>>) -> bool {
+    present.is_some_and(|pair| pair.kind() != Kind::String)
 }
 
 #[cfg(test)]

@@ -9,30 +9,43 @@ const INTEGER_BYTES_MAX: usize = 20;
 
 impl Applying<'_> {
     pub(super) fn increment(&mut self, key: &[u8], by: i64) -> Outcome {
-        let present = self.live(key);
-        let Some(number) = present.map_or(Some(0), |pair| parse_integer(pair.value)) else {
-            return Outcome::NotAnInteger;
-        };
-        let Some(number) = number.checked_add(by) else { return Outcome::Overflow };
-        let draft = Draft::over(present, number.to_string().into_bytes());
-        self.write_if_allowed(key, draft, Outcome::Integer(number))
+        self.write_number(key, |text| add_integer(text, by), Outcome::Integer)
     }
 
     pub(super) fn increment_decimal(&mut self, key: &[u8], by: Decimal) -> Outcome {
-        let present = self.live(key);
-        let number = match present.map_or(Ok(Decimal::default()), |pair| Decimal::parse(pair.value)) {
-            Ok(number) => number,
-            Err(DecimalError::NotANumber) => return Outcome::NotANumber,
-            Err(DecimalError::OutOfRange) => return Outcome::Overflow,
-        };
-        let Some(number) = number.checked_add(by) else { return Outcome::Overflow };
-        let draft = Draft::over(present, number.to_string().into_bytes());
-        self.write_if_allowed(key, draft, Outcome::Decimal(number))
+        self.write_number(key, |text| add_decimal(text, by), Outcome::Decimal)
+    }
+
+    fn write_number<N: ToString>(
+        &mut self,
+        key: &[u8],
+        add: impl FnOnce(Option<&[u8]>) -> Result<N, Outcome>,
+        outcome: fn(N) -> Outcome,
+    ) -> Outcome {
+        let Ok(present) = self.string(key) else { return Outcome::WrongType };
+        match add(present.map(|pair| pair.value)) {
+            Ok(sum) => self.write_if_allowed(key, Draft::over(present, sum.to_string().into_bytes()), outcome(sum)),
+            Err(failure) => failure,
+        }
+    }
+}
+
+/// Adds to the number in a text. Without a text, that is 0.
+pub(crate) fn add_integer(text: Option<&[u8]>, by: i64) -> Result<i64, Outcome> {
+    text.map_or(Some(0), parse_integer).ok_or(Outcome::NotAnInteger)?.checked_add(by).ok_or(Outcome::Overflow)
+}
+
+/// The same for a decimal number.
+pub(crate) fn add_decimal(text: Option<&[u8]>, by: Decimal) -> Result<Decimal, Outcome> {
+    match text.map_or(Ok(Decimal::default()), Decimal::parse) {
+        Ok(number) => number.checked_add(by).ok_or(Outcome::Overflow),
+        Err(DecimalError::NotANumber) => Err(Outcome::NotANumber),
+        Err(DecimalError::OutOfRange) => Err(Outcome::Overflow),
     }
 }
 
 /// Parses the canonical decimal notation, as Redis does: no plus sign, no leading zeros, no spaces.
-fn parse_integer(text: &[u8]) -> Option<i64> {
+pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
     if text.len() > INTEGER_BYTES_MAX {
         return None;
     }

@@ -13,7 +13,8 @@ impl Applying<'_> {
 
     pub(super) fn set_range(&mut self, key: &[u8], offset: u64, part: &[u8]) -> Outcome {
         if part.is_empty() {
-            return Outcome::Length(self.live(key).map_or(0, |pair| pair.value.len() as u64));
+            let Ok(present) = self.string(key) else { return Outcome::WrongType };
+            return Outcome::Length(present.map_or(0, |pair| pair.value.len() as u64));
         }
         // An offset that does not fit into a `usize` is above the limit on every machine.
         self.write_parts(key, &[(usize::try_from(offset).unwrap_or(usize::MAX), part)])
@@ -22,7 +23,7 @@ impl Applying<'_> {
     /// Writes each part at its offset. Zeros fill gaps. Returns the new length, or a failure.
     pub(super) fn write_parts(&mut self, key: &[u8], parts: &[(usize, impl AsRef<[u8]>)]) -> Outcome {
         let parts = || parts.iter().map(|(offset, part)| (*offset, part.as_ref()));
-        let present = self.live(key);
+        let Ok(present) = self.string(key) else { return Outcome::WrongType };
         let before = present.map_or(&b""[..], |pair| pair.value);
         let length = parts().map(|(offset, part)| offset.saturating_add(part.len())).fold(before.len(), usize::max);
         if length > VALUE_BYTES_MAX {

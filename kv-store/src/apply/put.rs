@@ -10,7 +10,7 @@
 //! | `IfValue` | no | if the value is this one |
 //! | `IfVersion` | if it is 0.0 | if the version is this one |
 
-use super::{Applying, Draft, memory};
+use super::{Applying, Draft, is_collection, memory};
 use crate::op::{Condition, Deadline, PutManyCondition};
 use crate::outcome::Outcome;
 use crate::pair::{PairRef, Version};
@@ -31,6 +31,9 @@ impl Applying<'_> {
         // Most puts depend on nothing, and save the lookup.
         let needs_present = condition != Condition::Always || want_previous || deadline == Deadline::Keep;
         let present = if needs_present { self.live(key) } else { None };
+        if (want_previous || matches!(condition, Condition::IfValue(_))) && is_collection(present) {
+            return Outcome::WrongType;
+        }
         let done = holds(condition, present);
         let previous = present.filter(|_| want_previous).map(|pair| pair.value_bytes());
         let outcome = match (want_previous, done) {

@@ -11,6 +11,7 @@ impl Applying<'_> {
     }
 
     pub(super) fn take(&mut self, key: &[u8]) -> Outcome {
+        let Ok(_) = self.string(key) else { return Outcome::WrongType };
         let value = self.remove(key).map(|pair| pair.value);
         Outcome::Previous { done: value.is_some(), value }
     }

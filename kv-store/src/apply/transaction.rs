@@ -9,6 +9,7 @@
 use std::cmp::Ordering;
 
 use super::{Applying, OUTCOME_HEADER_BYTES_MAX};
+use crate::collection::Kind;
 use crate::digest::Sum;
 use crate::mutate::Savepoint;
 use crate::op::{
@@ -100,7 +101,9 @@ fn undoes(failure: Failure, outcome: &Outcome) -> bool {
 /// and creation index 0. No comparison with its value holds. Ranges are compared elsewhere.
 pub(crate) fn holds(compare: &Compare<'_>, present: Option<PairRef<'_>>) -> bool {
     let order = match compare.target {
-        Target::Value(value) => present.map(|pair| pair.value[..].cmp(value)),
+        Target::Value(value) => {
+            present.filter(|pair| pair.kind() == Kind::String).map(|pair| pair.value[..].cmp(value))
+        }
         Target::Version(version) | Target::VersionIn(_, version) => {
             Some(present.map_or_else(Default::default, |pair| pair.version).cmp(&version))
         }

@@ -31,13 +31,15 @@
 //! rest.
 //!
 //! Version 2 has what level 4 brings. After the blocks of space 0, blocks of kind 3 have the number
-//! of another space (u32) before their pairs. Pairs may be chunked, as in a checkpoint.
+//! of another space (u32) before their pairs. Values may be chunked or collections, as in a
+//! checkpoint.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
 
 use super::{BackupError, BackupSummary};
-use crate::pair::PairRef;
+use crate::collection::Kind;
+use crate::item::Item;
 use crate::space::Space;
 use crate::wire::Reader;
 
@@ -66,21 +68,27 @@ pub(super) struct Content {
 }
 
 impl Content {
-    pub(super) fn add(&mut self, space: Space, key: &[u8], pair: &PairRef<'_>) {
+    pub(super) fn add(&mut self, space: Space, item: &Item<'_>) {
         if space != std::mem::replace(&mut self.space, space) {
             // No key has this length.
             self.hash.update(u32::MAX.to_le_bytes());
             self.hash.update(space.get().to_le_bytes());
         }
+        // The highest bits of the value's length tell strings, collections and elements apart.
+        let (key, value, form, deadline_ms) = match *item {
+            Item::Pair(key, pair) if pair.kind() == Kind::String => (key, pair.value, 0, pair.deadline_ms),
+            Item::Pair(key, pair) => (key, pair.stored_bytes(), (pair.kind() as u32) << 28, pair.deadline_ms),
+            Item::Element(key, value) => (key, value, 1 << 31, None),
+        };
         if space != Space::SYSTEM {
-            self.pairs_count += 1;
-            self.bytes += (key.len() + pair.value.len()) as u64;
+            self.pairs_count += u64::from(matches!(item, Item::Pair(..)));
+            self.bytes += (key.len() + value.len()) as u64;
         }
         self.hash.update((key.len() as u32).to_le_bytes());
-        self.hash.update((pair.value.len() as u32).to_le_bytes());
-        self.hash.update(pair.deadline_ms.unwrap_or(0).to_le_bytes());
+        self.hash.update((value.len() as u32 | form).to_le_bytes());
+        self.hash.update(deadline_ms.unwrap_or(0).to_le_bytes());
         self.hash.update(key);
-        self.hash.update(pair.value);
+        self.hash.update(value);
     }
 
     /// Adds the count, size and hash to a summary.

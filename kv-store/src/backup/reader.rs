@@ -10,10 +10,10 @@ use super::format::{
     KIND_PAIRS_OF_SPACE, MAGIC,
 };
 use super::{BackupError, BackupSummary};
-use crate::checkpoint::format::{BLOCK_BYTES_MAX, read_pair};
+use crate::checkpoint::format::BLOCK_BYTES_MAX;
 use crate::digest::Secret;
+use crate::item::Item;
 use crate::loading::Loading;
-use crate::pair::PairRef;
 use crate::read_view::ReadView;
 use crate::space::Space;
 use crate::store::Store;
@@ -38,8 +38,10 @@ pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSumm
     let mut empty = ReadView::new(Tree::new(Some(Secret::new(secret))), clock_ms, memory_limit_bytes);
     empty.is_extended = header.is_extended;
     let mut loading = Loading::new(empty);
-    let summary =
-        scan(input, &header, |space, key, pair| assert!(loading.push(space, key, pair), "they are in order"))?;
+    let summary = scan(input, &header, |item| match item {
+        Some((space, item)) => loading.push(space, item),
+        None => loading.close_collection(),
+    })?;
     Ok((loading.finish(), summary))
 }
 
@@ -52,7 +54,7 @@ pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSumm
 pub fn verify(input: &mut dyn Read) -> Result<BackupSummary, BackupError> {
     let mut input = Input::new(input);
     let header = input.header()?;
-    scan(input, &header, |_, _, _| ())
+    scan(input, &header, |_| true)
 }
 
 /// Reads only the first and the last bytes of a backup, which say what is in it. The pairs may be
@@ -84,11 +86,12 @@ pub fn inspect(file: &mut (impl Read + Seek)) -> Result<BackupSummary, BackupErr
     footer.ok_or(BackupError::Incomplete { bytes })
 }
 
-/// Reads and verifies a backup after its header, and gives each pair to `take`.
+/// Reads and verifies a backup after its header, and gives each item to `take`, and then `None`.
+/// `take` returns whether that is valid.
 fn scan(
     mut input: Input<&mut dyn Read>,
     header: &Header,
-    mut take: impl FnMut(Space, &[u8], &PairRef<'_>),
+    mut take: impl FnMut(Option<(Space, Item<'_>)>) -> bool,
 ) -> Result<BackupSummary, BackupError> {
     let Header { summary: header, crc: header_crc, is_extended } = *header;
     let (mut content, mut crc) = (Content::default(), header_crc);
@@ -103,7 +106,8 @@ fn scan(
             KIND_FOOTER => {
                 let footer = input.footer()?;
                 let computed = format::footer(&content.complete(header), header_crc, crc);
-                let summary = format::read_footer(&footer, &header, header_crc).filter(|_| footer == computed);
+                let summary =
+                    format::read_footer(&footer, &header, header_crc).filter(|_| footer == computed && take(None));
                 return summary.ok_or_else(damaged).and_then(|summary| input.end(summary));
             }
             _ => return Err(damaged()),
@@ -111,16 +115,20 @@ fn scan(
         let mut pairs = Reader::new(&body);
         let space = Space::new(if kind == KIND_PAIRS { 0 } else { pairs.u32().ok_or_else(damaged)? });
         while pairs.remaining() > 0 {
-            let (key, pair) = read_pair(&mut pairs, is_extended).ok_or_else(damaged)?;
-            let is_next = before.as_ref().is_none_or(|before| (before.0, &before.1[..]) < (space, key));
-            if !is_next || pair.version.index > header.last.index {
+            let item = Item::read(&mut pairs, is_extended).ok_or_else(damaged)?;
+            if let Item::Pair(key, pair) = item {
+                let is_next = before.as_ref().is_none_or(|before| (before.0, &before.1[..]) < (space, key));
+                if !is_next || pair.version.index > header.last.index {
+                    return Err(damaged());
+                }
+                let before = before.get_or_insert_default();
+                before.0 = space;
+                key.clone_into(&mut before.1);
+            }
+            if !take(Some((space, item))) {
                 return Err(damaged());
             }
-            take(space, key, &pair);
-            content.add(space, key, &pair);
-            let before = before.get_or_insert_default();
-            before.0 = space;
-            key.clone_into(&mut before.1);
+            content.add(space, &item);
         }
     }
 }

@@ -9,8 +9,9 @@ use kv_wal::EntryId;
 use super::BackupSummary;
 use super::format::{self, BLOCK_HEADER_BYTES, Content, KIND_PAIRS, KIND_PAIRS_OF_SPACE};
 use crate::audit::{Corruption, verify_total};
-use crate::checkpoint::format::{BLOCK_BYTES, write_pair};
+use crate::checkpoint::format::BLOCK_BYTES;
 use crate::digest::RangeDigest;
+use crate::item::Item;
 use crate::read_view::ReadView;
 use crate::space::Space;
 
@@ -56,8 +57,9 @@ pub struct Backup {
 /// The piece that comes next.
 enum Next {
     Header,
-    /// The pairs from this key on, then those of the next space, or the footer.
-    Pairs(Vec<u8>),
+    /// The pairs from this key on, without so many items of the first one; then those of the next
+    /// space, or the footer.
+    Pairs(Vec<u8>, u64),
     Nothing,
     /// Nothing, and the footer was left out.
     Corrupt(Corruption),
@@ -97,7 +99,7 @@ impl Backup {
     }
 
     /// The next block of any space, or else the footer.
-    fn block_or_footer(&mut self, mut from: &[u8]) -> Result<Bytes, Corruption> {
+    fn block_or_footer(&mut self, mut from: (&[u8], u64)) -> Result<Bytes, Corruption> {
         while let Some(&space) = self.spaces.last() {
             if let Some(block) = self.block(space, from) {
                 return Ok(block);
@@ -105,35 +107,43 @@ impl Backup {
             let tree = self.view.tree_of(space).expect("the space has pairs");
             verify_total(mem::take(&mut self.hashed), tree.total())?;
             self.spaces.pop();
-            from = b"";
+            from = (b"", 0);
         }
         self.view.verify_settings()?;
         let summary = mem::take(&mut self.content).complete(self.header);
         Ok(Bytes::copy_from_slice(&format::footer(&summary, self.header_crc, self.crc)))
     }
 
-    /// The next block of a space, which begins with the first pair at or after `from`.
-    fn block(&mut self, space: Space, from: &[u8]) -> Option<Bytes> {
-        let (mut block, mut kind, mut last) = (vec![0; BLOCK_HEADER_BYTES], KIND_PAIRS, None);
+    /// The next block of a space.
+    fn block(&mut self, space: Space, (from, mut skipped): (&[u8], u64)) -> Option<Bytes> {
+        let (mut block, mut kind, mut next) = (vec![0; BLOCK_HEADER_BYTES], KIND_PAIRS, None);
         if space != Space::ZERO {
             block.extend(space.get().to_le_bytes());
             kind = KIND_PAIRS_OF_SPACE;
         }
-        let empty_bytes = block.len();
-        for (key, pair) in self.view.tree_of(space)?.range(from, None) {
-            self.hashed += self.view.digest_of_one(key, &pair);
-            last = Some(key);
+        let (empty_bytes, mut last) = (block.len(), from);
+        'pairs: for (key, pair) in self.view.tree_of(space)?.range(from, None) {
+            let skipped = mem::take(&mut skipped);
+            if skipped == 0 {
+                self.hashed += self.view.digest_of_one(key, &pair);
+            }
+            last = key;
             if pair.is_expired(self.view.clock_ms()) {
                 continue;
             }
-            write_pair(&mut block, key, &pair);
-            self.content.add(space, key, &pair);
-            if block.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES {
-                break;
+            for (written, item) in (skipped + 1..).zip(Item::all_of(key, pair, skipped)) {
+                item.write(&mut block);
+                self.content.add(space, &item);
+                if block.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES {
+                    next = Some(Next::Pairs(key.to_vec(), written));
+                    break 'pairs;
+                }
             }
         }
-        let last = last.filter(|_| block.len() > empty_bytes)?;
-        self.next = Next::Pairs([last, &[0]].concat());
+        if block.len() == empty_bytes {
+            return None;
+        }
+        self.next = next.unwrap_or_else(|| Next::Pairs([last, &[0]].concat(), 0));
         self.crc = format::seal_block(&mut block, kind, self.crc);
         Some(Bytes::from(block))
     }
@@ -145,12 +155,14 @@ impl Iterator for Backup {
     fn next(&mut self) -> Option<Bytes> {
         match mem::replace(&mut self.next, Next::Nothing) {
             Next::Header => {
-                self.next = Next::Pairs(Vec::new());
+                self.next = Next::Pairs(Vec::new(), 0);
                 let (header, crc) = format::header(&self.header, self.view.is_extended);
                 (self.header_crc, self.crc) = (crc, crc);
                 Some(Bytes::copy_from_slice(&header))
             }
-            Next::Pairs(from) => self.block_or_footer(&from).map_err(|found| self.next = Next::Corrupt(found)).ok(),
+            Next::Pairs(from, skipped) => {
+                self.block_or_footer((&from, skipped)).map_err(|found| self.next = Next::Corrupt(found)).ok()
+            }
             ended @ (Next::Nothing | Next::Corrupt(_)) => {
                 self.next = ended;
                 None

@@ -18,13 +18,6 @@
 //!  +------+----------+---------+----------------+
 //!     u8      u32        u32     `length` bytes
 //!
-//! pair, 36 bytes, key and value
-//!  0           4             8         16     20         28         36
-//!  +-----------+-------------+---------+------+----------+----------+-------+---------+
-//!  | key bytes | value bytes |  index  |  op  |  created | deadline |  key  |  value  |
-//!  +-----------+-------------+---------+------+----------+----------+-------+---------+
-//!       u32          u32         u64     u32      u64        u64
-//!
 //! footer, 73 bytes, and nothing after it
 //!  0          1         9          41           73
 //!  +----------+---------+----------+------------+
@@ -39,17 +32,16 @@
 //!
 //! Version 4 may have settings, and has what level 4 brings. A block with the number of a space
 //! (u32) precedes its pairs, unless that is 0. The footer has count and sum of space 0, and its
-//! SHA-256 ends with the hash of the other spaces. The highest bit of `value bytes` says that the
-//! value is chunked.
+//! SHA-256 ends with the hash of the other spaces. Values may be chunked, or be collections.
+//!
+//! `item.rs` has the encoding of pairs.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
 
 use super::{CheckpointError, Part};
-use crate::chunks::CHUNKED_BYTES_MIN;
-use crate::digest::{IS_CHUNKED, RangeDigest, Secret, Sum};
-use crate::op::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::pair::{PairRef, Version};
+use crate::digest::{RangeDigest, Secret, Sum};
+use crate::item::ITEM_BYTES_MAX;
 use crate::read_view::ReadView;
 use crate::tree::Tree;
 use crate::wire::Reader;
@@ -73,8 +65,8 @@ pub(crate) const BLOCK_BYTES: usize = 64 << 10;
 /// The usual length of the body of a block of pairs.
 const BLOCK_BYTES_USUAL: u64 = 8 << 10;
 
-/// Longest body of a block: one byte less than the limit above, followed by the longest pair.
-pub(crate) const BLOCK_BYTES_MAX: usize = BLOCK_BYTES + PAIR_HEADER_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX;
+/// Longest body of a block: one byte less than the limit above, followed by the longest item.
+pub(crate) const BLOCK_BYTES_MAX: usize = BLOCK_BYTES + ITEM_BYTES_MAX;
 
 const _: () = assert!(BLOCK_BYTES_MAX <= u32::MAX as usize);
 const _: () = assert!(crate::settings::ENCODED_BYTES_MAX <= BLOCK_BYTES_MAX);
@@ -83,7 +75,6 @@ const MAGIC: [u8; 8] = *b"KVCKPT\r\n";
 
 pub(super) const HEADER_BYTES: usize = 81;
 pub(super) const BLOCK_HEADER_BYTES: usize = 9;
-pub(super) const PAIR_HEADER_BYTES: usize = 36;
 /// The length of the footer between its kind and its hash.
 pub(super) const FOOTER_BODY_BYTES: usize = 40;
 
@@ -256,36 +247,6 @@ pub(super) fn ends_block(key: &[u8], pair_bytes: usize) -> bool {
     // The product spreads the checksums of similar keys. That of the empty key is zero.
     let random = u64::from((!crc32c::crc32c(key)).wrapping_mul(0x9e37_79b1));
     random * BLOCK_BYTES_USUAL < (pair_bytes as u64) << 32
-}
-
-pub(crate) fn write_pair(body: &mut Vec<u8>, key: &[u8], pair: &PairRef<'_>) {
-    body.extend((key.len() as u32).to_le_bytes());
-    body.extend((pair.value.len() as u32 | if pair.is_chunked() { IS_CHUNKED } else { 0 }).to_le_bytes());
-    body.extend(pair.version.index.get().to_le_bytes());
-    body.extend(pair.version.op.to_le_bytes());
-    body.extend(pair.created.get().to_le_bytes());
-    body.extend(pair.deadline_ms.unwrap_or(0).to_le_bytes());
-    body.extend_from_slice(key);
-    body.extend_from_slice(pair.value);
-}
-
-/// Decodes a pair and its key. Returns `None` if the bytes are too few or a length exceeds its
-/// limit.
-pub(crate) fn read_pair<'a>(reader: &mut Reader<'a>, is_extended: bool) -> Option<(&'a [u8], PairRef<'a>)> {
-    let key_bytes = reader.u32()? as usize;
-    let length = reader.u32()?;
-    let is_chunked = is_extended && length & IS_CHUNKED != 0;
-    let value_bytes = if is_chunked { length & !IS_CHUNKED } else { length } as usize;
-    if key_bytes > KEY_BYTES_MAX || value_bytes > VALUE_BYTES_MAX || is_chunked && value_bytes < CHUNKED_BYTES_MIN {
-        return None;
-    }
-    let version = Version { index: Index::new(reader.u64()?), op: reader.u32()? };
-    let created = Index::new(reader.u64()?);
-    let deadline_ms = Some(reader.u64()?).filter(|deadline_ms| *deadline_ms > 0);
-    let key = reader.bytes(key_bytes)?;
-    let value = reader.bytes(value_bytes)?;
-    let pair = PairRef::new(value, version, created, deadline_ms);
-    Some((key, if is_chunked { pair.chunked_in_file() } else { pair }))
 }
 
 pub(super) fn footer_body(total: &RangeDigest) -> [u8; FOOTER_BODY_BYTES] {

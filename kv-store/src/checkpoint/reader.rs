@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::format::{self, BLOB_BYTES_MAX, BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, FOOTER_BODY_BYTES, Header, Kind};
 use super::{CheckpointError, CheckpointMeta, Part};
 use crate::digest::spaces_hash;
+use crate::item::Item;
 use crate::loading::Loading;
 use crate::settings::Settings;
 use crate::space::Space;
@@ -43,6 +44,7 @@ pub fn read(input: &mut dyn Read) -> Result<(Store, CheckpointMeta), CheckpointE
             // Settings come before pairs and footer, if the header says that there are some.
             (Kind::Blob, Kind::Pairs | Kind::Footer) if has_settings => return Err(malformed()),
             (Kind::Space, Kind::Space | Kind::Footer) => return Err(malformed()),
+            (_, Kind::Footer) if !content.loading.close_collection() => return Err(malformed()),
             (_, Kind::Footer) => break,
             (_, Kind::Space) | (Kind::Blob, Kind::Settings) if is_extended => input.block(part, kind, &mut body)?,
             (Kind::Blob, Kind::Blob) | (_, Kind::Pairs) => input.block(part, kind, &mut body)?,
@@ -100,9 +102,9 @@ impl Content {
     fn take_pairs(&mut self, part: Part, body: &[u8]) -> Result<(), CheckpointError> {
         let mut reader = Reader::new(body);
         while reader.remaining() > 0 {
-            let (key, pair) = format::read_pair(&mut reader, self.loading.state.is_extended)
-                .ok_or(CheckpointError::Malformed { part })?;
-            if !self.loading.push(self.space, key, &pair) {
+            let item =
+                Item::read(&mut reader, self.loading.state.is_extended).ok_or(CheckpointError::Malformed { part })?;
+            if !self.loading.push(self.space, item) {
                 return Err(CheckpointError::Order { part });
             }
         }

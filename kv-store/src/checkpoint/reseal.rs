@@ -2,11 +2,13 @@
 
 use super::format::{self, BLOCK_HEADER_BYTES, FOOTER_BODY_BYTES, HEADER_BYTES, Kind};
 use crate::digest::{RangeDigest, Secret, spaces_hash};
+use crate::item::Item;
 use crate::space::Space;
+use crate::tree;
 use crate::wire::Reader;
 
 /// Sets every checksum, count, sum and hash in `bytes`, as far as the bytes have the structure of a
-/// checkpoint.
+/// checkpoint without large collections.
 pub(crate) fn reseal(bytes: &mut [u8]) {
     let Some((header, mut rest)) = bytes.split_first_chunk_mut::<HEADER_BYTES>() else { return };
     format::seal_header(header);
@@ -39,6 +41,9 @@ pub(crate) fn reseal(bytes: &mut [u8]) {
 
 fn digest_of(body: &[u8], secret: &Secret) -> RangeDigest {
     let mut reader = Reader::new(body);
-    let pairs = std::iter::from_fn(|| format::read_pair(&mut reader, true));
-    pairs.map(|(key, pair)| RangeDigest::of_one(key.len(), pair.value.len(), secret.contribution(key, &pair))).sum()
+    let digest = |item| match item {
+        Item::Pair(key, pair) => tree::digest_of(key, &pair, Some(secret)),
+        Item::Element(..) => RangeDigest::default(),
+    };
+    std::iter::from_fn(|| Item::read(&mut reader, true)).map(digest).sum()
 }

@@ -183,7 +183,7 @@ fn structure_is_checked_even_if_checksums_match() {
     assert!(matches!(read(&mut &huge_key[..]), Err(CheckpointError::Malformed { part: p }) if p == part));
 
     // The third key is "b". It becomes less than the second key, and then equal to it.
-    let third = first_key_bytes + 3 * format::PAIR_HEADER_BYTES + b"the empty key".len() + b"a1".len();
+    let third = first_key_bytes + 3 * crate::item::PAIR_HEADER_BYTES + b"the empty key".len() + b"a1".len();
     for key in [b'A', b'a'] {
         let mut unsorted = good.clone();
         unsorted[third] = key;

@@ -6,6 +6,7 @@ use super::CheckpointMeta;
 use super::format::{self, BLOB_BYTES_MAX, BLOCK_BYTES, BLOCK_HEADER_BYTES, Kind};
 use crate::audit::{Corruption, verify_total};
 use crate::digest::{RangeDigest, spaces_hash};
+use crate::item::Item;
 use crate::read_view::ReadView;
 use crate::space::Space;
 use crate::tree::{Tree, digest_of};
@@ -75,11 +76,15 @@ pub fn write_owned(mut view: ReadView, meta: &CheckpointMeta, out: &mut dyn Writ
         }
         let (total, mut hashed) = (tree.total(), RangeDigest::default());
         tree.drain(|key, pair| {
-            let begin = block.0.len();
-            format::write_pair(&mut block.0, key, &pair);
             hashed += digest_of(key, &pair, Some(&secret));
-            if block.0.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES || format::ends_block(key, block.0.len() - begin) {
-                block.write(Kind::Pairs, out)?;
+            for item in Item::all_of(key, pair, 0) {
+                let begin = block.0.len();
+                item.write(&mut block.0);
+                if block.0.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES
+                    || format::ends_block(item.key(), block.0.len() - begin)
+                {
+                    block.write(Kind::Pairs, out)?;
+                }
             }
             Ok(())
         })?;

@@ -110,7 +110,8 @@ pub struct Compare<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Target<'a> {
-    /// The value, in byte order. For an absent key no relation holds, not even `NotEqual`.
+    /// The value, in byte order. For an absent key or a collection no relation holds, not even
+    /// `NotEqual`.
     Value(&'a [u8]),
     /// The version of the last write.
     Version(Version),

@@ -7,6 +7,7 @@ use super::bits::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
 use super::condition::{Compare, Condition, Deadline, DeadlineCondition, Failure, PutManyCondition, Relation, Target};
 use super::format::*;
 use super::limits::{self, OP_BYTES_MAX, OpError};
+use crate::collection::CollectionOp;
 use crate::decimal::Decimal;
 use crate::digest::Sum;
 use crate::pair::Version;
@@ -50,7 +51,7 @@ impl<'a> Op<'a> {
         match encoded {
             [_, TAG_PUT, flags, ..] => 1 + u16::from(flags & DEADLINE_BITS == DEADLINE_IN),
             [_, TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET, ..] | [_, TAG_PUT_MANY, 0 | 1, ..] => 1,
-            [_, TAG_IN_SPACE, ..] => 4,
+            [_, TAG_IN_SPACE | TAG_COLLECTION, ..] => 4,
             _ => Op::decode(encoded).map_or(1, |op| op.level()),
         }
     }
@@ -74,7 +75,7 @@ impl<'a> Op<'a> {
         // Flags are below 128, so they read as numbers.
         let numbers_before = match tag {
             TAG_GET | TAG_GET_RANGE | TAG_TAKE | TAG_APPEND | TAG_SET_RANGE => 0,
-            TAG_INCREMENT | TAG_INCREMENT_DECIMAL | TAG_CHANGE_BITS => 0,
+            TAG_INCREMENT | TAG_INCREMENT_DECIMAL | TAG_CHANGE_BITS | TAG_COLLECTION => 0,
             TAG_PUT | TAG_DELETE | TAG_SET_DEADLINE | TAG_EXPIRE_IN | TAG_COPY | TAG_COPY_TO_SPACE
             | TAG_COMBINE_BITS => 1,
             TAG_PUT_MANY | TAG_PUT_MANY_UNTIL => 2,
@@ -139,6 +140,7 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
             Op::ChangeBits { key: read_key(reader)?, steps: read_many(reader, limits::check_key_count, read_step)? }
         }
         TAG_COMBINE_BITS => read_combine_bits(reader)?,
+        TAG_COLLECTION => Op::Collection { key: read_key(reader)?, op: CollectionOp::read(reader)? },
         TAG_SET_DEADLINE => read_set_deadline(reader)?,
         TAG_COPY | TAG_COPY_TO_SPACE => read_copy(reader, tag)?,
         TAG_GET => Op::Get { key: read_key(reader)? },
@@ -341,11 +343,11 @@ fn read_range<'a>(reader: &mut Reader<'a>) -> Result<(&'a [u8], Option<&'a [u8]>
     Ok((from, if has_end { Some(read_key(reader)?) } else { None }))
 }
 
-fn read_key<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], OpError> {
+pub(crate) fn read_key<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], OpError> {
     read_bytes(reader, limits::check_key)
 }
 
-fn read_value<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], OpError> {
+pub(crate) fn read_value<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], OpError> {
     read_bytes(reader, limits::check_value)
 }
 
@@ -356,7 +358,7 @@ fn read_bytes<'a>(reader: &mut Reader<'a>, check: fn(usize) -> Result<(), OpErro
 }
 
 /// Reads a count, then that many items, each of at least one byte.
-fn read_many<'a, T>(
+pub(crate) fn read_many<'a, T>(
     reader: &mut Reader<'a>,
     check: impl Fn(usize) -> Result<(), OpError>,
     mut read: impl FnMut(&mut Reader<'a>) -> Result<T, OpError>,

@@ -81,6 +81,7 @@ impl<'a> Op<'a> {
             | Op::Append { key, .. }
             | Op::SetRange { key, .. }
             | Op::ChangeBits { key, .. } => write(key, NewDeadline::Kept),
+            Op::Collection { key, op } => op.for_each_key(key, write),
             Op::SetDeadline { key, .. } => write(key, NewDeadline::Fixed),
             Op::ExpireIn { key, .. } => write(key, NewDeadline::Relative),
             Op::Copy { from, to, remove_source, .. } | Op::CopyToSpace { from, to, remove_source, .. } => {
@@ -120,7 +121,7 @@ impl<'a> Op<'a> {
             Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } | Op::SwapSpaces { .. } => false,
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
             Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
-            Op::SetDeadline { .. } | Op::ExpireIn { .. } | Op::Transaction { .. } => false,
+            Op::SetDeadline { .. } | Op::ExpireIn { .. } | Op::Transaction { .. } | Op::Collection { .. } => false,
             Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,
             Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => false,
         }
@@ -131,6 +132,7 @@ impl<'a> Op<'a> {
         match self {
             Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::DeleteRange { .. } | Op::Scan { .. } => true,
             Op::CombineBits { .. } => true,
+            Op::Collection { op, .. } => op.is_slow(),
             Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_slow(),
             Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::is_slow),
             Op::Put { .. } | Op::PutMany { .. } | Op::PutManyUntil { .. } | Op::Delete { .. } | Op::Take { .. } => {
@@ -179,6 +181,7 @@ impl<'a> Op<'a> {
                 then.iter_mut().chain(otherwise).fold(false, |has_any, op| op.change_times(change) | has_any)
             }
             Op::PutMany { .. } | Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } => false,
+            Op::Collection { .. } => false,
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
             Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
             Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,

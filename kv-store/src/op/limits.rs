@@ -174,6 +174,7 @@ impl Op<'_> {
                 check_key(key.len()).and(check_key_count(steps.len()))?;
                 steps.iter().try_for_each(|step| step.field.check())
             }
+            Op::Collection { key, op } => check_key(key.len()).and(op.check()).map(drop),
             Op::CombineBits { key, sources, .. } => {
                 check_key_count(sources.len())?;
                 sources.iter().chain([key]).try_for_each(|key| check_key(key.len()))
@@ -226,6 +227,7 @@ impl Op<'_> {
             Op::Delete { keys } | Op::CombineBits { sources: keys, .. } => keys.len(),
             Op::PutMany { pairs, .. } | Op::PutManyUntil { pairs, .. } => pairs.len(),
             Op::ChangeBits { steps, .. } => steps.len(),
+            Op::Collection { op, .. } => op.check().unwrap_or(0),
             Op::InSpace { op, .. } => op.listed_keys(),
             _ => 0,
         }
@@ -251,11 +253,11 @@ fn check_compare(compare: &Compare<'_>) -> Result<(), OpError> {
     }
 }
 
-pub(super) fn check_key(bytes: usize) -> Result<(), OpError> {
+pub(crate) fn check_key(bytes: usize) -> Result<(), OpError> {
     if bytes > KEY_BYTES_MAX { Err(OpError::KeyTooLong { bytes }) } else { Ok(()) }
 }
 
-pub(super) fn check_value(bytes: usize) -> Result<(), OpError> {
+pub(crate) fn check_value(bytes: usize) -> Result<(), OpError> {
     if bytes > VALUE_BYTES_MAX { Err(OpError::ValueTooLong { bytes }) } else { Ok(()) }
 }
 
@@ -267,7 +269,7 @@ pub(super) fn check_setting(bytes: usize) -> Result<(), OpError> {
     if bytes > SETTINGS_BYTES_MAX { Err(OpError::SettingTooLong { bytes }) } else { Ok(()) }
 }
 
-pub(super) fn check_key_count(count: usize) -> Result<(), OpError> {
+pub(crate) fn check_key_count(count: usize) -> Result<(), OpError> {
     if count > OP_KEYS_MAX { Err(OpError::TooManyKeys { count }) } else { Ok(()) }
 }
 

@@ -6,11 +6,11 @@
 
 mod bits;
 mod condition;
-mod decode;
+pub(crate) mod decode;
 mod effects;
 mod format;
 mod level;
-mod limits;
+pub(crate) mod limits;
 
 pub use bits::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
 pub use condition::{Compare, Condition, Deadline, DeadlineCondition, Failure, PutManyCondition, Relation, Target};
@@ -22,6 +22,8 @@ pub use limits::{
 };
 
 use format::FORMAT_VERSION;
+
+use crate::collection::CollectionOp;
 
 use kv_wal::Index;
 
@@ -169,6 +171,15 @@ pub enum Op<'a> {
         operator: BitOperator,
         /// The keys of the values.
         sources: Vec<&'a [u8]>,
+    },
+    /// Changes a hash, list, set or sorted set. An absent key is an empty collection, and one that
+    /// becomes empty is removed. Outcome `WrongType` if a key has another type. Since
+    /// [level 4](Op#levels).
+    Collection {
+        /// The key.
+        key: &'a [u8],
+        /// The change.
+        op: CollectionOp<'a>,
     },
     /// Sets or removes the deadline of a pair (Redis: the EXPIRE family, PERSIST, GETEX). Outcome
     /// `Done`, `NotDone` if the key is absent or the condition does not hold, or `Previous` if

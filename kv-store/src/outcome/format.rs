@@ -5,7 +5,7 @@
 //! one         := tag:u8  fields
 //!
 //! Done 0 | NotDone 1 | NotAnInteger 6 | Overflow 7 | TooLarge 8 | Invalid 9 | NotANumber 10 | NoSource 11 |
-//! OutOfMemory 12 | OtherRules 18                           no fields
+//! OutOfMemory 12 | OtherRules 18 | WrongType 20            no fields
 //! Previous    := tag 2   flags:u8  [bytes(value)]          flags: bit 0 done, bit 1 has a value
 //! Count       := tag 3   count:varint
 //! Integer     := tag 4   number:signed
@@ -14,12 +14,14 @@
 //! Decimal     := tag 13  mantissa:signed  scale:u8
 //! Value       := tag 14  flags:u8  [pair]                  flags: bit 0 has a pair
 //! Pairs       := tag 15  count:varint  count x (bytes(key)  pair)
+//! Score       := tag 21  score:8
+//! Popped      := tag 22  key:varint  count:varint  count x bytes(element)  count:varint  count x score:8
 //!
 //! Transaction := tag 16  held:u8 (0|1)  count:varint  count x one
 //! Failed      := tag 17  op:varint  one
 //!
 //! pair        := flags:u8  index:varint  op:varint  created:varint  [deadline:varint]  bytes(value)
-//!                                                          flags: bit 0 has a deadline
+//!                                                          flags: bit 0 has a deadline, bits 1-3 kind
 //! bytes(x)    := length:varint  x
 //! ```
 //!
@@ -30,6 +32,7 @@ use bytes::Bytes;
 use kv_wal::Index;
 
 use super::{Outcome, OutcomeError};
+use crate::collection::{Kind, Score};
 use crate::decimal::Decimal;
 use crate::op::{OP_KEYS_MAX, OUTCOME_BYTES_MAX, TRANSACTION_OPS_MAX};
 use crate::pair::{Pair, PairRef, Version};
@@ -55,6 +58,9 @@ const TAG_TRANSACTION: u8 = 16;
 const TAG_FAILED: u8 = 17;
 const TAG_OTHER_RULES: u8 = 18;
 const TAG_INTEGERS: u8 = 19;
+const TAG_WRONG_TYPE: u8 = 20;
+const TAG_SCORE: u8 = 21;
+const TAG_POPPED: u8 = 22;
 
 impl Outcome {
     /// Appends the encoded outcome to `out`.
@@ -94,6 +100,12 @@ impl Outcome {
             Outcome::NotANumber => out.u8(TAG_NOT_A_NUMBER),
             Outcome::NoSource => out.u8(TAG_NO_SOURCE),
             Outcome::OutOfMemory => out.u8(TAG_OUT_OF_MEMORY),
+            Outcome::WrongType => out.u8(TAG_WRONG_TYPE),
+            Outcome::Score(score) => {
+                out.u8(TAG_SCORE);
+                out.put(&score.to_bytes());
+            }
+            Outcome::Popped { key, elements, scores } => write_popped(out, *key, elements, scores),
             Outcome::Previous { value, done } => {
                 out.put(&[TAG_PREVIOUS, u8::from(*done) | u8::from(value.is_some()) << 1]);
                 value.iter().for_each(|value| out.bytes(value));
@@ -152,13 +164,22 @@ pub(crate) fn item_bytes(key: &[u8], pair: &PairRef<'_>) -> usize {
     count.0
 }
 
+fn write_popped(out: &mut impl Sink, key: u32, elements: &[Bytes], scores: &[Score]) {
+    out.u8(TAG_POPPED);
+    out.varint(key.into());
+    out.varint(elements.len() as u64);
+    elements.iter().for_each(|element| out.bytes(element));
+    out.varint(scores.len() as u64);
+    scores.iter().for_each(|score| out.put(&score.to_bytes()));
+}
+
 fn write_item(out: &mut impl Sink, key: &[u8], pair: &PairRef<'_>) {
     out.bytes(key);
     write_pair(out, pair);
 }
 
 fn write_pair(out: &mut impl Sink, pair: &PairRef<'_>) {
-    out.u8(u8::from(pair.deadline_ms.is_some()));
+    out.u8(u8::from(pair.deadline_ms.is_some()) | (pair.kind() as u8) << 1);
     pair.version.write(out);
     out.varint(pair.created.get());
     pair.deadline_ms.iter().for_each(|deadline_ms| out.varint(*deadline_ms));
@@ -200,6 +221,13 @@ impl Source<'_> {
             TAG_NOT_A_NUMBER => Outcome::NotANumber,
             TAG_NO_SOURCE => Outcome::NoSource,
             TAG_OUT_OF_MEMORY => Outcome::OutOfMemory,
+            TAG_WRONG_TYPE => Outcome::WrongType,
+            TAG_SCORE => Outcome::Score(self.score()?),
+            TAG_POPPED => Outcome::Popped {
+                key: self.reader.varint_u32()?,
+                elements: self.many(OUTCOME_BYTES_MAX, Source::slice)?,
+                scores: self.many(OUTCOME_BYTES_MAX, Source::score)?,
+            },
             TAG_PREVIOUS => {
                 let flags = self.flags(0b11)?;
                 let value = if flags & 2 != 0 { Some(self.slice()?) } else { None };
@@ -222,11 +250,17 @@ impl Source<'_> {
     }
 
     fn pair(&mut self) -> Option<Pair> {
-        let has_deadline = self.flags(1)? != 0;
+        let flags = self.flags(0b1111)?;
+        let (has_deadline, kind) = (flags & 1 != 0, Kind::of_byte(flags >> 1)?);
         let version = Version::read(&mut self.reader)?;
         let created = Index::new(self.reader.varint()?);
         let deadline_ms = if has_deadline { Some(self.reader.varint()?) } else { None };
-        Some(Pair { value: self.slice()?, version, created, deadline_ms, chunks: None })
+        let value = self.slice().filter(|value| kind == Kind::String || value.is_empty())?;
+        Some(Pair { value, version, created, deadline_ms, kind, chunks: None })
+    }
+
+    fn score(&mut self) -> Option<Score> {
+        self.reader.array().and_then(Score::from_bytes)
     }
 
     fn slice(&mut self) -> Option<Bytes> {
@@ -253,7 +287,7 @@ mod tests {
 
     fn pair(deadline_ms: Option<u64>) -> Pair {
         let version = Version { index: Index::new(300), op: 2 };
-        Pair { value: Bytes::from_static(b"v"), version, created: Index::new(5), deadline_ms, chunks: None }
+        Pair { deadline_ms, ..Pair::new(Bytes::from_static(b"v"), version, Index::new(5)) }
     }
 
     fn decimal(text: &str) -> Outcome {
@@ -282,6 +316,13 @@ mod tests {
             (Outcome::NoSource, b"\x0b"),
             (Outcome::OutOfMemory, b"\x0c"),
             (Outcome::OtherRules, b"\x12"),
+            (Outcome::WrongType, b"\x14"),
+            (Outcome::Score(Score::new(1.0).unwrap()), b"\x15\xbf\xf0\0\0\0\0\0\0"),
+            (Outcome::Popped { key: 2, elements: vec![key.clone()], scores: Vec::new() }, b"\x16\x02\x01\x01k\x00"),
+            (
+                Outcome::Value(Some(Pair { value: Bytes::new(), kind: Kind::List, ..pair(None) })),
+                b"\x0e\x01\x04\xac\x02\x02\x05\x00",
+            ),
             (decimal("-0.5"), b"\x0d\x09\x01"),
             (Outcome::Value(None), b"\x0e\x00"),
             (Outcome::Value(Some(pair(None))), b"\x0e\x01\x00\xac\x02\x02\x05\x01v"),
@@ -321,7 +362,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoded_outcomes_encode_to_the_same_bytes(tag in 0u8..20, body in vec(prop_oneof![0u8..20, any::<u8>()], 0..24)) {
+        fn decoded_outcomes_encode_to_the_same_bytes(tag in 0u8..23, body in vec(prop_oneof![0u8..20, any::<u8>()], 0..24)) {
             let bytes = Bytes::from([&[tag][..], &body].concat());
             if let Ok(outcome) = Outcome::decode(&bytes) {
                 let mut again = Vec::new();

@@ -6,6 +6,7 @@ mod format;
 use bytes::Bytes;
 use thiserror::Error;
 
+use crate::collection::Score;
 use crate::decimal::Decimal;
 use crate::pair::Pair;
 
@@ -54,6 +55,17 @@ pub enum Outcome {
     Value(Option<Pair>),
     /// Keys of a range with their pairs, in order.
     Pairs(Vec<(Bytes, Pair)>),
+    /// The score after an increment.
+    Score(Score),
+    /// The elements that were taken from a collection.
+    Popped {
+        /// The position of its key among those of the op, from 0.
+        key: u32,
+        /// The elements, in the order in which they were taken.
+        elements: Vec<Bytes>,
+        /// For a sorted set, the score of each.
+        scores: Vec<Score>,
+    },
     /// The outcomes of a transaction.
     Transaction {
         /// Whether the conditions held, so that `then` ran and not `otherwise`.
@@ -78,6 +90,8 @@ pub enum Outcome {
     /// A value would be longer than [`VALUE_BYTES_MAX`](crate::VALUE_BYTES_MAX), or the op exceeds
     /// another limit. Nothing changed.
     TooLarge,
+    /// A key holds a value of another type than the op needs. Nothing changed.
+    WrongType,
     /// The key to copy is absent. Nothing changed.
     NoSource,
     /// The state would grow above its memory limit. Nothing changed.
@@ -107,6 +121,7 @@ impl Outcome {
             | Outcome::NotANumber
             | Outcome::Overflow
             | Outcome::TooLarge
+            | Outcome::WrongType
             | Outcome::NoSource
             | Outcome::OutOfMemory
             | Outcome::OtherRules
@@ -122,6 +137,8 @@ impl Outcome {
             | Outcome::Length(_)
             | Outcome::Value(_)
             | Outcome::Pairs(_)
+            | Outcome::Score(_)
+            | Outcome::Popped { .. }
             | Outcome::Transaction { .. } => false,
         }
     }

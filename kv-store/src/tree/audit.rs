@@ -69,7 +69,7 @@ impl<F: FnMut(&[u8], &PairRef<'_>) -> Result<(), Corruption>> Slice<'_, F> {
             let is_in_range = from <= key && to.is_none_or(|to| key < to);
             require(is_in_range && leaf.find(key) == Ok(at), Corruption::Index)?;
             (self.check)(key, &pair)?;
-            self.bytes += (key.len() + pair.value.len()) as u64 + PAIR_OVERHEAD_BYTES;
+            self.bytes += key.len() as u64 + pair.size_bytes() + PAIR_OVERHEAD_BYTES;
             if self.bytes >= self.bytes_max {
                 return Ok(ControlFlow::Break([key, &[0]].concat()));
             }

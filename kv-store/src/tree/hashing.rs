@@ -8,7 +8,7 @@
 use std::num::NonZero;
 use std::panic::resume_unwind;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use triomphe::Arc;
 
@@ -34,9 +34,11 @@ pub(super) struct Hashing {
 
 impl Hashing {
     pub(super) fn new(secret: Option<Secret>) -> Hashing {
-        let others = thread::available_parallelism().map_or(0, |all| NonZero::get(all) - 1);
+        // Asking reads files, and each large collection is a tree.
+        static OTHERS: LazyLock<usize> =
+            LazyLock::new(|| thread::available_parallelism().map_or(0, |all| NonZero::get(all) - 1));
         // Without a secret the leaves are only counted, not hashed.
-        let threads_max = if secret.is_some() { others } else { 0 };
+        let threads_max = if secret.is_some() { *OTHERS } else { 0 };
         Hashing::with_threads(secret, threads_max)
     }
 

@@ -9,29 +9,30 @@ use std::ops::Deref;
 use triomphe::{Arc, ThinArc};
 
 use crate::chunks::Chunks;
+use crate::pair::Body;
 
-/// The bytes of a record, and its value if that is chunked.
+/// The bytes of a record, and its value if that is outside of them.
 #[derive(Clone, Debug)]
-pub(crate) struct Large(ThinArc<Option<Chunks>, u8>);
+pub(crate) struct Large(ThinArc<Option<Body>, u8>);
 
 const _: () = assert!(size_of::<Large>() == 8);
 
 impl Large {
     /// Allocates a record of this many bytes, and fills it with `write`.
-    pub(super) fn of(bytes: usize, chunks: Option<Chunks>, write: impl FnOnce(&mut [u8])) -> Large {
+    pub(super) fn of(bytes: usize, body: Option<Body>, write: impl FnOnce(&mut [u8])) -> Large {
         let mut record = vec![0; bytes];
         write(&mut record);
-        Large(ThinArc::from_header_and_slice(chunks, &record))
+        Large(ThinArc::from_header_and_slice(body, &record))
     }
 
-    pub(crate) fn chunks(&self) -> Option<&Chunks> {
+    pub(crate) fn body(&self) -> Option<&Body> {
         self.0.header.header.as_ref()
     }
 
     /// Changes the chunked value, if there is one. The record must not be shared.
     pub(super) fn change_chunks(&mut self, change: impl FnOnce(&mut Chunks)) {
         self.0.with_arc_mut(|shared| {
-            if let Some(chunks) = Arc::get_mut(shared).expect("it is not shared").header_mut() {
+            if let Some(Body::Chunks(chunks)) = Arc::get_mut(shared).expect("it is not shared").header_mut() {
                 change(chunks);
             }
         });

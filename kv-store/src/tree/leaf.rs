@@ -13,13 +13,13 @@
 use std::mem;
 
 use super::cache::{prefetch, prefetch_start};
+use super::change::Change;
 use super::heads::Heads;
 use super::large::Large;
 use super::places::Places;
 use super::{LEAF_PAIRS_MAX, fill, record, sorted};
-use crate::chunks::Chunks;
 use crate::digest::{RangeDigest, Secret, Sum};
-use crate::pair::{PairRef, Version};
+use crate::pair::PairRef;
 
 /// Longest record inside a leaf. Longer ones get their own allocation.
 const RECORD_BYTES_MAX: usize = 384;
@@ -104,7 +104,7 @@ impl Leaf {
     pub(super) fn digest_at(&self, at: usize, secret: Option<&Secret>) -> RangeDigest {
         let (key, pair) = self.pair(at);
         match record::contribution(self.record(at)) {
-            Some(contribution) => RangeDigest::of_one(key.len(), pair.value.len(), contribution),
+            Some(contribution) => RangeDigest::of_one(key.len(), pair.size_bytes() as usize, contribution),
             None => super::digest_of(key, &pair, secret),
         }
     }
@@ -117,14 +117,17 @@ impl Leaf {
     /// Flips a bit in the record at `at`, `from_end` bytes before its last one.
     #[cfg(test)]
     pub(super) fn flip_bit(&mut self, at: usize, from_end: usize) {
-        let (mut record, mut chunks) = (self.record(at).to_vec(), self.pair(at).1.chunks().cloned());
-        match &mut chunks {
-            Some(chunks) => chunks.flip_bit(chunks.as_ref().len() - 1 - from_end),
+        use crate::pair::Body;
+
+        let (mut record, mut body) = (self.record(at).to_vec(), self.pair(at).1.body());
+        match &mut body {
+            Some(Body::Chunks(chunks)) => chunks.flip_bit(chunks.as_ref().len() - 1 - from_end),
+            Some(Body::Collection(collection)) => collection.flip_bit(from_end),
             None => *record.iter_mut().nth_back(from_end).expect("the record is long enough") ^= 1,
         }
         if self.is_large(at) {
             let place = self.large_before(at);
-            self.large[place] = Large::of(record.len(), chunks, |out| out.copy_from_slice(&record));
+            self.large[place] = Large::of(record.len(), body, |out| out.copy_from_slice(&record));
         } else {
             let start = self.start(at);
             self.records[start..][..record.len()].copy_from_slice(&record);
@@ -167,23 +170,22 @@ impl Leaf {
         self.put(at, key, pair, contribution);
     }
 
-    /// Changes the chunked value at `at`, and gives it this version. Returns its new digest.
-    pub(super) fn change_chunks(
+    /// Changes the value at `at`, which must be outside its record. Returns its new digest.
+    pub(super) fn change_body(
         &mut self,
         at: usize,
         key: &[u8],
-        version: Version,
         secret: Option<&Secret>,
-        change: impl FnOnce(&mut Chunks),
+        change: impl Change,
     ) -> RangeDigest {
         let (_, before) = self.pair(at);
-        let mut chunks = before.chunks().expect("the value is chunked").clone();
-        let pair = PairRef::new(b"", version, before.created, before.deadline_ms);
+        let (body, mut pair) = (before.body().expect("the value is outside its record"), before.metadata());
         // Without the record this is the only handle, unless a view has one.
         self.large.remove(self.large_before(at));
         self.large_places.remove(at);
-        change(&mut chunks);
-        let pair = pair.with_chunks(&chunks);
+        let (body, version) = change(body);
+        pair.version = version.unwrap_or(pair.version);
+        let pair = pair.with_body(&body);
         let digest = super::kept_digest_of(key, &pair, secret);
         self.put(at, key, &pair, digest.sum);
         digest
@@ -285,8 +287,8 @@ impl Leaf {
 
     /// Writes the record of a pair at `at`, replacing the record there.
     fn put(&mut self, at: usize, key: &[u8], pair: &PairRef<'_>, contribution: Sum) {
-        let (bytes, chunks) = (record::bytes(key, pair), pair.chunks().cloned());
-        if bytes <= RECORD_BYTES_MAX && chunks.is_none() {
+        let (bytes, body) = (record::bytes(key, pair), pair.body());
+        if bytes <= RECORD_BYTES_MAX && body.is_none() {
             if self.is_large(at) {
                 self.large.remove(self.large_before(at));
                 self.large_places.remove(at);
@@ -301,11 +303,11 @@ impl Leaf {
         let write = |out: &mut [u8]| record::write(key, pair, contribution, out);
         if self.is_large(at) {
             let before = &mut self.large[place];
-            if before.len() != bytes || chunks.is_some() || before.chunks().is_some() || !before.change(write) {
-                *before = Large::of(bytes, chunks, write);
+            if before.len() != bytes || body.is_some() || before.body().is_some() || !before.change(write) {
+                *before = Large::of(bytes, body, write);
             }
         } else {
-            sorted::insert(&mut self.large, place, Large::of(bytes, chunks, write));
+            sorted::insert(&mut self.large, place, Large::of(bytes, body, write));
             self.large_places.add(at);
         }
     }
@@ -388,6 +390,7 @@ fn tight_copy(records: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pair::Version;
     use kv_wal::Index;
 
     #[test]

@@ -98,6 +98,11 @@ impl Tree {
         self.root.digest
     }
 
+    /// Whether no other tree has the same root.
+    pub(crate) fn is_unshared(&self) -> bool {
+        self.root.node.is_unique()
+    }
+
     /// The key of the contributions.
     pub(crate) fn secret(&self) -> Option<&Secret> {
         self.secret.as_ref()
@@ -117,16 +122,16 @@ impl Summarized for Tree {
     }
 }
 
-/// Like [`digest_of`], but it trusts the sum that a chunked value keeps.
+/// Like [`digest_of`], but it trusts the sum that a value outside its record keeps.
 fn kept_digest_of(key: &[u8], pair: &PairRef<'_>, secret: Option<&Secret>) -> RangeDigest {
     let contribution = secret.map_or(Sum::ZERO, |secret| secret.kept_contribution(key, pair));
-    RangeDigest::of_one(key.len(), pair.value.len(), contribution)
+    RangeDigest::of_one(key.len(), pair.size_bytes() as usize, contribution)
 }
 
 /// The digest of one pair, computed from its bytes.
 pub(crate) fn digest_of(key: &[u8], pair: &PairRef<'_>, secret: Option<&Secret>) -> RangeDigest {
     let contribution = secret.map_or(Sum::ZERO, |secret| secret.contribution(key, pair));
-    RangeDigest::of_one(key.len(), pair.value.len(), contribution)
+    RangeDigest::of_one(key.len(), pair.size_bytes() as usize, contribution)
 }
 
 impl Keyed for Subtree {

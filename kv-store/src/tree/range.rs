@@ -32,8 +32,11 @@ struct Cursor<'a> {
 impl Tree {
     /// The pairs at or after `from` and before `to`.
     pub(crate) fn range(&self, from: &[u8], to: Option<&[u8]>) -> Range<'_> {
-        let first = self.rank(from);
-        let end = to.map_or(self.total().count, |to| self.rank(to));
+        self.range_of_ranks(self.rank(from)..to.map_or(self.total().count, |to| self.rank(to)))
+    }
+
+    /// The pairs of these ranks. Neither end may exceed the number of pairs.
+    pub(crate) fn range_of_ranks(&self, Positions { start: first, end }: Positions<u64>) -> Range<'_> {
         Range { front: self.cursor_after(first), back: self.cursor_before(end), remaining: end.saturating_sub(first) }
     }
 

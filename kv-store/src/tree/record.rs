@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! record := flags:u8  index  [created]  [op:u32]  [deadline:u64]  [contribution:32]
-//!           key length  key  value, to the end; none if it is chunked
+//!           key length  key  value, to the end; none if it is chunked or a large collection
 //! flags  := bits 0-2: bytes of `index` and `created`, less one
 //!           bit 3: created is there, and is not the index of the version
 //!           bit 4: op is there, and is not 0
 //!           bit 5: deadline is there
 //!           bit 6: contribution is there
+//!           bit 7: the value is a packed collection
 //! ```
 //!
 //! Each pair adds a hash to the sum of its tree, and takes it away when it is replaced. Splitting
@@ -32,6 +33,7 @@ const HAS_CREATED: u8 = 1 << 3;
 const HAS_OP: u8 = 1 << 4;
 const HAS_DEADLINE: u8 = 1 << 5;
 const HAS_CONTRIBUTION: u8 = 1 << 6;
+const IS_PACKED: u8 = 1 << 7;
 
 /// The contribution is stored if key and value have at least this many bytes together.
 fn kept_bytes_min() -> usize {
@@ -85,8 +87,9 @@ impl Layout {
         let created = if_so(pair.created != pair.version.index, HAS_CREATED);
         let op = if_so(pair.version.op != 0, HAS_OP);
         let deadline = if_so(pair.deadline_ms.is_some(), HAS_DEADLINE);
-        let contribution = if_so(key.len() + pair.value.len() >= kept_bytes_min(), HAS_CONTRIBUTION);
-        Layout::of_flags((width - 1) | created | op | deadline | contribution)
+        let is_kept = pair.has_body() || key.len() + pair.stored_bytes().len() >= kept_bytes_min();
+        let (contribution, packed) = (if_so(is_kept, HAS_CONTRIBUTION), if_so(pair.is_packed(), IS_PACKED));
+        Layout::of_flags((width - 1) | created | op | deadline | contribution | packed)
     }
 
     /// The position of the contribution, if it is stored.
@@ -106,7 +109,7 @@ pub(super) fn bytes(key: &[u8], pair: &PairRef<'_>) -> usize {
 }
 
 fn inline_value<'a>(pair: &PairRef<'a>) -> &'a [u8] {
-    if pair.chunks().is_some() { b"" } else { pair.value }
+    if pair.has_body() { b"" } else { pair.stored_bytes() }
 }
 
 /// Writes the record of a pair to `out`, whose length must be that returned by [`bytes`].
@@ -198,7 +201,8 @@ pub(super) fn read(record: &[u8]) -> (&[u8], PairRef<'_>) {
     let op = if layout.has(HAS_OP) { number(4) as u32 } else { 0 };
     let deadline_ms = layout.has(HAS_DEADLINE).then(|| number(8));
     let (key, value) = key_and_value(record, &layout);
-    (key, PairRef::new(value, Version { index, op }, created, deadline_ms))
+    let pair = PairRef::new(value, Version { index, op }, created, deadline_ms);
+    (key, if layout.has(IS_PACKED) { pair.with_packed(value) } else { pair })
 }
 
 #[cfg(test)]
