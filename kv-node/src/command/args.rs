@@ -47,6 +47,11 @@ impl<'a> Arguments<'a> {
         integer(self.value()?)
     }
 
+    /// The arguments that are left.
+    pub(super) fn rest(&self) -> &'a [Bytes] {
+        self.rest
+    }
+
     /// A syntax error if arguments are left.
     pub(super) fn end(self) -> Result<(), CommandError> {
         if self.rest.is_empty() { Ok(()) } else { Err(CommandError::Syntax) }

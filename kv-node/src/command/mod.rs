@@ -6,6 +6,7 @@
 
 mod args;
 mod cluster;
+mod collection;
 mod connection;
 mod generic;
 mod http;
@@ -24,7 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{KEY_BYTES_MAX, Op, Outcome, Space};
+use kv_store::{KEY_BYTES_MAX, Op, Outcome, PairRef, Space};
 
 pub(crate) use self::kv::watch::{next_message, permitted_message};
 pub(crate) use self::read::{CountedView, LoggedRead, Read};
@@ -108,6 +109,12 @@ impl Action {
             }
             other => other,
         }
+    }
+
+    /// Reads the string of a key.
+    fn read_string(key: &Bytes, run: impl FnOnce(Option<PairRef<'_>>) -> Frame + Send + 'static) -> Action {
+        let key = key.clone();
+        Action::Read(Read::typed(1, move |view| view.string(&key).map(run)))
     }
 
     /// Reads up to so many keys.

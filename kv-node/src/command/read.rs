@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{Failure, Op, Outcome, PairRef, ReadView, Space};
+use kv_store::{Failure, Kind, Op, Outcome, PairRef, ReadView, Space, WrongType};
 
 use crate::monitor::counters::Lookups;
 use crate::node::Node;
@@ -46,6 +46,14 @@ impl<'a> CountedView<'a> {
         let count = if pair.is_some() { &self.found } else { &self.missed };
         count.set(count.get() + 1);
         pair
+    }
+
+    /// The same, for a command on strings.
+    pub(super) fn string(&self, key: &[u8]) -> Result<Option<PairRef<'_>>, WrongType> {
+        match self.get(key) {
+            Some(pair) if pair.kind() != Kind::String => Err(WrongType),
+            present => Ok(present),
+        }
     }
 
     /// All keys of the database.
@@ -91,6 +99,8 @@ enum Extent {
     /// These bytes of the values, as in `GETRANGE`. An op that reads them holds no large value,
     /// which the next write would have to copy.
     Part(i64, i64),
+    /// The elements of collections, which no outcome has.
+    Elements,
     /// It needs more than these keys.
     State,
 }
@@ -101,14 +111,22 @@ impl Read {
         Read { keys_count, tells_time: false, space, preparation: None, extent, run: Box::new(run) }
     }
 
+    /// A read that fails if a key has the wrong type.
+    pub(super) fn typed(
+        keys_count: usize,
+        run: impl FnOnce(&CountedView<'_>) -> Result<Frame, WrongType> + Send + 'static,
+    ) -> Read {
+        Read::new(keys_count, move |view| run(view).unwrap_or_else(|error| reply_to_write(error.into())))
+    }
+
     /// A read of the bytes from `first` to `last` of one value.
     pub(super) fn of_part(
         key: Bytes,
         (first, last): (i64, i64),
         run: impl FnOnce(Option<PairRef<'_>>) -> Frame + Send + 'static,
     ) -> Read {
-        let read = Read::new(1, move |view| {
-            run(view.get(&key).map(|pair| if view.has_parts { pair } else { pair.part(first, last) }))
+        let read = Read::typed(1, move |view| {
+            Ok(run(view.string(&key)?.map(|pair| if view.has_parts { pair } else { pair.part(first, last) })))
         });
         Read { extent: Extent::Part(first, last), ..read }
     }
@@ -116,6 +134,16 @@ impl Read {
     /// A read that looks at no value.
     pub(super) fn without_values(self) -> Read {
         Read { extent: Extent::Part(1, 0), ..self }
+    }
+
+    /// A read that looks at the elements of collections.
+    pub(super) fn of_elements(self) -> Read {
+        Read { extent: Extent::Elements, ..self }
+    }
+
+    /// Whether it can be a [`LoggedRead`], if its request names its keys.
+    pub(crate) fn can_be_logged(&self) -> bool {
+        matches!(self.extent, Extent::Values | Extent::Part(..))
     }
 
     /// A read of more than the keys that its request names.
@@ -156,7 +184,7 @@ impl LoggedRead {
     pub(crate) fn ops(&self) -> impl Iterator<Item = Op<'_>> {
         let get = |key| match self.read.extent {
             Extent::Part(first, last) => Op::GetRange { key, first, last },
-            Extent::Values | Extent::State => Op::Get { key },
+            Extent::Values | Extent::Elements | Extent::State => Op::Get { key },
         };
         let clock = self.read.tells_time.then_some(Op::Clock);
         self.keys.iter().map(move |key| get(key).in_space(self.read.space)).chain(clock)

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
+use super::collection::{blocking, hash, list, set, sorted_algebra, sorted_range, sorted_set};
 use super::connection::{self, client};
 use super::generic::{dump, expiry, keyspace, object};
 use super::kv::{admin, backup, members, watch};
@@ -65,6 +66,13 @@ static FAMILIES: &[&[Command]] = &[
     bits::COMMANDS,
     bitfield::COMMANDS,
     lcs::COMMANDS,
+    hash::COMMANDS,
+    list::COMMANDS,
+    set::COMMANDS,
+    sorted_set::COMMANDS,
+    sorted_range::COMMANDS,
+    sorted_algebra::COMMANDS,
+    blocking::COMMANDS,
     admin::COMMANDS,
     backup::COMMANDS,
     members::COMMANDS,

@@ -120,13 +120,15 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     };
     let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(..)));
     let absent_until = absent_until.filter(|_| client.node.has_level(LEVEL_OF_DATABASES));
-    let needs_leader = has_ops && (absent_until.is_some() || may_be_split(&client.node));
+    let reads = || parts.iter().filter_map(|(_, part)| if let Part::Read(read, _) = part { Some(read) } else { None });
+    let needs_leader =
+        has_ops && (absent_until.is_some() || !reads().all(Read::can_be_logged) || may_be_split(&client.node));
     if needs_leader || parts.iter().any(|(_, part)| matches!(part, Part::Work(_))) {
         let items = items(parts, &transaction.requests, client.protocol);
         let watched = watched.iter().cloned().collect();
         return Ok(Action::Execute(Box::new(Work { items, watched, absent_until, is_transaction: true })));
     }
-    let keys_count = watched.iter().len() + transaction.requests.iter().map(Vec::len).sum::<usize>();
+    let keys_count = watched.iter().len() + reads().map(|read| read.keys_count).sum::<usize>();
     client.executed = Some(Box::new(Executed { transaction, watched: watched.clone() }));
     let parts: Vec<Part> = parts.into_iter().map(|(_, part)| part).collect();
     if has_ops { write(parts, &watched, Arc::clone(&client.node)) } else { Ok(read(parts, watched, keys_count)) }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{
-    Compare, Effect, Index, OP_BYTES_MAX, Op, OpError, Outcome, ReadView, Relation, Space, Store,
+    Compare, Effect, Index, Kind, NewDeadline, OP_BYTES_MAX, Op, OpError, Outcome, ReadView, Relation, Space, Store,
     TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, Target,
 };
 
@@ -22,6 +22,9 @@ const GROWTH_BYTES_MAX: u64 = 4 * OP_BYTES_MAX as u64;
 const HELD_BYTES_MAX: usize = 512 << 20;
 /// About what the notes of a key take, beside its name.
 const KEY_NOTE_BYTES: usize = 200;
+
+/// The entry of a job is taken to have at most so much later a time than the job.
+const LATENESS_MAX_MS: u64 = 600_000;
 
 /// The state while a job runs on it.
 pub(super) struct Draft {
@@ -40,6 +43,8 @@ pub(super) struct Draft {
     ops: Vec<Bytes>,
     ops_bytes: usize,
     changes_count: usize,
+    /// The earliest fixed deadline that it has set.
+    first_fixed_ms: u64,
     /// Whether it may leave the state above the memory limit.
     is_exempt: bool,
     /// What the job holds beside the state.
@@ -71,6 +76,7 @@ impl Draft {
             ops: Vec::new(),
             ops_bytes: 0,
             changes_count: 0,
+            first_fixed_ms: u64::MAX,
             is_exempt: false,
             held_bytes: 0,
             waited: Duration::ZERO,
@@ -168,6 +174,13 @@ impl Draft {
         }
         let states = [&*self.state, &self.before];
         self.writes.add(&op, &encoded, |space, key| states.iter().all(|state| state.get_in(space, key).is_none()));
+        op.for_each_effect(&mut |effect| {
+            if let Effect::Key(space, key, NewDeadline::Fixed) = effect
+                && let Some(deadline_ms) = self.state.get_in(space, key).and_then(|pair| pair.deadline_ms)
+            {
+                self.first_fixed_ms = self.first_fixed_ms.min(deadline_ms);
+            }
+        });
         self.changes_count += 1;
         self.ops_bytes += encoded.len();
         if !is_lowered && self.ops_bytes <= COMMAND_BYTES_MAX && self.changes_count <= TRANSACTION_OPS_MAX {
@@ -240,10 +253,21 @@ impl Draft {
     /// passed by then, and a second op would create the key anew. Such ops are not returned either.
     pub(super) fn ops(&self, is_late: bool) -> Option<&[Bytes]> {
         let may_differ = is_late && self.writes.has_fixed_deadline() && self.changes_count > 1;
+        // There are no final values to fall back on.
+        let is_far = || {
+            self.first_fixed_ms > self.before.clock_ms().saturating_add(LATENESS_MAX_MS)
+                && self.has_written_collection()
+        };
+        let may_differ = may_differ && !is_far();
         (self.ops.len() == self.changes_count && !may_differ).then_some(&self.ops)
     }
 
-    /// Ops that give each changed key its final value.
+    /// Whether a written key holds a collection. Only its ops can replicate that.
+    pub(super) fn has_written_collection(&self) -> bool {
+        self.writes.any(|space, key| self.state.get_in(space, key).is_some_and(|pair| pair.kind() != Kind::String))
+    }
+
+    /// Ops that give each changed key its final value, if all of them are strings.
     pub(super) fn final_values(&self) -> Result<Vec<Op<'_>>, OpError> {
         self.writes.final_values(&self.before, &self.state, |place| self.read_keys.contains(place))
     }

@@ -20,6 +20,10 @@ use crate::resp::Frame;
 /// What [`Op::encode_under`] adds to a command at most.
 const RULES_BYTES_MAX: usize = 11;
 
+const TOO_LATE: &str = "TRYAGAIN a slow script has changed a collection, and set an expiry time that may pass before \
+                        it is committed; nothing was written";
+const TOO_MANY_OPS: &str = "ERR its writes exceed the size limit; nothing was written";
+
 const NO_CONDITION: &str = "ERR only the leader can write after reading all keys of a database other than 0, and this \
      request cannot be sent to it; nothing was written";
 
@@ -105,9 +109,13 @@ impl Tip {
         }
         let memory_bytes_max = self.state.memory_limit_bytes().unwrap_or(u64::MAX).max(self.state.memory_bytes());
         let decoded = ops.and_then(|ops| ops.iter().map(|op| Op::decode(op).ok()).collect());
-        let command = match decoded.and_then(|ops| self.apply(draft, Ok(ops), guard).ok()) {
-            Some(command) => command,
-            None => self.apply(draft, draft.final_values(), guard)?,
+        let command = match decoded.map(|ops| self.apply(draft, Ok(ops), guard)) {
+            Some(Ok(command)) => command,
+            Some(Err(refusal)) if draft.has_written_collection() => return Err(refusal),
+            None if draft.has_written_collection() => {
+                return Err(Frame::error(if draft.ops(false).is_some() { TOO_LATE } else { TOO_MANY_OPS }));
+            }
+            _ => self.apply(draft, draft.final_values(), guard)?,
         };
         // Other writes may have taken the room since the job ran.
         let is_full = guard == Guard::LaterLock && !draft.is_exempt() && self.state.memory_bytes() > memory_bytes_max;

@@ -85,6 +85,11 @@ impl Writes {
         self.has_fixed_deadline
     }
 
+    /// Whether `holds` is true of a key that was written after the last wide op that removed it.
+    pub(super) fn any(&self, holds: impl Fn(Space, &[u8]) -> bool) -> bool {
+        self.keys.keys().any(|(space, key)| holds(*space, key))
+    }
+
     /// The written keys; `None` if not all of them are known.
     pub(super) fn keys(&self) -> Option<impl Iterator<Item = &(Space, Bytes)>> {
         (!self.has_other_keys).then(|| self.keys.keys())

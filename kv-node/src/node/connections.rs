@@ -145,6 +145,9 @@ pub(crate) struct Activity {
     pub(crate) touches_nothing: AtomicBool,
 }
 
+/// The reply after `CLIENT UNBLOCK ... ERROR`.
+pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
 /// How `CLIENT UNBLOCK` ends the command that a client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unblocked {

@@ -128,6 +128,7 @@ pub(crate) fn reply_to_write(outcome: Outcome) -> Frame {
         Outcome::Failed { outcome, .. } => reply_to_write(*outcome),
         Outcome::NotAnInteger => Frame::error("ERR value is not an integer or out of range"),
         Outcome::NotANumber => Frame::error("ERR value is not a valid float"),
+        Outcome::WrongType => Frame::error("WRONGTYPE Operation against a key holding the wrong kind of value"),
         Outcome::NoSource => Frame::error("ERR no such key"),
         Outcome::OutOfMemory => Frame::error("OOM command not allowed when used memory > 'maxmemory'."),
         Outcome::Overflow => Frame::error("ERR increment or decrement would overflow"),

@@ -14,6 +14,7 @@ pub(crate) mod status;
 pub(crate) mod submit;
 pub(crate) mod subscriptions;
 pub(crate) mod transaction;
+pub(crate) mod waiters;
 pub(crate) mod watched;
 
 use std::path::PathBuf;
@@ -81,6 +82,7 @@ pub struct Node {
     pub(crate) connections: Connections,
     pub(crate) pause: Pause,
     pub(crate) cursors: Cursors,
+    pub(crate) waiters: waiters::Waiters,
     pub(crate) confirmed: Confirmed,
     /// The users that this node knows.
     pub(crate) users: InForce,
@@ -211,6 +213,7 @@ impl Node {
             connections: Connections::default(),
             pause: Pause::default(),
             cursors: Cursors::default(),
+            waiters: Default::default(),
             confirmed: Confirmed::default(),
             users: InForce::default(),
             refusals: Refusals::default(),

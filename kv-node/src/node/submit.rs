@@ -97,9 +97,9 @@ impl Node {
     }
 }
 
-/// Whether ops of earlier levels can do what this one does: it changes only database 0.
+/// Whether ops of earlier levels can do what this one does: it changes only strings in database 0.
 pub(crate) fn can_lower(op: &Op<'_>) -> bool {
-    let mut can_lower = !matches!(op, Op::InSpace { .. });
+    let mut can_lower = !matches!(op, Op::InSpace { .. } | Op::Collection { .. });
     op.for_each_effect(&mut |effect| {
         can_lower &=
             matches!(effect, Effect::Key(Space::ZERO, ..) | Effect::Range(Space::ZERO, ..) | Effect::AllSpaces);

@@ -53,6 +53,8 @@ pub enum Frame {
     Set(Vec<Frame>),
     /// Keys with values.
     Map(Vec<(Frame, Frame)>),
+    /// An array of arrays of two items. RESP2 has the items in one array.
+    Pairs(Vec<(Frame, Frame)>),
     /// A list that is no reply: a message, or the confirmation of a subscription.
     Push(Vec<Frame>),
     /// Several replies to one request, or none.
@@ -155,7 +157,14 @@ impl Frame {
                 put_items(out, if protocol == Protocol::Resp3 { b'>' } else { b'*' }, items, protocol)
             }
             Frame::Set(items) => put_items(out, if protocol == Protocol::Resp3 { b'~' } else { b'*' }, items, protocol),
-            Frame::Map(pairs) => put_map(out, pairs, protocol),
+            Frame::Pairs(pairs) if protocol == Protocol::Resp3 => {
+                put_number(out, b'*', pairs.len() as i64);
+                for (first, second) in pairs {
+                    out.put_slice(b"*2\r\n");
+                    [first, second].iter().for_each(|item| item.encode(protocol, out));
+                }
+            }
+            Frame::Map(pairs) | Frame::Pairs(pairs) => put_map(out, pairs, protocol),
             Frame::Boolean(value) if protocol == Protocol::Resp3 => {
                 out.put_slice(if *value { b"#t\r\n" } else { b"#f\r\n" })
             }
@@ -177,7 +186,9 @@ impl Frame {
             Frame::Array(items) | Frame::Set(items) | Frame::Push(items) | Frame::Several(items) => {
                 items.iter().map(Frame::size_bytes).sum()
             }
-            Frame::Map(pairs) => pairs.iter().map(|(key, value)| key.size_bytes() + value.size_bytes()).sum(),
+            Frame::Map(pairs) | Frame::Pairs(pairs) => {
+                pairs.iter().map(|(key, value)| key.size_bytes() + value.size_bytes()).sum()
+            }
         };
         size_of::<Frame>() + content
     }

@@ -27,7 +27,7 @@ mod json;
 mod machine;
 mod memory;
 mod msgpack;
-mod number;
+pub(crate) mod number;
 mod options;
 mod pace;
 mod packing;

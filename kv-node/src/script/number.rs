@@ -32,7 +32,7 @@ pub(super) fn argument(number: f64) -> String {
 }
 
 /// A number in a `double` reply. Unlike in an argument, zero has a sign and NaN has none.
-pub(super) fn double(number: f64) -> String {
+pub(crate) fn double(number: f64) -> String {
     match number {
         _ if number.is_nan() => "nan".to_owned(),
         0.0 => general(number, 1),

@@ -121,7 +121,12 @@ impl Names {
                 }
                 self.wrap(lua, &self.map, map)
             }
-            Frame::Map(pairs) => list(pairs.into_iter().flat_map(|(key, value)| [key, value]).collect()),
+            Frame::Pairs(pairs) if is_new => {
+                list(pairs.into_iter().map(|(first, second)| Frame::Array(vec![first, second])).collect())
+            }
+            Frame::Map(pairs) | Frame::Pairs(pairs) => {
+                list(pairs.into_iter().flat_map(|(key, value)| [key, value]).collect())
+            }
             Frame::Boolean(value) if is_new => Ok(Value::Boolean(value)),
             Frame::Boolean(value) => Ok(Value::Integer(value.into())),
             Frame::Double(text) if is_new => self.wrap(lua, &self.double, text.parse::<f64>().unwrap_or(f64::NAN)),

@@ -23,8 +23,10 @@ pub(crate) const READ_AND_CHANGE: KeyFlags = KeyFlags::RW.union(KeyFlags::ACCESS
 /// The same, but with some options it only reads or only writes.
 pub(crate) const READ_OR_CHANGE: KeyFlags =
     KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE).union(KeyFlags::VARIABLE_FLAGS);
-/// The command returns the value, and removes the key.
+/// The command removes the value or a part of it, and returns that.
 pub(crate) const TAKE: KeyFlags = KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE);
+/// The command removes a part of the value, and returns none of it.
+pub(crate) const SHRINK: KeyFlags = KeyFlags::RW.union(KeyFlags::DELETE);
 /// The command removes the key.
 pub(crate) const REMOVE: KeyFlags = KeyFlags::RM.union(KeyFlags::DELETE);
 
@@ -141,6 +143,11 @@ impl Keys {
     /// Also those from `first` to `last`, which are used in another way.
     pub(crate) const fn then(self, used: KeyFlags, first: usize, last: i64) -> Keys {
         Keys([self.0[0], Some(KeyGroup { used, place: Place::Fixed { first, last, step: 1 } })])
+    }
+
+    /// Also so many as the item at `count_at` says, which are used in another way.
+    pub(crate) const fn then_counted(self, used: KeyFlags, count_at: usize) -> Keys {
+        Keys([self.0[0], Keys::counted(used, count_at).0[0]])
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = &KeyGroup> {

@@ -10,7 +10,7 @@
 //! ```
 
 use bytes::Bytes;
-use kv_store::{Condition, Deadline, Op, OpError, Outcome, VALUE_BYTES_MAX};
+use kv_store::{Condition, Deadline, Kind, Op, OpError, Outcome, VALUE_BYTES_MAX};
 
 use crate::command::args::Arguments;
 use crate::command::string::KEY;
@@ -67,6 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 fn dump(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = request[1].clone();
     Ok(Action::read(1, move |view| match view.get(&key) {
+        Some(pair) if pair.kind() != Kind::String => Frame::error("ERR DUMP supports only strings"),
         Some(pair) => Frame::Bulk(encode(pair.value).into()),
         None => Frame::Null,
     }))

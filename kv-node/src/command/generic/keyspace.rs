@@ -226,7 +226,9 @@ fn exists(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn kind(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = request[1].clone();
-    let read = Read::new(1, move |view| Frame::Simple(view.get(&key).map_or("none", |_| "string").into()));
+    let read = Read::new(1, move |view| {
+        Frame::Simple(view.get(&key).map_or("none", |pair| super::type_name(pair.kind())).into())
+    });
     Ok(Action::Read(read.without_values()))
 }
 

@@ -5,3 +5,16 @@ pub(super) mod expiry;
 pub(super) mod keyspace;
 pub(super) mod object;
 pub(super) mod scan;
+
+use kv_store::Kind;
+
+/// The name that Redis has for a type.
+pub(super) fn type_name(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Hash => "hash",
+        Kind::List => "list",
+        Kind::Set => "set",
+        Kind::SortedSet => "zset",
+        _ => "string",
+    }
+}

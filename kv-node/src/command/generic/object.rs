@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{PAIR_OVERHEAD_BYTES, PairRef};
+use kv_store::{Kind, PAIR_OVERHEAD_BYTES, PairRef, SetRef};
 
-use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::string::KEY;
 use crate::command::table::{Command, help};
+use crate::command::{Action, Read};
 use crate::node::client::Client;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ANY_TIME, READ};
@@ -42,10 +42,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         subcommands: &[
             Command {
                 name: "object|encoding",
-                summary: "Returns the encoding that Redis would use for the value: int, embstr or raw.",
-                differs: "The encoding depends only on the value. In Redis it also depends on the command that wrote \
-                     it: after `APPEND` it is always `raw`.",
-                run: |_, request| look(request, |pair| Frame::text(encoding(pair.value))),
+                summary: "Returns the encoding that Redis would use for the value.",
+                differs: "The encoding of a string depends only on its value. In Redis it also depends on the command \
+                     that wrote it. A collection is a `listpack` or `intset` until it exceeds 128 elements or 2 KiB.",
+                run: |_, request| look(request, |pair| Frame::text(encoding(pair))),
                 ..OF_KEY
             },
             Command {
@@ -132,19 +132,25 @@ const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access 
 /// Replies with a fact about the pair of a key, or with null if there is none.
 fn look(request: &[Bytes], fact: fn(PairRef<'_>) -> Frame) -> Result<Action, CommandError> {
     let key = request[2].clone();
-    Ok(Action::read(1, move |view| view.get(&key).map_or(Frame::Null, fact)))
+    Ok(Action::Read(Read::new(1, move |view| view.get(&key).map_or(Frame::Null, fact)).of_elements()))
 }
 
-fn encoding(value: &[u8]) -> &'static str {
-    match value {
-        _ if parse_integer(value).is_some() => "int",
-        _ if value.len() <= EMBEDDED_BYTES_MAX => "embstr",
+fn encoding(pair: PairRef<'_>) -> &'static str {
+    let has_integers = |set: SetRef<'_>| set.iter().all(|member| parse_integer(member).is_some());
+    match pair.kind() {
+        _ if pair.is_packed() && SetRef::of(Some(pair)).is_ok_and(has_integers) => "intset",
+        _ if pair.is_packed() => "listpack",
+        Kind::Hash | Kind::Set => "hashtable",
+        Kind::List => "quicklist",
+        Kind::SortedSet => "skiplist",
+        _ if parse_integer(pair.value).is_some() => "int",
+        _ if pair.value.len() <= EMBEDDED_BYTES_MAX => "embstr",
         _ => "raw",
     }
 }
 
 fn usage(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    // The option says how many members of a collection to look at, and a string has none.
+    // The option says how many elements to look at, but the exact size is known.
     let mut options = Arguments::new(&request[3..]);
     while let Some(option) = options.keyword() {
         if option.upper() != b"SAMPLES" || options.integer()? < 0 {
@@ -153,10 +159,8 @@ fn usage(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     }
     let key_bytes = request[2].len() as u64;
     let key = request[2].clone();
-    Ok(Action::read(1, move |view| match view.get(&key) {
-        Some(pair) => Frame::count(key_bytes + pair.value.len() as u64 + PAIR_OVERHEAD_BYTES),
-        None => Frame::Null,
-    }))
+    let size = move |pair: PairRef<'_>| Frame::count(key_bytes + pair.size_bytes() + PAIR_OVERHEAD_BYTES);
+    Ok(Action::Read(Read::new(1, move |view| view.get(&key).map_or(Frame::Null, size)).of_elements()))
 }
 
 fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {

@@ -22,19 +22,18 @@ const VISITED_COUNT_MAX: usize = 10_000;
 /// A reply ends when its keys have this many bytes together.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// Keys that a call visits without `COUNT`.
-const COUNT_DEFAULT: usize = 10;
+pub(crate) const COUNT_DEFAULT: usize = 10;
 
 /// The arguments of one call.
 struct Step {
     pattern: Option<Bytes>,
     count: usize,
-    /// Whether keys of the type string are wanted. There are no others.
-    wants_strings: bool,
+    /// The name of the only type that is wanted.
+    kind: Option<Bytes>,
 }
 
 pub(crate) fn scan(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let cursor = str::from_utf8(&request[1]).ok().and_then(|cursor| cursor.parse::<u64>().ok());
-    let cursor = cursor.ok_or(CommandError::other("ERR invalid cursor"))?;
+    let cursor = parse_cursor(&request[1])?;
     let (step, node) = (Step::read(&request[2..])?, Arc::clone(&client.node));
     let known = if cursor == 0 { Some(Bytes::new()) } else { node.cursors.next_key(cursor) };
     let from = Arc::new(known.map_or_else(OnceLock::new, OnceLock::from));
@@ -53,19 +52,27 @@ pub(crate) fn scan(client: &mut Client, request: &[Bytes]) -> Result<Action, Com
     Ok(Action::Read(read))
 }
 
+pub(crate) fn parse_cursor(argument: &[u8]) -> Result<u64, CommandError> {
+    let cursor = str::from_utf8(argument).ok().and_then(|cursor| cursor.parse().ok());
+    cursor.ok_or(CommandError::other("ERR invalid cursor"))
+}
+
+/// The number of keys or elements that a call visits.
+pub(crate) fn parse_count(argument: &[u8]) -> Result<usize, CommandError> {
+    let count = usize::try_from(integer(argument)?).ok().filter(|count| *count > 0);
+    Ok(count.ok_or(CommandError::Syntax)?.min(VISITED_COUNT_MAX))
+}
+
 impl Step {
     fn read(options: &[Bytes]) -> Result<Step, CommandError> {
-        let mut step = Step { pattern: None, count: COUNT_DEFAULT, wants_strings: true };
+        let mut step = Step { pattern: None, count: COUNT_DEFAULT, kind: None };
         let mut options = Arguments::new(options);
         while let Some(option) = options.keyword() {
             let value = options.value()?;
             match option.upper() {
                 b"MATCH" => step.pattern = Some(value.clone()),
-                b"COUNT" => {
-                    let count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0);
-                    step.count = count.ok_or(CommandError::Syntax)?.min(VISITED_COUNT_MAX);
-                }
-                b"TYPE" => step.wants_strings = value.eq_ignore_ascii_case(b"string"),
+                b"COUNT" => step.count = parse_count(value)?,
+                b"TYPE" => step.kind = Some(value.clone()),
                 _ => return Err(CommandError::Syntax),
             }
         }
@@ -77,11 +84,14 @@ impl Step {
     fn take(&self, view: &ReadView, from: &[u8]) -> (Vec<Bytes>, Option<Bytes>) {
         let mut keys = Vec::new();
         let mut bytes = 0;
-        for (visited_count, (key, _)) in view.range(from, None).enumerate() {
+        for (visited_count, (key, pair)) in view.range(from, None).enumerate() {
             if visited_count == self.count || bytes >= REPLY_BYTES_MAX {
                 return (keys, Some(Bytes::copy_from_slice(key)));
             }
-            if self.wants_strings && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key)) {
+            let is_wanted = |kind: &Bytes| kind.eq_ignore_ascii_case(super::type_name(pair.kind()).as_bytes());
+            if self.kind.as_ref().is_none_or(is_wanted)
+                && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key))
+            {
                 bytes += key.len();
                 keys.push(Bytes::copy_from_slice(key));
             }
@@ -123,7 +133,7 @@ mod tests {
             let mut seen: BTreeMap<Bytes, usize> = BTreeMap::new();
             let mut from = Bytes::new();
             loop {
-                let (keys, next_key) = Step { pattern: None, count, wants_strings: true }.take(&store, &from);
+                let (keys, next_key) = Step { pattern: None, count, kind: None }.take(&store, &from);
                 keys.into_iter().for_each(|key| *seen.entry(key).or_default() += 1);
                 let Some(next_key) = next_key else { break };
                 from = next_key;

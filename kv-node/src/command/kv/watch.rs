@@ -112,10 +112,14 @@ pub(crate) async fn next_message(open: &mut Option<KeyWatch>) -> Frame {
     }
 }
 
-/// Key, value before, value after, and the version of that.
+/// Key, value before, value after, and the version of that. A collection is an array with its type.
 fn changed(change: KeyChange) -> Frame {
     let version = change.new.as_ref().map(|pair| Frame::Bulk(pair.version.to_string().into()));
-    let value = |pair: Option<Pair>| pair.map_or(Frame::Null, |pair| Frame::Bulk(pair.value));
+    let value = |pair: Option<Pair>| match pair {
+        None => Frame::Null,
+        Some(Pair { kind: kv_store::Kind::String, value, .. }) => Frame::Bulk(value),
+        Some(Pair { kind, .. }) => Frame::Array(vec![Frame::Simple(crate::command::generic::type_name(kind).into())]),
+    };
     let (old, new) = (value(change.old), value(change.new));
     Frame::Array(vec![Frame::Bulk(change.key), old, new, version.unwrap_or(Frame::Null)])
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
-use crate::node::connections::Unblocked;
+use crate::node::connections::{UNBLOCKED, Unblocked};
 use crate::node::followers::Copies;
 use crate::node::{Node, split_address};
 use crate::resp::{Frame, parse_integer};
@@ -136,7 +136,7 @@ async fn within<T>(until: Option<Instant>, result: impl Future<Output = T>) -> O
 
 fn end(how: Result<Unblocked, oneshot::error::RecvError>, reply: Frame) -> Result<Frame, CommandError> {
     match how {
-        Ok(Unblocked::Error) => Err(CommandError::other("UNBLOCKED client unblocked via CLIENT UNBLOCK")),
+        Ok(Unblocked::Error) => Err(CommandError::other(UNBLOCKED)),
         _ => Ok(reply),
     }
 }

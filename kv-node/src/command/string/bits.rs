@@ -184,14 +184,14 @@ impl Part {
 }
 
 fn bit_count(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (key, range) = (request[1].clone(), &request[2..]);
+    let range = &request[2..];
     // Both may mean the first byte if the value is shorter.
     let is_backward = matches!(range, [first, last] | [first, last, _]
         if parse_integer(first).zip(parse_integer(last)).is_some_and(|(first, last)| last < first && first < 0));
     let part = if range.len() == 1 { Err(CommandError::Syntax) } else { Part::read(range) };
     let part = part.map_err(CommandError::into_frame);
     // As in Redis, an invalid range is no error if the key is absent.
-    Ok(Action::read(1, move |view| match (view.get(&key), &part) {
+    Ok(Action::read_string(&request[1], move |pair| match (pair, &part) {
         (Some(pair), Ok(part)) if !is_backward => Frame::Integer(count_bits(pair.value, part.bits(pair.value))),
         (Some(_), Err(error)) if !is_backward => error.clone(),
         _ => Frame::Integer(0),
@@ -221,9 +221,8 @@ fn bit_position(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         _ => Ok(()),
     };
     let part = unit_checked.and_then(|()| Part::read(&request[3..])).map_err(CommandError::into_frame);
-    let key = request[1].clone();
-    Ok(Action::read(1, move |view| {
-        let Some(pair) = view.get(&key) else { return Frame::Integer(if is_set { -1 } else { 0 }) };
+    Ok(Action::read_string(&request[1], move |pair| {
+        let Some(pair) = pair else { return Frame::Integer(if is_set { -1 } else { 0 }) };
         let part = match &part {
             Ok(part) => part,
             Err(error) => return error.clone(),

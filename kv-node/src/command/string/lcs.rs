@@ -72,7 +72,10 @@ fn lcs(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (one, other) = (request[1].clone(), request[2].clone());
     Ok(Action::read(LONG, move |view| {
         let value = |pair: Option<PairRef<'_>>| pair.map(|pair| pair.value_bytes()).unwrap_or_default();
-        reply(&value(view.get(&one)), &value(view.get(&other)), options)
+        match (view.string(&one), view.string(&other)) {
+            (Ok(one), Ok(other)) => reply(&value(one), &value(other), options),
+            _ => Frame::error("ERR The specified keys must contain string values"),
+        }
     }))
 }
 

@@ -118,24 +118,22 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 pub(super) fn get(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let key = request[1].clone();
-    Ok(Action::read(1, move |view| value_or_null(view.get(&key).map(|pair| pair.value_bytes()))))
+    Ok(Action::read_string(&request[1], value_or_null))
 }
 
 fn mget(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let keys = request[1..].to_vec();
     Ok(Action::read(keys.len(), move |view| {
-        Frame::Array(keys.iter().map(|key| value_or_null(view.get(key).map(|pair| pair.value_bytes()))).collect())
+        Frame::Array(keys.iter().map(|key| value_or_null(view.string(key).unwrap_or(None))).collect())
     }))
 }
 
 fn strlen(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let key = request[1].clone();
-    Ok(Action::read(1, move |view| Frame::count(view.get(&key).map_or(0, |pair| pair.value.len()))))
+    Ok(Action::read_string(&request[1], |pair| Frame::count(pair.map_or(0, |pair| pair.value.len()))))
 }
 
-fn value_or_null(value: Option<Bytes>) -> Frame {
-    value.map_or(Frame::Null, Frame::Bulk)
+fn value_or_null(pair: Option<PairRef<'_>>) -> Frame {
+    pair.map_or(Frame::Null, |pair| Frame::Bulk(pair.value_bytes()))
 }
 
 fn get_range(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -66,14 +66,19 @@ fn decrby(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     increment(&request[1], by.ok_or(CommandError::other("ERR decrement would overflow"))?)
 }
 
-const OUT_OF_RANGE: &str = "ERR the number would have more than 38 digits, or more than 30 decimal places";
+pub(crate) const OUT_OF_RANGE: &str = "ERR the number would have more than 38 digits, or more than 30 decimal places";
+
+/// Reads a decimal increment. `if_infinite` is the error for an infinity.
+pub(crate) fn decimal(argument: &[u8], if_infinite: &'static str) -> Result<Decimal, CommandError> {
+    Decimal::parse(argument).map_err(|error| match error {
+        DecimalError::OutOfRange => CommandError::other(OUT_OF_RANGE),
+        _ if is_infinity(argument) => CommandError::other(if_infinite),
+        _ => CommandError::other("ERR value is not a valid float"),
+    })
+}
 
 fn increment_decimal(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let by = Decimal::parse(&request[2]).map_err(|error| match error {
-        DecimalError::OutOfRange => CommandError::other(OUT_OF_RANGE),
-        _ if is_infinity(&request[2]) => CommandError::other("ERR increment would produce NaN or Infinity"),
-        _ => CommandError::other("ERR value is not a valid float"),
-    })?;
+    let by = decimal(&request[2], "ERR increment would produce NaN or Infinity")?;
     Action::write(&Op::IncrementDecimal { key: &request[1], by }, |outcome| match outcome {
         Outcome::Overflow => Frame::error(OUT_OF_RANGE),
         other => reply_to_write(other),

@@ -12,6 +12,10 @@ use crate::spec::Spec;
 const FAMILIES: &[(&str, &str)] = &[
     ("string", "strings"),
     ("bitmap", "bitmaps"),
+    ("hash", "hashes"),
+    ("list", "lists"),
+    ("set", "sets"),
+    ("sorted-set", "sorted sets"),
     ("generic", "keys, expiry"),
     ("transactions", "transactions"),
     ("scripting", "scripts"),

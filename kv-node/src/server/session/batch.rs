@@ -28,7 +28,7 @@ use futures::future::BoxFuture;
 use kv_store::{Outcome, ReadView, Space};
 
 use super::order;
-use super::waiting::{admit, later, watch};
+use super::waiting::{admit, is_pop, later, watch};
 use crate::command::{self, Action, CountedView, LoggedRead, Read, receive};
 use crate::monitor::slow::Kind;
 use crate::node::access::protection::REFUSAL;
@@ -130,6 +130,11 @@ impl<'a> Batch<'a> {
             counted: 0,
             began,
         }
+    }
+
+    /// Whether it has stopped at a pop that waits for an element.
+    pub(super) fn waits_for_element(&self) -> bool {
+        matches!(self.wait, Some(Wait::Reply(_))) && is_pop(self.requests[self.replies.len() - 1])
     }
 
     /// Runs the requests up to the next one that waits. Returns the new replies too.
@@ -401,7 +406,7 @@ impl<'a> Batch<'a> {
                 Step::Write { .. } => (count, read_keys) = (position + 1, 0),
                 // Only a read between two writes has to be an op.
                 Step::Read { read, request, .. } if read_keys + read.keys_count <= LOGGED_KEYS_MAX => {
-                    if read.keys(*request).is_none() {
+                    if !read.can_be_logged() || read.keys(*request).is_none() {
                         return count;
                     }
                     read_keys += read.keys_count;
@@ -557,7 +562,11 @@ struct Reading<'a> {
 impl Reading<'_> {
     /// The keys of nearly all reads are their first arguments.
     fn likely_keys(&self) -> impl Iterator<Item = &[u8]> {
-        let count = if self.read.space == Space::ZERO { self.read.keys_count } else { 0 };
+        let count = match self.read.space {
+            Space::ZERO if self.read.can_be_logged() => self.read.keys_count,
+            Space::ZERO => 1,
+            _ => 0,
+        };
         self.request.args[1..].iter().take(count).map(|key| &key[..])
     }
 }

@@ -251,8 +251,14 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         is_waiting: bool,
         stop: &CancellationToken,
     ) -> Option<(Next, Vec<Reply>)> {
+        // A client that is gone must not take an element.
+        let waits_for_hangup = !batch.waits_for_element();
         let mut running = pin!(batch.run(&mut self.client));
-        let mut hangup = pin!(async { sleep(HANGUP_TIME).await });
+        let mut hangup = pin!(async {
+            if waits_for_hangup {
+                sleep(HANGUP_TIME).await;
+            }
+        });
         let (mut is_ending, mut has_hung_up) = (false, false);
         loop {
             let may_read = is_waiting && !self.is_locked && self.waiting_bytes < WAITING_BYTES_MAX;

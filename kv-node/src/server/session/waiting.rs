@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
+use super::order;
 use crate::command;
 use crate::node::access::protection::Admission;
 use crate::node::client::Client;
 use crate::node::errors;
 use crate::resp::Frame;
-use crate::spec::{CommandError, Request};
+use crate::spec::{CommandError, Flags, Request};
 
 /// Waits for a reply, if the user may still have it.
 pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: BoxFuture<'static, Frame>) -> Frame {
@@ -20,7 +21,18 @@ pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: Box
             return error.into_frame();
         }
     }
+    if client.is_unsettled && is_pop(request) {
+        if let Err(refusal) = Box::pin(order::settle(client)).await {
+            return refusal;
+        }
+        client.is_unsettled = false;
+    }
     answer.await
+}
+
+/// Whether a request waits for an element, and then takes it.
+pub(super) fn is_pop(request: Request<'_>) -> bool {
+    request.command.is_some_and(|command| command.flags.contains(Flags::BLOCKING | Flags::WRITE))
 }
 
 fn check_again(client: &Client, request: Request<'_>) -> Result<(), CommandError> {

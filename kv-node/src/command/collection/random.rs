@@ -1,0 +1,68 @@
+//! The choice of random elements, for `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
+
+use bytes::Bytes;
+use kv_store::random_ranks;
+
+use super::signed_count;
+use crate::command::args::Arguments;
+use crate::resp::Frame;
+use crate::spec::CommandError;
+
+/// Most bytes of a reply that repeats elements.
+const REPEATED_BYTES_MAX: usize = 512 << 20;
+
+pub(super) const DIFFERS: &str = "With a negative count, the reply is limited to 512 MiB of memory.";
+
+/// What a request with a count asks for.
+#[derive(Clone, Copy)]
+pub(super) struct Sample {
+    pub(super) count: u64,
+    may_repeat: bool,
+    with_values: bool,
+}
+
+impl Sample {
+    /// Reads `count [option]`; `None` if there are no arguments.
+    pub(super) fn read(arguments: &[Bytes], option: &str) -> Result<Option<Sample>, CommandError> {
+        let Some((count, options)) = arguments.split_first() else { return Ok(None) };
+        let (count, mut options) = (signed_count(count)?, Arguments::new(options));
+        let with_values = options.accept(option);
+        options.end()?;
+        if with_values && count.abs() > i64::MAX / 2 {
+            return Err(CommandError::other("ERR value is out of range"));
+        }
+        Ok(Some(Sample { count: count.unsigned_abs(), may_repeat: count < 0, with_values }))
+    }
+
+    /// What the read costs, in keys, if all elements cost `all`.
+    pub(super) fn cost(sample: Option<Sample>, all: impl FnOnce() -> usize) -> usize {
+        let count = |sample: Sample| usize::try_from(sample.count).unwrap_or(usize::MAX).min(u32::MAX as usize);
+        sample.map_or(1, |sample| if sample.may_repeat { count(sample) } else { count(sample).min(all()) })
+    }
+
+    /// The reply. `nth` returns the name and the value of each of the `len` elements.
+    pub(super) fn reply(sample: Option<Sample>, len: u64, nth: impl Fn(u64) -> Option<(Frame, Frame)>) -> Frame {
+        let any = || nth(fastrand::u64(..len.max(1)));
+        let Some(Sample { count, may_repeat, with_values }) = sample else {
+            return any().map_or(Frame::Null, |(name, _)| name);
+        };
+        let mut chosen = Vec::new();
+        if may_repeat {
+            let mut bytes = 0;
+            for (name, value) in (0..count).map_while(|_| any()) {
+                bytes += name.size_bytes() + value.size_bytes();
+                if bytes > REPEATED_BYTES_MAX {
+                    return Frame::error("ERR the elements exceed the size limit of a reply: use a smaller count");
+                }
+                chosen.push((name, value));
+            }
+        } else {
+            chosen.extend(random_ranks(count, len, fastrand::u64(..)).filter_map(&nth));
+        }
+        if with_values {
+            Frame::Pairs(chosen)
+        } else {
+            Frame::Array(chosen.into_iter().map(|(name, _)| name).collect())
+        }
+    }
+}

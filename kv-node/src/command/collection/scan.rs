@@ -1,0 +1,86 @@
+//! `HSCAN`, `SSCAN` and `ZSCAN`. A cursor is the hash of a name, so every node can continue a scan.
+
+use bytes::Bytes;
+use kv_store::{HashRef, Kind, PairRef, SetRef, SortedSetRef, WrongType};
+
+use super::{bulk, read};
+use crate::command::Action;
+use crate::command::args::Arguments;
+use crate::command::generic::scan::{COUNT_DEFAULT, parse_count, parse_cursor};
+use crate::resp::Frame;
+use crate::script::number;
+use crate::spec::{Argument, CommandError};
+use crate::util::glob;
+
+pub(super) const CURSOR: Argument = Argument::integer("cursor");
+pub(super) const MATCH: Argument = Argument::pattern("pattern").after("MATCH").optional();
+pub(super) const COUNT: Argument = Argument::integer("count").after("COUNT").optional();
+
+struct Options {
+    pattern: Option<Bytes>,
+    count: usize,
+    with_values: bool,
+}
+
+pub(super) fn scan(request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
+    let (cursor, options) = (parse_cursor(&request[2])?, Options::read(&request[3..], kind));
+    let cost = options.as_ref().map_or(1, |options| options.count);
+    read(&request[1], cost, move |pair| {
+        let reply = |cursor: u32, items| Frame::Array(vec![Frame::text(cursor.to_string()), Frame::Array(items)]);
+        // As in Redis, the key is looked at before the options.
+        let options = match (pair, options) {
+            (None, _) => return Ok(reply(0, Vec::new())),
+            (Some(pair), _) if pair.kind() != kind => return Err(WrongType),
+            (_, Err(error)) => return Ok(error.into_frame()),
+            (_, Ok(options)) => options,
+        };
+        // Only the low bits count, as in Redis.
+        let (items, next) = options.step(pair, kind, cursor as u32)?;
+        Ok(reply(next, items))
+    })
+}
+
+impl Options {
+    fn read(arguments: &[Bytes], kind: Kind) -> Result<Options, CommandError> {
+        let mut options = Options { pattern: None, count: COUNT_DEFAULT, with_values: true };
+        let mut arguments = Arguments::new(arguments);
+        while let Some(option) = arguments.keyword() {
+            match option.upper() {
+                b"MATCH" => options.pattern = Some(arguments.value()?.clone()),
+                b"COUNT" => options.count = parse_count(arguments.value()?)?,
+                b"NOVALUES" if kind == Kind::Hash => options.with_values = false,
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        Ok(options)
+    }
+
+    /// The items of the reply, and the next cursor.
+    fn step(&self, pair: Option<PairRef<'_>>, kind: Kind, cursor: u32) -> Result<(Vec<Frame>, u32), WrongType> {
+        Ok(match kind {
+            Kind::Hash => {
+                let (fields, next) = HashRef::of(pair)?.scan(cursor, self.count);
+                (self.items(fields, |value| self.with_values.then(|| bulk(value))), next)
+            }
+            Kind::SortedSet => {
+                let (members, next) = SortedSetRef::of(pair)?.scan(cursor, self.count);
+                (self.items(members, |score| Some(Frame::text(number::double(score.get())))), next)
+            }
+            _ => {
+                let (members, next) = SetRef::of(pair)?.scan(cursor, self.count);
+                (self.items(members.into_iter().map(|member| (member, ())), |()| None), next)
+            }
+        })
+    }
+
+    fn items<'a, V>(
+        &self,
+        found: impl IntoIterator<Item = (&'a [u8], V)>,
+        value: impl Fn(V) -> Option<Frame>,
+    ) -> Vec<Frame> {
+        let matching = found
+            .into_iter()
+            .filter(|(name, _)| self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name)));
+        matching.flat_map(|(name, found)| [Some(bulk(name)), value(found)]).flatten().collect()
+    }
+}
