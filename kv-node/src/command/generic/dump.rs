@@ -58,7 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Argument::integer("seconds").after("IDLETIME").optional(),
             Argument::integer("frequency").after("FREQ").optional(),
         ],
-        differs: "Only strings can be restored, from any RDB version. `IDLETIME` and `FREQ` have no effect.",
+        differs: "Only strings can be dumped, and restored from any RDB version. `IDLETIME` and `FREQ` have no effect.",
         run: restore,
         ..DUMP
     },
@@ -155,7 +155,7 @@ fn time_and_value(ttl: &[u8], is_absolute: bool, payload: &[u8]) -> Result<(Dead
             })?;
             Ok((deadline, value))
         }
-        _ => Err(CommandError::other("ERR Bad data format: this server supports only strings")),
+        _ => Err(CommandError::other("ERR Bad data format: RESTORE supports only strings")),
     }
 }
 

@@ -32,8 +32,8 @@ const MISSING: &[(&[&str], &str)] = &[
         "client tracking is not supported: watch a key prefix with `KV.WATCH` instead",
     ),
     (&["fcall", "fcall_ro", "function"], "Redis Functions are not supported: use `EVAL` instead"),
-    (&["migrate"], "copy the keys with `DUMP` and `RESTORE`"),
-    (&["sort", "sort_ro"], "only lists and sets can be sorted, and the server supports only strings"),
+    (&["migrate"], "copy strings with `DUMP` and `RESTORE`"),
+    (&["sort", "sort_ro"], "not implemented: sort in a script or in the client"),
 ];
 
 /// The name as a client sends it.

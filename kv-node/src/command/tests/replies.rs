@@ -57,7 +57,7 @@ fn connection() {
     check(&["CLIENT TRACKING ON"], "-ERR unknown subcommand 'TRACKING'. Try CLIENT HELP.\r\n");
     check(&["CLIENT"], "-ERR wrong number of arguments for 'client' command\r\n");
     check(&["CLIENT SETNAME"], "-ERR wrong number of arguments for 'client|setname' command\r\n");
-    check(&["LPUSH k \"a b\""], "-ERR unknown command 'LPUSH', with args beginning with: 'k' 'a b' \r\n");
+    check(&["NOSUCH k \"a b\""], "-ERR unknown command 'NOSUCH', with args beginning with: 'k' 'a b' \r\n");
     check(&["PING", "QUIT", "PING"], "+PONG\r\n+OK\r\n");
     check(&["PING", "*1\r\n+x", "PING"], "+PONG\r\n-ERR Protocol error: expected '$', got '+'\r\n");
 }
