@@ -22,12 +22,14 @@ const STEPS: &[(&str, &str)] = &[
     ("DEL x y", "2"),
 ];
 
-/// Writes to database 1, each with the database that it is sent in.
+/// Writes to database 1 or to collections, each with the database that it is sent in.
 const TOO_NEW: &[(u32, &str)] = &[
     (1, "SET kept other"),
     (1, "MULTI; SET kept other; EXEC"),
     (1, "EVAL return(redis.call('set','kept','other')) 0"),
     (0, "EVAL redis.call('select',1);return(redis.call('set','kept','other')) 0"),
+    (0, "RPUSH list a"),
+    (0, "MULTI; SET kept other; HSET hash a 1; EXEC"),
     (0, "MOVE kept 1"),
     (0, "SWAPDB 0 1"),
 ];
@@ -67,8 +69,10 @@ fn new_commands_work_beside_18e0686_and_databases_after_the_upgrade() {
     let changed = "SETRANGE large 50000 ab; SETBIT large 400014 0; APPEND large y; GETRANGE large 50000 50001";
     assert_eq!(ask(&mut nodes.client(1, 0), changed), "a`");
     assert_eq!(ask(&mut nodes.client(2, 1), "SET kept other; SWAPDB 0 1; MGET kept bits"), "[a c]");
+    assert_eq!(ask(&mut nodes.client(1, 0), "RPUSH list a b; BLPOP list 0"), "[list a]");
     nodes.replace(3, Release::Today);
     assert_eq!(ask(&mut nodes.client(3, 0), "GET kept"), "other");
+    assert_eq!(ask(&mut nodes.client(3, 0), "LRANGE list 0 -1"), "[b]");
     assert_eq!(ask(&mut nodes.client(3, 1), "GETRANGE large 99999 -1"), "xy");
     nodes.expect_equal();
 }

@@ -1,0 +1,127 @@
+//! Job queues: blocking pops on any node, and through a failover.
+
+use super::{connect, last, start};
+use crate::cluster::{Cluster, eventually};
+use crate::differential::wire::{Connection, several};
+
+fn await_blocked(cluster: &Cluster, id: usize, count: usize) {
+    let mut client = connect(cluster, id);
+    eventually("blocked clients", || {
+        let info = client.ask("INFO clients").text().expect("a text");
+        if info.contains(&format!("blocked_clients:{count}\r")) { Ok(()) } else { Err(info) }
+    });
+}
+
+/// A client of this node that has sent `request`, and is the `count`-th one that waits there.
+fn blocked(cluster: &Cluster, id: usize, count: usize, request: &str) -> Connection {
+    let mut client = connect(cluster, id);
+    client.send(&several(request));
+    await_blocked(cluster, id, count);
+    client
+}
+
+fn next(client: &mut Connection) -> Vec<String> {
+    let reply = client.receive();
+    assert!(!reply.is_error(), "{reply:?}");
+    reply.text().into_iter().chain(reply.items().iter().filter_map(|item| item.text())).collect()
+}
+
+#[test]
+fn blocked_clients_get_each_element_once_on_any_node_and_through_a_failover() {
+    let mut cluster = start(&[]);
+    let leader = cluster.leader();
+    let [near, far] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    clients_of_a_node_are_served_in_order(&cluster, near, far);
+    every_kind_of_write_wakes_a_client(&cluster, near, far);
+    a_wait_that_ends_takes_nothing(&cluster, near, far);
+    workers_outlast_the_leader(&mut cluster);
+}
+
+fn clients_of_a_node_are_served_in_order(cluster: &Cluster, near: usize, far: usize) {
+    let mut waiting = [1, 2, 3].map(|count| blocked(cluster, near, count, "BLPOP other jobs 0"));
+    let mut producer = connect(cluster, far);
+    for (client, job) in waiting.iter_mut().zip(["a", "b", "c"]) {
+        assert_eq!(last(&mut producer, &format!("RPUSH jobs {job}")), ":1");
+        assert_eq!(next(client), ["jobs", job]);
+    }
+    await_blocked(cluster, near, 0);
+}
+
+fn every_kind_of_write_wakes_a_client(cluster: &Cluster, near: usize, far: usize) {
+    for (wait, write, expected) in [
+        ("BRPOP q 0", "SET q text; DEL q; MULTI; RPUSH q gone; DEL q; EXEC; RPUSH q a", &["q", "a"][..]),
+        ("BLMOVE q done LEFT RIGHT 0", "EVAL return(redis.call('rpush','q','b')) 0", &["b"]),
+        ("BLPOP q 0", "RENAME done q", &["q", "b"]),
+        ("BLPOP q 0", "SELECT 1; RPUSH q c; SWAPDB 0 1", &["q", "c"]),
+        ("BZPOPMAX q 0", "RPUSH q list; DEL q; ZADD q 2 high 1 low", &["q", "high", "2"]),
+    ] {
+        let mut client = blocked(cluster, near, 1, wait);
+        assert!(!last(&mut connect(cluster, far), write).starts_with('-'), "{write}");
+        assert_eq!(next(&mut client), expected, "{wait}");
+    }
+    let mut client = connect(cluster, near);
+    assert!(last(&mut client, "BLPOP absent q 0").starts_with("-WRONGTYPE"));
+    assert_eq!(last(&mut client, "MULTI; BLPOP absent 0; DEL q; EXEC"), "*[*-1, :1]");
+    assert_eq!(last(&mut client, "BLPOP q 0.01"), "*-1");
+
+    assert_eq!(last(&mut client, "RPUSH q a b; CONFIG SET maxmemory 1"), "+OK");
+    assert!(last(&mut client, "RPUSH q c").starts_with("-OOM"));
+    client.send(&several("BRPOPLPUSH q taken 0; BLPOP q 0"));
+    assert_eq!([next(&mut client), next(&mut client)].concat(), ["b", "q", "a"]);
+    assert_eq!(last(&mut client, "CONFIG SET maxmemory 0"), "+OK");
+}
+
+fn a_wait_that_ends_takes_nothing(cluster: &Cluster, near: usize, far: usize) {
+    let (mut admin, mut producer) = (connect(cluster, near), connect(cluster, far));
+    drop(blocked(cluster, near, 1, "BLPOP kept 0"));
+    await_blocked(cluster, near, 0);
+
+    let mut client = connect(cluster, near);
+    let id = client.ask("CLIENT ID").integer().expect("an id");
+    for (how, expected) in [("TIMEOUT", "*-1"), ("ERROR", "-UNBLOCKED")] {
+        client.send(&several("BLPOP kept 0"));
+        await_blocked(cluster, near, 1);
+        assert_eq!(last(&mut admin, &format!("CLIENT UNBLOCK {id} {how}")), ":1");
+        assert!(format!("{:?}", client.receive()).starts_with(expected), "{how}");
+    }
+
+    assert_eq!(last(&mut admin, "ACL SETUSER worker on >secret ~* +@all"), "+OK");
+    assert_eq!(last(&mut client, "AUTH worker secret"), "+OK");
+    client.send(&several("BLPOP kept 0"));
+    await_blocked(cluster, near, 1);
+    assert_eq!(last(&mut producer, "ACL SETUSER worker -blpop; RPUSH kept job"), ":1");
+    assert!(format!("{:?}", client.receive()).starts_with("-NOPERM"));
+    assert_eq!(last(&mut admin, "LLEN kept"), ":1");
+}
+
+fn workers_outlast_the_leader(cluster: &mut Cluster) {
+    const JOBS: usize = 400;
+    let leader = cluster.leader();
+    let alive = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    let mut producer = connect(cluster, alive[0]);
+    let work = |mut worker: Connection| {
+        let jobs = std::iter::from_fn(|| {
+            worker.send(&several("BLMOVE work log LEFT RIGHT 0"));
+            next(&mut worker)[0].parse::<usize>().ok()
+        });
+        jobs.collect::<Vec<_>>()
+    };
+    let mut taken: Vec<usize> = std::thread::scope(|scope| {
+        let workers = alive.repeat(3).into_iter().map(|id| connect(cluster, id));
+        let workers: Vec<_> = workers.map(|worker| scope.spawn(move || work(worker))).collect();
+        for first in (0..JOBS).step_by(4) {
+            let pushed = producer.ask(&format!("RPUSH work {first} {} {} {}", first + 1, first + 2, first + 3));
+            assert!(pushed.integer().is_some(), "{pushed:?}");
+            if first == JOBS / 2 {
+                cluster.kill(leader);
+            }
+        }
+        assert!(producer.ask(&format!("RPUSH work{}", " stop".repeat(workers.len()))).integer().is_some());
+        workers.into_iter().flat_map(|worker| worker.join().expect("no panic")).collect()
+    });
+    taken.sort_unstable();
+    assert_eq!(taken, (0..JOBS).collect::<Vec<_>>());
+    cluster.run(leader);
+    assert_eq!(last(&mut connect(cluster, leader), "LLEN log"), format!(":{}", JOBS + 6));
+    cluster.expect_match();
+}
