@@ -1,5 +1,7 @@
 //! Runs the requests of a job on the copy of the state.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -38,35 +40,38 @@ impl Runner {
         Runner { engine }
     }
 
-    /// Runs a job, and returns its reply.
+    /// Runs a job. Returns the draft after it, and its reply.
     pub(super) fn run(
         &mut self,
         node: &Arc<Node>,
         users: &Arc<Users>,
-        draft: &mut Draft,
+        mut draft: Draft,
         job: &Job,
-    ) -> Result<Frame, Discarded> {
+    ) -> Result<(Draft, Frame), Discarded> {
         let watched = &job.work.watched;
         watched.iter().for_each(|one| draft.read(one.space, one.key.clone()));
         if !watched.iter().all(|one| one.has_version_in(draft.state())) {
-            return Ok(Frame::NullArray);
+            return Ok((draft, Frame::NullArray));
         }
         let login = Login::known(job.user.clone(), job.user_since);
         let mut client = Client::in_name_of(login, Arc::clone(users), Arc::clone(node));
         if client.is_locked {
-            return Ok(CommandError::NoPassword.into_frame());
+            return Ok((draft, CommandError::NoPassword.into_frame()));
         }
         client.protocol = job.protocol;
-        match self.run_work(&mut client, draft, &job.work) {
-            Ok(replies) if job.work.is_transaction => Ok(Frame::Array(replies)),
-            Ok(mut replies) => Ok(replies.remove(0)),
+        let unit = Unit::begin(draft, job.work.is_transaction);
+        let running = Rc::new(RefCell::new(Running { client, unit, limit: None }));
+        let replies = self.run_work(&running, &job.work);
+        let Running { unit, .. } = Rc::into_inner(running).expect("the engine keeps no host").into_inner();
+        match replies.and_then(|replies| Ok((unit.end()?, replies))) {
+            Ok((draft, replies)) if job.work.is_transaction => Ok((draft, Frame::Array(replies))),
+            Ok((draft, mut replies)) => Ok((draft, replies.remove(0))),
             Err(error) => Err(Discarded(if job.work.is_transaction { errors::aborted(error) } else { error })),
         }
     }
 
     /// Returns a reply for each item, or the error for which all of them are discarded.
-    fn run_work(&mut self, client: &mut Client, draft: &mut Draft, work: &Work) -> Result<Vec<Frame>, Frame> {
-        let mut unit = Unit::begin(draft, work.is_transaction);
+    fn run_work(&mut self, running: &Rc<RefCell<Running>>, work: &Work) -> Result<Vec<Frame>, Frame> {
         let mut replies = Vec::with_capacity(work.items.len());
         for item in &work.items {
             let request = match item {
@@ -75,74 +80,81 @@ impl Runner {
                     continue;
                 }
                 Item::Database(space) => {
-                    client.database = *space;
+                    running.borrow_mut().client.database = *space;
                     continue;
                 }
                 Item::Request(request) => request,
             };
-            let reply = match command::with_loaded_script(unit.draft.state(), request) {
-                None => self.run_request(client, &mut unit, request)?,
-                Some(Ok(request)) => self.run_request(client, &mut unit, &request)?,
+            let loaded = command::with_loaded_script(running.borrow().unit.draft.state(), request);
+            let reply = match loaded {
+                None => self.run_request(running, request)?,
+                Some(Ok(request)) => self.run_request(running, &request)?,
                 Some(Err(unknown)) => unknown,
             };
-            unit.draft.hold(reply.size_bytes());
-            match unit.draft.excess() {
+            let draft = &mut running.borrow_mut().unit.draft;
+            draft.hold(reply.size_bytes());
+            match draft.excess() {
                 None => replies.push(reply),
                 Some(Excess::Written) => return Err(Frame::error("ERR its writes exceed the size limit")),
                 Some(Excess::Held) => return Err(Frame::error("ERR its keys and replies use too much memory")),
             }
         }
-        unit.end().map(|()| replies)
+        Ok(replies)
     }
 
-    fn run_request(&mut self, client: &mut Client, unit: &mut Unit<'_>, request: &[Bytes]) -> Result<Frame, Frame> {
-        let request = client.node.catalog.resolve(request);
-        match script_of(request.args) {
-            Some(script) => self.run_script(client, unit, request, &script),
-            None => match call(client, unit.draft, request) {
-                Ok(reply) => Ok(reply.unwrap_or_else(command::not_allowed)),
-                Err(Limit(error)) => unit.meet_limit(error),
-            },
+    fn run_request(&mut self, running: &Rc<RefCell<Running>>, request: &[Bytes]) -> Result<Frame, Frame> {
+        let request = running.borrow().client.node.catalog.resolve(request);
+        if let Some(script) = script_of(request.args) {
+            return self.run_script(running, request, &script);
+        }
+        let Running { client, unit, .. } = &mut *running.borrow_mut();
+        match call(client, &mut unit.draft, request) {
+            Ok(reply) => Ok(reply.unwrap_or_else(command::not_allowed)),
+            Err(Limit(error)) => unit.meet_limit(error),
         }
     }
 
     fn run_script(
         &mut self,
-        client: &mut Client,
-        unit: &mut Unit<'_>,
+        running: &Rc<RefCell<Running>>,
         request: Request<'_>,
         script: &Call<'_>,
     ) -> Result<Frame, Frame> {
-        if let Err(error) = command::check_rights_to_script(client, request) {
-            return Ok(error.into_frame());
-        }
-        unit.begin_script(script.options());
-        let database = client.database;
-        let mut host = ScriptHost { client, unit, limit: None };
-        let reply = self.engine.run(script, &mut host);
+        let database = {
+            let Running { client, unit, .. } = &mut *running.borrow_mut();
+            if let Err(error) = command::check_rights_to_script(client, request) {
+                return Ok(error.into_frame());
+            }
+            unit.begin_script(script.options());
+            client.database
+        };
+        let reply = self.engine.run(script, Rc::<RefCell<Running>>::clone(running));
+        let Running { client, unit, limit } = &mut *running.borrow_mut();
         // A script selects a database only for itself.
-        host.client.database = database;
-        host.unit.end_script();
-        host.limit.map_or(reply, Err)
+        client.database = database;
+        unit.end_script();
+        limit.take().map_or(reply, Err)
     }
 }
 
-/// Runs the commands of a script, in the name of its client.
-struct ScriptHost<'a, 'b> {
-    client: &'a mut Client,
-    unit: &'a mut Unit<'b>,
+/// A job while it runs. It runs the commands of its scripts, in the name of its client.
+///
+/// It borrows nothing, so that `redis.call` need not be made anew for each script.
+struct Running {
+    client: Client,
+    unit: Unit,
     /// The reply, if a limit has stopped the script.
     limit: Option<Frame>,
 }
 
-impl Host for ScriptHost<'_, '_> {
+impl Host for Running {
     fn call(&mut self, request: &[Bytes], is_read_only: bool) -> Result<Frame, &'static str> {
         let request = self.client.node.catalog.resolve(request);
         let checked = command::check_in_script(request, is_read_only).map_err(str::to_owned);
-        if let Err(refusal) = checked.and_then(|()| command::check_rights_in_script(self.client, request)) {
+        if let Err(refusal) = checked.and_then(|()| command::check_rights_in_script(&self.client, request)) {
             return Ok(Frame::error(refusal));
         }
-        let reply = match call(self.client, self.unit.draft, request) {
+        let reply = match call(&mut self.client, &mut self.unit.draft, request) {
             Ok(reply) => {
                 self.unit.script_has_run(request);
                 reply.unwrap_or(Frame::error(command::NOT_IN_SCRIPT))
@@ -162,7 +174,7 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn may_call(&self, request: &[Bytes]) -> Option<bool> {
-        command::may_send(self.client, self.client.node.catalog.resolve(request))
+        command::may_send(&self.client, self.client.node.catalog.resolve(request))
     }
 }
 

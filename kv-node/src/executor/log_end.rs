@@ -194,8 +194,8 @@ impl<'a> Round<'a> {
             _ => {
                 let mut draft = self.tip.draft();
                 draft.hold(held_bytes);
-                match runner.run(self.node, &self.users, &mut draft, &task.jobs()[number]) {
-                    Ok(reply) => (draft, reply, Duration::ZERO, Guard::Lock),
+                match runner.run(self.node, &self.users, draft, &task.jobs()[number]) {
+                    Ok((draft, reply)) => (draft, reply, Duration::ZERO, Guard::Lock),
                     Err(Discarded(reply)) => return (discard(task, number, reply), None),
                 }
             }

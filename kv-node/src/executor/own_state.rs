@@ -90,8 +90,8 @@ fn run_job(
     }
     let mut draft = tip.draft();
     draft.hold(task.replies_bytes);
-    let reply = match runner.run(node, users, &mut draft, job) {
-        Ok(reply) => reply,
+    let (draft, reply) = match runner.run(node, users, draft, job) {
+        Ok(ran) => ran,
         Err(Discarded(reply)) => return Step::Read(reply),
     };
     if !draft.has_written() {

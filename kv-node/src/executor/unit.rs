@@ -22,8 +22,8 @@ use crate::script::Options;
 use crate::spec::{Flags, Request};
 
 /// The requests of one job, while they run.
-pub(super) struct Unit<'a> {
-    pub(super) draft: &'a mut Draft,
+pub(super) struct Unit {
+    pub(super) draft: Draft,
     is_transaction: bool,
     /// The size that the state may have at the end.
     memory_bytes_max: u64,
@@ -41,8 +41,8 @@ enum Script {
     Exempt { memory_bytes: u64 },
 }
 
-impl<'a> Unit<'a> {
-    pub(super) fn begin(draft: &'a mut Draft, is_transaction: bool) -> Self {
+impl Unit {
+    pub(super) fn begin(mut draft: Draft, is_transaction: bool) -> Self {
         draft.limit_each_op(!is_transaction);
         let memory_bytes_max = draft.memory_limit_bytes().unwrap_or(u64::MAX).max(draft.state().memory_bytes());
         Unit { draft, is_transaction, memory_bytes_max, script: Script::Counted }
@@ -86,10 +86,10 @@ impl<'a> Unit<'a> {
         if self.is_transaction || self.draft.has_written() { Err(error) } else { Ok(error) }
     }
 
-    /// An error if the unit does not fit into the memory limit.
-    pub(super) fn end(self) -> Result<(), Frame> {
+    /// Returns the draft, or an error if the unit does not fit into the memory limit.
+    pub(super) fn end(self) -> Result<Draft, Frame> {
         match self.draft.state().memory_bytes() <= self.memory_bytes_max {
-            true => Ok(()),
+            true => Ok(self.draft),
             false => Err(reply_to_write(Outcome::OutOfMemory)),
         }
     }

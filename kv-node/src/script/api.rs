@@ -7,11 +7,11 @@ use mlua::{Lua, MultiValue, Result, Table, Value, Variadic};
 use sha1::{Digest, Sha1};
 use tracing::{debug, info, warn};
 
-use super::arguments::Arguments;
+use super::arguments::{Arguments, native};
 use super::error::{lossy, raise_reply};
 use super::reply::{Names, line};
 use super::run::Run;
-use super::{Host, number, pace};
+use super::{number, pace};
 use crate::resp::{Frame, Protocol};
 use crate::util::hex::hex;
 
@@ -23,9 +23,6 @@ const REPLICATION: [(&str, i64); 5] =
 
 /// A longer message of `redis.log` is cut off.
 const LOG_BYTES_MAX: usize = 16 << 10;
-
-/// Runs a command. If it returns an error, the script has to end.
-pub(super) type RunCommand<'a> = dyn FnMut(&[Bytes]) -> std::result::Result<Frame, &'static str> + 'a;
 
 /// A word of a command; `None` if the script gave something else than a string or number.
 fn word(value: &Value) -> Option<Bytes> {
@@ -48,13 +45,15 @@ fn request(words: &MultiValue) -> std::result::Result<Vec<Bytes>, &'static str> 
 }
 
 /// `redis.call(command, ...)`, which raises errors, and `redis.pcall`, which returns them.
-pub(super) fn call(words: &Arguments<'_>, names: &Names, command: &mut RunCommand<'_>, raises: bool) -> Result<Value> {
+fn call(words: &Arguments<'_>, names: &Names, raises: bool) -> Result<Value> {
     let (lua, run) = (words.lua, words.run);
     // One command can take as long as millions of instructions.
     run.check()?;
     let _reservation = run.memory.reserve(lua, words.string_bytes())?;
     let reply = match request(&words.values) {
-        Ok(request) => command(&request).map_err(|reason| run.stop(reason))?,
+        Ok(request) => {
+            run.host()?.borrow_mut().call(&request, run.refuses_writes.get()).map_err(|reason| run.stop(reason))?
+        }
         Err(refusal) => Frame::error(refusal),
     };
     let value = match reply {
@@ -64,9 +63,13 @@ pub(super) fn call(words: &Arguments<'_>, names: &Names, command: &mut RunComman
     pace::adjust(lua, run).map(|()| value)
 }
 
-/// The table without `call`, `pcall` and `acl_check_cmd`, which are made for each script.
-pub(super) fn library(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
+pub(super) fn library(lua: &Lua, run: &Rc<Run>, names: &Rc<Names>) -> Result<Table> {
     let redis = lua.create_table()?;
+    for (name, raises) in [("call", true), ("pcall", false)] {
+        let names = Rc::clone(names);
+        redis.raw_set(name, native(lua, run, move |words| call(words, &names, raises))?)?;
+    }
+    redis.raw_set("acl_check_cmd", native(lua, run, acl_check_cmd)?)?;
     for (level, name) in LEVELS.iter().enumerate() {
         redis.raw_set(*name, level)?;
     }
@@ -159,11 +162,12 @@ fn set_repl(lua: &Lua, values: Variadic<Value>) -> Result<()> {
 }
 
 /// `redis.acl_check_cmd(command, ...)`: whether the user of the script may run a command.
-pub(super) fn acl_check_cmd(words: &Arguments<'_>, host: &dyn Host) -> Result<bool> {
+fn acl_check_cmd(words: &Arguments<'_>) -> Result<bool> {
     let _reservation = words.run.memory.reserve(words.lua, words.string_bytes())?;
     words.run.check()?;
     let request = request(&words.values).map_err(raise_reply)?;
-    host.may_call(&request).ok_or_else(|| raise_reply("ERR Invalid command passed to redis.acl_check_cmd()"))
+    let may_call = words.run.host()?.borrow().may_call(&request);
+    may_call.ok_or_else(|| raise_reply("ERR Invalid command passed to redis.acl_check_cmd()"))
 }
 
 fn setresp(lua: &Lua, run: &Run, values: Variadic<Value>) -> Result<()> {

@@ -2,7 +2,6 @@
 //!
 //! It is kept from script to script, because a new one takes longer than most scripts.
 
-use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -10,14 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mlua::{Function, Lua, LuaOptions, RegistryKey, Result, StdLib, Table, Value};
 
-use super::arguments::Arguments;
 use super::compiler::{Compiler, SCRIPT_NAME};
 use super::error::{Failure, error_for_client, text_for_client};
 use super::memory::OUT_OF_MEMORY;
 use super::options::Options;
 use super::reply::Names;
 use super::run::{KillSwitch, Run, VALUE_WORK};
-use super::{Call, Digest, Host, Limits, api, bits, builtin, json, msgpack, pace, packing};
+use super::{Call, Digest, Limits, SharedHost, api, bits, builtin, json, msgpack, pace, packing};
 use crate::resp::Frame;
 
 /// The name of the chunks that set up what scripts see.
@@ -32,11 +30,10 @@ const COMPILED_BYTES_MAX: usize = 4 << 20;
 pub(super) struct Machine {
     lua: Lua,
     run: Rc<Run>,
-    names: Names,
+    names: Rc<Names>,
     /// The fields of the global table.
     globals: Table,
-    redis: Table,
-    /// Calls a script; returns whether it has succeeded, and its result.
+    /// Calls a script with its `KEYS` and `ARGV`; returns whether it has succeeded, and its result.
     enter: Function,
     compiler: Rc<Compiler>,
     /// In the registry: a `Function` would take one of the 8,000 references that the arguments of a
@@ -55,7 +52,8 @@ impl Machine {
         let run = Rc::new(Run::new(Arc::clone(switch), limits));
         let compiler = Rc::new(Compiler::new(&lua)?);
         let globals = lua.globals();
-        let redis = api::library(&lua, &run)?;
+        let names = Rc::new(Names::new(&lua)?);
+        let redis = api::library(&lua, &run, &names)?;
         let native = builtin::replace(&lua, &run, &compiler)?;
         let libraries = lua.create_table()?;
         libraries.raw_set("redis", &redis)?;
@@ -70,8 +68,7 @@ impl Machine {
         run.read_only.replace(read_only.iter().map(Table::to_pointer).collect());
         pace::install(&lua, &run)?;
         lua.set_memory_limit(limits.memory_bytes_max)?;
-        let names = Names::new(&lua)?;
-        Ok(Machine { lua, run, names, globals, redis, enter, compiler, compiled: HashMap::new(), compiled_bytes: 0 })
+        Ok(Machine { lua, run, names, globals, enter, compiler, compiled: HashMap::new(), compiled_bytes: 0 })
     }
 
     /// The compiled script, or the reply that says why it cannot be compiled.
@@ -96,7 +93,7 @@ impl Machine {
     }
 
     /// Runs a script. `Err` has the reply if it had to be stopped.
-    pub(super) fn run(&mut self, script: &Call<'_>, host: &mut dyn Host) -> std::result::Result<Frame, Frame> {
+    pub(super) fn run(&mut self, script: &Call<'_>, host: SharedHost) -> std::result::Result<Frame, Frame> {
         self.run.begin();
         let reply = self.reply_to(script, host);
         let stopped = self.run.end();
@@ -104,7 +101,7 @@ impl Machine {
         if stopped.is_some() { Err(reply) } else { Ok(reply) }
     }
 
-    fn reply_to(&mut self, script: &Call<'_>, host: &mut dyn Host) -> Frame {
+    fn reply_to(&mut self, script: &Call<'_>, host: SharedHost) -> Frame {
         let digest = Digest::of(script.text);
         let (function, options) = match self.compile(script.text, digest) {
             Ok(compiled) => compiled,
@@ -137,32 +134,16 @@ impl Machine {
         &self,
         script: &Call<'_>,
         function: Function,
-        host: &mut dyn Host,
+        host: SharedHost,
         is_read_only: bool,
     ) -> Result<(bool, Value)> {
-        self.globals.raw_set("KEYS", self.strings(script.keys)?)?;
-        self.globals.raw_set("ARGV", self.strings(script.arguments)?)?;
+        let (keys, arguments) = (self.strings(script.keys)?, self.strings(script.arguments)?);
         pace::reset(&self.lua, &self.run)?;
-        let (host, run, names) = (&RefCell::new(host), &self.run, &self.names);
-        self.lua.scope(|scope| {
-            for (name, raises) in [("call", true), ("pcall", false)] {
-                let call = scope.create_function(move |lua, values| {
-                    let mut host = host.borrow_mut();
-                    api::call(
-                        &Arguments { lua, run, values },
-                        names,
-                        &mut |request| host.call(request, is_read_only),
-                        raises,
-                    )
-                })?;
-                self.redis.raw_set(name, call)?;
-            }
-            let check = scope.create_function(move |lua, values| {
-                api::acl_check_cmd(&Arguments { lua, run, values }, &**host.borrow())
-            })?;
-            self.redis.raw_set("acl_check_cmd", check)?;
-            self.enter.call(function)
-        })
+        self.run.refuses_writes.set(is_read_only);
+        self.run.host.replace(Some(host));
+        let result = self.enter.call((function, keys, arguments));
+        self.run.host.take();
+        result
     }
 
     fn strings(&self, texts: &[Bytes]) -> Result<Table> {

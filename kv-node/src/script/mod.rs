@@ -41,7 +41,9 @@ mod tables;
 mod tests;
 mod texts;
 
+use std::cell::RefCell;
 use std::fmt;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -125,6 +127,9 @@ pub(crate) trait Host {
     fn may_call(&self, request: &[Bytes]) -> Option<bool>;
 }
 
+/// A host, as the functions of the interpreter hold it while a script runs.
+pub(crate) type SharedHost = Rc<RefCell<dyn Host>>;
+
 /// Runs scripts, one at a time.
 pub(crate) struct Engine {
     limits: Limits,
@@ -138,11 +143,11 @@ impl Engine {
         Engine { limits, switch, machine: None }
     }
 
-    /// Runs a script. `host` runs its commands.
+    /// Runs a script. `host` runs its commands, and is not kept afterwards.
     ///
     /// Returns the reply. It is an `Err` if the script had to be stopped, and then none of its
     /// writes may count. After any other error they do, as in Redis.
-    pub(crate) fn run(&mut self, call: &Call<'_>, host: &mut dyn Host) -> Result<Frame, Frame> {
+    pub(crate) fn run(&mut self, call: &Call<'_>, host: SharedHost) -> Result<Frame, Frame> {
         let machine = self.machine.get_or_insert_with(|| {
             Machine::new(self.limits, &self.switch).expect("a new interpreter has enough memory")
         });

@@ -160,7 +160,8 @@ setmetatable(globals, {
   end,
 })
 
-local function run(script)
+local function run(script, keys, arguments)
+  globals.KEYS, globals.ARGV = keys, arguments
   watch_collector()
   return raw_xpcall(script, failed)
 end

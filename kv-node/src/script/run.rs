@@ -13,7 +13,7 @@ use super::callbacks::Thrown;
 use super::error::{Failure, Raised, size_of_error};
 use super::memory::Memory;
 use super::random::Random;
-use super::{Limits, json};
+use super::{Limits, SharedHost, json};
 use crate::resp::Protocol;
 
 /// The work between two checks of the clock. The unit is about that of looking at one byte.
@@ -60,6 +60,10 @@ pub(super) struct Run {
     /// The addresses of the global table and the libraries, as scripts see them.
     pub(super) read_only: RefCell<Vec<*const c_void>>,
     pub(super) thrown: RefCell<Thrown>,
+    /// What runs its commands.
+    pub(super) host: RefCell<Option<SharedHost>>,
+    /// Whether those that write are refused.
+    pub(super) refuses_writes: Cell<bool>,
     /// Why the script has to end.
     stopped: RefCell<Option<Raised>>,
     /// The first error that the script has not caught.
@@ -82,6 +86,8 @@ impl Run {
             memory: Memory::new(limits.memory_bytes_max),
             read_only: RefCell::default(),
             thrown: RefCell::default(),
+            host: RefCell::new(None),
+            refuses_writes: Cell::new(true),
             stopped: RefCell::new(None),
             failure: RefCell::new(None),
             protocol: Cell::new(Protocol::Resp2),
@@ -138,6 +144,10 @@ impl Run {
     pub(super) fn note_error(&self, lua: &Lua, error: &Error) -> Result<()> {
         let noted = self.memory.note_error(lua, size_of_error(error));
         noted.map_err(|_| self.stop("ERR Script killed: not enough memory for its errors; nothing was written"))
+    }
+
+    pub(super) fn host(&self) -> Result<SharedHost> {
+        self.host.borrow().clone().ok_or_else(|| Error::runtime("no script runs"))
     }
 
     pub(super) fn is_read_only(&self, table: &Table) -> bool {

@@ -4,6 +4,8 @@
 mod inventory;
 mod stock;
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,7 +46,7 @@ impl Echo {
 
     fn run(&mut self, text: &str) -> Result<Frame, Frame> {
         let call = Call { text: text.as_bytes(), keys: &[], arguments: &[], is_read_only: false };
-        self.engine.run(&call, &mut Words)
+        self.engine.run(&call, Rc::new(RefCell::new(Words)))
     }
 
     #[track_caller]

@@ -1,6 +1,7 @@
 //! The functions that replace those of Lua give the results and errors of the originals.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use mlua::{Lua, LuaString};
@@ -44,7 +45,7 @@ fn compare(body: &str, arguments: &[Vec<u8>]) {
         lua.globals().set("ARGV", strings).unwrap();
         let stock: LuaString = lua.load(&text).set_name("@user_script").call(()).unwrap();
         let call = Call { text: text.as_bytes(), keys: &[], arguments: &arguments, is_read_only: false };
-        (echo.engine.run(&call, &mut Words), Bytes::copy_from_slice(&stock.as_bytes()))
+        (echo.engine.run(&call, Rc::new(RefCell::new(Words))), Bytes::copy_from_slice(&stock.as_bytes()))
     });
     let Ok(Frame::Bulk(ours)) = ours else { panic!("{body}: {ours:?}") };
     let notes = |text: &[u8]| text.split(|byte| *byte == b'|').map(|note| note.escape_ascii().to_string()).collect();
