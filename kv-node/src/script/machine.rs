@@ -36,9 +36,9 @@ pub(super) struct Machine {
     /// Calls a script with its `KEYS` and `ARGV`; returns whether it has succeeded, and its result.
     enter: Function,
     compiler: Rc<Compiler>,
-    /// In the registry: a `Function` would take one of the 8,000 references that the arguments of a
-    /// call need too.
-    compiled: HashMap<Digest, (RegistryKey, Options)>,
+    /// By their texts. In the registry: a `Function` would take one of the 8,000 references that
+    /// the arguments of a call need too.
+    compiled: HashMap<Box<[u8]>, (RegistryKey, Options)>,
     compiled_bytes: usize,
 }
 
@@ -72,8 +72,8 @@ impl Machine {
     }
 
     /// The compiled script, or the reply that says why it cannot be compiled.
-    fn compile(&mut self, text: &[u8], digest: Digest) -> std::result::Result<(Function, Options), Frame> {
-        if let Some((key, options)) = self.compiled.get(&digest)
+    fn compile(&mut self, text: &[u8]) -> std::result::Result<(Function, Options), Frame> {
+        if let Some((key, options)) = self.compiled.get(text)
             && let Ok(function) = self.lua.registry_value(key)
         {
             return Ok((function, *options));
@@ -87,7 +87,7 @@ impl Machine {
         // Without memory for that, it is compiled again the next time.
         if let Ok(key) = self.lua.create_registry_value(&function) {
             self.compiled_bytes += text.len();
-            self.compiled.insert(digest, (key, options));
+            self.compiled.insert(text.into(), (key, options));
         }
         Ok((function, options))
     }
@@ -102,8 +102,7 @@ impl Machine {
     }
 
     fn reply_to(&mut self, script: &Call<'_>, host: SharedHost) -> Frame {
-        let digest = Digest::of(script.text);
-        let (function, options) = match self.compile(script.text, digest) {
+        let (function, options) = match self.compile(script.text) {
             Ok(compiled) => compiled,
             Err(refusal) => {
                 return self.run.still_runs().map_or_else(|stop| Frame::error(error_for_client(&stop)), |()| refusal);
@@ -116,7 +115,7 @@ impl Machine {
         let failure = self.run.failure.borrow_mut().take();
         let reply = match result {
             Ok((true, value)) => self.names.to_reply(&value, &self.run),
-            Ok((false, value)) => return self.error(digest, failure, &value),
+            Ok((false, value)) => return self.error(Digest::of(script.text), failure, &value),
             Err(error) => Err(error),
         };
         reply.unwrap_or_else(|error| Frame::error(self.stop_if_out_of_memory(error_for_client(&error))))
