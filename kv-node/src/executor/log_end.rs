@@ -15,6 +15,7 @@ use kv_store::{Index, Op, Outcome, Store};
 use tokio::runtime::Handle;
 
 use super::job::{Discarded, Runner};
+use super::returning::Returning;
 use super::task::{Kept, Queues, Task};
 use super::tip::{Guard, Tip, refusal};
 use crate::auth::users::Users;
@@ -62,13 +63,20 @@ struct Ran {
     command: usize,
 }
 
-pub(super) fn run_round(queues: &mut Queues, runner: &mut Runner, node: &Arc<Node>, runtime: &Handle) {
+pub(super) fn run_round(
+    queues: &mut Queues,
+    returning: &mut Returning,
+    runner: &mut Runner,
+    node: &Arc<Node>,
+    runtime: &Handle,
+) {
     let replica = node.backend.replica().expect("only a replica has a log");
     let first = &queues.at_log_end[0];
     let (hold_max, is_retry) = (hold_max(first), first.failed_rounds > 0);
     if first.failed_rounds > 3 {
         std::thread::sleep(RETRY_PAUSE);
     }
+    let began = Instant::now();
     let lock = match runtime.block_on(replica.lock_log(hold_max)) {
         Ok(lock) => lock,
         Err(error) => return queues.at_log_end.drain(..).for_each(|task| refuse(task, node, error)),
@@ -91,10 +99,16 @@ pub(super) fn run_round(queues: &mut Queues, runner: &mut Runner, node: &Arc<Nod
     if tasks.is_empty() {
         return;
     }
+    let had_room = !round.is_full;
     let results = match runtime.block_on(round.confirm(replica, lock)) {
         Ok(results) => results,
         Err(refusal) => return tasks.into_iter().for_each(|(task, _)| task.refuse(&refusal)),
     };
+    if had_room {
+        // Before the replies, so that no client counts twice.
+        queues.take_arrivals();
+        returning.expect(queues.at_log_end.len() + tasks.len(), began.elapsed());
+    }
     let mut unserved = Vec::new();
     for (task, ran) in tasks {
         let replies_count = task.replies.len();

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `task` | the [jobs](crate::node::jobs) that wait |
 //! | `log_end` | the rounds of the leader |
+//! | `returning` | the short wait before such a round, for the clients of the last one |
 //! | `own_state` | the rounds of any other node: for read-only scripts, or if no leader can be called |
 //! | `job`, `unit` | runs one job, whole or not at all |
 //! | `draft`, `writes`, `tip` | what a job has read and written, and the entry for that |
@@ -21,6 +22,7 @@ mod draft;
 mod job;
 mod log_end;
 mod own_state;
+mod returning;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -35,6 +37,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 use self::job::Runner;
+use self::returning::Returning;
 use self::task::Queues;
 use crate::node::Node;
 use crate::node::jobs::Order;
@@ -59,14 +62,15 @@ pub(crate) fn start(node: Weak<Node>, arrivals: Receiver<Order>, switch: Arc<Kil
 fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Receiver<Order>) {
     // Handlers such as that of `WAITAOF` make timers.
     let _context = runtime.enter();
-    let (mut queues, mut has_waited) = (Queues::new(arrivals), false);
+    let (mut queues, mut returning, mut has_waited) = (Queues::new(arrivals), Returning::default(), false);
     while queues.wait() {
         let Some(node) = node.upgrade() else { return };
         if !std::mem::replace(&mut has_waited, true) {
             wait_for_level(&node);
         }
         if !queues.at_log_end.is_empty() {
-            log_end::run_round(&mut queues, &mut runner, &node, runtime);
+            returning.wait(&mut queues);
+            log_end::run_round(&mut queues, &mut returning, &mut runner, &node, runtime);
         }
         if !queues.on_own_state.is_empty() {
             own_state::run_round(&mut queues.on_own_state, &mut runner, &node, runtime);
