@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 
 use super::job::{Discarded, Runner};
 use super::returning::Returning;
-use super::task::{Kept, Queues, Task};
+use super::task::{Answer, Kept, Queues, Task};
 use super::tip::{Guard, Tip, refusal};
 use crate::auth::users::Users;
 use crate::node::jobs::{Rest, wire};
@@ -109,15 +109,17 @@ pub(super) fn run_round(
         queues.take_arrivals();
         returning.expect(queues.at_log_end.len() + tasks.len(), began.elapsed());
     }
-    let mut unserved = Vec::new();
+    let (mut unserved, mut answers) = (Vec::new(), Vec::new());
     for (task, ran) in tasks {
         let replies_count = task.replies.len();
-        match settle(task, ran, &results, node) {
+        match settle(task, ran, &results, node, &mut answers) {
             // It lets the others go first.
             Some(task) if task.replies.len() > replies_count => queues.at_log_end.push_back(task),
             task => unserved.extend(task),
         }
     }
+    // From this thread, each answer could have to wake the runtime.
+    runtime.spawn(async move { answers.into_iter().for_each(Answer::send) });
     unserved.into_iter().rev().for_each(|task| queues.at_log_end.push_front(task));
 }
 
@@ -235,7 +237,10 @@ impl<'a> Round<'a> {
         // While a copy of the state exists, apply has to copy what it changes.
         drop(tip);
         if !commands.is_empty() {
-            return Ok(lock.append(commands).await);
+            // Within the runtime, its steps and its timer wake no other thread.
+            let count = commands.len();
+            let appended = tokio::spawn(lock.append(commands)).await;
+            return Ok(appended.unwrap_or_else(|_| (0..count).map(|_| Derived::Unknown).collect()));
         }
         let term = lock.term();
         drop(lock);
@@ -257,7 +262,13 @@ fn discard(task: &mut Task, number: usize, reply: Frame) -> Frame {
 }
 
 /// Gives a task the replies that count. Returns it if it has jobs left that can run again.
-fn settle(mut task: Task, ran: Vec<Ran>, results: &[Derived<Outcome>], node: &Node) -> Option<Task> {
+fn settle(
+    mut task: Task,
+    ran: Vec<Ran>,
+    results: &[Derived<Outcome>],
+    node: &Node,
+    answers: &mut Vec<Answer>,
+) -> Option<Task> {
     let is_unknown = ran.iter().any(|ran| ran.has_command && results[ran.command] == Derived::Unknown);
     let (before, has_run) = (task.replies.len(), !ran.is_empty());
     for Ran { reply, has_command, command } in ran {
@@ -276,7 +287,7 @@ fn settle(mut task: Task, ran: Vec<Ran>, results: &[Derived<Outcome>], node: &No
     if is_unknown {
         task.end(Rest::Unknown);
     } else if task.next_job().is_none() {
-        task.end(Rest::NotExecuted);
+        answers.push(task.into_answer(Rest::NotExecuted));
     } else if task.failed_rounds > 0 && node.backend.obstacle() == Some(Obstacle::DiskFull) {
         task.refuse(&errors::write_error(node, WriteError::DiskFull));
     } else if task.failed_rounds >= FAILED_ROUNDS_MAX || task.failed_rounds > 3 && hold_max(&task) > LONG_HOLD {

@@ -83,14 +83,30 @@ impl Task {
     }
 
     pub(super) fn end(self, rest: Rest) {
-        // The client may have disconnected; ignore the error.
-        let _ = self.done.send(Done { replies: self.replies, rest });
+        self.into_answer(rest).send();
+    }
+
+    pub(super) fn into_answer(self, rest: Rest) -> Answer {
+        Answer { to: self.done, done: Done { replies: self.replies, rest } }
     }
 
     /// Ends the task with this reply to each job that has none.
     pub(super) fn refuse(mut self, refusal: &Frame) {
         self.replies.resize(self.jobs().len(), refusal.clone());
         self.end(Rest::Unknown);
+    }
+}
+
+/// The result of a task that has ended, before its client gets it.
+pub(super) struct Answer {
+    to: oneshot::Sender<Done>,
+    done: Done,
+}
+
+impl Answer {
+    pub(super) fn send(self) {
+        // The client may have disconnected; ignore the error.
+        let _ = self.to.send(self.done);
     }
 }
 
