@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_wal::Index;
 
+use crate::collection::{Kind, packed};
 use crate::digest::{RangeDigest, Secret, spaces_hash, state_hash, with_spaces};
 use crate::pair::{Pair, PairRef};
 use crate::settings::Settings;
@@ -67,7 +68,8 @@ pub struct ReadView {
 impl ReadView {
     /// A view of these pairs and no others, at this time of the replicated clock. With it, code
     /// that reads a view also works on the outcomes of [`Op::Get`](crate::Op::Get) and
-    /// [`Op::Scan`](crate::Op::Scan). If a key comes twice, the later pair counts.
+    /// [`Op::Scan`](crate::Op::Scan). If a key comes twice, the later pair counts. A collection
+    /// has its kind, but no elements.
     ///
     /// It has no secret. So all sums in its digests are zero, and it cannot become a checkpoint.
     ///
@@ -86,7 +88,8 @@ impl ReadView {
     pub fn of_pairs(clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, Pair)>) -> ReadView {
         let mut tree = Tree::new(None);
         for (key, pair) in pairs {
-            tree.insert(&key, pair.as_ref());
+            let (kind, pair) = (pair.kind, pair.as_ref());
+            tree.insert(&key, if kind == Kind::String { pair } else { pair.with_packed(packed::empty(kind)) });
         }
         ReadView::new(tree, clock_ms, None)
     }

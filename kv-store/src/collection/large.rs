@@ -16,7 +16,7 @@ use crate::tree::{self, Builder, Tree};
 
 /// What each element counts against the memory limit, beside its key and value. It is also more
 /// than a file needs for it.
-const ELEMENT_OVERHEAD_BYTES: u64 = 16;
+pub(super) const ELEMENT_OVERHEAD_BYTES: u64 = 16;
 /// Freeing this many elements takes long enough to be worth a thread.
 const FREED_ELSEWHERE_MIN: u64 = 100_000;
 
@@ -123,7 +123,8 @@ impl Collection {
 
 impl Drop for Trees {
     fn drop(&mut self) {
-        if self.elements.total().count >= FREED_ELSEWHERE_MIN && self.elements.is_unshared() {
+        // The copy in a view or a savepoint usually shares all but a few nodes with the store.
+        if self.elements.owns_at_least(FREED_ELSEWHERE_MIN) {
             let trees = (std::mem::replace(&mut self.elements, Tree::new(None)), self.scores.take());
             // Without a thread, they are freed here.
             let _ = thread::Builder::new().name("kv-store-free".to_owned()).spawn(move || drop(trees));

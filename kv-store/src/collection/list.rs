@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::fields::{Fields, Source};
 use super::op::{Pace, Reach};
-use super::{CollectionOp, Editor, Elements, Kind, WrongType, ranks_between};
+use super::{CollectionOp, Editor, Elements, Kind, Score, WrongType, ranks_between};
 use crate::apply::Applying;
 use crate::op::{OUTCOME_BYTES_MAX, Op, OpError};
 use crate::outcome::Outcome;
@@ -290,10 +290,16 @@ impl Editor {
     }
 }
 
-/// Whether an outcome has room for these elements and their scores.
-pub(super) fn fits_outcome(elements: &[Bytes]) -> bool {
+/// Copies of these elements, if an outcome has room for them and their scores. Otherwise it copies
+/// none, and stops at the first one that does not fit.
+pub(super) fn copies_for_outcome<'a>(elements: impl Iterator<Item = &'a [u8]>) -> Option<Vec<Bytes>> {
     const OVERHEAD_BYTES: usize = 16;
-    elements.iter().map(|element| element.len() + OVERHEAD_BYTES).sum::<usize>() + OVERHEAD_BYTES <= OUTCOME_BYTES_MAX
+    let mut left_bytes = OUTCOME_BYTES_MAX - OVERHEAD_BYTES;
+    let fitting = elements.map(|element| {
+        left_bytes = left_bytes.checked_sub(element.len() + OVERHEAD_BYTES)?;
+        Some(element)
+    });
+    Some(fitting.collect::<Option<Vec<_>>>()?.into_iter().map(Bytes::copy_from_slice).collect())
 }
 
 impl Applying<'_> {
@@ -310,15 +316,10 @@ impl Applying<'_> {
         let Some((position, key)) = keys.find(|(_, key)| self.live(key).is_some()) else { return Ok(Outcome::NotDone) };
         self.edit(key, kind, |editor| {
             let ranks = end.ranks(count, editor.elements().len());
-            let (mut elements, mut scores) = (Vec::new(), Vec::new());
-            for (key, value) in editor.elements().range(ranks.clone()) {
-                let scored = super::Score::split_key(key);
-                elements.push(Bytes::copy_from_slice(scored.map_or(value, |(member, _)| member)));
-                scores.extend(scored.map(|(_, score)| score));
-            }
-            if !fits_outcome(&elements) {
-                return Outcome::TooLarge;
-            }
+            let taken = || editor.elements().range(ranks.clone()).map(|(key, value)| (Score::split_key(key), value));
+            let elements = taken().map(|(scored, value)| scored.map_or(value, |(member, _)| member));
+            let Some(mut elements) = copies_for_outcome(elements) else { return Outcome::TooLarge };
+            let mut scores: Vec<Score> = taken().map_while(|(scored, _)| Some(scored?.1)).collect();
             if end == End::Back {
                 elements.reverse();
                 scores.reverse();

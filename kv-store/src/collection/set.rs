@@ -10,10 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
 use super::fields::{Fields, Source};
-use super::list::fits_outcome;
+use super::list::copies_for_outcome;
 use super::op::{Pace, Reach};
 use super::random_ranks;
 use super::{CollectionOp, Elements, Kind, WrongType};
@@ -213,10 +211,7 @@ impl<'a> SetOp<'a> {
             SetOp::Remove { ref members } => entry.remove_names(key, Kind::Set, members),
             SetOp::Pop { count, seed } => entry.edit(key, Kind::Set, |set| {
                 let members = SetRef(set.elements());
-                let elements: Vec<Bytes> = members.sample(count, seed).map(Bytes::copy_from_slice).collect();
-                if !fits_outcome(&elements) {
-                    return Outcome::TooLarge;
-                }
+                let Some(elements) = copies_for_outcome(members.sample(count, seed)) else { return Outcome::TooLarge };
                 elements.iter().for_each(|member| _ = set.remove(member));
                 Outcome::Popped { key: 0, elements, scores: Vec::new() }
             }),

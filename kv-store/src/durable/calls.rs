@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{DurableError, DurableStore, read};
+use crate::collection::Kind;
 use crate::op::{Condition, Deadline, Op};
 use crate::outcome::Outcome;
 use crate::page::Page;
@@ -13,9 +14,11 @@ use crate::read_view::end_of_prefix;
 use crate::transaction::{Transaction, TransactionOutcome};
 
 impl DurableStore {
-    /// The value of a key, if it is present.
+    /// The value of a key, if it is present and a string. Read a collection from a
+    /// [`view`](DurableStore::view).
     pub fn get(&self, key: &[u8]) -> Option<Bytes> {
-        read(&self.inner.shared.applied).store.get(key).map(|pair| pair.value_bytes())
+        let applied = read(&self.inner.shared.applied);
+        applied.store.get(key).filter(|pair| pair.kind() == Kind::String).map(|pair| pair.value_bytes())
     }
 
     /// The value of a key with its version and deadline, if it is present.

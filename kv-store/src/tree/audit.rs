@@ -8,8 +8,9 @@
 use std::ops::ControlFlow;
 
 use super::leaf::Leaf;
-use super::{Node, Subtree, Tree, digest_of};
+use super::{Node, Subtree, Tree, digest_of, kept_digest_of};
 use crate::audit::{AuditedSlice, Corruption};
+use crate::collection::Elements;
 use crate::digest::Secret;
 use crate::pair::PairRef;
 use crate::read_view::PAIR_OVERHEAD_BYTES;
@@ -64,7 +65,14 @@ impl<F: FnMut(&[u8], &PairRef<'_>) -> Result<(), Corruption>> Slice<'_, F> {
             let (key, pair) = leaf.pair(at);
             // The sum of the leaf has covered the bytes of all other pairs.
             if let Some(stored) = leaf.stored_contribution(at) {
-                require(stored == digest_of(key, &pair, self.secret).sum, Corruption::Pairs)?;
+                let computed = match pair.elements() {
+                    Some(Elements::Large(collection)) => {
+                        collection.audit()?;
+                        kept_digest_of(key, &pair, self.secret)
+                    }
+                    _ => digest_of(key, &pair, self.secret),
+                };
+                require(stored == computed.sum, Corruption::Pairs)?;
             }
             let is_in_range = from <= key && to.is_none_or(|to| key < to);
             require(is_in_range && leaf.find(key) == Ok(at), Corruption::Index)?;

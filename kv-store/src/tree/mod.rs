@@ -98,9 +98,9 @@ impl Tree {
         self.root.digest
     }
 
-    /// Whether no other tree has the same root.
-    pub(crate) fn is_unshared(&self) -> bool {
-        self.root.node.is_unique()
+    /// Whether at least `count` pairs are in leaves that no other tree shares.
+    pub(crate) fn owns_at_least(&self, count: u64) -> bool {
+        self.total().count >= count && self.root.owned_count(count) >= count
     }
 
     /// The key of the contributions.
@@ -144,6 +144,17 @@ impl Subtree {
     /// A subtree with this node, which must not be empty.
     fn new(node: Node, secret: Option<&Secret>) -> Self {
         Subtree { from: node.from(), digest: node.digest(secret), node: Arc::new(node) }
+    }
+
+    /// Counts the pairs that no other tree shares, until there are `enough`.
+    fn owned_count(&self, enough: u64) -> u64 {
+        match &*self.node {
+            _ if enough == 0 || !self.node.is_unique() => 0,
+            Node::Leaf(_) => self.digest.count,
+            Node::Inner(children) => {
+                children.iter().fold(0, |count, child| count + child.owned_count(enough.saturating_sub(count)))
+            }
+        }
     }
 }
 

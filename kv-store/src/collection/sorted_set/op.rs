@@ -20,6 +20,7 @@ use std::ops::Bound;
 use super::{Aggregate, Combination, Selection, SortedRange, SortedSetRef};
 use crate::apply::Applying;
 use crate::collection::fields::{Fields, Source};
+use crate::collection::large::ELEMENT_OVERHEAD_BYTES;
 use crate::collection::op::{Pace, Reach};
 use crate::collection::{CollectionOp, End, Kind, Score, SetOperator};
 use crate::op::{Op, OpError};
@@ -181,7 +182,7 @@ impl<'a> SortedSetOp<'a> {
     pub(in crate::collection) fn apply(&self, entry: &mut Applying<'_>, key: &[u8]) -> Result<Outcome, Outcome> {
         match *self {
             SortedSetOp::Add { ref members, condition } => {
-                entry.allow_growth(key, members.iter().map(|(member, _)| 2 * (member.len() + Score::BYTES)))?;
+                entry.allow_growth(key, members.iter().map(|(member, _)| member_bytes(member)))?;
                 entry.edit(key, Kind::SortedSet, |set| {
                     let mut counts = [0, 0];
                     for &(member, score) in members {
@@ -204,7 +205,7 @@ impl<'a> SortedSetOp<'a> {
                     return Ok(Outcome::NotDone);
                 }
                 if before != Some(score) {
-                    entry.allow_growth(key, before.is_none().then_some(2 * (member.len() + Score::BYTES)))?;
+                    entry.allow_growth(key, before.is_none().then_some(member_bytes(member)))?;
                     entry.edit(key, Kind::SortedSet, |set| set.put_score(member, before, score))?;
                 }
                 Ok(Outcome::Score(score))
@@ -232,6 +233,12 @@ impl<'a> SortedSetOp<'a> {
             }
         }
     }
+}
+
+/// The size of a member for the memory limit. A large set has it in two trees, so it also has the
+/// overhead of a second element.
+fn member_bytes(member: &[u8]) -> usize {
+    2 * (member.len() + Score::BYTES) + ELEMENT_OVERHEAD_BYTES as usize
 }
 
 fn write_range<'f, 'o, S: Sink>(out: &'f mut Fields<'o, S>, range: SortedRange<'_>) -> &'f mut Fields<'o, S> {
