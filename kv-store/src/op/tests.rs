@@ -1,3 +1,5 @@
+use std::ops::Bound;
+
 use kv_wal::Index;
 use proptest::collection::vec;
 use proptest::option;
@@ -5,6 +7,7 @@ use proptest::prelude::*;
 
 use super::format::*;
 use super::*;
+use crate::collection::{HashOp, ListOp, Score, SetOp, SortedRange, SortedSetOp};
 use crate::digest::Sum;
 use crate::pair::Version;
 use crate::settings::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
@@ -370,7 +373,21 @@ impl Material {
                 let operator = [BitOperator::And, BitOperator::Or, BitOperator::Xor, BitOperator::Nor][choice % 4];
                 Op::CombineBits { key, operator, sources: self.pairs.iter().map(|(_, key)| &key[..]).collect() }
             }
+            TAG_COLLECTION => self.op_on_collection(key, value),
             _ => Op::ClearAll,
+        }
+    }
+
+    fn op_on_collection<'a>(&'a self, key: &'a [u8], value: &'a [u8]) -> Op<'a> {
+        let fields = self.pairs.iter().map(|(field, value)| (&field[..], &value[..]));
+        let score = Score::new(f64::from_bits(self.number.cast_unsigned())).unwrap_or(Score::ZERO);
+        let range = SortedRange::Scores(Bound::Excluded(score), Bound::Unbounded);
+        match self.choice {
+            0 => HashOp::Set { fields: fields.collect(), if_absent: self.flag }.on(key),
+            1 => ListOp::Replace { index: self.number, value }.on(key),
+            2 => SetOp::Add { members: fields.map(|(_, member)| member).collect() }.on(key),
+            3 => SortedSetOp::Increment { member: value, by: score, condition: Default::default() }.on(key),
+            _ => SortedSetOp::RemoveRange(range).on(key),
         }
     }
 
@@ -393,7 +410,7 @@ impl Material {
 
 fn material() -> impl Strategy<Value = Material> {
     let pairs = vec((vec(any::<u8>(), 0..20), vec(any::<u8>(), 0..20)), 0..5);
-    (TAG_PUT..=TAG_COMBINE_BITS, pairs, any::<i64>(), 0u8..5, option::of(any::<u64>()), any::<bool>()).prop_map(
+    (TAG_PUT..=TAG_COLLECTION, pairs, any::<i64>(), 0u8..5, option::of(any::<u64>()), any::<bool>()).prop_map(
         |(tag, pairs, number, choice, deadline, flag)| Material { tag, pairs, number, choice, deadline, flag },
     )
 }
@@ -419,6 +436,7 @@ fn first_key<'a>(op: &Op<'a>) -> Option<&'a [u8]> {
         Op::PutMany { pairs, .. } | Op::PutManyUntil { pairs, .. } => pairs.first().map(|(key, _)| *key),
         Op::UnderRules { op, .. } | Op::InSpace { space: Space::ZERO, op } => first_key(op),
         Op::ChangeBits { key, .. } | Op::CombineBits { key, .. } | Op::CopyToSpace { from: key, .. } => Some(key),
+        Op::Collection { key, .. } => Some(key),
         Op::InSpace { .. } | Op::ClearAll | Op::SwapSpaces { .. } => None,
         Op::DeleteRange { .. } | Op::Scan { .. } | Op::Clear | Op::Clock | Op::Transaction { .. } => None,
         Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => None,

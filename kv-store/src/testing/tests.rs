@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Sum;
+use crate::collection::{Aggregate, Combination, End, HashOp, ListOp, Score, SetOp, SetOperator, SortedSetOp};
 use crate::op::{Compare, Condition, Deadline, DeadlineCondition, Failure, PutManyCondition, Relation, Target};
 
 /// Ops of several kinds, some of them on the same keys.
@@ -28,7 +29,24 @@ fn ops() -> Vec<Vec<u8>> {
         Op::ExpireIn { key: b"a", after_ms: 50, condition: DeadlineCondition::IfAny, want_value: true },
         Op::Transaction { conditions, then, otherwise: vec![Op::Clock], failure: Failure::Undo },
     ];
-    all.iter().map(|op| op.encode().unwrap()).collect()
+    all.iter().chain(&ops_of_collections()).map(|op| op.encode().unwrap()).collect()
+}
+
+fn ops_of_collections() -> Vec<Op<'static>> {
+    let members = vec![(&b"x"[..], Score::ONE), (&[7; 2100], Score::ZERO)];
+    let sources = vec![(&b"s"[..], Score::ONE), (b"z", Score::ONE)];
+    vec![
+        HashOp::Set { fields: vec![(b"f", b"1"), (b"g", b"")], if_absent: false }.on(b"c"),
+        HashOp::Increment { field: b"f", by: 3 }.on(b"c"),
+        ListOp::Push { end: End::Front, values: vec![b"x"; 130], if_present: false }.on(b"l"),
+        ListOp::Move { from: End::Back, target: b"b", to: End::Front }.on(b"l"),
+        ListOp::Trim { first: 1, last: -2 }.on(b"l"),
+        SetOp::Add { members: vec![b"2", b"1", b"x"] }.on(b"s"),
+        SetOp::Pop { count: 2, seed: 1 }.on(b"s"),
+        SortedSetOp::Add { members, condition: Default::default() }.on(b"z"),
+        SortedSetOp::Combine(Combination { operator: SetOperator::Union, sources, aggregate: Aggregate::Sum }).on(b"a"),
+        SortedSetOp::Pop { end: End::Back, count: 1, others: vec![b"z"] }.on(b"a"),
+    ]
 }
 
 fn entry(time: u8, command: &[u8]) -> Vec<u8> {
@@ -37,6 +55,7 @@ fn entry(time: u8, command: &[u8]) -> Vec<u8> {
 
 fn outcomes() -> Vec<Vec<u8>> {
     let mut store = Store::new([1; 32]);
+    store.set_level(Store::LEVEL_MAX);
     let encode = |(index, op): (u64, &Vec<u8>)| {
         let mut bytes = Vec::new();
         store.apply(Index::new(index), 0, op).encode(&mut bytes);
@@ -48,6 +67,8 @@ fn outcomes() -> Vec<Vec<u8>> {
 fn small_checkpoint() -> Vec<u8> {
     let mut store = Store::new([1; 32]);
     (1..).zip(&ops()[..5]).for_each(|(index, op)| drop(store.apply(Index::new(index), 10, op)));
+    store.set_level(Store::LEVEL_MAX);
+    store.apply(Index::new(6), 10, &SetOp::Add { members: vec![b"2", b"1", b"x"] }.on(b"s").encode().unwrap());
     let mut bytes = Vec::new();
     let meta = CheckpointMeta { blob: Bytes::from_static(b"blob"), ..CheckpointMeta::default() };
     checkpoint::write(&store, &meta, &mut bytes).unwrap();

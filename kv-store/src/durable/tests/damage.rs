@@ -384,3 +384,19 @@ fn a_directory_of_a_newer_release_is_refused_by_name_and_not_changed() {
         assert!(files() == before, "the files have changed");
     }
 }
+
+#[test]
+fn a_collection_raises_the_version_to_4_and_survives_in_log_and_checkpoint() {
+    let fixture = Fixture::new();
+    for (member, count) in [(b"a", 1), (b"b", 2), (b"c", 3)] {
+        let (store, _) = fixture.open(SMALL).unwrap();
+        store.apply(&crate::SetOp::Add { members: vec![member] }.on(b"k")).unwrap();
+        assert_eq!(crate::SetRef::of(store.view().get(b"k")).unwrap().len(), count);
+        assert_eq!((store.get(b"k"), store.get_pair(b"k").unwrap().kind), (None, crate::Kind::Set));
+        if count == 2 {
+            store.checkpoint().unwrap();
+        }
+        store.close().unwrap();
+        assert_eq!(versions(&fixture).0, 4);
+    }
+}
