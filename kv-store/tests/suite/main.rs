@@ -1,6 +1,7 @@
 //! Whole histories through the public interface, with tree nodes of their real size.
 
 mod changes;
+mod collections;
 mod commands;
 mod history;
 mod model;
