@@ -71,6 +71,7 @@ impl<'a> HashRef<'a> {
 
     /// About `count` fields from `cursor` on, and the next cursor. A scan begins and ends with 0.
     /// It returns every field that exists throughout, whichever replicas it asks.
+    #[expect(clippy::type_complexity, reason = "an alias would hide what the pairs are")]
     pub fn scan(self, cursor: u32, count: usize) -> (Vec<(&'a [u8], &'a [u8])>, u32) {
         self.0.scan(cursor, count)
     }
