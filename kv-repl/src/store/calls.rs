@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::{
-    Condition, Deadline, Op, Outcome, Page, Pair, ReadView, Store, Transaction, TransactionOutcome, Version,
+    Condition, Deadline, Kind, Op, Outcome, Page, Pair, ReadView, Store, Transaction, TransactionOutcome, Version,
     end_of_prefix,
 };
 
@@ -208,14 +208,15 @@ impl ReplicatedStore {
         transaction.outcome(self.apply(&op).await?).map_err(StoreError::Refused)
     }
 
-    /// The value of a key, if it is present. Sees every write that any node confirmed before the
-    /// call.
+    /// The value of a key, if it is present and a string. Sees every write that any node confirmed
+    /// before the call.
     ///
     /// # Errors
     ///
     /// No leader could confirm in time that this node's state is recent enough.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = |store: &Store| store.get(key).map(|pair| pair.value_bytes());
+        let value =
+            |store: &Store| store.get(key).filter(|pair| pair.kind() == Kind::String).map(|pair| pair.value_bytes());
         Ok(self.replica.read(Consistency::Linearizable, value).await?)
     }
 
