@@ -15,7 +15,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use kv_store::{Index, Op, Store};
+use kv_store::{End, HashOp, Index, ListOp, Op, Score, SetOp, SortedSetOp, Store};
 
 use self::draws::{uniform, zipfian};
 use self::filled::{filled, key, put, sizes};
@@ -83,9 +83,51 @@ fn operations(criterion: &mut Criterion) {
     }
 }
 
+/// Adds one element to a collection that has as many as the store has keys, and removes one.
+fn collections(criterion: &mut Criterion) {
+    type Change = for<'a> fn(&'a [u8]) -> Op<'a>;
+    let types: [(&str, Change, Change); 4] = [
+        (
+            "hash",
+            |name| HashOp::Set { fields: vec![(name, name)], if_absent: false }.on(b"k"),
+            |name| HashOp::Remove { fields: vec![name] }.on(b"k"),
+        ),
+        (
+            "list",
+            |name| ListOp::Push { end: End::Back, values: vec![name], if_present: false }.on(b"k"),
+            |_| ListOp::Pop { end: End::Front, count: 1, others: Vec::new() }.on(b"k"),
+        ),
+        (
+            "set",
+            |name| SetOp::Add { members: vec![name] }.on(b"k"),
+            |name| SetOp::Remove { members: vec![name] }.on(b"k"),
+        ),
+        (
+            "sorted_set",
+            |name| SortedSetOp::Add { members: vec![(name, Score::ONE)], condition: Default::default() }.on(b"k"),
+            |name| SortedSetOp::Remove { members: vec![name] }.on(b"k"),
+        ),
+    ];
+    let Some((count, _)) = sizes().into_iter().next() else { return };
+    let mut group = criterion.benchmark_group(format!("collection_of_{count}_elements"));
+    group.throughput(Throughput::Elements(2));
+    for (name, add, remove) in types {
+        let encode = |change: Change, number| change(&key(number)).encode().expect("within limits");
+        let (mut store, mut applied) = (Store::new([7; 32]), Index::ZERO);
+        store.set_level(Store::LEVEL_MAX);
+        (0..count).for_each(|number| _ = apply(&mut store, &mut applied, &[encode(add, number)], 1));
+        let new = count..count + count.min(PREPARED as u64);
+        let changes: Vec<Vec<u8>> = new.flat_map(|number| [encode(add, number), encode(remove, number)]).collect();
+        group.bench_function(format!("{name}_add_and_remove"), |bencher| {
+            bencher.iter_custom(|count| apply(&mut store, &mut applied, &changes, 2 * count));
+        });
+    }
+    group.finish();
+}
+
 criterion_group! {
     name = benches;
     config = timing();
-    targets = operations
+    targets = operations, collections
 }
 criterion_main!(benches);
