@@ -152,6 +152,16 @@ fn a_scan_goes_from_node_to_node(cluster: &mut Cluster) {
 }
 
 #[test]
+fn a_script_that_is_loaded_as_soon_as_a_cluster_is_ready_outlasts_a_restart() {
+    let mut node = Cluster::start_one();
+    let sha = connect(&node, 1).ask("SCRIPT LOAD return(1)").text().expect("a SHA-1");
+    node.kill(1);
+    node.run(1);
+    node.await_databases(&[1]);
+    assert_eq!(last(&mut connect(&node, 1), &format!("EVALSHA {sha} 0")), ":1");
+}
+
+#[test]
 fn a_transaction_may_have_many_commands_and_read_large_values() {
     let mut node = Cluster::prepare_one();
     node.run_with(1, &PATIENT);

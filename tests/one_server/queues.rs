@@ -85,6 +85,14 @@ fn a_wait_that_ends_takes_nothing(cluster: &Cluster, near: usize, far: usize) {
         assert!(format!("{:?}", client.receive()).starts_with(expected), "{how}");
     }
 
+    client.send(&several("BLPOP kept 0"));
+    await_blocked(cluster, near, 1);
+    assert_eq!(last(&mut admin, "CLIENT PAUSE 1000000 WRITE"), "+OK");
+    assert_eq!(last(&mut producer, "RPUSH kept late"), ":1");
+    assert_eq!([last(&mut admin, "LLEN kept"), last(&mut admin, "LLEN kept")], [":1", ":1"]);
+    assert_eq!(last(&mut admin, "CLIENT UNPAUSE"), "+OK");
+    assert_eq!(next(&mut client), ["kept", "late"]);
+
     assert_eq!(last(&mut admin, "ACL SETUSER worker on >secret ~* +@all"), "+OK");
     assert_eq!(last(&mut client, "AUTH worker secret"), "+OK");
     client.send(&several("BLPOP kept 0"));

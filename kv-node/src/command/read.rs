@@ -24,12 +24,19 @@ pub(super) const LONG: usize = 1 << 20;
 /// The replicated clock may be so old when a reply tells the time.
 const CLOCK_AGE_MAX_MS: u64 = 5;
 
+/// Replies copy the elements of collections. Those of one batch or transaction are refused once
+/// they have this size together.
+pub(super) const COPIED_BYTES_MAX: usize = 512 << 20;
+pub(super) const TOO_MANY_ELEMENTS: &str = "ERR the elements exceed the size limit of replies: ask for fewer at a time";
+
 /// One database, as reads see it. Counts the keys that they look up.
 pub(crate) struct CountedView<'a> {
     state: &'a ReadView,
     space: Cell<Space>,
     /// Whether it has only the parts of the values that its read has asked for.
     has_parts: bool,
+    /// The size of its replies with elements.
+    copied_bytes: Cell<usize>,
     lookups: &'a Lookups,
     found: Cell<u64>,
     missed: Cell<u64>,
@@ -37,8 +44,8 @@ pub(crate) struct CountedView<'a> {
 
 impl<'a> CountedView<'a> {
     pub(crate) fn new(state: &'a ReadView, lookups: &'a Lookups) -> CountedView<'a> {
-        let (space, found, missed) = Default::default();
-        CountedView { state, space, has_parts: false, lookups, found, missed }
+        let (space, copied_bytes, found, missed) = Default::default();
+        CountedView { state, space, has_parts: false, copied_bytes, lookups, found, missed }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<PairRef<'_>> {
@@ -164,7 +171,15 @@ impl Read {
     /// Reads the state, and returns the reply.
     pub(crate) fn run(self, view: &CountedView<'_>) -> Frame {
         view.space.set(self.space);
-        (self.run)(view)
+        if self.extent != Extent::Elements {
+            return (self.run)(view);
+        }
+        if view.copied_bytes.get() > COPIED_BYTES_MAX {
+            return Frame::error(TOO_MANY_ELEMENTS);
+        }
+        let reply = (self.run)(view);
+        view.copied_bytes.update(|bytes| bytes + reply.size_bytes());
+        reply
     }
 }
 

@@ -23,9 +23,6 @@ const HELD_BYTES_MAX: usize = 512 << 20;
 /// About what the notes of a key take, beside its name.
 const KEY_NOTE_BYTES: usize = 200;
 
-/// The entry of a job is taken to have at most so much later a time than the job.
-const LATENESS_MAX_MS: u64 = 600_000;
-
 /// The state while a job runs on it.
 pub(super) struct Draft {
     before: ReadView,
@@ -249,16 +246,13 @@ impl Draft {
 
     /// The encoded ops that have changed something; `None` if no entry can hold them.
     ///
-    /// `is_late` says that the entry has a later time than the job. A fixed deadline may have
-    /// passed by then, and a second op would create the key anew. Such ops are not returned either.
-    pub(super) fn ops(&self, is_late: bool) -> Option<&[Bytes]> {
-        let may_differ = is_late && self.writes.has_fixed_deadline() && self.changes_count > 1;
-        // There are no final values to fall back on.
-        let is_far = || {
-            self.first_fixed_ms > self.before.clock_ms().saturating_add(LATENESS_MAX_MS)
-                && self.has_written_collection()
-        };
-        let may_differ = may_differ && !is_far();
+    /// `latest_ms` is the latest time of the entry, if that is later than the job's. A fixed
+    /// deadline may have passed by then, and a second op would create the key anew. Such ops are
+    /// not returned either.
+    pub(super) fn ops(&self, latest_ms: Option<u64>) -> Option<&[Bytes]> {
+        // For strings, final values are exact at any time.
+        let may_pass = |latest_ms| self.first_fixed_ms <= latest_ms || !self.has_written_collection();
+        let may_differ = self.writes.has_fixed_deadline() && self.changes_count > 1 && latest_ms.is_some_and(may_pass);
         (self.ops.len() == self.changes_count && !may_differ).then_some(&self.ops)
     }
 

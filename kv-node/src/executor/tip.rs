@@ -20,7 +20,12 @@ use crate::resp::Frame;
 /// What [`Op::encode_under`] adds to a command at most.
 const RULES_BYTES_MAX: usize = 11;
 
-const TOO_LATE: &str = "TRYAGAIN a slow script has changed a collection, and set an expiry time that may pass before \
+/// How much later than this state the time of an entry is taken to be at most, with and without a
+/// lock on the end of the log.
+const LOCKED_DELAY_MAX_MS: u64 = 1_000;
+const UNLOCKED_DELAY_MAX_MS: u64 = 60_000;
+
+const TOO_LATE: &str = "TRYAGAIN it has changed a collection, and set an expiry time that may pass before \
                         it is committed; nothing was written";
 const TOO_MANY_OPS: &str = "ERR its writes exceed the size limit; nothing was written";
 
@@ -99,7 +104,8 @@ impl Tip {
             (Some(written), Some(keys)) => written.extend(keys.cloned()),
             _ => self.written = None,
         }
-        let ops = draft.ops(guard != Guard::Lock);
+        let margin_ms = if guard == Guard::Conditions { UNLOCKED_DELAY_MAX_MS } else { LOCKED_DELAY_MAX_MS };
+        let ops = draft.ops((guard != Guard::Lock).then(|| self.state.clock_ms().saturating_add(margin_ms)));
         // The job has applied this very command.
         if let (Some([op]), Guard::Lock, None) = (ops, guard, self.state.memory_limit_bytes())
             && fits(op.len())
@@ -113,7 +119,7 @@ impl Tip {
             Some(Ok(command)) => command,
             Some(Err(refusal)) if draft.has_written_collection() => return Err(refusal),
             None if draft.has_written_collection() => {
-                return Err(Frame::error(if draft.ops(false).is_some() { TOO_LATE } else { TOO_MANY_OPS }));
+                return Err(Frame::error(if draft.ops(None).is_some() { TOO_LATE } else { TOO_MANY_OPS }));
             }
             _ => self.apply(draft, draft.final_values(), guard)?,
         };

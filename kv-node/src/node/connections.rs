@@ -242,6 +242,11 @@ impl Connection {
         self.blocked.lock().take().is_some_and(|unblock| unblock.send(how).is_ok())
     }
 
+    /// Whether its input has ended, or the node stops.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.is_ending.load(Relaxed)
+    }
+
     pub(crate) fn is_blocked(&self) -> bool {
         self.blocked.lock().as_ref().is_some_and(|unblock| !unblock.is_closed())
     }

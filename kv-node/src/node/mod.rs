@@ -83,6 +83,8 @@ pub struct Node {
     pub(crate) pause: Pause,
     pub(crate) cursors: Cursors,
     pub(crate) waiters: waiters::Waiters,
+    /// Whether a request has waited in vain for the feature level of a new cluster.
+    pub(crate) is_old_cluster: std::sync::atomic::AtomicBool,
     pub(crate) confirmed: Confirmed,
     /// The users that this node knows.
     pub(crate) users: InForce,
@@ -214,6 +216,7 @@ impl Node {
             pause: Pause::default(),
             cursors: Cursors::default(),
             waiters: Default::default(),
+            is_old_cluster: false.into(),
             confirmed: Confirmed::default(),
             users: InForce::default(),
             refusals: Refusals::default(),

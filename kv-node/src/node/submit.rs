@@ -60,6 +60,18 @@ impl Node {
         self.level.load(Relaxed) >= needed || self.read_level() >= needed
     }
 
+    /// Whether the cluster may be new, and about to raise its feature level.
+    pub(crate) fn may_be_new(&self) -> bool {
+        !self.has_level(2) && !self.is_old_cluster.load(Relaxed)
+    }
+
+    /// Waits for the feature level of a new cluster. In an older one, only the first call waits.
+    pub(crate) async fn await_first_level(&self) {
+        if self.may_be_new() && self.wait_for_level(LEVEL_OF_DATABASES).await < LEVEL_OF_DATABASES {
+            self.is_old_cluster.store(true, Relaxed);
+        }
+    }
+
     /// Whether the cluster does not know an op yet, but can do without it: the leader runs it, and
     /// logs the values that result.
     pub(crate) fn must_lower(&self, op: &[u8]) -> bool {

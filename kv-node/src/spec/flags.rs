@@ -57,6 +57,9 @@ bitflags! {
         const NOT_PAUSED = 1 << 7;
         /// It runs before the node knows whom it serves, even if it is for operators.
         const ABOUT_NODE = 1 << 8;
+        /// It would do less below the newest feature level, so it waits until a new cluster has
+        /// that.
+        const AWAITS_LEVEL = 1 << 9;
     }
 }
 

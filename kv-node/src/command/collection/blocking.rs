@@ -229,7 +229,8 @@ impl Waiter {
                 outcome => return Ok(outcome),
             }
         }
-        let mut is_first = true;
+        // A client that has left during the barrier must not take what was pushed meanwhile.
+        let mut is_first = !(is_current && self.connection.is_ending());
         loop {
             let claim = match self.wait(std::mem::take(&mut is_first)).await? {
                 Woken::Turn(claim) => claim,
@@ -239,7 +240,8 @@ impl Waiter {
                         self.catch_up().await?;
                     }
                     // It may have been waiting only for its turn.
-                    let has_element = self.wanted.first_kind(&node) == Some(self.wanted.kind);
+                    let has_element =
+                        self.wanted.first_kind(&node) == Some(self.wanted.kind) && node.pause.paused().is_none();
                     return if has_element { self.submit().await } else { Ok(Outcome::NotDone) };
                 }
             };
@@ -255,7 +257,14 @@ impl Waiter {
 
     /// The first time, an element that is there is taken even if the client's input has ended.
     async fn wait(&self, is_first: bool) -> Result<Woken, Frame> {
-        let mut turn = pin!(self.client.node.wait_for_turn(&self.wanted));
+        let node = &self.client.node;
+        let mut turn = pin!(async {
+            let claim = node.wait_for_turn(&self.wanted).await;
+            while node.pause.paused().is_some() {
+                node.pause.changed().await;
+            }
+            claim
+        });
         if is_first && let Poll::Ready(claim) = poll!(&mut turn) {
             return Ok(Woken::Turn(claim));
         }

@@ -5,6 +5,7 @@ use kv_store::{HashOp, HashRef, Kind, Outcome};
 
 use super::random::{self, Sample};
 use super::{COUNT, HASH, KEY, LINEAR, PER_ELEMENT, PER_RANGE, RANDOM, UNORDERED, bulk, cost_of, read, scan, slices};
+use crate::command::read::{COPIED_BYTES_MAX, TOO_MANY_ELEMENTS};
 use crate::command::string::numbers::{OUT_OF_RANGE, decimal};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
@@ -251,7 +252,12 @@ fn get_many(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let fields = request[2..].to_vec();
     read(&request[1], fields.len(), move |pair| {
         let hash = HashRef::of(pair)?;
-        Ok(Frame::Array(fields.iter().map(|field| hash.get(field).map_or(Frame::Null, bulk)).collect()))
+        let values: Vec<_> = fields.iter().map(|field| hash.get(field)).collect();
+        // A field may be named many times.
+        if values.iter().flatten().map(|value| value.len()).sum::<usize>() > COPIED_BYTES_MAX {
+            return Ok(Frame::error(TOO_MANY_ELEMENTS));
+        }
+        Ok(Frame::Array(values.into_iter().map(|value| value.map_or(Frame::Null, bulk)).collect()))
     })
 }
 

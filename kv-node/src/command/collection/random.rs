@@ -5,11 +5,9 @@ use kv_store::random_ranks;
 
 use super::signed_count;
 use crate::command::args::Arguments;
+use crate::command::read::{COPIED_BYTES_MAX, TOO_MANY_ELEMENTS};
 use crate::resp::Frame;
 use crate::spec::CommandError;
-
-/// Most bytes of a reply that repeats elements.
-const REPEATED_BYTES_MAX: usize = 512 << 20;
 
 pub(super) const DIFFERS: &str = "With a negative count, the reply is limited to 512 MiB of memory.";
 
@@ -51,8 +49,8 @@ impl Sample {
             let mut bytes = 0;
             for (name, value) in (0..count).map_while(|_| any()) {
                 bytes += name.size_bytes() + value.size_bytes();
-                if bytes > REPEATED_BYTES_MAX {
-                    return Frame::error("ERR the elements exceed the size limit of a reply: use a smaller count");
+                if bytes > COPIED_BYTES_MAX {
+                    return Frame::error(TOO_MANY_ELEMENTS);
                 }
                 chosen.push((name, value));
             }

@@ -243,6 +243,9 @@ impl<'a> Batch<'a> {
         if request.has_handling(Handling::CHANGES_USER) {
             self.finish(client, self.replies.len()).await;
         }
+        if request.has_handling(Handling::AWAITS_LEVEL) {
+            node.await_first_level().await;
+        }
         if self.steps.is_empty() {
             client.follow_users();
         }
@@ -522,6 +525,7 @@ fn is_ready(client: &Client, request: Request<'_>) -> bool {
     node.pause.paused().is_none()
         && node.users.version() == client.users.version
         && !request.has_handling(Handling::CHANGES_USER)
+        && !(request.has_handling(Handling::AWAITS_LEVEL) && node.may_be_new())
         && !command::is_refused(client, request)
 }
 
