@@ -201,10 +201,8 @@ impl Ends {
 
 /// Unlike a score to store, this may be empty, begin with spaces, or overflow.
 fn score_bound(argument: &[u8]) -> Result<Bound<Score>, CommandError> {
-    let (text, bound): (&[u8], fn(Score) -> Bound<Score>) = match argument {
-        [b'(', rest @ ..] => (rest, Bound::Excluded),
-        _ => (argument, Bound::Included),
-    };
+    let text = argument.strip_prefix(b"(").unwrap_or(argument);
+    let bound = if text.len() < argument.len() { Bound::Excluded } else { Bound::Included };
     let number = if text.is_empty() {
         Some(0.0)
     } else {
