@@ -282,7 +282,7 @@ fn insert(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 }
 
 fn remove(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (from, count) = match signed_count(&request[2])? {
+    let (from, count) = match integer(&request[2])? {
         0 => (End::Front, u64::MAX),
         count => (if count < 0 { End::Back } else { End::Front }, count.unsigned_abs()),
     };
