@@ -36,8 +36,8 @@ def single(ports):
             assert client.role()[0] in ("master", "slave")
             assert client.wait(1, 10_000) >= 1
             try:
-                client.lpush(key, "no lists")
-                raise AssertionError("there are no lists")
+                client.xadd(key, {"no": "streams"})
+                raise AssertionError("there are no streams")
             except ResponseError as error:
                 assert "unknown command" in str(error), error
 

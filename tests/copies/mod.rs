@@ -12,19 +12,35 @@ use serde_json::Value;
 
 use crate::archive::{archived, expect_equal, json, restore, state, sub_dir};
 use crate::cluster::{Cluster, Setup, eventually, say};
+use crate::differential::collections::reads_of;
 use crate::differential::requests::DATABASES;
-use crate::differential::wire::{Connection, Reply, several, words};
+use crate::differential::wire::{Connection, Reply, Request, several, words};
 use workload::Unit;
 
 /// The workload has this many parts. Every second one runs at a memory limit.
 const ROUNDS: usize = 8;
 
-/// Value and absolute deadline of each key of each database.
+/// Value or elements, and absolute deadline of each key of each database.
 type Dump = BTreeMap<(&'static str, Reply), Vec<Reply>>;
 
 /// Small changes of values that are large enough to be changed in place, and hashed in chunks.
 const LARGE: &str = "SETRANGE large 16383 ab; APPEND large cd; SETRANGE large 40000 ef; SETBIT large 131072 1; \
                      COPY large copy REPLACE; BITFIELD copy INCRBY u16 131064 77; EXPIRE copy 100000";
+
+/// Changes of collections that become large, and of some that stay packed.
+fn collection_changes(round: usize) -> Vec<Request> {
+    let changes = [("large", 100), ("packed", 6)].map(|(key, count)| {
+        let pairs = (0..count).map(|n| format!("{n}.{round} m{round}:{n}")).collect::<Vec<_>>().join(" ");
+        several(&format!(
+            "HSET {key}:h {pairs}; HDEL {key}:h 1.{round}; HINCRBY {key}:h sum 3; RPUSH {key}:l {pairs}; \
+             LINSERT {key}:l BEFORE m{round}:2 new; LPOP {key}:l 3; SADD {key}:s {pairs}; SPOP {key}:s 5; \
+             ZADD {key}:z {pairs}; ZPOPMIN {key}:z; ZUNIONSTORE {key}:u 2 {key}:z {key}:s; \
+             COPY {key}:l {key}:copy REPLACE; LSET {key}:copy 1 other; EXPIRE {key}:z 100000"
+        ))
+    });
+    changes.concat()
+}
+
 /// A script that is loaded after each round, and its SHA-1.
 const LOADED: [&str; 2] = ["return(7)", "bc70ae583496ef68242126e5f723b4224435af02"];
 
@@ -92,7 +108,9 @@ fn run_workload(cluster: &Cluster, seed: u64) -> Vec<Value> {
         confirmed(cluster, &format!("SCRIPT LOAD {}", LOADED[0]));
         for database in DATABASES {
             eventually("changes of large values", || {
-                without_errors(select(cluster, 1, database)?.ask_all(&several(LARGE)))
+                without_errors(
+                    select(cluster, 1, database)?.ask_all(&[several(LARGE), collection_changes(round)].concat()),
+                )
             });
             await_short_deadlines(cluster, database);
         }
@@ -171,8 +189,8 @@ fn dump_database(cluster: &Cluster, id: usize, database: &'static str) -> Dump {
     eventually("the keys of a node", || {
         let mut connection = select(cluster, id, database)?;
         let keys = connection.ask("KEYS *");
-        let [values, deadlines] =
-            ["GET", "PEXPIRETIME"].map(|command| ask_of_each_key(&mut connection, &keys, command));
+        let reads = reads_of(&mut connection, &keys);
+        let (values, deadlines) = (connection.ask_all(&reads), ask_of_each_key(&mut connection, &keys, "PEXPIRETIME"));
         if let Some(error) = values.iter().chain(&deadlines).chain([&keys]).find(|reply| reply.is_error()) {
             return Err(format!("{error:?}"));
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::differential::collections;
 use crate::differential::requests::{FORMS, Requests};
 use crate::differential::scripts::script;
 use crate::differential::wire::{Request, words};
@@ -10,6 +11,7 @@ use crate::differential::wire::{Request, words};
 const MORE_FORMS: &[&str] = &[
     "SET k v PX 1|5|20 ?NX",
     "PEXPIRE k 1|5|20",
+    "SPOP sk ?count",
     "MSETEX 2 k v k v ?NX|XX ?PX=5|EX=soon|KEEPTTL",
     "EVAL|EVAL_RO return(redis.pcall('set','random',math.random(1000)..redis.call('time')[2])) 0",
     "EVAL return(redis.call('set','chosen',redis.call('randomkey')or'none')) 0",
@@ -72,7 +74,7 @@ enum Way {
 ///
 /// If no form has one of the commands.
 pub(super) fn units(seed: u64, table: &BTreeSet<String>) -> Vec<Unit> {
-    let (mut requests, mut units) = (Requests::new(seed), Vec::new());
+    let (mut requests, mut units) = (Requests::with_collections(seed), Vec::new());
     for way in [Way::Alone, Way::Pipelined, Way::InMulti, Way::InScript] {
         for request in one_of_each(&mut requests, table) {
             units.push(unit(&mut requests, way, request, units.len()));
@@ -84,8 +86,12 @@ pub(super) fn units(seed: u64, table: &BTreeSet<String>) -> Vec<Unit> {
 
 fn one_of_each(requests: &mut Requests, table: &BTreeSet<String>) -> Vec<Request> {
     let mut by_name = BTreeMap::new();
-    let mut drawn: Vec<Request> =
-        FORMS.iter().chain(MORE_FORMS).flat_map(|form| [*form; DRAWS]).map(|form| requests.of(form)).collect();
+    let mut drawn: Vec<Request> = [FORMS, collections::FORMS, MORE_FORMS]
+        .concat()
+        .into_iter()
+        .flat_map(|form| [form; DRAWS])
+        .map(|form| requests.of(form))
+        .collect();
     requests.rng.shuffle(&mut drawn);
     for mut request in drawn {
         if let Some(word) = request.iter_mut().find(|word| word.eq_ignore_ascii_case(b"LOADED_SHA")) {
@@ -104,7 +110,8 @@ fn one_of_each(requests: &mut Requests, table: &BTreeSet<String>) -> Vec<Request
 /// applied.
 fn unit(requests: &mut Requests, way: Way, request: Request, number: usize) -> Unit {
     let mut other = || loop {
-        let form = FORMS[requests.rng.usize(..FORMS.len())];
+        let forms = [FORMS, collections::FORMS, collections::FILLING_FORMS][requests.rng.usize(..3)];
+        let form = forms[requests.rng.usize(..forms.len())];
         // They would hide too many differences.
         if !form.starts_with("FLUSH") {
             return requests.of(form);

@@ -3,8 +3,10 @@
 //!
 //! `KV_DIFFERENTIAL_SEED=n` runs one seed, `KV_DIFFERENTIAL_SEEDS=n` the seeds 1 to n.
 
+pub(crate) mod collections;
 pub(crate) mod requests;
 mod rules;
+mod samples;
 pub(crate) mod scripts;
 mod table;
 mod ways;
@@ -26,6 +28,8 @@ use wire::{Connection, Reply, Request, show_request, words};
 const SEEDS: u64 = 6;
 /// How many pipelines a seed has.
 const PIPELINES: usize = 40;
+/// The same with collections, which have more commands.
+const COLLECTION_PIPELINES: usize = 50;
 const COMMAND: &str = "cargo test --test system differential";
 /// Where `.ci/setup` installs Redis.
 const INSTALLED: &str = "/usr/local/lib/redis-7.2/bin/redis-server";
@@ -59,7 +63,8 @@ impl Redis {
         let options =
             format!("--port {port} --bind 127.0.0.1 --databases 16 --proto-max-bulk-len 16777216 --appendonly no");
         let mut command = Command::new(redis_server());
-        command.args(options.split(' ')).args(["--save", ""]).arg("--dir").arg(dir.path());
+        // Redis looks for timeouts that have passed `hz` times a second.
+        command.args(options.split(' ')).args(["--hz", "500"]).args(["--save", ""]).arg("--dir").arg(dir.path());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("redis-server starts");
         Redis { port, child, _dir: dir }
     }
@@ -83,6 +88,15 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn random_requests_get_the_replies_of_redis() {
+    run_seeds(Requests::new, PIPELINES);
+}
+
+#[test]
+fn random_requests_on_collections_get_the_replies_of_redis() {
+    run_seeds(Requests::with_collections, COLLECTION_PIPELINES);
+}
+
+fn run_seeds(requests: fn(u64) -> Requests, pipelines: usize) {
     let (redis, cluster) = (Redis::start(), Cluster::start());
     cluster.await_databases(&[1, 2, 3]);
     let seeds = match number("KV_DIFFERENTIAL_SEED") {
@@ -94,10 +108,10 @@ fn random_requests_get_the_replies_of_redis() {
         let mut run = Run {
             redis: redis.connect(),
             kv: Connection::open(&cluster.address(1 + seed as usize % 3)).expect("the node listens"),
-            requests: Requests::new(seed),
+            requests: requests(seed),
             said: String::new(),
         };
-        if let Err(difference) = run.run(seed) {
+        if let Err(difference) = run.run(seed, pipelines) {
             let lines: Vec<&str> = run.said.lines().collect();
             say(&format!(
                 "--- the last requests of seed {seed}\n{}",
@@ -118,12 +132,12 @@ struct Run {
 }
 
 impl Run {
-    fn run(&mut self, seed: u64) -> Result<(), String> {
+    fn run(&mut self, seed: u64, pipelines: usize) -> Result<(), String> {
         let start = [words(if seed.is_multiple_of(2) { "HELLO 3" } else { "HELLO 2" }), words("FLUSHALL")];
         self.redis.ask_all(&start);
         self.kv.ask_all(&start);
         self.compare(&[words("SET text word")])?;
-        for number in 1..=PIPELINES {
+        for number in 1..=pipelines {
             let pipeline = self.pipeline();
             self.compare(&pipeline)?;
             // Not only at the end, because `FLUSHALL` hides differences.
@@ -178,14 +192,11 @@ impl Run {
     /// Both have the same keys, values and deadlines in this database.
     fn compare_data(&mut self, database: u32) -> Result<(), String> {
         self.compare(&[words(&format!("SELECT {database}")), words("KEYS *")])?;
-        let keys: Vec<Vec<u8>> = self.redis.ask("KEYS *").items().iter().filter_map(bytes).collect();
-        let of_key = |name: &str| keys.iter().map(|key| vec![name.into(), key.clone()]).collect::<Vec<Request>>();
-        self.compare(&[of_key("GET"), of_key("PEXPIRETIME")].concat())
+        let keys = self.redis.ask("KEYS *");
+        let reads = collections::reads_of(&mut self.redis, &keys);
+        let deadlines = reads.iter().map(|read| vec!["PEXPIRETIME".into(), read[1].clone()]).collect();
+        self.compare(&[reads, deadlines].concat())
     }
-}
-
-fn bytes(reply: &Reply) -> Option<Vec<u8>> {
-    if let Reply::Bulk(_, bytes) = reply { Some(bytes.clone()) } else { None }
 }
 
 fn compare(request: &Request, redis: &Reply, kv: &Reply) -> Result<(), String> {
@@ -219,11 +230,12 @@ fn every_command_on_data_is_compared() {
     let compared: Vec<String> = FORMS
         .iter()
         .chain(NEWER_FORMS)
+        .chain(collections::FORMS)
         .flat_map(|form| form.split(' ').next())
         .flat_map(|name| name.split('|'))
         .map(str::to_lowercase)
         .collect();
-    for category in ["string", "bitmap", "keyspace"] {
+    for category in ["string", "bitmap", "keyspace", "hash", "list", "set", "sortedset"] {
         let names = kv.ask(&format!("COMMAND LIST FILTERBY ACLCAT {category}"));
         assert!(!names.items().is_empty(), "no command is in {category}");
         for name in names.items().iter().filter_map(Reply::text) {

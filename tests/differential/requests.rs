@@ -10,6 +10,7 @@ use std::collections::HashSet;
 
 use fastrand::Rng;
 
+use super::collections::{self, FILLING_FORMS};
 use super::scripts::script;
 use super::wire::Request;
 
@@ -134,9 +135,26 @@ const SUMS: &[&str] = &["0.5", "-0.25", "3", "1e1", "-2.5e0", ".125", "-0", "+1"
 /// The value 10, the text "ab", and damaged ones.
 const DUMPS: &[&[u8]] = &[b"\x00\xc0\n\n\x00n\x9fWE\x0e\xaec\xbb", b"\x00\xc0\n\n\x00n\x9fWE\x0e\xaec\xbc", b""];
 
-/// Whether Redis adds a time to live to the present time without a check for overflow.
+/// Whether Redis adds a time to live to the present time, or negates an index, without a check for
+/// overflow.
 fn has_no_defined_reply(request: &Request) -> bool {
-    request[0].eq_ignore_ascii_case(b"restore") && request.get(2).is_some_and(|ttl| ttl == b"9223372036854775807")
+    let overflowing: &[u8] = match &request[0].to_ascii_lowercase()[..] {
+        b"restore" => b"9223372036854775807",
+        b"lset" | b"lindex" => b"-9223372036854775808",
+        _ => return false,
+    };
+    request.get(2).is_some_and(|number| number == overflowing)
+}
+
+/// Whether an option may be invalid. If the key also has the wrong type, Redis names that error,
+/// and the server the other.
+fn may_have_two_errors(request: &Request) -> bool {
+    let is_time = |word: &Vec<u8>| !INTEGERS.iter().any(|integer| integer.as_bytes() == word);
+    match &request[0].to_ascii_lowercase()[..] {
+        b"lcs" => request.len() > 3,
+        b"getex" => !request.iter().skip(3).all(is_time),
+        _ => false,
+    }
 }
 
 /// Makes requests from a seed.
@@ -144,11 +162,17 @@ pub(crate) struct Requests {
     pub(crate) rng: Rng,
     /// The thousands of seconds of all relative deadlines.
     used: HashSet<u64>,
+    /// Whether most requests are on collections, and `k` also stands for their keys.
+    has_collections: bool,
 }
 
 impl Requests {
     pub(crate) fn new(seed: u64) -> Requests {
-        Requests { rng: Rng::with_seed(seed), used: HashSet::new() }
+        Requests { rng: Rng::with_seed(seed), used: HashSet::new(), has_collections: false }
+    }
+
+    pub(crate) fn with_collections(seed: u64) -> Requests {
+        Requests { has_collections: true, ..Requests::new(seed) }
     }
 
     /// A request, or a script that sends several.
@@ -162,11 +186,20 @@ impl Requests {
     }
 
     fn one(&mut self) -> Request {
-        let forms = if self.rng.u32(..6) == 0 { DATABASE_FORMS } else { FORMS };
+        let forms = match (self.has_collections, self.rng.u32(..60)) {
+            (false, ..10) | (true, 0) => DATABASE_FORMS,
+            (false, _) | (true, ..8) => FORMS,
+            (true, ..20) => FILLING_FORMS,
+            (true, _) => collections::FORMS,
+        };
         let form = forms[self.rng.usize(..forms.len())];
         let mut request = self.of(form);
         self.spoil(&mut request);
-        if has_no_defined_reply(&request) { self.one() } else { request }
+        if (self.has_collections && may_have_two_errors(&request)) || has_no_defined_reply(&request) {
+            self.one()
+        } else {
+            request
+        }
     }
 
     /// A request of this form.
@@ -179,7 +212,10 @@ impl Requests {
             }
             let choices: Vec<&str> = part.split('|').collect();
             let chosen = choices[self.rng.usize(..choices.len())];
-            request.extend(chosen.split('=').map(|word| self.word(word, place == 0)));
+            for word in chosen.split('=') {
+                let words = collections::expand(&mut self.rng, word);
+                request.extend(words.unwrap_or_else(|| vec![self.word(word, place == 0)]));
+            }
         }
         request
     }
@@ -188,6 +224,7 @@ impl Requests {
     fn spoil(&mut self, request: &mut Request) {
         match self.rng.u32(..60) {
             _ if request.iter().any(|word| word == b"number" || word == b"text") => {}
+            _ if collections::is_delicate(request) => {}
             0 => drop(request.pop().filter(|_| request.len() > 1)),
             1 => request.push(INTEGERS[self.rng.usize(..INTEGERS.len())].into()),
             2 if request.len() > 1 => {
@@ -207,6 +244,7 @@ impl Requests {
 
     fn word(&mut self, word: &str, is_name: bool) -> Vec<u8> {
         match word {
+            "k" if self.has_collections && self.rng.u32(..3) > 0 => self.one_of(&collections::KEYS),
             "k" => KEYS[self.rng.usize(..KEYS.len())].to_vec(),
             "v" => VALUES[self.rng.usize(..VALUES.len())].to_vec(),
             "int" if self.rng.bool() => self.rng.i64(-12..0).to_string().into(),

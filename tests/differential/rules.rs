@@ -7,6 +7,10 @@ use super::wire::{Reply, Request};
 pub(crate) enum Rule {
     /// If they have the same elements, in any order.
     SameSet,
+    /// If they have the same fields or members with the same values, in any order.
+    SamePairs,
+    /// If they are equal but for the sign of the score 0.
+    SameButForZero,
     /// If the numbers are so close to each other, because the clocks of the servers differ.
     Near(i64),
     /// If they are of the same kind: a text, a number, null, an error.
@@ -15,6 +19,8 @@ pub(crate) enum Rule {
     NoErrors,
     /// If the server refuses what Redis answers.
     MayRefuse,
+    /// If it does so with an error that has this text.
+    MayRefuseWith(&'static str),
 }
 
 /// Replies that depend on the time, on chance, or on the order in which a server keeps its keys.
@@ -25,6 +31,20 @@ const UNPREDICTABLE: &[(&str, Rule)] = &[
     ("pexpiretime", Rule::Near(100_000)),
     ("keys", Rule::SameSet),
     ("scan", Rule::SameSet),
+    ("hkeys", Rule::SameSet),
+    ("hvals", Rule::SameSet),
+    ("smembers", Rule::SameSet),
+    ("sunion", Rule::SameSet),
+    ("sinter", Rule::SameSet),
+    ("sdiff", Rule::SameSet),
+    ("spop", Rule::SameSet),
+    ("sscan", Rule::SameSet),
+    ("hgetall", Rule::SamePairs),
+    ("hscan", Rule::SamePairs),
+    ("zscan", Rule::SamePairs),
+    ("hrandfield", Rule::SameKind),
+    ("srandmember", Rule::SameKind),
+    ("zrandmember", Rule::SameKind),
     ("randomkey", Rule::SameKind),
     // Redis also sees expired keys until it removes them.
     ("dbsize", Rule::SameKind),
@@ -35,19 +55,23 @@ const UNPREDICTABLE: &[(&str, Rule)] = &[
 /// test sees to it that they do.
 pub(crate) const DIFFERENT: &[(&str, Rule)] = &[
     ("dump", Rule::SameKind),
+    ("dump", Rule::MayRefuseWith("only strings")),
     ("memory|usage", Rule::SameKind),
     ("object|encoding", Rule::SameKind),
     ("object|idletime", Rule::MayRefuse),
     ("object|refcount", Rule::SameKind),
     ("scan", Rule::MayRefuse),
     ("time", Rule::SameKind),
+    ("zadd", Rule::SameButForZero),
 ];
 
 /// Whether a request got the same reply from both, as far as it must.
 pub(crate) fn agree(request: &Request, redis: &Reply, kv: &Reply) -> bool {
     let name = String::from_utf8_lossy(&request[0]).to_lowercase();
     let sub = request.get(1).map(|sub| format!("{name}|{}", String::from_utf8_lossy(sub).to_lowercase()));
-    let is_meant = |meant: &str| meant == name || sub.as_deref() == Some(meant);
+    // What `ZADD` stores shows in the replies of all commands on sorted sets.
+    let has_scores = name.starts_with('z') || name.starts_with("bz");
+    let is_meant = |meant: &str| meant == name || sub.as_deref() == Some(meant) || (meant == "zadd" && has_scores);
     let mut rules = UNPREDICTABLE.iter().chain(DIFFERENT).filter(|(meant, _)| is_meant(meant));
     redis == kv || rules.any(|(_, rule)| rule.holds(redis, kv))
 }
@@ -56,6 +80,8 @@ impl Rule {
     fn holds(self, redis: &Reply, kv: &Reply) -> bool {
         match self {
             Rule::SameSet => sorted(redis) == sorted(kv),
+            Rule::SamePairs => sorted_pairs(&unsigned_zeros(redis)) == sorted_pairs(&unsigned_zeros(kv)),
+            Rule::SameButForZero => unsigned_zeros(redis) == unsigned_zeros(kv),
             Rule::Near(distance) => match (redis.integer(), kv.integer()) {
                 (Some(redis), Some(kv)) => redis > 0 && kv > 0 && redis.abs_diff(kv) <= distance.unsigned_abs(),
                 _ => false,
@@ -63,6 +89,7 @@ impl Rule {
             Rule::NoErrors => !redis.is_error() && !kv.is_error(),
             Rule::SameKind => !redis.is_error() && kind(redis) == kind(kv),
             Rule::MayRefuse => kv.is_error() && !redis.is_error(),
+            Rule::MayRefuseWith(text) => Rule::MayRefuse.holds(redis, kv) && format!("{kv:?}").contains(text),
         }
     }
 }
@@ -74,6 +101,24 @@ fn sorted(reply: &Reply) -> Reply {
             items.sort();
             Reply::Many(*kind, items)
         }
+        other => other.clone(),
+    }
+}
+
+/// Sorts the pairs of a reply, which may come after a cursor.
+fn sorted_pairs(reply: &Reply) -> Reply {
+    let Reply::Many(kind, items) = reply else { return reply.clone() };
+    let items: Vec<Reply> = items.iter().map(sorted_pairs).collect();
+    let mut pairs: Vec<&[Reply]> = items.chunks(2).collect();
+    pairs.sort();
+    Reply::Many(*kind, pairs.concat())
+}
+
+fn unsigned_zeros(reply: &Reply) -> Reply {
+    match reply {
+        Reply::Line(line) if line == ",-0" => Reply::Line(",0".to_owned()),
+        Reply::Bulk(kind, bytes) if bytes == b"-0" => Reply::Bulk(*kind, b"0".to_vec()),
+        Reply::Many(kind, items) => Reply::Many(*kind, items.iter().map(unsigned_zeros).collect()),
         other => other.clone(),
     }
 }

@@ -77,7 +77,8 @@ fn the_table_of_commands_is_that_of_redis() {
 }
 
 /// The families that `docs/commands.md` has in full.
-const FAMILIES: [&str; 6] = ["string", "bitmap", "generic", "transactions", "scripting", "connection"];
+const FAMILIES: [&str; 10] =
+    ["string", "bitmap", "hash", "list", "set", "sorted-set", "generic", "transactions", "scripting", "connection"];
 
 #[test]
 fn the_page_has_every_command_of_redis() {

@@ -6,13 +6,14 @@ use std::ops::Range;
 
 use kv_wal::{Index, Log, Options};
 
-use super::requests::{DATABASES, FORMS, KEYS, NEWER_FORMS, Requests};
+use super::collections::{self, reads_of};
+use super::requests::{DATABASES, FORMS, NEWER_FORMS, Requests};
 use super::rules::agree;
 use super::scripts::script;
 use super::wire::{Connection, Reply, Request, several, show_request, words};
 use crate::cluster::Cluster;
 
-/// Most bytes that a small request may add to the log, with the writes around it.
+/// Most bytes that a request may add to the log beyond its own, with the writes around it.
 const LOGGED_BYTES_MAX: usize = 2000;
 /// How often a form is drawn. Of each of its commands, one request that fails is sent, and at most
 /// two that do not.
@@ -28,32 +29,50 @@ enum Way {
 
 #[test]
 fn every_command_is_the_same_in_four_ways_on_small_values() {
-    four_ways(20);
+    on_strings(20);
 }
 
 #[test]
 fn every_command_is_the_same_in_four_ways_on_large_values() {
-    four_ways(100_000);
+    on_strings(100_000);
 }
 
-fn four_ways(value_bytes: usize) {
+#[test]
+fn every_command_on_collections_is_the_same_in_four_ways() {
+    four_ways(collections::FORMS, Requests::with_collections(1), &starting_collections(1), &starting_collections(3000));
+}
+
+fn on_strings(value_bytes: usize) {
+    four_ways(&[FORMS, NEWER_FORMS].concat(), Requests::new(1), &starting_data(20), &starting_data(value_bytes));
+}
+
+/// Requests are chosen on the data of `small`, and compared on that of `start`.
+fn four_ways(forms: &[&str], random: Requests, small: &[Request], start: &[Request]) {
     let mut node = Cluster::prepare_one();
     node.run_with(1, &["--write-timeout-ms", "50000", "--script-timeout-ms", "50000"]);
     node.await_databases(&[1]);
     let mut kv = Connection::open(&node.address(1)).expect("the node listens");
-    let (start, mut failures, mut logged) = (starting_data(value_bytes), Vec::new(), Vec::new());
-    for request in requests(&mut kv, &starting_data(20)) {
+    let (mut failures, mut logged) = (Vec::new(), Vec::new());
+    for request in requests(&mut kv, forms, random, small) {
         let [alone, others @ ..] = [Way::Alone, Way::Pipelined, Way::InMulti, Way::InScript].map(|way| {
-            kv.ask_all(&start);
+            kv.ask_all(start);
             let first = next_index(&mut kv);
             let reply = send(&mut kv, way, &request);
             let name = format!("{} ({way:?})", show_request(&request));
-            logged.push((name.clone(), first..next_index(&mut kv)));
+            logged.push((
+                name.clone(),
+                request.iter().map(|word| word.len() + 1).sum::<usize>(),
+                first..next_index(&mut kv),
+            ));
             (name, reply, data(&mut kv), way)
         });
         for (name, reply, data, way) in others {
             let is_rounded = matches!(way, Way::InScript) && is_inexact(&alone.1);
-            if !is_rounded && !agree(&request, &alone.1, &reply) {
+            // Lua has one null, and as in Redis, so has a move that does not wait.
+            let is_move = [&b"blmove"[..], b"brpoplpush"].contains(&&request[0].to_ascii_lowercase()[..]);
+            let has_one_null = matches!(way, Way::InScript) || (is_move && matches!(way, Way::InMulti));
+            let is_null = has_one_null && [&alone.1, &reply].map(|reply| format!("{reply:?}")) == ["*-1", "$-1"];
+            if !is_rounded && !is_null && !agree(&request, &alone.1, &reply) {
                 failures.push(format!("{name}: {reply:?}, but alone {:?}", alone.1));
             }
             let mut pairs = alone.2.iter().zip(&data);
@@ -70,11 +89,11 @@ fn four_ways(value_bytes: usize) {
     node.kill(1);
     let (log, _) = Log::open(&node.dir(1).join("log"), Options::default().with_segment_bytes(4 << 20)).expect("a log");
     let bytes_of = |indexes: Range<Index>| log.reader().iter(indexes).map(|entry| entry.expect("kept").frame().len());
-    let sizes: Vec<(String, usize)> =
-        logged.into_iter().map(|(name, indexes)| (name, bytes_of(indexes).sum())).collect();
-    assert!(sizes.iter().filter(|(_, bytes)| *bytes > 0).count() > sizes.len() / 2, "the writes are not in the log");
-    let large = sizes.iter().filter(|(_, bytes)| *bytes > LOGGED_BYTES_MAX);
-    failures.extend(large.map(|(name, bytes)| format!("{name}: {bytes} bytes in the log")));
+    let sizes: Vec<(String, usize, usize)> =
+        logged.into_iter().map(|(name, own, indexes)| (name, own, bytes_of(indexes).sum())).collect();
+    assert!(sizes.iter().filter(|(_, _, bytes)| *bytes > 0).count() > sizes.len() / 2, "the writes are not in the log");
+    let large = sizes.iter().filter(|(_, own, bytes)| *bytes > own + LOGGED_BYTES_MAX);
+    failures.extend(large.map(|(name, _, bytes)| format!("{name}: {bytes} bytes in the log")));
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
@@ -86,15 +105,29 @@ fn starting_data(value_bytes: usize) -> Vec<Request> {
     ))
 }
 
+/// Two collections of each type. The first has an element of this size, and a deadline.
+fn starting_collections(element_bytes: usize) -> Vec<Request> {
+    let (long, at) = ("x".repeat(element_bytes), 4_150_000_000_000u64);
+    several(&format!(
+        "SELECT 0; MULTI; FLUSHALL; MSET a first text word; SADD single only; ZADD names 0 a 0 b 0 c 0 m5; \
+         HSET h1 a 1 b x c {long}; HSET h2 a 2 7 y; RPUSH l1 a b {long} a 7 c; RPUSH l2 c a; \
+         SADD s1 a b 7 {long}; SADD s2 a c; ZADD z1 1 a 2 b 2 {long} 7 c; ZADD z2 -1 a 3 7; \
+         PEXPIREAT h1 {at}; PEXPIREAT l1 {at}; PEXPIREAT s1 {at}; PEXPIREAT z1 {at}; EXEC"
+    ))
+}
+
 /// Requests for each command of each form. Most random ones fail or do nothing, so they are tried.
-fn requests(kv: &mut Connection, start: &[Request]) -> Vec<Request> {
-    let (mut random, mut chosen) = (Requests::new(1), Vec::new());
-    for form in FORMS.iter().chain(NEWER_FORMS) {
+fn requests(kv: &mut Connection, forms: &[&str], mut random: Requests, start: &[Request]) -> Vec<Request> {
+    let mut chosen = Vec::new();
+    for form in forms {
         let mut seen = BTreeSet::new();
         for _ in 0..DRAWS {
             let request = random.of(form);
             let reply = kv.ask_all(&[start, std::slice::from_ref(&request)].concat()).pop().expect("a reply");
-            let is_on_value = request.iter().take(3).any(|word| word == b"a" || word == b"b");
+            let is_on_value = request
+                .iter()
+                .take(3)
+                .any(|word| matches!(word[..], [b'a' | b'b'] | [b'h' | b'l' | b's' | b'z', b'1']));
             if seen.insert((request[0].to_ascii_lowercase(), (!reply.is_error()).then_some(is_on_value))) {
                 chosen.push(request);
             }
@@ -129,13 +162,15 @@ fn next_index(kv: &mut Connection) -> Index {
 
 /// Requests for all keys, values and deadlines, with their replies.
 fn data(kv: &mut Connection) -> Vec<(Request, Reply)> {
-    let mut requests = Vec::new();
+    let mut data = Vec::new();
     for database in DATABASES {
-        requests.extend([words(&format!("SELECT {database}")), words("KEYS *")]);
-        for key in KEYS.iter().copied().chain([&b"number"[..], b"text"]) {
-            requests.extend(["GET", "PEXPIRETIME"].map(|name| vec![name.into(), key.to_vec()]));
-        }
+        let keys = kv.ask_all(&several(&format!("SELECT {database}; KEYS *"))).remove(1);
+        let mut requests = reads_of(kv, &keys);
+        requests.sort();
+        requests.extend(requests.clone().into_iter().map(|read| vec!["PEXPIRETIME".into(), read[1].clone()]));
+        let replies = kv.ask_all(&requests);
+        data.push((words("KEYS *"), keys));
+        data.extend(requests.into_iter().zip(replies));
     }
-    let replies = kv.ask_all(&requests);
-    requests.into_iter().zip(replies).collect()
+    data
 }
