@@ -28,8 +28,8 @@ use wire::{Connection, Reply, Request, show_request, words};
 const SEEDS: u64 = 6;
 /// How many pipelines a seed has.
 const PIPELINES: usize = 40;
-/// The same with collections, which have more commands.
-const COLLECTION_PIPELINES: usize = 50;
+/// The same with collections, whose requests take longer.
+const COLLECTION_PIPELINES: usize = 30;
 const COMMAND: &str = "cargo test --test system differential";
 /// Where `.ci/setup` installs Redis.
 const INSTALLED: &str = "/usr/local/lib/redis-7.2/bin/redis-server";

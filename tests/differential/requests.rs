@@ -163,7 +163,7 @@ pub(crate) struct Requests {
     /// The thousands of seconds of all relative deadlines.
     used: HashSet<u64>,
     /// Whether most requests are on collections, and `k` also stands for their keys.
-    has_collections: bool,
+    pub(super) has_collections: bool,
 }
 
 impl Requests {

@@ -121,6 +121,7 @@ fn requests(kv: &mut Connection, forms: &[&str], mut random: Requests, start: &[
     let mut chosen = Vec::new();
     for form in forms {
         let mut seen = BTreeSet::new();
+        let commands_count = form.split(' ').take(1).flat_map(|names| names.split('|')).count();
         for _ in 0..DRAWS {
             let request = random.of(form);
             let reply = kv.ask_all(&[start, std::slice::from_ref(&request)].concat()).pop().expect("a reply");
@@ -130,6 +131,11 @@ fn requests(kv: &mut Connection, forms: &[&str], mut random: Requests, start: &[
                 .any(|word| matches!(word[..], [b'a' | b'b'] | [b'h' | b'l' | b's' | b'z', b'1']));
             if seen.insert((request[0].to_ascii_lowercase(), (!reply.is_error()).then_some(is_on_value))) {
                 chosen.push(request);
+            }
+            // Collections have many commands, so one success of each must do.
+            let succeeded: BTreeSet<_> = seen.iter().filter_map(|(name, done)| done.map(|_| name)).collect();
+            if random.has_collections && succeeded.len() == commands_count {
+                break;
             }
         }
     }
