@@ -368,6 +368,7 @@ const STARTED: &[(&str, &str)] = &[
     ("kv-repl/src/driver/threads.rs", "the event loop is told, and stops the node"),
     ("kv-wal/src/new_file.rs", "joined before the file is renamed"),
     ("kv-repl/src/transport/names.rs", "the caller that waits for the lookup also polls it"),
+    ("kv-node/src/executor/log_end.rs", "awaited, or its clients learn that no answer comes"),
     ("kv-node/src/node/backups.rs", "without it, an idle backup ends with its connection"),
     ("kv-node/src/cli/backup/save.rs", "awaited"),
     ("kv-node/src/cli/cluster.rs", "awaited"),

@@ -88,7 +88,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: 2,
         flags: READ_FAST,
         keys: Keys::one(keys::LOOK),
-        summary: "Returns the type of a value, which is always string.",
+        summary: "Returns the type of a value.",
         arguments: &[KEY],
         run: kind,
         ..KEYSPACE
