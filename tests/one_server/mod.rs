@@ -80,7 +80,8 @@ fn only_changes_of_its_keys_abort_a_transaction(cluster: &Cluster) {
         assert_eq!(last(&mut client, &format!("SET present 1; WATCH {watched}")), "+OK");
         assert!(!last(&mut other, meanwhile).starts_with('-'), "{meanwhile}");
         // The read waits until this node has applied those changes.
-        let reply = last(&mut client, "EXISTS present; MULTI; SET result 1; EXEC");
+        assert!(client.ask("EXISTS present").integer().is_some());
+        let reply = last(&mut client, "MULTI; SET result 1; EXEC");
         assert_eq!(reply != "*[+OK]", aborts, "{meanwhile}: {reply}");
     }
 }
