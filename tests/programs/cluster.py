@@ -10,8 +10,9 @@ import time
 
 
 class Cluster:
-    def __init__(self, root, count=3, place=None):
-        """Starts `count` nodes with their data below the directory `place`."""
+    def __init__(self, root, count=3, place=None, options=()):
+        """Starts `count` nodes with their data below the directory `place`, and more `options` for `kv-node serve`."""
+        self.options = options
         self.binary = os.environ.get("KV_NODE_BINARY") or build(root)
         self.dir = tempfile.mkdtemp(prefix="kv-nodes-", dir=place)
         self.ports = {node: free_port() for node in range(1, count + 1)}
@@ -28,7 +29,8 @@ class Cluster:
         listen = self.peers.split(",")[node - 1].split("=")[1]
         self.processes[node] = subprocess.Popen(
             [self.binary, "serve", "--id", str(node), "--dir", f"{self.dir}/node{node}",
-             "--listen", f"127.0.0.1:{self.ports[node]}", "--peer-listen", listen, "--peers", self.peers],
+             "--listen", f"127.0.0.1:{self.ports[node]}", "--peer-listen", listen, "--peers", self.peers,
+             *self.options],
             stdin=subprocess.DEVNULL, stdout=log, stderr=log,
         )
 
@@ -53,9 +55,11 @@ class Cluster:
             time.sleep(0.05)
         raise TimeoutError(f"no leader; see {self.dir}")
 
-    def follower_url(self):
+    def urls(self):
+        """The addresses of all nodes. The leader's is the last."""
         leader = self.leader()
-        return f"redis://127.0.0.1:{self.ports[leader % 3 + 1]}/0"
+        nodes = sorted(self.ports, key=lambda node: node == leader)
+        return [f"redis://127.0.0.1:{self.ports[node]}/0" for node in nodes]
 
     def kill_leader(self):
         process = self.processes.pop(self.leader())

@@ -1,19 +1,28 @@
 #!/usr/bin/env python3
 """Runs popular programs that keep their data in Redis against a cluster, as their manuals say.
 
-    tests/programs/run.py                 all of them; needs python3, npm, cargo and a network
-    tests/programs/run.py flask_session   one of them
+    tests/programs/run.py                 all of them; needs python3, npm, cargo, a network
+                                          and the package ruby-sidekiq of Debian 12
+    tests/programs/run.py flask_login     one of them
     tests/programs/run.py --url redis://127.0.0.1:6379    the same with a server that is running
 
-Each program is a file in python/ or node/. It gets the address of a follower in KV_URL. When it
-prints 'kill the leader' it waits for a line of input; by then the cluster has another leader.
+Each program is a file in python/, node/ or ruby/. It gets the address of a follower in KV_URL, and
+those of the other follower and the leader in KV_OTHER_URLS. When it prints 'kill the leader' it
+waits for a line of input; by then the cluster has another leader. The processes that it starts are
+killed when it exits. A Python program whose packages conflict with requirements.txt pins them in
+a .txt file of its own name.
 """
 
 import argparse
+import contextlib
+import functools
 import os
 import pathlib
+import shutil
+import signal
 import subprocess
 import sys
+import threading
 import time
 
 from cluster import Cluster
@@ -24,44 +33,66 @@ INSTALLED = ROOT / "target" / "programs"
 SECONDS_MAX = 120
 
 
-def install():
-    """Installs the pinned packages below target/, unless they are there already."""
-    python, node = INSTALLED / "python", INSTALLED / "node"
-    if not (python / "bin" / "pip").exists():
-        subprocess.run([sys.executable, "-m", "venv", python], check=True)
-    subprocess.run([python / "bin" / "pip", "install", "-q", "-r", HERE / "python" / "requirements.txt"], check=True)
-    node.mkdir(parents=True, exist_ok=True)
-    for name in ["package.json", "package-lock.json"]:
-        (node / name).write_bytes((HERE / "node" / name).read_bytes())
-    subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=node, check=True)
-
-
-def command_of(program):
+def install(program):
+    """Installs the program's pinned packages below target/. Returns the command that runs it."""
     if program.suffix == ".py":
-        return [INSTALLED / "python" / "bin" / "python", program]
+        own = program.with_suffix(".txt")
+        return [install_python(own if own.exists() else HERE / "python" / "requirements.txt"), program]
+    if program.suffix == ".rb":
+        return ["ruby", program]
     # Node.js looks for packages beside the file.
-    copy = INSTALLED / "node" / program.name
-    copy.write_bytes(program.read_bytes())
-    (INSTALLED / "node" / "failover.mjs").write_bytes((HERE / "node" / "failover.mjs").read_bytes())
-    return ["node", copy]
+    return ["node", shutil.copy(program, install_node())]
 
 
-def run(program, url, kill_leader):
+@functools.cache
+def install_python(requirements):
+    """Returns the interpreter of a virtual environment with these requirements."""
+    place = INSTALLED / "python" / requirements.stem
+    if not (place / "bin" / "pip").exists():
+        subprocess.run([sys.executable, "-m", "venv", place], check=True)
+    subprocess.run([place / "bin" / "pip", "install", "-q", "--disable-pip-version-check", "-r", requirements], check=True)
+    return place / "bin" / "python"
+
+
+@functools.cache
+def install_node():
+    """Returns the directory that has the packages."""
+    place = INSTALLED / "node"
+    place.mkdir(parents=True, exist_ok=True)
+    for name in ["package.json", "package-lock.json", "failover.mjs"]:
+        shutil.copy(HERE / "node" / name, place)
+    subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=place, check=True)
+    return place
+
+
+def kill_group(process):
+    """Kills a process group leader and the processes that it has started."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+def run(command, urls, kill_leader):
     """Runs a program to its end. Returns None, or why it failed."""
-    environment = dict(os.environ, KV_URL=url, PYTHONDONTWRITEBYTECODE="1")
+    environment = dict(os.environ, KV_URL=urls[0], KV_OTHER_URLS=" ".join(urls[1:]), PYTHONDONTWRITEBYTECODE="1")
     process = subprocess.Popen(
-        ["timeout", str(SECONDS_MAX), *command_of(program)],
+        ["timeout", str(SECONDS_MAX), *command], start_new_session=True,
         env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
     )
+    # The program's workers would keep its output open.
+    threading.Thread(target=lambda: (process.wait(), kill_group(process))).start()
     output = []
-    for line in process.stdout:
-        output.append(line)
-        if line.strip() == "kill the leader":
-            kill_leader()
-            process.stdin.write("done\n")
-            process.stdin.flush()
-    if process.wait() == 0:
-        return None
+    try:
+        for line in process.stdout:
+            output.append(line)
+            if line.strip() == "kill the leader":
+                kill_leader()
+                process.stdin.write("done\n")
+                process.stdin.flush()
+        if process.wait() == 0:
+            return None
+    finally:
+        kill_group(process)
     return f"exit status {process.returncode}\n" + "".join(output[-40:])
 
 
@@ -70,20 +101,19 @@ def main():
     parser.add_argument("names", nargs="*", help="programs to run; all if none is named")
     parser.add_argument("--url", help="use this server instead of a new cluster")
     arguments = parser.parse_args()
-    programs = sorted(path for path in [*HERE.glob("python/*.py"), *HERE.glob("node/*.mjs")] if path.stem != "failover")
+    paths = [*HERE.glob("python/*.py"), *HERE.glob("node/*.mjs"), *HERE.glob("ruby/*.rb")]
+    programs = sorted(path for path in paths if path.stem != "failover")
     unknown = set(arguments.names) - {path.stem for path in programs}
     if unknown:
         parser.error(f"no such program: {', '.join(sorted(unknown))}")
-    install()
+    commands = {path: install(path) for path in programs if not arguments.names or path.stem in arguments.names}
     cluster = None if arguments.url else Cluster(ROOT)
     failed = 0
     try:
-        for program in programs:
-            if arguments.names and program.stem not in arguments.names:
-                continue
-            url = arguments.url or cluster.follower_url()
+        for program, command in commands.items():
+            urls = cluster.urls() if cluster else [arguments.url] * 3
             started = time.monotonic()
-            problem = run(program, url, cluster.kill_leader if cluster else lambda: None)
+            problem = run(command, urls, cluster.kill_leader if cluster else lambda: None)
             if cluster:
                 cluster.restart()
             print(f"{'FAILED' if problem else 'ok':6} {program.stem:24} {time.monotonic() - started:5.1f} s", flush=True)

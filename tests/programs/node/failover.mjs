@@ -2,6 +2,7 @@
 import { createInterface } from "node:readline"
 
 export const url = process.env.KV_URL
+export const [followerUrl, leaderUrl] = process.env.KV_OTHER_URLS.split(" ")
 
 const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]()
 
