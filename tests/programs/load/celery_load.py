@@ -1,0 +1,59 @@
+"""The Celery producer and worker of queue_failover.py."""
+
+import json
+import os
+import secrets
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from celery import Celery
+from celery.signals import worker_ready
+
+LOAD = json.loads(os.environ["LOAD"])
+TALLY = {name: open(f"{LOAD['tally']}/{name}", "ab", buffering=0) for name in ["ready", "confirmed", "ran"]}
+
+scheme = "sentinel" if LOAD["master_name"] else "redis"
+app = Celery("load", broker=";".join(f"{scheme}://127.0.0.1:{port}" for port in LOAD["ports"]))
+app.conf.update(
+    task_acks_late=True,
+    broker_pool_limit=LOAD["concurrency"],
+    # One child process runs the tasks, and the rest of the concurrency is prefetched.
+    worker_concurrency=1,
+    worker_prefetch_multiplier=LOAD["concurrency"],
+    # By default an unacknowledged task is redelivered after an hour.
+    broker_transport_options={"visibility_timeout": 30, "master_name": LOAD["master_name"]},
+)
+
+
+def tally(name, id):
+    TALLY[name].write(f"{id} {time.time()}\n".encode())
+
+
+@app.task(name="job")
+def job(id):
+    tally("ran", id)
+
+
+@worker_ready.connect
+def report_ready(**_):
+    tally("ready", os.getpid())
+
+
+def enqueue(_number):
+    while True:
+        id = secrets.token_hex(8)
+        try:
+            job.delay(id)
+            return tally("confirmed", id)
+        # After a failover, kombu also raises errors such as AttributeError.
+        except Exception as error:
+            print(repr(error), file=sys.stderr)
+            time.sleep(0.1)
+
+
+if LOAD["role"] == "worker":
+    app.worker_main(["worker", "--hostname", f"{os.getpid()}@%h", "--without-mingle", "--without-gossip", "--without-heartbeat"])
+else:
+    with ThreadPoolExecutor(LOAD["concurrency"]) as threads:
+        list(threads.map(enqueue, range(LOAD["jobs"])))
