@@ -6,6 +6,7 @@
 use thiserror::Error;
 
 use crate::digest::RangeDigest;
+use crate::expiry::Due;
 use crate::read_view::ReadView;
 use crate::space::Space;
 use crate::store::Store;
@@ -80,10 +81,10 @@ impl Store {
             self.verify_settings()?;
         }
         let Some(tree) = self.tree_of(space) else { return Ok(AuditedSlice { bytes: 0, next: None }) };
-        let has_deadline = |deadline_ms, key: &[u8]| self.expiry_of(space).is_some_and(|all| all.has(deadline_ms, key));
-        tree.audit(from, bytes_max, |key, pair| match pair.deadline_ms {
-            Some(deadline_ms) if !has_deadline(deadline_ms, key) => Err(Corruption::Deadlines),
-            _ => Ok(()),
+        let is_listed = |due, key: &[u8]| self.expiry_of(space).is_some_and(|all| all.has(due, key));
+        tree.audit(from, bytes_max, |key, pair| match pair.due() {
+            due if due == Due::default() || is_listed(due, key) => Ok(()),
+            _ => Err(Corruption::Deadlines),
         })
     }
 }
@@ -192,7 +193,7 @@ mod tests {
         let mut store = filled();
         put(&mut store, 60, 10, Deadline::At(DEADLINE_MS));
         assert!(pass(&store, 1000).is_ok());
-        store.expiry.change(&key(60), Some(DEADLINE_MS), Some(DEADLINE_MS ^ 1));
+        store.expiry.change(&key(60), Due::at(Some(DEADLINE_MS)), Due::at(Some(DEADLINE_MS ^ 1)));
         assert_eq!(pass(&store, 1000), Err(Corruption::Deadlines));
     }
 

@@ -74,7 +74,7 @@ impl Store {
                 Effect::Swap(Space::ZERO, _) | Effect::Swap(_, Space::ZERO) => {
                     ranges.extend([before.iter(), self.iter()])
                 }
-                Effect::Key(..) | Effect::Range(..) | Effect::Swap(..) => {}
+                Effect::Key(..) | Effect::Range(..) | Effect::Swap(..) | Effect::Message => {}
             });
         }
         let mut left_bytes = bytes_max;

@@ -17,6 +17,7 @@ use kv_wal::Index;
 
 use crate::chunks::CHUNKED_BYTES_MIN;
 use crate::collection::Kind;
+use crate::message::Message;
 use crate::pair::{Pair, PairRef, Version};
 use crate::read_view::ReadView;
 use crate::space::Space;
@@ -259,6 +260,7 @@ fn read_side<'a>(reader: &mut Reader<'a>, large: &mut impl Iterator<Item = &'a O
 #[derive(Debug)]
 pub(crate) struct Recorder {
     pub(crate) events: Events,
+    pub(crate) messages: Vec<Message>,
     /// Beyond this size, events have no values, and those of a whole space are not listed.
     pub(crate) bytes_max: usize,
     /// The prefixes of the keys whose large values are kept even if that costs a copy.
@@ -271,7 +273,7 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     pub(crate) fn new(events: Events, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) -> Recorder {
-        Recorder { events, bytes_max, watched, pending: BTreeMap::new(), listed_bytes: 0 }
+        Recorder { events, messages: Vec::new(), bytes_max, watched, pending: BTreeMap::new(), listed_bytes: 0 }
     }
 
     /// Whether this many more bytes fit.

@@ -15,6 +15,7 @@
 //!  +-------------------+-------------+-------+---------+
 //! ```
 //!
+//! A field with a deadline has bit 30 of `key bytes` set, and the deadline as a u64 before its key.
 //! `value bytes` of a pair also has its form, as in the [state hash](crate::digest). A large
 //! collection has no value. Its elements follow it in order, over any number of blocks.
 
@@ -33,15 +34,17 @@ const ELEMENT_HEADER_BYTES: usize = 8;
 const ELEMENT_KEY_BYTES_MAX: usize = Score::BYTES + VALUE_BYTES_MAX;
 
 /// Longest item: a field and its value.
-pub(crate) const ITEM_BYTES_MAX: usize = ELEMENT_HEADER_BYTES + ELEMENT_KEY_BYTES_MAX + VALUE_BYTES_MAX;
+pub(crate) const ITEM_BYTES_MAX: usize =
+    ELEMENT_HEADER_BYTES + size_of::<u64>() + ELEMENT_KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
 const IS_ELEMENT: u32 = 1 << 31;
+const HAS_DEADLINE: u32 = 1 << 30;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Item<'a> {
     Pair(&'a [u8], PairRef<'a>),
-    /// The key and the value of an element of the last pair.
-    Element(&'a [u8], &'a [u8]),
+    /// The key, the value and the deadline of an element of the last pair.
+    Element(&'a [u8], &'a [u8], Option<u64>),
 }
 
 impl<'a> Item<'a> {
@@ -53,12 +56,13 @@ impl<'a> Item<'a> {
             }
             _ => None,
         };
-        let elements = elements.into_iter().flatten().map(|(key, element)| Item::Element(key, element.value));
+        let elements =
+            elements.into_iter().flatten().map(|(key, element)| Item::Element(key, element.value, element.deadline_ms));
         (skipped == 0).then_some(Item::Pair(key, pair)).into_iter().chain(elements)
     }
 
     pub(crate) fn key(&self) -> &'a [u8] {
-        let (Item::Pair(key, _) | Item::Element(key, _)) = self;
+        let (Item::Pair(key, _) | Item::Element(key, ..)) = self;
         key
     }
 
@@ -73,9 +77,10 @@ impl<'a> Item<'a> {
                 body.extend(pair.deadline_ms.unwrap_or(0).to_le_bytes());
                 pair.stored_bytes()
             }
-            Item::Element(key, value) => {
-                body.extend((key.len() as u32 | IS_ELEMENT).to_le_bytes());
+            Item::Element(key, value, deadline_ms) => {
+                body.extend((key.len() as u32 | IS_ELEMENT | deadline_ms.map_or(0, |_| HAS_DEADLINE)).to_le_bytes());
                 body.extend((value.len() as u32).to_le_bytes());
+                body.extend(deadline_ms.iter().flat_map(|deadline_ms| deadline_ms.to_le_bytes()));
                 value
             }
         };
@@ -88,8 +93,10 @@ impl<'a> Item<'a> {
     pub(crate) fn read(reader: &mut Reader<'a>, is_extended: bool) -> Option<Item<'a>> {
         let (key_bytes, length) = (reader.u32()?, reader.u32()?);
         if is_extended && key_bytes & IS_ELEMENT != 0 {
-            let key = read_up_to(reader, key_bytes & !IS_ELEMENT, ELEMENT_KEY_BYTES_MAX)?;
-            return Some(Item::Element(key, read_up_to(reader, length, VALUE_BYTES_MAX)?));
+            let deadline_ms =
+                if key_bytes & HAS_DEADLINE == 0 { None } else { Some(reader.u64().filter(|ms| *ms > 0)?) };
+            let key = read_up_to(reader, key_bytes & !(IS_ELEMENT | HAS_DEADLINE), ELEMENT_KEY_BYTES_MAX)?;
+            return Some(Item::Element(key, read_up_to(reader, length, VALUE_BYTES_MAX)?, deadline_ms));
         }
         let version = Version { index: Index::new(reader.u64()?), op: reader.u32()? };
         let (created, deadline_ms) = (Index::new(reader.u64()?), Some(reader.u64()?).filter(|ms| *ms > 0));

@@ -18,6 +18,7 @@ mod events;
 mod expiry;
 mod item;
 mod loading;
+mod message;
 mod mutate;
 mod op;
 mod outcome;
@@ -44,9 +45,10 @@ pub use backup::{Backup, BackupError, BackupSummary};
 pub use changes::KeyChange;
 pub use checkpoint::{CheckpointError, CheckpointMeta};
 pub use collection::{
-    Aggregate, CollectionOp, Combination, End, HashOp, HashRef, Kind, ListOp, ListRef, Score, ScoreCondition,
-    Selection, SetOp, SetOperator, SetRef, SortedRange, SortedSetOp, SortedSetRef, WrongType, random_ranks,
-    ranks_between,
+    Aggregate, Claim, CollectionOp, Combination, Consumer, Delivery, End, Group, GroupOp, HashOp, HashRef, Kind,
+    ListOp, ListRef, NewId, ParkOp, Parked, Pending, Score, ScoreCondition, Selection, SetOp, SetOperator, SetRef,
+    SortedRange, SortedSetOp, SortedSetRef, StreamEntry, StreamError, StreamId, StreamOp, StreamOutcome, StreamRef,
+    Trim, TrimBy, WrongType, random_ranks, ranks_between,
 };
 pub use decimal::{DECIMAL_SCALE_MAX, DECIMAL_TEXT_BYTES_MAX, Decimal, DecimalError};
 pub use digest::{RangeDigest, Sum};
@@ -56,6 +58,7 @@ pub use durable::{
 };
 pub use events::{Event, Events, EventsPosition, Recorded};
 pub use kv_wal::{EntryId, Index, Term};
+pub use message::{Message, NOTICES_SETTING};
 pub use op::{
     BitField, BitOperator, BitStep, Compare, Condition, DELETE_RANGE_MAX, Deadline, DeadlineCondition, Effect, Failure,
     FieldChange, FieldOverflow, KEY_BYTES_MAX, NewDeadline, OP_BYTES_MAX, OP_KEYS_MAX, OUTCOME_BYTES_MAX, Op, OpError,

@@ -41,9 +41,9 @@ impl Loading {
     pub(crate) fn push(&mut self, space: Space, item: Item<'_>) -> bool {
         let (key, pair) = match item {
             Item::Pair(key, pair) => (key, pair),
-            Item::Element(key, value) => {
+            Item::Element(key, value, deadline_ms) => {
                 return space == self.open
-                    && self.collection.as_mut().is_some_and(|(.., elements)| elements.push(key, value));
+                    && self.collection.as_mut().is_some_and(|(.., elements)| elements.push(key, value, deadline_ms));
             }
         };
         if !self.close_collection() || space < self.open {
@@ -87,7 +87,7 @@ impl Loading {
     fn close_space(&mut self) {
         let tree = mem::replace(&mut self.builder, Builder::new(Some(self.state.secret().clone()))).finish();
         let expiry = mem::take(&mut self.deadlines).finish();
-        self.expiry.replace(self.open, (expiry.count() > 0).then_some(expiry));
+        self.expiry.replace(self.open, (!expiry.is_empty()).then_some(expiry));
         match self.open {
             Space::ZERO => self.state.tree = tree,
             space => drop(self.state.others.replace(space, (tree.total().count > 0).then_some(tree))),

@@ -6,9 +6,10 @@
 use bytes::Bytes;
 
 use crate::chunks::Chunks;
-use crate::collection::{Collection, Kind};
+use crate::collection::{Collection, Elements, Kind};
 use crate::events::EventsPosition;
-use crate::expiry::Expiry;
+use crate::expiry::{Due, Expiry, Subject};
+use crate::message::Message;
 use crate::pair::{Body, Pair, PairRef, Version};
 use crate::read_view::{PAIR_OVERHEAD_BYTES, ReadView};
 use crate::space::{Space, SpaceMap};
@@ -20,7 +21,8 @@ pub(crate) struct Savepoint {
     state: ReadView,
     expiry: Expiry,
     other_expiry: SpaceMap<Expiry>,
-    events_end: EventsPosition,
+    /// The end of the events, and the number of messages.
+    recorded: (EventsPosition, usize),
 }
 
 impl Store {
@@ -37,9 +39,9 @@ impl Store {
     /// Does to the deadlines what [`ReadView::exchange`] does to the pairs.
     fn exchange_expiry(&mut self, from: Space, to: Space) {
         let taken = self.other_expiry.replace(from, None);
-        if taken.is_some() || self.expiry.count() > 0 {
+        if taken.is_some() || !self.expiry.is_empty() {
             let expiry = std::mem::replace(&mut self.expiry, taken.unwrap_or_else(Expiry::new));
-            self.other_expiry.replace(to, (expiry.count() > 0).then_some(expiry));
+            self.other_expiry.replace(to, (!expiry.is_empty()).then_some(expiry));
         }
     }
 
@@ -53,12 +55,12 @@ impl Store {
         self.state.is_extended |= selected != Space::ZERO || pair.is_chunked() || pair.kind() != Kind::String;
         let mut record = self.recorder.as_mut().map(|recorder| {
             move |old: Option<PairRef<'_>>, new: PairRef<'_>| {
-                recorder.changed(selected, key, old.filter(|old| !old.is_expired(clock_ms)), Some(new));
+                recorder.changed(selected, key, old.and_then(|old| old.seen_at(clock_ms)), Some(new));
             }
         });
         let observe = record.as_mut().map(|record| record as Observe<'_>);
         let replaced = self.state.tree.overwrite(key, pair, clock_ms, observe);
-        self.expiry.change(key, replaced.and_then(|replaced| replaced.deadline_ms), pair.deadline_ms);
+        self.expiry.change(key, replaced.unwrap_or_default(), pair.due());
     }
 
     /// Changes the value of `key`, which must be live and chunked, and gives it this version.
@@ -80,31 +82,35 @@ impl Store {
         key: &[u8],
         change: impl FnOnce(Collection) -> (Collection, Option<Version>),
     ) {
-        let old =
-            self.recorder.as_ref().and_then(|_| self.state.get(key)).map(|old| old.metadata().with_kind(old.kind()));
+        let stored = self.state.tree.get(key).expect("the key is live");
+        let (old, due) = (stored.metadata().with_kind(stored.kind()), stored.due());
         let mut version = None;
         self.state.tree.change_body(key, |body| {
             let Body::Collection(mut collection) = body else { unreachable!("the value is a large collection") };
             (collection, version) = change(collection);
             (Body::Collection(collection), version)
         });
-        if let (Some(recorder), Some(old), Some(version)) = (&mut self.recorder, old, version) {
+        let Some(version) = version else { return };
+        if old.kind() == Kind::Hash {
+            self.expiry.change(key, due, self.state.tree.get(key).expect("it is still stored").due());
+        }
+        if let Some(recorder) = &mut self.recorder {
             let mut new = old;
             new.version = version;
             recorder.changed(self.state.selected, key, Some(old), Some(new));
         }
     }
 
-    /// Removes and returns the pair of `key`, even if it has expired.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Pair> {
-        if let Some(recorder) = &mut self.recorder
-            && let Some(old) = self.state.get(key)
-        {
-            recorder.changed(self.state.selected, key, Some(old), None);
+    /// Removes and returns the pair of `key`, even if it has expired. Also says whether it has not.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(Pair, bool)> {
+        let stored = self.state.tree.get(key)?;
+        let (due, live) = (stored.due(), stored.seen_at(self.state.clock_ms));
+        if let (Some(recorder), Some(_)) = (&mut self.recorder, live) {
+            recorder.changed(self.state.selected, key, live, None);
         }
-        let removed = self.state.tree.remove(key)?;
-        self.expiry.change(key, removed.deadline_ms, None);
-        Some(removed)
+        let was_live = live.is_some();
+        self.expiry.change(key, due, Due::default());
+        Some((self.state.tree.remove(key)?, was_live))
     }
 
     /// Removes all pairs of the selected space.
@@ -149,15 +155,25 @@ impl Store {
         if self.recorder.is_none() || self.next_deadline_ms().is_none_or(|first_ms| first_ms > clock_ms) {
             return;
         }
+        let wants_notices = self.records_notices();
         let Store { recorder: Some(recorder), state, expiry, other_expiry, .. } = self else { return };
         let is_due = |first: &Option<(u64, Space)>| first.is_some_and(|(first_ms, _)| first_ms <= clock_ms);
         for (space, expiry) in [(state.selected, &*expiry)].into_iter().chain(other_expiry.iter_where(is_due)) {
-            for key in expiry.between(state.clock_ms, clock_ms) {
+            let keys = || expiry.between(state.clock_ms, clock_ms).filter(|(subject, _)| *subject == Subject::Pair);
+            for (_, key) in keys() {
                 if !recorder.has_room(0) {
                     recorder.unlisted(space, false);
                     break;
                 }
                 recorder.changed(space, key, state.get_in(space, key), None);
+            }
+            if wants_notices {
+                for (_, key) in keys() {
+                    let own_ms = state.get_in(space, key).and_then(|pair| pair.deadline_ms);
+                    let names =
+                        if own_ms.is_some_and(|ms| ms <= clock_ms) { &["expired"][..] } else { &["hexpired", "del"] };
+                    recorder.messages.extend(names.iter().map(|name| Message::notice(space, key, name)));
+                }
             }
         }
     }
@@ -168,7 +184,7 @@ impl Store {
         own.into_iter().chain(self.other_expiry.summary()).min()
     }
 
-    /// Removes up to `most` expired pairs in order of deadline, space and key. Returns how many.
+    /// Removes up to `most` expired pairs and fields in order of deadline, space and key. Returns how many.
     pub(crate) fn remove_expired(&mut self, most: usize) -> usize {
         let (selected, mut count) = (self.state.selected, 0);
         while count < most
@@ -176,28 +192,50 @@ impl Store {
         {
             self.select(space);
             let key = Bytes::copy_from_slice(self.expiry.first().expect("the space has a deadline").1);
-            assert!(self.remove(&key).is_some(), "every deadline belongs to a stored pair");
-            count += 1;
+            if self.state.get(&key).is_some() {
+                count += self.remove_expired_fields(&key, most - count);
+            } else {
+                assert!(self.remove(&key).is_some(), "every deadline belongs to a stored pair");
+                self.expired_count += 1;
+                count += 1;
+            }
         }
         self.select(selected);
-        self.expired_count += count as u64;
         count
+    }
+
+    /// Removes up to `most` expired fields of a hash that has others. Returns how many.
+    fn remove_expired_fields(&mut self, key: &[u8], most: usize) -> usize {
+        let stored = self.state.tree.get(key).expect("the key is live");
+        let Some(Elements::Large(hash)) = stored.elements() else { unreachable!("only large hashes have deadlines") };
+        let count = hash.expired_count(self.state.clock_ms).min(most as u64);
+        assert!(count > 0, "a live pair is due only for a field");
+        let version = stored.version.after_expiry_of(count);
+        self.change_collection(key, |mut hash| {
+            hash.remove_earliest(count);
+            (hash, Some(version))
+        });
+        if self.records_notices() {
+            self.send(Message::notice(self.state.selected, key, "hexpired"));
+        }
+        count as usize
     }
 
     /// Remembers the current state, in O(1). While the savepoint exists, nodes are copied before
     /// they change.
     pub(crate) fn savepoint(&self) -> Savepoint {
-        let events_end = self.recorder.as_ref().map(|recorder| recorder.events.end()).unwrap_or_default();
+        let recorded = self.recorder.as_ref().map(|recorder| (recorder.events.end(), recorder.messages.len()));
         let (state, expiry, other_expiry) = (self.state.clone(), self.expiry.clone(), self.other_expiry.clone());
-        Savepoint { state, expiry, other_expiry, events_end }
+        Savepoint { state, expiry, other_expiry, recorded: recorded.unwrap_or_default() }
     }
 
-    /// Undoes all changes since the savepoint, and drops their events.
+    /// Undoes all changes since the savepoint, and drops their events and messages.
     pub(crate) fn restore(&mut self, savepoint: Savepoint) {
-        let Savepoint { state, expiry, other_expiry, events_end } = savepoint;
+        let Savepoint { state, expiry, other_expiry, recorded: (events_end, messages_count) } = savepoint;
         (self.state, self.expiry, self.other_expiry) = (state, expiry, other_expiry);
         if let Some(recorder) = &mut self.recorder {
             recorder.undo(events_end);
+            recorder.messages.truncate(messages_count);
         }
     }
 }

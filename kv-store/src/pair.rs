@@ -9,6 +9,7 @@ use thiserror::Error;
 
 use crate::chunks::Chunks;
 use crate::collection::{Collection, Elements, Kind};
+use crate::expiry::Due;
 use crate::tree::Large;
 use crate::wire::{Reader, Sink};
 
@@ -31,11 +32,17 @@ pub struct Version {
     /// The index of the entry that wrote the pair.
     pub index: Index,
     /// The position among the changes of that entry, from 0. Each pair that an op writes or removes
-    /// counts as one change, and so does a clear. The removal of expired pairs does not count.
+    /// counts as one change, and so does a clear. The removal of expired pairs does not count. Each
+    /// field of a hash that has expired since adds one.
     pub op: u32,
 }
 
 impl Version {
+    /// The version of a hash after so many of its fields have expired.
+    pub(crate) fn after_expiry_of(self, fields_count: u64) -> Version {
+        Version { op: self.op.wrapping_add(fields_count as u32), ..self }
+    }
+
     pub(crate) fn write(self, out: &mut impl Sink) {
         out.varint(self.index.get());
         out.varint(u64::from(self.op));
@@ -103,7 +110,8 @@ enum Holder<'a> {
     /// The value is chunked, but is still in the bytes of a file.
     ChunksInFile,
     Packed(&'a [u8]),
-    Collection(&'a Collection),
+    /// With the time at which it is seen, which hides the fields that have expired.
+    Collection(&'a Collection, u64),
     /// A collection whose elements are not at hand.
     Kind(Kind),
 }
@@ -136,7 +144,7 @@ impl<'a> PairRef<'a> {
     pub(crate) fn with_body(self, body: &'a Body) -> Self {
         match body {
             Body::Chunks(chunks) => self.with_chunks(chunks),
-            Body::Collection(collection) => PairRef { value: b"", holder: Holder::Collection(collection), ..self },
+            Body::Collection(collection) => PairRef { value: b"", holder: Holder::Collection(collection, 0), ..self },
         }
     }
 
@@ -176,7 +184,7 @@ impl<'a> PairRef<'a> {
     pub(crate) fn elements(&self) -> Option<Elements<'a>> {
         match self.holder {
             Holder::Packed(bytes) => Some(Elements::Packed(bytes)),
-            Holder::Collection(collection) => Some(Elements::Large(collection)),
+            Holder::Collection(collection, _) => Some(Elements::Large(collection)),
             _ => None,
         }
     }
@@ -188,13 +196,13 @@ impl<'a> PairRef<'a> {
 
     /// Whether the value is outside its record.
     pub(crate) fn has_body(&self) -> bool {
-        matches!(self.holder, Holder::Collection(_)) || self.chunks().is_some()
+        matches!(self.holder, Holder::Collection(..)) || self.chunks().is_some()
     }
 
     /// A handle to the value, if it is outside its record.
     pub(crate) fn body(&self) -> Option<Body> {
         match self.holder {
-            Holder::Collection(collection) => Some(Body::Collection(collection.clone())),
+            Holder::Collection(collection, _) => Some(Body::Collection(collection.clone())),
             _ => self.chunks().cloned().map(Body::Chunks),
         }
     }
@@ -222,9 +230,47 @@ impl<'a> PairRef<'a> {
         }
     }
 
-    /// Whether the pair has expired at this time of the replicated clock, and so is absent.
+    /// Whether the pair has expired at this time of the replicated clock, and so is absent. So
+    /// is a hash whose fields have all expired.
     pub fn is_expired(&self, clock_ms: u64) -> bool {
-        self.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= clock_ms)
+        self.end_ms().is_some_and(|end_ms| end_ms <= clock_ms)
+    }
+
+    fn end_ms(&self) -> Option<u64> {
+        let Holder::Collection(collection, _) = self.holder else { return self.deadline_ms };
+        self.deadline_ms.into_iter().chain(collection.end_ms()).min()
+    }
+
+    /// The next time at which the pair or one of its fields expires.
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        let Holder::Collection(collection, clock_ms) = self.holder else { return self.deadline_ms };
+        let field = collection.nth_deadline(collection.expired_count(clock_ms));
+        self.deadline_ms.into_iter().chain(field.map(|(deadline_ms, _)| deadline_ms)).min()
+    }
+
+    /// When the stored pair needs to be removed, and when its first field does.
+    pub(crate) fn due(&self) -> Due {
+        let Holder::Collection(collection, _) = self.holder else { return Due::at(self.deadline_ms) };
+        Due { end_ms: self.end_ms(), field_ms: collection.nth_deadline(0).map(|(deadline_ms, _)| deadline_ms) }
+    }
+
+    /// A stored pair as it is seen at this time; `None` if it has expired.
+    ///
+    /// Each field that expires raises the version by one: here while it is stored, and in the
+    /// stored version when it is removed. So the version changes with what a read sees, and only
+    /// then.
+    #[inline]
+    pub(crate) fn seen_at(mut self, clock_ms: u64) -> Option<Self> {
+        if let Holder::Collection(collection, seen_ms) = &mut self.holder {
+            *seen_ms = clock_ms;
+            self.version = self.version.after_expiry_of(collection.expired_count(clock_ms));
+        }
+        (!self.is_expired(clock_ms)).then_some(self)
+    }
+
+    /// The time that [`seen_at`](PairRef::seen_at) was given, if that matters.
+    pub(crate) fn seen_ms(&self) -> u64 {
+        if let Holder::Collection(_, seen_ms) = self.holder { seen_ms } else { 0 }
     }
 
     /// The pair with only a part of its value: the bytes from `first` to `last`, both included, as

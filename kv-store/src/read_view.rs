@@ -109,7 +109,7 @@ impl ReadView {
 
     /// Like [`get`](ReadView::get), in any space.
     pub fn get_in(&self, space: Space, key: &[u8]) -> Option<PairRef<'_>> {
-        self.tree_of(space)?.get(key).filter(|pair| !pair.is_expired(self.clock_ms))
+        self.tree_of(space)?.get(key)?.seen_at(self.clock_ms)
     }
 
     /// The spaces that have stored pairs, in order, each with the digest of its pairs.
@@ -156,7 +156,7 @@ impl ReadView {
 
     /// Returns the pair of `key`, unless it is absent or has expired.
     pub fn get(&self, key: &[u8]) -> Option<PairRef<'_>> {
-        self.tree.get(key).filter(|pair| !pair.is_expired(self.clock_ms))
+        self.tree.get(key)?.seen_at(self.clock_ms)
     }
 
     /// Begins to load the pairs of these keys into the processor's cache, all at the same time. In
@@ -350,7 +350,7 @@ impl<'a> Iterator for LiveRange<'a> {
     type Item = (&'a [u8], PairRef<'a>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.stored.find(|(_, pair)| !pair.is_expired(self.clock_ms))
+        self.stored.find_map(|(key, pair)| Some((key, pair.seen_at(self.clock_ms)?)))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -360,7 +360,7 @@ impl<'a> Iterator for LiveRange<'a> {
 
 impl DoubleEndedIterator for LiveRange<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.stored.rfind(|(_, pair)| !pair.is_expired(self.clock_ms))
+        self.stored.by_ref().rev().find_map(|(key, pair)| Some((key, pair.seen_at(self.clock_ms)?)))
     }
 }
 

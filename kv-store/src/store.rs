@@ -259,7 +259,7 @@ impl Store {
 
     /// The keys that are present now, and will have expired when the clock is at `clock_ms`.
     pub(crate) fn expiring_until(&self, clock_ms: u64) -> impl Iterator<Item = &[u8]> {
-        self.expiry.between(self.state.clock_ms, clock_ms)
+        self.expiry.between(self.state.clock_ms, clock_ms).map(|(_, key)| key)
     }
 }
 

@@ -50,7 +50,7 @@ impl Applying<'_> {
 }
 
 /// The table above.
-fn holds(condition: DeadlineCondition, before: Option<u64>, new: Option<u64>) -> bool {
+pub(crate) fn holds(condition: DeadlineCondition, before: Option<u64>, new: Option<u64>) -> bool {
     match condition {
         DeadlineCondition::Always => true,
         DeadlineCondition::IfNone => before.is_none(),

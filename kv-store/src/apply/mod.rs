@@ -18,6 +18,7 @@
 //! | `copy.rs` | copy |
 //! | `reads.rs` | get, get range, scan, clock |
 //! | `memory.rs` | the memory limit |
+//! | `notices.rs` | what an op tells listeners |
 //! | `settings.rs` | settings |
 //! | `transaction.rs` | transactions and their conditions |
 
@@ -26,6 +27,7 @@ mod collections;
 mod copy;
 mod deadlines;
 mod memory;
+mod notices;
 mod numbers;
 mod parts;
 mod put;
@@ -37,14 +39,17 @@ mod transaction;
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 use kv_wal::Index;
 
 use crate::chunks::{CHUNKED_BYTES_MIN, Chunks};
 use crate::collection::{Elements, Kind, WrongType};
+use crate::message::Message;
 use crate::op::{Deadline, Op};
 use crate::outcome::Outcome;
 use crate::pair::{Body, Pair, PairRef, Version};
 use crate::store::Store;
+pub(crate) use deadlines::holds as deadline_condition_holds;
 pub(crate) use numbers::{add_decimal, add_integer, parse_integer};
 pub(crate) use transaction::holds;
 
@@ -85,7 +90,7 @@ impl Store {
                 let held = entry.all_hold(&conditions);
                 entry.transaction(held, if held { &then } else { &otherwise }, failure)
             }
-            op => entry.run(&op),
+            op => entry.run_whole(&op),
         };
         let changes = entry.changes;
         if let Some(recorder) = &mut self.recorder {
@@ -183,7 +188,11 @@ impl<'a> Applying<'a> {
         }
     }
 
-    /// Runs an op of a kind that is allowed in a transaction.
+    /// Runs an op of a kind that is allowed in a transaction, and that no other one wraps.
+    fn run_whole(&mut self, op: &Op<'_>) -> Outcome {
+        if self.store.records_notices() { self.run_with_notices(op) } else { self.run(op) }
+    }
+
     fn run(&mut self, op: &Op<'_>) -> Outcome {
         match op {
             Op::Put { key, value, condition, deadline, want_previous } => {
@@ -201,6 +210,7 @@ impl<'a> Applying<'a> {
             Op::ChangeBits { key, steps } => self.change_bits(key, steps),
             Op::CombineBits { key, operator, sources } => self.combine_bits(key, *operator, sources),
             Op::Collection { key, op } => op.apply(self, key),
+            Op::Publish { channel, text, is_sharded } => self.publish(channel, text, *is_sharded),
             Op::Increment { key, by } => self.increment(key, *by),
             Op::IncrementDecimal { key, by } => self.increment_decimal(key, *by),
             Op::Append { key, value } => self.append(key, value),
@@ -227,6 +237,19 @@ impl<'a> Applying<'a> {
                 Outcome::Invalid
             }
         }
+    }
+
+    /// A message counts as a change: the entry that has it must not be left out.
+    fn publish(&mut self, channel: &[u8], text: &[u8], is_sharded: bool) -> Outcome {
+        let [channel, text] = [channel, text].map(Bytes::copy_from_slice);
+        self.store.send(Message::Published { channel, text, is_sharded });
+        self.changes += 1;
+        Outcome::Done
+    }
+
+    /// The replicated clock.
+    pub(crate) fn clock_ms(&self) -> u64 {
+        self.store.clock_ms()
     }
 
     /// The pair of `key`, unless it has expired.
@@ -322,9 +345,8 @@ impl<'a> Applying<'a> {
     }
 
     /// Removes `key`. Returns its pair unless it had expired.
-    fn remove(&mut self, key: &[u8]) -> Option<Pair> {
-        let clock_ms = self.store.state.clock_ms;
-        let removed = self.store.remove(key).filter(|pair| !pair.is_expired(clock_ms))?;
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Pair> {
+        let (removed, _) = self.store.remove(key).filter(|(_, was_live)| *was_live)?;
         self.changes += 1;
         Some(removed)
     }

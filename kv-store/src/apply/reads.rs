@@ -34,9 +34,7 @@ impl Applying<'_> {
             if self.scanned_pairs > SCAN_PAIRS_MAX {
                 return Outcome::TooLarge;
             }
-            if pair.is_expired(self.store.clock_ms()) {
-                continue;
-            }
+            let Some(pair) = pair.seen_at(self.store.clock_ms()) else { continue };
             self.scanned_bytes += outcome::item_bytes(key, &pair);
             if OUTCOME_HEADER_BYTES_MAX + self.scanned_bytes > OUTCOME_BYTES_MAX {
                 return Outcome::TooLarge;

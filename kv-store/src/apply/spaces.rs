@@ -6,11 +6,16 @@ use crate::space::Space;
 
 impl Applying<'_> {
     /// Does something with this space selected.
-    pub(super) fn in_space<T>(&mut self, space: Space, work: impl FnOnce(&mut Self) -> T) -> T {
+    pub(crate) fn in_space<T>(&mut self, space: Space, work: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.store.select(space);
         let result = work(self);
         self.store.select(before);
         result
+    }
+
+    /// The selected space.
+    pub(crate) fn space(&self) -> Space {
+        self.store.selected
     }
 
     pub(super) fn clear_all(&mut self) -> Outcome {

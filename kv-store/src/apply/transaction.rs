@@ -58,7 +58,7 @@ impl Applying<'_> {
         let mut outcomes = Vec::with_capacity(ops.len());
         let mut bytes = OUTCOME_HEADER_BYTES_MAX;
         for (number, op) in (0..).zip(ops) {
-            let outcome = self.run(op);
+            let outcome = self.run_whole(op);
             bytes += outcome.encoded_bytes();
             let has_written_too_much =
                 self.value_bytes > TRANSACTION_VALUE_BYTES_MAX || self.copied_bytes > TRANSACTION_COPIED_BYTES_MAX;

@@ -78,7 +78,7 @@ impl Content {
         let (key, value, form, deadline_ms) = match *item {
             Item::Pair(key, pair) if pair.kind() == Kind::String => (key, pair.value, 0, pair.deadline_ms),
             Item::Pair(key, pair) => (key, pair.stored_bytes(), (pair.kind() as u32) << 28, pair.deadline_ms),
-            Item::Element(key, value) => (key, value, 1 << 31, None),
+            Item::Element(key, value, deadline_ms) => (key, value, 1 << 31, deadline_ms),
         };
         if space != Space::SYSTEM {
             self.pairs_count += u64::from(matches!(item, Item::Pair(..)));

@@ -97,8 +97,8 @@ impl Editor {
         match &mut self.content {
             _ if ranks.is_empty() => {}
             Content::Packed(bytes) => packed::splice(bytes, ranks, None),
-            Content::Large(collection) if ranks == (0..collection.elements().total().count) => {
-                *collection = Collection::new(collection.kind(), &self.secret);
+            Content::Large(collection) if ranks.end - ranks.start > collection.elements().total().count / 2 => {
+                *collection = collection.without(ranks, &self.secret);
             }
             Content::Large(collection) => {
                 for _ in ranks.clone() {
@@ -137,6 +137,13 @@ impl Editor {
         }
     }
 
+    /// The large form, for a change that only it can hold.
+    pub(super) fn large(&mut self) -> &mut Collection {
+        self.make_room(packed::BYTES_MAX, |_| true);
+        let Content::Large(collection) = &mut self.content else { unreachable!("it has outgrown the packed form") };
+        collection
+    }
+
     /// Begins a change that may add so many bytes, and an element if `adds` says so.
     fn make_room(&mut self, more_bytes: usize, adds: impl FnOnce(Elements<'_>) -> bool) {
         self.is_changed = true;
@@ -149,7 +156,7 @@ impl Editor {
         for (rank, (key, value)) in (0..).zip(packed::entries(bytes)) {
             match large.kind() {
                 Kind::List => large.insert(&(FIRST_LABEL + rank * LABEL_STEP).to_be_bytes(), value),
-                Kind::SortedSet => large.insert(key, value),
+                Kind::SortedSet | Kind::Stream => large.insert(key, value),
                 Kind::String | Kind::Hash | Kind::Set => large.insert(&name_key(key), value),
             }
         }

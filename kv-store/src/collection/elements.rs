@@ -120,7 +120,7 @@ fn prefix_bytes(kind: Kind) -> usize {
     match kind {
         Kind::Hash | Kind::Set => NAME_HASH_BYTES,
         Kind::List => size_of::<u64>(),
-        Kind::String | Kind::SortedSet => 0,
+        Kind::String | Kind::SortedSet | Kind::Stream => 0,
     }
 }
 

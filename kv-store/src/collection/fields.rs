@@ -56,6 +56,13 @@ impl<'a, S: Sink> Fields<'a, S> {
         items.iter().fold(self.number(items.len() as u64), write)
     }
 
+    pub(super) fn optional<T>(&mut self, item: Option<T>, write: impl FnOnce(&mut Self, T) -> &mut Self) -> &mut Self {
+        match item {
+            Some(item) => write(self.u8(1), item),
+            None => self.u8(0),
+        }
+    }
+
     pub(super) fn raw(&mut self, write: impl FnOnce(&mut S)) -> &mut Self {
         write(self.out);
         self
@@ -78,6 +85,13 @@ impl<'a> Source<'_, 'a> {
 
     pub(super) fn flag(&mut self) -> Result<bool, OpError> {
         self.one_of(&[false, true])
+    }
+
+    pub(super) fn optional<T>(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<T, OpError>,
+    ) -> Result<Option<T>, OpError> {
+        self.flag()?.then(|| read(self)).transpose()
     }
 
     pub(super) fn number(&mut self) -> Result<u64, OpError> {

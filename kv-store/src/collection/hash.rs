@@ -5,16 +5,28 @@
 //! Remove           := 1  many(bytes(field))
 //! Increment        := 2  bytes(field)  by:signed
 //! IncrementDecimal := 3  bytes(field)  mantissa:signed  scale:u8
+//! Expire           := 4  condition:u8  deadline  many(bytes(field))
+//! deadline         := 0 (none) | 1 (keep) | 2 at:varint | 3 in:varint
 //! ```
+//!
+//! A field that has expired is absent at once. It stays stored until the store removes it, like an
+//! expired pair, or an op sets it.
 
 use super::fields::{Fields, Source};
-use super::{CollectionOp, Elements, Kind, WrongType};
-use crate::apply::{Applying, add_decimal, add_integer};
+use super::large::{Collection, NAME_HASH_BYTES, name_key};
+use super::{CollectionOp, Editor, Elements, Kind, WrongType};
+use crate::apply::{Applying, add_decimal, add_integer, deadline_condition_holds};
 use crate::decimal::Decimal;
-use crate::op::{Op, OpError};
+use crate::op::{Deadline, DeadlineCondition, Op, OpError};
 use crate::outcome::Outcome;
 use crate::pair::PairRef;
 use crate::wire::Sink;
+
+/// The conditions in the order of their bytes.
+const CONDITIONS: [DeadlineCondition; 6] = {
+    use DeadlineCondition::{Always, IfAny, IfAnyAndEarlier, IfEarlier, IfLater, IfNone};
+    [Always, IfNone, IfAny, IfLater, IfEarlier, IfAnyAndEarlier]
+};
 
 /// The fields of a hash, borrowed from a store or a view. A small hash has them in the order in
 /// which they were added.
@@ -32,7 +44,11 @@ use crate::wire::Sink;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Copy, Debug)]
-pub struct HashRef<'a>(Elements<'a>);
+pub struct HashRef<'a> {
+    elements: Elements<'a>,
+    /// The time at which it is seen.
+    clock_ms: u64,
+}
 
 impl<'a> HashRef<'a> {
     /// The hash of a pair. An absent key is an empty hash.
@@ -41,12 +57,18 @@ impl<'a> HashRef<'a> {
     ///
     /// The pair has another type.
     pub fn of(pair: Option<PairRef<'a>>) -> Result<HashRef<'a>, WrongType> {
-        Elements::of(pair, Kind::Hash).map(HashRef)
+        Ok(HashRef { elements: Elements::of(pair, Kind::Hash)?, clock_ms: pair.map_or(0, |pair| pair.seen_ms()) })
     }
 
     /// The number of fields.
     pub fn len(self) -> u64 {
-        self.0.len()
+        self.elements.len() - self.expired().map_or(0, |(_, count)| count)
+    }
+
+    /// The stored form and the number of its fields that have expired, if any have.
+    fn expired(self) -> Option<(&'a Collection, u64)> {
+        let Elements::Large(stored) = self.elements else { return None };
+        Some((stored, stored.expired_count(self.clock_ms))).filter(|(_, count)| *count > 0)
     }
 
     /// Whether the key is absent.
@@ -56,24 +78,42 @@ impl<'a> HashRef<'a> {
 
     /// The value of a field.
     pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
-        self.0.find(field)
+        self.get_with_deadline(field).map(|(value, _)| value)
     }
 
-    /// The field with `rank` fields before it, and its value, in O(log n).
+    /// The value of a field, and the time of the replicated clock at which it expires.
+    pub fn get_with_deadline(self, field: &[u8]) -> Option<(&'a [u8], Option<u64>)> {
+        let Elements::Large(stored) = self.elements else { return Some((self.elements.find(field)?, None)) };
+        let found = stored.elements().get(&name_key(field))?.seen_at(self.clock_ms)?;
+        Some((found.value, found.deadline_ms))
+    }
+
+    /// The field with `rank` fields before it, and its value. That takes O(log n), or O(n) until
+    /// the store has removed all fields that have expired.
     pub fn nth(self, rank: u64) -> Option<(&'a [u8], &'a [u8])> {
-        self.0.nth(rank)
+        if self.expired().is_some() { self.iter().nth(usize::try_from(rank).ok()?) } else { self.elements.nth(rank) }
     }
 
     /// All fields with their values.
     pub fn iter(self) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> {
-        self.0.range(0..u64::MAX)
+        let mut all = self.elements.range(0..u64::MAX);
+        let mut live = self.expired().map(|(stored, _)| {
+            let live = stored.elements().range(b"", None).filter(move |(_, field)| !field.is_expired(self.clock_ms));
+            live.map(|(key, field)| (&key[NAME_HASH_BYTES..], field.value))
+        });
+        (0..self.len() as usize)
+            .map(move |_| live.as_mut().map_or_else(|| all.next(), Iterator::next).expect("it has so many"))
     }
 
     /// About `count` fields from `cursor` on, and the next cursor. A scan begins and ends with 0.
     /// It returns every field that exists throughout, whichever replicas it asks.
     #[expect(clippy::type_complexity, reason = "an alias would hide what the pairs are")]
     pub fn scan(self, cursor: u32, count: usize) -> (Vec<(&'a [u8], &'a [u8])>, u32) {
-        self.0.scan(cursor, count)
+        let (mut found, next) = self.elements.scan(cursor, count);
+        if self.expired().is_some() {
+            found.retain(|(field, _)| self.get(field).is_some());
+        }
+        (found, next)
     }
 }
 
@@ -81,7 +121,7 @@ impl<'a> HashRef<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HashOp<'a> {
-    /// Sets fields (Redis: HSET, HSETNX). Outcome `Count`: the number of new ones.
+    /// Sets fields, without deadlines (Redis: HSET, HSETNX). Outcome `Count`: the number of new ones.
     Set {
         /// The fields with their values.
         fields: Vec<(&'a [u8], &'a [u8])>,
@@ -107,6 +147,17 @@ pub enum HashOp<'a> {
         /// The number to add.
         by: Decimal,
     },
+    /// Sets or removes the deadlines of fields (Redis: HEXPIRE, HPERSIST). Outcome `Integers`, with
+    /// a code for each field: -2 if it is absent, 0 if the condition does not hold, 1 if it has the
+    /// deadline now, and 2 if it was removed because that has passed.
+    Expire {
+        /// The fields.
+        fields: Vec<&'a [u8]>,
+        /// Their deadline.
+        deadline: Deadline,
+        /// What the present deadline of a field must be like.
+        condition: DeadlineCondition,
+    },
 }
 
 impl<'a> HashOp<'a> {
@@ -123,6 +174,16 @@ impl<'a> HashOp<'a> {
             HashOp::Remove { fields } => out.u8(1).many(fields, |out, field| out.value(field)),
             HashOp::Increment { field, by } => out.u8(2).value(field).signed(*by),
             HashOp::IncrementDecimal { field, by } => out.u8(3).value(field).raw(|out| by.write(out)),
+            HashOp::Expire { fields, deadline, condition } => {
+                out.u8(4).u8(*condition as u8);
+                match *deadline {
+                    Deadline::None => out.u8(0),
+                    Deadline::Keep => out.u8(1),
+                    Deadline::At(at_ms) => out.u8(2).number(at_ms),
+                    Deadline::In(after_ms) => out.u8(3).number(after_ms),
+                };
+                out.many(fields, |out, field| out.value(field))
+            }
         };
     }
 
@@ -134,21 +195,59 @@ impl<'a> HashOp<'a> {
             3 => {
                 HashOp::IncrementDecimal { field: from.value()?, by: Decimal::read(from.0).ok_or(OpError::Malformed)? }
             }
+            4 => HashOp::Expire {
+                condition: from.one_of(&CONDITIONS)?,
+                deadline: match from.u8()? {
+                    0 => Deadline::None,
+                    1 => Deadline::Keep,
+                    2 => Deadline::At(from.number()?),
+                    3 => Deadline::In(from.number()?),
+                    found => return Err(OpError::UnknownFlags { found }),
+                },
+                fields: from.many(|from| from.value())?,
+            },
             found => return Err(OpError::UnknownTag { found }),
         })
+    }
+
+    /// Keeps only the fields whose condition has held, and drops it. See [`Op::pin`].
+    pub(super) fn pin(&mut self, outcome: &Outcome) -> bool {
+        let (HashOp::Expire { fields, condition, .. }, Outcome::Integers(codes)) = (self, outcome) else {
+            return false;
+        };
+        let mut codes = codes.iter();
+        fields.retain(|_| matches!(codes.next(), Some(Some(1 | 2))));
+        *condition = DeadlineCondition::Always;
+        true
     }
 
     pub(super) fn apply(&self, entry: &mut Applying<'_>, key: &[u8]) -> Result<Outcome, Outcome> {
         let (field, number, outcome) = match self {
             HashOp::Set { fields, if_absent } => {
-                entry.allow_growth(key, fields.iter().map(|(field, value)| field.len() + value.len()))?;
-                return entry.edit(key, Kind::Hash, |hash| {
-                    let mut add =
-                        |field, value| !(*if_absent && hash.elements().find(field).is_some()) && hash.put(field, value);
-                    Outcome::Count(fields.iter().filter(|(field, value)| add(field, value)).count() as u64)
+                let sizes = fields.iter().map(|(field, value)| field.len() + value.len());
+                entry.allow_growth(key, sizes).or_else(|full| {
+                    let hash = HashRef::of(entry.live(key))?;
+                    let fits =
+                        |(field, new): &(&[u8], &[u8])| hash.get(field).is_some_and(|old| new.len() <= old.len());
+                    if fields.iter().all(fits) { Ok(()) } else { Err(full) }
+                })?;
+                return entry.edit_hash(key, |hash| {
+                    let is_new = |(field, value): &&(&[u8], &[u8])| hash.set(field, value, *if_absent);
+                    Outcome::Count(fields.iter().filter(is_new).count() as u64)
                 });
             }
-            HashOp::Remove { fields } => return entry.remove_names(key, Kind::Hash, fields),
+            HashOp::Remove { fields } => {
+                return entry.edit_hash(key, |hash| {
+                    Outcome::Count(fields.iter().filter(|field| hash.remove(field)).count() as u64)
+                });
+            }
+            HashOp::Expire { fields, deadline, condition } => {
+                return entry.edit_hash(key, |hash| {
+                    Outcome::Integers(
+                        fields.iter().map(|field| Some(hash.expire(field, *deadline, *condition))).collect(),
+                    )
+                });
+            }
             HashOp::Increment { field, by } => {
                 let sum = add_integer(HashRef::of(entry.live(key))?.get(field), *by)?;
                 (field, sum.to_string(), Outcome::Integer(sum))
@@ -158,14 +257,86 @@ impl<'a> HashOp<'a> {
                 (field, sum.to_string(), Outcome::Decimal(sum))
             }
         };
-        entry.allow_growth(key, [field.len() + number.len()])?;
-        entry.edit(key, Kind::Hash, |hash| hash.put(field, number.as_bytes()))?;
+        let before =
+            HashRef::of(entry.live(key))?.get_with_deadline(field).map(|(old, deadline_ms)| (old.len(), deadline_ms));
+        if before.is_none_or(|(old_bytes, _)| number.len() > old_bytes) {
+            entry.allow_growth(key, [field.len() + number.len()])?;
+        }
+        entry.edit_hash(key, |hash| {
+            hash.put(field, number.as_bytes(), before.and_then(|(_, deadline_ms)| deadline_ms))
+        })?;
         Ok(outcome)
     }
 }
 
+/// Changes a hash as it is seen at one time.
+struct HashEditor<'e> {
+    stored: &'e mut Editor,
+    clock_ms: u64,
+}
+
+impl HashEditor<'_> {
+    fn seen(&self) -> HashRef<'_> {
+        HashRef { elements: self.stored.elements(), clock_ms: self.clock_ms }
+    }
+
+    fn put(&mut self, field: &[u8], value: &[u8], deadline_ms: Option<u64>) {
+        match deadline_ms {
+            None => _ = self.stored.put(field, value),
+            Some(_) => self.stored.large().insert_until(&name_key(field), value, deadline_ms),
+        }
+    }
+
+    /// Returns whether the field is new.
+    fn set(&mut self, field: &[u8], value: &[u8], if_absent: bool) -> bool {
+        let len = self.seen().len();
+        if !(if_absent && self.seen().get(field).is_some()) {
+            self.put(field, value, None);
+        }
+        self.seen().len() > len
+    }
+
+    /// Returns whether the field was present.
+    fn remove(&mut self, field: &[u8]) -> bool {
+        self.seen().get(field).is_some() && self.stored.remove(field)
+    }
+
+    /// Returns the code of [`HashOp::Expire`].
+    fn expire(&mut self, field: &[u8], deadline: Deadline, condition: DeadlineCondition) -> i64 {
+        let Some((value, before)) = self.seen().get_with_deadline(field) else { return -2 };
+        let deadline_ms = match deadline {
+            Deadline::None => None,
+            Deadline::Keep => before,
+            Deadline::At(at_ms) => Some(at_ms),
+            Deadline::In(after_ms) => Some(self.clock_ms.saturating_add(after_ms)),
+        };
+        if !deadline_condition_holds(condition, before, deadline_ms) {
+            0
+        } else if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.clock_ms) {
+            self.stored.remove(field);
+            2
+        } else {
+            self.put(field, &Vec::from(value), deadline_ms);
+            1
+        }
+    }
+}
+
 impl Applying<'_> {
-    /// Removes fields or members, and counts those that were present.
+    fn edit_hash<T>(&mut self, key: &[u8], change: impl FnOnce(&mut HashEditor<'_>) -> T) -> Result<T, Outcome> {
+        let clock_ms = self.clock_ms();
+        self.edit(key, Kind::Hash, |stored| {
+            let mut hash = HashEditor { stored, clock_ms };
+            let result = change(&mut hash);
+            // If only expired fields are left, the key goes with them.
+            if hash.seen().is_empty() {
+                hash.stored.remove_ranks(0..hash.stored.elements().len());
+            }
+            result
+        })
+    }
+
+    /// Removes members, and counts those that were present.
     pub(super) fn remove_names(&mut self, key: &[u8], kind: Kind, names: &[&[u8]]) -> Result<Outcome, Outcome> {
         self.edit(key, kind, |editor| Outcome::Count(names.iter().filter(|name| editor.remove(name)).count() as u64))
     }

@@ -3,11 +3,13 @@
 //! The sum of the elements depends neither on the key of the collection nor on its version. So a
 //! rename, a copy or a new TTL touches no element.
 
+use std::ops::Range;
 use std::thread;
 
 use kv_wal::Index;
 use triomphe::Arc;
 
+use super::stream::layout;
 use super::{Kind, Score};
 use crate::audit::Corruption;
 use crate::digest::{RangeDigest, Secret};
@@ -20,6 +22,8 @@ pub(super) const ELEMENT_OVERHEAD_BYTES: u64 = 16;
 /// Freeing this many elements takes long enough to be worth a thread.
 const FREED_ELSEWHERE_MIN: u64 = 100_000;
 
+/// What a deadline adds to an element.
+const DEADLINE_BYTES: usize = size_of::<u64>();
 /// The length of the hash before a name.
 pub(super) const NAME_HASH_BYTES: usize = 4;
 
@@ -30,9 +34,8 @@ pub(crate) struct Collection(Arc<Trees>);
 struct Trees {
     kind: Kind,
     elements: Tree,
-    /// For a sorted set, the score of each member, by the hash of its name. It is in no file and no
-    /// hash.
-    scores: Option<Tree>,
+    /// The elements in a second order, as [`index_entry`] gives it. It is in no file and no hash.
+    index: Option<Tree>,
 }
 
 /// The hash of a field or member. It orders them, and is the cursor of a scan.
@@ -46,14 +49,44 @@ pub(super) fn name_key(name: &[u8]) -> Vec<u8> {
     [&name_hash(name).to_be_bytes(), name].concat()
 }
 
-fn element(value: &[u8]) -> PairRef<'_> {
-    PairRef::new(value, Version::default(), Index::ZERO, None)
+fn element(value: &[u8], deadline_ms: Option<u64>) -> PairRef<'_> {
+    PairRef::new(value, Version::default(), Index::ZERO, deadline_ms)
+}
+
+/// The key and the value that an element has in the index, if it is there.
+///
+/// | of | key | value |
+/// |---|---|---|
+/// | a member of a sorted set | its [`name_key`] | its score |
+/// | a field with a deadline | the deadline, and the field's key | |
+/// | a pending entry of a stream | group, consumer and id | |
+fn index_entry<'k>(kind: Kind, key: &'k [u8], element: &PairRef<'_>) -> Option<(Vec<u8>, &'k [u8])> {
+    match kind {
+        Kind::SortedSet => key.split_at_checked(Score::BYTES).map(|(score, member)| (name_key(member), score)),
+        Kind::Hash => element.deadline_ms.map(|deadline_ms| ([&deadline_ms.to_be_bytes(), key].concat(), &[][..])),
+        Kind::Stream => layout::owned_key_of(key, element.value).map(|key| (key, &[][..])),
+        Kind::String | Kind::List | Kind::Set => None,
+    }
+}
+
+impl Trees {
+    /// Removes what the stored element of `key` has in the index.
+    fn unindex(&mut self, key: &[u8]) {
+        let Some(index) = &mut self.index else { return };
+        let stored = match self.kind {
+            // Its key says everything.
+            Kind::SortedSet => Some(element(b"", None)),
+            _ => self.elements.get(key),
+        };
+        if let Some((indexed, _)) = stored.and_then(|stored| index_entry(self.kind, key, &stored)) {
+            index.remove(&indexed);
+        }
+    }
 }
 
 impl Collection {
     pub(super) fn new(kind: Kind, secret: &Secret) -> Collection {
-        let scores = (kind == Kind::SortedSet).then(|| Tree::new(None));
-        Collection(Arc::new(Trees { kind, elements: Tree::new(Some(secret.clone())), scores }))
+        Collection(Arc::new(Trees { kind, elements: Tree::new(Some(secret.clone())), index: None }))
     }
 
     pub(crate) fn kind(&self) -> Kind {
@@ -66,13 +99,50 @@ impl Collection {
 
     /// The tree that finds an element by [`name_key`].
     pub(super) fn by_name(&self) -> &Tree {
-        self.0.scores.as_ref().unwrap_or(&self.0.elements)
+        self.index().filter(|_| self.kind() == Kind::SortedSet).unwrap_or(&self.0.elements)
+    }
+
+    pub(super) fn index(&self) -> Option<&Tree> {
+        self.0.index.as_ref()
+    }
+
+    /// The deadlines of the fields of a hash, each followed by the field's key.
+    fn deadlines(&self) -> Option<&Tree> {
+        self.index().filter(|_| self.kind() == Kind::Hash)
+    }
+
+    /// The deadline with `rank` earlier ones among those of its fields, and the field's key.
+    pub(crate) fn nth_deadline(&self, rank: u64) -> Option<(u64, &[u8])> {
+        let (deadline, key) = self.deadlines()?.nth(rank)?.0.split_first_chunk::<DEADLINE_BYTES>()?;
+        Some((u64::from_be_bytes(*deadline), key))
+    }
+
+    /// When its last field expires, if all have a deadline.
+    pub(crate) fn end_ms(&self) -> Option<u64> {
+        let last = self.deadlines().and(self.elements().total().count.checked_sub(1))?;
+        self.nth_deadline(last).map(|(deadline_ms, _)| deadline_ms)
+    }
+
+    /// How many stored fields have expired at this time.
+    pub(crate) fn expired_count(&self, clock_ms: u64) -> u64 {
+        self.deadlines().map_or(0, |deadlines| match clock_ms.checked_add(1) {
+            Some(later_ms) => deadlines.rank(&later_ms.to_be_bytes()),
+            None => deadlines.total().count,
+        })
+    }
+
+    /// Removes so many fields with the earliest deadlines.
+    pub(crate) fn remove_earliest(&mut self, count: u64) {
+        for _ in 0..count {
+            let key = self.nth_deadline(0).expect("so many fields have a deadline").1.to_vec();
+            self.remove(&key);
+        }
     }
 
     /// What it counts against the memory limit.
     pub(crate) fn size_bytes(&self) -> u64 {
         let size = |tree: &Tree| tree.total().bytes + tree.total().count * ELEMENT_OVERHEAD_BYTES;
-        size(&self.0.elements) + self.0.scores.as_ref().map_or(0, size)
+        size(&self.0.elements) + self.index().map_or(0, size)
     }
 
     /// The digest of its elements, computed from their bytes.
@@ -82,20 +152,36 @@ impl Collection {
 
     /// Sets an element. The member of a sorted set must not be present with another score.
     pub(super) fn insert(&mut self, key: &[u8], value: &[u8]) {
-        let Trees { elements, scores, .. } = Arc::make_mut(&mut self.0);
-        elements.insert(key, element(value));
-        if let Some(scores) = scores {
-            let (score, member) = key.split_at(Score::BYTES);
-            scores.insert(&name_key(member), element(score));
+        self.insert_until(key, value, None);
+    }
+
+    /// The same for a field, which may have a deadline.
+    pub(super) fn insert_until(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) {
+        let (trees, new) = (Arc::make_mut(&mut self.0), element(value, deadline_ms));
+        if trees.kind == Kind::Hash || trees.kind == Kind::Stream && layout::is_pending(key) {
+            trees.unindex(key);
+        }
+        trees.elements.insert(key, new);
+        if let Some((indexed, value)) = index_entry(trees.kind, key, &new) {
+            trees.index.get_or_insert_with(|| Tree::new(None)).insert(&indexed, element(value, None));
         }
     }
 
+    /// Removes an element, which must be present.
     pub(super) fn remove(&mut self, key: &[u8]) {
-        let Trees { elements, scores, .. } = Arc::make_mut(&mut self.0);
-        elements.remove(key);
-        if let Some(scores) = scores {
-            scores.remove(&name_key(&key[Score::BYTES..]));
+        let trees = Arc::make_mut(&mut self.0);
+        trees.unindex(key);
+        trees.elements.remove(key);
+    }
+
+    /// A collection with all elements but those of these ranks. It costs what it keeps.
+    pub(super) fn without(&self, ranks: Range<u64>, secret: &Secret) -> Collection {
+        let (elements, mut builder) = (self.elements(), CollectionBuilder::new(self.kind(), secret));
+        let kept = [0..ranks.start, ranks.end..elements.total().count];
+        for (key, kept) in kept.into_iter().flat_map(|ranks| elements.range_of_ranks(ranks)) {
+            assert!(builder.push(key, kept.value, kept.deadline_ms), "the elements of a collection are valid");
         }
+        builder.finish().unwrap_or_else(|| Collection::new(self.kind(), secret))
     }
 
     /// Flips a bit of its first element, as faulty memory would.
@@ -107,17 +193,16 @@ impl Collection {
 
     /// Verifies its trees against their sums and each other.
     pub(crate) fn audit(&self) -> Result<(), Corruption> {
-        let Trees { elements, scores, .. } = &*self.0;
-        let has_score = |scores: &Tree, key: &[u8]| {
-            let (score, member) = key.split_at(Score::BYTES);
-            scores.total().count == elements.total().count
-                && scores.get(&name_key(member)).is_some_and(|found| found.value == score)
+        let mut indexed_count = 0;
+        let check = |key: &[u8], element: &PairRef<'_>| {
+            let Some((indexed, value)) = index_entry(self.kind(), key, element) else { return Ok(()) };
+            indexed_count += 1;
+            let found = self.index().and_then(|index| index.get(&indexed));
+            if found.is_some_and(|found| found.value == value) { Ok(()) } else { Err(Corruption::Index) }
         };
-        let check = |key: &[u8], _: &PairRef<'_>| match scores {
-            Some(scores) if !has_score(scores, key) => Err(Corruption::Index),
-            _ => Ok(()),
-        };
-        elements.audit(b"", u64::MAX, check).map(drop)
+        self.elements().audit(b"", u64::MAX, check)?;
+        let is_whole = indexed_count == self.index().map_or(0, |index| index.total().count);
+        if is_whole { Ok(()) } else { Err(Corruption::Index) }
     }
 }
 
@@ -125,7 +210,7 @@ impl Drop for Trees {
     fn drop(&mut self) {
         // The copy in a view or a savepoint usually shares all but a few nodes with the store.
         if self.elements.owns_at_least(FREED_ELSEWHERE_MIN) {
-            let trees = (std::mem::replace(&mut self.elements, Tree::new(None)), self.scores.take());
+            let trees = (std::mem::replace(&mut self.elements, Tree::new(None)), self.index.take());
             // Without a thread, they are freed here.
             let _ = thread::Builder::new().name("kv-store-free".to_owned()).spawn(move || drop(trees));
         }
@@ -136,41 +221,43 @@ impl Drop for Trees {
 pub(crate) struct CollectionBuilder {
     kind: Kind,
     elements: Builder,
-    scores: Vec<(Vec<u8>, Score)>,
+    /// The keys of the index, each with the score if it has one.
+    index: Vec<(Vec<u8>, Option<[u8; Score::BYTES]>)>,
 }
 
 impl CollectionBuilder {
     pub(crate) fn new(kind: Kind, secret: &Secret) -> CollectionBuilder {
-        CollectionBuilder { kind, elements: Builder::new(Some(secret.clone())), scores: Vec::new() }
+        CollectionBuilder { kind, elements: Builder::new(Some(secret.clone())), index: Vec::new() }
     }
 
     /// Adds an element. Returns `false` if it is not valid, or not after the previous one.
     #[must_use]
-    pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
+    pub(crate) fn push(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) -> bool {
         let is_named =
             || key.split_first_chunk().is_some_and(|(hash, name)| u32::from_be_bytes(*hash) == name_hash(name));
         let is_valid = match self.kind {
-            Kind::String => false,
             Kind::Hash => is_named(),
+            _ if deadline_ms.is_some() => false,
+            Kind::String => false,
             Kind::Set => is_named() && value.is_empty(),
             Kind::List => key.len() == size_of::<u64>(),
-            Kind::SortedSet => {
-                let split = Score::split_key(key).filter(|_| value.is_empty());
-                self.scores.extend(split.map(|(member, score)| (name_key(member), score)));
-                split.is_some()
-            }
+            Kind::SortedSet => Score::split_key(key).is_some() && value.is_empty(),
+            Kind::Stream => layout::is_valid(key, value),
         };
-        is_valid && self.elements.push(key, &element(value))
+        let element = element(value, deadline_ms);
+        self.index.extend(index_entry(self.kind, key, &element).map(|(key, score)| (key, score.try_into().ok())));
+        is_valid && self.elements.push(key, &element)
     }
 
-    /// `None` if there are no elements, or a member came twice.
+    /// `None` if there are no elements, a member came twice, or a stream has no head.
     pub(crate) fn finish(mut self) -> Option<Collection> {
-        let mut scores = (self.kind == Kind::SortedSet).then(|| Builder::new(None));
-        self.scores.sort_unstable();
-        for (key, score) in &self.scores {
-            scores.as_mut()?.push(key, &element(&score.to_bytes())).then_some(())?;
+        let mut index = (!self.index.is_empty()).then(|| Builder::new(None));
+        self.index.sort_unstable();
+        for (key, score) in &self.index {
+            index.as_mut()?.push(key, &element(score.as_ref().map_or(&[], |score| score), None)).then_some(())?;
         }
-        let (elements, scores) = (self.elements.finish(), scores.map(Builder::finish));
-        (elements.total().count > 0).then(|| Collection(Arc::new(Trees { kind: self.kind, elements, scores })))
+        let (elements, index) = (self.elements.finish(), index.map(Builder::finish));
+        let is_whole = elements.total().count > 0 && (self.kind != Kind::Stream || layout::has_head(&elements));
+        is_whole.then(|| Collection(Arc::new(Trees { kind: self.kind, elements, index })))
     }
 }

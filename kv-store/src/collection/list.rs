@@ -285,7 +285,7 @@ impl End {
 }
 
 impl Editor {
-    fn push(&mut self, end: End, value: &[u8]) {
+    pub(super) fn push(&mut self, end: End, value: &[u8]) {
         self.insert_at(if end == End::Front { 0 } else { self.elements().len() }, value);
     }
 }

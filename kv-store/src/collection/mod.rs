@@ -1,4 +1,4 @@
-//! Collections: hashes, lists, sets and sorted sets.
+//! Collections: hashes, lists, sets, sorted sets and streams.
 //!
 //! A collection is one pair. Its elements are entries of a key and a value, in one of two forms:
 //!
@@ -8,9 +8,10 @@
 //! | set | member; integers by value, others as inserted | hash of the member and member |
 //! | sorted set | score and member; sorted | score and member |
 //! | list | value | label, value |
+//! | stream | never | its [records](stream::layout) |
 //!
-//! The form is replicated state: a large collection never becomes packed again. An empty one does
-//! not exist.
+//! The form is replicated state: a large collection never becomes packed again. A hash becomes
+//! large when a field gets a deadline. No collection is without elements.
 //!
 //! [`Elements`] reads both forms and [`Editor`] changes them. The file of each type has its read
 //! view, its ops with their bytes, and what they do.
@@ -23,9 +24,11 @@ mod large;
 mod list;
 mod op;
 pub(crate) mod packed;
+mod parking;
 mod score;
 mod set;
 mod sorted_set;
+mod stream;
 
 pub(crate) use editor::{Content, Editor};
 pub(crate) use elements::Elements;
@@ -33,9 +36,14 @@ pub use hash::{HashOp, HashRef};
 pub(crate) use large::{Collection, CollectionBuilder};
 pub use list::{End, ListOp, ListRef};
 pub use op::CollectionOp;
+pub use parking::{ParkOp, Parked};
 pub use score::Score;
 pub use set::{SetOp, SetOperator, SetRef};
 pub use sorted_set::{Aggregate, Combination, ScoreCondition, Selection, SortedRange, SortedSetOp, SortedSetRef};
+pub use stream::{
+    Claim, Consumer, Delivery, Group, GroupOp, NewId, Pending, StreamEntry, StreamError, StreamId, StreamOp,
+    StreamOutcome, StreamRef, Trim, TrimBy,
+};
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -52,12 +60,14 @@ pub enum Kind {
     Set,
     /// Distinct members in the order of their scores: see [`SortedSetRef`].
     SortedSet,
+    /// Entries in the order of their ids, and consumer groups: see [`StreamRef`].
+    Stream,
 }
 
 impl Kind {
     /// The kind that `kind as u8` stands for.
     pub(crate) fn of_byte(byte: u8) -> Option<Kind> {
-        [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet].get(usize::from(byte)).copied()
+        [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream].get(usize::from(byte)).copied()
     }
 }
 

@@ -1,14 +1,25 @@
 //! What the ops of all types of collections have in common.
+//!
+//! ```text
+//! op := kind:u8  op, as the file of its type has it
+//!     | 5  optional(time:varint)  op of a stream
+//!     | 0  op of `parking`
+//! optional(x) := 0 | 1 x
+//! ```
 
 use super::fields::{Fields, Source};
-use super::{HashOp, Kind, ListOp, SetOp, SortedSetOp, WrongType};
+use super::{HashOp, Kind, ListOp, ParkOp, SetOp, SortedSetOp, StreamOp, WrongType};
 use crate::apply::Applying;
-use crate::op::{NewDeadline, Op, OpError};
+use crate::op::{Deadline, Effect, NewDeadline, Op, OpError};
 use crate::outcome::Outcome;
+use crate::space::Space;
 use crate::wire::{Counter, Reader, Sink};
 
 /// An op that takes more elements than this may be slow.
 pub(super) const QUICK_COUNT_MAX: u64 = 1000;
+
+/// Stands in place of a kind.
+const PARKING: u8 = Kind::String as u8;
 
 /// An op on a collection: see [`Op::Collection`]. `on` of each type makes the whole op.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +33,15 @@ pub enum CollectionOp<'a> {
     Set(SetOp<'a>),
     /// On a sorted set.
     SortedSet(SortedSetOp<'a>),
+    /// On a stream.
+    Stream {
+        /// The change.
+        op: StreamOp<'a>,
+        /// The time for ids and idle times, in place of the replicated clock: see [`Op::pin`].
+        at_ms: Option<u64>,
+    },
+    /// On a list or sorted set whose elements are parked when they are taken.
+    Park(ParkOp<'a>),
 }
 
 /// What an op does beside changing the elements of its key.
@@ -77,18 +97,23 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::List(op) => op.write(out.u8(Kind::List as u8)),
             CollectionOp::Set(op) => op.write(out.u8(Kind::Set as u8)),
             CollectionOp::SortedSet(op) => op.write(out.u8(Kind::SortedSet as u8)),
+            CollectionOp::Stream { op, at_ms } => op.write(out.u8(Kind::Stream as u8).optional(*at_ms, Fields::number)),
+            CollectionOp::Park(op) => op.write(out.u8(PARKING)),
         }
     }
 
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<CollectionOp<'a>, OpError> {
         let from = &mut Source(reader);
-        let (found, tag) = (from.u8()?, from.u8()?);
-        Ok(match Kind::of_byte(found) {
-            Some(Kind::Hash) => CollectionOp::Hash(HashOp::read(tag, from)?),
-            Some(Kind::List) => CollectionOp::List(ListOp::read(tag, from)?),
-            Some(Kind::Set) => CollectionOp::Set(SetOp::read(tag, from)?),
-            Some(Kind::SortedSet) => CollectionOp::SortedSet(SortedSetOp::read(tag, from)?),
-            Some(Kind::String) | None => return Err(OpError::UnknownFlags { found }),
+        let found = from.u8()?;
+        Ok(match Kind::of_byte(found).ok_or(OpError::UnknownFlags { found })? {
+            Kind::Hash => CollectionOp::Hash(HashOp::read(from.u8()?, from)?),
+            Kind::List => CollectionOp::List(ListOp::read(from.u8()?, from)?),
+            Kind::Set => CollectionOp::Set(SetOp::read(from.u8()?, from)?),
+            Kind::SortedSet => CollectionOp::SortedSet(SortedSetOp::read(from.u8()?, from)?),
+            Kind::Stream => {
+                CollectionOp::Stream { at_ms: from.optional(Source::number)?, op: StreamOp::read(from.u8()?, from)? }
+            }
+            Kind::String => CollectionOp::Park(ParkOp::read(from.u8()?, from)?),
         })
     }
 
@@ -98,18 +123,33 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::List(op) => op.reach(),
             CollectionOp::Set(op) => op.reach(),
             CollectionOp::SortedSet(op) => op.reach(),
+            CollectionOp::Stream { op, .. } => op.reach(),
+            CollectionOp::Park(op) => op.reach(),
         }
     }
 
-    /// Calls `write` with each key that it may change, if `key` is its own.
-    pub(crate) fn for_each_key(&self, key: &'a [u8], mut write: impl FnMut(&'a [u8], NewDeadline<'a>)) {
-        let (deadline, others) = match self.reach() {
-            Reach::Quick | Reach::Slow => (NewDeadline::Kept, &[][..]),
-            Reach::Also(others, _) => (NewDeadline::Kept, others),
-            Reach::Replaces => (NewDeadline::None, &[][..]),
+    /// Calls `visit` with each key that it may change, if `key` of `space` is its own.
+    pub(crate) fn for_each_effect(&self, space: Space, key: &'a [u8], visit: &mut dyn FnMut(Effect<'a>)) {
+        let (deadline, others) = match (self, self.reach()) {
+            (CollectionOp::Hash(HashOp::Expire { deadline: Deadline::At(_), .. }), _) => (NewDeadline::Fixed, &[][..]),
+            (_, Reach::Quick | Reach::Slow) => (NewDeadline::Kept, &[][..]),
+            (_, Reach::Also(others, _)) => (NewDeadline::Kept, others),
+            (_, Reach::Replaces) => (NewDeadline::None, &[][..]),
         };
-        write(key, deadline);
-        others.iter().for_each(|other| write(other, NewDeadline::Kept));
+        visit(Effect::Key(space, key, deadline));
+        others.iter().for_each(|other| visit(Effect::Key(space, other, NewDeadline::Kept)));
+        if let CollectionOp::Park(ParkOp::Pop { name, .. } | ParkOp::Return { name }) = self {
+            visit(Effect::Key(Space::SYSTEM, name, NewDeadline::None));
+        }
+    }
+
+    /// See [`Op::pin`].
+    pub(crate) fn pin(&mut self, outcome: &Outcome, clock_ms: u64) -> bool {
+        match self {
+            CollectionOp::Hash(op) => op.pin(outcome),
+            CollectionOp::Stream { at_ms: at_ms @ None, .. } => at_ms.replace(clock_ms).is_none(),
+            _ => false,
+        }
     }
 
     pub(crate) fn is_slow(&self) -> bool {
@@ -122,6 +162,8 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::List(op) => op.apply(entry, key),
             CollectionOp::Set(op) => op.apply(entry, key),
             CollectionOp::SortedSet(op) => op.apply(entry, key),
+            CollectionOp::Stream { op, at_ms } => op.apply(entry, key, at_ms.unwrap_or(entry.clock_ms())),
+            CollectionOp::Park(op) => op.apply(entry, key),
         };
         applied.unwrap_or_else(|failure| failure)
     }

@@ -18,7 +18,7 @@ pub(super) const HEADER_BYTES: usize = 2;
 
 /// A collection without elements.
 pub(crate) fn empty(kind: Kind) -> &'static [u8] {
-    &[[0, 0], [1, 0], [2, 0], [3, 0], [4, 0]][kind as usize]
+    &[[0, 0], [1, 0], [2, 0], [3, 0], [4, 0], [5, 0]][kind as usize]
 }
 
 pub(crate) fn kind(packed: &[u8]) -> Kind {
@@ -68,7 +68,7 @@ pub(crate) fn is_valid(packed: &[u8]) -> bool {
     let is_whole = reader.remaining() == 0 && (1..=COUNT_MAX).contains(&count.into()) && packed.len() <= BYTES_MAX;
     is_whole
         && match Kind::of_byte(kind) {
-            None | Some(Kind::String) => false,
+            None | Some(Kind::String | Kind::Stream) => false,
             Some(Kind::Hash) => are_distinct(0),
             Some(Kind::List) => entries.iter().all(|(key, _)| key.is_empty()),
             Some(Kind::Set) => has_no_values && are_distinct(0),

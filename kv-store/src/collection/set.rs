@@ -14,7 +14,7 @@ use super::fields::{Fields, Source};
 use super::list::copies_for_outcome;
 use super::op::{Pace, Reach};
 use super::random_ranks;
-use super::{CollectionOp, Elements, Kind, WrongType};
+use super::{CollectionOp, Content, Elements, Kind, WrongType};
 use crate::apply::Applying;
 use crate::op::{Op, OpError};
 use crate::outcome::Outcome;
@@ -231,7 +231,16 @@ impl<'a> SetOp<'a> {
                 let sets =
                     sources.iter().map(|source| SetRef::of(entry.live(source))).collect::<Result<Vec<_>, _>>()?;
                 let mut result = entry.editor(Kind::Set);
-                operator.combine(&sets).for_each(|member| _ = result.put(member, b""));
+                let largest = (0..sets.len()).max_by_key(|at| sets[*at].len()).map(|at| (at, sets[at].0));
+                match (operator, largest) {
+                    // The result shares the tree of the largest set, so it costs only the others.
+                    (SetOperator::Union, Some((at, Elements::Large(shared)))) => {
+                        result.content = Content::Large(shared.clone());
+                        let others = sets[..at].iter().chain(&sets[at + 1..]);
+                        others.flat_map(|set| set.iter()).for_each(|member| _ = result.add(member));
+                    }
+                    _ => operator.combine(&sets).for_each(|member| _ = result.put(member, b"")),
+                }
                 entry.replace(key, result)
             }
         }

@@ -51,7 +51,7 @@ impl<'a> Op<'a> {
         match encoded {
             [_, TAG_PUT, flags, ..] => 1 + u16::from(flags & DEADLINE_BITS == DEADLINE_IN),
             [_, TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET, ..] | [_, TAG_PUT_MANY, 0 | 1, ..] => 1,
-            [_, TAG_IN_SPACE | TAG_COLLECTION, ..] => 4,
+            [_, TAG_IN_SPACE | TAG_COLLECTION | TAG_PUBLISH, ..] => 4,
             _ => Op::decode(encoded).map_or(1, |op| op.level()),
         }
     }
@@ -141,6 +141,10 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
         }
         TAG_COMBINE_BITS => read_combine_bits(reader)?,
         TAG_COLLECTION => Op::Collection { key: read_key(reader)?, op: CollectionOp::read(reader)? },
+        TAG_PUBLISH => {
+            let is_sharded = read_flags(reader, 1)? != 0;
+            Op::Publish { channel: read_key(reader)?, text: read_value(reader)?, is_sharded }
+        }
         TAG_SET_DEADLINE => read_set_deadline(reader)?,
         TAG_COPY | TAG_COPY_TO_SPACE => read_copy(reader, tag)?,
         TAG_GET => Op::Get { key: read_key(reader)? },

@@ -3,6 +3,8 @@
 
 use super::Op;
 use super::condition::{Condition, Deadline, DeadlineCondition, PutManyCondition};
+use crate::collection::{CollectionOp, HashOp};
+use crate::outcome::Outcome;
 use crate::space::Space;
 
 /// Something that an op may change: see [`Op::for_each_effect`].
@@ -16,6 +18,8 @@ pub enum Effect<'a> {
     Swap(Space, Space),
     /// It removes the pairs of all spaces but [`Space::SYSTEM`].
     AllSpaces,
+    /// It sends a message.
+    Message,
 }
 
 /// Where the deadline of a written key comes from.
@@ -81,7 +85,8 @@ impl<'a> Op<'a> {
             | Op::Append { key, .. }
             | Op::SetRange { key, .. }
             | Op::ChangeBits { key, .. } => write(key, NewDeadline::Kept),
-            Op::Collection { key, op } => op.for_each_key(key, write),
+            Op::Collection { key, op } => op.for_each_effect(here, key, visit),
+            Op::Publish { .. } => visit(Effect::Message),
             Op::SetDeadline { key, .. } => write(key, NewDeadline::Fixed),
             Op::ExpireIn { key, .. } => write(key, NewDeadline::Relative),
             Op::Copy { from, to, remove_source, .. } | Op::CopyToSpace { from, to, remove_source, .. } => {
@@ -116,7 +121,7 @@ impl<'a> Op<'a> {
             Op::PutManyUntil { condition, deadline, .. } => {
                 *condition == PutManyCondition::Always && *deadline != Deadline::Keep
             }
-            Op::Clear | Op::ClearAll => true,
+            Op::Clear | Op::ClearAll | Op::Publish { .. } => true,
             Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_blind(),
             Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } | Op::SwapSpaces { .. } => false,
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
@@ -139,7 +144,7 @@ impl<'a> Op<'a> {
                 false
             }
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
-            Op::ChangeBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
+            Op::ChangeBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } | Op::Publish { .. } => false,
             Op::SetDeadline { .. } | Op::ExpireIn { .. } | Op::Get { .. } | Op::GetRange { .. } | Op::Clock => false,
             Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => false,
         }
@@ -153,7 +158,7 @@ impl<'a> Op<'a> {
                 *after_ms = change(*after_ms);
                 true
             }
-            Time::Expiry(Some(after_ms @ 1..), _) => {
+            Time::Expiry(after_ms @ 1..) => {
                 *after_ms = i64::try_from(change(after_ms.unsigned_abs())).unwrap_or(i64::MAX);
                 true
             }
@@ -161,27 +166,34 @@ impl<'a> Op<'a> {
         })
     }
 
-    /// Makes an op that sets the deadline of a present key do so whatever deadline the key has.
-    /// Returns whether the op has changed.
-    pub fn remove_deadline_conditions(&mut self) -> bool {
-        self.change_times(&mut |time| match time {
-            Time::Expiry(_, condition) => std::mem::take(condition) != DeadlineCondition::Always,
-            Time::Deadline(_) => false,
-        })
+    /// Rewrites an op that has changed something at `clock_ms`, with this outcome, so that it does
+    /// the same to the same keys at a later time, and with longer TTLs: it sets deadlines without
+    /// comparing them, and streams see the earlier time. Returns whether the op has changed.
+    pub fn pin(&mut self, outcome: &Outcome, clock_ms: u64) -> bool {
+        match self {
+            Op::ExpireIn { condition, .. } | Op::SetDeadline { condition, .. } => {
+                std::mem::take(condition) != DeadlineCondition::Always
+            }
+            Op::Collection { op, .. } => op.pin(outcome, clock_ms),
+            Op::InSpace { op, .. } => op.pin(outcome, clock_ms),
+            _ => false,
+        }
     }
 
     /// Returns whether any call of `change` has returned true.
     fn change_times(&mut self, change: &mut dyn FnMut(Time<'_>) -> bool) -> bool {
         match self {
             Op::Put { deadline, .. } | Op::PutManyUntil { deadline, .. } => change(Time::Deadline(deadline)),
-            Op::ExpireIn { after_ms, condition, .. } => change(Time::Expiry(Some(after_ms), condition)),
-            Op::SetDeadline { condition, .. } => change(Time::Expiry(None, condition)),
+            Op::Collection { op: CollectionOp::Hash(HashOp::Expire { deadline, .. }), .. } => {
+                change(Time::Deadline(deadline))
+            }
+            Op::ExpireIn { after_ms, .. } => change(Time::Expiry(after_ms)),
             Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.change_times(change),
             Op::Transaction { then, otherwise, .. } => {
                 then.iter_mut().chain(otherwise).fold(false, |has_any, op| op.change_times(change) | has_any)
             }
             Op::PutMany { .. } | Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } => false,
-            Op::Collection { .. } => false,
+            Op::Collection { .. } | Op::SetDeadline { .. } | Op::Publish { .. } => false,
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
             Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
             Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,
@@ -194,8 +206,8 @@ impl<'a> Op<'a> {
 
 /// A part of an op that is about time.
 enum Time<'a> {
-    /// The deadline of a put.
+    /// The deadline of a put, or of fields.
     Deadline(&'a mut Deadline),
-    /// The TTL for a present key, unless its time is fixed, and when it is set.
-    Expiry(Option<&'a mut i64>, &'a mut DeadlineCondition),
+    /// The TTL for a present key.
+    Expiry(&'a mut i64),
 }

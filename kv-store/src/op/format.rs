@@ -39,6 +39,7 @@
 //! ChangeBits       := tag 27  bytes(key)  many(step)
 //! CombineBits      := tag 28  operator:u8 (And, Or, Xor, Nor)  bytes(key)  many(bytes(source))
 //! Collection       := tag 29  bytes(key)  kind:u8  op, as the file of its type in `collection` has it
+//! Publish          := tag 30  is sharded:u8  bytes(channel)  bytes(text)
 //!
 //! step             := flags:u8  bits:u8  offset:varint  [number:signed]
 //!                       flags: bits 0-1 change: None, Set, Add    bits 2-3 overflow: Wrap, Saturate, Fail
@@ -97,6 +98,7 @@ pub(super) const TAG_PUT_MANY_UNTIL: u8 = 26;
 pub(super) const TAG_CHANGE_BITS: u8 = 27;
 pub(super) const TAG_COMBINE_BITS: u8 = 28;
 pub(super) const TAG_COLLECTION: u8 = 29;
+pub(super) const TAG_PUBLISH: u8 = 30;
 
 /// The bits of `Put` that say what it does to the deadline, and their value for `Deadline::In`.
 pub(super) const DEADLINE_BITS: u8 = 0b11 << 3;
@@ -176,6 +178,7 @@ impl Op<'_> {
             Op::ChangeBits { .. } => TAG_CHANGE_BITS,
             Op::CombineBits { .. } => TAG_COMBINE_BITS,
             Op::Collection { .. } => TAG_COLLECTION,
+            Op::Publish { .. } => TAG_PUBLISH,
         }
     }
 
@@ -200,6 +203,7 @@ impl Op<'_> {
             }
             Op::ChangeBits { key, steps } => out.key(key).many(steps, write_step),
             Op::Collection { key, op } => op.write(out.key(key)),
+            Op::Publish { channel, text, is_sharded } => out.flags(flag(0, *is_sharded)).key(channel).bytes(text),
             Op::CombineBits { key, operator, sources } => {
                 out.flags(*operator as u8).key(key).many(sources, |out, key| out.bytes(key));
             }

@@ -162,7 +162,9 @@ impl Op<'_> {
                 check_value(value.len())?;
                 if let Condition::IfValue(value) = condition { check_value(value.len()) } else { Ok(()) }
             }
-            Op::Append { key, value } | Op::SetRange { key, value, .. } => {
+            Op::Append { key, value }
+            | Op::SetRange { key, value, .. }
+            | Op::Publish { channel: key, text: value, .. } => {
                 check_key(key.len())?;
                 check_value(value.len())
             }

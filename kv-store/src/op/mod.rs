@@ -172,14 +172,24 @@ pub enum Op<'a> {
         /// The keys of the values.
         sources: Vec<&'a [u8]>,
     },
-    /// Changes a hash, list, set or sorted set. An absent key is an empty collection, and one that
-    /// becomes empty is removed. Outcome `WrongType` if a key has another type. Since
+    /// Changes a collection. An absent key is an empty one, and one that becomes empty is
+    /// removed, unless it is a stream. Outcome `WrongType` if a key has another type. Since
     /// [level 4](Op#levels).
     Collection {
         /// The key.
         key: &'a [u8],
         /// The change.
         op: CollectionOp<'a>,
+    },
+    /// Sends a [`Message`](crate::Message), and stores nothing (Redis: PUBLISH). Outcome `Done`.
+    /// Since [level 4](Op#levels).
+    Publish {
+        /// The channel, which has the limit of a key.
+        channel: &'a [u8],
+        /// The message, which has the limit of a value.
+        text: &'a [u8],
+        /// Whether it is a shard channel (Redis: SPUBLISH). Those have names of their own.
+        is_sharded: bool,
     },
     /// Sets or removes the deadline of a pair (Redis: the EXPIRE family, PERSIST, GETEX). Outcome
     /// `Done`, `NotDone` if the key is absent or the condition does not hold, or `Previous` if

@@ -1,4 +1,4 @@
-//! The encoding of an outcome. Only this file knows it.
+//! The encoding of an outcome.
 //!
 //! ```text
 //! outcome     := one | Transaction | Failed
@@ -16,6 +16,7 @@
 //! Pairs       := tag 15  count:varint  count x (bytes(key)  pair)
 //! Score       := tag 21  score:8
 //! Popped      := tag 22  key:varint  count:varint  count x bytes(element)  count:varint  count x score:8
+//! Stream      := tag 23  as `collection/stream/outcome.rs` has it
 //!
 //! Transaction := tag 16  held:u8 (0|1)  count:varint  count x one
 //! Failed      := tag 17  op:varint  one
@@ -32,7 +33,7 @@ use bytes::Bytes;
 use kv_wal::Index;
 
 use super::{Outcome, OutcomeError};
-use crate::collection::{Kind, Score};
+use crate::collection::{Kind, Score, StreamOutcome};
 use crate::decimal::Decimal;
 use crate::op::{OP_KEYS_MAX, OUTCOME_BYTES_MAX, TRANSACTION_OPS_MAX};
 use crate::pair::{Pair, PairRef, Version};
@@ -61,6 +62,7 @@ const TAG_INTEGERS: u8 = 19;
 const TAG_WRONG_TYPE: u8 = 20;
 const TAG_SCORE: u8 = 21;
 const TAG_POPPED: u8 = 22;
+const TAG_STREAM: u8 = 23;
 
 impl Outcome {
     /// Appends the encoded outcome to `out`.
@@ -106,6 +108,10 @@ impl Outcome {
                 out.put(&score.to_bytes());
             }
             Outcome::Popped { key, elements, scores } => write_popped(out, *key, elements, scores),
+            Outcome::Stream(outcome) => {
+                out.u8(TAG_STREAM);
+                outcome.write(out);
+            }
             Outcome::Previous { value, done } => {
                 out.put(&[TAG_PREVIOUS, u8::from(*done) | u8::from(value.is_some()) << 1]);
                 value.iter().for_each(|value| out.bytes(value));
@@ -228,6 +234,7 @@ impl Source<'_> {
                 elements: self.many(OUTCOME_BYTES_MAX, Source::slice)?,
                 scores: self.many(OUTCOME_BYTES_MAX, Source::score)?,
             },
+            TAG_STREAM => Outcome::Stream(StreamOutcome::read(&mut self.reader, self.bytes)?),
             TAG_PREVIOUS => {
                 let flags = self.flags(0b11)?;
                 let value = if flags & 2 != 0 { Some(self.slice()?) } else { None };
@@ -362,7 +369,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoded_outcomes_encode_to_the_same_bytes(tag in 0u8..23, body in vec(prop_oneof![0u8..20, any::<u8>()], 0..24)) {
+        fn decoded_outcomes_encode_to_the_same_bytes(tag in 0u8..24, body in vec(prop_oneof![0u8..20, any::<u8>()], 0..24)) {
             let bytes = Bytes::from([&[tag][..], &body].concat());
             if let Ok(outcome) = Outcome::decode(&bytes) {
                 let mut again = Vec::new();

@@ -6,7 +6,7 @@ mod format;
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::collection::Score;
+use crate::collection::{Score, StreamOutcome};
 use crate::decimal::Decimal;
 use crate::pair::Pair;
 
@@ -66,6 +66,8 @@ pub enum Outcome {
         /// For a sorted set, the score of each.
         scores: Vec<Score>,
     },
+    /// What an op on a stream has added, delivered or refused.
+    Stream(StreamOutcome),
     /// The outcomes of a transaction.
     Transaction {
         /// Whether the conditions held, so that `then` ran and not `otherwise`.
@@ -117,6 +119,7 @@ impl Outcome {
     /// a failure.
     pub fn is_failure(&self) -> bool {
         match self {
+            Outcome::Stream(outcome) => matches!(outcome, StreamOutcome::Refused { .. }),
             Outcome::NotAnInteger
             | Outcome::NotANumber
             | Outcome::Overflow

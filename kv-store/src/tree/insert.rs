@@ -6,6 +6,7 @@ use super::leaf::Leaf;
 use super::sorted::Sorted;
 use super::{INNER_CHILDREN_MAX, Node, Subtree, Tree, kept_digest_of};
 use crate::digest::{RangeDigest, Secret};
+use crate::expiry::Due;
 use crate::pair::PairRef;
 
 /// The pair to insert, and what the leaf has found out.
@@ -19,22 +20,16 @@ struct Insertion<'a, 'b> {
     added: RangeDigest,
     /// The digest of the replaced pair.
     removed: RangeDigest,
-    replaced: Option<Replaced>,
+    replaced: Option<Due>,
     observe: Option<Observe<'b>>,
 }
 
 /// Sees the stored pair, if there is one, and the pair that replaces it.
 pub(crate) type Observe<'a> = &'a mut dyn FnMut(Option<PairRef<'_>>, PairRef<'_>);
 
-/// What the caller needs to know of a replaced pair.
-pub(crate) struct Replaced {
-    /// Its deadline.
-    pub(crate) deadline_ms: Option<u64>,
-}
-
 impl Tree {
-    /// Sets the pair of `key`. Returns the deadline of the pair that it replaces.
-    pub(crate) fn insert(&mut self, key: &[u8], pair: PairRef<'_>) -> Option<Replaced> {
+    /// Sets the pair of `key`. Returns the deadlines of the pair that it replaces.
+    pub(crate) fn insert(&mut self, key: &[u8], pair: PairRef<'_>) -> Option<Due> {
         self.set(key, pair, None, None)
     }
 
@@ -46,7 +41,7 @@ impl Tree {
         pair: PairRef<'_>,
         clock_ms: u64,
         observe: Option<Observe<'_>>,
-    ) -> Option<Replaced> {
+    ) -> Option<Due> {
         self.set(key, pair, Some(clock_ms), observe)
     }
 
@@ -56,7 +51,7 @@ impl Tree {
         pair: PairRef<'_>,
         clock_ms: Option<u64>,
         observe: Option<Observe<'_>>,
-    ) -> Option<Replaced> {
+    ) -> Option<Due> {
         if key < &*self.root.from {
             self.root.from = key.into();
         }
@@ -95,7 +90,7 @@ fn insert_pair(leaf: &mut Leaf, insertion: &mut Insertion<'_, '_>) -> Option<Sub
                 pair.created = present.created;
             }
             insertion.observe.iter_mut().for_each(|observe| observe(Some(present), pair));
-            insertion.replaced = Some(Replaced { deadline_ms: present.deadline_ms });
+            insertion.replaced = Some(present.due());
             insertion.removed = leaf.digest_at(at, secret);
             insertion.added = kept_digest_of(key, &pair, secret);
             leaf.replace(at, key, &pair, insertion.added.sum);

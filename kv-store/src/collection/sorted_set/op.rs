@@ -182,7 +182,10 @@ impl<'a> SortedSetOp<'a> {
     pub(in crate::collection) fn apply(&self, entry: &mut Applying<'_>, key: &[u8]) -> Result<Outcome, Outcome> {
         match *self {
             SortedSetOp::Add { ref members, condition } => {
-                entry.allow_growth(key, members.iter().map(|(member, _)| member_bytes(member)))?;
+                entry.allow_growth(key, members.iter().map(|(member, _)| member_bytes(member))).or_else(|full| {
+                    let set = SortedSetRef::of(entry.live(key))?;
+                    if members.iter().all(|(member, _)| set.score(member).is_some()) { Ok(()) } else { Err(full) }
+                })?;
                 entry.edit(key, Kind::SortedSet, |set| {
                     let mut counts = [0, 0];
                     for &(member, score) in members {

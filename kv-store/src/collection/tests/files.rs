@@ -56,7 +56,7 @@ fn invalid_elements_are_refused() {
     let loads = |kind: Kind, elements: &[(&[u8], &[u8])]| {
         let mut loading = Loading::new(Replica::new().store.view());
         let pair = PairRef::new(b"", Default::default(), Index::ZERO, None).with_kind(kind);
-        let elements = elements.iter().map(|(key, value)| Item::Element(key, value));
+        let elements = elements.iter().map(|(key, value)| Item::Element(key, value, None));
         [Item::Pair(b"k", pair)].into_iter().chain(elements).all(|item| loading.push(Space::ZERO, item))
             && loading.close_collection()
     };

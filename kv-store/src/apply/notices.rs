@@ -1,0 +1,181 @@
+//! The [notices](crate::Message::Notice) of an op: one for each key that it has changed, between
+//! one for the key's creation and one for its removal.
+
+use std::collections::BTreeSet;
+
+use super::Applying;
+use crate::collection::{
+    CollectionOp, End, GroupOp, HashOp, Kind, ListOp, ParkOp, SetOp, SetOperator, SortedRange, SortedSetOp, StreamOp,
+    StreamRef,
+};
+use crate::message::Message;
+use crate::op::{Deadline, Effect, Op};
+use crate::outcome::Outcome;
+use crate::pair::PairRef;
+use crate::space::Space;
+
+type Names = &'static [&'static str];
+
+/// The names of notices that say themselves that the key is gone.
+const REMOVALS: [&str; 3] = ["del", "rename_from", "move_from"];
+
+impl Applying<'_> {
+    /// Runs an op that no other one wraps, and sends its notices.
+    pub(super) fn run_with_notices(&mut self, op: &Op<'_>) -> Outcome {
+        let look =
+            |pair: Option<PairRef<'_>>| pair.map(|pair| (pair.version, StreamRef::of(Some(pair)).map(StreamRef::len)));
+        let mut keys = Vec::new();
+        op.for_each_effect(&mut |effect| match effect {
+            Effect::Key(space, key, _) if space != Space::SYSTEM => {
+                keys.push((keys.len(), space, key, look(self.store.get_in(space, key))));
+            }
+            _ => {}
+        });
+        let outcome = self.run(op);
+        let inner = if let Op::InSpace { op, .. } = op { op } else { op };
+        if tells_second_key_first(inner) {
+            keys.reverse();
+        }
+        let mut removed = BTreeSet::new();
+        for (position, space, key, before) in keys {
+            let after = look(self.store.get_in(space, key));
+            if before == after || after.is_none() && !removed.insert((space, key)) {
+                continue;
+            }
+            let lengths = [before, after].map(|seen| seen.and_then(|(_, len)| len.ok()).unwrap_or(0));
+            let names = match inner {
+                Op::Collection { op, .. } => of_collection(op, position, &outcome, after.is_some(), lengths),
+                op => of_op(op, position, after.is_some()),
+            };
+            let is_emptied = after.is_none() && !names.iter().any(|name| REMOVALS.contains(name));
+            let all = before.is_none().then_some("new").into_iter().chain(names.iter().copied());
+            all.chain(is_emptied.then_some("del")).for_each(|name| self.store.send(Message::notice(space, key, name)));
+        }
+        outcome
+    }
+}
+
+fn tells_second_key_first(op: &Op<'_>) -> bool {
+    matches!(
+        op,
+        Op::Copy { .. } | Op::CopyToSpace { .. } | Op::Collection { op: CollectionOp::List(ListOp::Move { .. }), .. }
+    )
+}
+
+/// `position` is that of the key among the op's effects.
+fn of_op(op: &Op<'_>, position: usize, is_present: bool) -> Names {
+    match op {
+        Op::Copy { remove_source: true, .. } => [&["rename_to"], &["rename_from"]][position],
+        Op::CopyToSpace { remove_source: true, .. } => [&["move_to"], &["move_from"]][position],
+        _ if !is_present => &[],
+        Op::Copy { .. } | Op::CopyToSpace { .. } => &["copy_to"],
+        Op::Put { deadline, .. } | Op::PutManyUntil { deadline, .. } => match deadline {
+            Deadline::At(_) | Deadline::In(_) => &["set", "expire"],
+            Deadline::None | Deadline::Keep => &["set"],
+        },
+        Op::PutMany { .. } | Op::CombineBits { .. } => &["set"],
+        Op::Increment { .. } => &["incrby"],
+        Op::IncrementDecimal { .. } => &["incrbyfloat"],
+        Op::Append { .. } => &["append"],
+        Op::SetRange { .. } => &["setrange"],
+        Op::ChangeBits { .. } => &["setbit"],
+        Op::SetDeadline { deadline: None, .. } => &["persist"],
+        Op::SetDeadline { .. } | Op::ExpireIn { .. } => &["expire"],
+        _ => &[],
+    }
+}
+
+/// `lengths` are those of a stream, before and after the op.
+fn of_collection(
+    op: &CollectionOp<'_>,
+    position: usize,
+    outcome: &Outcome,
+    is_present: bool,
+    lengths: [u64; 2],
+) -> Names {
+    match op {
+        CollectionOp::Hash(op) => match op {
+            HashOp::Set { .. } => &["hset"],
+            HashOp::Remove { .. } => &["hdel"],
+            HashOp::Increment { .. } => &["hincrby"],
+            HashOp::IncrementDecimal { .. } => &["hincrbyfloat"],
+            HashOp::Expire { deadline: Deadline::None, .. } => &["hpersist"],
+            HashOp::Expire { .. } if matches!(outcome, Outcome::Integers(codes) if codes.contains(&Some(2))) => {
+                &["hdel"]
+            }
+            HashOp::Expire { .. } => &["hexpire"],
+        },
+        CollectionOp::List(op) => match *op {
+            ListOp::Push { end, .. } => pushed(end),
+            ListOp::Pop { end, .. } => popped(Kind::List, end),
+            ListOp::Move { from, to, .. } => [popped(Kind::List, from), pushed(to)][position],
+            ListOp::Replace { .. } => &["lset"],
+            ListOp::Insert { .. } => &["linsert"],
+            ListOp::Remove { .. } => &["lrem"],
+            ListOp::Trim { .. } => &["ltrim"],
+        },
+        CollectionOp::Set(op) => match op {
+            SetOp::Add { .. } => &["sadd"],
+            SetOp::Remove { .. } => &["srem"],
+            SetOp::Pop { .. } => &["spop"],
+            SetOp::Move { .. } => [&["srem"], &["sadd"]][position],
+            SetOp::Combine { .. } if !is_present => &[],
+            SetOp::Combine { operator: SetOperator::Union, .. } => &["sunionstore"],
+            SetOp::Combine { operator: SetOperator::Intersection, .. } => &["sinterstore"],
+            SetOp::Combine { operator: SetOperator::Difference, .. } => &["sdiffstore"],
+        },
+        CollectionOp::SortedSet(op) => of_sorted_set(op, is_present),
+        CollectionOp::Stream { op, .. } => match op {
+            StreamOp::Add { .. } if lengths[1] <= lengths[0] => &["xadd", "xtrim"],
+            StreamOp::Add { .. } => &["xadd"],
+            StreamOp::Trim(_) => &["xtrim"],
+            StreamOp::Remove { .. } => &["xdel"],
+            StreamOp::SetLast { .. } => &["xsetid"],
+            StreamOp::Group { op, .. } => match op {
+                GroupOp::Create { .. } => &["xgroup-create"],
+                GroupOp::Seek { .. } => &["xgroup-setid"],
+                GroupOp::Destroy => &["xgroup-destroy"],
+                GroupOp::AddConsumer { .. } => &["xgroup-createconsumer"],
+                GroupOp::RemoveConsumer { .. } => &["xgroup-delconsumer"],
+                GroupOp::Read { .. }
+                | GroupOp::Acknowledge { .. }
+                | GroupOp::Claim { .. }
+                | GroupOp::ClaimIdle { .. } => &[],
+            },
+        },
+        CollectionOp::Park(ParkOp::Pop { kind, end, .. }) => popped(*kind, *end),
+        CollectionOp::Park(ParkOp::Return { .. }) => &[],
+    }
+}
+
+fn of_sorted_set(op: &SortedSetOp<'_>, is_present: bool) -> Names {
+    match op {
+        SortedSetOp::Add { .. } => &["zadd"],
+        SortedSetOp::Increment { .. } => &["zincr"],
+        SortedSetOp::Remove { .. } => &["zrem"],
+        SortedSetOp::RemoveRange(SortedRange::Indexes(..)) => &["zremrangebyrank"],
+        SortedSetOp::RemoveRange(SortedRange::Scores(..)) => &["zremrangebyscore"],
+        SortedSetOp::RemoveRange(SortedRange::Members(..)) => &["zremrangebylex"],
+        SortedSetOp::Pop { end, .. } => popped(Kind::SortedSet, *end),
+        SortedSetOp::Combine(_) | SortedSetOp::Select { .. } if !is_present => &[],
+        SortedSetOp::Select { .. } => &["zrangestore"],
+        SortedSetOp::Combine(combination) => match combination.operator {
+            SetOperator::Union => &["zunionstore"],
+            SetOperator::Intersection => &["zinterstore"],
+            SetOperator::Difference => &["zdiffstore"],
+        },
+    }
+}
+
+fn pushed(end: End) -> Names {
+    if end == End::Front { &["lpush"] } else { &["rpush"] }
+}
+
+fn popped(kind: Kind, end: End) -> Names {
+    match (kind, end) {
+        (Kind::List, End::Front) => &["lpop"],
+        (Kind::List, End::Back) => &["rpop"],
+        (_, End::Front) => &["zpopmin"],
+        (_, End::Back) => &["zpopmax"],
+    }
+}

@@ -1,0 +1,72 @@
+//! Messages: what apply sends to listeners. Like [events](crate::Events), they are recorded on
+//! request, exist only in memory, and are dropped with a transaction that is undone.
+
+use bytes::Bytes;
+
+use crate::space::Space;
+use crate::store::Store;
+
+/// While a [setting](crate::Op::SetSetting) of this name exists, apply sends a [`Message::Notice`]
+/// for each change. Its value is up to the program.
+pub const NOTICES_SETTING: &[u8] = b"notify-keyspace-events";
+
+/// Something that an entry has sent.
+///
+/// ```
+/// use kv_store::{Index, Message, Op, Store};
+///
+/// let mut store = Store::new([7; 32]);
+/// store.set_level(Store::LEVEL_MAX);
+/// store.record_events(1 << 20, Default::default());
+/// store.apply(Index::new(1), 0, &Op::Publish { channel: b"news", text: b"hello", is_sharded: false }.encode()?);
+///
+/// let sent = Message::Published { channel: "news".into(), text: "hello".into(), is_sharded: false };
+/// assert_eq!(store.take_messages(), [sent]);
+/// # Ok::<(), kv_store::OpError>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Message {
+    /// That of an [`Op::Publish`](crate::Op::Publish), with its fields.
+    Published {
+        /// The channel.
+        channel: Bytes,
+        /// The message.
+        text: Bytes,
+        /// Whether it is a shard channel.
+        is_sharded: bool,
+    },
+    /// What has happened to a key: see [`NOTICES_SETTING`].
+    Notice {
+        /// The key's space.
+        space: Space,
+        /// The key.
+        key: Bytes,
+        /// The name of the event in the keyspace notifications of Redis, such as `lpush`.
+        name: &'static str,
+    },
+}
+
+impl Message {
+    pub(crate) fn notice(space: Space, key: &[u8], name: &'static str) -> Message {
+        Message::Notice { space, key: Bytes::copy_from_slice(key), name }
+    }
+}
+
+impl Store {
+    /// The messages since the last call, in order. There are some only while the store
+    /// [records events](Store::record_events), and they pile up until they are taken.
+    pub fn take_messages(&mut self) -> Vec<Message> {
+        self.recorder.as_mut().map(|recorder| std::mem::take(&mut recorder.messages)).unwrap_or_default()
+    }
+
+    pub(crate) fn send(&mut self, message: Message) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.messages.push(message);
+        }
+    }
+
+    pub(crate) fn records_notices(&self) -> bool {
+        self.recorder.is_some() && self.setting(NOTICES_SETTING).is_some()
+    }
+}
