@@ -20,8 +20,11 @@ use crate::driver::shared::Shared;
 use crate::driver::threads::panicked;
 use crate::driver::traits::StateMachine;
 
-/// The pause before each pass.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a pass is so many times as long as the pass, within these bounds. So a small
+/// state is not hashed all the time, and a large one nearly at the full rate.
+const PAUSE_FACTOR: u32 = 16;
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 const SLICES_PER_SECOND: u64 = 32;
 /// While a slice is verified, commands copy the parts of the state that they change.
 const SLICE_BYTES_MAX: u64 = 16 << 20;
@@ -38,9 +41,10 @@ pub(crate) async fn run<S: StateMachine>(shared: Arc<Shared<S>>, core: CoreSende
         return;
     }
     let bytes_max = bytes_per_second.div_ceil(SLICES_PER_SECOND).min(SLICE_BYTES_MAX);
+    let mut pause = PAUSE_MIN;
     loop {
-        sleep(PAUSE).await;
-        let (mut next, began) = (Some(Vec::new()), Instant::now());
+        sleep(pause).await;
+        let (mut next, began, mut paced) = (Some(Vec::new()), Instant::now(), Duration::ZERO);
         while let Some(from) = next {
             let _turn = turn.lock().await;
             let (state, slice_began) = (shared.clone(), Instant::now());
@@ -53,8 +57,10 @@ pub(crate) async fn run<S: StateMachine>(shared: Arc<Shared<S>>, core: CoreSende
             shared.counters.audit_bytes.add(slice.bytes);
             next = slice.next;
             let time = Duration::from_secs_f64(slice.bytes as f64 / bytes_per_second as f64);
+            paced += time;
             sleep_until(slice_began + time.max(SLICE_TIME_MIN)).await;
         }
+        pause = (paced * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         shared.counters.audits.add(1);
         debug!(took = ?began.elapsed(), "memory audit completed");
     }
