@@ -23,6 +23,7 @@ use kv_store::{Event, KeyChange, Outcome, Recorded, Space, Store};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::feed::Feeding;
 use super::recent::Recent;
 use super::subscribers::{Selection, Subscriber, SubscriberId, Subscribers};
 use crate::driver::error::ChangesError;
@@ -61,6 +62,7 @@ struct Kept {
     /// The first entry that has not been applied. `None` while nothing is kept.
     next: Option<Index>,
     subscribers: Subscribers,
+    feeds: Vec<Feeding>,
     /// Watches that may come back, each with `added_bytes` at its end.
     ended: VecDeque<(Selection, u64)>,
     /// The size of all events so far.
@@ -82,6 +84,7 @@ impl Kept {
         if let Some(before) = self.next {
             self.subscribers.tell_all(before);
         }
+        self.feeds.iter().for_each(Feeding::add_gap);
         let passed = self.next.filter(|passed| *passed > next).map_or(next, Index::next);
         (self.from, self.next) = (self.from.max(passed), Some(next));
         self.recent.clear();
@@ -132,6 +135,7 @@ impl History {
             from: Index::ZERO,
             next: None,
             subscribers: Subscribers::default(),
+            feeds: Vec::new(),
             ended: VecDeque::new(),
             added_bytes: 0,
             is_outdated: false,
@@ -157,12 +161,24 @@ impl History {
         self.kept.lock().is_permanent = true;
     }
 
+    pub(super) fn add_feed(&self, feed: Feeding) {
+        let mut kept = self.kept.lock();
+        kept.feeds.push(feed);
+        kept.is_permanent = true;
+    }
+
     /// Subscribes to the entries that are not applied yet.
     pub(super) fn subscribe(self: &Arc<History>, selection: Selection, wants_pairs: bool) -> Subscription {
         let (mut kept, news) = (self.kept.lock(), Arc::<Notify>::default());
         kept.is_outdated |= wants_pairs;
         let unread_from = kept.next.filter(|next| kept.check(*next).is_err());
-        let id = kept.subscribers.add(Subscriber { selection, wants_pairs, unread_from, news: news.clone() });
+        let id = kept.subscribers.add(Subscriber {
+            selection,
+            wants_pairs,
+            wants_removals: wants_pairs,
+            unread_from,
+            news: news.clone(),
+        });
         Subscription { history: self.clone(), id, news }
     }
 
@@ -183,6 +199,10 @@ impl Subscription {
     /// Continues with the entry `next`.
     pub(super) fn seek(&self, next: Index) {
         self.history.kept.lock().subscribers.get(self.id).unread_from = Some(next);
+    }
+
+    pub(super) fn include_removals(&self) {
+        self.history.kept.lock().subscribers.get(self.id).wants_removals = true;
     }
 
     /// Counts all entries so far as read.
@@ -263,6 +283,10 @@ impl Observer<Store> for History {
         let effect = state.apply(entry);
         let (index, stamp_ms, kept) = (entry.index(), state.stamp_ms(), &mut *self.kept.lock());
         kept.next = Some(index.next());
+        let messages = state.machine.take_messages();
+        if let Some(events) = state.machine.events_mut().filter(|_| !kept.is_wrong) {
+            kept.feeds.retain(|feed| feed.add(events, &messages));
+        }
         match state.machine.events_mut() {
             Some(events) if events.is_empty() => {}
             Some(events) => {

@@ -2,6 +2,7 @@
 
 mod calls;
 mod error;
+mod feed;
 mod history;
 mod machine;
 mod recent;
@@ -17,6 +18,7 @@ use kv_store::{Backup, Store};
 use sha2::{Digest, Sha256};
 
 pub use self::error::StoreError;
+pub use self::feed::{Feed, FeedItem};
 pub use self::history::Update;
 pub use self::tracker::KeyTracker;
 pub use self::watch::Watch;

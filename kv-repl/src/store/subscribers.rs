@@ -29,8 +29,9 @@ pub(super) struct SubscriberId(u64);
 
 pub(super) struct Subscriber {
     pub(super) selection: Selection,
-    /// Whether it reads pairs, or only asks whether a key was written: then removals are no news.
+    /// Whether it reads pairs, or only asks whether a key was written.
     pub(super) wants_pairs: bool,
+    pub(super) wants_removals: bool,
     /// The first entry that may concern it and that it has not read; `None` if there is none.
     pub(super) unread_from: Option<Index>,
     pub(super) news: Arc<Notify>,
@@ -120,7 +121,7 @@ impl Subscribers {
                 let lengths = prefix_lengths.range(..key.len()).map(|(length, _)| *length).chain([key.len()]);
                 for id in lengths.filter_map(|length| ids.get(&key[..length])).flatten() {
                     let subscriber = self.all.get_mut(id).expect("both maps have the same subscribers");
-                    if subscriber.selection.has(space, key) && (subscriber.wants_pairs || !new.is_absent()) {
+                    if subscriber.selection.has(space, key) && (subscriber.wants_removals || !new.is_absent()) {
                         subscriber.tell(index);
                     }
                 }
@@ -128,7 +129,8 @@ impl Subscribers {
             Event::Unlisted { space, are_added }
                 if self.last_unlisted.insert((space, are_added), index) != Some(index) =>
             {
-                let concerns = |one: &&mut Subscriber| one.selection.space == space && (one.wants_pairs || are_added);
+                let concerns =
+                    |one: &&mut Subscriber| one.selection.space == space && (one.wants_removals || are_added);
                 self.iter_mut().filter(concerns).for_each(|one| one.tell(index));
             }
             _ => {}

@@ -17,6 +17,13 @@ use crate::types::Index;
 pub struct KeyTracker(Subscription);
 
 impl KeyTracker {
+    /// From now on, removing the key counts as writing it.
+    #[must_use]
+    pub fn with_removals(self) -> KeyTracker {
+        self.0.include_removals();
+        self
+    }
+
     /// The last entry that this node has applied, if none has written the key since
     /// [`ReplicatedStore::track_key`]. `None` if one has, or if the node has received a whole
     /// state.

@@ -1,0 +1,146 @@
+//! Every message that this node applies, once and in the order of the log.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use kv_store::{Event, Events, Message, Space};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::ReplicatedStore;
+
+/// Most bytes of items that wait in a feed. Then they are dropped for a gap.
+const BYTES_MAX: usize = 256 << 20;
+
+/// What a [`Feed`] reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FeedItem {
+    /// An entry has sent this.
+    Message(Message),
+    /// This key was written or removed, or has expired: see [`Feed::report_changes`].
+    Changed(Space, Bytes),
+    /// The same for any key of this space.
+    AnyChanged(Space),
+    /// Items may be missing here, and earlier ones may have been wrong: the node has received a
+    /// whole state, or its state has diverged, or the feed was not read in time.
+    Gap,
+}
+
+/// The messages of all entries that this node applies. A change of leader leaves no gap. The
+/// applier never waits for a feed.
+///
+/// ```
+#[doc = include_str!("../doc/store.md")]
+/// use kv_repl::FeedItem;
+/// use kv_store::{Message, Op};
+///
+/// # store.raise_level().await?;
+/// let feed = store.feed();
+/// store.write(Op::Publish { channel: b"news", text: b"hello", is_sharded: false }.encode()?.into()).await?;
+///
+/// feed.ready().await;
+/// let sent = Message::Published { channel: "news".into(), text: "hello".into(), is_sharded: false };
+/// assert_eq!(feed.take(), [FeedItem::Message(sent)]);
+#[doc = include_str!("../doc/store_end.md")]
+/// ```
+pub struct Feed(Arc<Queue>);
+
+#[derive(Default)]
+struct Queue {
+    waiting: Mutex<Waiting>,
+    news: Notify,
+}
+
+#[derive(Default)]
+struct Waiting {
+    items: Vec<FeedItem>,
+    bytes: usize,
+    wants_changes: bool,
+}
+
+impl Feed {
+    /// Takes the items that wait.
+    pub fn take(&self) -> Vec<FeedItem> {
+        let mut waiting = self.0.waiting.lock();
+        waiting.bytes = 0;
+        std::mem::take(&mut waiting.items)
+    }
+
+    /// Waits until there is an item. Only one task may wait at a time. Cancel safe.
+    pub async fn ready(&self) {
+        while self.0.waiting.lock().items.is_empty() {
+            self.0.news.notified().await;
+        }
+    }
+
+    /// Sets whether it also reports the keys that entries change from now on.
+    pub fn report_changes(&self, is_wanted: bool) {
+        self.0.waiting.lock().wants_changes = is_wanted;
+    }
+}
+
+impl fmt::Debug for Feed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Feed").finish_non_exhaustive()
+    }
+}
+
+impl ReplicatedStore {
+    /// A feed that begins with the next entry. It [keeps the history](Self::keep_history) too.
+    pub fn feed(&self) -> Feed {
+        let queue = Arc::<Queue>::default();
+        self.with_history(|history| history.add_feed(Feeding(Arc::downgrade(&queue))));
+        Feed(queue)
+    }
+}
+
+/// The applier's end of a feed.
+pub(super) struct Feeding(Weak<Queue>);
+
+impl Feeding {
+    /// Adds what an entry has done. Returns whether the feed still exists.
+    pub(super) fn add(&self, events: &Events, messages: &[Message]) -> bool {
+        let Some(queue) = self.0.upgrade() else { return false };
+        let waiting = &mut *queue.waiting.lock();
+        let was_empty = waiting.items.is_empty();
+        if waiting.wants_changes {
+            events.iter().for_each(|event| match event {
+                Event::Changed { space, key, .. } => {
+                    waiting.push(FeedItem::Changed(space, Bytes::copy_from_slice(key)))
+                }
+                Event::Unlisted { space, .. } => waiting.push(FeedItem::AnyChanged(space)),
+                _ => {}
+            });
+        }
+        messages.iter().for_each(|message| waiting.push(FeedItem::Message(message.clone())));
+        if was_empty && !waiting.items.is_empty() {
+            queue.news.notify_one();
+        }
+        true
+    }
+
+    pub(super) fn add_gap(&self) {
+        if let Some(queue) = self.0.upgrade() {
+            queue.waiting.lock().push(FeedItem::Gap);
+            queue.news.notify_one();
+        }
+    }
+}
+
+impl Waiting {
+    fn push(&mut self, item: FeedItem) {
+        self.bytes += size_of::<FeedItem>()
+            + match &item {
+                FeedItem::Message(Message::Published { channel, text, .. }) => channel.len() + text.len(),
+                FeedItem::Message(Message::Notice { key, .. }) | FeedItem::Changed(_, key) => key.len(),
+                _ => 0,
+            };
+        if self.bytes > BYTES_MAX {
+            (self.items, self.bytes) = (vec![FeedItem::Gap], 0);
+        } else {
+            self.items.push(item);
+        }
+    }
+}
