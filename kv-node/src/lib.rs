@@ -25,7 +25,7 @@ pub use node::{About, CLIENTS_COUNT_MAX, FollowerMode, Node, NodeOptions};
 
 /// The version of Redis that the server reports. Clients use it to decide which features they can
 /// expect.
-pub const REDIS_VERSION: &str = "7.2.4";
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// The name that the server reports in `HELLO` and `INFO`.
 pub const SERVER_NAME: &str = "kv-node";

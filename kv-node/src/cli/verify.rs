@@ -227,7 +227,7 @@ impl fmt::Display for Difference {
             Difference::Key { node, reference, db, key, how } => {
                 let place = match Space::new(*db) {
                     Space::ZERO => String::new(),
-                    Space::SYSTEM => " among the loaded scripts".to_owned(),
+                    Space::SYSTEM => " among the loaded scripts and parked elements".to_owned(),
                     _ => format!(" in database {db}"),
                 };
                 write!(f, "node {node}: key \"{key}\"{place}: {how} (compared with node {reference})")

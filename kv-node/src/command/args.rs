@@ -47,6 +47,11 @@ impl<'a> Arguments<'a> {
         integer(self.value()?)
     }
 
+    /// The next `count` arguments; a syntax error if there are fewer.
+    pub(super) fn several(&mut self, count: u64) -> Result<&'a [Bytes], CommandError> {
+        usize::try_from(count).ok().and_then(|count| self.rest.split_off(..count)).ok_or(CommandError::Syntax)
+    }
+
     /// The arguments that are left.
     pub(super) fn rest(&self) -> &'a [Bytes] {
         self.rest

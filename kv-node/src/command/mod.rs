@@ -5,6 +5,7 @@
 //! one batch in the log, and consecutive reads share one barrier.
 
 mod args;
+mod blocked;
 mod cluster;
 mod collection;
 mod connection;
@@ -15,6 +16,7 @@ mod pubsub;
 mod read;
 mod scripting;
 mod server;
+mod stream;
 mod string;
 mod table;
 #[cfg(test)]
@@ -28,6 +30,7 @@ use futures::future::BoxFuture;
 use kv_store::{KEY_BYTES_MAX, Op, Outcome, PairRef, Space};
 
 pub(crate) use self::kv::watch::{next_message, permitted_message};
+pub(crate) use self::pubsub::may_listen;
 pub(crate) use self::read::{CountedView, LoggedRead, Read};
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
 pub(crate) use self::server::info::process_memory_bytes;
@@ -59,6 +62,8 @@ pub(crate) enum Action {
     },
     /// Read the state.
     Read(Read),
+    /// Let the leader read the state, and replicate the ops that follow from it.
+    Derive(Box<Derive>),
     /// Let the leader run scripts, or requests that have no op in this cluster.
     Execute(Box<Work>),
     /// Remember the versions of the keys of this request, for the next transaction.
@@ -73,6 +78,15 @@ pub(crate) enum Action {
     /// Close the connection at once, without a reply.
     Abort,
 }
+
+/// A write that no op can compute.
+pub(crate) struct Derive {
+    pub(crate) read: Read,
+    /// Turns the result of the read into encoded ops, and the reply.
+    pub(crate) write: Box<dyn FnOnce(Frame) -> Derived + Send>,
+}
+
+type Derived = Result<(Vec<Bytes>, Frame), CommandError>;
 
 /// Turns the outcome of an op into the reply.
 pub(crate) type Reply = Box<dyn FnOnce(Outcome) -> Frame + Send>;
@@ -106,6 +120,10 @@ impl Action {
             Action::Read(mut read) => {
                 read.space = space;
                 Action::Read(read)
+            }
+            Action::Derive(mut derive) => {
+                derive.read.space = space;
+                Action::Derive(derive)
             }
             other => other,
         }
@@ -141,6 +159,7 @@ pub(crate) fn receive(client: &mut Client, request: Request<'_>) -> Action {
             Action::Write { op, .. } if client.node.must_lower(&op) && !request.has_handling(Handling::RUNS_QUEUED) => {
                 Action::Execute(Box::new(Work::one(client.database, request.args.to_vec())))
             }
+            Action::Derive(_) => Action::Execute(Box::new(Work::one(client.database, request.args.to_vec()))),
             action => action,
         },
     }
@@ -272,6 +291,9 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
             Ok(Action::Reply(Frame::Simple("QUEUED".into())))
         }
         _ => {
+            if client.tracking.is_some() {
+                connection::tracking::note_request(client, command, request);
+            }
             let action = table::handler_of(command)(client, request.args);
             // Last, because `EXEC` runs other commands.
             client.ran = Some(command.number);

@@ -1,30 +1,50 @@
-//! `SUBSCRIBE` and the like. Nothing is published here. Some client libraries open a connection for
-//! messages in any case, and only work if it is accepted.
+//! Pub/sub. `PUBLISH` is an op, so all nodes see all messages in one order, and each
+//! [hands them](crate::node::listeners) to its own subscribers.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use kv_store::{Op, Outcome};
 
-use super::Action;
-use super::table::Command;
+use super::table::{Command, help, misused_subcommand};
+use super::{Action, catalog, may_send};
 use crate::node::client::Client;
+use crate::node::errors::reply_to_write;
 use crate::node::subscriptions::Kind;
 use crate::resp::{Frame, Protocol};
-use crate::spec::keys::Reach;
+use crate::spec::flags::ANY_TIME;
+use crate::spec::keys::{KeyFlags, Keys, Reach};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Spec};
+use crate::util::glob;
 
 /// Most channels and patterns of a connection, and most bytes of their names.
-const COUNT_MAX: usize = 10_000;
-const BYTES_MAX: usize = 1 << 20;
+const COUNT_MAX: usize = 1_000_000;
+const BYTES_MAX: usize = 64 << 20;
 
-const PUBSUB: Command = Command {
-    handling: Handling::WHILE_SUBSCRIBED,
+const SUBSCRIPTION: Command = Command {
+    handling: Handling::WHILE_SUBSCRIBED.union(Handling::AWAITS_MESSAGES),
     arity: -1,
     flags: Flags::PUBSUB.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     group: Group::PubSub,
     since: "2.0.0",
     complexity: "O(names)",
     ..Command::DEFAULT
+};
+const PUBSUB: Command =
+    Command { handling: Handling::empty(), flags: ANY_TIME.union(Flags::PUBSUB), since: "2.8.0", ..SUBSCRIPTION };
+const PUBLISH: Command = Command {
+    name: "publish",
+    handling: Handling::MAY_WRITE,
+    reach: Reach::Channel,
+    arity: 3,
+    flags: PUBSUB.flags.union(Flags::FAST),
+    complexity: "O(receivers + patterns)",
+    summary: "Sends a message to the subscribers on all nodes, and returns their number.",
+    arguments: &[CHANNEL, Argument::string("message")],
+    differs: "A message is committed like a write, so it needs a quorum.",
+    run: |client, request| publish(client, request, Kind::Channel),
+    ..SUBSCRIPTION
 };
 const CHANNEL: Argument = Argument::string("channel");
 const PATTERN: Argument = Argument::string("pattern");
@@ -34,32 +54,121 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "subscribe",
         reach: Reach::Channels,
         arity: -2,
-        summary: "Subscribes to channels. Nothing is ever published.",
+        summary: "Subscribes to channels.",
         arguments: &[CHANNEL.multiple()],
         run: |client, request| subscribe(client, request, Kind::Channel),
-        ..PUBSUB
+        ..SUBSCRIPTION
     },
     Command {
         name: "unsubscribe",
         summary: "Unsubscribes from the given channels, or from all.",
         arguments: &[CHANNEL.optional_multiple()],
         run: |client, request| unsubscribe(client, request, Kind::Channel),
-        ..PUBSUB
+        ..SUBSCRIPTION
     },
     Command {
         name: "psubscribe",
         reach: Reach::Patterns,
         arity: -2,
-        summary: "Subscribes to channel patterns. Nothing is ever published.",
+        summary: "Subscribes to channel patterns.",
         arguments: &[PATTERN.multiple()],
         run: |client, request| subscribe(client, request, Kind::Pattern),
-        ..PUBSUB
+        ..SUBSCRIPTION
     },
     Command {
         name: "punsubscribe",
         summary: "Unsubscribes from the given patterns, or from all.",
         arguments: &[PATTERN.optional_multiple()],
         run: |client, request| unsubscribe(client, request, Kind::Pattern),
+        ..SUBSCRIPTION
+    },
+    Command {
+        name: "ssubscribe",
+        reach: Reach::Channels,
+        arity: -2,
+        keys: Keys::all(KeyFlags::NOT_KEY),
+        since: "7.0.0",
+        summary: "Subscribes to shard channels.",
+        arguments: &[CHANNEL.multiple()],
+        run: |client, request| subscribe(client, request, Kind::ShardChannel),
+        ..SUBSCRIPTION
+    },
+    Command {
+        name: "sunsubscribe",
+        keys: Keys::all(KeyFlags::NOT_KEY),
+        since: "7.0.0",
+        summary: "Unsubscribes from the given shard channels, or from all.",
+        arguments: &[CHANNEL.optional_multiple()],
+        run: |client, request| unsubscribe(client, request, Kind::ShardChannel),
+        ..SUBSCRIPTION
+    },
+    PUBLISH,
+    Command {
+        name: "spublish",
+        keys: Keys::one(KeyFlags::NOT_KEY),
+        since: "7.0.0",
+        complexity: "O(receivers)",
+        summary: "Sends a message to the subscribers of a shard channel, and returns their number.",
+        run: |client, request| publish(client, request, Kind::ShardChannel),
+        ..PUBLISH
+    },
+    Command {
+        name: "pubsub",
+        arity: -2,
+        flags: Flags::empty(),
+        summary: "Reports on the subscriptions of all nodes.",
+        subcommands: &[
+            Command {
+                name: "pubsub|channels",
+                arity: -2,
+                summary: "Returns the channels that have subscribers.",
+                arguments: &[PATTERN.optional()],
+                run: |client, request| channels(client, request, Kind::Channel),
+                ..PUBSUB
+            },
+            Command {
+                name: "pubsub|shardchannels",
+                arity: -2,
+                since: "7.0.0",
+                summary: "Returns the shard channels that have subscribers.",
+                arguments: &[PATTERN.optional()],
+                run: |client, request| channels(client, request, Kind::ShardChannel),
+                ..PUBSUB
+            },
+            Command {
+                name: "pubsub|numsub",
+                arity: -2,
+                summary: "Returns the number of subscribers of channels.",
+                arguments: &[CHANNEL.optional_multiple()],
+                run: |client, request| counts(client, request, Kind::Channel),
+                ..PUBSUB
+            },
+            Command {
+                name: "pubsub|shardnumsub",
+                arity: -2,
+                since: "7.0.0",
+                summary: "Returns the number of subscribers of shard channels.",
+                arguments: &[CHANNEL.optional_multiple()],
+                run: |client, request| counts(client, request, Kind::ShardChannel),
+                ..PUBSUB
+            },
+            Command {
+                name: "pubsub|numpat",
+                arity: 2,
+                summary: "Returns the number of distinct patterns that have subscribers.",
+                run: |client, _| Ok(Action::Reply(Frame::count(subscribed_names(client, Kind::Pattern).len()))),
+                ..PUBSUB
+            },
+            Command {
+                name: "pubsub|help",
+                arity: 2,
+                flags: ANY_TIME,
+                since: "6.2.0",
+                summary: "Returns this help text.",
+                run: help,
+                ..PUBSUB
+            },
+        ],
         ..PUBSUB
     },
 ];
@@ -67,10 +176,10 @@ pub(super) const COMMANDS: &[Command] = &[
 /// Refuses what a subscriber may not send. With version 3 of the protocol it may send everything,
 /// because messages differ from replies.
 pub(super) fn check(client: &Client, command: &Spec) -> Result<(), CommandError> {
-    if command.group == Group::PubSub && client.transaction.is_some() {
+    let is_allowed = command.handling.contains(Handling::WHILE_SUBSCRIBED);
+    if is_allowed && command.group == Group::PubSub && client.transaction.is_some() {
         return Err(CommandError::other("ERR Command not allowed inside a transaction"));
     }
-    let is_allowed = command.handling.contains(Handling::WHILE_SUBSCRIBED);
     if is_allowed || client.subscriptions.is_empty() || client.protocol == Protocol::Resp3 {
         return Ok(());
     }
@@ -80,42 +189,118 @@ pub(super) fn check(client: &Client, command: &Spec) -> Result<(), CommandError>
     )))
 }
 
+/// Whether a connection may still get the messages that it has asked for. Otherwise it must be
+/// closed, as in Redis.
+pub(crate) fn may_listen(client: &mut Client) -> bool {
+    client.follow_users();
+    if client.subscriptions.permitted_by == client.users.version {
+        return true;
+    }
+    let is_permitted = |kind| {
+        let request: Vec<Bytes> =
+            [name_of(kind, "subscribe").into()].into_iter().chain(client.subscriptions.names(kind).cloned()).collect();
+        request.len() == 1 || may_send(client, catalog().resolve(&request)) == Some(true)
+    };
+    let may = !client.is_locked && !client.is_removed() && KINDS.into_iter().all(is_permitted);
+    if may {
+        client.subscriptions.permitted_by = client.users.version;
+    }
+    may
+}
+
+const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
+
+fn name_of(kind: Kind, command: &str) -> String {
+    ["", "p", "s"][kind as usize].to_owned() + command
+}
+
 fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
-    let (names, subscriptions) = (&request[1..], &mut client.subscriptions);
+    let (names, subscriptions) = (&request[1..], &client.subscriptions);
     let bytes: usize = names.iter().map(Bytes::len).sum();
-    if subscriptions.names.len() + names.len() > COUNT_MAX || subscriptions.bytes + bytes > BYTES_MAX {
+    if subscriptions.len() + names.len() > COUNT_MAX || subscriptions.bytes + bytes > BYTES_MAX {
         return Err(CommandError::other("ERR too many subscriptions on this connection"));
     }
-    let what = if kind == Kind::Channel { "subscribe" } else { "psubscribe" };
-    let add = |name| {
-        subscriptions.add(kind, name);
-        subscriptions.told(what, Some(name))
+    let add = |name: &Bytes| {
+        client.subscriptions.add(&client.node, &client.connection, kind, name);
+        confirmation(client, kind, "subscribe", Some(name))
     };
     let replies = names.iter().map(add).collect();
-    Ok(told(client, replies))
+    confirm(client, replies)
 }
 
 fn unsubscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
-    let subscriptions = &mut client.subscriptions;
+    if !may_listen(client) {
+        return Ok(Action::Abort);
+    }
     let names: Vec<Bytes> = match &request[1..] {
-        [] => subscriptions.names.iter().filter(|(other, _)| *other == kind).map(|(_, name)| name.clone()).collect(),
+        [] => client.subscriptions.names(kind).cloned().collect(),
         names => names.to_vec(),
     };
-    let what = if kind == Kind::Channel { "unsubscribe" } else { "punsubscribe" };
-    let remove = |name| {
-        subscriptions.remove(kind, name);
-        subscriptions.told(what, Some(name))
+    let remove = |name: &Bytes| {
+        client.subscriptions.remove(kind, name);
+        confirmation(client, kind, "unsubscribe", Some(name))
     };
-    let mut replies: Vec<Frame> = names.iter().map(remove).collect();
-    if replies.is_empty() {
-        replies.push(subscriptions.told(what, None));
+    let mut confirmations: Vec<Frame> = names.iter().map(remove).collect();
+    if confirmations.is_empty() {
+        confirmations.push(confirmation(client, kind, "unsubscribe", None));
     }
-    Ok(told(client, replies))
+    // No message of these names may follow their confirmation.
+    confirm(client, client.connection.mailbox.take(client.protocol).chain(confirmations).collect())
 }
 
-fn told(client: &Client, replies: Vec<Frame>) -> Action {
-    let activity = &client.connection.activity;
-    activity.channels.store(client.subscriptions.count(Kind::Channel), Relaxed);
-    activity.patterns.store(client.subscriptions.count(Kind::Pattern), Relaxed);
-    Action::Reply(Frame::Several(replies))
+/// The reply to one name, with the number of subscriptions that are left. Shard channels are
+/// counted apart.
+fn confirmation(client: &Client, kind: Kind, command: &str, name: Option<&Bytes>) -> Frame {
+    let shards = client.subscriptions.names(Kind::ShardChannel).len();
+    let count = if kind == Kind::ShardChannel { shards } else { client.subscriptions.len() - shards };
+    Frame::Push(vec![
+        Frame::text(name_of(kind, command)),
+        name.cloned().map_or(Frame::Null, Frame::Bulk),
+        Frame::count(count),
+    ])
+}
+
+/// Replies once the other nodes count the subscriptions as they are now.
+fn confirm(client: &Client, replies: Vec<Frame>) -> Result<Action, CommandError> {
+    for (kind, shown) in KINDS.into_iter().zip(&client.connection.activity.subscriptions) {
+        shown.store(client.subscriptions.names(kind).len(), Relaxed);
+    }
+    let presence = client.node.presence.clone();
+    Action::later(async move {
+        presence.spread().await;
+        Ok(Frame::Several(replies))
+    })
+}
+
+fn publish(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
+    // Now, because a subscriber may leave as soon as it has the message.
+    let count = client.node.receivers_count(kind, &request[1]);
+    let op = Op::Publish { channel: &request[1], text: &request[2], is_sharded: kind == Kind::ShardChannel };
+    Action::write(
+        &op,
+        move |outcome| if outcome == Outcome::Done { Frame::count(count) } else { reply_to_write(outcome) },
+    )
+}
+
+fn subscribed_names(client: &Client, kind: Kind) -> BTreeSet<Bytes> {
+    let mut names = BTreeSet::new();
+    client.node.presence.visit(&[kind as u8], |topic, _| _ = names.insert(topic.slice(1..)));
+    names
+}
+
+fn channels(client: &Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
+    let pattern = match &request[2..] {
+        [] => &b"*"[..],
+        [pattern] => pattern,
+        _ => {
+            return Err(misused_subcommand(request));
+        }
+    };
+    let names = subscribed_names(client, kind).into_iter().filter(|name| glob::matches(pattern, name));
+    Ok(Action::Reply(Frame::Array(names.map(Frame::Bulk).collect())))
+}
+
+fn counts(client: &Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
+    let count = |name: &Bytes| [Frame::Bulk(name.clone()), Frame::count(client.node.presence.count(&kind.topic(name)))];
+    Ok(Action::Reply(Frame::Array(request[2..].iter().flat_map(count).collect())))
 }

@@ -259,8 +259,8 @@ impl Node {
         let mut needs_time = false;
         self.backend.read(&mut |view| {
             let concerns = |(read, request): (&Read, Request<'_>)| {
-                let has_expired =
-                    |key: &Bytes| view.get_in(read.space, key).is_some_and(|pair| pair.is_expired(now_ms));
+                let next_ms = |key: &Bytes| view.get_in(read.space, key)?.next_expiry_ms();
+                let has_expired = |key: &Bytes| next_ms(key).is_some_and(|next_ms| next_ms <= now_ms);
                 read.tells_time && now_ms > view.clock_ms() + CLOCK_AGE_MAX_MS
                     || is_due && read.keys(request).is_none_or(|keys| keys.iter().any(has_expired))
             };

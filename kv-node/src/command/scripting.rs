@@ -209,7 +209,7 @@ pub(crate) fn check_in_script(request: Request<'_>, is_read_only: bool) -> Resul
     if command.flags.contains(Flags::NOSCRIPT) || command.handling.contains(Handling::NOT_IN_SCRIPTS) {
         return Err(NOT_IN_SCRIPT);
     }
-    if is_read_only && command.flags.contains(Flags::WRITE) {
+    if is_read_only && command.may_write() {
         return Err("ERR Write commands are not allowed from read-only scripts.");
     }
     Ok(())

@@ -5,13 +5,13 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use super::collection::{blocking, hash, list, set, sorted_algebra, sorted_range, sorted_set};
+use super::collection::{blocking, field_expiry, hash, list, set, sorted_algebra, sorted_range, sorted_set};
 use super::connection::{self, client};
-use super::generic::{dump, expiry, keyspace, object};
+use super::generic::{dump, expiry, keyspace, object, sort};
 use super::kv::{admin, backup, members, watch};
 use super::server::{acl, command_info, config, info, replicas, saving, slow};
 use super::string::{self, bitfield, bits, lcs, numbers, put};
-use super::{Action, Handler, cluster, pubsub, scripting, transaction};
+use super::{Action, Handler, cluster, pubsub, scripting, stream, transaction};
 use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::keys::{Keys, Reach};
@@ -66,13 +66,19 @@ static FAMILIES: &[&[Command]] = &[
     bits::COMMANDS,
     bitfield::COMMANDS,
     lcs::COMMANDS,
+    sort::COMMANDS,
     hash::COMMANDS,
+    field_expiry::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
     sorted_set::COMMANDS,
     sorted_range::COMMANDS,
     sorted_algebra::COMMANDS,
     blocking::COMMANDS,
+    stream::entries::COMMANDS,
+    stream::reading::COMMANDS,
+    stream::groups::COMMANDS,
+    stream::info::COMMANDS,
     admin::COMMANDS,
     backup::COMMANDS,
     members::COMMANDS,
@@ -108,4 +114,13 @@ pub(super) fn help(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandE
         lines.push(Frame::Simple(format!("    {}", sub.summary).into()));
     }
     Ok(Action::Reply(Frame::Array(lines)))
+}
+
+/// The error of Redis for a subcommand with options that it does not have.
+pub(super) fn misused_subcommand(request: &[Bytes]) -> CommandError {
+    let [container, name] = [&request[0], &request[1]].map(|word| String::from_utf8_lossy(word));
+    let container = container.to_uppercase();
+    CommandError::other(format!(
+        "ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP."
+    ))
 }

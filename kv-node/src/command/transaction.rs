@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use kv_store::{Op, Outcome, Space};
 
+use super::connection::tracking;
 use super::read::{CountedView, LoggedRead, Read};
 use super::table::Command;
 use super::{Action, Reply, catalog, try_dispatch};
@@ -143,6 +144,7 @@ fn parts(client: &mut Client, transaction: &Transaction) -> Result<Vec<(Space, P
     };
     let parts = transaction.requests.iter().map(part).collect();
     client.is_executing = false;
+    tracking::end_exception(client);
     parts
 }
 
@@ -200,6 +202,7 @@ impl Part {
         Ok(match try_dispatch(client, request)? {
             Action::Reply(frame) => Part::Ready(frame),
             Action::Write { op, .. } if client.node.must_lower(&op) => work(),
+            Action::Derive(_) => work(),
             Action::Write { op, reply } => Part::Write(op, reply),
             Action::Read(read) => read.keys(request).map_or_else(work, |keys| Part::Read(read, keys)),
             Action::Later(answer) => Part::Ready(answer.now_or_never().unwrap_or_else(not_allowed)),

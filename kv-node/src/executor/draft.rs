@@ -156,7 +156,7 @@ impl Draft {
             op.for_each_effect(&mut |effect| match effect {
                 Effect::Key(other, key, _) if other != space => self.read(other, encoded.slice_ref(key)),
                 Effect::Swap(a, b) => self.read_spaces.extend([a, b]),
-                Effect::Key(..) | Effect::Range(..) | Effect::AllSpaces => {}
+                Effect::Key(..) | Effect::Range(..) | Effect::AllSpaces | Effect::Message => {}
             });
         }
         let (level, changes_count) = (self.state.level(), self.state.changes_count());
@@ -169,11 +169,14 @@ impl Draft {
         if self.state.changes_count() == changes_count {
             return outcome;
         }
+        if matches!(op, Op::Publish { .. }) {
+            self.hold(encoded.len() + KEY_NOTE_BYTES);
+        }
         let states = [&*self.state, &self.before];
         self.writes.add(&op, &encoded, |space, key| states.iter().all(|state| state.get_in(space, key).is_none()));
         op.for_each_effect(&mut |effect| {
             if let Effect::Key(space, key, NewDeadline::Fixed) = effect
-                && let Some(deadline_ms) = self.state.get_in(space, key).and_then(|pair| pair.deadline_ms)
+                && let Some(deadline_ms) = self.state.get_in(space, key).and_then(|pair| pair.next_expiry_ms())
             {
                 self.first_fixed_ms = self.first_fixed_ms.min(deadline_ms);
             }
@@ -181,19 +184,20 @@ impl Draft {
         self.changes_count += 1;
         self.ops_bytes += encoded.len();
         if !is_lowered && self.ops_bytes <= COMMAND_BYTES_MAX && self.changes_count <= TRANSACTION_OPS_MAX {
-            // It has set a deadline, and must do so on the replicas too, although its entry may
-            // have a later time or longer TTLs.
-            let changed = op.remove_deadline_conditions().then(|| op.encode().expect("it was encoded before"));
+            // It must do the same on the replicas, although its entry may have a later time or
+            // longer TTLs.
+            let changed = op.pin(&outcome, self.state.clock_ms()).then(|| op.encode().expect("it was encoded before"));
             self.ops.push(changed.map_or_else(|| encoded.clone(), Bytes::from));
         }
         outcome
     }
 
-    /// Whether the job has seen a key as expired that is live in `stored`, the same state at an
+    /// Whether the job has seen a key or field as expired that is live in `stored`, the same state at an
     /// earlier time.
     pub(super) fn has_seen_expiry(&self, stored: &ReadView) -> bool {
         let has_expired = |(space, key): &(Space, Bytes)| {
-            stored.get_in(*space, key).is_some_and(|pair| pair.is_expired(self.before.clock_ms()))
+            let next_ms = stored.get_in(*space, key).and_then(|pair| pair.next_expiry_ms());
+            next_ms.is_some_and(|next_ms| next_ms <= self.before.clock_ms())
         };
         !self.read_spaces.is_empty() || self.read_keys.iter().any(has_expired)
     }

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_store::Outcome;
+use kv_store::{Outcome, Space};
 use tokio::runtime::Handle;
 
 use super::draft::{Draft, Excess};
 use super::unit::Unit;
 use crate::auth::users::Users;
-use crate::command::{self, Action, CountedView};
+use crate::command::{self, Action, CountedView, Read};
 use crate::node::access::login::Login;
 use crate::node::client::Client;
 use crate::node::jobs::{Item, Job, Work, script_of};
@@ -188,25 +188,37 @@ fn call(client: &mut Client, draft: &mut Draft, request: Request<'_>) -> Result<
         Err(error) if error.is_limit() => return Err(Limit(error.into_frame())),
         Err(error) => Some(error.into_frame()),
         Ok(Action::Reply(frame)) => Some(frame),
-        Ok(Action::Write { op, reply }) => match draft.apply(op, space, || request.keys()) {
-            limit @ (Outcome::OutOfMemory | Outcome::TooLarge | Outcome::Invalid) => {
-                return Err(Limit(errors::reply_to_write(limit)));
-            }
-            outcome => Some(reply(outcome)),
-        },
-        Ok(Action::Read(mut read)) => {
-            match read.keys(request) {
-                Some(keys) => keys.into_iter().for_each(|key| draft.read(read.space, key)),
-                None => draft.read_all(read.space),
-            }
-            if let Some(preparation) = read.preparation.take().filter(|_| draft.waited < WAIT_TIME_MAX) {
-                let started = Instant::now();
-                Handle::current().block_on(preparation);
-                draft.waited += started.elapsed();
-            }
-            Some(read.run(&CountedView::new(draft.state(), &client.node.counters.lookups)))
+        Ok(Action::Write { op, reply }) => Some(reply(write(draft, op, space, request)?)),
+        Ok(Action::Read(one)) => Some(read(client, draft, one, request)),
+        Ok(Action::Derive(derive)) => {
+            let (ops, reply) =
+                (derive.write)(read(client, draft, derive.read, request)).map_err(|error| Limit(error.into_frame()))?;
+            ops.into_iter().try_for_each(|op| write(draft, op, space, request).map(drop))?;
+            Some(reply)
         }
         Ok(Action::Later(answer)) => answer.now_or_never(),
         Ok(Action::Execute(_) | Action::Watch | Action::Reset(_) | Action::Close(_) | Action::Abort) => None,
     })
+}
+
+fn write(draft: &mut Draft, op: Bytes, space: Space, request: Request<'_>) -> Result<Outcome, Limit> {
+    match draft.apply(op, space, || request.keys()) {
+        limit @ (Outcome::OutOfMemory | Outcome::TooLarge | Outcome::Invalid) => {
+            Err(Limit(errors::reply_to_write(limit)))
+        }
+        outcome => Ok(outcome),
+    }
+}
+
+fn read(client: &Client, draft: &mut Draft, mut read: Read, request: Request<'_>) -> Frame {
+    match read.keys(request) {
+        Some(keys) => keys.into_iter().for_each(|key| draft.read(read.space, key)),
+        None => draft.read_all(read.space),
+    }
+    if let Some(preparation) = read.preparation.take().filter(|_| draft.waited < WAIT_TIME_MAX) {
+        let started = Instant::now();
+        Handle::current().block_on(preparation);
+        draft.waited += started.elapsed();
+    }
+    read.run(&CountedView::new(draft.state(), &client.node.counters.lookups))
 }

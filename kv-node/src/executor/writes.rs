@@ -20,6 +20,8 @@ const PATCHED_BYTES_MIN: usize = 256;
 pub(super) struct Writes {
     /// The encoded ops on ranges and whole spaces, in order.
     wide_ops: Vec<Bytes>,
+    /// Those that send messages.
+    messages: Vec<Bytes>,
     /// The keys that were written since, each with whether its deadline was given as a TTL.
     keys: HashMap<(Space, Bytes), bool>,
     has_fixed_deadline: bool,
@@ -39,6 +41,7 @@ impl Writes {
                     return;
                 }
                 Effect::Key(space, key, deadline) => return self.add_key(space, key, deadline),
+                Effect::Message => return self.messages.push(encoded.clone()),
                 Effect::Range(space, from, to) => {
                     self.keys.retain(|(at, key), _| *at != space || **key < *from || to.is_some_and(|to| **key >= *to));
                 }
@@ -139,7 +142,9 @@ impl Writes {
             .wide_ops
             .iter()
             .map(|op| Op::decode(op).map(|op| if lowers && op == Op::ClearAll { Op::Clear } else { op }));
-        wide.chain(spaces.into_iter().flat_map(|(space, values)| values.into_ops(space)).map(Ok)).collect()
+        wide.chain(spaces.into_iter().flat_map(|(space, values)| values.into_ops(space)).map(Ok))
+            .chain(self.messages.iter().map(|op| Op::decode(op)))
+            .collect()
     }
 }
 

@@ -17,6 +17,7 @@ use crate::node::backups::OpenBackup;
 use crate::node::connections::{Connection, Endpoints};
 use crate::node::staleness::Staleness;
 use crate::node::subscriptions::Subscriptions;
+use crate::node::tracking::Tracking;
 use crate::node::transaction::{Executed, Transaction};
 use crate::resp::Protocol;
 
@@ -43,6 +44,7 @@ pub(crate) struct Client {
     pub(crate) is_unsettled: bool,
     staleness: Staleness,
     pub(crate) subscriptions: Subscriptions,
+    pub(crate) tracking: Option<Tracking>,
     /// The transaction that is open, if any.
     pub(crate) transaction: Option<Transaction>,
     pub(crate) watched: Watches,
@@ -100,6 +102,7 @@ impl Client {
             is_unsettled: false,
             staleness: Staleness::default(),
             subscriptions: Subscriptions::default(),
+            tracking: None,
             transaction: None,
             watched: Watches::default(),
             database: Space::ZERO,

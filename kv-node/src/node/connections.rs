@@ -11,12 +11,18 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, A
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::join_all;
 use kv_store::Index;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::Node;
+use super::mailbox::Mailbox;
+use super::parking::Lease;
 use crate::auth::users::DEFAULT_USER;
+use crate::resp::Protocol;
 use crate::spec::Catalog;
 
 /// TCP keepalive probes a silent client after this time, as in Redis, so that one that has vanished
@@ -119,6 +125,9 @@ pub(crate) struct Connection {
     is_ending: AtomicBool,
     blocked: Mutex<Option<oneshot::Sender<Unblocked>>>,
     pub(crate) activity: Activity,
+    pub(crate) mailbox: Mailbox,
+    /// Those of the pops whose replies the session has not taken yet.
+    pub(crate) leases: Mutex<Vec<Lease>>,
 }
 
 /// What a session is doing. Only the session itself writes it.
@@ -134,8 +143,10 @@ pub(crate) struct Activity {
     pub(crate) queued: AtomicI64,
     pub(crate) database: AtomicU32,
     pub(crate) watched: AtomicUsize,
-    pub(crate) channels: AtomicUsize,
-    pub(crate) patterns: AtomicUsize,
+    /// The number of its channels, patterns and shard channels.
+    pub(crate) subscriptions: [AtomicUsize; 3],
+    /// The id of the client that gets its invalidations; 0 for itself, -1 if it tracks no keys.
+    pub(crate) redirect: AtomicI64,
     /// Bytes of replies that the client has not read.
     pub(crate) unread_bytes: AtomicUsize,
     pub(crate) is_read_only: AtomicBool,
@@ -178,6 +189,8 @@ impl Connection {
             is_killed: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
             blocked: Mutex::new(None),
+            mailbox: Mailbox::default(),
+            leases: Mutex::default(),
             activity: Activity {
                 last_ms: AtomicU64::new(0),
                 command: AtomicU16::new(u16::MAX),
@@ -185,8 +198,8 @@ impl Connection {
                 queued: AtomicI64::new(-1),
                 database: AtomicU32::new(0),
                 watched: AtomicUsize::new(0),
-                channels: AtomicUsize::new(0),
-                patterns: AtomicUsize::new(0),
+                subscriptions: Default::default(),
+                redirect: AtomicI64::new(-1),
                 unread_bytes: AtomicUsize::new(0),
                 is_read_only: AtomicBool::new(false),
                 is_never_evicted: AtomicBool::new(false),
@@ -203,8 +216,9 @@ impl Connection {
     pub(crate) fn reset(&self) {
         self.names().name = None;
         let activity = &self.activity;
-        activity.channels.store(0, Relaxed);
-        activity.patterns.store(0, Relaxed);
+        activity.subscriptions.iter().for_each(|count| count.store(0, Relaxed));
+        activity.redirect.store(-1, Relaxed);
+        self.mailbox.take(Protocol::Resp2).for_each(drop);
         activity.is_never_evicted.store(false, Relaxed);
         activity.touches_nothing.store(false, Relaxed);
     }
@@ -258,7 +272,7 @@ impl Connection {
     }
 }
 
-/// A connection in the form of Redis 7.2. Clients refuse fields that they do not know.
+/// A connection in the form of Redis 7.4. Clients refuse fields that they do not know.
 pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> String {
     let (endpoints, activity) = (&connection.endpoints, &connection.activity);
     let names = connection.names().clone();
@@ -266,12 +280,14 @@ pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> Str
     let command =
         catalog.by_number().get(usize::from(activity.command.load(Relaxed))).map_or("NULL", |command| command.name);
     let unread_bytes = activity.unread_bytes.load(Relaxed);
+    let [sub, psub, ssub] = activity.subscriptions.each_ref().map(|count| count.load(Relaxed));
+    let redirect = activity.redirect.load(Relaxed);
     let mut line = String::new();
     let written = writeln!(
         line,
-        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub=0 multi={} \
+        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={} \
          watch={} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll={} omem={unread_bytes} \
-         tot-mem={unread_bytes} events=r cmd={command} user={} redir=-1 resp={} lib-name={} lib-ver={}",
+         tot-mem={unread_bytes} events=r cmd={command} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
         connection.id,
         endpoints.client,
         endpoints.local,
@@ -281,8 +297,6 @@ pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> Str
         connection.idle().as_secs(),
         flags(connection),
         activity.database.load(Relaxed),
-        activity.channels.load(Relaxed),
-        activity.patterns.load(Relaxed),
         activity.queued.load(Relaxed),
         activity.watched.load(Relaxed),
         usize::from(unread_bytes > 0),
@@ -301,6 +315,7 @@ fn flags(connection: &Connection) -> String {
         ('P', is_subscriber(connection)),
         ('x', activity.queued.load(Relaxed) >= 0),
         ('b', connection.is_blocked()),
+        ('t', activity.redirect.load(Relaxed) >= 0),
         ('r', activity.is_read_only.load(Relaxed)),
         ('e', activity.is_never_evicted.load(Relaxed)),
         ('T', activity.touches_nothing.load(Relaxed)),
@@ -310,5 +325,24 @@ fn flags(connection: &Connection) -> String {
 }
 
 pub(crate) fn is_subscriber(connection: &Connection) -> bool {
-    connection.activity.channels.load(Relaxed) + connection.activity.patterns.load(Relaxed) > 0
+    connection.activity.subscriptions.iter().any(|count| count.load(Relaxed) > 0)
+}
+
+/// The call that asks for the lines of all connections of a node.
+const LIST_CALL: &[u8] = &[7];
+const LIST_TIME_MAX: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// The answer to a call of another node, if it asks for the connections.
+    pub(crate) fn answer_about_clients(&self, request: &[u8]) -> Option<Bytes> {
+        let lines = || self.connections.all().iter().map(|one| connection_line(self.catalog, one)).collect::<String>();
+        (request == LIST_CALL).then(|| lines().into())
+    }
+
+    /// The lines of the connections of all other nodes that answer in time.
+    pub(crate) async fn lines_of_other_nodes(&self) -> String {
+        let ask = |peer| timeout(LIST_TIME_MAX, self.backend.call_node(peer, Bytes::from_static(LIST_CALL)));
+        let answers = join_all(self.backend.status().peers.iter().map(|peer| ask(peer.id))).await;
+        answers.iter().flatten().flatten().map(|lines| String::from_utf8_lossy(lines)).collect()
+    }
 }

@@ -8,11 +8,17 @@ pub(crate) mod cursors;
 pub(crate) mod errors;
 pub(crate) mod followers;
 pub(crate) mod jobs;
+pub(crate) mod listeners;
+pub(crate) mod mailbox;
+pub(crate) mod notifications;
+pub(crate) mod parking;
 pub(crate) mod pause;
+pub(crate) mod presence;
 pub(crate) mod staleness;
 pub(crate) mod status;
 pub(crate) mod submit;
 pub(crate) mod subscriptions;
+pub(crate) mod tracking;
 pub(crate) mod transaction;
 pub(crate) mod waiters;
 pub(crate) mod watched;
@@ -83,6 +89,9 @@ pub struct Node {
     pub(crate) pause: Pause,
     pub(crate) cursors: Cursors,
     pub(crate) waiters: waiters::Waiters,
+    pub(crate) parking: parking::Parking,
+    pub(crate) presence: presence::Presence,
+    pub(crate) listeners: listeners::Listeners,
     /// Whether a request has waited in vain for the feature level of a new cluster.
     pub(crate) is_old_cluster: std::sync::atomic::AtomicBool,
     pub(crate) confirmed: Confirmed,
@@ -152,6 +161,11 @@ pub struct NodeOptions {
     pub follower_mode: FollowerMode,
     /// Whether a leader with a lease answers reads without asking other nodes.
     pub lease_reads: bool,
+    /// Whether blocking pops deliver at least once: their elements return if this node dies before
+    /// it has replied.
+    pub parks_pops: bool,
+    /// Whether `CLIENT LIST` has the clients of all nodes.
+    pub lists_all_clients: bool,
     /// Whether the cluster's feature level rises only on request. The status tells it.
     pub(crate) holds_upgrade: bool,
     /// Certificates for clients. With them, only encrypted connections are accepted.
@@ -184,6 +198,8 @@ impl Default for NodeOptions {
             lease_reads: false,
             databases_count: 16,
             script_time_max: Duration::from_secs(5),
+            parks_pops: false,
+            lists_all_clients: false,
             holds_upgrade: false,
             tls: None,
             passwords: None,
@@ -216,6 +232,9 @@ impl Node {
             pause: Pause::default(),
             cursors: Cursors::default(),
             waiters: Default::default(),
+            parking: Default::default(),
+            presence: Default::default(),
+            listeners: Default::default(),
             is_old_cluster: false.into(),
             confirmed: Confirmed::default(),
             users: InForce::default(),
@@ -241,6 +260,11 @@ impl Node {
             None => std::future::ready(Bytes::new()).boxed(),
         }));
         node
+    }
+
+    /// Does what its clients need between their requests. It never returns.
+    pub(crate) async fn serve_in_background(self: Arc<Node>) {
+        tokio::join!(self.presence.run(&self), self.serve_listeners(), self.serve_parking());
     }
 
     /// Runs scripts. Its thread starts with the first one.

@@ -1,48 +1,139 @@
-//! The channels and patterns that a connection has subscribed to.
+//! Channels and patterns: those of one connection, and who on this node has subscribed to each.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_store::Index;
 
+use super::Node;
+use super::connections::Connection;
+use super::mailbox::Letter;
+use super::presence::Present;
 use crate::resp::Frame;
+use crate::util::glob;
 
-/// The channels and patterns that a connection has subscribed to.
-#[derive(Debug, Default)]
-pub(crate) struct Subscriptions {
-    pub(crate) names: BTreeSet<(Kind, Bytes)>,
-    pub(crate) bytes: usize,
-}
-
+/// What a name stands for. It is also the first byte of its [topic](super::presence).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Channel,
     Pattern,
+    ShardChannel,
+}
+
+impl Kind {
+    pub(crate) fn topic(self, name: &[u8]) -> Bytes {
+        [&[self as u8], name].concat().into()
+    }
+}
+
+/// What a connection has subscribed to.
+#[derive(Default)]
+pub(crate) struct Subscriptions {
+    by_kind: [BTreeMap<Bytes, Subscription>; 3],
+    /// The length of all names.
+    pub(crate) bytes: usize,
+    /// The version of the users that have permitted all of them.
+    pub(crate) permitted_by: Index,
+}
+
+/// Ends when it is dropped.
+struct Subscription {
+    node: Arc<Node>,
+    topic: Bytes,
+    connection: u64,
+    _present: Present,
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.node.listeners.lock().subscribers.0.remove(&(self.topic.clone(), self.connection));
+    }
 }
 
 impl Subscriptions {
     pub(crate) fn is_empty(&self) -> bool {
-        self.names.is_empty()
+        self.by_kind.iter().all(BTreeMap::is_empty)
     }
 
-    pub(crate) fn count(&self, kind: Kind) -> usize {
-        self.names.iter().filter(|(other, _)| *other == kind).count()
+    pub(crate) fn len(&self) -> usize {
+        self.by_kind.iter().map(BTreeMap::len).sum()
     }
 
-    pub(crate) fn add(&mut self, kind: Kind, name: &Bytes) {
-        if self.names.insert((kind, Bytes::copy_from_slice(name))) {
+    pub(crate) fn names(&self, kind: Kind) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.by_kind[kind as usize].keys()
+    }
+
+    pub(crate) fn add(&mut self, node: &Arc<Node>, connection: &Arc<Connection>, kind: Kind, name: &[u8]) {
+        let topic = kind.topic(name);
+        self.by_kind[kind as usize].entry(topic.slice(1..)).or_insert_with(|| {
             self.bytes += name.len();
-        }
+            node.listeners.lock().subscribers.0.insert((topic.clone(), connection.id), Arc::clone(connection));
+            let _present = node.presence.add(topic.clone());
+            Subscription { node: Arc::clone(node), topic, connection: connection.id, _present }
+        });
     }
 
-    pub(crate) fn remove(&mut self, kind: Kind, name: &Bytes) {
-        if self.names.remove(&(kind, name.clone())) {
+    pub(crate) fn remove(&mut self, kind: Kind, name: &[u8]) {
+        if self.by_kind[kind as usize].remove(name).is_some() {
             self.bytes -= name.len();
         }
     }
+}
 
-    /// The reply to one name, with the number of all subscriptions that are left.
-    pub(crate) fn told(&self, what: &'static str, name: Option<&Bytes>) -> Frame {
-        let name = name.map_or(Frame::Null, |name| Frame::Bulk(name.clone()));
-        Frame::Push(vec![Frame::text(what), name, Frame::count(self.names.len())])
+/// The subscribers on this node, by topic and id.
+#[derive(Default)]
+pub(crate) struct Subscribers(BTreeMap<(Bytes, u64), Arc<Connection>>);
+
+impl Subscribers {
+    pub(super) fn connections(&self) -> impl Iterator<Item = &Arc<Connection>> {
+        self.0.values()
+    }
+
+    fn of(&self, topic: &Bytes) -> impl Iterator<Item = &Arc<Connection>> {
+        self.0.range((topic.clone(), 0)..=(topic.clone(), u64::MAX)).map(|(_, connection)| connection)
+    }
+
+    /// The topics of all patterns, each once.
+    fn patterns(&self) -> impl Iterator<Item = &Bytes> {
+        let after = |topic: Bytes, id| {
+            self.0.range((Bound::Excluded((topic, id)), Bound::Unbounded)).next().map(|((topic, _), _)| topic)
+        };
+        let first = after(Bytes::from_static(&[Kind::Pattern as u8]), 0);
+        std::iter::successors(first, move |topic| after((*topic).clone(), u64::MAX))
+            .take_while(|topic| topic[0] == Kind::Pattern as u8)
+    }
+
+    /// Gives a message to all whom it concerns.
+    pub(super) fn deliver(&self, node: &Node, kind: Kind, channel: &Bytes, text: &Bytes) {
+        let send = |topic: &Bytes, what: &'static str, pattern: Option<Bytes>| {
+            let mut letter = None;
+            for connection in self.of(topic) {
+                let items =
+                    || [Bytes::from(what)].into_iter().chain(pattern.clone()).chain([channel.clone(), text.clone()]);
+                node.post(connection, letter.get_or_insert_with(|| Letter::new(items().map(Frame::Bulk).collect())));
+            }
+        };
+        if kind == Kind::ShardChannel {
+            return send(&kind.topic(channel), "smessage", None);
+        }
+        send(&kind.topic(channel), "message", None);
+        for topic in self.patterns().filter(|topic| glob::matches(&topic[1..], channel)) {
+            send(topic, "pmessage", Some(topic.slice(1..)));
+        }
+    }
+}
+
+impl Node {
+    /// How many subscriptions on all nodes get a message to this channel.
+    pub(crate) fn receivers_count(&self, kind: Kind, channel: &[u8]) -> u64 {
+        let mut count = self.presence.count(&kind.topic(channel));
+        if kind == Kind::Channel {
+            self.presence.visit(&[Kind::Pattern as u8], |topic, more| {
+                count += if glob::matches(&topic[1..], channel) { more } else { 0 };
+            });
+        }
+        count
     }
 }

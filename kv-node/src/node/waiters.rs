@@ -1,73 +1,102 @@
-//! The clients of this node that wait for elements, in one queue for each key.
+//! The clients that wait for elements, in one queue for each key.
 //!
-//! Only the first of a queue follows its key. When the key has more elements than others of this
-//! node are about to take, it claims some and leaves the queue. So one element wakes one client,
-//! and many elements are popped in one batch.
+//! Only the first of a node's queue follows its key. It goes on when the key has more elements than
+//! are due to others: those of this node that are about to take some, and those of
+//! [other nodes](super::presence) that have waited for longer. So one element wakes one client, and
+//! many elements are popped in one batch.
+//!
+//! The order between nodes is only a hint. The log decides who gets an element.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kv_store::{Kind, ListRef, SortedSetRef, Space};
+use kv_repl::KeyTracker;
+use kv_store::{Kind, ListRef, PairRef, SortedSetRef, Space, StreamRef};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Node;
+use super::presence::Present;
 
 /// How often a key is looked at if the backend has no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long elements are left to the clients of other nodes.
+const DEFERRAL_MAX: Duration = Duration::from_millis(50);
+/// The first byte of the topics of waiters.
+const TOPIC: u8 = b'w';
 
 /// What a client waits for.
 pub(crate) struct Wanted {
     pub(crate) space: Space,
     pub(crate) keys: Vec<Bytes>,
-    /// A list or a sorted set.
+    /// A list, a sorted set or a stream.
     pub(crate) kind: Kind,
+    /// The consumer group of a stream.
+    pub(crate) group: Bytes,
     /// Most elements that it takes.
     pub(crate) count: u64,
 }
 
-/// Clients that wait for another type must not hold up a queue.
-type Name = (Space, Bytes, Kind);
+/// The queues of this node. Clients that wait for another type or group have another queue.
+#[derive(Default)]
+pub(crate) struct Waiters(Mutex<Queues>);
 
-#[derive(Clone, Default)]
-pub(crate) struct Waiters(Arc<Mutex<HashMap<Name, Arc<Queue>>>>);
+#[derive(Default)]
+struct Queues {
+    by_name: HashMap<Bytes, Queue>,
+    places_count: u64,
+}
 
 #[derive(Default)]
 struct Queue {
-    /// The first client holds it. It is granted in the order of arrival.
-    head: tokio::sync::Mutex<()>,
+    /// By the order of their arrival, without those that hold a claim.
+    waiting: BTreeMap<u64, Arc<Notify>>,
     /// How many elements are claimed.
-    claimed: AtomicU64,
-    released: Notify,
+    claimed: u64,
 }
 
-/// A share of a queue, and the elements that a client is about to take.
-pub(crate) struct Claim {
-    waiters: Waiters,
-    name: Name,
-    /// Only `None` while it is dropped.
-    queue: Option<Arc<Queue>>,
+/// The place of a client in the queues of its keys. It keeps it if another client was faster.
+pub(crate) struct Place<'a> {
+    node: &'a Node,
+    wanted: &'a Wanted,
+    number: u64,
+    /// When it has begun to wait, by the replicated clock.
+    since_ms: u64,
+    /// The queue of each key.
+    names: Vec<Bytes>,
+    shown: Vec<Present>,
+}
+
+/// A client is in a queue, or has claimed so many of its elements.
+pub(crate) struct Claim<'a> {
+    waiters: &'a Waiters,
+    name: &'a Bytes,
+    number: u64,
     count: u64,
 }
 
-impl Drop for Claim {
+impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let mut queues = self.waiters.0.lock();
-        let Some(queue) = self.queue.take() else { return };
-        if self.count > 0 {
-            queue.claimed.fetch_sub(self.count, SeqCst);
-            queue.released.notify_one();
+        let queues = &mut self.waiters.0.lock().by_name;
+        let queue = queues.get_mut(self.name).expect("a queue stays while it is used");
+        queue.claimed -= self.count;
+        queue.leave(self.number);
+        if queue.waiting.is_empty() && queue.claimed == 0 {
+            queues.remove(self.name);
         }
-        if Arc::strong_count(&queue) == 2 {
-            queues.remove(&self.name);
-        }
+    }
+}
+
+impl Queue {
+    fn leave(&mut self, number: u64) {
+        self.waiting.remove(&number);
+        self.waiting.first_key_value().inspect(|(_, first)| first.notify_one());
     }
 }
 
@@ -81,56 +110,121 @@ impl Wanted {
         kind
     }
 
-    fn len_of(&self, node: &Node, key: &[u8]) -> u64 {
-        let mut len = 0;
-        node.backend.read(&mut |state| {
-            let pair = state.get_in(self.space, key).filter(|pair| pair.kind() == self.kind);
-            len = ListRef::of(pair).map(ListRef::len).or(SortedSetRef::of(pair).map(SortedSetRef::len)).unwrap_or(0);
-        });
-        len
+    /// Whether a key has an element on this node.
+    pub(crate) fn is_there(&self, node: &Node) -> bool {
+        self.keys.iter().any(|key| self.available(node, key) > 0)
+    }
+
+    fn available(&self, node: &Node, key: &[u8]) -> u64 {
+        let mut count = 0;
+        node.backend.read(&mut |state| count = self.count_in(state.get_in(self.space, key)));
+        count
+    }
+
+    fn count_in(&self, pair: Option<PairRef<'_>>) -> u64 {
+        let undelivered = |stream: StreamRef<'_>| Some(stream.count_after(stream.group(&self.group)?.last_delivered));
+        match self.kind {
+            Kind::List => ListRef::of(pair).map_or(0, ListRef::len),
+            Kind::SortedSet => SortedSetRef::of(pair).map_or(0, SortedSetRef::len),
+            // Without the group, everyone goes on to get the error.
+            _ => StreamRef::of(pair).ok().and_then(undelivered).unwrap_or(u64::MAX),
+        }
+    }
+
+    fn queue_name(&self, key: &[u8]) -> Bytes {
+        let mut name = vec![TOPIC, self.kind as u8];
+        name.put_u32(self.space.get());
+        for part in [key, &self.group] {
+            name.put_u32(part.len() as u32);
+            name.put_slice(part);
+        }
+        name.into()
     }
 }
 
-impl Node {
+impl<'a> Place<'a> {
+    pub(crate) fn new(node: &'a Node, wanted: &'a Wanted) -> Place<'a> {
+        let names = wanted.keys.iter().map(|key| wanted.queue_name(key)).collect();
+        let (since_ms, mut queues) = (node.backend.clock_ms(), node.waiters.0.lock());
+        queues.places_count += wanted.keys.len() as u64;
+        Place { node, wanted, number: queues.places_count, since_ms, names, shown: Vec::new() }
+    }
+
+    /// Tells the other nodes that this client waits, unless it has done so.
+    pub(crate) fn show(&mut self) {
+        if self.shown.is_empty() {
+            self.shown = self.names.iter().map(|name| self.node.presence.add(self.topic(name).into())).collect();
+        }
+    }
+
+    fn topic(&self, name: &[u8]) -> Vec<u8> {
+        [name, &self.since_ms.to_be_bytes()].concat()
+    }
+
     /// Waits until one of the keys has elements for this client. Cancel safe.
-    pub(crate) async fn wait_for_turn(&self, wanted: &Wanted) -> Claim {
-        let mut turns: FuturesUnordered<_> = wanted.keys.iter().map(|key| self.turn_at(wanted, key)).collect();
+    pub(crate) async fn turn(&self) -> Claim<'_> {
+        let mut turns: FuturesUnordered<_> = (0..self.names.len()).map(|at| self.turn_at(at)).collect();
         turns.next().await.expect("a pop has a key")
     }
 
-    async fn turn_at(&self, wanted: &Wanted, key: &Bytes) -> Claim {
-        let (waiters, name) = (self.waiters.clone(), (wanted.space, key.clone(), wanted.kind));
-        let queue = Some(Arc::clone(waiters.0.lock().entry(name.clone()).or_default()));
-        let mut claim = Claim { waiters, name, queue, count: 0 };
-        let queue = claim.queue.as_deref().expect("it is not dropped");
-        let head = queue.head.lock().await;
-        let free = || {
-            // In this order, a pop that ends in between is never counted as free.
-            let claimed = queue.claimed.load(SeqCst);
-            wanted.len_of(self, key).saturating_sub(claimed)
-        };
-        let mut count = free();
-        if count == 0 {
-            let mut tracker = self.store().map(|store| store.track_key(wanted.space, key));
-            // The tracker misses what was written before it began.
-            count = free();
-            while count == 0 {
-                let written = async {
-                    match &mut tracker {
-                        Some(tracker) => tracker.written().await,
-                        None => sleep(POLL_INTERVAL).await,
-                    }
-                };
-                tokio::select! {
-                    () = written => {}
-                    () = queue.released.notified() => {}
+    async fn turn_at(&self, at: usize) -> Claim<'_> {
+        let (Place { node, wanted, .. }, name, key) = (self, &self.names[at], &self.wanted.keys[at]);
+        // A key may be named twice.
+        let (number, woken) = (self.number - at as u64, Arc::<Notify>::default());
+        node.waiters.0.lock().by_name.entry(name.clone()).or_default().waiting.insert(number, Arc::clone(&woken));
+        let mut claim = Claim { waiters: &node.waiters, name, number, count: 0 };
+        let (mut changes, mut defers_until) = (None, None);
+        loop {
+            let others_changed = node.presence.others_changed();
+            // Claims first: a pop that ends in between is then never counted as free.
+            let claimed = {
+                let queue = &node.waiters.0.lock().by_name[name];
+                queue.waiting.first_key_value().is_some_and(|(first, _)| *first == number).then_some(queue.claimed)
+            };
+            let Some(claimed) = claimed else {
+                woken.notified().await;
+                continue;
+            };
+            let free = wanted.available(node, key).saturating_sub(claimed);
+            let is_due_to_others = free > 0 && node.presence.count_elsewhere(name, &self.topic(name), free) >= free;
+            defers_until = is_due_to_others.then(|| defers_until.unwrap_or_else(|| Instant::now() + DEFERRAL_MAX));
+            if free > 0 && defers_until.is_none_or(|until| until <= Instant::now()) {
+                let queues = &mut node.waiters.0.lock().by_name;
+                let queue = queues.get_mut(name).expect("this client is in it");
+                claim.count = free.min(wanted.count).min(u64::MAX - queue.claimed);
+                if claim.count > 0 {
+                    queue.claimed += claim.count;
+                    queue.leave(number);
+                    return claim;
                 }
-                count = free();
             }
+            // It misses what was changed before it began, so the key is looked at again.
+            let Some(changes) = &mut changes else {
+                changes = Some(KeyChanges::new(node, wanted.space, key));
+                continue;
+            };
+            let deferral = async {
+                let Some(until) = defers_until else { return pending().await };
+                tokio::select! { () = others_changed => {}, () = sleep_until(until) => {} }
+            };
+            tokio::select! { () = changes.next() => {}, () = woken.notified() => {}, () = deferral => {} }
         }
-        queue.claimed.fetch_add(count.min(wanted.count), SeqCst);
-        drop(head);
-        claim.count = count.min(wanted.count);
-        claim
+    }
+}
+
+/// Tells when a key may have changed on this node.
+pub(crate) struct KeyChanges(Option<KeyTracker>);
+
+impl KeyChanges {
+    pub(crate) fn new(node: &Node, space: Space, key: &[u8]) -> KeyChanges {
+        KeyChanges(node.store().map(|store| store.track_key(space, key).with_removals()))
+    }
+
+    /// Cancel safe.
+    pub(crate) async fn next(&mut self) {
+        match &mut self.0 {
+            Some(tracker) => tracker.written().await,
+            None => sleep(POLL_INTERVAL).await,
+        }
     }
 }

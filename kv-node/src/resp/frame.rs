@@ -55,6 +55,8 @@ pub enum Frame {
     Map(Vec<(Frame, Frame)>),
     /// An array of arrays of two items. RESP2 has the items in one array.
     Pairs(Vec<(Frame, Frame)>),
+    /// A map. RESP2 has an array of two items for each key.
+    Named(Vec<(Frame, Frame)>),
     /// A list that is no reply: a message, or the confirmation of a subscription.
     Push(Vec<Frame>),
     /// Several replies to one request, or none.
@@ -157,14 +159,9 @@ impl Frame {
                 put_items(out, if protocol == Protocol::Resp3 { b'>' } else { b'*' }, items, protocol)
             }
             Frame::Set(items) => put_items(out, if protocol == Protocol::Resp3 { b'~' } else { b'*' }, items, protocol),
-            Frame::Pairs(pairs) if protocol == Protocol::Resp3 => {
-                put_number(out, b'*', pairs.len() as i64);
-                for (first, second) in pairs {
-                    out.put_slice(b"*2\r\n");
-                    [first, second].iter().for_each(|item| item.encode(protocol, out));
-                }
-            }
-            Frame::Map(pairs) | Frame::Pairs(pairs) => put_map(out, pairs, protocol),
+            Frame::Pairs(pairs) if protocol == Protocol::Resp3 => put_pairs(out, pairs, protocol),
+            Frame::Named(pairs) if protocol == Protocol::Resp2 => put_pairs(out, pairs, protocol),
+            Frame::Map(pairs) | Frame::Pairs(pairs) | Frame::Named(pairs) => put_map(out, pairs, protocol),
             Frame::Boolean(value) if protocol == Protocol::Resp3 => {
                 out.put_slice(if *value { b"#t\r\n" } else { b"#f\r\n" })
             }
@@ -186,7 +183,7 @@ impl Frame {
             Frame::Array(items) | Frame::Set(items) | Frame::Push(items) | Frame::Several(items) => {
                 items.iter().map(Frame::size_bytes).sum()
             }
-            Frame::Map(pairs) | Frame::Pairs(pairs) => {
+            Frame::Map(pairs) | Frame::Pairs(pairs) | Frame::Named(pairs) => {
                 pairs.iter().map(|(key, value)| key.size_bytes() + value.size_bytes()).sum()
             }
         };
@@ -276,6 +273,14 @@ fn put_items(out: &mut BytesMut, mark: u8, items: &[Frame], protocol: Protocol) 
     put_number(out, mark, items.len() as i64);
     for item in items {
         item.encode(protocol, out);
+    }
+}
+
+fn put_pairs(out: &mut BytesMut, pairs: &[(Frame, Frame)], protocol: Protocol) {
+    put_number(out, b'*', pairs.len() as i64);
+    for (first, second) in pairs {
+        out.put_slice(b"*2\r\n");
+        [first, second].iter().for_each(|item| item.encode(protocol, out));
     }
 }
 

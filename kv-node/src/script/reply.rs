@@ -114,7 +114,7 @@ impl Names {
                 self.wrap(lua, &self.set, set)
             }
             Frame::Set(items) => list(items),
-            Frame::Map(pairs) if is_new => {
+            Frame::Map(pairs) | Frame::Named(pairs) if is_new => {
                 let map = lua.create_table()?;
                 for (key, value) in pairs {
                     map.raw_set(self.to_lua(lua, key, run)?, self.to_lua(lua, value, run)?)?;
@@ -122,7 +122,10 @@ impl Names {
                 self.wrap(lua, &self.map, map)
             }
             Frame::Pairs(pairs) if is_new => {
-                list(pairs.into_iter().map(|(first, second)| Frame::Array(vec![first, second])).collect())
+                list(pairs.into_iter().map(|pair| Frame::Array(<[_; 2]>::from(pair).into())).collect())
+            }
+            Frame::Named(pairs) => {
+                list(pairs.into_iter().map(|pair| Frame::Array(<[_; 2]>::from(pair).into())).collect())
             }
             Frame::Map(pairs) | Frame::Pairs(pairs) => {
                 list(pairs.into_iter().flat_map(|(key, value)| [key, value]).collect())

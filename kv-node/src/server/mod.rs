@@ -64,6 +64,8 @@ const PROBES: u32 = 3;
 /// If a session has panicked.
 pub async fn run(listener: TcpListener, node: Arc<Node>, stop: CancellationToken) {
     let mut sessions = JoinSet::new();
+    let mut background = JoinSet::new();
+    background.spawn(Arc::clone(&node).serve_in_background());
     let mut has_failed = false;
     let mut look = interval(LOOK_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -78,6 +80,7 @@ pub async fn run(listener: TcpListener, node: Arc<Node>, stop: CancellationToken
                 expect_no_panic(ended);
                 continue;
             }
+            Some(ended) = background.join_next() => return expect_no_panic(ended),
             () = stop.cancelled() => break,
         };
         match accepted {
@@ -103,6 +106,11 @@ pub async fn run(listener: TcpListener, node: Arc<Node>, stop: CancellationToken
         timeout(STOP_TIME_MAX, async { while sessions.join_next().await.map(expect_no_panic).is_some() {} });
     if all_ended.await.is_err() {
         warn!(sessions = sessions.len(), "shutdown timeout: disconnected clients with unfinished requests");
+    }
+    background.shutdown().await;
+    if node.options.parks_pops {
+        // Otherwise the last elements are delivered twice, which is allowed.
+        let _ = timeout(STOP_TIME_MAX, node.release_delivered()).await;
     }
     info!("stopped serving clients");
 }

@@ -43,6 +43,8 @@ bitflags! {
         const INSERT = 1 << 6;
         const DELETE = 1 << 7;
         const VARIABLE_FLAGS = 1 << 8;
+        /// It is a shard channel, which clients route like a key.
+        const NOT_KEY = 1 << 9;
     }
 }
 
@@ -64,6 +66,10 @@ pub(crate) enum Reach {
     Prefix,
     /// The values of all keys.
     AllValues,
+    /// The keys that it names, and the values of all keys if this holds of the request.
+    AllValuesIf(fn(&[Bytes]) -> bool),
+    /// The channel in its first argument.
+    Channel,
     /// The channels in its arguments.
     Channels,
     /// The patterns of channels in its arguments.
@@ -75,9 +81,9 @@ pub(crate) fn has_option(request: &[Bytes], from: usize, words: &[&str]) -> bool
     request.iter().skip(from).any(|option| words.iter().any(|word| option.eq_ignore_ascii_case(word.as_bytes())))
 }
 
-/// The keys of a command: none, or one or two groups of them.
+/// The keys of a command: up to three groups of them.
 #[derive(Clone, Copy)]
-pub(crate) struct Keys([Option<KeyGroup>; 2]);
+pub(crate) struct Keys([Option<KeyGroup>; 3]);
 
 /// Keys that a command uses in the same way.
 #[derive(Clone, Copy)]
@@ -94,15 +100,19 @@ pub(crate) enum Place {
     /// The item at `count_at` is the number of keys that follow it. Each is the first of `step`
     /// items.
     Counted { count_at: usize, step: usize },
+    /// The first half of the items after the option `STREAMS`, which is not before `from`.
+    Streams { from: usize },
+    /// The item that this finds, if any.
+    Found(fn(&[Bytes]) -> Option<usize>),
 }
 
 impl Keys {
-    pub(crate) const NONE: Keys = Keys([None; 2]);
+    pub(crate) const NONE: Keys = Keys([None; 3]);
     /// One key, whose value is read.
     pub(crate) const ONE: Keys = Keys::one(READ);
 
     const fn fixed(used: KeyFlags, first: usize, last: i64, step: usize) -> Keys {
-        Keys([Some(KeyGroup { used, place: Place::Fixed { first, last, step } }), None])
+        Keys([Some(KeyGroup { used, place: Place::Fixed { first, last, step } }), None, None])
     }
 
     /// The first argument.
@@ -132,22 +142,32 @@ impl Keys {
 
     /// So many keys as the item at `count_at` says, and after it.
     pub(crate) const fn counted(used: KeyFlags, count_at: usize) -> Keys {
-        Keys([Some(KeyGroup { used, place: Place::Counted { count_at, step: 1 } }), None])
+        Keys([Some(KeyGroup { used, place: Place::Counted { count_at, step: 1 } }), None, None])
     }
 
     /// The same, with a value after each key.
     pub(crate) const fn counted_pairs(used: KeyFlags, count_at: usize) -> Keys {
-        Keys([Some(KeyGroup { used, place: Place::Counted { count_at, step: 2 } }), None])
+        Keys([Some(KeyGroup { used, place: Place::Counted { count_at, step: 2 } }), None, None])
     }
 
     /// Also those from `first` to `last`, which are used in another way.
     pub(crate) const fn then(self, used: KeyFlags, first: usize, last: i64) -> Keys {
-        Keys([self.0[0], Some(KeyGroup { used, place: Place::Fixed { first, last, step: 1 } })])
+        Keys([self.0[0], Some(KeyGroup { used, place: Place::Fixed { first, last, step: 1 } }), None])
     }
 
     /// Also so many as the item at `count_at` says, which are used in another way.
     pub(crate) const fn then_counted(self, used: KeyFlags, count_at: usize) -> Keys {
-        Keys([self.0[0], Keys::counted(used, count_at).0[0]])
+        Keys([self.0[0], Keys::counted(used, count_at).0[0], None])
+    }
+
+    pub(crate) const fn streams(used: KeyFlags, from: usize) -> Keys {
+        Keys([Some(KeyGroup { used, place: Place::Streams { from } }), None, None])
+    }
+
+    /// Also the one that `find` finds.
+    pub(crate) const fn then_found(mut self, used: KeyFlags, find: fn(&[Bytes]) -> Option<usize>) -> Keys {
+        self.0[if self.0[1].is_none() { 1 } else { 2 }] = Some(KeyGroup { used, place: Place::Found(find) });
+        self
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = &KeyGroup> {
@@ -160,7 +180,7 @@ impl Keys {
 
     /// Whether their places depend on the arguments.
     pub(crate) fn are_movable(&self) -> bool {
-        self.groups().any(|group| matches!(group.place, Place::Counted { .. }))
+        self.groups().any(|group| !matches!(group.place, Place::Fixed { .. }))
     }
 
     /// First, last and step of all keys together, as clients know them. All are 0 if there are no
@@ -168,7 +188,7 @@ impl Keys {
     pub(crate) fn range(&self) -> (usize, i64, usize) {
         let fixed = self.groups().filter_map(|group| match group.place {
             Place::Fixed { first, last, step } => Some((first, last, step)),
-            Place::Counted { .. } => None,
+            Place::Counted { .. } | Place::Streams { .. } | Place::Found(_) => None,
         });
         fixed.reduce(|(first, _, step), (_, last, _)| (first, last, step)).unwrap_or_default()
     }
@@ -176,7 +196,7 @@ impl Keys {
     /// The keys of a request that the command accepts, with their use.
     pub(crate) fn of<'a>(&self, request: &'a [Bytes]) -> Result<Vec<(&'a Bytes, KeyFlags)>, CommandError> {
         let mut found = Vec::new();
-        for KeyGroup { used, place } in self.groups() {
+        for KeyGroup { used, place } in self.groups().filter(|group| group.used != KeyFlags::NOT_KEY) {
             let (first, end, step) = match *place {
                 Place::Fixed { first, last, step } => {
                     let last = if last < 0 { request.len() as i64 + last } else { last };
@@ -189,10 +209,29 @@ impl Keys {
                     let end = end.filter(|end| *end <= request.len()).ok_or(CommandError::NoSuchKeys)?;
                     (count_at + 1, end, step)
                 }
+                Place::Streams { .. } => {
+                    let first = after_streams(request).filter(|first| (request.len() - first).is_multiple_of(2));
+                    let first = first.ok_or(CommandError::NoSuchKeys)?;
+                    (first, first.midpoint(request.len()), 1)
+                }
+                Place::Found(find) => find(request).map_or((0, 0, 1), |at| (at, at + 1, 1)),
             };
             found.extend(request.iter().take(end).skip(first).step_by(step).map(|key| (key, *used)));
         }
         Ok(found)
+    }
+}
+
+/// The place after the option `STREAMS`. The value of another option may be that word too.
+fn after_streams(request: &[Bytes]) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        at += match &request.get(at)?.to_ascii_uppercase()[..] {
+            b"STREAMS" => return Some(at + 1),
+            b"GROUP" => 3,
+            b"COUNT" | b"BLOCK" => 2,
+            _ => 1,
+        };
     }
 }
 
@@ -216,6 +255,8 @@ mod tests {
         check(Keys::all(REMOVE), "del a b c", Some("a b c"));
         check(Keys::pairs(REPLACE), "mset a 1 b 2", Some("a b"));
         check(Keys::at(REPLACE, 2).then(READ, 3, -1), "bitop or a b c", Some("a b c"));
+        check(Keys::streams(READ, 4), "xreadgroup count 1 group streams c streams a b 0 0", Some("a b"));
+        check(Keys::streams(READ, 1), "xread streams a b 0", None);
         let counted = Keys::counted(READ_AND_CHANGE, 2);
         check(counted, "eval x 2 a b c", Some("a b"));
         check(counted, "eval x 0 a", Some(""));

@@ -93,9 +93,10 @@ impl Spec {
     }
 }
 
-/// The channels that a request subscribes to, and whether they are patterns.
+/// The channels that a request names, and whether they are patterns.
 pub(crate) fn subscribed<'a>(command: &Spec, request: &'a [Bytes]) -> (&'a [Bytes], bool) {
     match command.reach {
+        Reach::Channel => (request.get(1..2).unwrap_or_default(), false),
         Reach::Channels => (&request[1..], false),
         Reach::Patterns => (&request[1..], true),
         _ => (&[], false),

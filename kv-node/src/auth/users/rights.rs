@@ -105,6 +105,7 @@ fn read_prefix(command: &Spec, request: &[Bytes]) -> Option<Bytes> {
     match command.reach {
         Reach::Prefix => request.get(1).cloned(),
         Reach::AllValues => Some(Bytes::new()),
-        Reach::Keys | Reach::KeysAs(_) | Reach::Channels | Reach::Patterns => None,
+        Reach::AllValuesIf(holds) => holds(request).then(Bytes::new),
+        Reach::Keys | Reach::KeysAs(_) | Reach::Channel | Reach::Channels | Reach::Patterns => None,
     }
 }

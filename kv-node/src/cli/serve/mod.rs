@@ -142,6 +142,13 @@ pub(super) struct ServeArgs {
     /// Number of databases that clients can SELECT. Use the same on all nodes
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=i64::from(i32::MAX)))]
     databases: u32,
+    /// Deliver the elements of blocking pops at least once: if this node dies before it has
+    /// replied, they return to their queue. By default they are lost then, as in Redis
+    #[arg(long)]
+    at_least_once_pops: bool,
+    /// Make CLIENT LIST return the clients of all nodes
+    #[arg(long)]
+    list_all_clients: bool,
     /// Script timeout. A script that exceeds it is aborted and writes nothing
     #[arg(long, value_name = "MS", default_value = "5s", value_parser = some_milliseconds)]
     script_timeout_ms: u64,
@@ -467,6 +474,8 @@ impl ServeArgs {
             advertised_address: Some(self.announced_address()),
             databases_count: self.databases,
             script_time_max: Duration::from_millis(self.script_timeout_ms),
+            parks_pops: self.at_least_once_pops,
+            lists_all_clients: self.list_all_clients,
             holds_upgrade: self.hold_upgrade,
             passwords: self.password_file.as_deref().map(password_file::load).transpose()?,
             tls: self.client_tls.as_ref().map(ClientTlsArgs::load).transpose()?,

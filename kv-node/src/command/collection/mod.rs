@@ -1,6 +1,7 @@
 //! Commands on hashes, lists, sets and sorted sets, and what they share.
 
 pub(super) mod blocking;
+pub(super) mod field_expiry;
 pub(super) mod hash;
 pub(super) mod list;
 mod random;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use kv_store::{End, Outcome, PairRef, Score, WrongType};
 
 use super::args::Arguments;
+use super::blocked::copies;
 use super::table::Command;
 use super::{Action, CountedView, Read, integer};
 use crate::node::client::Client;
@@ -28,18 +30,18 @@ const LIST: Command = Command { group: Group::List, ..HASH };
 const SET: Command = Command { group: Group::Set, ..HASH };
 const SORTED_SET: Command = Command { group: Group::SortedSet, ..HASH };
 
-const RANDOM: &[&str] = &["nondeterministic_output"];
+pub(super) const RANDOM: &[&str] = &["nondeterministic_output"];
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 
-const PER_ELEMENT: &str = "O(log n) for each element";
-const PER_RANGE: &str = "O(log n + elements returned)";
+pub(super) const PER_ELEMENT: &str = "O(log n) for each element";
+pub(super) const PER_RANGE: &str = "O(log n + elements returned)";
 const PER_SOURCE: &str = "O(log n) for each member of the sources";
-const LINEAR: &str = "O(n)";
+pub(super) const LINEAR: &str = "O(n)";
 
-const KEY: Argument = Argument::key("key");
+pub(super) const KEY: Argument = Argument::key("key");
 const KEYS_COUNT: Argument = Argument::integer("numkeys");
 const MEMBER: Argument = Argument::string("member");
-const COUNT: Argument = Argument::integer("count");
+pub(super) const COUNT: Argument = Argument::integer("count");
 const START: Argument = Argument::integer("start");
 const STOP: Argument = Argument::integer("stop");
 const LIMIT: Argument = Argument::integer("limit").after("LIMIT").optional();
@@ -50,10 +52,10 @@ const WITH_SCORES: Argument = Argument::word("withscores", "WITHSCORES").optiona
 const BYTES_PER_KEY: u64 = 64;
 
 /// A reply, unless a key has the wrong type.
-type Typed = Result<Frame, WrongType>;
+pub(super) type Typed = Result<Frame, WrongType>;
 
 /// Reads the collection of one key. `cost` is in keys.
-fn read(
+pub(super) fn read(
     key: &Bytes,
     cost: usize,
     run: impl FnOnce(Option<PairRef<'_>>) -> Typed + Send + 'static,
@@ -62,7 +64,7 @@ fn read(
     read_many(cost, move |view| run(view.get(&key)))
 }
 
-fn read_many(
+pub(super) fn read_many(
     cost: usize,
     run: impl FnOnce(&CountedView<'_>) -> Typed + Send + 'static,
 ) -> Result<Action, CommandError> {
@@ -70,7 +72,7 @@ fn read_many(
 }
 
 /// An estimate of what it costs to read all elements of these keys.
-fn cost_of(client: &Client, keys: &[Bytes]) -> usize {
+pub(super) fn cost_of(client: &Client, keys: &[Bytes]) -> usize {
     let mut bytes = 0;
     client.node.backend.read(&mut |state| {
         bytes = keys.iter().filter_map(|key| state.get_in(client.database, key)).map(|pair| pair.size_bytes()).sum();
@@ -79,7 +81,7 @@ fn cost_of(client: &Client, keys: &[Bytes]) -> usize {
 }
 
 /// The same for at most `count` elements of one key.
-fn cost_of_up_to(client: &Client, key: &Bytes, count: u64) -> usize {
+pub(super) fn cost_of_up_to(client: &Client, key: &Bytes, count: u64) -> usize {
     cost_of(client, std::slice::from_ref(key)).min(usize::try_from(count).unwrap_or(usize::MAX)).max(1)
 }
 
@@ -88,11 +90,11 @@ fn span(first: i64, last: i64) -> u64 {
     if (first < 0) == (last < 0) { last.abs_diff(first).saturating_add(1) } else { u64::MAX }
 }
 
-fn slices(arguments: &[Bytes]) -> Vec<&[u8]> {
+pub(super) fn slices(arguments: &[Bytes]) -> Vec<&[u8]> {
     arguments.iter().map(|argument| &argument[..]).collect()
 }
 
-fn bulk(bytes: &[u8]) -> Frame {
+pub(super) fn bulk(bytes: &[u8]) -> Frame {
     Frame::Bulk(Bytes::copy_from_slice(bytes))
 }
 
@@ -109,7 +111,7 @@ fn scored<'a>(members: impl Iterator<Item = (&'a [u8], Score)>, with_scores: boo
 }
 
 /// A number in decimal notation, or an infinity.
-fn parse_score(argument: &[u8]) -> Option<Score> {
+pub(super) fn parse_score(argument: &[u8]) -> Option<Score> {
     let text = str::from_utf8(argument).ok()?;
     let number: f64 = text.parse().ok()?;
     let digits = text.split(['e', 'E']).next()?;
@@ -119,7 +121,7 @@ fn parse_score(argument: &[u8]) -> Option<Score> {
 }
 
 /// An integer of at least `least`. Anything else gets this error.
-fn at_least(least: u64, argument: &[u8], error: &'static str) -> Result<u64, CommandError> {
+pub(super) fn at_least(least: u64, argument: &[u8], error: &'static str) -> Result<u64, CommandError> {
     let number = parse_integer(argument).and_then(|number| u64::try_from(number).ok());
     number.filter(|number| *number >= least).ok_or(CommandError::other(error))
 }
@@ -184,9 +186,8 @@ impl<'a> MultiPop<'a> {
     /// Reads `numkeys key... end [COUNT count]`.
     fn read(arguments: &'a [Bytes], ends: [&str; 2]) -> Result<MultiPop<'a>, CommandError> {
         let keys_count = at_least(1, &arguments[0], "ERR numkeys should be greater than 0")?;
-        let split = usize::try_from(keys_count).ok().and_then(|count| arguments[1..].split_at_checked(count));
-        let (keys, options) = split.ok_or(CommandError::Syntax)?;
-        let mut options = Arguments::new(options);
+        let mut options = Arguments::new(&arguments[1..]);
+        let keys = options.several(keys_count)?;
         let end = end(options.value()?, ends)?;
         let count = match options.accept("COUNT") {
             true => at_least(1, options.value()?, "ERR count should be greater than 0")?,
@@ -197,7 +198,7 @@ impl<'a> MultiPop<'a> {
 
     /// Makes the reply: the key, and an array of its elements. Members come with their scores.
     fn reply(&self) -> impl FnOnce(Outcome) -> Frame + Send + 'static {
-        let keys = self.keys.to_vec();
+        let keys = copies(self.keys);
         move |outcome| {
             reply_to_pop(outcome, Frame::NullArray, |popped| {
                 let key = Frame::Bulk(keys[popped.key].clone());

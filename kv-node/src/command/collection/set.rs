@@ -185,7 +185,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "sinterstore",
         arity: -3,
         flags: WRITE,
-        keys: Keys::one(keys::CHANGE).then(keys::READ, 2, -1),
+        keys: Keys::one(keys::REPLACE).then(keys::READ, 2, -1),
         complexity: PER_SOURCE,
         summary: "Stores the intersection of sets.",
         arguments: &[DESTINATION, KEY.at(1).multiple()],

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::tracking;
 use crate::auth::users::Users;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::table::{Command, help};
@@ -201,25 +202,40 @@ const SUBCOMMANDS: &[Command] = &[
         ..CLIENT
     },
     Command {
+        name: "client|tracking",
+        arity: -3,
+        handling: CLIENT.handling.union(Handling::AWAITS_MESSAGES),
+        since: "6.0.0",
+        summary: "Turns invalidation messages for a client-side cache on or off.",
+        arguments: tracking::ARGUMENTS,
+        differs: "`NOLOOP` has no effect: a client is told of its own writes too. `REDIRECT` names a client of the same \
+                  node. Of a script, only the declared keys are tracked.",
+        run: tracking::switch,
+        ..CLIENT
+    },
+    Command {
+        name: "client|caching",
+        arity: 3,
+        since: "6.0.0",
+        summary: "Says whether the keys of the next command are tracked.",
+        arguments: &[Argument::one_of("mode", &[Argument::word("yes", "YES"), Argument::word("no", "NO")])],
+        run: tracking::caching,
+        ..CLIENT
+    },
+    Command {
         name: "client|getredir",
         arity: 2,
         since: "6.0.0",
-        summary: "Returns -1: client tracking is not supported.",
-        run: |_, _| Ok(Action::Reply(Frame::Integer(-1))),
+        summary: "Returns the id of the client that gets this one's invalidation messages.",
+        run: |client, _| Ok(Action::Reply(Frame::Integer(client.connection.activity.redirect.load(Relaxed)))),
         ..CLIENT
     },
     Command {
         name: "client|trackinginfo",
         arity: 2,
         since: "6.2.0",
-        summary: "Reports that client tracking is off.",
-        run: |_, _| {
-            Ok(Action::Reply(Frame::map([
-                ("flags", Frame::Set(vec![Frame::text("off")])),
-                ("redirect", Frame::Integer(-1)),
-                ("prefixes", Frame::Array(Vec::new())),
-            ])))
-        },
+        summary: "Returns how this connection tracks keys.",
+        run: tracking::info,
         ..CLIENT
     },
     Command {
@@ -233,7 +249,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
 ];
 
-fn is_on(word: &Bytes) -> Result<bool, CommandError> {
+pub(super) fn is_on(word: &Bytes) -> Result<bool, CommandError> {
     match Keyword::new(word).upper() {
         b"ON" => Ok(true),
         b"OFF" => Ok(false),
@@ -267,9 +283,12 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         }
         _ => return Err(CommandError::Syntax),
     };
-    Ok(Action::Reply(Frame::verbatim(
-        listed.iter().map(|connection| connection_line(catalog(), connection)).collect::<String>(),
-    )))
+    let lines: String = listed.iter().map(|connection| connection_line(catalog(), connection)).collect();
+    if request.len() > 2 || !client.node.options.lists_all_clients || client.is_executing {
+        return Ok(Action::Reply(Frame::verbatim(lines)));
+    }
+    let node = Arc::clone(&client.node);
+    Action::later(async move { Ok(Frame::verbatim(lines + &node.lines_of_other_nodes().await)) })
 }
 
 fn id_of(id: &[u8]) -> Option<u64> {

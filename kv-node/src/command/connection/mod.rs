@@ -1,6 +1,7 @@
 //! Commands on the connection: `PING`, `HELLO`, `AUTH` and others.
 
 pub(super) mod client;
+pub(super) mod tracking;
 
 use bytes::Bytes;
 use kv_repl::Role;
@@ -214,6 +215,7 @@ fn reset(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     client.replies = Replies::On;
     client.transaction = None;
     client.subscriptions = Subscriptions::default();
+    client.tracking = None;
     client.watched.clear();
     client.database = kv_store::Space::ZERO;
     client.backup = None;

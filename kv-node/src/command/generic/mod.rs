@@ -5,6 +5,7 @@ pub(super) mod expiry;
 pub(super) mod keyspace;
 pub(super) mod object;
 pub(super) mod scan;
+pub(super) mod sort;
 
 use kv_store::Kind;
 
@@ -15,6 +16,7 @@ pub(super) fn type_name(kind: Kind) -> &'static str {
         Kind::List => "list",
         Kind::Set => "set",
         Kind::SortedSet => "zset",
+        Kind::Stream => "stream",
         _ => "string",
     }
 }

@@ -143,6 +143,7 @@ fn encoding(pair: PairRef<'_>) -> &'static str {
         Kind::Hash | Kind::Set => "hashtable",
         Kind::List => "quicklist",
         Kind::SortedSet => "skiplist",
+        Kind::Stream => "stream",
         _ if parse_integer(pair.value).is_some() => "int",
         _ if pair.value.len() <= EMBEDDED_BYTES_MAX => "embstr",
         _ => "raw",

@@ -139,19 +139,26 @@ fn info(command: &'static Spec) -> Frame {
 /// A "key specification" of Redis.
 fn key_group(group: &KeyGroup) -> Frame {
     let typed = |kind, fields| Frame::map([("type", Frame::text(kind)), ("spec", fields)]);
-    let (first, find) = match group.place {
+    let index = |first: usize| typed("index", Frame::map([("index", Frame::count(first))]));
+    let range = |last, step: usize, limit| {
+        let fields =
+            [("lastkey", Frame::Integer(last)), ("keystep", Frame::count(step)), ("limit", Frame::Integer(limit))];
+        typed("range", Frame::map(fields))
+    };
+    let (begin, find) = match group.place {
         Place::Fixed { first, last, step } => {
-            let last = if last < 0 { last } else { last - first as i64 };
-            let fields =
-                [("lastkey", Frame::Integer(last)), ("keystep", Frame::count(step)), ("limit", Frame::Integer(0))];
-            (first, typed("range", Frame::map(fields)))
+            (index(first), range(if last < 0 { last } else { last - first as i64 }, step, 0))
         }
         Place::Counted { count_at, step } => {
             let fields = [("keynumidx", 0), ("firstkey", 1), ("keystep", step)];
-            (count_at, typed("keynum", Frame::map(fields.map(|(name, number)| (name, Frame::count(number))))))
+            (index(count_at), typed("keynum", Frame::map(fields.map(|(name, number)| (name, Frame::count(number))))))
         }
+        Place::Streams { from } => {
+            let fields = [("keyword", Frame::text("STREAMS")), ("startfrom", Frame::count(from))];
+            (typed("keyword", Frame::map(fields)), range(-1, 1, 2))
+        }
+        Place::Found(_) => (typed("unknown", Frame::map([])), typed("unknown", Frame::map([]))),
     };
-    let begin = typed("index", Frame::map([("index", Frame::count(first))]));
     Frame::map([("flags", words(group.used.names())), ("begin_search", begin), ("find_keys", find)])
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::{Op, Outcome, VALUE_BYTES_MAX};
+use kv_store::{NOTICES_SETTING, Op, Outcome, VALUE_BYTES_MAX};
 use tokio::time::timeout;
 
 use crate::command::Action;
@@ -16,6 +16,7 @@ use crate::node::access::protection::{self, yes_or_no};
 use crate::node::client::Client;
 use crate::node::connections::PROBE_AFTER;
 use crate::node::errors::reply_to_write;
+use crate::node::notifications::Classes;
 use crate::node::{Node, split_address};
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
@@ -107,6 +108,7 @@ static LIVE: [Live; 3] = [
 
 /// The name of the memory limit, which all nodes have together.
 const MAX_MEMORY: &str = "maxmemory";
+const NOTIFICATIONS: &str = "notify-keyspace-events";
 /// How long `CONFIG GET` waits for the newest setting that all nodes have together. Then it returns
 /// the one that this node knows.
 const NEWEST_WITHIN: Duration = Duration::from_secs(1);
@@ -119,6 +121,7 @@ enum Change {
     /// No limit is `None`.
     MemoryLimit(Option<u64>),
     ProtectedMode(bool),
+    Notifications(String),
 }
 
 /// The memory limit as this node knows it; 0 if there is none.
@@ -154,7 +157,7 @@ fn fixed(node: &Node) -> [(&'static str, String); 15] {
 
 fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-    if ![MAX_MEMORY, protection::SETTING].iter().any(|name| is_wanted(&patterns, name)) {
+    if ![MAX_MEMORY, NOTIFICATIONS, protection::SETTING].iter().any(|name| is_wanted(&patterns, name)) {
         return Ok(Action::Reply(settings(&client.node, &patterns)));
     }
     let node = Arc::clone(&client.node);
@@ -174,7 +177,8 @@ fn settings(node: &Node, patterns: &[Vec<u8>]) -> Frame {
     let live = LIVE.iter().map(|live| (live.name, (live.value)(node).load(Relaxed).to_string()));
     // A node that belongs to no cluster yet does not know it.
     let protected_mode = node.protected_mode().map(|is_on| (protection::SETTING, yes_or_no(is_on).to_owned()));
-    let all = fixed(node).into_iter().chain(protected_mode).chain(live);
+    let all =
+        fixed(node).into_iter().chain([(NOTIFICATIONS, Classes::of(node).text())]).chain(protected_mode).chain(live);
     let wanted = all.filter(|(name, _)| is_wanted(patterns, name));
     Frame::Map(wanted.map(|(name, value)| (Frame::text(name), Frame::text(value))).collect())
 }
@@ -189,11 +193,18 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         match change(&client.node, name, value)? {
             Change::None => {}
             Change::Live(setting, value) => live.push((setting, value)),
-            Change::MemoryLimit(_) | Change::ProtectedMode(_) if op.is_some() => {
-                return Err(refused(name, "maxmemory and protected-mode must be set in separate commands"));
+            _ if op.is_some() => {
+                return Err(refused(
+                    name,
+                    "maxmemory, notify-keyspace-events and protected-mode must be set in separate commands",
+                ));
             }
-            Change::MemoryLimit(bytes) => op = Some(Op::SetMemoryLimit { bytes }),
-            Change::ProtectedMode(is_on) => op = Some(protection::op(is_on)),
+            Change::MemoryLimit(bytes) => op = Some(Op::SetMemoryLimit { bytes }.encode()?),
+            Change::ProtectedMode(is_on) => op = Some(protection::op(is_on).encode()?),
+            Change::Notifications(classes) => {
+                let value = Some(classes.as_bytes()).filter(|classes| !classes.is_empty());
+                op = Some(Op::SetSetting { name: NOTICES_SETTING, value, is_rule: false }.encode()?);
+            }
         }
     }
     let node = Arc::clone(&client.node);
@@ -202,7 +213,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         change_live();
         return Ok(Action::Reply(Frame::OK));
     };
-    Action::write(&op, move |outcome| {
+    Action::write(&Op::decode(&op)?, move |outcome| {
         if outcome == Outcome::Done {
             change_live();
         }
@@ -215,6 +226,10 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError
         let bytes = std::str::from_utf8(value).ok().and_then(parse_bytes);
         let bytes = bytes.ok_or_else(|| refused(name, "argument must be a memory value"))?;
         return Ok(Change::MemoryLimit(Some(bytes).filter(|bytes| *bytes > 0)));
+    }
+    if name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()) {
+        let invalid = || refused(name, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
+        return Ok(Change::Notifications(Classes::parse(value).ok_or_else(invalid)?.text()));
     }
     if name.eq_ignore_ascii_case(protection::SETTING.as_bytes()) {
         let is_on = match &value.to_ascii_lowercase()[..] {

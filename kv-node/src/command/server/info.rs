@@ -18,6 +18,7 @@ use crate::command::Action;
 use crate::command::table::Command;
 use crate::monitor::counters::memory_corruptions;
 use crate::node::client::Client;
+use crate::node::connections::is_subscriber;
 use crate::node::status::role_name;
 use crate::node::{Node, split_address};
 use crate::resp::Frame;
@@ -128,7 +129,10 @@ fn server(text: &mut String, Facts { node, .. }: &Facts<'_>) {
 fn clients(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     field(text, "connected_clients", node.counters.connections_open.load(Relaxed));
     field(text, "maxclients", node.options.clients_count_max);
-    field(text, "blocked_clients", node.connections.all().iter().filter(|connection| connection.is_blocked()).count());
+    let all = node.connections.all();
+    field(text, "blocked_clients", all.iter().filter(|one| one.is_blocked()).count());
+    field(text, "tracking_clients", all.iter().filter(|one| one.activity.redirect.load(Relaxed) >= 0).count());
+    field(text, "pubsub_clients", all.iter().filter(|one| is_subscriber(one)).count());
 }
 
 fn memory(text: &mut String, Facts { node, .. }: &Facts<'_>) {

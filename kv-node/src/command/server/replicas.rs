@@ -23,7 +23,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 const BLOCKING: Command = Command {
-    categories: Some(&[Category::Blocking, Category::Connection]),
+    categories: Some(&[Category::Connection]),
+    flags: Flags::BLOCKING,
+    handling: Handling::NOT_IN_SCRIPTS,
     tips: &["request_policy:all_shards", "response_policy:agg_min"],
     ..Command::DEFAULT
 };
@@ -31,7 +33,6 @@ const BLOCKING: Command = Command {
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "wait",
-        handling: Handling::NOT_IN_SCRIPTS,
         arity: 3,
         since: "3.0.0",
         summary: "Waits until the given number of followers have all earlier writes on disk, and returns how many do.",
@@ -45,7 +46,6 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "waitaof",
         arity: 4,
-        flags: Flags::NOSCRIPT,
         since: "7.2.0",
         summary: "Like WAIT, but for both this node and the followers; returns both counts.",
         arguments: &[Argument::integer("numlocal"), Argument::integer("numreplicas"), Argument::integer("timeout")],

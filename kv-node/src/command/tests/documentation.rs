@@ -16,24 +16,20 @@ const FAMILIES: &[(&str, &str)] = &[
     ("list", "lists"),
     ("set", "sets"),
     ("sorted-set", "sorted sets"),
+    ("stream", "streams"),
     ("generic", "keys, expiry"),
     ("transactions", "transactions"),
     ("scripting", "scripts"),
     ("connection", "connection"),
     ("server", "server"),
     ("cluster", "cluster"),
-    ("pubsub", "subscriptions"),
+    ("pubsub", "pub/sub"),
 ];
 
 /// Commands of Redis on strings, keys, scripts and connections that this server does not have.
 const MISSING: &[(&[&str], &str)] = &[
-    (
-        &["client|caching", "client|tracking"],
-        "client tracking is not supported: watch a key prefix with `KV.WATCH` instead",
-    ),
     (&["fcall", "fcall_ro", "function"], "Redis Functions are not supported: use `EVAL` instead"),
     (&["migrate"], "copy strings with `DUMP` and `RESTORE`"),
-    (&["sort", "sort_ro"], "not implemented: sort in a script or in the client"),
 ];
 
 /// The name as a client sends it.

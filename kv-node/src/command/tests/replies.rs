@@ -84,7 +84,7 @@ fn hello_changes_the_protocol_from_its_own_reply_on() {
     let pairs = |proto| {
         let version = env!("CARGO_PKG_VERSION");
         format!(
-            "$6\r\nserver\r\n$7\r\nkv-node\r\n$7\r\nversion\r\n$5\r\n7.2.4\r\n$5\r\nproto\r\n:{proto}\r\n$2\r\nid\r\n:42\r\n\
+            "$6\r\nserver\r\n$7\r\nkv-node\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n$5\r\nproto\r\n:{proto}\r\n$2\r\nid\r\n:42\r\n\
              $4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*0\r\n\
              $10\r\nkv_version\r\n${}\r\n{version}\r\n",
             version.len()
@@ -251,7 +251,7 @@ fn command_describes_the_table() {
 fn info_has_the_fields_that_tools_read() {
     let all = talk("SET a 1\r\nINFO\r\n");
     for field in [
-        "redis_version:7.2.4",
+        "redis_version:7.4.0",
         "server_name:kv-node",
         "loading:0",
         "rdb_bgsave_in_progress:0",

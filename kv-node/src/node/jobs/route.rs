@@ -208,6 +208,9 @@ impl Node {
         if let Some(answer) = self.answer_about_itself(&request).await {
             return answer;
         }
+        if let Some(answer) = self.presence.answer_call(&request).or_else(|| self.answer_about_clients(&request)) {
+            return answer;
+        }
         if let Some(answer) = self.cursors.answer_call(&request) {
             return answer;
         }

@@ -28,10 +28,10 @@ use futures::future::BoxFuture;
 use kv_store::{Outcome, ReadView, Space};
 
 use super::order;
+use super::outbox::Reply;
 use super::waiting::{admit, is_pop, later, watch};
 use crate::command::{self, Action, CountedView, LoggedRead, Read, receive};
 use crate::monitor::slow::Kind;
-use crate::node::access::protection::REFUSAL;
 use crate::node::client::Client;
 use crate::node::jobs::{Job, Work};
 use crate::node::staleness::Staleness;
@@ -59,21 +59,6 @@ pub(super) enum Next {
     Close,
     /// It is closed at once, without replies.
     Abort,
-}
-
-/// The reply to a request.
-pub(super) struct Reply {
-    pub(super) frame: Frame,
-    pub(super) protocol: Protocol,
-    /// The number of the command that has run; `None` if the request was refused before, or queued.
-    pub(super) command: Option<u16>,
-}
-
-impl Reply {
-    /// What protected mode tells a client that it refuses.
-    pub(super) fn refusal(client: &Client) -> Reply {
-        Reply { frame: Frame::error(REFUSAL), protocol: client.protocol, command: None }
-    }
 }
 
 /// The work for a request.
@@ -245,6 +230,10 @@ impl<'a> Batch<'a> {
         }
         if request.has_handling(Handling::AWAITS_LEVEL) {
             node.await_first_level().await;
+        }
+        if request.has_handling(Handling::AWAITS_MESSAGES) && !client.is_locked {
+            self.finish(client, self.replies.len()).await;
+            node.catch_up_with_messages().await;
         }
         if self.steps.is_empty() {
             client.follow_users();
@@ -525,6 +514,7 @@ fn is_ready(client: &Client, request: Request<'_>) -> bool {
     node.pause.paused().is_none()
         && node.users.version() == client.users.version
         && !request.has_handling(Handling::CHANGES_USER)
+        && !request.has_handling(Handling::AWAITS_MESSAGES)
         && !(request.has_handling(Handling::AWAITS_LEVEL) && node.may_be_new())
         && !command::is_refused(client, request)
 }
@@ -582,6 +572,8 @@ fn step(action: Action, request: Request<'_>, staleness: Staleness, again: Again
         Action::Write { op, reply } => Ok(Step::Write { op, reply, again }),
         Action::Read(read) => Ok(Step::Read { read, request, staleness, again }),
         Action::Execute(work) => Ok(Step::Execute(*work)),
-        Action::Watch | Action::Later(_) | Action::Abort => unreachable!("neither a write nor a read"),
+        Action::Derive(_) | Action::Watch | Action::Later(_) | Action::Abort => {
+            unreachable!("neither a write nor a read")
+        }
     }
 }

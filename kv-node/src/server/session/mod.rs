@@ -23,11 +23,12 @@ mod waiting;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::mem::size_of;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -38,13 +39,14 @@ use tokio_util::codec::FramedRead;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::command::{next_message, permitted_message};
+use crate::command::{may_listen, next_message, permitted_message};
 use crate::node::access::protection::Admission;
 use crate::node::client::Client;
 use crate::node::connections::Connection;
+use crate::node::parking::Lease;
 use crate::resp::{Frame, Protocol, RequestDecoder, RequestError};
-use batch::{Batch, Next, Reply};
-use outbox::{Bound, Outbox};
+use batch::{Batch, Next};
+use outbox::{Bound, Outbox, Reply};
 
 /// Most requests of a batch.
 const BATCH_REQUESTS_MAX: usize = 4096;
@@ -110,6 +112,8 @@ struct Session<S> {
     waiting: VecDeque<Received>,
     waiting_bytes: usize,
     outbox: Outbox<WriteHalf<S>>,
+    /// Those of the pops whose replies are in the outbox.
+    leases: Vec<Lease>,
 }
 
 impl<S: AsyncRead + AsyncWrite> Session<S> {
@@ -124,6 +128,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             outbox: Outbox::new(output, &client.node.options),
+            leases: Vec::new(),
             connection: Arc::clone(&client.connection),
             client,
         }
@@ -151,6 +156,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
 
     async fn run(&mut self, stop: &CancellationToken) -> End {
         loop {
+            confirm_sent(&mut self.leases, self.outbox.is_empty());
             if self.outbox.exceeded().is_none()
                 && let Some(received) = self.waiting.pop_front()
             {
@@ -170,6 +176,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 continue;
             }
             let count_max = if self.is_locked { 1 } else { BATCH_REQUESTS_MAX };
+            let is_listening = self.client.protocol == Protocol::Resp3 || !self.client.subscriptions.is_empty();
+            let may_get_messages = is_listening && self.outbox.is_empty();
             tokio::select! {
                 received = receive(&mut self.requests, self.input_ended, count_max) => {
                     self.input_ended = received.end.is_some();
@@ -179,13 +187,18 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {
                     return End::Now;
                 },
+                () = poll_fn(|context| self.connection.mailbox.poll(context)), if may_get_messages => {
+                    if !may_listen(&mut self.client) || self.outbox.put(letters(&self.connection, self.client.protocol)).is_err() {
+                        return End::Now;
+                    }
+                    self.count_bytes();
+                }
                 // A client that does not read its messages gets no more, until its watch ends.
                 message = next_message(&mut self.client.key_watch),
                     if self.outbox.exceeded().is_none() && self.client.protocol == Protocol::Resp3 =>
                 {
                     let message = permitted_message(&mut self.client, message);
-                    let reply = Reply { frame: message, protocol: self.client.protocol, command: None };
-                    if self.outbox.put(vec![reply]).is_err() {
+                    if self.outbox.put(vec![Reply::unasked(message, self.client.protocol)]).is_err() {
                         return End::Now;
                     }
                 }
@@ -200,6 +213,18 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 return End::Now;
             }
         }
+    }
+
+    /// Sends the replies of a batch, or queues them.
+    fn put(&mut self, replies: Vec<Reply>) -> std::io::Result<()> {
+        self.outbox.put(replies)?;
+        if self.client.node.options.parks_pops {
+            let leases = std::mem::take(&mut *self.connection.leases.lock());
+            // A client whose input has ended may be gone, although writing to it succeeds.
+            self.leases.extend(leases.into_iter().filter(|_| !self.input_ended));
+            confirm_sent(&mut self.leases, self.outbox.is_empty());
+        }
+        Ok(())
     }
 
     fn count_bytes(&mut self) {
@@ -220,7 +245,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             if next != Next::Wait {
                 break (next, replies);
             }
-            if self.outbox.put(replies).is_err() {
+            if self.put(replies).is_err() {
                 return Some(End::Now);
             }
             is_waiting = true;
@@ -230,13 +255,13 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             (Next::Close, _) => Some(End::Disconnected),
             (_, Some(error @ RequestError::Protocol(_))) => {
                 let frame = Frame::error(format!("ERR {error}"));
-                replies.push(Reply { frame, protocol: self.client.protocol, command: None });
+                replies.push(Reply::unasked(frame, self.client.protocol));
                 Some(End::Disconnected)
             }
             (_, Some(RequestError::Connection(_))) => Some(End::Answered),
             (_, None) => None,
         };
-        let sent = self.outbox.put(replies);
+        let sent = self.put(replies);
         self.count_bytes();
         if sent.is_err() { Some(End::Now) } else { end }
     }
@@ -253,6 +278,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     ) -> Option<(Next, Vec<Reply>)> {
         // A client that is gone must not take an element.
         let waits_for_hangup = !batch.waits_for_element();
+        // Messages pass only a blocked request, and only under the permissions that are known.
+        let (protocol, node, users) = (self.client.protocol, Arc::clone(&self.client.node), self.client.users.version);
+        let may_pass = !waits_for_hangup && protocol == Protocol::Resp3 && may_listen(&mut self.client);
         let mut running = pin!(batch.run(&mut self.client));
         let mut hangup = pin!(async {
             if waits_for_hangup {
@@ -266,8 +294,15 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 biased;
                 result = &mut running => return Some(result),
                 sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {
+                    self.leases.clear();
                     self.outbox.clear();
+                } else {
+                    confirm_sent(&mut self.leases, self.outbox.is_empty());
                 },
+                () = poll_fn(|context| match self.connection.is_blocked() && node.users.version() == users {
+                    true => self.connection.mailbox.poll(context),
+                    false => Poll::Pending,
+                }), if may_pass && self.outbox.is_empty() => self.outbox.put(letters(&self.connection, protocol)).ok()?,
                 () = stop.cancelled(), if !is_ending => {
                     if self.connection.is_killed() {
                         return None;
@@ -322,6 +357,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 },
             }
         }
+        self.leases.into_iter().for_each(Lease::confirm);
         self.client.node.counters.sent_bytes.fetch_add(outbox.take_sent_bytes(), Relaxed);
         // The client may have disconnected; ignore the error.
         let _ = outbox.shutdown().await;
@@ -330,6 +366,16 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             // see the last replies.
             let _ = timeout(LINGER_TIME_MAX, copy(&mut input, &mut sink())).await;
         }
+    }
+}
+
+fn letters(connection: &Connection, protocol: Protocol) -> Vec<Reply> {
+    connection.mailbox.take(protocol).map(|frame| Reply::unasked(frame, protocol)).collect()
+}
+
+fn confirm_sent(leases: &mut Vec<Lease>, is_all_sent: bool) {
+    if is_all_sent && !leases.is_empty() {
+        leases.drain(..).for_each(Lease::confirm);
     }
 }
 

@@ -21,9 +21,30 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::batch::Reply;
 use crate::node::NodeOptions;
+use crate::node::access::protection::REFUSAL;
+use crate::node::client::Client;
 use crate::resp::{Frame, Protocol};
+
+/// The reply to a request.
+pub(super) struct Reply {
+    pub(super) frame: Frame,
+    pub(super) protocol: Protocol,
+    /// The number of the command that has run; `None` if the request was refused before, or queued.
+    pub(super) command: Option<u16>,
+}
+
+impl Reply {
+    /// A frame that answers no request.
+    pub(super) fn unasked(frame: Frame, protocol: Protocol) -> Reply {
+        Reply { frame, protocol, command: None }
+    }
+
+    /// What protected mode tells a client that it refuses.
+    pub(super) fn refusal(client: &Client) -> Reply {
+        Reply { frame: Frame::error(REFUSAL), protocol: client.protocol, command: None }
+    }
+}
 
 /// Replies are sent before the end of the batch when they have this many bytes.
 const SEND_BYTES_MIN: usize = 1 << 20;

@@ -30,9 +30,9 @@ pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: Box
     answer.await
 }
 
-/// Whether a request waits for an element, and then takes it.
+/// Whether a request waits for an element of a key.
 pub(super) fn is_pop(request: Request<'_>) -> bool {
-    request.command.is_some_and(|command| command.flags.contains(Flags::BLOCKING | Flags::WRITE))
+    request.command.is_some_and(|command| command.flags.contains(Flags::BLOCKING) && !command.keys.is_none())
 }
 
 fn check_again(client: &Client, request: Request<'_>) -> Result<(), CommandError> {

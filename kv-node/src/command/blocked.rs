@@ -1,0 +1,173 @@
+//! A client that waits for elements.
+//!
+//! It waits on its own node, which logs nothing meanwhile. When that node has applied an element,
+//! and it is the client's [turn](crate::node::waiters), it submits an ordinary op. If another
+//! node's client was faster, it waits again. So that op takes effect at most once, like any write.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use kv_store::{Kind, Outcome, StreamOutcome};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{catalog, check_rights};
+use crate::node::Node;
+use crate::node::client::Client;
+use crate::node::connections::{Connection, UNBLOCKED, Unblocked};
+use crate::node::errors::read_error;
+use crate::node::waiters::{Place, Wanted};
+use crate::resp::Frame;
+use crate::spec::CommandError;
+
+/// How often a waiting client makes sure that its node still follows a leader.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Copies of arguments that are kept for long: a slice would keep the whole input buffer in memory.
+pub(super) fn copies(arguments: &[Bytes]) -> Vec<Bytes> {
+    arguments.iter().map(|argument| Bytes::copy_from_slice(argument)).collect()
+}
+
+/// The end of a timeout in milliseconds; `None` if it has none.
+pub(super) fn deadline(timeout_ms: i64) -> Result<Option<Instant>, CommandError> {
+    match timeout_ms {
+        0 => Ok(None),
+        ..0 => Err(CommandError::other("ERR timeout is negative")),
+        i64::MAX => Err(CommandError::other("ERR timeout is out of range")),
+        ms => Ok(Instant::now().checked_add(Duration::from_millis(ms.unsigned_abs()))),
+    }
+}
+
+pub(super) struct Blocked {
+    until: Option<Instant>,
+    request: Vec<Bytes>,
+    pub(super) connection: Arc<Connection>,
+    /// Has the user and the permissions of the connection.
+    client: Client,
+}
+
+/// Why a wait has ended.
+pub(super) enum Woken<T> {
+    By(T),
+    Timeout,
+    Unblocked,
+}
+
+impl Blocked {
+    pub(super) fn new(client: &Client, request: &[Bytes], until: Option<Instant>) -> Blocked {
+        let connection = Arc::clone(&client.connection);
+        let client = Client::in_name_of(client.login.clone(), Arc::clone(&client.users), Arc::clone(&client.node));
+        Blocked { until, request: copies(request), connection, client }
+    }
+
+    pub(super) fn node(&self) -> Arc<Node> {
+        Arc::clone(&self.client.node)
+    }
+
+    /// Submits `op` once a key has an element. Returns its outcome, or `NotDone` if the wait has
+    /// ended without one.
+    pub(super) async fn take(&mut self, wanted: &Wanted, op: &Bytes) -> Result<Outcome, Frame> {
+        let node = self.node();
+        // Taking needs no barrier, because the log decides. Finding nothing does.
+        let mut is_current = wanted.kind != Kind::Stream && wanted.first_kind(&node).is_none();
+        let mut place = Place::new(&node, wanted);
+        if is_current {
+            place.show();
+            self.catch_up().await?;
+        }
+        // The op tells of a wrong type, and a consumer counts as seen by it.
+        if wanted.kind == Kind::Stream || wanted.first_kind(&node).is_some_and(|kind| kind != wanted.kind) {
+            if let Some(outcome) = self.submit(op).await? {
+                return Ok(outcome);
+            }
+            is_current = true;
+        }
+        // A client that has left during the barrier must not take what was pushed meanwhile.
+        let mut may_take_at_once = !(is_current && self.connection.is_ending()) && node.pause.paused().is_none();
+        loop {
+            if std::mem::take(&mut may_take_at_once)
+                && let Some(_claim) = place.turn().now_or_never()
+            {
+                if let Some(outcome) = self.submit(op).await? {
+                    return Ok(outcome);
+                }
+                is_current = true;
+            }
+            place.show();
+            let turn = async {
+                let claim = place.turn().await;
+                while node.pause.paused().is_some() {
+                    node.pause.changed().await;
+                }
+                claim
+            };
+            let _claim = match self.wait(turn).await? {
+                Woken::By(claim) => claim,
+                Woken::Unblocked => return Ok(Outcome::NotDone),
+                Woken::Timeout => {
+                    if !is_current {
+                        self.catch_up().await?;
+                    }
+                    // It may have been waiting only for its turn.
+                    let may_take = wanted.is_there(&node) && node.pause.paused().is_none();
+                    return Ok(if may_take { self.submit(op).await? } else { None }.unwrap_or(Outcome::NotDone));
+                }
+            };
+            if let Some(outcome) = self.submit(op).await? {
+                return Ok(outcome);
+            }
+            is_current = true;
+        }
+    }
+
+    /// Waits for `event` as a blocked client. It fails if the node cannot reach a leader.
+    pub(super) async fn wait<T>(&self, event: impl Future<Output = T>) -> Result<Woken<T>, Frame> {
+        let unblocked = self.connection.block();
+        let cut_off = async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                if let Err(refusal) = self.catch_up().await {
+                    return refusal;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            how = unblocked => if matches!(how, Ok(Unblocked::Error)) { Err(Frame::error(UNBLOCKED)) } else { Ok(Woken::Unblocked) },
+            () = sleep_until(self.until.unwrap_or_else(Instant::now)), if self.until.is_some() => Ok(Woken::Timeout),
+            happened = event => Ok(Woken::By(happened)),
+            refusal = cut_off => Err(refusal),
+        }
+    }
+
+    pub(super) async fn catch_up(&self) -> Result<(), Frame> {
+        let node = &self.client.node;
+        node.backend.barrier().await.map(drop).map_err(|error| read_error(node, error))
+    }
+
+    /// An error unless the user may still send the request, by the users that this node knows.
+    pub(super) fn check_permissions(&mut self) -> Result<(), Frame> {
+        self.client.follow_users();
+        if self.client.is_locked || self.client.is_removed() {
+            return Err(CommandError::NoPassword.into_frame());
+        }
+        check_rights(&self.client, catalog().resolve(&self.request)).map_err(CommandError::into_frame)
+    }
+
+    /// Submits the op, if the user may still send it. `None` if it has found no element: this node
+    /// then sees that too.
+    async fn submit(&mut self, op: &Bytes) -> Result<Option<Outcome>, Frame> {
+        let node = self.node();
+        loop {
+            match node.submit(vec![op.clone()], self.client.users.version).await.remove(0)? {
+                Outcome::OtherRules => node.learn_users().await,
+                Outcome::NotDone => break,
+                Outcome::Stream(StreamOutcome::Delivered { streams, .. }) if streams.iter().all(Vec::is_empty) => break,
+                outcome => return Ok(Some(outcome)),
+            };
+            self.check_permissions()?;
+        }
+        self.catch_up().await.map(|()| None)
+    }
+}

@@ -1,0 +1,226 @@
+//! Adds and removes the entries of streams.
+
+use bytes::Bytes;
+use kv_store::{NewId, StreamError, StreamId, StreamOp, StreamRef, Trim, TrimBy};
+
+use super::{ID, STREAM, id, number, reply};
+use crate::command::Action;
+use crate::command::args::{Arguments, Keyword};
+use crate::command::collection::{KEY, PER_ELEMENT, RANDOM, read};
+use crate::command::table::Command;
+use crate::node::client::Client;
+use crate::node::errors::reply_to_write;
+use crate::resp::Frame;
+use crate::spec::flags::{READ_FAST, REMOVE, REMOVE_FAST, WRITE_FAST};
+use crate::spec::keys::{self, Keys};
+use crate::spec::{Argument, CommandError};
+
+/// Most entries that a trim with `~` removes unless it has a `LIMIT`, as in Redis.
+const DEFAULT_LIMIT: u64 = 10_000;
+
+const TRIM: Argument = Argument::block(
+    "trim",
+    &[
+        Argument::one_of("strategy", &[Argument::word("maxlen", "MAXLEN"), Argument::word("minid", "MINID")]),
+        Argument::one_of("operator", &[Argument::word("equal", "="), Argument::word("approximately", "~")]).optional(),
+        Argument::string("threshold"),
+        Argument::integer("count").after("LIMIT").optional(),
+    ],
+);
+const NEW_ID: Argument = Argument::one_of("id-selector", &[Argument::word("auto-id", "*"), ID]);
+const DATA: Argument = Argument::block("data", &[Argument::string("field"), Argument::string("value")]).multiple();
+const ADDED: Argument = Argument::integer("entries-added").after("ENTRIESADDED").optional();
+const DELETED: Argument = Argument::string("max-deleted-id").after("MAXDELETEDID").optional();
+
+const EXACT: &str = "`~` trims exactly, up to its `LIMIT`.";
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        name: "xadd",
+        arity: -5,
+        flags: WRITE_FAST,
+        keys: Keys::one(keys::CHANGE),
+        tips: RANDOM,
+        summary: "Adds an entry, and returns its id.",
+        arguments: &[KEY, Argument::word("nomkstream", "NOMKSTREAM").optional(), TRIM.optional(), NEW_ID, DATA],
+        differs: EXACT,
+        run: add,
+        ..STREAM
+    },
+    Command {
+        name: "xtrim",
+        arity: -4,
+        flags: REMOVE,
+        keys: Keys::one(keys::SHRINK),
+        tips: RANDOM,
+        complexity: PER_ELEMENT,
+        summary: "Deletes the oldest entries.",
+        arguments: &[KEY, TRIM],
+        differs: EXACT,
+        run: trim,
+        ..STREAM
+    },
+    Command {
+        name: "xdel",
+        arity: -3,
+        flags: REMOVE_FAST,
+        keys: Keys::one(keys::SHRINK),
+        complexity: PER_ELEMENT,
+        summary: "Deletes entries by id.",
+        arguments: &[KEY, ID.multiple()],
+        run: delete,
+        ..STREAM
+    },
+    Command {
+        name: "xsetid",
+        arity: -3,
+        flags: WRITE_FAST,
+        keys: Keys::one(keys::CHANGE),
+        summary: "Sets the last id.",
+        arguments: &[KEY, Argument::string("last-id"), ADDED, DELETED],
+        run: set_id,
+        ..STREAM
+    },
+    Command {
+        name: "xlen",
+        arity: 2,
+        flags: READ_FAST,
+        keys: Keys::one(keys::LOOK),
+        summary: "Returns the number of entries.",
+        arguments: &[KEY],
+        run: |_, request| read(&request[1], 1, |pair| Ok(Frame::count(StreamRef::of(pair)?.len()))),
+        ..STREAM
+    },
+];
+
+/// The options that say how to trim.
+#[derive(Default)]
+struct TrimOptions {
+    by: Option<TrimBy>,
+    is_approximate: bool,
+    limit: Option<u64>,
+}
+
+impl TrimOptions {
+    /// Reads the values of an option. Returns `false` if it is none of these.
+    fn read(&mut self, option: &Keyword<'_>, arguments: &mut Arguments<'_>) -> Result<bool, CommandError> {
+        let at_least_zero = |number: i64, name| {
+            u64::try_from(number).map_err(|_| CommandError::other(format!("ERR The {name} argument must be >= 0.")))
+        };
+        match option.upper() {
+            _ if arguments.rest().is_empty() => return Ok(false),
+            b"MAXLEN" | b"MINID" if self.by.is_some() => {
+                return Err(CommandError::other(
+                    "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+                ));
+            }
+            name @ (b"MAXLEN" | b"MINID") => {
+                if arguments.rest().len() >= 2 && !arguments.accept("=") {
+                    self.is_approximate = arguments.accept("~");
+                }
+                self.by = Some(match name {
+                    b"MAXLEN" => TrimBy::Length(at_least_zero(arguments.integer()?, "MAXLEN")?),
+                    _ => TrimBy::Id(id(arguments.value()?)?),
+                });
+            }
+            b"LIMIT" => self.limit = Some(at_least_zero(arguments.integer()?, "LIMIT")?),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn finish(self, is_required: bool) -> Result<Option<Trim>, CommandError> {
+        let refuse = |why| Err(CommandError::other(format!("ERR syntax error, {why}")));
+        let limit = match (self.by, self.limit, self.is_approximate) {
+            (None, Some(1..), _) => return refuse("LIMIT cannot be used without specifying a trimming strategy"),
+            (None, ..) if is_required => return refuse("XTRIM must be called with a trimming strategy"),
+            (_, Some(_), false) => return refuse("LIMIT cannot be used without the special ~ option"),
+            (_, None, true) => DEFAULT_LIMIT,
+            (_, None | Some(0), _) => u64::MAX,
+            (_, Some(limit), _) => limit,
+        };
+        Ok(self.by.map(|by| Trim { by, limit }))
+    }
+}
+
+fn add(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (mut arguments, mut trim, mut if_present) = (Arguments::new(&request[2..]), TrimOptions::default(), false);
+    let new = loop {
+        let Some(option) = arguments.keyword() else { break None };
+        match (option.upper(), option.written.strip_suffix(b"-*")) {
+            (b"*", _) => break Some(NewId::Auto),
+            (b"NOMKSTREAM", _) => if_present = true,
+            (_, Some(ms)) => break Some(NewId::At(number(ms)?)),
+            _ if trim.read(&option, &mut arguments)? => {}
+            _ => break Some(NewId::Exact(id(option.written)?)),
+        }
+    };
+    let trim = trim.finish(false)?;
+    let (Some(id), (pairs @ [_, ..], [])) = (new, arguments.rest().as_chunks()) else {
+        return Err(CommandError::Arity("xadd"));
+    };
+    if id == NewId::Exact(StreamId::ZERO) {
+        return Err(CommandError::other("ERR The ID specified in XADD must be greater than 0-0"));
+    }
+    let fields = pairs.iter().map(|[field, value]| (&field[..], &value[..])).collect();
+    Action::write(&StreamOp::Add { id, fields, if_present, trim }.on(&request[1]), |outcome| {
+        reply(outcome, |error| match error {
+            StreamError::NoIdLeft => {
+                "ERR The stream has exhausted the last possible ID, unable to add more items".into()
+            }
+            _ => "ERR The ID specified in XADD is equal or smaller than the target stream top item".into(),
+        })
+    })
+}
+
+fn trim(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (mut arguments, mut trim) = (Arguments::new(&request[2..]), TrimOptions::default());
+    while let Some(option) = arguments.keyword() {
+        if !trim.read(&option, &mut arguments)? {
+            return Err(CommandError::Syntax);
+        }
+    }
+    let trim = trim.finish(true)?.ok_or(CommandError::Syntax)?;
+    Action::write(&StreamOp::Trim(trim).on(&request[1]), reply_to_write)
+}
+
+fn delete(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let ids = request[2..].iter().map(|argument| id(argument)).collect::<Result<_, _>>()?;
+    Action::write(&StreamOp::Remove { ids }.on(&request[1]), reply_to_write)
+}
+
+fn set_id(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (last, mut arguments) = (id(&request[2])?, Arguments::new(&request[3..]));
+    let (mut added_count, mut greatest_removed) = (None, None);
+    while let Some(option) = arguments.keyword() {
+        match option.upper() {
+            b"ENTRIESADDED" => {
+                let count = u64::try_from(arguments.integer()?);
+                added_count = Some(count.map_err(|_| CommandError::other("ERR entries_added must be positive"))?);
+            }
+            b"MAXDELETEDID" => match id(arguments.value()?)? {
+                removed if removed <= last => greatest_removed = Some(removed).filter(|id| *id != StreamId::ZERO),
+                _ => {
+                    return Err(CommandError::other(
+                        "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+                    ));
+                }
+            },
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    Action::write(&StreamOp::SetLast { last, added_count, greatest_removed }.on(&request[1]), |outcome| {
+        reply(outcome, |error| {
+            String::from(match error {
+                StreamError::IdBeforeRemoved => {
+                    "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"
+                }
+                StreamError::IdTooSmall => "ERR The ID specified in XSETID is smaller than the target stream top item",
+                StreamError::CountTooSmall => {
+                    "ERR The entries_added specified in XSETID is smaller than the target stream length"
+                }
+                _ => "ERR no such key",
+            })
+        })
+    })
+}

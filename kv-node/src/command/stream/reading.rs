@@ -1,0 +1,309 @@
+//! Reads the entries of streams: by range, from an id on, or as a consumer of a group.
+
+use bytes::Bytes;
+use futures::future::select_all;
+use kv_store::{GroupOp, Kind, Outcome, ReadView, Space, StreamId, StreamOutcome, StreamRef, WrongType};
+use tokio::time::Instant;
+
+use super::{
+    ALL, CONSUMER, COUNT, END, GROUP, ID, START, STREAM, delivery_frame, end, entry_frame, id, no_key_or_group, start,
+};
+use crate::command::Action;
+use crate::command::args::Arguments;
+use crate::command::blocked::{Blocked, Woken, copies, deadline};
+use crate::command::collection::{KEY, PER_RANGE, cost_of, cost_of_up_to, read, read_many, slices};
+use crate::command::table::Command;
+use crate::node::client::Client;
+use crate::node::errors::reply_to_write;
+use crate::node::waiters::{KeyChanges, Wanted};
+use crate::resp::{Frame, parse_integer};
+use crate::spec::flags::{READ, REMOVE};
+use crate::spec::keys::{self, Keys};
+use crate::spec::{Argument, CommandError, Flags};
+use crate::util::blocking::block;
+
+/// A blocked client's read of more entries than this does not hold up other clients.
+const QUICK_COUNT_MAX: u64 = 256;
+
+const BLOCK: Argument = Argument::integer("milliseconds").after("BLOCK").optional();
+const STREAMS: Argument = Argument::block("streams", &[KEY.multiple(), ID.multiple()]).after("STREAMS");
+const AS_CONSUMER: Argument = Argument::block("group-block", &[GROUP, CONSUMER]).after("GROUP");
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command {
+        name: "xrange",
+        arity: -4,
+        flags: READ,
+        complexity: PER_RANGE,
+        summary: "Returns the entries of a range of ids.",
+        arguments: &[KEY, START, END, COUNT],
+        run: |client, request| range(client, request, false),
+        ..STREAM
+    },
+    Command {
+        name: "xrevrange",
+        arity: -4,
+        flags: READ,
+        complexity: PER_RANGE,
+        summary: "Returns the entries of a range of ids, newest first.",
+        arguments: &[KEY, END, START, COUNT],
+        run: |client, request| range(client, request, true),
+        ..STREAM
+    },
+    Command {
+        name: "xread",
+        arity: -4,
+        flags: READ.union(Flags::BLOCKING),
+        keys: Keys::streams(keys::READ, 1),
+        complexity: PER_RANGE,
+        summary: "Returns the entries after an id of each stream, or waits for one.",
+        arguments: &[COUNT, BLOCK, STREAMS],
+        run: read_streams,
+        ..STREAM
+    },
+    Command {
+        name: "xreadgroup",
+        arity: -7,
+        flags: REMOVE.union(Flags::BLOCKING),
+        keys: Keys::streams(keys::READ, 4),
+        complexity: PER_RANGE,
+        summary: "Delivers entries to a consumer of a group, or waits for one.",
+        arguments: &[AS_CONSUMER, COUNT, BLOCK, Argument::word("noack", "NOACK").optional(), STREAMS],
+        differs: "It delivers at most 24 MiB at a time. Like every change of a group, it counts as a write of the key for `WATCH`.",
+        run: read_as_consumer,
+        ..STREAM
+    },
+];
+
+fn range(client: &Client, request: &[Bytes], is_reversed: bool) -> Result<Action, CommandError> {
+    let (first, last) = if is_reversed { (&request[3], &request[2]) } else { (&request[2], &request[3]) };
+    let (ids, mut options, mut count) = (start(first)?..=end(last)?, Arguments::new(&request[4..]), usize::MAX);
+    while options.accept("COUNT") {
+        count = usize::try_from(options.integer()?).unwrap_or(0);
+    }
+    options.end()?;
+    read(&request[1], cost_of_up_to(client, &request[1], count as u64), move |pair| {
+        let stream = StreamRef::of(pair)?;
+        Ok(match (count, is_reversed) {
+            (0, _) if stream.exists() => Frame::NullArray,
+            (_, true) => Frame::Array(stream.range(ids).rev().take(count).map(entry_frame).collect()),
+            (_, false) => Frame::Array(stream.range(ids).take(count).map(entry_frame).collect()),
+        })
+    })
+}
+
+/// The arguments of `XREAD` and `XREADGROUP`.
+struct Options<'a> {
+    count: u64,
+    /// Whether it waits, and until when.
+    block: Option<Option<Instant>>,
+    /// The group and the consumer.
+    consumer: Option<&'a [Bytes]>,
+    is_acknowledged: bool,
+    keys: &'a [Bytes],
+    ids: &'a [Bytes],
+}
+
+impl<'a> Options<'a> {
+    fn read(client: &Client, request: &'a [Bytes], has_group: bool) -> Result<Options<'a>, CommandError> {
+        let mut options =
+            Options { count: u64::MAX, block: None, consumer: None, is_acknowledged: false, keys: &[], ids: &[] };
+        let mut arguments = Arguments::new(&request[1..]);
+        let only_in_group = |name| {
+            CommandError::other(format!(
+                "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
+            ))
+        };
+        loop {
+            match (arguments.keyword().ok_or(CommandError::Syntax)?.upper(), arguments.rest().len()) {
+                (b"BLOCK", _) => {
+                    let timeout_ms = parse_integer(arguments.value()?);
+                    let until = deadline(
+                        timeout_ms.ok_or(CommandError::other("ERR timeout is not an integer or out of range"))?,
+                    )?;
+                    options.block = Some(until).filter(|_| !client.is_executing);
+                }
+                (b"COUNT", _) => {
+                    options.count =
+                        u64::try_from(arguments.integer()?).ok().filter(|count| *count > 0).unwrap_or(u64::MAX)
+                }
+                (b"GROUP", 2..) if !has_group => return Err(only_in_group("GROUP")),
+                (b"GROUP", _) => options.consumer = Some(arguments.several(2)?),
+                (b"NOACK", _) if !has_group => return Err(only_in_group("NOACK")),
+                (b"NOACK", _) => options.is_acknowledged = true,
+                (b"STREAMS", left @ 1..) if left.is_multiple_of(2) => break,
+                (b"STREAMS", 1..) => {
+                    let (name, id) = if has_group { ("xreadgroup", '>') } else { ("xread", '$') };
+                    let text = format!(
+                        "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified."
+                    );
+                    return Err(CommandError::other(text));
+                }
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        (options.keys, options.ids) = arguments.rest().split_at(arguments.rest().len() / 2);
+        Ok(options)
+    }
+}
+
+/// Where `XREAD` begins in a stream.
+#[derive(Clone, Copy)]
+enum Position {
+    After(StreamId),
+    /// After the last id.
+    End,
+    /// At the last entry.
+    Last,
+}
+
+struct Reading {
+    streams: Vec<(Bytes, Position)>,
+    count: u64,
+}
+
+impl Position {
+    fn id_before(self, stream: StreamRef<'_>) -> StreamId {
+        match self {
+            Position::After(id) => id,
+            Position::End => stream.last_id(),
+            Position::Last => {
+                stream.range(ALL).next_back().and_then(|last| last.id.previous()).unwrap_or(stream.last_id())
+            }
+        }
+    }
+}
+
+impl Reading {
+    /// The streams that have entries, with these; `None` if none has.
+    fn entries<'v>(
+        &self,
+        stream_of: impl Fn(&[u8]) -> Result<StreamRef<'v>, WrongType>,
+    ) -> Result<Option<Frame>, WrongType> {
+        let mut found = Vec::new();
+        for (key, position) in &self.streams {
+            let stream = stream_of(key)?;
+            let after =
+                position.id_before(stream).next().into_iter().flat_map(|first| stream.range(first..=StreamId::MAX));
+            let entries: Vec<Frame> =
+                after.take(usize::try_from(self.count).unwrap_or(usize::MAX)).map(entry_frame).collect();
+            found.extend((!entries.is_empty()).then(|| (Frame::Bulk(key.clone()), Frame::Array(entries))));
+        }
+        Ok((!found.is_empty()).then_some(Frame::Named(found)))
+    }
+
+    /// The same for a blocked client. From now on it reads after the ids that it has begun at.
+    fn look(&mut self, state: &ReadView, space: Space) -> Result<Option<Frame>, WrongType> {
+        let (stream_of, mut count) = (|key: &[u8]| StreamRef::of(state.get_in(space, key)), 0);
+        for (key, position) in &mut self.streams {
+            let stream = stream_of(key)?;
+            let id = position.id_before(stream);
+            *position = Position::After(id);
+            count += stream.count_after(id).min(self.count);
+        }
+        if count > QUICK_COUNT_MAX { block(|| self.entries(stream_of)) } else { self.entries(stream_of) }
+    }
+
+    async fn wait(mut self, mut blocked: Blocked, space: Space) -> Result<Frame, Frame> {
+        let node = blocked.node();
+        let mut changes: Vec<_> = self.streams.iter().map(|(key, _)| KeyChanges::new(&node, space, key)).collect();
+        blocked.catch_up().await?;
+        loop {
+            let mut state = None;
+            node.backend.read(&mut |now| state = Some(now.clone()));
+            let found = self.look(&state.expect("the backend has called the closure"), space);
+            if let Some(entries) = found.map_err(|error| reply_to_write(error.into()))? {
+                node.renew_users();
+                return blocked.check_permissions().map(|()| entries);
+            }
+            let changed = select_all(changes.iter_mut().map(|key| Box::pin(key.next())));
+            if let Woken::Timeout | Woken::Unblocked = blocked.wait(changed).await? {
+                return Ok(Frame::NullArray);
+            }
+        }
+    }
+}
+
+fn read_streams(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let options = Options::read(client, request, false)?;
+    let position = |argument: &Bytes| match &argument[..] {
+        b"$" => Ok(Position::End),
+        b"+" => Ok(Position::Last),
+        b">" => Err(CommandError::other(
+            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+        )),
+        _ => id(argument).map(Position::After),
+    };
+    let positions = options.ids.iter().map(position).collect::<Result<Vec<_>, _>>()?;
+    let reading = Reading { streams: copies(options.keys).into_iter().zip(positions).collect(), count: options.count };
+    let Some(until) = options.block else {
+        let most = usize::try_from(options.count).unwrap_or(usize::MAX).saturating_mul(options.keys.len());
+        return read_many(cost_of(client, options.keys).min(most), move |view| {
+            Ok(reading.entries(|key| StreamRef::of(view.get(key)))?.unwrap_or(Frame::NullArray))
+        });
+    };
+    let waiting = reading.wait(Blocked::new(client, request, until), client.database);
+    Action::later(async move { Ok(waiting.await.unwrap_or_else(|refusal| refusal)) })
+}
+
+fn read_as_consumer(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let Options { count, block, consumer, is_acknowledged, keys, ids } = Options::read(client, request, true)?;
+    let Some([group, consumer]) = consumer else {
+        return Err(CommandError::other("ERR Missing GROUP option for XREADGROUP"));
+    };
+    let after = |argument: &Bytes| match &argument[..] {
+        b">" => Ok(None),
+        [mark @ (b'$' | b'+')] => {
+            let mark = char::from(*mark);
+            Err(CommandError::other(format!(
+                "ERR The {mark} ID is meaningless in the context of XREADGROUP: you want to read the history of this \
+                 consumer by specifying a proper ID, or use the > ID to get new messages. The {mark} ID would just return \
+                 an empty result set."
+            )))
+        }
+        _ => id(argument).map(Some),
+    };
+    let after = ids.iter().map(after).collect::<Result<Vec<_>, _>>()?;
+    let op = GroupOp::Read { consumer, count, is_acknowledged, others: slices(&keys[1..]), after: after.clone() }
+        .on(&keys[0], group);
+    let wanted = Wanted {
+        space: client.database,
+        keys: copies(keys),
+        kind: Kind::Stream,
+        group: Bytes::copy_from_slice(group),
+        count,
+    };
+    // Pending entries are there or not: nobody waits for those.
+    let Some(until) = block.filter(|_| after.iter().all(Option::is_none)) else {
+        return Action::write(&op, move |outcome| delivered(outcome, &wanted, &after));
+    };
+    let (op, mut blocked) = (op.in_space(client.database).encode()?.into(), Blocked::new(client, request, until));
+    Action::later(async move {
+        Ok(blocked
+            .take(&wanted, &op)
+            .await
+            .map_or_else(|refusal| refusal, |outcome| delivered(outcome, &wanted, &after)))
+    })
+}
+
+fn delivered(outcome: Outcome, wanted: &Wanted, after: &[Option<StreamId>]) -> Frame {
+    match outcome {
+        Outcome::Stream(StreamOutcome::Delivered { streams, .. }) => {
+            let shown = wanted
+                .keys
+                .iter()
+                .zip(streams)
+                .zip(after)
+                .filter(|((_, entries), after)| after.is_some() || !entries.is_empty());
+            let named = shown.map(|((key, entries), _)| {
+                (Frame::Bulk(key.clone()), Frame::Array(entries.iter().map(delivery_frame).collect()))
+            });
+            Some(named.collect::<Vec<_>>()).filter(|named| !named.is_empty()).map_or(Frame::NullArray, Frame::Named)
+        }
+        Outcome::Stream(StreamOutcome::Refused { key, .. }) => Frame::error(
+            no_key_or_group(&wanted.keys[key as usize], &wanted.group) + " in XREADGROUP with GROUP option",
+        ),
+        Outcome::NotDone => Frame::NullArray,
+        other => reply_to_write(other),
+    }
+}

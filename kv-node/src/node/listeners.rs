@@ -1,0 +1,154 @@
+//! Hands what this node applies to its subscribers and tracking clients.
+//!
+//! ```text
+//! apply --> feed --> dispatch --> a mailbox for each connection --> its session
+//! ```
+//!
+//! A gap is never silent: if the feed has one, or the node cannot reach a leader, all of them are
+//! disconnected.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use kv_repl::{Feed, FeedItem};
+use kv_store::{Message, Space};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::Node;
+use super::connections::Connection;
+use super::mailbox::{Letter, MAILBOX_BYTES_MAX};
+use super::notifications::Classes;
+use super::subscriptions::{Kind, Subscribers};
+use super::tracking::Caches;
+
+/// How often a node with listeners makes sure that it still follows a leader.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct Listeners {
+    registry: Mutex<Registry>,
+    /// It begins with the first listener.
+    feed: OnceLock<Feed>,
+    begun: Notify,
+}
+
+/// Whoever takes from the feed holds its lock, so messages stay in order.
+#[derive(Default)]
+pub(crate) struct Registry {
+    pub(crate) subscribers: Subscribers,
+    pub(crate) caches: Caches,
+}
+
+impl Listeners {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Registry> {
+        self.registry.lock()
+    }
+
+    /// Makes the feed report changed keys, if and only if a client tracks them.
+    pub(crate) fn follow_caches(&self) {
+        let mut registry = self.lock();
+        let is_tracked = registry.caches.prune();
+        self.feed.get().inspect(|feed| feed.report_changes(is_tracked));
+    }
+}
+
+impl Node {
+    /// Delivers all messages that were confirmed before this call, if the node has a leader. Call
+    /// it before a connection begins or stops to listen.
+    pub(crate) async fn catch_up_with_messages(&self) {
+        // Without a leader, a listener is soon disconnected.
+        let _ = self.backend.barrier().await;
+        self.begin_feed();
+        self.dispatch();
+    }
+
+    fn begin_feed(&self) {
+        let Some(store) = self.store() else { return };
+        self.listeners.feed.get_or_init(|| {
+            self.listeners.begun.notify_one();
+            self.disconnect_listeners(&self.listeners.lock(), "they began before this node had loaded its data");
+            store.feed()
+        });
+    }
+
+    /// Serves the listeners, for ever.
+    pub(crate) async fn serve_listeners(&self) {
+        let deliver = async {
+            self.listeners.begun.notified().await;
+            let feed = self.listeners.feed.wait();
+            loop {
+                feed.ready().await;
+                self.dispatch();
+                tokio::task::yield_now().await;
+            }
+        };
+        let check = async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                self.listeners.follow_caches();
+                if self.listeners.lock().connections().next().is_none() {
+                    continue;
+                }
+                self.begin_feed();
+                if self.backend.barrier().await.is_err() {
+                    self.disconnect_listeners(&self.listeners.lock(), "this node cannot reach a leader");
+                }
+            }
+        };
+        tokio::join!(deliver, check);
+    }
+
+    fn dispatch(&self) {
+        let registry = &mut *self.listeners.lock();
+        let items = self.listeners.feed.get().map(Feed::take).unwrap_or_default();
+        if items.is_empty() {
+            return;
+        }
+        // A session checks the permissions of its subscriptions against these.
+        self.renew_users();
+        let mut classes = None;
+        for item in items {
+            match item {
+                FeedItem::Message(Message::Published { channel, text, is_sharded }) => {
+                    let kind = if is_sharded { Kind::ShardChannel } else { Kind::Channel };
+                    registry.subscribers.deliver(self, kind, &channel, &text);
+                }
+                FeedItem::Message(Message::Notice { space, key, name }) => {
+                    for (channel, text) in classes.get_or_insert_with(|| Classes::of(self)).messages(space, &key, name)
+                    {
+                        registry.subscribers.deliver(self, Kind::Channel, &channel, &text);
+                    }
+                }
+                FeedItem::Changed(Space::SYSTEM, _) | FeedItem::AnyChanged(Space::SYSTEM) => {}
+                FeedItem::Changed(_, key) => registry.caches.invalidate(self, &key),
+                FeedItem::AnyChanged(_) => registry.caches.invalidate_all(self),
+                FeedItem::Gap => self.disconnect_listeners(registry, "this node may have missed messages"),
+                _ => {}
+            }
+        }
+    }
+
+    fn disconnect_listeners(&self, registry: &Registry, reason: &str) {
+        let alive = registry.connections().filter(|connection| !connection.is_killed());
+        let count = alive.filter(|connection| self.connections.kill(connection.id)).count();
+        if count > 0 {
+            warn!(clients = count, reason, "disconnected subscribers and tracking clients");
+        }
+    }
+
+    /// Gives a message to a connection, or disconnects it if too many wait.
+    pub(super) fn post(&self, connection: &Connection, letter: &Arc<Letter>) {
+        if !connection.is_killed() && !connection.mailbox.put(letter) && self.connections.kill(connection.id) {
+            warn!(client = connection.id, limit = MAILBOX_BYTES_MAX, "disconnected a client: too many unread messages");
+        }
+    }
+}
+
+impl Registry {
+    fn connections(&self) -> impl Iterator<Item = Arc<Connection>> {
+        self.subscribers.connections().cloned().chain(self.caches.live().map(|cache| Arc::clone(&cache.connection)))
+    }
+}

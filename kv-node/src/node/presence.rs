@@ -1,0 +1,302 @@
+//! What the clients of all nodes wait for, as a count for each *topic*: subscribers of channels,
+//! and blocked clients. It is not in the log, so waiting writes nothing, and a dead node's clients
+//! are gone with it.
+//!
+//! Each node sends the counts that have changed to each peer, one call at a time, and an empty call
+//! as a heartbeat. A peer that has missed a call refuses the next one, and gets all counts again.
+//!
+//! ```text
+//! call   := 6  node:u64  run:u64  number:u64  (count:u64  length:u32  topic)...
+//! answer := 1 | nothing
+//! ```
+//!
+//! Calls are numbered from 0, and number 0 replaces all that the peer knows of the node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use kv_repl::NodeId;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+use tokio::time::{Instant, interval, sleep, timeout};
+
+use super::Node;
+
+const CALL: u8 = 6;
+const ACCEPTED: &[u8] = &[1];
+/// A call ends with the topic that makes it this long.
+const CALL_BYTES: usize = 1 << 20;
+const CALL_TIME_MAX: Duration = Duration::from_secs(1);
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// The counts of a node that was silent for this long are dropped.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// How often the connections to the peers are looked at.
+const PEERS_INTERVAL: Duration = Duration::from_millis(250);
+
+type Counts = BTreeMap<Bytes, u64>;
+
+#[derive(Clone, Default)]
+pub(crate) struct Presence(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    tables: Mutex<Tables>,
+    own_changed: Notify,
+    others_changed: Notify,
+    answered: Notify,
+}
+
+#[derive(Default)]
+struct Tables {
+    own: Counts,
+    /// Counts the changes of `own`.
+    version: u64,
+    others: BTreeMap<NodeId, Heard>,
+    links: BTreeMap<NodeId, Link>,
+}
+
+/// What a peer has told.
+struct Heard {
+    counts: Counts,
+    /// Its run, and the number of its last call.
+    last: (u64, u64),
+    at: Instant,
+}
+
+/// What a peer has been told.
+#[derive(Default)]
+struct Link {
+    /// The number of the next call.
+    number: u64,
+    unsent: BTreeSet<Bytes>,
+    /// It knows all changes up to this one.
+    known_version: u64,
+    /// Whether it does not answer, or has a release that knows no such calls.
+    is_deaf: bool,
+}
+
+/// Counts for a topic until it is dropped.
+pub(crate) struct Present {
+    presence: Presence,
+    topic: Bytes,
+}
+
+impl Drop for Present {
+    fn drop(&mut self) {
+        self.presence.change(&self.topic, -1);
+    }
+}
+
+impl Presence {
+    pub(crate) fn add(&self, topic: Bytes) -> Present {
+        self.change(&topic, 1);
+        Present { presence: self.clone(), topic }
+    }
+
+    fn change(&self, topic: &Bytes, by: i64) {
+        let Tables { own, version, links, .. } = &mut *self.0.tables.lock();
+        set(own, topic.clone(), own.get(topic).unwrap_or(&0).saturating_add_signed(by));
+        *version += 1;
+        links.values_mut().filter(|link| link.number > 0).for_each(|link| _ = link.unsent.insert(topic.clone()));
+        self.0.own_changed.notify_waiters();
+    }
+
+    /// The count of a topic on all nodes.
+    pub(crate) fn count(&self, topic: &[u8]) -> u64 {
+        self.0.tables.lock().all().filter_map(|counts| counts.get(topic)).sum()
+    }
+
+    /// Calls `visit` with each topic that begins with `prefix`, and its count: once for each node
+    /// that has it.
+    pub(crate) fn visit(&self, prefix: &[u8], mut visit: impl FnMut(&Bytes, u64)) {
+        for counts in self.0.tables.lock().all() {
+            let from = counts.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+            from.take_while(|(topic, _)| topic.starts_with(prefix)).for_each(|(topic, count)| visit(topic, *count));
+        }
+    }
+
+    /// The counts on other nodes of the topics from `from` on and before `to`. It may stop once it
+    /// has `enough`.
+    pub(crate) fn count_elsewhere(&self, from: &[u8], to: &[u8], enough: u64) -> u64 {
+        let (tables, range) = (self.0.tables.lock(), (Bound::Included(from), Bound::Excluded(to)));
+        let topics = tables.others.values().flat_map(|heard| heard.counts.range::<[u8], _>(range));
+        topics.take(usize::try_from(enough).unwrap_or(usize::MAX)).map(|(_, count)| count).sum()
+    }
+
+    /// Resolves when the counts of another node change after this call.
+    pub(crate) fn others_changed(&self) -> Notified<'_> {
+        self.0.others_changed.notified()
+    }
+
+    /// Waits until each peer that answers knows the changes so far.
+    pub(crate) async fn spread(&self) {
+        let version = self.0.tables.lock().version;
+        loop {
+            let answered = self.0.answered.notified();
+            if self.0.tables.lock().links.values().all(|link| link.is_deaf || link.known_version >= version) {
+                return;
+            }
+            answered.await;
+        }
+    }
+
+    /// The answer to a call of another node, if it is about counts.
+    pub(crate) fn answer_call(&self, request: &[u8]) -> Option<Bytes> {
+        let accepted = self.hear(request.strip_prefix(&[CALL])?);
+        self.0.others_changed.notify_waiters();
+        Some(accepted.map_or_else(Bytes::new, |()| Bytes::from_static(ACCEPTED)))
+    }
+
+    fn hear(&self, mut call: &[u8]) -> Option<()> {
+        let [node, run, number] = [(); 3].map(|()| call.try_get_u64_le().ok());
+        let (node, last, others) = (NodeId::new(node?), (run?, number?), &mut self.0.tables.lock().others);
+        let follows = |heard: &Heard| last.1.checked_sub(1).is_some_and(|before| heard.last == (last.0, before));
+        let earlier = others.remove(&node).filter(follows).map(|heard| heard.counts);
+        let mut counts = earlier.or((last.1 == 0).then(Counts::new))?;
+        while !call.is_empty() {
+            let (count, length) = (call.try_get_u64_le().ok()?, call.try_get_u32_le().ok()?);
+            set(&mut counts, Bytes::copy_from_slice(call.split_off(..length as usize)?), count);
+        }
+        others.insert(node, Heard { counts, last, at: Instant::now() });
+        Some(())
+    }
+
+    /// Exchanges counts with the peers of `node`, for ever.
+    pub(crate) async fn run(&self, node: &Node) {
+        // However this ends, nobody may wait for a link any longer.
+        let _links = Unlink(self);
+        let (mut links, mut ticks) = (FuturesUnordered::new(), interval(PEERS_INTERVAL));
+        loop {
+            tokio::select! {
+                Some(()) = links.next() => continue,
+                _ = ticks.tick() => {}
+            }
+            let peers: BTreeSet<_> =
+                node.backend.status().peers.iter().filter(|peer| peer.connected).map(|peer| peer.id).collect();
+            let tables = &mut *self.0.tables.lock();
+            tables.others.retain(|peer, heard| peers.contains(peer) && heard.at.elapsed() < SILENCE_MAX);
+            for peer in peers {
+                tables.links.entry(peer).or_insert_with(|| {
+                    links.push(self.tell(node, peer));
+                    Link::default()
+                });
+            }
+        }
+    }
+
+    /// Keeps a peer informed, until there is no connection to it.
+    async fn tell(&self, node: &Node, peer: NodeId) {
+        let (mut run, mut is_heartbeat) = (0, false);
+        loop {
+            let changed = self.0.own_changed.notified();
+            let mut call = vec![CALL];
+            let Some(version) = self.next_call(node, peer, &mut run, is_heartbeat, &mut call) else {
+                is_heartbeat = timeout(HEARTBEAT, changed).await.is_err();
+                continue;
+            };
+            is_heartbeat = false;
+            let answer = timeout(CALL_TIME_MAX, node.backend.call_node(peer, call.into())).await;
+            let is_deaf = {
+                let links = &mut self.0.tables.lock().links;
+                let link = links.get_mut(&peer).expect("only this removes it");
+                match answer {
+                    Ok(Ok(answer)) if answer == ACCEPTED => (link.known_version, link.is_deaf) = (version, false),
+                    // It has forgotten the earlier calls.
+                    Ok(Ok(_)) if link.number > 1 => *link = Link::default(),
+                    _ => *link = Link { is_deaf: true, ..Link::default() },
+                }
+                link.is_deaf
+            };
+            self.0.answered.notify_waiters();
+            if is_deaf {
+                sleep(PEERS_INTERVAL).await;
+                if !node.backend.status().peers.iter().any(|other| other.id == peer && other.connected) {
+                    self.0.tables.lock().links.remove(&peer);
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Writes the next call to a peer, if one is needed. Returns the version that the peer knows
+    /// after it.
+    fn next_call(
+        &self,
+        node: &Node,
+        peer: NodeId,
+        run: &mut u64,
+        is_heartbeat: bool,
+        call: &mut Vec<u8>,
+    ) -> Option<u64> {
+        let Tables { own, version, links, .. } = &mut *self.0.tables.lock();
+        let link = links.get_mut(&peer).expect("only its task removes it");
+        if link.number == 0 && *version > 0 {
+            (link.unsent, *run) = (own.keys().cloned().collect(), fastrand::u64(..));
+        } else if link.unsent.is_empty() && (own.is_empty() || !is_heartbeat) {
+            return None;
+        }
+        [node.id().get(), *run, link.number].iter().for_each(|number| call.put_u64_le(*number));
+        link.number += 1;
+        while call.len() < CALL_BYTES
+            && let Some(topic) = link.unsent.pop_first()
+        {
+            call.put_u64_le(own.get(&topic).copied().unwrap_or(0));
+            call.put_u32_le(topic.len() as u32);
+            call.put_slice(&topic);
+        }
+        Some(if link.unsent.is_empty() { *version } else { link.known_version })
+    }
+}
+
+struct Unlink<'a>(&'a Presence);
+
+impl Drop for Unlink<'_> {
+    fn drop(&mut self) {
+        self.0.0.tables.lock().links.clear();
+        self.0.0.answered.notify_waiters();
+    }
+}
+
+impl Tables {
+    fn all(&self) -> impl Iterator<Item = &Counts> {
+        [&self.own].into_iter().chain(self.others.values().map(|heard| &heard.counts))
+    }
+}
+
+fn set(counts: &mut Counts, topic: Bytes, count: u64) {
+    if count == 0 {
+        counts.remove(&topic)
+    } else {
+        counts.insert(topic, count)
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn call(run: u64, number: u64, count: u64) -> Vec<u8> {
+        let numbers = [2, run, number, count].map(u64::to_le_bytes).concat();
+        [&[CALL][..], &numbers, &1u32.to_le_bytes(), b"t"].concat()
+    }
+
+    #[tokio::test]
+    async fn a_call_counts_only_after_the_one_before_it() {
+        let presence = Presence::default();
+        let _own = presence.add("t".into());
+        let mut steps = [(7, 0, 3, true, 4), (7, 1, 5, true, 6), (7, 1, 9, false, 1), (7, 2, 9, false, 1)].to_vec();
+        steps.extend([(8, 0, 2, true, 3), (7, 1, 9, false, 1), (9, 0, 2, true, 3), (9, 1, 0, true, 1)]);
+        for (run, number, count, is_accepted, total) in steps {
+            assert_eq!(presence.answer_call(&call(run, number, count)).unwrap() == ACCEPTED, is_accepted);
+            assert_eq!(presence.count(b"t"), total, "call {number} of run {run}");
+        }
+        let whole = call(1, 0, 1);
+        assert_eq!(presence.answer_call(&whole[..whole.len() - 1]), Some(Bytes::new()));
+    }
+}

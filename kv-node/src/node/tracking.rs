@@ -1,0 +1,141 @@
+//! Client-side caching: which clients of this node may have cached which keys.
+//!
+//! A key is noted before it is read, and its invalidation is sent between batches. So a change
+//! after the read is never missed, and never overtakes the reply. As in Redis, the keys of all
+//! databases count as one set.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+
+use super::Node;
+use super::connections::{Connection, is_subscriber};
+use super::mailbox::Letter;
+use crate::resp::Frame;
+
+/// Most bytes that the table takes. Beyond that, keys are invalidated although they are unchanged.
+const TABLE_BYTES_MAX: usize = 128 << 20;
+/// About what a key takes in the table, beside its name, and what each of its clients takes.
+const KEY_BYTES: usize = 96;
+const CLIENT_BYTES: usize = 16;
+
+/// Where the invalidations of one connection go. They end when it is dropped.
+pub(crate) struct Cache {
+    pub(crate) connection: Arc<Connection>,
+    /// If there are any, it is told of all keys that begin with one, whatever it has read.
+    pub(crate) prefixes: parking_lot::Mutex<Vec<Bytes>>,
+}
+
+/// What `CLIENT TRACKING` has begun.
+pub(crate) struct Tracking {
+    pub(crate) cache: Arc<Cache>,
+    pub(crate) mode: Mode,
+    pub(crate) is_noloop: bool,
+    /// Whether `CLIENT CACHING` has made an exception of the next request.
+    pub(crate) has_exception: bool,
+}
+
+/// Which keys a connection is told of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// Those that it has read.
+    Read,
+    /// Only those that it has read as an exception.
+    OptIn,
+    /// All that it has read but those.
+    OptOut,
+    /// Those with its prefixes.
+    Broadcast,
+}
+
+#[derive(Default)]
+pub(crate) struct Caches {
+    all: Vec<Weak<Cache>>,
+    broadcast: Vec<Weak<Cache>>,
+    by_key: HashMap<Bytes, Vec<Weak<Cache>>>,
+    bytes: usize,
+}
+
+impl Caches {
+    pub(crate) fn add(&mut self, cache: &Arc<Cache>, mode: Mode) {
+        self.all.push(Arc::downgrade(cache));
+        self.broadcast.extend((mode == Mode::Broadcast).then(|| Arc::downgrade(cache)));
+    }
+
+    pub(super) fn live(&self) -> impl Iterator<Item = Arc<Cache>> {
+        self.all.iter().filter_map(Weak::upgrade)
+    }
+
+    /// Forgets the caches that have ended. Returns whether any is left.
+    pub(super) fn prune(&mut self) -> bool {
+        [&mut self.all, &mut self.broadcast].into_iter().for_each(|list| list.retain(|cache| cache.strong_count() > 0));
+        if self.all.is_empty() {
+            *self = Caches::default();
+        }
+        !self.all.is_empty()
+    }
+
+    /// A client is about to read a key.
+    pub(crate) fn note(&mut self, node: &Node, cache: &Arc<Cache>, key: &[u8]) {
+        if self.bytes > TABLE_BYTES_MAX {
+            let evicted: Vec<Bytes> = self.by_key.keys().step_by(8).cloned().collect();
+            evicted.iter().for_each(|key| self.forget(node, key));
+        }
+        let readers = self.by_key.entry(Bytes::copy_from_slice(key)).or_insert_with(|| {
+            self.bytes += KEY_BYTES + key.len();
+            Vec::new()
+        });
+        self.bytes -= readers.len() * CLIENT_BYTES;
+        readers.retain(|other| other.strong_count() > 0 && other.as_ptr() != Arc::as_ptr(cache));
+        readers.push(Arc::downgrade(cache));
+        self.bytes += readers.len() * CLIENT_BYTES;
+    }
+
+    /// A key has changed.
+    pub(super) fn invalidate(&mut self, node: &Node, key: &Bytes) {
+        self.forget(node, key);
+        let caches = self.broadcast.iter().filter_map(Weak::upgrade);
+        for cache in caches.filter(|cache| cache.prefixes.lock().iter().any(|prefix| key.starts_with(prefix))) {
+            cache.tell(node, Some(key));
+        }
+    }
+
+    fn forget(&mut self, node: &Node, key: &Bytes) {
+        let Some(readers) = self.by_key.remove(key) else { return };
+        self.bytes -= KEY_BYTES + key.len() + readers.len() * CLIENT_BYTES;
+        readers.iter().filter_map(Weak::upgrade).for_each(|cache| cache.tell(node, Some(key)));
+    }
+
+    /// Any key may have changed.
+    pub(super) fn invalidate_all(&mut self, node: &Node) {
+        (self.by_key, self.bytes) = Default::default();
+        self.live().for_each(|cache| cache.tell(node, None));
+    }
+}
+
+impl Cache {
+    /// Invalidates a key, or all.
+    fn tell(&self, node: &Node, key: Option<&Bytes>) {
+        let has_pushes = |connection: &Connection| connection.activity.protocol.load(Relaxed) == 3;
+        let keys = key.map_or(Frame::Null, |key| Frame::Array(vec![Frame::Bulk(key.clone())]));
+        let redirect = u64::try_from(self.connection.activity.redirect.load(Relaxed)).ok().filter(|id| *id > 0);
+        let (to, items) = match redirect.map(|id| (id, node.connections.get(id))) {
+            None => (Arc::clone(&self.connection), vec![Frame::text("invalidate"), keys]),
+            Some((id, None)) => {
+                (Arc::clone(&self.connection), vec![Frame::text("tracking-redir-broken"), Frame::count(id)])
+            }
+            Some((_, Some(other))) if has_pushes(&other) => (other, vec![Frame::text("invalidate"), keys]),
+            Some((_, Some(other))) => {
+                let items = vec![Frame::text("message"), Frame::text("__redis__:invalidate"), keys];
+                return if is_subscriber(&other) {
+                    node.post(&other, &Letter::new(items))
+                };
+            }
+        };
+        if has_pushes(&to) {
+            node.post(&to, &Letter::new(items));
+        }
+    }
+}
