@@ -30,7 +30,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      # .ci/setup installs Redis 7.2 with it.
+      # .ci/setup installs Redis 7.4 with it.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

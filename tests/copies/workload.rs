@@ -12,6 +12,11 @@ const MORE_FORMS: &[&str] = &[
     "SET k v PX 1|5|20 ?NX",
     "PEXPIRE k 1|5|20",
     "SPOP sk ?count",
+    "HPEXPIRE hk 1|5|20 ?GT|NX FIELDS 2 e e",
+    "XADD tk ?MAXLEN=~=3 * e v",
+    "CLIENT TRACKING=ON|TRACKING=OFF|CACHING=YES",
+    "CONFIG SET notify-keyspace-events KEA",
+    "PUBSUB CHANNELS|NUMSUB|NUMPAT|SHARDCHANNELS|SHARDNUMSUB|HELP",
     "MSETEX 2 k v k v ?NX|XX ?PX=5|EX=soon|KEEPTTL",
     "EVAL|EVAL_RO return(redis.pcall('set','random',math.random(1000)..redis.call('time')[2])) 0",
     "EVAL return(redis.call('set','chosen',redis.call('randomkey')or'none')) 0",
@@ -42,7 +47,7 @@ const MORE_FORMS: &[&str] = &[
     "MODULE HELP|LIST",
     "OBJECT HELP",
     "SLOWLOG GET|HELP|LEN|RESET",
-    "SUBSCRIBE|UNSUBSCRIBE|PSUBSCRIBE|PUNSUBSCRIBE channel",
+    "SUBSCRIBE|UNSUBSCRIBE|PSUBSCRIBE|PUNSUBSCRIBE|SSUBSCRIBE|SUNSUBSCRIBE channel",
     "WAIT 1 10",
     "WAITAOF 1 1 10",
     "KV.STATUS|KV.MARK|KV.UPGRADE|KV.TRANSFERLEADER|KV.BACKUP|KV.BACKUPNEXT",
@@ -86,7 +91,7 @@ pub(super) fn units(seed: u64, table: &BTreeSet<String>) -> Vec<Unit> {
 
 fn one_of_each(requests: &mut Requests, table: &BTreeSet<String>) -> Vec<Request> {
     let mut by_name = BTreeMap::new();
-    let mut drawn: Vec<Request> = [FORMS, collections::FORMS, MORE_FORMS]
+    let mut drawn: Vec<Request> = [FORMS, collections::FORMS, collections::STREAM_FORMS, MORE_FORMS]
         .concat()
         .into_iter()
         .flat_map(|form| [form; DRAWS])
@@ -110,7 +115,8 @@ fn one_of_each(requests: &mut Requests, table: &BTreeSet<String>) -> Vec<Request
 /// applied.
 fn unit(requests: &mut Requests, way: Way, request: Request, number: usize) -> Unit {
     let mut other = || loop {
-        let forms = [FORMS, collections::FORMS, collections::FILLING_FORMS][requests.rng.usize(..3)];
+        let forms = [FORMS, collections::FORMS, collections::FILLING_FORMS, collections::STREAM_FILLING_FORMS]
+            [requests.rng.usize(..4)];
         let form = forms[requests.rng.usize(..forms.len())];
         // They would hide too many differences.
         if !form.starts_with("FLUSH") {

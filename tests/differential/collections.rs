@@ -1,6 +1,6 @@
-//! The forms of requests on hashes, lists, sets and sorted sets, and the words in them.
+//! The forms of requests on collections, and the words in them.
 //!
-//! `hk`, `lk`, `sk` and `zk` are keys that mostly have the right type, and `k` is any key. Scores
+//! `hk`, `lk`, `sk`, `zk` and `tk` are keys that mostly have the right type, and `k` is any key. Scores
 //! and weights are exact in binary notation, so that the order of additions does not matter.
 
 use fastrand::Rng;
@@ -22,6 +22,14 @@ pub(crate) const FORMS: &[&str] = &[
     "HRANDFIELD hk ?index|index=WITHVALUES",
     "HSCAN hk 0 COUNT 100000 ?MATCH=pattern",
     "HSCAN|SSCAN|ZSCAN k x|0=COUNT=0|0=COUNT=x|0=MATCH|0=TYPE=set",
+    "HEXPIRE hk soon|soon|int ?NX|XX|GT|LT FIELDS 1=e|2=e=e|count=e",
+    "HPEXPIRE hk soonms|soonms|int ?NX|XX|GT|LT FIELDS 3 e e e",
+    "HEXPIREAT hk at ?NX|XX|GT|LT FIELDS 2 e e",
+    "HPEXPIREAT hk atms ?NX|XX|GT|LT FIELDS 2 e e",
+    "HPERSIST|HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME hk FIELDS 3=e=e=e|3=a=b=c|count=e",
+    "SORT|SORT_RO lk|sk|zk ALPHA ?DESC|ASC ?LIMIT=index=index ?GET=#|GET=*=GET=h1->a|GET=h*->a=GET=#",
+    "SORT|SORT_RO lk|zk ?BY=nosort|BY=h*->a|BY=* ?DESC ?LIMIT=count=index",
+    "SORT lk|sk|zk ALPHA|ALPHA|BY=nosort ?DESC ?GET=#=GET=* STORE lk",
     "LPUSH|RPUSH|LPUSHX|RPUSHX lk e ?e ?e|members",
     "LPOP|RPOP lk ?count",
     "LMPOP 1=lk|2=lk=lk|count=lk LEFT|RIGHT ?COUNT=count",
@@ -88,12 +96,52 @@ pub(crate) const FORMS: &[&str] = &[
     // How scores are read and written.
     "ZADD reals ?INCR real e",
     "ZRANGE reals 0 -1 WITHSCORES",
+    "PUBLISH|SPUBLISH k v",
     "RENAME|RENAMENX|COPY hk|lk|sk|zk k",
     "COPY hk|lk|sk|zk k ?DB=db REPLACE",
     "MOVE hk|lk|sk|zk db",
     "EXPIRE hk|lk|sk|zk soon|int",
     "TYPE|TTL|PERSIST|DEL|GET|INCR hk|lk|sk|zk",
     "SCAN 0 COUNT 1000 TYPE HASH|LIST|SET|ZSET|STRING",
+];
+
+/// Ids are given, or follow one in the far future, and idle times are none or days. So no reply
+/// depends on a clock.
+pub(crate) const STREAM_FORMS: &[&str] = &[
+    "XADD tk ?NOMKSTREAM ?MAXLEN=length|MINID=id|MAXLEN=~=999=LIMIT=count|LIMIT=1 id|ms-* e v ?e=e",
+    "XADD future 9000000000000-*|18446744073709551615-18446744073709551614 e v",
+    "XTRIM tk MAXLEN=length|MINID=id|MAXLEN=count",
+    "XDEL tk id ?id ?id",
+    "XSETID tk id ?ENTRIESADDED=count|ENTRIESADDED=99 ?MAXDELETEDID=id",
+    "XLEN tk",
+    "XRANGE tk edge|- edge|+ ?COUNT=count",
+    "XREVRANGE tk edge|+ edge|- ?COUNT=count",
+    "XREAD ?COUNT=count ?BLOCK=1|BLOCK=-1 STREAMS tk=id|tk=$|tk=tk=id=0|tk=>|tk",
+    "XREAD COUNT 1 STREAMS future +",
+    "XREADGROUP GROUP g c ?COUNT=count ?BLOCK=1 ?NOACK STREAMS tk=>|tk=>|tk=0|tk=id|t1=t2=>=>|t1=t2=0=>|tk=$",
+    "XGROUP CREATE tk g id|0|$ ?MKSTREAM ?ENTRIESREAD=1|ENTRIESREAD=-2",
+    "XGROUP SETID tk g id|0|$",
+    "XGROUP DESTROY tk g",
+    "XGROUP CREATECONSUMER|DELCONSUMER tk g c",
+    "XGROUP|XINFO HELP",
+    "XACK tk g id ?id ?id",
+    "XCLAIM tk g c 0|0|80000000 id id ?id ?IDLE=90000000|TIME=5 ?RETRYCOUNT=count ?FORCE ?JUSTID ?LASTID=id",
+    "XAUTOCLAIM tk g c 0|0|80000000 0|edge ?COUNT=count ?JUSTID",
+    "XPENDING tk g",
+    "XPENDING tk g ?IDLE=80000000 -|edge +|edge 99|count ?c",
+    "XINFO STREAM tk ?FULL|FULL=COUNT=count",
+    "XINFO GROUPS tk",
+    "XINFO CONSUMERS tk g",
+    "RENAME|COPY tk tk",
+    "TYPE|GET|LLEN|OBJECT=ENCODING tk",
+];
+
+pub(crate) const STREAM_FILLING_FORMS: &[&str] = &[
+    "XADD tk ms-* e v",
+    "XADD tk id e v",
+    "XADD tk id e v",
+    "XGROUP CREATE tk g 0 MKSTREAM",
+    "XREADGROUP GROUP g c COUNT 2 STREAMS tk >",
 ];
 
 /// Drawn more often, so that the collections have elements.
@@ -123,6 +171,7 @@ const WEIGHTS: &[&str] = &["1", "2", "-1", "0", "0.5", "inf", "1", "-2", "x"];
 const NAMES: &[&str] = &["-", "-", "+", "+", "[a", "(a", "[b", "(c", "[", "(", "[m5", "(m77", "[7", "a", "", "+a"];
 const COUNTS: &[&str] = &["0", "1", "1", "2", "2", "3", "5", "135", "-1", "x", "9223372036854775807"];
 const INDEXES: &[&str] = &["100", "-100", "135", "-135", "9223372036854775807", "-9223372036854775808", "x", "1.5"];
+const ODD_IDS: &[&str] = &["-", "+", "x", "", "1-", "-1", "1-2-3", "01-01", "(-", "18446744073709551616"];
 /// A pop that finds nothing waits for a millisecond at most.
 const TIMEOUTS: &[&str] = &["0.001", "0.001", "0.001", "0.001", "1e-3", "0.0001", "-1", "x", "", "1e100"];
 
@@ -139,6 +188,15 @@ pub(super) fn expand(rng: &mut Rng, word: &str) -> Option<Request> {
         "e" => return Some(vec![ELEMENTS[rng.usize(..ELEMENTS.len())].to_vec()]),
         "hk" | "lk" | "sk" | "zk" if rng.u32(..16) == 0 => one_of(rng, &[&KEYS[..], &["a"]].concat()),
         "hk" | "lk" | "sk" | "zk" => format!("{}{}", &word[..1], rng.u32(1..=2)),
+        "tk" if rng.u32(..24) == 0 => one_of(rng, &["text", "absent"]),
+        "tk" => one_of(rng, &["t1", "t2"]),
+        "g" => one_of(rng, &["g1", "g1", "g1", "g2"]),
+        "c" => one_of(rng, &["c1", "c2", ""]),
+        "id" | "edge" if rng.u32(..20) == 0 => one_of(rng, ODD_IDS),
+        "id" => format!("{}{}", rng.u32(..5), one_of(rng, &["", "-0", "-1", "-1", "-2"])),
+        "edge" => format!("{}{}{}", one_of(rng, &["", "("]), rng.u32(..5), one_of(rng, &["", "-0", "-1"])),
+        "ms-*" => format!("{}-*", rng.u32(..5)),
+        "length" => rng.u32(..9).to_string(),
         "xk" if rng.u32(..8) == 0 => one_of(rng, &["text", "absent"]),
         "xk" => "names".to_owned(),
         "score" | "bound" if rng.u32(..12) == 0 => one_of(rng, ODD_SCORES),
@@ -164,9 +222,26 @@ fn one_of(rng: &mut Rng, texts: &[&str]) -> String {
 /// Whether a random change of this request could make it wait long, or leave its reply to chance.
 pub(super) fn is_delicate(request: &Request) -> bool {
     let name = String::from_utf8_lossy(&request[0]).to_lowercase();
-    let is_on_own_key = request.iter().any(|word| [&b"names"[..], b"single", b"absent"].contains(&&word[..]));
+    let is_on_own_key =
+        request.iter().any(|word| [&b"names"[..], b"single", b"absent", b"future"].contains(&&word[..]));
     is_on_own_key
-        || ["bl", "br", "bz", "spop", "hscan", "sscan", "zscan"].iter().any(|start| name.starts_with(start))
+        || [
+            "bl",
+            "br",
+            "bz",
+            "spop",
+            "hscan",
+            "sscan",
+            "zscan",
+            "xread",
+            "xadd",
+            "xclaim",
+            "xautoclaim",
+            "xpending",
+            "sort",
+        ]
+        .iter()
+        .any(|start| name.starts_with(start))
         || ["randfield", "randmember"].iter().any(|end| name.ends_with(end))
 }
 
@@ -175,7 +250,7 @@ pub(crate) fn reads_of(connection: &mut Connection, keys: &Reply) -> Vec<Request
     let on = |request: &str, key: &Reply| {
         let Reply::Bulk(_, key) = key else { panic!("not a key: {key:?}") };
         let mut request = words(request);
-        request.insert(1, key.clone());
+        request.insert(if request[0] == b"XINFO" { 2 } else { 1 }, key.clone());
         request
     };
     let types = connection.ask_all(&keys.items().iter().map(|key| on("TYPE", key)).collect::<Vec<_>>());
@@ -184,7 +259,13 @@ pub(crate) fn reads_of(connection: &mut Connection, keys: &Reply) -> Vec<Request
         Some("list") => "LRANGE 0 -1",
         Some("set") => "SMEMBERS",
         Some("zset") => "ZRANGE 0 -1 WITHSCORES",
+        Some("stream") => "XINFO STREAM FULL COUNT 0",
         _ => "GET",
     };
     types.iter().zip(keys.items()).map(|(kind, key)| on(read(kind), key)).collect()
+}
+
+/// The request for the deadline of the key that one of [`reads_of`] reads.
+pub(crate) fn deadline_of(read: &Request) -> Request {
+    vec!["PEXPIRETIME".into(), read[if read[0] == b"XINFO" { 2 } else { 1 }].clone()]
 }

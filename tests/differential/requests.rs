@@ -82,7 +82,7 @@ pub(crate) const FORMS: &[&str] = &[
     "GET|DEL|TTL number",
 ];
 
-/// Commands on data that Redis 7.2 does not have. The tests compare with that release.
+/// Commands on data that Redis 7.4 does not have. The tests compare with that release.
 pub(crate) const NEWER_FORMS: &[&str] = &["MSETEX 2 k v k v ?NX|XX ?EX=soon|KEEPTTL"];
 
 /// Drawn more often, so that keys travel between databases.
@@ -164,15 +164,21 @@ pub(crate) struct Requests {
     used: HashSet<u64>,
     /// Whether most requests are on collections, and `k` also stands for their keys.
     pub(super) has_collections: bool,
+    /// Whether they are on streams instead.
+    has_streams: bool,
 }
 
 impl Requests {
     pub(crate) fn new(seed: u64) -> Requests {
-        Requests { rng: Rng::with_seed(seed), used: HashSet::new(), has_collections: false }
+        Requests { rng: Rng::with_seed(seed), used: HashSet::new(), has_collections: false, has_streams: false }
     }
 
     pub(crate) fn with_collections(seed: u64) -> Requests {
         Requests { has_collections: true, ..Requests::new(seed) }
+    }
+
+    pub(crate) fn with_streams(seed: u64) -> Requests {
+        Requests { has_streams: true, ..Requests::with_collections(seed) }
     }
 
     /// A request, or a script that sends several.
@@ -187,6 +193,9 @@ impl Requests {
 
     fn one(&mut self) -> Request {
         let forms = match (self.has_collections, self.rng.u32(..60)) {
+            (_, 0) if self.has_streams => &["DEL tk"],
+            (_, ..20) if self.has_streams => collections::STREAM_FILLING_FORMS,
+            _ if self.has_streams => collections::STREAM_FORMS,
             (false, ..10) | (true, 0) => DATABASE_FORMS,
             (false, _) | (true, ..8) => FORMS,
             (true, ..20) => FILLING_FORMS,

@@ -13,6 +13,10 @@ pub(crate) enum Rule {
     SameButForZero,
     /// If the numbers are so close to each other, because the clocks of the servers differ.
     Near(i64),
+    /// If they are equal but for times, and for the numbers of a radix tree.
+    SameButForTimes,
+    /// If Redis has stopped at the key, and the server at an invalid argument.
+    ArgumentsFirst,
     /// If they are of the same kind: a text, a number, null, an error.
     SameKind,
     /// If neither is an error.
@@ -29,6 +33,14 @@ const UNPREDICTABLE: &[(&str, Rule)] = &[
     ("pttl", Rule::Near(100_000)),
     ("expiretime", Rule::Near(100)),
     ("pexpiretime", Rule::Near(100_000)),
+    ("httl", Rule::Near(100)),
+    ("hpttl", Rule::Near(100_000)),
+    ("hexpiretime", Rule::Near(100)),
+    ("hpexpiretime", Rule::Near(100_000)),
+    ("xinfo", Rule::SameButForTimes),
+    ("xpending", Rule::SameButForTimes),
+    ("xinfo|help", Rule::NoErrors),
+    ("xgroup|help", Rule::NoErrors),
     ("keys", Rule::SameSet),
     ("scan", Rule::SameSet),
     ("hkeys", Rule::SameSet),
@@ -73,7 +85,11 @@ pub(crate) fn agree(request: &Request, redis: &Reply, kv: &Reply) -> bool {
     let has_scores = name.starts_with('z') || name.starts_with("bz");
     let is_meant = |meant: &str| meant == name || sub.as_deref() == Some(meant) || (meant == "zadd" && has_scores);
     let mut rules = UNPREDICTABLE.iter().chain(DIFFERENT).filter(|(meant, _)| is_meant(meant));
-    redis == kv || rules.any(|(_, rule)| rule.holds(redis, kv))
+    let checks_key_first = name.starts_with('x')
+        || name.starts_with('h') && ["expire", "ttl", "persist"].iter().any(|part| name.contains(part));
+    redis == kv
+        || checks_key_first && Rule::ArgumentsFirst.holds(redis, kv)
+        || rules.any(|(_, rule)| rule.holds(redis, kv))
 }
 
 impl Rule {
@@ -84,14 +100,44 @@ impl Rule {
             Rule::SameButForZero => unsigned_zeros(redis) == unsigned_zeros(kv),
             Rule::Near(distance) => match (redis.integer(), kv.integer()) {
                 (Some(redis), Some(kv)) => redis > 0 && kv > 0 && redis.abs_diff(kv) <= distance.unsigned_abs(),
-                _ => false,
+                _ => {
+                    !redis.items().is_empty()
+                        && kind(redis) == kind(kv)
+                        && redis.items().iter().zip(kv.items()).all(|(a, b)| a == b || self.holds(a, b))
+                }
             },
+            Rule::SameButForTimes => without_times(redis) == without_times(kv),
+            Rule::ArgumentsFirst => {
+                let about_key = ["-WRONGTYPE", "-NOGROUP", "-ERR no such key", "-ERR The XGROUP subcommand", ":0"];
+                let is_about_key = |reply| about_key.iter().any(|start| format!("{reply:?}").starts_with(start));
+                is_about_key(redis) && kv.is_error() && !is_about_key(kv)
+            }
             Rule::NoErrors => !redis.is_error() && !kv.is_error(),
             Rule::SameKind => !redis.is_error() && kind(redis) == kind(kv),
             Rule::MayRefuse => kv.is_error() && !redis.is_error(),
             Rule::MayRefuseWith(text) => Rule::MayRefuse.holds(redis, kv) && format!("{kv:?}").contains(text),
         }
     }
+}
+
+/// Rounds times, in milliseconds, to tell only none, a day and the present apart.
+fn without_times(reply: &Reply) -> Reply {
+    let Reply::Many(kind, items) = reply else { return reply.clone() };
+    // The time of a pending entry comes before its last number.
+    let is_pending = matches!(items[..], [Reply::Bulk(..), .., Reply::Line(_), Reply::Line(_)]) && items.len() <= 4;
+    let item = |(at, item): (usize, &Reply)| {
+        let name = at.checked_sub(1).and_then(|before| items[before].text()).unwrap_or_default();
+        let is_time =
+            is_pending && at + 2 == items.len() || name.ends_with("-time") || name == "idle" || name == "inactive";
+        match item.integer() {
+            Some(ms @ 0..) if is_time => {
+                Reply::Line(format!("about {}", (ms / 10_000_000).checked_ilog10().map_or(0, |digits| digits + 1)))
+            }
+            Some(_) if name.starts_with("radix-tree") => Reply::Line(String::new()),
+            _ => without_times(item),
+        }
+    };
+    Reply::Many(*kind, items.iter().enumerate().map(item).collect())
 }
 
 fn sorted(reply: &Reply) -> Reply {

@@ -17,8 +17,6 @@ const DIFFERENT: &[(&str, &str, &str)] = &[
     ("time", "flags", "the time is that of the replicated clock, which is not known while the node reads its data"),
     ("cluster|shards", "flags", "the members are not known while the node reads its data"),
     ("cluster|slots", "flags", "the members are not known while the node reads its data"),
-    ("wait", "categories", "it blocks, and users may have it by `+@blocking`"),
-    ("waitaof", "categories", "it blocks, and users may have it by `+@blocking`"),
 ];
 
 const FIELDS: [&str; 9] = ["name", "arity", "flags", "first key", "last key", "step", "categories", "tips", "keys"];
@@ -77,8 +75,20 @@ fn the_table_of_commands_is_that_of_redis() {
 }
 
 /// The families that `docs/commands.md` has in full.
-const FAMILIES: [&str; 10] =
-    ["string", "bitmap", "hash", "list", "set", "sorted-set", "generic", "transactions", "scripting", "connection"];
+const FAMILIES: [&str; 12] = [
+    "string",
+    "bitmap",
+    "hash",
+    "list",
+    "set",
+    "sorted-set",
+    "stream",
+    "pubsub",
+    "generic",
+    "transactions",
+    "scripting",
+    "connection",
+];
 
 #[test]
 fn the_page_has_every_command_of_redis() {

@@ -42,6 +42,15 @@ fn every_command_on_collections_is_the_same_in_four_ways() {
     four_ways(collections::FORMS, Requests::with_collections(1), &starting_collections(1), &starting_collections(3000));
 }
 
+#[test]
+fn every_command_on_streams_is_the_same_in_four_ways() {
+    let start = several(
+        "SELECT 0; MULTI; FLUSHALL; SET text word; XADD t1 1-1 a 1; XADD t1 2-1 b 2; XADD t1 3-1 c 3; \
+         XGROUP CREATE t1 g1 0; XREADGROUP GROUP g1 c1 COUNT 2 STREAMS t1 >; COPY t1 t2; XDEL t2 2-1; EXEC",
+    );
+    four_ways(collections::STREAM_FORMS, Requests::with_streams(1), &start, &start);
+}
+
 fn on_strings(value_bytes: usize) {
     four_ways(&[FORMS, NEWER_FORMS].concat(), Requests::new(1), &starting_data(20), &starting_data(value_bytes));
 }
@@ -71,7 +80,7 @@ fn four_ways(forms: &[&str], random: Requests, small: &[Request], start: &[Reque
             // Lua has one null, and as in Redis, so has a move that does not wait.
             let is_move = [&b"blmove"[..], b"brpoplpush"].contains(&&request[0].to_ascii_lowercase()[..]);
             let has_one_null = matches!(way, Way::InScript) || (is_move && matches!(way, Way::InMulti));
-            let is_null = has_one_null && [&alone.1, &reply].map(|reply| format!("{reply:?}")) == ["*-1", "$-1"];
+            let is_null = has_one_null && format!("{:?}", alone.1).replace("*-1", "$-1") == format!("{reply:?}");
             if !is_rounded && !is_null && !agree(&request, &alone.1, &reply) {
                 failures.push(format!("{name}: {reply:?}, but alone {:?}", alone.1));
             }
@@ -128,7 +137,7 @@ fn requests(kv: &mut Connection, forms: &[&str], mut random: Requests, start: &[
             let is_on_value = request
                 .iter()
                 .take(3)
-                .any(|word| matches!(word[..], [b'a' | b'b'] | [b'h' | b'l' | b's' | b'z', b'1']));
+                .any(|word| matches!(word[..], [b'a' | b'b'] | [b'h' | b'l' | b's' | b'z' | b't', b'1']));
             if seen.insert((request[0].to_ascii_lowercase(), (!reply.is_error()).then_some(is_on_value))) {
                 chosen.push(request);
             }
@@ -173,7 +182,7 @@ fn data(kv: &mut Connection) -> Vec<(Request, Reply)> {
         let keys = kv.ask_all(&several(&format!("SELECT {database}; KEYS *"))).remove(1);
         let mut requests = reads_of(kv, &keys);
         requests.sort();
-        requests.extend(requests.clone().into_iter().map(|read| vec!["PEXPIRETIME".into(), read[1].clone()]));
+        requests.extend(requests.clone().iter().map(collections::deadline_of));
         let replies = kv.ask_all(&requests);
         data.push((words("KEYS *"), keys));
         data.extend(requests.into_iter().zip(replies));

@@ -61,6 +61,15 @@ impl Connection {
         self.ask_all(&[words(request)]).remove(0)
     }
 
+    /// Reads until the server closes the connection. Returns the number of bytes.
+    pub(crate) fn await_end(mut self) -> usize {
+        let mut rest = Vec::new();
+        if let Err(error) = self.stream.read_to_end(&mut rest) {
+            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+        }
+        rest.len()
+    }
+
     pub(crate) fn receive(&mut self) -> Reply {
         let mut line = Vec::new();
         self.stream.read_until(b'\n', &mut line).expect("a reply");

@@ -32,7 +32,9 @@ fn blocked_clients_get_each_element_once_on_any_node_and_through_a_failover() {
     let leader = cluster.leader();
     let [near, far] = [leader % 3 + 1, (leader + 1) % 3 + 1];
     clients_of_a_node_are_served_in_order(&cluster, near, far);
+    clients_of_all_nodes_are_served_in_order(&cluster, [near, far, leader]);
     every_kind_of_write_wakes_a_client(&cluster, near, far);
+    readers_of_a_stream_wait(&cluster, near, far);
     a_wait_that_ends_takes_nothing(&cluster, near, far);
     workers_outlast_the_leader(&mut cluster);
 }
@@ -45,6 +47,74 @@ fn clients_of_a_node_are_served_in_order(cluster: &Cluster, near: usize, far: us
         assert_eq!(next(client), ["jobs", job]);
     }
     await_blocked(cluster, near, 0);
+}
+
+/// The leader applies a push first, so its client would always win a race. The order between nodes
+/// is a hint that a busy machine may miss, so this tries again.
+fn clients_of_all_nodes_are_served_in_order(cluster: &Cluster, nodes: [usize; 3]) {
+    let mut producer = connect(cluster, nodes[2]);
+    eventually("three rounds in the order of arrival", || {
+        (0..3).try_for_each(|_| {
+            let mut waiting = nodes.map(|id| blocked(cluster, id, 1, "BLPOP fair 0"));
+            for job in ["a", "b", "c"] {
+                producer.ask(&format!("RPUSH fair {job}"));
+                eventually("the pop", || {
+                    if last(&mut producer, "LLEN fair") == ":0" { Ok(()) } else { Err("it is there") }
+                });
+            }
+            let jobs = waiting.each_mut().map(|client| next(client).remove(1));
+            if jobs == ["a", "b", "c"] { Ok(()) } else { Err(format!("{jobs:?}")) }
+        })
+    });
+}
+
+fn readers_of_a_stream_wait(cluster: &Cluster, near: usize, far: usize) {
+    let mut producer = connect(cluster, far);
+    assert_eq!(last(&mut producer, "XADD s 1 f old; XGROUP CREATE s g $"), "+OK");
+    let consume = |name| format!("XREADGROUP GROUP g {name} BLOCK 0 STREAMS s >");
+    let requests =
+        ["XREAD BLOCK 0 STREAMS absent s $ $".to_owned(), consume("first"), consume("second"), consume("third")];
+    let mut waiting: Vec<_> =
+        (1..).zip(requests).map(|(count, request)| blocked(cluster, near, count, &request)).collect();
+    for (add, id, readers) in
+        [("XADD s 2 f v", 2, 0..2), ("EVAL return(redis.call('xadd','s','3','f','v')) 0", 3, 2..3)]
+    {
+        producer.ask(add);
+        for reader in &mut waiting[readers] {
+            assert_eq!(format!("{:?}", reader.receive()), format!(r#"*[*[$"s", *[*[$"{id}-0", *[$"f", $"v"]]]]]"#));
+        }
+    }
+    assert_eq!(last(&mut producer, "DEL s"), ":1");
+    assert!(format!("{:?}", waiting[3].receive()).starts_with("-NOGROUP"));
+}
+
+/// The reply is too large for the socket, so the node has not sent all of it when it dies.
+#[test]
+fn an_undelivered_element_returns_to_its_queue_if_that_is_set() {
+    let mut cluster = start(&["--at-least-once-pops"]);
+    let leader = cluster.leader();
+    let (doomed, mut producer) = (leader % 3 + 1, connect(&cluster, leader));
+    let await_length = |producer: &mut Connection, expected: &str| {
+        eventually("the length", || Some(last(producer, "LLEN jobs")).filter(|len| len == expected).ok_or("another"));
+    };
+    assert_eq!(last(&mut producer, "RPUSH jobs delivered; ZADD ranked 1 delivered"), ":1");
+    let mut worker = connect(&cluster, doomed);
+    assert_eq!(last(&mut worker, "BLPOP jobs 0; BZPOPMIN ranked 0"), r#"*[$"ranked", $"delivered", $"1"]"#);
+    assert_eq!(last(&mut producer, &format!("RPUSH jobs {} last", "x".repeat(15 << 20))), ":2");
+
+    worker.send(&several("BLPOP jobs 0"));
+    await_length(&mut producer, ":1");
+    drop(worker);
+    await_length(&mut producer, ":2");
+
+    let mut worker = connect(&cluster, doomed);
+    worker.send(&several("BLPOP jobs 0"));
+    await_length(&mut producer, ":1");
+    cluster.kill(doomed);
+    await_length(&mut producer, ":2");
+    assert_eq!([last(&mut producer, "LINDEX jobs 1"), last(&mut producer, "EXISTS ranked")], [r#"$"last""#, ":0"]);
+    cluster.run(doomed);
+    cluster.expect_match();
 }
 
 fn every_kind_of_write_wakes_a_client(cluster: &Cluster, near: usize, far: usize) {

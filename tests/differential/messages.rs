@@ -1,0 +1,67 @@
+//! Subscriptions, keyspace notifications and invalidations: a listener gets what it gets from Redis.
+
+use super::Redis;
+use super::wire::{Connection, several};
+use crate::cluster::Cluster;
+
+const SUBSCRIPTIONS: &str =
+    "SUBSCRIBE a b a; PSUBSCRIBE a* ?; SSUBSCRIBE a s; PING; UNSUBSCRIBE b x; SUNSUBSCRIBE s; GET k";
+const MESSAGES: &str = "PUBLISH a 1; PUBLISH ab 2; PUBLISH b 3; PUBLISH none 4; SPUBLISH a 5; SPUBLISH ab 6; \
+    MULTI; SET k v; PUBLISH b 7; EXEC; EVAL redis.call('publish','ab','8')error('late') 0; \
+    EVAL_RO return(redis.pcall('publish','ab','9')) 0; PUBSUB NUMSUB a b; PUBSUB SHARDNUMSUB a; PUBSUB NUMPAT; \
+    PUBSUB CHANNELS; PUBSUB CHANNELS x*; PUBSUB SHARDCHANNELS; PUBSUB CHANNELS a b";
+
+const CHANGES: &str = "CONFIG SET notify-keyspace-events Kq; CONFIG SET notify-keyspace-events EAKn; \
+    CONFIG GET notify-keyspace-events; SET k 1; SET k 2 EX 900; SETNX k 3; INCR k; INCRBYFLOAT k 1; APPEND k 0; \
+    SETRANGE k 0 7; SETBIT k 0 1; PERSIST k; EXPIRE k 900; COPY k c; RENAME c d; MOVE d 1; MSET a 1 b 2; DEL a a b none; \
+    GETDEL k; RPUSH l a b c; LPUSH l d; LSET l 0 e; LINSERT l AFTER e f; LREM l 0 f; LTRIM l 0 2; LMOVE l m LEFT RIGHT; \
+    RPOP l; LPOP l; HSET h a 1 b 2; HINCRBY h a 1; HEXPIRE h 900 FIELDS 1 a; HPERSIST h FIELDS 1 a; HDEL h a b; \
+    SADD s a b; SADD s a; SUNIONSTORE t s; SMOVE s u a; SREM s b; ZADD z 1 a 2 b 3 c; ZINCRBY z 1 a; ZPOPMAX z; \
+    ZINTERSTORE y 1 z; ZREMRANGEBYSCORE z 0 9; XADD x 1 f v; XADD x MAXLEN 1 2 f v; XGROUP CREATE x g 0; XDEL x 2; \
+    MULTI; SET k v; DEL k; EXEC; EVAL redis.call('set','k','v')redis.call('del','k') 0; \
+    CONFIG SET notify-keyspace-events El; SET k v; RPUSH l a; CONFIG SET notify-keyspace-events ";
+
+const TRACKING: &str = "CLIENT CACHING YES; CLIENT TRACKING ON PREFIX a; CLIENT TRACKING ON BCAST OPTIN; \
+    CLIENT TRACKING ON OPTIN OPTOUT; CLIENT TRACKING ON REDIRECT 99999; CLIENT TRACKINGINFO; CLIENT TRACKING ON OPTIN; \
+    CLIENT TRACKING ON BCAST; CLIENT TRACKING ON OPTOUT; CLIENT CACHING NO; GET a; CLIENT CACHING YES; CLIENT TRACKINGINFO; \
+    CLIENT CACHING YES; HGET b f; GET c; CLIENT CACHING YES; MULTI; GET d; GET e; EXEC; GET f; CLIENT GETREDIR";
+const WRITES: &str = "SET a 1; HSET b f 1; HSET b f 2; SET c 1; SET d 1; SET e 1; SET f 1";
+
+/// The replies of a listener and then of a writer, and all that the listener gets afterwards.
+fn transcript([mut listener, mut writer]: [Connection; 2], hello: &str, listen: &str, write: &str) -> String {
+    writer.ask("FLUSHALL");
+    listener.ask(hello);
+    let mut lines = Vec::new();
+    let until_end = |listener: &mut Connection, requests: &str, lines: &mut Vec<String>| {
+        listener.send(&several(&format!("{requests}; PING end")));
+        let replies = std::iter::repeat_with(|| format!("{:?}", listener.receive()));
+        lines.extend(replies.take_while(|reply| !reply.contains("\"end\"")));
+    };
+    until_end(&mut listener, listen, &mut lines);
+    lines.extend(writer.ask_all(&several(write)).iter().map(|reply| format!("{reply:?}")));
+    // The node delivers all earlier messages before it confirms this.
+    until_end(&mut listener, "PUNSUBSCRIBE; UNSUBSCRIBE; SUNSUBSCRIBE", &mut lines);
+    // Redis keeps patterns in no order.
+    lines.join("\n").replace("$\"a*\"", "pattern").replace("$\"?\"", "pattern")
+}
+
+#[test]
+fn listeners_on_another_node_get_the_messages_of_redis() {
+    let (redis, cluster) = (Redis::start(), Cluster::start());
+    cluster.await_databases(&[1, 2, 3]);
+    for (hello, listen, write) in [
+        ("HELLO 2", SUBSCRIPTIONS, MESSAGES),
+        ("HELLO 3", SUBSCRIPTIONS, MESSAGES),
+        ("HELLO 2", "PSUBSCRIBE __key*", CHANGES),
+        ("HELLO 3", TRACKING, WRITES),
+        ("HELLO 3", "CLIENT TRACKING ON; MGET a c; EXISTS b", WRITES),
+        ("HELLO 3", "CLIENT TRACKING ON OPTOUT; GET a; CLIENT CACHING NO; GET c; GET d", WRITES),
+        ("HELLO 3", "CLIENT TRACKING ON BCAST PREFIX c PREFIX x; CLIENT TRACKING ON BCAST PREFIX cc", WRITES),
+    ] {
+        let expected = transcript([redis.connect(), redis.connect()], hello, listen, write);
+        let nodes = [1, 2].map(|id| Connection::open(&cluster.address(id)).expect("the node listens"));
+        let found = transcript(nodes, hello, listen, write);
+        let difference = expected.lines().zip(found.lines()).enumerate().find(|(_, (a, b))| a != b);
+        assert!(expected == found, "{listen}: {difference:?}\n--- Redis\n{expected}\n--- kv-node\n{found}");
+    }
+}
