@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::cluster::http::expect_not_ready;
 use crate::cluster::{Cluster, Setup, eventually, free_port, run_kv_node};
+use crate::differential::wire::{self, several};
 
 /// Far in the future, so that nothing expires while the test runs.
 const DEADLINE_S: u64 = 4_102_444_800;
@@ -153,10 +154,13 @@ fn a_backup_becomes_a_new_cluster() {
     assert!(version_of(&mut client, "new") > last, "versions stay unique");
 }
 
-/// A backup of a cluster in which `key` has this value. The cluster has the file.
+/// A backup of a cluster in which `key` has this value, and so has the one element of `jobs`. The
+/// cluster has the file.
 fn backup_with(value: &str) -> (Cluster, String) {
     let mut old = Cluster::start_one();
     let _: () = old.client(1).set("key", value).expect("confirmed");
+    old.await_databases(&[1]);
+    let _: () = old.client(1).rpush("jobs", value).expect("confirmed");
     let file = old.dir(0).with_file_name("backup").display().to_string();
     backup(&old, 1, &file);
     old.stop(1);
@@ -187,6 +191,25 @@ fn wait_for_value(cluster: &Cluster, id: usize, value: &str) {
     assert_eq!(found, value, "node {id}");
 }
 
+/// The first request that node 2 serves is a blocking pop. No event has told of the restored list.
+fn a_worker_gets_the_restored_job_and_a_later_one(cluster: &Cluster) {
+    let mut worker = wire::Connection::open(&cluster.address(2)).expect("the node listens");
+    let restored = eventually("the node serves", || match format!("{:?}", worker.ask("BLPOP jobs 0")) {
+        reply if reply.starts_with("-LOADING") || reply.starts_with("-CLUSTERDOWN") => Err(reply),
+        reply => Ok(reply),
+    });
+    assert_eq!(restored, r#"*[$"jobs", $"saved"]"#);
+    worker.send(&several("BLPOP jobs 0"));
+    eventually("the worker waits", || {
+        let info: String = redis::cmd("INFO").arg("clients").query(&mut cluster.client(2)).expect("answered");
+        if info.contains("blocked_clients:1\r") { Ok(()) } else { Err(info) }
+    });
+    wait_for_value(cluster, 3, "saved");
+    assert_eq!(cluster.client(3).rpush("jobs", "later"), Ok(1));
+    assert_eq!(format!("{:?}", worker.receive()), r#"*[$"jobs", $"later"]"#);
+    assert_eq!(cluster.client(3).exists("jobs"), Ok(false));
+}
+
 #[test]
 fn one_backup_restored_on_every_node_becomes_one_cluster() {
     let ((_old, file), (_other, other_file)) = (backup_with("saved"), backup_with("other"));
@@ -206,6 +229,7 @@ fn one_backup_restored_on_every_node_becomes_one_cluster() {
     std::fs::remove_dir_all(new.dir(1)).expect("removed");
     restore(&new, 1, &file);
     new.run(1);
+    a_worker_gets_the_restored_job_and_a_later_one(&new);
     (1..=3).for_each(|id| wait_for_value(&new, id, "saved"));
     new.expect_match();
     let _: () = new.client(1).set("key", "later").expect("confirmed");
