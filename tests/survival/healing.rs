@@ -4,12 +4,15 @@
 use std::fs;
 use std::path::Path;
 
+use kv_repl::testing::alter_checkpoint;
+use kv_store::{HashOp, ListOp, Score, ScoreCondition, SetOp, SortedSetOp, Store};
 use redis::Commands;
 use serde_json::Value;
 
 use super::lead;
 use super::wrong_state::{add_faults, newest_checkpoint};
 use crate::cluster::{Cluster, eventually, run_kv_node};
+use crate::differential::wire::{Connection, Reply, several};
 
 /// Three nodes with the same data, each of which has all of it in a checkpoint.
 fn with_data() -> Cluster {
@@ -104,6 +107,92 @@ fn a_node_with_a_wrong_state_receives_only_what_differs() {
     eventually("it serves clients again", || client.set::<_, _, ()>("again", 1));
     assert_eq!(client.exists("fault of node 3"), Ok(false));
     cluster.expect_match();
+}
+
+/// The names and lengths of collections. Those that are called `equal` stay right.
+const FORMS: [(&str, usize); 3] = [("packed", 10), ("large", 300), ("equal", 300)];
+
+#[test]
+fn collections_with_a_wrong_element_are_named_and_replaced() {
+    let mut cluster = Cluster::start();
+    cluster.await_databases(&[1]);
+    lead(&cluster, 1);
+    for (form, count) in FORMS {
+        let names: String = (100..100 + count).map(|name| format!(" {name}")).collect();
+        let pairs: String = (100..100 + count).map(|name| format!(" {name} {name}")).collect();
+        for (command, kind, elements) in
+            [("HSET", "hash", &pairs), ("RPUSH", "list", &names), ("SADD", "set", &names), ("ZADD", "sorted", &pairs)]
+        {
+            let reply = connect(&cluster, 1).ask(&format!("{command} {form}:{kind}{elements}"));
+            assert_eq!(reply.integer(), Some(count as i64), "{reply:?}");
+        }
+    }
+    let right = collections(&cluster, 1);
+    // The nodes compare by themselves too, and may have replaced the state before `verify` looks.
+    let found = (0..5).find_map(|_| {
+        cluster.settle();
+        redis::cmd("SAVE").exec(&mut cluster.client(3)).expect("a checkpoint is written");
+        cluster.stop(3);
+        let checkpoint = newest_checkpoint(&cluster.dir(3)).expect("a checkpoint");
+        alter_checkpoint(&checkpoint, spoil_collections).expect("a sound checkpoint");
+        cluster.run(3);
+        cluster.leader();
+        cluster.settle();
+        let (code, json) = cluster.verify(1);
+        eventually("the state is replaced", || match cluster.verify(1) {
+            (0, _) => Ok(()),
+            (code, json) => Err(format!("exit status {code}: {json:#}")),
+        });
+        (code == 1).then_some(json)
+    });
+    let json = found.expect("verify sees the difference");
+    let differences = json["differences"].as_array().expect("a list");
+    assert!(differences.iter().all(|difference| difference["node"] == 3), "{json:#}");
+    let mut named: Vec<&str> = differences.iter().filter_map(|difference| difference["key"].as_str()).collect();
+    named.sort_unstable();
+    let wrong = ["large", "packed"].map(|form| ["hash", "list", "set", "sorted"].map(|kind| format!("{form}:{kind}")));
+    assert_eq!(named, wrong.concat(), "{json:#}");
+    assert!(figure(&cluster, 3, "states_replaced") > 0);
+    eventually("it serves clients again", || cluster.client(3).set::<_, _, ()>("again", 1));
+    assert_eq!(collections(&cluster, 3), right);
+}
+
+fn connect(cluster: &Cluster, id: usize) -> Connection {
+    Connection::open(&cluster.address(id)).expect("the node listens")
+}
+
+/// The elements of all collections, as a node serves them.
+fn collections(cluster: &Cluster, id: usize) -> Vec<Reply> {
+    let reads = FORMS.map(|(form, _)| {
+        format!(
+            "HGETALL {form}:hash; LRANGE {form}:list 0 -1; SMEMBERS {form}:set; ZRANGE {form}:sorted 0 -1 WITHSCORES"
+        )
+    });
+    connect(cluster, id).ask_all(&several(&reads.join("; ")))
+}
+
+/// Changes one element of each packed and large collection. Lengths and versions stay as they are,
+/// so only the elements show the fault.
+fn spoil_collections(store: &mut Store) {
+    store.set_level(Store::LEVEL_MAX);
+    for form in ["packed", "large"] {
+        let keys = ["hash", "list", "set", "sorted"].map(|kind| format!("{form}:{kind}"));
+        let [hash, list, set, sorted] = keys.each_ref().map(String::as_bytes);
+        let members = vec![(&b"105"[..], Score::ONE)];
+        for (key, op) in [
+            (hash, HashOp::Set { fields: vec![(b"105", b"999")], if_absent: false }.on(hash)),
+            (list, ListOp::Replace { index: 5, value: b"999" }.on(list)),
+            (set, SetOp::Remove { members: vec![b"105"] }.on(set)),
+            (set, SetOp::Add { members: vec![b"999"] }.on(set)),
+            (sorted, SortedSetOp::Add { members, condition: ScoreCondition::default() }.on(sorted)),
+        ] {
+            let version = store.get(key).expect("the checkpoint has it").version;
+            let outcome = Store::apply(store, version.index, 0, &op.encode().expect("within limits"));
+            assert!(!outcome.is_failure(), "{outcome:?}");
+            let pair = store.get(key).expect("it has other elements");
+            assert_eq!((pair.version, pair.is_packed()), (version, form == "packed"));
+        }
+    }
 }
 
 #[test]
