@@ -1,6 +1,7 @@
 //! Whichever node a client reaches, the cluster is one server: for transactions, cursors, scripts
 //! and watches.
 
+mod collections;
 mod messages;
 mod queues;
 mod watches;
@@ -33,10 +34,11 @@ fn last(connection: &mut Connection, requests: &str) -> String {
 }
 
 #[test]
-fn locks_scripts_and_cursors_hold_on_every_node() {
+fn locks_collections_scripts_and_cursors_hold_on_every_node() {
     let mut cluster = start(&[]);
     holders_of_a_lock_never_overlap(&cluster);
     only_changes_of_its_keys_abort_a_transaction(&cluster);
+    collections::writes_happen_once_through_a_failover(&mut cluster);
     loaded_scripts_are_known_everywhere(&mut cluster);
     a_scan_goes_from_node_to_node(&mut cluster);
 }
