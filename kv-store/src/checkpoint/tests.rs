@@ -1,3 +1,4 @@
+use std::collections::HashSet;
 use std::path::Path;
 
 use kv_wal::{Index, Term};
@@ -5,6 +6,7 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 use super::*;
+use crate::collection::{End, ListOp};
 use crate::op::{Condition, Deadline, Op, PutManyCondition};
 use crate::store::Store;
 
@@ -311,12 +313,11 @@ proptest! {
     }
 }
 
-/// A replica does not receive blocks that it has: see `driver/checkpoint/reuse.rs` in kv-repl.
-#[test]
-fn a_change_leaves_most_blocks_as_they_are() {
+/// The blocks of a checkpoint, with its header and footer.
+fn blocks_of(store: &Store) -> HashSet<Vec<u8>> {
     /// Collects the writes.
     #[derive(Default)]
-    struct Blocks(std::collections::HashSet<Vec<u8>>);
+    struct Blocks(HashSet<Vec<u8>>);
     impl io::Write for Blocks {
         fn write(&mut self, data: &[u8]) -> io::Result<usize> {
             self.0.insert(data.to_vec());
@@ -326,11 +327,14 @@ fn a_change_leaves_most_blocks_as_they_are() {
             Ok(())
         }
     }
-    let blocks_of = |store: &Store| {
-        let mut blocks = Blocks::default();
-        write(&store.view(), &CheckpointMeta::default(), &mut blocks).expect("memory");
-        blocks.0
-    };
+    let mut blocks = Blocks::default();
+    write(&store.view(), &CheckpointMeta::default(), &mut blocks).expect("memory");
+    blocks.0
+}
+
+/// A replica does not receive blocks that it has: see `driver/checkpoint/reuse.rs` in kv-repl.
+#[test]
+fn a_change_leaves_most_blocks_as_they_are() {
     let mut store = Store::new([1; 32]);
     for at in 0..10_000 {
         put(&mut store, at + 1, format!("key:{at:08}").as_bytes(), &[7; 100]);
@@ -343,4 +347,34 @@ fn a_change_leaves_most_blocks_as_they_are() {
     // Besides header and footer, the block of each change differs. It may have become two.
     let new = after.difference(&before).count();
     assert!((4..=6).contains(&new), "{new} new blocks of {}", after.len());
+}
+
+/// A pop changes the rank of every element, but neither its label nor where its block ends.
+#[test]
+fn pushes_and_pops_leave_most_blocks_of_a_queue_as_they_are() {
+    let mut jobs = (0..).map(|number| format!("{number:0100}"));
+    let mut push_and_pop = |store: &mut Store, [back, front]: [End; 2], pushed: usize, popped: u64| {
+        let jobs: Vec<String> = jobs.by_ref().take(pushed).collect();
+        let push = ListOp::Push { end: back, values: jobs.iter().map(String::as_bytes).collect(), if_present: false };
+        for op in [push, ListOp::Pop { end: front, count: popped, others: vec![] }] {
+            let index = store.get(b"jobs").map_or(1, |pair| pair.version.index.get() + 1);
+            let outcome = store.apply(Index::new(index), 1000, &op.on(b"jobs").encode().unwrap());
+            assert!(!outcome.is_failure(), "{outcome:?}");
+        }
+    };
+    for ends in [[End::Back, End::Front], [End::Front, End::Back]] {
+        let mut store = Store::new([1; 32]);
+        store.set_level(Store::LEVEL_MAX);
+        push_and_pop(&mut store, ends, 5000, 1);
+        let mut before = blocks_of(&store);
+        assert!((50..100).contains(&before.len()), "{} blocks of about 8 KiB", before.len());
+        for (pushed, popped) in [(1, 1), (100, 37), (13, 150)] {
+            push_and_pop(&mut store, ends, pushed, popped);
+            let after = blocks_of(&store);
+            // Header and footer differ, the blocks at both ends, and those of the new elements.
+            let new = after.difference(&before).count();
+            assert!((4..=10).contains(&new), "{ends:?}, {pushed} pushed: {new} new blocks of {}", after.len());
+            before = after;
+        }
+    }
 }
