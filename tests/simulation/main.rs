@@ -6,6 +6,7 @@
 //! - `KV_SHRINK=n` searches for smaller settings with which a seed fails in the same way as seed n.
 //! - `KV_SEEDS=n` runs the seeds 1 to n, with a progress bar.
 
+mod collections;
 mod keys;
 #[cfg(feature = "planted")]
 mod planted;
@@ -159,6 +160,7 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
     assert_eq!(all.missing(), [], "kinds of faults that never happened");
     assert!(all.concurrent > all.operations / 20, "too few operations were concurrent");
     assert!(all.scripts > all.operations / 200, "too few scripts were answered");
+    assert_eq!(collections::never_large(), [], "types of which no large collection was read");
     assert!(all.leased > 0, "no read was answered by a lease");
     assert!(all.leases as f64 > simulated / 2.0, "too few TTLs were checked");
     assert!(all.reused_bytes > 0, "every checkpoint was sent in full");

@@ -6,6 +6,7 @@
 //! | counters | increment and read a key |
 //! | locks | set a key that expires, if it is absent; extend and release it if it is still theirs |
 //! | groups | change several keys by one transaction, also under the condition that nothing that they have read has changed |
+//! | [collections](crate::collections) | add, pop, move, remove and read elements; delete and overwrite their keys |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,12 +19,16 @@ use kv_store::{
     Target, Version,
 };
 
+use crate::collections::model::{Action, Collections, Command, Element, Type, Value};
+use crate::collections::{self, CollectionClients, TYPES};
 use crate::keys::{Change, Expected, Expiry, Keys, Seen, SeenPair, Write};
 
 const REGISTERS: u64 = 6;
 const COUNTERS: u64 = 2;
 const LOCKS: u64 = 2;
 const GROUPS: u64 = 2;
+/// All objects from this one on are collections.
+pub(crate) const FIRST_COLLECTION: u64 = REGISTERS + COUNTERS + LOCKS + GROUPS;
 const GROUP_KEYS: usize = 3;
 const NOISE_KEYS: u64 = 40;
 /// Half of these keys expire at once, which is more than one entry removes.
@@ -45,6 +50,7 @@ pub(crate) struct StoreWorkload {
     is_simple: bool,
     /// Whether the keys that never change were set.
     has_settled: bool,
+    collections: CollectionClients,
 }
 
 /// The model of one object.
@@ -62,6 +68,7 @@ pub(crate) enum Input {
     /// Reads all keys, with their deadlines.
     Look,
     Change(Change),
+    Collection(Command),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,15 +83,28 @@ pub(crate) enum Output {
     Undone,
     /// The cluster's feature level has no such op yet.
     Refused,
+    /// Which of the keys that a pop names had elements, and those that it took.
+    Popped(usize, Vec<Element>),
+    /// How many members of a sorted set are new, and how many others got another score.
+    Scored {
+        added: i64,
+        changed: i64,
+    },
+    /// The length of a collection, and the number of the element that was looked for.
+    Found(usize, Option<i32>),
+    /// Both keys of a collection's object.
+    Values([Option<Value>; 2]),
+    /// A write has found another type.
+    WrongType,
+    ReadOfWrongType,
     /// An outcome that no correct store returns for these operations.
     Other(Outcome),
 }
 
-impl Model for Object {
-    type Input = Input;
-    type Output = Output;
-    type State = Keys;
+/// The model of an object whose keys have strings.
+struct Strings;
 
+impl Strings {
     fn apply(state: &Keys, input: &Input) -> (Keys, Output) {
         let before = state.value(0);
         let value = || Output::Value(before.map(|value| Bytes::copy_from_slice(value.as_bytes())));
@@ -106,6 +126,7 @@ impl Model for Object {
             // The answers are not used: `explain` knows better.
             Input::Look => (state.clone(), Output::Done(true)),
             Input::Change(change) => (state.after_unknown(change), Output::Done(true)),
+            Input::Collection(_) => unreachable!("collections have their own model"),
         }
     }
 
@@ -118,10 +139,33 @@ impl Model for Object {
             (Input::Change(change), Output::Refused) => state.after_refusal(change),
             (Input::Look | Input::Change(_), _) => None,
             _ => {
-                let (state, answer) = Object::apply(state, input);
+                let (state, answer) = Strings::apply(state, input);
                 (answer == *output).then_some(state)
             }
         }
+    }
+}
+
+impl Model for Object {
+    type Input = Input;
+    type Output = Output;
+    /// Each object uses one of the two.
+    type State = (Keys, Collections);
+
+    fn apply((keys, collections): &Self::State, input: &Input) -> (Self::State, Output) {
+        if let Input::Collection(command) = input {
+            let (collections, output) = collections.after(command);
+            return ((Keys::default(), collections), output);
+        }
+        let (keys, output) = Strings::apply(keys, input);
+        ((keys, Collections::default()), output)
+    }
+
+    fn explain((keys, collections): &Self::State, input: &Input, output: &Output) -> Option<Self::State> {
+        Some(match input {
+            Input::Collection(command) => (Keys::default(), collections.after_answer(command, output)?),
+            _ => (Strings::explain(keys, input, output)?, Collections::default()),
+        })
     }
 
     fn time(output: &Output) -> Option<u64> {
@@ -133,12 +177,15 @@ impl Model for Object {
     }
 
     fn is_read(input: &Input) -> bool {
-        matches!(input, Input::Get | Input::Look)
+        match input {
+            Input::Collection(command) => command.action.is_read(),
+            _ => matches!(input, Input::Get | Input::Look),
+        }
     }
 }
 
 /// The keys of an object are neighbours: `key-10`, `key-10'`, `key-10''`.
-fn key(object: u64, nth: usize) -> Vec<u8> {
+pub(crate) fn key(object: u64, nth: usize) -> Vec<u8> {
     format!("key-{object}{}", "'".repeat(nth)).into_bytes()
 }
 
@@ -152,7 +199,7 @@ fn op(key: &[u8], input: &Input) -> Option<Bytes> {
         Op::Put { key, value: value.as_bytes(), condition, deadline, want_previous }.encode()
     };
     let encoded = match input {
-        Input::Get | Input::Look | Input::Change(_) => return None,
+        Input::Get | Input::Look | Input::Change(_) | Input::Collection(_) => return None,
         Input::Put(value) => put(value, Condition::Always, true),
         Input::PutIfAbsent(value) => put(value, Condition::IfAbsent, false),
         Input::Append(value) => Op::Append { key, value: value.as_bytes() }.encode(),
@@ -212,7 +259,7 @@ fn deadline_of(expiry: Expiry) -> Deadline {
     }
 }
 
-fn put<'a>(key: &'a [u8], value: &'a [u8], deadline: Deadline) -> Op<'a> {
+pub(crate) fn put<'a>(key: &'a [u8], value: &'a [u8], deadline: Deadline) -> Op<'a> {
     Op::Put { key, value, condition: Condition::Always, deadline, want_previous: false }
 }
 
@@ -313,8 +360,11 @@ impl Workload for StoreWorkload {
     type Model = Object;
 
     fn next(&mut self, random: &mut Random) -> Request<Input> {
-        let others = if self.is_simple { 0 } else { LOCKS + GROUPS };
+        let others = if self.is_simple { 0 } else { LOCKS + GROUPS + TYPES.len() as u64 };
         let object = random.below(REGISTERS + COUNTERS + others);
+        if let Some(nth) = object.checked_sub(FIRST_COLLECTION) {
+            return self.collections.next(random, nth as usize);
+        }
         match object.checked_sub(REGISTERS + COUNTERS) {
             Some(0..LOCKS) => return self.next_of_lock(random, object),
             Some(_) => return self.next_of_group(random, object),
@@ -334,6 +384,7 @@ impl Workload for StoreWorkload {
 
     fn note_answer(&mut self, object: u64, output: &Output) {
         self.time_ms = self.time_ms.max(Object::time(output).unwrap_or_default());
+        self.collections.note_answer(object, output);
         if let Output::Seen(seen) = output {
             self.last_seen.insert(object, seen.clone());
         }
@@ -393,7 +444,7 @@ impl Workload for StoreWorkload {
         }
         let key = key(object, 0);
         let value = store.get(&key).map(|pair| String::from_utf8_lossy(pair.value).into_owned());
-        let (after, output) = Object::apply(&Keys::default().with(0, value), input);
+        let (after, output) = Strings::apply(&Keys::default().with(0, value), input);
         let value = after.value(0).expect("these operations leave a value");
         Some((put(&key, value.as_bytes(), Deadline::None).encode().expect("short").into(), output))
     }
@@ -410,6 +461,12 @@ impl Workload for StoreWorkload {
                 Some(Outcome::Integer(time_ms)) => Output::Changed(held, Some(*time_ms as u64)),
                 _ => Output::Changed(held, None),
             },
+            Outcome::Popped { key, elements, scores } => collections::popped(key, &elements, &scores),
+            Outcome::Integers(ref counts) => match counts[..] {
+                [Some(added), Some(changed)] => Output::Scored { added, changed },
+                _ => Output::Other(outcome),
+            },
+            Outcome::WrongType => Output::WrongType,
             Outcome::Failed { .. } => Output::Undone,
             Outcome::Invalid => Output::Refused,
             other => Output::Other(other),
@@ -429,11 +486,16 @@ impl Workload for StoreWorkload {
                 let (first, end) = (key(object, 0), key(object, keys_of(object)));
                 Output::Seen(Seen { time_ms: view.clock_ms(), pairs, sum: view.range_digest(&first, Some(&end)).sum })
             }
+            Input::Collection(read) => collections::look(store, object, read),
             _ => Output::Value(view.get(&key(object, 0)).map(|pair| pair.value_bytes())),
         }
     }
 
     fn last_read(object: u64) -> Input {
-        if object < REGISTERS + COUNTERS { Input::Get } else { Input::Look }
+        match object {
+            FIRST_COLLECTION.. => Input::Collection(Command { key: 0, of: Type::String, action: Action::ReadAll }),
+            _ if object < REGISTERS + COUNTERS => Input::Get,
+            _ => Input::Look,
+        }
     }
 }
