@@ -15,7 +15,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use kv_store::{End, HashOp, Index, ListOp, Op, Score, SetOp, SortedSetOp, Store};
+use kv_store::{End, HashOp, Index, ListOp, NewId, Op, Score, SetOp, SortedSetOp, Store, StreamOp, Trim, TrimBy};
 
 use self::draws::{uniform, zipfian};
 use self::filled::{filled, key, put, sizes};
@@ -86,7 +86,7 @@ fn operations(criterion: &mut Criterion) {
 /// Adds one element to a collection that has as many as the store has keys, and removes one.
 fn collections(criterion: &mut Criterion) {
     type Change = for<'a> fn(&'a [u8]) -> Op<'a>;
-    let types: [(&str, Change, Change); 4] = [
+    let types: [(&str, Change, Change); 5] = [
         (
             "hash",
             |name| HashOp::Set { fields: vec![(name, name)], if_absent: false }.on(b"k"),
@@ -106,6 +106,13 @@ fn collections(criterion: &mut Criterion) {
             "sorted_set",
             |name| SortedSetOp::Add { members: vec![(name, Score::ONE)], condition: Default::default() }.on(b"k"),
             |name| SortedSetOp::Remove { members: vec![name] }.on(b"k"),
+        ),
+        (
+            "stream",
+            |name| {
+                StreamOp::Add { id: NewId::Auto, fields: vec![(b"f", name)], if_present: false, trim: None }.on(b"k")
+            },
+            |_| StreamOp::Trim(Trim { by: TrimBy::Length(0), limit: 1 }).on(b"k"),
         ),
     ];
     let Some((count, _)) = sizes().into_iter().next() else { return };

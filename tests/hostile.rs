@@ -208,8 +208,8 @@ fn redis_cli_and_redis_benchmark_work_with_any_node() {
         assert_eq!(run("redis-cli", &["SET", "key", "value"]).trim(), "OK");
         assert_eq!(run("redis-cli", &["-3", "GET", "key"]).trim(), "value");
         assert_eq!(run("redis-cli", &["APPEND", "key", " and more"]).trim(), "14");
-        let shown = run("redis-benchmark", &["-t", "ping,set,get,incr,mset", "-n", "600", "-c", "8", "-P", "4", "-q"]);
-        for test in ["PING_INLINE", "PING_MBULK", "SET", "GET", "INCR", "MSET"] {
+        let shown = run("redis-benchmark", &["-n", "200", "-c", "8", "-P", "4", "-q"]);
+        for test in ["PING_INLINE", "PING_MBULK", "SET", "GET", "INCR", "LPUSH", "ZPOPMIN", "LRANGE_600", "MSET"] {
             assert!(shown.contains(test), "{test} is missing: {shown}");
         }
         assert!(!shown.to_lowercase().contains("warning") && !shown.contains("ERR"), "{shown}");

@@ -44,13 +44,9 @@ pub enum Message {
         key: Bytes,
         /// The name of the event in the keyspace notifications of Redis, such as `lpush`.
         name: &'static str,
+        /// The value that the setting had then.
+        setting: Bytes,
     },
-}
-
-impl Message {
-    pub(crate) fn notice(space: Space, key: &[u8], name: &'static str) -> Message {
-        Message::Notice { space, key: Bytes::copy_from_slice(key), name }
-    }
 }
 
 impl Store {
@@ -66,7 +62,14 @@ impl Store {
         }
     }
 
-    pub(crate) fn records_notices(&self) -> bool {
-        self.recorder.is_some() && self.setting(NOTICES_SETTING).is_some()
+    /// The value of [`NOTICES_SETTING`], if notices are recorded.
+    pub(crate) fn notices_setting(&self) -> Option<&Bytes> {
+        self.recorder.as_ref().and_then(|_| self.setting(NOTICES_SETTING))
+    }
+
+    pub(crate) fn send_notice(&mut self, space: Space, key: &[u8], name: &'static str) {
+        if let Some(setting) = self.notices_setting() {
+            self.send(Message::Notice { space, key: Bytes::copy_from_slice(key), name, setting: setting.clone() });
+        }
     }
 }

@@ -9,7 +9,6 @@ use crate::chunks::Chunks;
 use crate::collection::{Collection, Elements, Kind};
 use crate::events::EventsPosition;
 use crate::expiry::{Due, Expiry, Subject};
-use crate::message::Message;
 use crate::pair::{Body, Pair, PairRef, Version};
 use crate::read_view::{PAIR_OVERHEAD_BYTES, ReadView};
 use crate::space::{Space, SpaceMap};
@@ -60,7 +59,9 @@ impl Store {
         });
         let observe = record.as_mut().map(|record| record as Observe<'_>);
         let replaced = self.state.tree.overwrite(key, pair, clock_ms, observe);
-        self.expiry.change(key, replaced.unwrap_or_default(), pair.due());
+        let due = replaced.unwrap_or_default();
+        self.expiry.change(key, due, pair.due());
+        self.tell_if_expired(key, due);
     }
 
     /// Changes the value of `key`, which must be live and chunked, and gives it this version.
@@ -90,9 +91,11 @@ impl Store {
             (collection, version) = change(collection);
             (Body::Collection(collection), version)
         });
-        let Some(version) = version else { return };
+        let Some(mut version) = version else { return };
         if old.kind() == Kind::Hash {
-            self.expiry.change(key, due, self.state.tree.get(key).expect("it is still stored").due());
+            let stored = self.state.tree.get(key).expect("it is still stored");
+            version = stored.seen_at(self.state.clock_ms).map_or(version, |seen| seen.version);
+            self.expiry.change(key, due, stored.due());
         }
         if let Some(recorder) = &mut self.recorder {
             let mut new = old;
@@ -110,6 +113,7 @@ impl Store {
         }
         let was_live = live.is_some();
         self.expiry.change(key, due, Due::default());
+        self.tell_if_expired(key, due);
         Some((self.state.tree.remove(key)?, was_live))
     }
 
@@ -155,26 +159,26 @@ impl Store {
         if self.recorder.is_none() || self.next_deadline_ms().is_none_or(|first_ms| first_ms > clock_ms) {
             return;
         }
-        let wants_notices = self.records_notices();
         let Store { recorder: Some(recorder), state, expiry, other_expiry, .. } = self else { return };
         let is_due = |first: &Option<(u64, Space)>| first.is_some_and(|(first_ms, _)| first_ms <= clock_ms);
         for (space, expiry) in [(state.selected, &*expiry)].into_iter().chain(other_expiry.iter_where(is_due)) {
-            let keys = || expiry.between(state.clock_ms, clock_ms).filter(|(subject, _)| *subject == Subject::Pair);
-            for (_, key) in keys() {
+            for (_, key) in expiry.between(state.clock_ms, clock_ms).filter(|(subject, _)| *subject == Subject::Pair) {
                 if !recorder.has_room(0) {
                     recorder.unlisted(space, false);
                     break;
                 }
                 recorder.changed(space, key, state.get_in(space, key), None);
             }
-            if wants_notices {
-                for (_, key) in keys() {
-                    let own_ms = state.get_in(space, key).and_then(|pair| pair.deadline_ms);
-                    let names =
-                        if own_ms.is_some_and(|ms| ms <= clock_ms) { &["expired"][..] } else { &["hexpired", "del"] };
-                    recorder.messages.extend(names.iter().map(|name| Message::notice(space, key, name)));
-                }
-            }
+        }
+    }
+
+    /// Sends the notices for a pair with these deadlines that is no longer stored, if it had
+    /// expired. Unlike its event, they wait for its removal, which has a budget.
+    fn tell_if_expired(&mut self, key: &[u8], due: Due) {
+        if due.end_ms.is_some_and(|end_ms| end_ms <= self.state.clock_ms) {
+            let by_fields = due.field_ms.is_some_and(|field_ms| Some(field_ms) <= due.end_ms);
+            let names = if by_fields { &["hexpired", "del"][..] } else { &["expired"] };
+            names.iter().for_each(|name| self.send_notice(self.state.selected, key, name));
         }
     }
 
@@ -184,7 +188,8 @@ impl Store {
         own.into_iter().chain(self.other_expiry.summary()).min()
     }
 
-    /// Removes up to `most` expired pairs and fields in order of deadline, space and key. Returns how many.
+    /// Removes up to `most` expired pairs and fields in order of deadline, space and key. Returns
+    /// how many.
     pub(crate) fn remove_expired(&mut self, most: usize) -> usize {
         let (selected, mut count) = (self.state.selected, 0);
         while count < most
@@ -215,9 +220,7 @@ impl Store {
             hash.remove_earliest(count);
             (hash, Some(version))
         });
-        if self.records_notices() {
-            self.send(Message::notice(self.state.selected, key, "hexpired"));
-        }
+        self.send_notice(self.state.selected, key, "hexpired");
         count as usize
     }
 

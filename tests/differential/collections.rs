@@ -1,7 +1,7 @@
 //! The forms of requests on collections, and the words in them.
 //!
-//! `hk`, `lk`, `sk`, `zk` and `tk` are keys that mostly have the right type, and `k` is any key. Scores
-//! and weights are exact in binary notation, so that the order of additions does not matter.
+//! `hk`, `lk`, `sk`, `zk` and `tk` are keys that mostly have the right type, and `k` is any key.
+//! Scores and weights are exact in binary notation, so that the order of additions does not matter.
 
 use fastrand::Rng;
 

@@ -1,4 +1,5 @@
-//! Subscriptions, keyspace notifications and invalidations: a listener gets what it gets from Redis.
+//! Subscriptions, keyspace notifications and invalidations: a listener gets what it gets from
+//! Redis.
 
 use super::Redis;
 use super::wire::{Connection, several};
@@ -11,8 +12,8 @@ const MESSAGES: &str = "PUBLISH a 1; PUBLISH ab 2; PUBLISH b 3; PUBLISH none 4; 
     EVAL_RO return(redis.pcall('publish','ab','9')) 0; PUBSUB NUMSUB a b; PUBSUB SHARDNUMSUB a; PUBSUB NUMPAT; \
     PUBSUB CHANNELS; PUBSUB CHANNELS x*; PUBSUB SHARDCHANNELS; PUBSUB CHANNELS a b";
 
-const CHANGES: &str = "CONFIG SET notify-keyspace-events Kq; CONFIG SET notify-keyspace-events EAKn; \
-    CONFIG GET notify-keyspace-events; SET k 1; SET k 2 EX 900; SETNX k 3; INCR k; INCRBYFLOAT k 1; APPEND k 0; \
+const CHANGES: &str = "CONFIG SET notify-keyspace-events Kq; CONFIG SET notify-keyspace-events EAK; \
+    CONFIG GET notify-keyspace-events; CONFIG SET notify-keyspace-events EAKn; SET k 1; SET k 2 EX 900; SETNX k 3; INCR k; INCRBYFLOAT k 1; APPEND k 0; \
     SETRANGE k 0 7; SETBIT k 0 1; PERSIST k; EXPIRE k 900; COPY k c; RENAME c d; MOVE d 1; MSET a 1 b 2; DEL a a b none; \
     GETDEL k; RPUSH l a b c; LPUSH l d; LSET l 0 e; LINSERT l AFTER e f; LREM l 0 f; LTRIM l 0 2; LMOVE l m LEFT RIGHT; \
     RPOP l; LPOP l; HSET h a 1 b 2; HINCRBY h a 1; HEXPIRE h 900 FIELDS 1 a; HPERSIST h FIELDS 1 a; HDEL h a b; \
@@ -55,7 +56,11 @@ fn listeners_on_another_node_get_the_messages_of_redis() {
         ("HELLO 2", "PSUBSCRIBE __key*", CHANGES),
         ("HELLO 3", TRACKING, WRITES),
         ("HELLO 3", "CLIENT TRACKING ON; MGET a c; EXISTS b", WRITES),
-        ("HELLO 3", "CLIENT TRACKING ON OPTOUT; GET a; CLIENT CACHING NO; GET c; GET d", WRITES),
+        (
+            "HELLO 3",
+            "CLIENT TRACKING ON OPTOUT; GET a; CLIENT CACHING NO; GET c; CLIENT CACHING NO; PING; GET d",
+            WRITES,
+        ),
         ("HELLO 3", "CLIENT TRACKING ON BCAST PREFIX c PREFIX x; CLIENT TRACKING ON BCAST PREFIX cc", WRITES),
     ] {
         let expected = transcript([redis.connect(), redis.connect()], hello, listen, write);

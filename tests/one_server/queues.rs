@@ -114,6 +114,7 @@ fn an_undelivered_element_returns_to_its_queue_if_that_is_set() {
     await_length(&mut producer, ":2");
     assert_eq!([last(&mut producer, "LINDEX jobs 1"), last(&mut producer, "EXISTS ranked")], [r#"$"last""#, ":0"]);
     cluster.run(doomed);
+    cluster.settle();
     cluster.expect_match();
 }
 

@@ -295,6 +295,9 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
                 connection::tracking::note_request(client, command, request);
             }
             let action = table::handler_of(command)(client, request.args);
+            if client.tracking.is_some() {
+                connection::tracking::end_exception(client, command);
+            }
             // Last, because `EXEC` runs other commands.
             client.ran = Some(command.number);
             let is_elsewhere =

@@ -96,6 +96,8 @@ pub(crate) struct Read {
     /// What should be done before it runs. It also works without.
     pub(crate) preparation: Option<BoxFuture<'static, ()>>,
     extent: Extent,
+    /// Whether its reply has copies of elements, which count against a limit.
+    copies: bool,
     run: Box<dyn FnOnce(&CountedView<'_>) -> Frame + Send>,
 }
 
@@ -115,7 +117,7 @@ enum Extent {
 impl Read {
     pub(super) fn new(keys_count: usize, run: impl FnOnce(&CountedView<'_>) -> Frame + Send + 'static) -> Read {
         let (space, extent) = (Space::ZERO, Extent::Values);
-        Read { keys_count, tells_time: false, space, preparation: None, extent, run: Box::new(run) }
+        Read { keys_count, tells_time: false, space, preparation: None, extent, copies: false, run: Box::new(run) }
     }
 
     /// A read that fails if a key has the wrong type.
@@ -145,7 +147,7 @@ impl Read {
 
     /// A read that looks at the elements of collections.
     pub(super) fn of_elements(self) -> Read {
-        Read { extent: Extent::Elements, ..self }
+        Read { extent: Extent::Elements, copies: true, ..self }
     }
 
     /// Whether it can be a [`LoggedRead`], if its request names its keys.
@@ -171,7 +173,7 @@ impl Read {
     /// Reads the state, and returns the reply.
     pub(crate) fn run(self, view: &CountedView<'_>) -> Frame {
         view.space.set(self.space);
-        if self.extent != Extent::Elements {
+        if !self.copies {
             return (self.run)(view);
         }
         if view.copied_bytes.get() > COPIED_BYTES_MAX {

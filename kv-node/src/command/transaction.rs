@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures::FutureExt;
 use kv_store::{Op, Outcome, Space};
 
-use super::connection::tracking;
 use super::read::{CountedView, LoggedRead, Read};
 use super::table::Command;
 use super::{Action, Reply, catalog, try_dispatch};
@@ -144,7 +143,6 @@ fn parts(client: &mut Client, transaction: &Transaction) -> Result<Vec<(Space, P
     };
     let parts = transaction.requests.iter().map(part).collect();
     client.is_executing = false;
-    tracking::end_exception(client);
     parts
 }
 

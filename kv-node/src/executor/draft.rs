@@ -192,8 +192,8 @@ impl Draft {
         outcome
     }
 
-    /// Whether the job has seen a key or field as expired that is live in `stored`, the same state at an
-    /// earlier time.
+    /// Whether the job has seen a key or field as expired that is live in `stored`, the same state
+    /// at an earlier time.
     pub(super) fn has_seen_expiry(&self, stored: &ReadView) -> bool {
         let has_expired = |(space, key): &(Space, Bytes)| {
             let next_ms = stored.get_in(*space, key).and_then(|pair| pair.next_expiry_ms());

@@ -20,7 +20,7 @@ use tracing::warn;
 use super::Node;
 use super::connections::Connection;
 use super::mailbox::{Letter, MAILBOX_BYTES_MAX};
-use super::notifications::Classes;
+use super::notifications;
 use super::subscriptions::{Kind, Subscribers};
 use super::tracking::Caches;
 
@@ -109,16 +109,14 @@ impl Node {
         }
         // A session checks the permissions of its subscriptions against these.
         self.renew_users();
-        let mut classes = None;
         for item in items {
             match item {
                 FeedItem::Message(Message::Published { channel, text, is_sharded }) => {
                     let kind = if is_sharded { Kind::ShardChannel } else { Kind::Channel };
                     registry.subscribers.deliver(self, kind, &channel, &text);
                 }
-                FeedItem::Message(Message::Notice { space, key, name }) => {
-                    for (channel, text) in classes.get_or_insert_with(|| Classes::of(self)).messages(space, &key, name)
-                    {
+                FeedItem::Message(Message::Notice { space, key, name, setting }) => {
+                    for (channel, text) in notifications::messages(&setting, space, &key, name) {
                         registry.subscribers.deliver(self, Kind::Channel, &channel, &text);
                     }
                 }
@@ -132,8 +130,8 @@ impl Node {
     }
 
     fn disconnect_listeners(&self, registry: &Registry, reason: &str) {
-        let alive = registry.connections().filter(|connection| !connection.is_killed());
-        let count = alive.filter(|connection| self.connections.kill(connection.id)).count();
+        let open = registry.connections().filter(|connection| connection.mailbox.close());
+        let count = open.map(|connection| self.connections.end(connection.id)).count();
         if count > 0 {
             warn!(clients = count, reason, "disconnected subscribers and tracking clients");
         }
@@ -141,7 +139,8 @@ impl Node {
 
     /// Gives a message to a connection, or disconnects it if too many wait.
     pub(super) fn post(&self, connection: &Connection, letter: &Arc<Letter>) {
-        if !connection.is_killed() && !connection.mailbox.put(letter) && self.connections.kill(connection.id) {
+        if !connection.mailbox.put(letter) && connection.mailbox.close() {
+            self.connections.end(connection.id);
             warn!(client = connection.id, limit = MAILBOX_BYTES_MAX, "disconnected a client: too many unread messages");
         }
     }

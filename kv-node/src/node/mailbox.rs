@@ -33,25 +33,34 @@ pub(crate) struct Mailbox(Mutex<Waiting>);
 struct Waiting {
     letters: Vec<Arc<Letter>>,
     bytes: usize,
+    is_closed: bool,
     waker: Option<Waker>,
 }
 
 impl Mailbox {
-    /// Returns `false` if it is full. Then it stays so, and has nothing to take: a client must not
-    /// get what follows a lost message.
+    /// Returns `false` if it is full or closed.
     #[must_use]
     pub(crate) fn put(&self, letter: &Arc<Letter>) -> bool {
         let waiting = &mut *self.0.lock();
-        waiting.bytes = waiting.bytes.saturating_add(letter.bytes);
-        if waiting.bytes > MAILBOX_BYTES_MAX {
-            waiting.letters = Vec::new();
+        if waiting.is_closed || waiting.bytes + letter.bytes > MAILBOX_BYTES_MAX {
             return false;
         }
+        waiting.bytes += letter.bytes;
         waiting.letters.push(Arc::clone(letter));
         if let Some(waker) = waiting.waker.take() {
             waker.wake();
         }
         true
+    }
+
+    /// Drops its messages and all later ones: a client must not get what follows a lost message.
+    /// Returns whether it was open.
+    pub(crate) fn close(&self) -> bool {
+        !std::mem::replace(&mut *self.0.lock(), Waiting { is_closed: true, ..Waiting::default() }).is_closed
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.lock().is_closed
     }
 
     /// Ready when there is something to take.
@@ -66,9 +75,7 @@ impl Mailbox {
 
     pub(crate) fn take(&self, protocol: Protocol) -> impl Iterator<Item = Frame> + use<> {
         let waiting = &mut *self.0.lock();
-        if !waiting.letters.is_empty() {
-            waiting.bytes = 0;
-        }
+        waiting.bytes = 0;
         std::mem::take(&mut waiting.letters).into_iter().map(move |letter| {
             Frame::Encoded(letter.encoded[protocol as usize].get_or_init(|| letter.frame.to_bytes(protocol)).clone())
         })

@@ -34,19 +34,21 @@ impl Classes {
         let letters = self.0.strip_prefix(ALL).map_or_else(|| self.0.clone(), |others| [b"A", others].concat());
         letters.into_iter().map(char::from).collect()
     }
+}
 
-    /// The channels and texts for a notice.
-    pub(super) fn messages(
-        &self,
-        space: Space,
-        key: &Bytes,
-        name: &'static str,
-    ) -> impl Iterator<Item = (Bytes, Bytes)> {
-        let wants = |letter| self.0.contains(&letter) && self.0.contains(&class_of(name)) && space != Space::SYSTEM;
-        let channel = |kind, rest: &[u8]| [format!("__key{kind}@{}__:", space.get()).as_bytes(), rest].concat().into();
-        let by_key = wants(b'K').then(|| (channel("space", key), Bytes::from(name)));
-        by_key.into_iter().chain(wants(b'E').then(|| (channel("event", name.as_bytes()), key.clone())))
-    }
+/// The channels and texts for a notice, under this [text](Classes::text) of the setting.
+pub(super) fn messages(
+    setting: &[u8],
+    space: Space,
+    key: &Bytes,
+    name: &'static str,
+) -> impl Iterator<Item = (Bytes, Bytes)> {
+    let class = class_of(name);
+    let has_class = setting.contains(&class) || setting.contains(&b'A') && ALL.contains(&class);
+    let wants = |letter| has_class && setting.contains(&letter) && space != Space::SYSTEM;
+    let channel = |kind, rest: &[u8]| [format!("__key{kind}@{}__:", space.get()).as_bytes(), rest].concat().into();
+    let by_key = wants(b'K').then(|| (channel("space", key), Bytes::from(name)));
+    by_key.into_iter().chain(wants(b'E').then(|| (channel("event", name.as_bytes()), key.clone())))
 }
 
 fn class_of(name: &str) -> u8 {

@@ -206,7 +206,8 @@ impl Presence {
                 let links = &mut self.0.tables.lock().links;
                 let link = links.get_mut(&peer).expect("only this removes it");
                 match answer {
-                    Ok(Ok(answer)) if answer == ACCEPTED => (link.known_version, link.is_deaf) = (version, false),
+                    Ok(Ok(answer)) if answer == ACCEPTED && link.is_deaf => *link = Link::default(),
+                    Ok(Ok(answer)) if answer == ACCEPTED => link.known_version = version,
                     // It has forgotten the earlier calls.
                     Ok(Ok(_)) if link.number > 1 => *link = Link::default(),
                     _ => *link = Link { is_deaf: true, ..Link::default() },
@@ -236,7 +237,9 @@ impl Presence {
     ) -> Option<u64> {
         let Tables { own, version, links, .. } = &mut *self.0.tables.lock();
         let link = links.get_mut(&peer).expect("only its task removes it");
-        if link.number == 0 && *version > 0 {
+        if link.is_deaf {
+            // An empty call finds out whether it listens.
+        } else if link.number == 0 && *version > 0 {
             (link.unsent, *run) = (own.keys().cloned().collect(), fastrand::u64(..));
         } else if link.unsent.is_empty() && (own.is_empty() || !is_heartbeat) {
             return None;

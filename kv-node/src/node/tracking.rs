@@ -4,7 +4,7 @@
 //! after the read is never missed, and never overtakes the reply. As in Redis, the keys of all
 //! databases count as one set.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
@@ -18,8 +18,8 @@ use crate::resp::Frame;
 /// Most bytes that the table takes. Beyond that, keys are invalidated although they are unchanged.
 const TABLE_BYTES_MAX: usize = 128 << 20;
 /// About what a key takes in the table, beside its name, and what each of its clients takes.
-const KEY_BYTES: usize = 96;
-const CLIENT_BYTES: usize = 16;
+const KEY_BYTES: usize = 256;
+const CLIENT_BYTES: usize = 32;
 
 /// Where the invalidations of one connection go. They end when it is dropped.
 pub(crate) struct Cache {
@@ -35,6 +35,21 @@ pub(crate) struct Tracking {
     pub(crate) is_noloop: bool,
     /// Whether `CLIENT CACHING` has made an exception of the next request.
     pub(crate) has_exception: bool,
+    /// The keys whose replies are not sent yet, if another connection gets the invalidations.
+    pub(crate) unanswered: Vec<Bytes>,
+}
+
+impl Tracking {
+    /// The replies have been sent. An invalidation on another connection may have come before its
+    /// reply, and so has not removed that from the cache: it is sent again.
+    pub(crate) fn repeat_invalidations(&mut self, node: &Node) {
+        for key in self.unanswered.drain(..) {
+            let caches = &node.listeners.lock().caches;
+            if !caches.by_key.get(&key).is_some_and(|readers| readers.contains_key(&self.cache.connection.id)) {
+                self.cache.tell(node, Some(&key));
+            }
+        }
+    }
 }
 
 /// Which keys a connection is told of.
@@ -54,7 +69,7 @@ pub(crate) enum Mode {
 pub(crate) struct Caches {
     all: Vec<Weak<Cache>>,
     broadcast: Vec<Weak<Cache>>,
-    by_key: HashMap<Bytes, Vec<Weak<Cache>>>,
+    by_key: HashMap<Bytes, BTreeMap<u64, Weak<Cache>>>,
     bytes: usize,
 }
 
@@ -85,12 +100,11 @@ impl Caches {
         }
         let readers = self.by_key.entry(Bytes::copy_from_slice(key)).or_insert_with(|| {
             self.bytes += KEY_BYTES + key.len();
-            Vec::new()
+            BTreeMap::new()
         });
-        self.bytes -= readers.len() * CLIENT_BYTES;
-        readers.retain(|other| other.strong_count() > 0 && other.as_ptr() != Arc::as_ptr(cache));
-        readers.push(Arc::downgrade(cache));
-        self.bytes += readers.len() * CLIENT_BYTES;
+        if readers.insert(cache.connection.id, Arc::downgrade(cache)).is_none() {
+            self.bytes += CLIENT_BYTES;
+        }
     }
 
     /// A key has changed.
@@ -105,7 +119,7 @@ impl Caches {
     fn forget(&mut self, node: &Node, key: &Bytes) {
         let Some(readers) = self.by_key.remove(key) else { return };
         self.bytes -= KEY_BYTES + key.len() + readers.len() * CLIENT_BYTES;
-        readers.iter().filter_map(Weak::upgrade).for_each(|cache| cache.tell(node, Some(key)));
+        readers.values().filter_map(Weak::upgrade).for_each(|cache| cache.tell(node, Some(key)));
     }
 
     /// Any key may have changed.

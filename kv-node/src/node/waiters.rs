@@ -12,12 +12,13 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kv_repl::KeyTracker;
 use kv_store::{Kind, ListRef, PairRef, SortedSetRef, Space, StreamRef};
 use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -131,20 +132,20 @@ impl Wanted {
         }
     }
 
-    fn queue_name(&self, key: &[u8]) -> Bytes {
-        let mut name = vec![TOPIC, self.kind as u8];
-        name.put_u32(self.space.get());
-        for part in [key, &self.group] {
-            name.put_u32(part.len() as u32);
-            name.put_slice(part);
-        }
-        name.into()
+    /// For each key, a name of a fixed length.
+    fn queue_names(&self) -> Vec<Bytes> {
+        let common = Sha256::new().chain_update([self.kind as u8]).chain_update(self.space.get().to_le_bytes());
+        let common = common.chain_update((self.group.len() as u64).to_le_bytes()).chain_update(&self.group);
+        self.keys
+            .iter()
+            .map(|key| [&[TOPIC], &common.clone().chain_update(key).finalize()[..16]].concat().into())
+            .collect()
     }
 }
 
 impl<'a> Place<'a> {
     pub(crate) fn new(node: &'a Node, wanted: &'a Wanted) -> Place<'a> {
-        let names = wanted.keys.iter().map(|key| wanted.queue_name(key)).collect();
+        let names = wanted.queue_names();
         let (since_ms, mut queues) = (node.backend.clock_ms(), node.waiters.0.lock());
         queues.places_count += wanted.keys.len() as u64;
         Place { node, wanted, number: queues.places_count, since_ms, names, shown: Vec::new() }

@@ -127,7 +127,7 @@ pub(crate) struct Applying<'a> {
     /// The size of the large values that something else shares, and that no write has copied yet.
     lent_bytes: usize,
     /// How many bytes of large values it may have copied.
-    copied_bytes: usize,
+    pub(crate) copied_bytes: usize,
     /// The memory limit that each of its ops must keep.
     memory_limit_bytes: Option<u64>,
 }
@@ -190,7 +190,7 @@ impl<'a> Applying<'a> {
 
     /// Runs an op of a kind that is allowed in a transaction, and that no other one wraps.
     fn run_whole(&mut self, op: &Op<'_>) -> Outcome {
-        if self.store.records_notices() { self.run_with_notices(op) } else { self.run(op) }
+        if self.store.notices_setting().is_some() { self.run_with_notices(op) } else { self.run(op) }
     }
 
     fn run(&mut self, op: &Op<'_>) -> Outcome {

@@ -8,11 +8,10 @@ use crate::collection::{
     CollectionOp, End, GroupOp, HashOp, Kind, ListOp, ParkOp, SetOp, SetOperator, SortedRange, SortedSetOp, StreamOp,
     StreamRef,
 };
-use crate::message::Message;
 use crate::op::{Deadline, Effect, Op};
 use crate::outcome::Outcome;
-use crate::pair::PairRef;
 use crate::space::Space;
+use crate::store::Store;
 
 type Names = &'static [&'static str];
 
@@ -22,23 +21,33 @@ const REMOVALS: [&str; 3] = ["del", "rename_from", "move_from"];
 impl Applying<'_> {
     /// Runs an op that no other one wraps, and sends its notices.
     pub(super) fn run_with_notices(&mut self, op: &Op<'_>) -> Outcome {
-        let look =
-            |pair: Option<PairRef<'_>>| pair.map(|pair| (pair.version, StreamRef::of(Some(pair)).map(StreamRef::len)));
+        // The stored version: the one that is seen can stay the same if an expired field is set.
+        let look = |store: &Store, space, key: &[u8]| {
+            let pair = store.tree_of(space)?.get(key).filter(|pair| !pair.is_expired(store.clock_ms()))?;
+            Some((pair.version, StreamRef::of(Some(pair)).map(StreamRef::len)))
+        };
         let mut keys = Vec::new();
         op.for_each_effect(&mut |effect| match effect {
             Effect::Key(space, key, _) if space != Space::SYSTEM => {
-                keys.push((keys.len(), space, key, look(self.store.get_in(space, key))));
+                keys.push((keys.len(), space, key, look(self.store, space, key)));
             }
             _ => {}
         });
         let outcome = self.run(op);
         let inner = if let Op::InSpace { op, .. } = op { op } else { op };
-        if tells_second_key_first(inner) {
+        let is_copy = matches!(inner, Op::Copy { .. } | Op::CopyToSpace { .. });
+        // The target of a copy is new even if it replaces a key, and is told of first.
+        if let (true, Some(&(_, space, key, before))) = (is_copy, keys.first())
+            && before != look(self.store, space, key)
+        {
+            self.store.send_notice(space, key, "new");
+        }
+        if is_copy || matches!(inner, Op::Collection { op: CollectionOp::List(ListOp::Move { .. }), .. }) {
             keys.reverse();
         }
         let mut removed = BTreeSet::new();
         for (position, space, key, before) in keys {
-            let after = look(self.store.get_in(space, key));
+            let after = look(self.store, space, key);
             if before == after || after.is_none() && !removed.insert((space, key)) {
                 continue;
             }
@@ -48,18 +57,15 @@ impl Applying<'_> {
                 op => of_op(op, position, after.is_some()),
             };
             let is_emptied = after.is_none() && !names.iter().any(|name| REMOVALS.contains(name));
-            let all = before.is_none().then_some("new").into_iter().chain(names.iter().copied());
-            all.chain(is_emptied.then_some("del")).for_each(|name| self.store.send(Message::notice(space, key, name)));
+            let created = (before.is_none() && !is_copy).then_some("new");
+            created
+                .into_iter()
+                .chain(names.iter().copied())
+                .chain(is_emptied.then_some("del"))
+                .for_each(|name| self.store.send_notice(space, key, name));
         }
         outcome
     }
-}
-
-fn tells_second_key_first(op: &Op<'_>) -> bool {
-    matches!(
-        op,
-        Op::Copy { .. } | Op::CopyToSpace { .. } | Op::Collection { op: CollectionOp::List(ListOp::Move { .. }), .. }
-    )
 }
 
 /// `position` is that of the key among the op's effects.

@@ -128,10 +128,12 @@ impl Backup {
                 self.hashed += self.view.digest_of_one(key, &pair);
             }
             last = key;
-            if pair.is_expired(self.view.clock_ms()) {
-                continue;
-            }
+            let clock_ms = self.view.clock_ms();
+            let Some(pair) = pair.seen_at(clock_ms) else { continue };
             for (written, item) in (skipped + 1..).zip(Item::all_of(key, pair, skipped)) {
+                if matches!(item, Item::Element(.., Some(deadline_ms)) if deadline_ms <= clock_ms) {
+                    continue;
+                }
                 item.write(&mut block);
                 self.content.add(space, &item);
                 if block.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES {

@@ -88,10 +88,18 @@ impl<'a> HashRef<'a> {
         Some((found.value, found.deadline_ms))
     }
 
-    /// The field with `rank` fields before it, and its value. That takes O(log n), or O(n) until
-    /// the store has removed all fields that have expired.
+    /// The field with `rank` fields before it, and its value. See [`by_rank`](HashRef::by_rank).
     pub fn nth(self, rank: u64) -> Option<(&'a [u8], &'a [u8])> {
-        if self.expired().is_some() { self.iter().nth(usize::try_from(rank).ok()?) } else { self.elements.nth(rank) }
+        self.by_rank()(rank)
+    }
+
+    /// A function that finds a field by its rank in O(log n). Making it takes O(n) while the store
+    /// has yet to remove fields that have expired.
+    pub fn by_rank(self) -> impl Fn(u64) -> Option<(&'a [u8], &'a [u8])> {
+        let live: Option<Vec<_>> = self.expired().map(|_| self.iter().collect());
+        move |rank| {
+            live.as_ref().map_or_else(|| self.elements.nth(rank), |live| live.get(usize::try_from(rank).ok()?).copied())
+        }
     }
 
     /// All fields with their values.
@@ -121,7 +129,8 @@ impl<'a> HashRef<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HashOp<'a> {
-    /// Sets fields, without deadlines (Redis: HSET, HSETNX). Outcome `Count`: the number of new ones.
+    /// Sets fields, without deadlines (Redis: HSET, HSETNX). Outcome `Count`: the number of new
+    /// ones.
     Set {
         /// The fields with their values.
         fields: Vec<(&'a [u8], &'a [u8])>,
@@ -273,6 +282,8 @@ impl<'a> HashOp<'a> {
 struct HashEditor<'e> {
     stored: &'e mut Editor,
     clock_ms: u64,
+    /// The size of the values that it has stored again, with another deadline.
+    copied_bytes: usize,
 }
 
 impl HashEditor<'_> {
@@ -315,8 +326,13 @@ impl HashEditor<'_> {
         } else if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.clock_ms) {
             self.stored.remove(field);
             2
+        } else if before == deadline_ms {
+            self.stored.is_changed = true;
+            1
         } else {
-            self.put(field, &Vec::from(value), deadline_ms);
+            let value = Vec::from(value);
+            self.copied_bytes += value.len();
+            self.put(field, &value, deadline_ms);
             1
         }
     }
@@ -325,15 +341,17 @@ impl HashEditor<'_> {
 impl Applying<'_> {
     fn edit_hash<T>(&mut self, key: &[u8], change: impl FnOnce(&mut HashEditor<'_>) -> T) -> Result<T, Outcome> {
         let clock_ms = self.clock_ms();
-        self.edit(key, Kind::Hash, |stored| {
-            let mut hash = HashEditor { stored, clock_ms };
+        let (result, copied_bytes) = self.edit(key, Kind::Hash, |stored| {
+            let mut hash = HashEditor { stored, clock_ms, copied_bytes: 0 };
             let result = change(&mut hash);
             // If only expired fields are left, the key goes with them.
             if hash.seen().is_empty() {
                 hash.stored.remove_ranks(0..hash.stored.elements().len());
             }
-            result
-        })
+            (result, hash.copied_bytes)
+        })?;
+        self.copied_bytes += copied_bytes;
+        Ok(result)
     }
 
     /// Removes members, and counts those that were present.

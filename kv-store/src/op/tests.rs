@@ -437,7 +437,7 @@ fn first_key<'a>(op: &Op<'a>) -> Option<&'a [u8]> {
         Op::UnderRules { op, .. } | Op::InSpace { space: Space::ZERO, op } => first_key(op),
         Op::ChangeBits { key, .. } | Op::CombineBits { key, .. } | Op::CopyToSpace { from: key, .. } => Some(key),
         Op::Collection { key, .. } => Some(key),
-        Op::InSpace { .. } | Op::ClearAll | Op::SwapSpaces { .. } => None,
+        Op::InSpace { .. } | Op::ClearAll | Op::SwapSpaces { .. } | Op::Publish { .. } => None,
         Op::DeleteRange { .. } | Op::Scan { .. } | Op::Clear | Op::Clock | Op::Transaction { .. } => None,
         Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => None,
     }

@@ -58,7 +58,7 @@ fn tree_of(model: &Model) -> Tree {
 fn run(tree: &mut Tree, model: &mut Model, number: u64, step: &Step) {
     match step {
         Step::Insert(key) => {
-            let replaced = tree.insert(key, pair(number)).map(|old| old.deadline_ms);
+            let replaced = tree.insert(key, pair(number)).map(|old| old.end_ms);
             assert_eq!(replaced, model.insert(key.clone(), number).map(|number| pair(number).deadline_ms));
         }
         Step::Remove(key) => remove(tree, model, key),

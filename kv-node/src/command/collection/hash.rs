@@ -277,6 +277,7 @@ fn random_fields(client: &mut Client, request: &[Bytes]) -> Result<Action, Comma
     let sample = Sample::read(&request[2..], "WITHVALUES")?;
     read(&request[1], Sample::cost(sample, || cost_of(client, &request[1..2])), move |pair| {
         let hash = HashRef::of(pair)?;
-        Ok(Sample::reply(sample, hash.len(), |rank| hash.nth(rank).map(|(field, value)| (bulk(field), bulk(value)))))
+        let by_rank = hash.by_rank();
+        Ok(Sample::reply(sample, hash.len(), |rank| by_rank(rank).map(|(field, value)| (bulk(field), bulk(value)))))
     })
 }

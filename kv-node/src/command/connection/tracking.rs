@@ -12,7 +12,7 @@ use crate::command::blocked::copies;
 use crate::node::client::Client;
 use crate::node::tracking::{Cache, Mode, Tracking};
 use crate::resp::Frame;
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
+use crate::spec::{Argument, CommandError, Flags, Group, Request, Spec};
 
 /// Most prefixes of a connection. Each is compared with each key that changes.
 const PREFIXES_COUNT_MAX: usize = 1000;
@@ -112,6 +112,8 @@ pub(super) fn switch(client: &mut Client, request: &[Bytes]) -> Result<Action, C
     if mode == Mode::Broadcast && options.prefixes.is_empty() && !prefixes.contains(&Bytes::new()) {
         prefixes.push(Bytes::new());
     }
+    let unanswered =
+        client.tracking.as_mut().map(|tracking| std::mem::take(&mut tracking.unanswered)).unwrap_or_default();
     // The keys that it has read so far stay tracked.
     let cache = client.tracking.take().map(|tracking| tracking.cache).unwrap_or_else(|| {
         let cache = Arc::new(Cache { connection: Arc::clone(&client.connection), prefixes: Default::default() });
@@ -121,7 +123,7 @@ pub(super) fn switch(client: &mut Client, request: &[Bytes]) -> Result<Action, C
     });
     *cache.prefixes.lock() = prefixes;
     client.connection.activity.redirect.store(options.redirect.unwrap_or(0) as i64, Relaxed);
-    client.tracking = Some(Tracking { cache, mode, is_noloop: options.noloop, has_exception: false });
+    client.tracking = Some(Tracking { cache, mode, is_noloop: options.noloop, has_exception: false, unanswered });
     client.publish();
     Ok(Action::Reply(Frame::OK))
 }
@@ -145,7 +147,7 @@ pub(super) fn info(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandEr
     let redirect = client.connection.activity.redirect.load(Relaxed);
     let (flags, mut prefixes) = match &client.tracking {
         None => (vec!["off"], Vec::new()),
-        Some(Tracking { cache, mode, is_noloop, has_exception }) => {
+        Some(Tracking { cache, mode, is_noloop, has_exception, .. }) => {
             let is_broken = redirect > 0 && client.node.connections.get(redirect.unsigned_abs()).is_none();
             let flags = [
                 ("on", true),
@@ -180,15 +182,16 @@ pub(in crate::command) fn note_request(client: &mut Client, command: &Spec, requ
         Mode::Broadcast => false,
     };
     if is_tracked && (command.flags.contains(Flags::READONLY) || command.group == Group::Scripting) {
-        let caches = &mut client.node.listeners.lock().caches;
-        request.keys().iter().flatten().for_each(|key| caches.note(&client.node, &tracking.cache, key));
+        let (keys, caches) = (request.keys().unwrap_or_default(), &mut client.node.listeners.lock().caches);
+        keys.iter().for_each(|key| caches.note(&client.node, &tracking.cache, key));
+        if client.connection.activity.redirect.load(Relaxed) > 0 {
+            tracking.unanswered.extend(keys);
+        }
     }
-    // An exception holds for a whole transaction.
-    let is_transaction = client.is_executing || command.handling.contains(Handling::AT_ONCE);
-    tracking.has_exception &= is_transaction || command.group == Group::Connection;
 }
 
-/// A transaction has been handled.
-pub(in crate::command) fn end_exception(client: &mut Client) {
-    client.tracking.iter_mut().for_each(|tracking| tracking.has_exception = false);
+/// A request has been handled. An exception holds for one, or for a whole transaction.
+pub(in crate::command) fn end_exception(client: &mut Client, command: &Spec) {
+    let goes_on = client.is_executing || client.transaction.is_some() || command.name.starts_with("client|");
+    client.tracking.iter_mut().for_each(|tracking| tracking.has_exception &= goes_on);
 }

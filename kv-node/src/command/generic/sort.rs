@@ -36,7 +36,7 @@ const SORT_RO: Command = Command {
     complexity: "O(n log n)",
     summary: "Returns the elements of a list, set or sorted set in order.",
     arguments: &[KEY, BY, LIMIT, GET, ORDER, ALPHA],
-    differs: "`ALPHA` compares bytes, whatever the locale.",
+    differs: "`ALPHA` compares bytes, whatever the locale. `STORE` notifies of `del` and `rpush`, not of `sortstore`.",
     run: sort,
     ..Command::DEFAULT
 };
@@ -80,8 +80,8 @@ fn sort(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let sort = Sort::read(request)?;
     let (has_patterns, target) = (sort.has_patterns(), sort.store_at.map(|at| request[at].clone()));
     let cost = cost_of(client, &request[1..2]).saturating_mul(1 + sort.get.len());
-    let read = Read::typed(cost, move |view| sort.run(view));
-    let read = if has_patterns { read.of_state() } else { read.of_elements() };
+    let read = Read::typed(cost, move |view| sort.run(view)).of_elements();
+    let read = if has_patterns { read.of_state() } else { read };
     let (Some(target), space) = (target, client.database) else { return Ok(Action::Read(read)) };
     let write = move |sorted: Frame| {
         let Frame::Array(items) = sorted else { return Ok((Vec::new(), sorted)) };

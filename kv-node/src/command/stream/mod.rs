@@ -84,6 +84,9 @@ fn delivery_frame(delivery: &Delivery) -> Frame {
 fn reply(outcome: Outcome, refused: impl FnOnce(StreamError) -> String) -> Frame {
     match outcome {
         Outcome::Stream(StreamOutcome::Added(id)) => id_frame(id),
+        Outcome::Stream(StreamOutcome::Refused { error: StreamError::NameTooLong, .. }) => {
+            Frame::error("ERR the name of a group or consumer exceeds the limit of 1024 bytes")
+        }
         Outcome::Stream(StreamOutcome::Refused { error, .. }) => Frame::error(refused(error)),
         other => reply_to_write(other),
     }

@@ -6,12 +6,14 @@ use kv_store::{GroupOp, Kind, Outcome, ReadView, Space, StreamId, StreamOutcome,
 use tokio::time::Instant;
 
 use super::{
-    ALL, CONSUMER, COUNT, END, GROUP, ID, START, STREAM, delivery_frame, end, entry_frame, id, no_key_or_group, start,
+    ALL, CONSUMER, COUNT, END, GROUP, ID, START, STREAM, delivery_frame, end, entry_frame, id, no_key_or_group, reply,
+    start,
 };
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::blocked::{Blocked, Woken, copies, deadline};
 use crate::command::collection::{KEY, PER_RANGE, cost_of, cost_of_up_to, read, read_many, slices};
+use crate::command::read::{COPIED_BYTES_MAX, TOO_MANY_ELEMENTS};
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
@@ -180,21 +182,30 @@ impl Reading {
         &self,
         stream_of: impl Fn(&[u8]) -> Result<StreamRef<'v>, WrongType>,
     ) -> Result<Option<Frame>, WrongType> {
-        let mut found = Vec::new();
+        let (mut found, mut bytes) = (Vec::new(), 0);
         for (key, position) in &self.streams {
             let stream = stream_of(key)?;
             let after =
                 position.id_before(stream).next().into_iter().flat_map(|first| stream.range(first..=StreamId::MAX));
             let entries: Vec<Frame> =
                 after.take(usize::try_from(self.count).unwrap_or(usize::MAX)).map(entry_frame).collect();
+            bytes += entries.iter().map(Frame::size_bytes).sum::<usize>();
+            // A key may be named many times.
+            if bytes > COPIED_BYTES_MAX {
+                return Ok(Some(Frame::error(TOO_MANY_ELEMENTS)));
+            }
             found.extend((!entries.is_empty()).then(|| (Frame::Bulk(key.clone()), Frame::Array(entries))));
         }
         Ok((!found.is_empty()).then_some(Frame::Named(found)))
     }
 
     /// The same for a blocked client. From now on it reads after the ids that it has begun at.
-    fn look(&mut self, state: &ReadView, space: Space) -> Result<Option<Frame>, WrongType> {
-        let (stream_of, mut count) = (|key: &[u8]| StreamRef::of(state.get_in(space, key)), 0);
+    /// Once it waits, a key of another type counts as absent.
+    fn look(&mut self, state: &ReadView, space: Space, has_waited: bool) -> Result<Option<Frame>, WrongType> {
+        let stream_of = |key: &[u8]| {
+            StreamRef::of(state.get_in(space, key).filter(|pair| !has_waited || pair.kind() == Kind::Stream))
+        };
+        let mut count = 0;
         for (key, position) in &mut self.streams {
             let stream = stream_of(key)?;
             let id = position.id_before(stream);
@@ -208,10 +219,15 @@ impl Reading {
         let node = blocked.node();
         let mut changes: Vec<_> = self.streams.iter().map(|(key, _)| KeyChanges::new(&node, space, key)).collect();
         blocked.catch_up().await?;
+        let mut has_waited = false;
         loop {
             let mut state = None;
             node.backend.read(&mut |now| state = Some(now.clone()));
-            let found = self.look(&state.expect("the backend has called the closure"), space);
+            let found = self.look(
+                &state.expect("the backend has called the closure"),
+                space,
+                std::mem::replace(&mut has_waited, true),
+            );
             if let Some(entries) = found.map_err(|error| reply_to_write(error.into()))? {
                 node.renew_users();
                 return blocked.check_permissions().map(|()| entries);
@@ -300,9 +316,9 @@ fn delivered(outcome: Outcome, wanted: &Wanted, after: &[Option<StreamId>]) -> F
             });
             Some(named.collect::<Vec<_>>()).filter(|named| !named.is_empty()).map_or(Frame::NullArray, Frame::Named)
         }
-        Outcome::Stream(StreamOutcome::Refused { key, .. }) => Frame::error(
-            no_key_or_group(&wanted.keys[key as usize], &wanted.group) + " in XREADGROUP with GROUP option",
-        ),
+        Outcome::Stream(StreamOutcome::Refused { key, .. }) => reply(outcome, |_| {
+            no_key_or_group(&wanted.keys[key as usize], &wanted.group) + " in XREADGROUP with GROUP option"
+        }),
         Outcome::NotDone => Frame::NullArray,
         other => reply_to_write(other),
     }

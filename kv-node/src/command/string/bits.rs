@@ -188,13 +188,9 @@ fn bit_count(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     // Both may mean the first byte if the value is shorter.
     let is_backward = matches!(range, [first, last] | [first, last, _]
         if parse_integer(first).zip(parse_integer(last)).is_some_and(|(first, last)| last < first && first < 0));
-    let part = if range.len() == 1 { Err(CommandError::Syntax) } else { Part::read(range) };
-    let part = part.map_err(CommandError::into_frame);
-    // As in Redis, an invalid range is no error if the key is absent.
-    Ok(Action::read_string(&request[1], move |pair| match (pair, &part) {
-        (Some(pair), Ok(part)) if !is_backward => Frame::Integer(count_bits(pair.value, part.bits(pair.value))),
-        (Some(_), Err(error)) if !is_backward => error.clone(),
-        _ => Frame::Integer(0),
+    let part = if range.len() == 1 { Err(CommandError::Syntax) } else { Part::read(range) }?;
+    Ok(Action::read_string(&request[1], move |pair| {
+        Frame::Integer(pair.filter(|_| !is_backward).map_or(0, |pair| count_bits(pair.value, part.bits(pair.value))))
     }))
 }
 
@@ -220,13 +216,9 @@ fn bit_position(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         [first, _, unit] => Part::read(&[first.clone(), first.clone(), unit.clone()]).map(drop),
         _ => Ok(()),
     };
-    let part = unit_checked.and_then(|()| Part::read(&request[3..])).map_err(CommandError::into_frame);
+    let part = unit_checked.and_then(|()| Part::read(&request[3..]))?;
     Ok(Action::read_string(&request[1], move |pair| {
         let Some(pair) = pair else { return Frame::Integer(if is_set { -1 } else { 0 }) };
-        let part = match &part {
-            Ok(part) => part,
-            Err(error) => return error.clone(),
-        };
         let bits = part.bits(pair.value);
         let found = find_bit(pair.value, bits.clone(), is_set);
         // Clear bits follow after the end of a value, unless the client gives an end.

@@ -33,7 +33,7 @@ fn bits_are_counted_and_found() {
     );
     check(
         &["BITCOUNT a 0", "SET a 1", "BITCOUNT a 0", "BITCOUNT a 0 1 BAD", "BITPOS a 2"],
-        ":0\r\n+OK\r\n-ERR syntax error\r\n-ERR syntax error\r\n-ERR The bit argument must be 1 or 0.\r\n",
+        "-ERR syntax error\r\n+OK\r\n-ERR syntax error\r\n-ERR syntax error\r\n-ERR The bit argument must be 1 or 0.\r\n",
     );
 }
 

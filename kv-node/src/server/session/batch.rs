@@ -38,7 +38,7 @@ use crate::node::staleness::Staleness;
 use crate::node::transaction::Executed;
 use crate::node::{Node, errors};
 use crate::resp::{Frame, Protocol};
-use crate::spec::{CommandError, Handling, Request};
+use crate::spec::{CommandError, Flags, Handling, Request};
 use crate::util::blocking::block;
 
 /// Reads of up to this many keys run on the live state. Longer ones run on a view of it, so that
@@ -262,7 +262,8 @@ impl<'a> Batch<'a> {
     /// Adds the reply to a request that has been handled, and returns its place. It is empty yet.
     fn add_reply(&mut self, client: &mut Client) -> usize {
         let slot = self.replies.len();
-        if !client.takes_reply() {
+        // The confirmations of subscriptions are messages, and may carry others.
+        if !client.takes_reply() && !self.requests[slot].has_flag(Flags::PUBSUB | Flags::NOSCRIPT) {
             self.unwanted.push(slot);
         }
         self.replies.push(Reply { frame: Frame::Null, protocol: client.protocol, command: client.ran.take() });

@@ -42,7 +42,7 @@ use tracing::warn;
 use crate::command::{may_listen, next_message, permitted_message};
 use crate::node::access::protection::Admission;
 use crate::node::client::Client;
-use crate::node::connections::Connection;
+use crate::node::connections::{Connection, Unblocked};
 use crate::node::parking::Lease;
 use crate::resp::{Frame, Protocol, RequestDecoder, RequestError};
 use batch::{Batch, Next};
@@ -171,7 +171,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 }
                 self.connection.activity.unread_bytes.store(self.outbox.bytes(), Relaxed);
                 if !self.waiting.is_empty() && stop.is_cancelled() {
-                    return End::Answered;
+                    return self.end_when_stopped();
                 }
                 continue;
             }
@@ -202,7 +202,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                         return End::Now;
                     }
                 }
-                () = stop.cancelled() => return if self.connection.is_killed() { End::Now } else { End::Answered },
+                () = stop.cancelled() => return self.end_when_stopped(),
                 () = standstill(), if !self.outbox.is_empty() => if self.outbox.is_total_exceeded() {
                     log_disconnect(&self.connection, Bound::AllClients);
                     return End::Now;
@@ -215,9 +215,17 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         }
     }
 
+    /// A listener that has lost a message is not waited for: it may have stopped reading.
+    fn end_when_stopped(&self) -> End {
+        if self.connection.is_killed() || self.connection.mailbox.is_closed() { End::Now } else { End::Answered }
+    }
+
     /// Sends the replies of a batch, or queues them.
     fn put(&mut self, replies: Vec<Reply>) -> std::io::Result<()> {
         self.outbox.put(replies)?;
+        if let Some(tracking) = &mut self.client.tracking {
+            tracking.repeat_invalidations(&self.client.node);
+        }
         if self.client.node.options.parks_pops {
             let leases = std::mem::take(&mut *self.connection.leases.lock());
             // A client whose input has ended may be gone, although writing to it succeeds.
@@ -278,9 +286,12 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     ) -> Option<(Next, Vec<Reply>)> {
         // A client that is gone must not take an element.
         let waits_for_hangup = !batch.waits_for_element();
-        // Messages pass only a blocked request, and only under the permissions that are known.
-        let (protocol, node, users) = (self.client.protocol, Arc::clone(&self.client.node), self.client.users.version);
-        let may_pass = !waits_for_hangup && protocol == Protocol::Resp3 && may_listen(&mut self.client);
+        // Messages pass only a blocked request. Meanwhile permissions cannot be checked anew.
+        let protocol = self.client.protocol;
+        let mut may_pass = !waits_for_hangup && protocol == Protocol::Resp3;
+        let checked = (may_pass && !self.client.subscriptions.is_empty()).then(|| {
+            (Arc::clone(&self.client.node), may_listen(&mut self.client).then_some(self.client.users.version))
+        });
         let mut running = pin!(batch.run(&mut self.client));
         let mut hangup = pin!(async {
             if waits_for_hangup {
@@ -299,10 +310,15 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 } else {
                     confirm_sent(&mut self.leases, self.outbox.is_empty());
                 },
-                () = poll_fn(|context| match self.connection.is_blocked() && node.users.version() == users {
-                    true => self.connection.mailbox.poll(context),
-                    false => Poll::Pending,
-                }), if may_pass && self.outbox.is_empty() => self.outbox.put(letters(&self.connection, protocol)).ok()?,
+                () = mail_for_blocked(&self.connection), if may_pass && self.outbox.is_empty() => {
+                    may_pass = checked.as_ref().is_none_or(|(node, users)| *users == Some(node.users.version()));
+                    if may_pass {
+                        self.outbox.put(letters(&self.connection, protocol)).ok()?;
+                    } else {
+                        // The request ends as if it had timed out.
+                        self.connection.unblock(Unblocked::Timeout);
+                    }
+                }
                 () = stop.cancelled(), if !is_ending => {
                     if self.connection.is_killed() {
                         return None;
@@ -367,6 +383,10 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             let _ = timeout(LINGER_TIME_MAX, copy(&mut input, &mut sink())).await;
         }
     }
+}
+
+async fn mail_for_blocked(connection: &Connection) {
+    poll_fn(|context| if connection.is_blocked() { connection.mailbox.poll(context) } else { Poll::Pending }).await;
 }
 
 fn letters(connection: &Connection, protocol: Protocol) -> Vec<Reply> {

@@ -155,7 +155,8 @@ pub enum Aggregate {
 }
 
 /// A union, intersection or difference of sorted sets. A set counts as one whose scores are 1. A
-/// product or sum that is not a number counts as 0.
+/// product or sum that is not a number counts as 0. As in Redis, an intersection does so only
+/// with its first product: a later one makes a sum 0, and is neither least nor greatest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Combination<'a> {
     /// Which members the result has.
@@ -185,18 +186,23 @@ impl Combination<'_> {
         let members = self.operator.members(sources.iter().map(|(elements, _)| *elements).collect());
         // The order of a sum can change its last bit. Redis begins with the smallest set.
         sources.sort_by_key(|(elements, _)| elements.len());
-        let (aggregate, or_zero) = (self.aggregate, |number| Score::new(number).unwrap_or(Score::ZERO));
+        let (aggregate, or_zero) = (self.aggregate, |number: f64| if number.is_nan() { 0.0 } else { number });
+        let is_union = self.operator == SetOperator::Union;
         Ok(members.map(move |member| {
-            let scores = sources.iter().filter_map(|(elements, weight)| {
+            let mut products = sources.iter().filter_map(|(elements, weight)| {
                 let score = Score::split_key(elements.find(member)?).map_or(Score::ONE, |(_, score)| score);
-                Some(or_zero(score.get() * weight.get()))
+                Some(score.get() * weight.get())
             });
-            let score = scores.reduce(|a, b| match aggregate {
-                Aggregate::Sum => or_zero(a.get() + b.get()),
-                Aggregate::Min => a.min(b),
-                Aggregate::Max => a.max(b),
-            });
-            (member, score.expect("a source has the member"))
+            let first = or_zero(products.next().expect("a source has the member"));
+            let score =
+                products.map(|product| if is_union { or_zero(product) } else { product }).fold(first, |a, b| {
+                    match aggregate {
+                        Aggregate::Sum => or_zero(a + b),
+                        Aggregate::Min => a.min(b),
+                        Aggregate::Max => a.max(b),
+                    }
+                });
+            (member, Score::new(score).expect("min and max skip what is not a number"))
         }))
     }
 }

@@ -31,6 +31,8 @@ use crate::wire::Sink;
 const DELIVERY_BYTES_MAX: usize = 32;
 /// What the deliveries of one op may have together. The rest of the outcome is for other things.
 const DELIVERED_BYTES_MAX: usize = OUTCOME_BYTES_MAX / 4 * 3;
+/// Longest name of a group or consumer. Each pending entry stores both names twice.
+const NAME_BYTES_MAX: usize = 1024;
 /// [`GroupOp::ClaimIdle`] looks at so many pending entries for each one that it may claim.
 const LOOKS_PER_CLAIM: u64 = 10;
 
@@ -78,7 +80,7 @@ pub enum GroupOp<'a> {
     Destroy,
     /// Adds a consumer (Redis: XGROUP CREATECONSUMER). Outcome `Count`: 1 if it is new.
     AddConsumer {
-        /// Its name, which has the limit of a key.
+        /// Its name.
         consumer: &'a [u8],
     },
     /// Removes a consumer (Redis: XGROUP DELCONSUMER). Outcome `Count`: its pending entries.
@@ -205,6 +207,14 @@ impl<'a> GroupOp<'a> {
         })
     }
 
+    fn consumer(&self) -> &[u8] {
+        match self {
+            GroupOp::AddConsumer { consumer } | GroupOp::Read { consumer, .. } => consumer,
+            GroupOp::Claim { claim, .. } | GroupOp::ClaimIdle { claim, .. } => claim.consumer,
+            _ => b"",
+        }
+    }
+
     pub(super) fn reach(&self) -> Reach<'_, 'a> {
         match self {
             GroupOp::Read { count, others, .. } => Reach::Also(others, Pace::of_count(*count)),
@@ -222,6 +232,7 @@ impl<'a> GroupOp<'a> {
         name: &[u8],
         now_ms: u64,
     ) -> Result<Outcome, Outcome> {
+        require(name.len().max(self.consumer().len()) <= NAME_BYTES_MAX, StreamError::NameTooLong)?;
         let stream = StreamRef::of(entry.live(key))?;
         let (exists, group) = (stream.exists(), stream.group(name));
         let group = match (self, group) {
@@ -231,16 +242,20 @@ impl<'a> GroupOp<'a> {
                 entry.allow_growth(key, [name.len()])?;
                 Group { name, last_delivered: StreamId::ZERO, read_count: None }
             }
+            (GroupOp::AddConsumer { consumer }, Some(group)) => {
+                entry.allow_growth(key, [name.len() + consumer.len()]).map(|()| group)?
+            }
             (_, Some(group)) => group,
             (GroupOp::Acknowledge { .. }, None) => return Ok(Outcome::Count(0)),
             (GroupOp::Destroy, None) if exists => return Ok(Outcome::Count(0)),
             (_, None) => return Err(if exists { StreamError::NoGroup } else { StreamError::NoStream }.into()),
         };
-        let mut room_bytes = DELIVERED_BYTES_MAX;
+        let each_bytes = DELIVERY_BYTES_MAX + 2 * (name.len() + self.consumer().len());
+        let mut room = Room { left_bytes: DELIVERED_BYTES_MAX, each_bytes };
         let mut apply_to = |entry: &mut Applying<'_>, key, position| {
             entry.edit(key, Kind::Stream, |stream| {
                 let group = stream.stream().group(name).unwrap_or(group);
-                GroupEditor { stream, group, now_ms, room_bytes: &mut room_bytes }.apply(self, position)
+                GroupEditor { stream, group, now_ms, room: &mut room }.apply(self, position)
             })
         };
         let GroupOp::Read { others, .. } = self else { return apply_to(entry, key, 0) };
@@ -271,13 +286,27 @@ impl<'a> Source<'_, 'a> {
     }
 }
 
+/// Bounds both the outcome of an op, and the pending entries that it adds.
+struct Room {
+    left_bytes: usize,
+    /// What a delivery counts beside its fields.
+    each_bytes: usize,
+}
+
+impl Room {
+    /// `None` if there is no room for it.
+    fn take(&mut self, id: StreamId, encoded: Option<&[u8]>) -> Option<Delivery> {
+        self.left_bytes = self.left_bytes.checked_sub(self.each_bytes + encoded.map_or(0, <[u8]>::len))?;
+        Some(Delivery { id, encoded: encoded.map(Bytes::copy_from_slice) })
+    }
+}
+
 /// Changes one group of one stream.
 struct GroupEditor<'e> {
     stream: &'e mut Editor,
     group: Group<'e>,
     now_ms: u64,
-    /// What the outcome can still hold.
-    room_bytes: &'e mut usize,
+    room: &'e mut Room,
 }
 
 impl GroupEditor<'_> {
@@ -364,17 +393,10 @@ impl GroupEditor<'_> {
         self.stream.remove_ranks(records.rank(prefix)..records.rank(&end));
     }
 
-    /// `None` if the outcome has no room for it.
-    fn delivery(room_bytes: &mut usize, id: StreamId, encoded: Option<&[u8]>) -> Option<Delivery> {
-        *room_bytes = room_bytes.checked_sub(DELIVERY_BYTES_MAX + encoded.map_or(0, <[u8]>::len))?;
-        Some(Delivery { id, encoded: encoded.map(Bytes::copy_from_slice) })
-    }
-
     fn read_new(&mut self, consumer: &[u8], count: usize, is_acknowledged: bool) -> Vec<Delivery> {
         let (stream, mut group) = (self.stream.stream(), self.group);
         let new = group.last_delivered.next().into_iter().flat_map(|first| stream.range(first..=StreamId::MAX));
-        let entries: Vec<_> =
-            new.take(count).map_while(|one| Self::delivery(self.room_bytes, one.id, Some(one.encoded))).collect();
+        let entries: Vec<_> = new.take(count).map_while(|one| self.room.take(one.id, Some(one.encoded))).collect();
         let first = stream.first_id();
         for one in &entries {
             let is_exact = group.last_delivered >= first && !stream.has_gap_from(group.last_delivered);
@@ -395,7 +417,7 @@ impl GroupEditor<'_> {
         let (stream, name) = (self.stream.stream(), self.group.name);
         let owned = after.next().into_iter().flat_map(|first| stream.pending_of(name, consumer, first..=StreamId::MAX));
         let again = owned.take(count).map_while(|pending| {
-            let delivery = Self::delivery(self.room_bytes, pending.id, stream.get(pending.id).map(|one| one.encoded))?;
+            let delivery = self.room.take(pending.id, stream.get(pending.id).map(|one| one.encoded))?;
             Some((delivery, pending.deliveries_count.saturating_add(1)))
         });
         let (entries, counts): (Vec<_>, Vec<_>) = again.unzip();
@@ -419,7 +441,7 @@ impl GroupEditor<'_> {
         let (entry, pending) = (stream.get(id), stream.pending_entry(self.group.name, id));
         let before_count = match (entry, pending) {
             (None, Some(_)) => {
-                let gone = Self::delivery(self.room_bytes, id, None)?;
+                let gone = self.room.take(id, None)?;
                 self.acknowledge(&[id]);
                 return Some(Some(gone));
             }
@@ -429,8 +451,7 @@ impl GroupEditor<'_> {
             (Some(_), None) if force => 1,
             _ => return Some(None),
         };
-        let delivery =
-            Self::delivery(self.room_bytes, id, entry.map(|entry| if claim.ids_only { &[] } else { entry.encoded }))?;
+        let delivery = self.room.take(id, entry.map(|entry| if claim.ids_only { &[] } else { entry.encoded }))?;
         let deliveries_count = deliveries_count.unwrap_or(before_count.saturating_add((!claim.ids_only).into()));
         self.set_pending(Pending { id, consumer: claim.consumer, delivered_ms, deliveries_count });
         Some(Some(delivery))

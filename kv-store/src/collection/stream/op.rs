@@ -86,7 +86,7 @@ pub enum StreamOp<'a> {
     },
     /// Changes a consumer group.
     Group {
-        /// Its name, which has the limit of a key.
+        /// Its name.
         name: &'a [u8],
         /// The change.
         op: GroupOp<'a>,

@@ -70,11 +70,15 @@ pub enum StreamError {
     IdBeforeRemoved,
     /// The stream has more entries than are said to have been added.
     CountTooSmall,
+    /// The name of a group or consumer has more than 1,024 bytes.
+    NameTooLong,
 }
 
-const ERRORS: [StreamError; 7] = {
-    use StreamError::{CountTooSmall, GroupExists, IdBeforeRemoved, IdTooSmall, NoGroup, NoIdLeft, NoStream};
-    [NoStream, NoGroup, GroupExists, IdTooSmall, NoIdLeft, IdBeforeRemoved, CountTooSmall]
+const ERRORS: [StreamError; 8] = {
+    use StreamError::{
+        CountTooSmall, GroupExists, IdBeforeRemoved, IdTooSmall, NameTooLong, NoGroup, NoIdLeft, NoStream,
+    };
+    [NoStream, NoGroup, GroupExists, IdTooSmall, NoIdLeft, IdBeforeRemoved, CountTooSmall, NameTooLong]
 };
 
 impl From<StreamError> for Outcome {

@@ -23,7 +23,9 @@ fn expired_fields_are_absent_at_once_and_removed_within_the_budget() {
     for removed in [EXPIRED_REMOVED_MAX, 10, 0] {
         assert_eq!(replica.store.advance_clock(5), removed);
         assert_eq!(len_and_version(&replica.store), Some(seen), "removal changes nothing that a read sees");
-        check_copies(&replica.store);
+        let copies = [from_checkpoint(&replica.store), from_backup(replica.store.view())];
+        assert_eq!(copies.each_ref().map(|copy| len_and_version(copy)), [Some(seen); 2]);
+        assert_eq!((copies[0].digest(), copies[1].next_deadline_ms()), (replica.store.digest(), None));
     }
     assert_eq!(replica.store.next_deadline_ms(), None);
 }

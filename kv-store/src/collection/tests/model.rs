@@ -90,6 +90,7 @@ impl Model {
     fn hash(&mut self, key: &[u8], op: &HashOp<'_>) -> Result<Outcome, Outcome> {
         let mut hash: BTreeMap<Name, Name> = copy!(self, key, Hash);
         let outcome = match *op {
+            HashOp::Expire { .. } => unreachable!("it has a model of its own"),
             HashOp::Set { ref fields, if_absent } => {
                 let before = hash.len();
                 for (field, value) in fields {
@@ -258,22 +259,26 @@ impl Model {
 
     fn combination(&self, combination: &Combination<'_>) -> Result<BTreeMap<Name, Score>, Outcome> {
         let or_zero = |number| Score::new(number).unwrap_or(Score::ZERO);
-        let mut sets: Vec<BTreeMap<Name, Score>> = Vec::new();
+        let mut sets: Vec<BTreeMap<Name, f64>> = Vec::new();
         for (key, weight) in &combination.sources {
             let set: BTreeMap<Name, Score> = match self.0.get(*key) {
                 Some((Value::Set(set), _)) => set.iter().map(|member| (member.clone(), Score::ONE)).collect(),
                 _ => copy!(self, key, Sorted),
             };
-            sets.push(set.into_iter().map(|(member, score)| (member, or_zero(score.get() * weight.get()))).collect());
+            sets.push(set.into_iter().map(|(member, score)| (member, score.get() * weight.get())).collect());
         }
         let members = combine(combination.operator, sets.iter().map(|set| set.keys().cloned().collect()).collect());
         sets.sort_by_key(BTreeMap::len);
         let score = |member: &Name| {
-            sets.iter().filter_map(|set| set.get(member).copied()).reduce(|a, b| match combination.aggregate {
-                Aggregate::Sum => or_zero(a.get() + b.get()),
-                Aggregate::Min => a.min(b),
-                Aggregate::Max => a.max(b),
-            })
+            let mut products = sets.iter().filter_map(|set| set.get(member).copied());
+            let first = or_zero(products.next()?);
+            Some(products.fold(first, |a, b| match combination.aggregate {
+                Aggregate::Sum if b.is_nan() && combination.operator == SetOperator::Intersection => Score::ZERO,
+                _ if b.is_nan() && combination.operator == SetOperator::Intersection => a,
+                Aggregate::Sum => or_zero(a.get() + or_zero(b).get()),
+                Aggregate::Min => a.min(or_zero(b)),
+                Aggregate::Max => a.max(or_zero(b)),
+            }))
         };
         Ok(members.iter().map(|member| (member.clone(), score(member).unwrap())).collect())
     }
@@ -281,6 +286,7 @@ impl Model {
 
 fn value_of(pair: PairRef<'_>) -> Value {
     match pair.kind() {
+        Kind::Stream => unreachable!("it has a model of its own"),
         Kind::String => Value::String(pair.value.to_vec()),
         Kind::Hash => {
             let hash = HashRef::of(Some(pair)).unwrap();

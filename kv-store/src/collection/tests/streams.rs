@@ -63,6 +63,14 @@ fn large_entries_are_delivered_in_several_outcomes() {
 }
 
 #[test]
+fn heavy_long_names_cannot_fill_the_memory() {
+    let (mut replica, name) = (with_group(), [7; 1025]);
+    (0..20_000).for_each(|_| drop(replica.run(&add(NewId::Auto, None))));
+    assert_eq!(replica.run(&read(&name, 1).on(b"k", b"g")), StreamError::NameTooLong.into());
+    assert!(delivered(replica.run(&read(&name[1..], u64::MAX).on(b"k", b"g"))).len() < 15_000);
+}
+
+#[test]
 fn an_undone_transaction_sends_no_message() {
     let mut replica = Replica::new();
     replica.store.record_events(1 << 20, Default::default());

@@ -1,0 +1,218 @@
+#!/usr/bin/env python3
+"""Measures collections, streams and messages on three nodes, beside one server with `appendfsync always`.
+
+    data_types.py [--server valkey-server] [--rounds 3] [speed] [memory] [latency] [fanout] [huge]
+"""
+
+import argparse
+import contextlib
+import re
+import selectors
+import socket
+import statistics
+import subprocess
+import tempfile
+import threading
+import time
+
+from servers import ROOT, Cluster, call, free_port, kill, wait_for
+
+MILLION = 1_000_000
+RANDOM = "__rand_int__"
+# The rows of `redis-benchmark`, all on one key but the first of each kind, and those that it lacks.
+WRITES = ["-t set", "-t lpush", "-t rpop", "-t sadd", "-t spop", "-t hset", "-t zadd", "-t zpopmin", "xadd events * field xxx"]
+READS = ["-t get", f"hget myhash element:{RANDOM}", f"zscore myzset element:{RANDOM}", "lrange ranged 0 99", "xrange events - + count 10"]
+# For each shape of data, the request that adds element number n.
+SHAPES = {
+    "a million hashes of three fields": lambda n: ("HSET", f"user:{n}", "name", f"name-{n}", "age", n % 90, "city", "Lisbon"),
+    "one hash": lambda n: ("HSET", "k", f"field:{n}", f"value-{n:010}"),
+    "one list": lambda n: ("RPUSH", "k", f"value-{n:010}"),
+    "one set": lambda n: ("SADD", "k", f"value-{n:010}"),
+    "one sorted set": lambda n: ("ZADD", "k", n, f"value-{n:010}"),
+    "one stream": lambda n: ("XADD", "k", "*", "field", f"value-{n:010}"),
+}
+
+
+class Client:
+    def __init__(self, port):
+        self.socket = socket.create_connection(("127.0.0.1", port))
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.input = self.socket.makefile("rb")
+
+    def send(self, *requests):
+        encode = lambda words: f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in map(str, words))
+        self.socket.sendall("".join(map(encode, requests)).encode())
+
+    def receive(self):
+        line = self.input.readline()
+        assert line[:1] not in b"-", line
+        if line[:1] == b"*":
+            return [self.receive() for _ in range(int(line[1:]))]
+        return self.input.read(int(line[1:]) + 2)[:-2] if line[:1] == b"$" and line[1:2] != b"-" else line[1:-2]
+
+    def ask(self, *words):
+        self.send(words)
+        return self.receive()
+
+    def fill(self, request, count):
+        for first in range(0, count, 2000):
+            self.send(*map(request, range(first, first + 2000)))
+            for _ in range(2000):
+                self.receive()
+
+
+@contextlib.contextmanager
+def kv(*options):
+    """Yields the ports, the leader's first, and a follower's process."""
+    cluster = Cluster(ROOT, options=options)
+    try:
+        leader = cluster.leader()
+        nodes = sorted(cluster.ports, key=lambda node: node != leader)
+        Client(cluster.ports[leader]).ask("RPUSH", "ready", "")
+        yield [cluster.ports[node] for node in nodes], cluster.processes[nodes[1]]
+    finally:
+        cluster.close(keep_logs=False)
+
+
+@contextlib.contextmanager
+def peer():
+    with tempfile.TemporaryDirectory() as directory:
+        port = free_port()
+        options = ["--bind", "127.0.0.1", "--port", str(port), "--appendonly", "yes", "--appendfsync", "always", "--save", ""]
+        process = subprocess.Popen([ARGS.server, *options], cwd=directory, stdout=subprocess.DEVNULL)
+        try:
+            wait_for(port)
+            yield [port] * 3, process
+        finally:
+            kill(process)
+
+
+def row(*cells):
+    print("| " + " | ".join(f"{cell:,.0f}" if isinstance(cell, (int, float)) else cell for cell in cells) + " |", flush=True)
+
+
+def compare(name, measure, servers):
+    """The servers take turns. The ratio is the median of the ratios of each round."""
+    rounds = [[measure(ports) for ports in servers] for _ in range(ARGS.rounds)]
+    row(name, *map(statistics.median, zip(*rounds)), f"{statistics.median(ours / theirs for ours, theirs in rounds):.2f}")
+
+
+def benchmark(port, test, count=30_000):
+    shown = call(["redis-benchmark", "-p", str(port), "-q", "-c", "64", "-n", str(count), "-r", "100000", *test.split()])
+    return float(re.findall(r"([\d.]+) requests per second", shown)[-1])
+
+
+def speed():
+    """Requests per second with 64 clients."""
+    with kv() as (ours, _), peer() as (theirs, _):
+        for port in ours[0], theirs[0]:
+            Client(port).ask("RPUSH", "ranged", *["xxx"] * 1000)
+        for test in WRITES + READS:
+            # Pops must find elements.
+            for port in (ours[0], theirs[0]) if test in ("-t spop", "-t zpopmin") else ():
+                add = ("SADD", "myset") if test == "-t spop" else ("ZADD", "myzset", 1)
+                Client(port).fill(lambda n: (*add, f"more:{n}"), 40_000 * ARGS.rounds)
+            compare(test, lambda ports: benchmark(ports[0], test), [ours, theirs])
+
+
+def resident_mb(process):
+    with open(f"/proc/{process.pid}/status") as status:
+        return int(re.search(r"RssAnon:\s*(\d+)", status.read())[1]) / 1024
+
+
+def memory():
+    """MiB of anonymous memory that a million elements add to one process."""
+    for name, request in SHAPES.items():
+        sizes = []
+        for server in kv(), peer():
+            with server as (ports, process):
+                # This fills the buffers whose size does not depend on the data.
+                Client(ports[0]).fill(lambda n: ("SET", "warm", f"{n:0100}"), 100_000)
+                before = resident_mb(process)
+                Client(ports[0]).fill(request, MILLION)
+                time.sleep(2)
+                sizes.append(resident_mb(process) - before)
+        row(name, *sizes, f"{sizes[0] / sizes[1]:.2f}")
+
+
+def timed_ms(work):
+    started = time.perf_counter()
+    work()
+    return (time.perf_counter() - started) * 1000
+
+
+def latency():
+    """Median time of a write through a follower, and from a push there to a worker on the other one."""
+    with kv() as (ports, _):
+        producer, worker, writes, jobs = Client(ports[1]), Client(ports[2]), [], []
+        for _ in range(300):
+            worker.send(("BLPOP", "jobs", 0))
+            time.sleep(0.005)
+            writes.append(timed_ms(lambda: producer.ask("SET", "k", "v")))
+            time.sleep(0.005)
+            jobs.append(timed_ms(lambda: (producer.send(("RPUSH", "jobs", "job")), worker.receive())))
+            producer.receive()
+        write, job = map(statistics.median, (writes, jobs))
+        row(f"write {write:.2f} ms", f"job {job:.2f} ms", f"{job / write:.1f} writes")
+
+
+def fanout():
+    """Messages per second that subscribers on all nodes receive from 64 publishers."""
+    def deliveries(ports, subscribers):
+        count = min(30_000, 2 * MILLION // subscribers)
+        with selectors.DefaultSelector() as selector:
+            clients = [Client(ports[number % 3]) for number in range(subscribers)]
+            for client in clients:
+                client.ask("SUBSCRIBE", "c")
+                selector.register(client.socket, selectors.EVENT_READ)
+            left = count * subscribers * len(b"*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$3\r\nxxx\r\n")
+            publisher = threading.Thread(target=benchmark, args=(ports[0], "publish c xxx", count))
+            started = time.perf_counter()
+            publisher.start()
+            while left > 0:
+                for key, _ in selector.select():
+                    received = key.fileobj.recv(1 << 20)
+                    assert received, "a subscriber was disconnected"
+                    left -= len(received)
+            rate = count * subscribers / (time.perf_counter() - started)
+            publisher.join()
+            return rate
+
+    with kv() as (ours, _), peer() as (theirs, _):
+        for subscribers in 1, 100, 1000:
+            compare(f"{subscribers:,} subscribers", lambda ports: deliveries(ports, subscribers), [ours, theirs])
+
+
+def huge():
+    """Milliseconds for a command on ten million elements, and the longest write of another client meanwhile."""
+    with kv("--write-timeout-ms", "60000") as (ports, _):
+        client, other = Client(ports[0]), Client(ports[0])
+        for first in range(0, 10 * MILLION, 5000):
+            client.ask("ZADD", "z", *(word for n in range(first, first + 5000) for word in (n, n)))
+        for first in range(0, 2 * MILLION, 5000):
+            client.ask("SADD", f"s{first // MILLION}", *range(first, first + 5000))
+            client.ask("RPUSH", "l", *range(first, first + 5000))
+        term = lambda: re.search(rb'"term":\s*(\d+)', client.ask("KV.STATUS"))[1]
+        first_term = term()
+        for request in ["ZADD z 5 new", "ZRANK z 5000000", "ZRANGE z 5000000 5000000", "ZREM z new", "COPY z y", "ZADD y 1 new",
+                        "RENAME y x", "SAVE", "LRANGE l 0 -1", "SUNIONSTORE u s0 s1", "LTRIM l 0 99", "DEL x", "DEL z"]:
+            client.send(request.split())
+            started, pauses = time.perf_counter(), []
+            with selectors.DefaultSelector() as selector:
+                selector.register(client.socket, selectors.EVENT_READ)
+                while not pauses or not selector.select(0):
+                    pauses.append(timed_ms(lambda: other.ask("INCR", "n")))
+            row(request, (time.perf_counter() - started) * 1000, max(pauses))
+            client.receive()
+        row("elections", int(term()) - int(first_term))
+
+
+PARTS = {part.__name__: part for part in (speed, memory, latency, fanout, huge)}
+parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+parser.add_argument("--server", default="valkey-server", help="the program to compare with")
+parser.add_argument("--rounds", type=int, default=3)
+parser.add_argument("parts", nargs="*", metavar="PART")
+ARGS = parser.parse_args()
+for name in ARGS.parts or PARTS:
+    print(f"\n{PARTS[name].__doc__}\n")
+    PARTS[name]()
