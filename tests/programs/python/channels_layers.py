@@ -30,8 +30,6 @@ async def expect(layer, channel, texts):
 async def chat(sender, follower, leader):
     """Returns the channel that remains in the group."""
     staying, leaving = await join(follower), await join(leader)
-    # The Pub/Sub layer does not wait for the reply to SUBSCRIBE.
-    await asyncio.sleep(0.5)
     receiving = asyncio.gather(expect(follower, staying, range(20)), expect(leader, leaving, range(20)))
     for text in range(20):
         await sender.group_send("room", {"type": "chat", "text": text})
