@@ -93,7 +93,10 @@ def run(command, urls, kill_leader):
             return None
     finally:
         kill_group(process)
-    return f"exit status {process.returncode}\n" + "".join(output[-40:])
+    # Node.js prints an error's message first, and Python last.
+    if len(output) > 60:
+        output[20:-40] = ["...\n"]
+    return f"exit status {process.returncode}\n" + "".join(output)
 
 
 def main():
