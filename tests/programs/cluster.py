@@ -8,6 +8,8 @@ import subprocess
 import tempfile
 import time
 
+TAKEN_PORTS = set()
+
 
 class Cluster:
     def __init__(self, root, count=3, place=None, options=()):
@@ -89,6 +91,11 @@ def build(root):
 
 
 def free_port():
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return listener.getsockname()[1]
+    """A free port that no earlier call has returned: the kernel may offer one again before it is used."""
+    while True:
+        with socket.socket() as listener:
+            listener.bind(("127.0.0.1", 0))
+            port = listener.getsockname()[1]
+        if port not in TAKEN_PORTS:
+            TAKEN_PORTS.add(port)
+            return port
