@@ -20,7 +20,7 @@ class Kv:
 
     def __init__(self, stack, root, place, options, direct):
         self.cluster = Cluster(root, place=place, options=options)
-        stack.callback(self.cluster.close, keep_logs=False)
+        stack.push(lambda error, *_: self.cluster.close(keep_logs=error is not None))
         self.title = "kv-node, 3 nodes"
         self.ports = list(self.cluster.ports.values())
         if not direct:
