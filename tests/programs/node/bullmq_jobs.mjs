@@ -22,7 +22,7 @@ new Worker("bullmq", work, { ...on(followerUrl), name: "follower" })
 await Promise.all(ranked.map(resultOf))
 while (completed.length < 3) await once(events, "completed")
 assert.deepEqual(completed, [1, 4, 9])
-// CLIENT LIST shows the clients of one node.
+// By default, CLIENT LIST shows the clients of one node.
 const workers = await new Queue("bullmq", on(followerUrl)).getWorkers()
 assert.deepEqual(workers.map(worker => worker.rawname.split(":").at(-1)), ["follower"])
 
