@@ -10,7 +10,7 @@ const SUBSCRIPTIONS: &str =
 const MESSAGES: &str = "PUBLISH a 1; PUBLISH ab 2; PUBLISH b 3; PUBLISH none 4; SPUBLISH a 5; SPUBLISH ab 6; \
     MULTI; SET k v; PUBLISH b 7; EXEC; EVAL redis.call('publish','ab','8')error('late') 0; \
     EVAL_RO return(redis.pcall('publish','ab','9')) 0; PUBSUB NUMSUB a b; PUBSUB SHARDNUMSUB a; PUBSUB NUMPAT; \
-    PUBSUB CHANNELS; PUBSUB CHANNELS x*; PUBSUB SHARDCHANNELS; PUBSUB CHANNELS a b";
+    PUBSUB CHANNELS a*; PUBSUB CHANNELS x*; PUBSUB SHARDCHANNELS; PUBSUB CHANNELS a b";
 
 const CHANGES: &str = "CONFIG SET notify-keyspace-events Kq; CONFIG SET notify-keyspace-events EAK; \
     CONFIG GET notify-keyspace-events; CONFIG SET notify-keyspace-events EAKn; SET k 1; SET k 2 EX 900; SETNX k 3; INCR k; INCRBYFLOAT k 1; APPEND k 0; \
@@ -30,18 +30,19 @@ const WRITES: &str = "SET a 1; HSET b f 1; HSET b f 2; SET c 1; SET d 1; SET e 1
 
 /// The replies of a listener and then of a writer, and all that the listener gets afterwards.
 fn transcript([mut listener, mut writer]: [Connection; 2], hello: &str, listen: &str, write: &str) -> String {
-    writer.ask("FLUSHALL");
-    listener.ask(hello);
-    let mut lines = Vec::new();
-    let until_end = |listener: &mut Connection, requests: &str, lines: &mut Vec<String>| {
-        listener.send(&several(&format!("{requests}; PING end")));
+    listener.ask_all(&several(&format!("FLUSHALL; {hello}")));
+    let until_end = |listener: &mut Connection| {
         let replies = std::iter::repeat_with(|| format!("{:?}", listener.receive()));
-        lines.extend(replies.take_while(|reply| !reply.contains("\"end\"")));
+        replies.take_while(|reply| !reply.contains("\"end\"")).collect::<Vec<_>>()
     };
-    until_end(&mut listener, listen, &mut lines);
+    listener.send(&several(&format!("{listen}; SUBSCRIBE last; PING end")));
+    let mut lines = until_end(&mut listener);
     lines.extend(writer.ask_all(&several(write)).iter().map(|reply| format!("{reply:?}")));
-    // The node delivers all earlier messages before it confirms this.
-    until_end(&mut listener, "PUNSUBSCRIBE; UNSUBSCRIBE; SUNSUBSCRIBE", &mut lines);
+    writer.ask("PUBLISH last end");
+    lines.extend(until_end(&mut listener));
+    // The other nodes have stopped counting it when this is confirmed.
+    listener.send(&several("UNSUBSCRIBE; PUNSUBSCRIBE; SUNSUBSCRIBE; PING end"));
+    until_end(&mut listener);
     // Redis keeps patterns in no order.
     lines.join("\n").replace("$\"a*\"", "pattern").replace("$\"?\"", "pattern")
 }

@@ -151,6 +151,7 @@ fn has_no_defined_reply(request: &Request) -> bool {
 fn may_have_two_errors(request: &Request) -> bool {
     let is_time = |word: &Vec<u8>| !INTEGERS.iter().any(|integer| integer.as_bytes() == word);
     match &request[0].to_ascii_lowercase()[..] {
+        b"setrange" => request.get(2).is_some_and(|offset| offset == b"9223372036854775807"),
         b"lcs" => request.len() > 3,
         b"getex" => !request.iter().skip(3).all(is_time),
         _ => false,

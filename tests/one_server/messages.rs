@@ -28,6 +28,7 @@ fn listeners_miss_nothing_without_notice() {
     let [near, far] = [leader % 3 + 1, (leader + 1) % 3 + 1];
     expiry_is_told(&cluster, near, far);
     caches_are_invalidated(&cluster, near, far);
+    a_subscription_does_not_wait_for_earlier_confirmations(&cluster, near, far);
     a_slow_subscriber_is_disconnected(&cluster, near, far);
     permissions_apply_to_channels(&cluster, near, far);
     subscribers_outlast_the_leader(&mut cluster);
@@ -60,6 +61,22 @@ fn caches_are_invalidated(cluster: &Cluster, near: usize, far: usize) {
     last(&mut cache, "EVAL return(redis.call('get',KEYS[1])) 1 other");
     last(&mut writer, "SET other 1");
     assert_eq!(next(&mut target), r#"*[$"other"]"#);
+}
+
+/// The node that hangs delays the first confirmation. The second channel must not wait for that.
+fn a_subscription_does_not_wait_for_earlier_confirmations(cluster: &Cluster, near: usize, far: usize) {
+    let (mut subscriber, mut publisher) = (connect(cluster, near), connect(cluster, near));
+    cluster.pause(far);
+    subscriber.send(&several("SUBSCRIBE first; SUBSCRIBE second; PING"));
+    eventually("the subscription", || {
+        Some(last(&mut publisher, "PUBSUB NUMSUB first")).filter(|reply| reply.contains(":1")).ok_or("none")
+    });
+    last(&mut publisher, "SET turn 1");
+    last(&mut publisher, "PUBLISH second early");
+    cluster.resume(far);
+    let mut replies = [(); 4].map(|()| next(&mut subscriber));
+    replies[2..].sort();
+    assert_eq!(replies, [":1", ":2", "", "early"]);
 }
 
 fn a_slow_subscriber_is_disconnected(cluster: &Cluster, near: usize, far: usize) {

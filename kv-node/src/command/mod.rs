@@ -30,7 +30,7 @@ use futures::future::BoxFuture;
 use kv_store::{KEY_BYTES_MAX, Op, Outcome, PairRef, Space};
 
 pub(crate) use self::kv::watch::{next_message, permitted_message};
-pub(crate) use self::pubsub::may_listen;
+pub(crate) use self::pubsub::{is_confirmed_by_mail, may_listen};
 pub(crate) use self::read::{CountedView, LoggedRead, Read};
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
 pub(crate) use self::server::info::process_memory_bytes;
@@ -184,8 +184,9 @@ pub(crate) fn is_for_anyone(request: Request<'_>) -> bool {
 }
 
 fn is_about_node(command: &Spec) -> bool {
-    let is_closed =
-        command.flags.contains(Flags::ADMIN) || matches!(command.group, Group::PubSub | Group::Transactions);
+    let is_closed = command.flags.contains(Flags::ADMIN)
+        || command.handling.contains(Handling::AWAITS_MESSAGES)
+        || matches!(command.group, Group::PubSub | Group::Transactions);
     command.handling.contains(Handling::ABOUT_NODE) || command.flags.contains(Flags::LOADING) && !is_closed
 }
 

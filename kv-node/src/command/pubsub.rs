@@ -11,11 +11,12 @@ use super::table::{Command, help, misused_subcommand};
 use super::{Action, catalog, may_send};
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
+use crate::node::mailbox::Letter;
 use crate::node::subscriptions::Kind;
 use crate::resp::{Frame, Protocol};
 use crate::spec::flags::ANY_TIME;
 use crate::spec::keys::{KeyFlags, Keys, Reach};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Spec};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
 use crate::util::glob;
 
 /// Most channels and patterns of a connection, and most bytes of their names.
@@ -218,7 +219,7 @@ fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Actio
     let (names, subscriptions) = (&request[1..], &client.subscriptions);
     let bytes: usize = names.iter().map(Bytes::len).sum();
     if subscriptions.len() + names.len() > COUNT_MAX || subscriptions.bytes + bytes > BYTES_MAX {
-        return Err(CommandError::other("ERR too many subscriptions on this connection"));
+        return confirm(client, vec![Frame::error("ERR too many subscriptions on this connection")]);
     }
     let add = |name: &Bytes| {
         client.subscriptions.add(&client.node, &client.connection, kind, name);
@@ -244,8 +245,7 @@ fn unsubscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Act
     if confirmations.is_empty() {
         confirmations.push(confirmation(client, kind, "unsubscribe", None));
     }
-    // No message of these names may follow their confirmation.
-    confirm(client, client.connection.mailbox.take(client.protocol).chain(confirmations).collect())
+    confirm(client, confirmations)
 }
 
 /// The reply to one name, with the number of subscriptions that are left. Shard channels are
@@ -260,16 +260,25 @@ fn confirmation(client: &Client, kind: Kind, command: &str, name: Option<&Bytes>
     ])
 }
 
-/// Replies once the other nodes count the subscriptions as they are now.
-fn confirm(client: &Client, replies: Vec<Frame>) -> Result<Action, CommandError> {
+/// Replies among the messages, once the other nodes count the subscriptions as they are now.
+fn confirm(client: &mut Client, replies: Vec<Frame>) -> Result<Action, CommandError> {
     for (kind, shown) in KINDS.into_iter().zip(&client.connection.activity.subscriptions) {
         shown.store(client.subscriptions.names(kind).len(), Relaxed);
     }
-    let presence = client.node.presence.clone();
-    Action::later(async move {
-        presence.spread().await;
-        Ok(Frame::Several(replies))
-    })
+    client
+        .node
+        .post(&client.connection, &Letter::confirmation(Frame::Several(replies), client.node.presence.version()));
+    client.has_confirmations = true;
+    Ok(Action::Reply(Frame::Several(Vec::new())))
+}
+
+/// Whether the reply to a request will go through the mailbox.
+pub(crate) fn is_confirmed_by_mail(client: &Client, request: Request<'_>) -> bool {
+    let is_subscription =
+        |command: &Spec| command.group == Group::PubSub && command.handling.contains(Handling::WHILE_SUBSCRIBED);
+    let is_valid =
+        request.command.is_some_and(|command| is_subscription(command) && command.accepts(request.args.len()));
+    is_valid && !client.is_locked && may_send(client, request) == Some(true)
 }
 
 fn publish(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {

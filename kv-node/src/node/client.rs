@@ -44,6 +44,8 @@ pub(crate) struct Client {
     pub(crate) is_unsettled: bool,
     staleness: Staleness,
     pub(crate) subscriptions: Subscriptions,
+    /// Whether its mailbox may have replies, which later ones must not overtake.
+    pub(crate) has_confirmations: bool,
     pub(crate) tracking: Option<Tracking>,
     /// The transaction that is open, if any.
     pub(crate) transaction: Option<Transaction>,
@@ -102,6 +104,7 @@ impl Client {
             is_unsettled: false,
             staleness: Staleness::default(),
             subscriptions: Subscriptions::default(),
+            has_confirmations: false,
             tracking: None,
             transaction: None,
             watched: Watches::default(),

@@ -218,7 +218,7 @@ impl Connection {
         let activity = &self.activity;
         activity.subscriptions.iter().for_each(|count| count.store(0, Relaxed));
         activity.redirect.store(-1, Relaxed);
-        self.mailbox.take(Protocol::Resp2).for_each(drop);
+        self.mailbox.take(Protocol::Resp2, u64::MAX).for_each(drop);
         activity.is_never_evicted.store(false, Relaxed);
         activity.touches_nothing.store(false, Relaxed);
     }

@@ -56,11 +56,9 @@ impl Listeners {
 }
 
 impl Node {
-    /// Delivers all messages that were confirmed before this call, if the node has a leader. Call
-    /// it before a connection begins or stops to listen.
-    pub(crate) async fn catch_up_with_messages(&self) {
-        // Without a leader, a listener is soon disconnected.
-        let _ = self.backend.barrier().await;
+    /// Delivers all messages that this node has applied. Call it before a connection begins or
+    /// stops to listen.
+    pub(crate) fn catch_up_with_messages(&self) {
         self.begin_feed();
         self.dispatch();
     }
@@ -138,7 +136,7 @@ impl Node {
     }
 
     /// Gives a message to a connection, or disconnects it if too many wait.
-    pub(super) fn post(&self, connection: &Connection, letter: &Arc<Letter>) {
+    pub(crate) fn post(&self, connection: &Connection, letter: &Arc<Letter>) {
         if !connection.mailbox.put(letter) && connection.mailbox.close() {
             self.connections.end(connection.id);
             warn!(client = connection.id, limit = MAILBOX_BYTES_MAX, "disconnected a client: too many unread messages");

@@ -17,12 +17,20 @@ pub(crate) struct Letter {
     frame: Frame,
     bytes: usize,
     encoded: [OnceLock<Bytes>; 2],
+    /// It waits until the other nodes know this [version](super::presence::Presence::version) of the
+    /// subscriptions, and so do the letters behind it.
+    version: u64,
 }
 
 impl Letter {
     pub(crate) fn new(items: Vec<Frame>) -> Arc<Letter> {
-        let frame = Frame::Push(items);
-        Arc::new(Letter { bytes: frame.size_bytes(), frame, encoded: Default::default() })
+        Letter::confirmation(Frame::Push(items), 0)
+    }
+
+    /// The reply to a change of subscriptions. It is a letter so that later changes need not wait
+    /// for it: many clients count on a subscription as soon as they have sent it.
+    pub(crate) fn confirmation(frame: Frame, version: u64) -> Arc<Letter> {
+        Arc::new(Letter { bytes: frame.size_bytes(), frame, encoded: Default::default(), version })
     }
 }
 
@@ -63,20 +71,23 @@ impl Mailbox {
         self.0.lock().is_closed
     }
 
-    /// Ready when there is something to take.
-    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<()> {
+    /// Ready when it has a letter, with the version that the first one waits for.
+    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<u64> {
         let waiting = &mut *self.0.lock();
-        if !waiting.letters.is_empty() {
-            return Poll::Ready(());
+        if let Some(first) = waiting.letters.first() {
+            return Poll::Ready(first.version);
         }
         waiting.waker.get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
         Poll::Pending
     }
 
-    pub(crate) fn take(&self, protocol: Protocol) -> impl Iterator<Item = Frame> + use<> {
+    /// Takes the letters up to the first one that waits for a later version than this.
+    pub(crate) fn take(&self, protocol: Protocol, known_version: u64) -> impl Iterator<Item = Frame> + use<> {
         let waiting = &mut *self.0.lock();
-        waiting.bytes = 0;
-        std::mem::take(&mut waiting.letters).into_iter().map(move |letter| {
+        let held =
+            waiting.letters.split_off(waiting.letters.iter().take_while(|one| one.version <= known_version).count());
+        waiting.bytes = held.iter().map(|letter| letter.bytes).sum();
+        std::mem::replace(&mut waiting.letters, held).into_iter().map(move |letter| {
             Frame::Encoded(letter.encoded[protocol as usize].get_or_init(|| letter.frame.to_bytes(protocol)).clone())
         })
     }

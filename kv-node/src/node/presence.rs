@@ -134,13 +134,20 @@ impl Presence {
         self.0.others_changed.notified()
     }
 
-    /// Waits until each peer that answers knows the changes so far.
-    pub(crate) async fn spread(&self) {
-        let version = self.0.tables.lock().version;
+    /// A number that grows with each change of this node's counts.
+    pub(crate) fn version(&self) -> u64 {
+        self.0.tables.lock().version
+    }
+
+    /// Waits until each peer that answers knows this version, and returns the latest one that they
+    /// know. Cancel safe.
+    pub(crate) async fn spread(&self, version: u64) -> u64 {
         loop {
             let answered = self.0.answered.notified();
-            if self.0.tables.lock().links.values().all(|link| link.is_deaf || link.known_version >= version) {
-                return;
+            let listening = |link: &Link| if link.is_deaf { u64::MAX } else { link.known_version };
+            let known = self.0.tables.lock().links.values().map(listening).min().unwrap_or(u64::MAX);
+            if known >= version {
+                return known;
             }
             answered.await;
         }

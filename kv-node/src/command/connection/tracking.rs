@@ -76,7 +76,7 @@ impl Options {
             }
             (true, false, false, _) => Ok(Mode::Broadcast),
             (true, ..) => refuse("OPTIN and OPTOUT are not compatible with BCAST"),
-            (_, true, true, _) => refuse("You can't use both OPTIN and OPTOUT"),
+            (_, true, true, _) => refuse("You can't specify both OPTIN mode and OPTOUT mode"),
             (_, true, _, Some(Mode::OptOut)) | (_, _, true, Some(Mode::OptIn)) => {
                 refuse(&format!("You can't switch OPTIN/OPTOUT mode {REENABLE}"))
             }

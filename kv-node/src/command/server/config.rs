@@ -193,11 +193,14 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         match change(&client.node, name, value)? {
             Change::None => {}
             Change::Live(setting, value) => live.push((setting, value)),
-            _ if op.is_some() => {
+            _ if op.is_some() && pairs.iter().any(|[name, _]| name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes())) => {
                 return Err(refused(
                     name,
-                    "maxmemory, notify-keyspace-events and protected-mode must be set in separate commands",
+                    "notify-keyspace-events must be set apart from maxmemory and protected-mode",
                 ));
+            }
+            _ if op.is_some() => {
+                return Err(refused(name, "maxmemory and protected-mode must be set in separate commands"));
             }
             Change::MemoryLimit(bytes) => op = Some(Op::SetMemoryLimit { bytes }.encode()?),
             Change::ProtectedMode(is_on) => op = Some(protection::op(is_on).encode()?),

@@ -54,7 +54,7 @@ fn connection() {
         &["CLIENT SETINFO lib-name x", "CLIENT SETINFO LIB-VER 1", "CLIENT SETINFO lib-name \"a b\""],
         "+OK\r\n+OK\r\n-ERR lib-name cannot contain spaces, newlines or special characters.\r\n",
     );
-    check(&["CLIENT TRACKING ON"], "-ERR unknown subcommand 'TRACKING'. Try CLIENT HELP.\r\n");
+    check(&["CLIENT FOLLOWING ON"], "-ERR unknown subcommand 'FOLLOWING'. Try CLIENT HELP.\r\n");
     check(&["CLIENT"], "-ERR wrong number of arguments for 'client' command\r\n");
     check(&["CLIENT SETNAME"], "-ERR wrong number of arguments for 'client|setname' command\r\n");
     check(&["NOSUCH k \"a b\""], "-ERR unknown command 'NOSUCH', with args beginning with: 'k' 'a b' \r\n");

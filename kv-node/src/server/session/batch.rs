@@ -38,7 +38,7 @@ use crate::node::staleness::Staleness;
 use crate::node::transaction::Executed;
 use crate::node::{Node, errors};
 use crate::resp::{Frame, Protocol};
-use crate::spec::{CommandError, Flags, Handling, Request};
+use crate::spec::{CommandError, Handling, Request};
 use crate::util::blocking::block;
 
 /// Reads of up to this many keys run on the live state. Longer ones run on a view of it, so that
@@ -165,6 +165,10 @@ impl<'a> Batch<'a> {
             }
         }
         while let Some(&request) = self.requests.get(self.replies.len()) {
+            if client.has_confirmations && !command::is_confirmed_by_mail(client, request) {
+                // The session sends them first.
+                return Next::Wait;
+            }
             if client.is_undecided && !command::is_for_anyone(request) && !admit(client).await {
                 self.finish(client, self.replies.len()).await;
                 self.replies.push(Reply::refusal(client));
@@ -233,7 +237,7 @@ impl<'a> Batch<'a> {
         }
         if request.has_handling(Handling::AWAITS_MESSAGES) && !client.is_locked {
             self.finish(client, self.replies.len()).await;
-            node.catch_up_with_messages().await;
+            node.catch_up_with_messages();
         }
         if self.steps.is_empty() {
             client.follow_users();
@@ -262,8 +266,7 @@ impl<'a> Batch<'a> {
     /// Adds the reply to a request that has been handled, and returns its place. It is empty yet.
     fn add_reply(&mut self, client: &mut Client) -> usize {
         let slot = self.replies.len();
-        // The confirmations of subscriptions are messages, and may carry others.
-        if !client.takes_reply() && !self.requests[slot].has_flag(Flags::PUBSUB | Flags::NOSCRIPT) {
+        if !client.takes_reply() {
             self.unwanted.push(slot);
         }
         self.replies.push(Reply { frame: Frame::Null, protocol: client.protocol, command: client.ran.take() });

@@ -44,6 +44,7 @@ use crate::node::access::protection::Admission;
 use crate::node::client::Client;
 use crate::node::connections::{Connection, Unblocked};
 use crate::node::parking::Lease;
+use crate::node::presence::Presence;
 use crate::resp::{Frame, Protocol, RequestDecoder, RequestError};
 use batch::{Batch, Next};
 use outbox::{Bound, Outbox, Reply};
@@ -101,6 +102,7 @@ enum End {
 struct Session<S> {
     client: Client,
     connection: Arc<Connection>,
+    presence: Presence,
     requests: Requests<S>,
     /// Whether no more requests follow on this connection.
     input_ended: bool,
@@ -129,6 +131,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             waiting_bytes: 0,
             outbox: Outbox::new(output, &client.node.options),
             leases: Vec::new(),
+            presence: client.node.presence.clone(),
             connection: Arc::clone(&client.connection),
             client,
         }
@@ -176,7 +179,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 continue;
             }
             let count_max = if self.is_locked { 1 } else { BATCH_REQUESTS_MAX };
-            let is_listening = self.client.protocol == Protocol::Resp3 || !self.client.subscriptions.is_empty();
+            let is_listening = self.client.protocol == Protocol::Resp3
+                || !self.client.subscriptions.is_empty()
+                || self.client.has_confirmations;
             let may_get_messages = is_listening && self.outbox.is_empty();
             tokio::select! {
                 received = receive(&mut self.requests, self.input_ended, count_max) => {
@@ -187,8 +192,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {
                     return End::Now;
                 },
-                () = poll_fn(|context| self.connection.mailbox.poll(context)), if may_get_messages => {
-                    if !may_listen(&mut self.client) || self.outbox.put(letters(&self.connection, self.client.protocol)).is_err() {
+                known = mail(&self.connection, &self.presence, false), if may_get_messages => {
+                    if !may_listen(&mut self.client) || self.outbox.put(letters(&self.connection, self.client.protocol, known)).is_err() {
                         return End::Now;
                     }
                     self.count_bytes();
@@ -235,6 +240,17 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         Ok(())
     }
 
+    /// Sends the mailbox if it may have replies. Returns `false` if the connection has to end.
+    async fn send_confirmations(&mut self) -> bool {
+        if !std::mem::take(&mut self.client.has_confirmations) {
+            return true;
+        }
+        let known = self.presence.spread(self.presence.version()).await;
+        may_listen(&mut self.client)
+            && !self.connection.mailbox.is_closed()
+            && self.outbox.put(letters(&self.connection, self.client.protocol, known)).is_ok()
+    }
+
     fn count_bytes(&mut self) {
         let counters = &self.client.node.counters;
         counters.received_bytes.fetch_add(self.requests.decoder_mut().take_taken_bytes(), Relaxed);
@@ -253,11 +269,18 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             if next != Next::Wait {
                 break (next, replies);
             }
-            if self.put(replies).is_err() {
+            if self.put(replies).is_err() || !self.send_confirmations().await {
                 return Some(End::Now);
             }
             is_waiting = true;
         };
+        // Nothing else may send them before the connection ends.
+        if received.end.is_some()
+            && next == Next::Requests
+            && (self.put(std::mem::take(&mut replies)).is_err() || !self.send_confirmations().await)
+        {
+            return Some(End::Now);
+        }
         let end = match (next, received.end) {
             (Next::Abort, _) => return Some(End::Now),
             (Next::Close, _) => Some(End::Disconnected),
@@ -310,10 +333,10 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 } else {
                     confirm_sent(&mut self.leases, self.outbox.is_empty());
                 },
-                () = mail_for_blocked(&self.connection), if may_pass && self.outbox.is_empty() => {
+                known = mail(&self.connection, &self.presence, true), if may_pass && self.outbox.is_empty() => {
                     may_pass = checked.as_ref().is_none_or(|(node, users)| *users == Some(node.users.version()));
                     if may_pass {
-                        self.outbox.put(letters(&self.connection, protocol)).ok()?;
+                        self.outbox.put(letters(&self.connection, protocol, known)).ok()?;
                     } else {
                         // The request ends as if it had timed out.
                         self.connection.unblock(Unblocked::Timeout);
@@ -385,12 +408,18 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     }
 }
 
-async fn mail_for_blocked(connection: &Connection) {
-    poll_fn(|context| if connection.is_blocked() { connection.mailbox.poll(context) } else { Poll::Pending }).await;
+/// Waits until the mailbox has a letter to send, and the client is blocked if it `must_be_blocked`.
+/// Returns the version for [`letters`]. Cancel safe.
+async fn mail(connection: &Connection, presence: &Presence, must_be_blocked: bool) -> u64 {
+    let is_open = || !must_be_blocked || connection.is_blocked();
+    match poll_fn(|context| if is_open() { connection.mailbox.poll(context) } else { Poll::Pending }).await {
+        0 => 0,
+        version => presence.spread(version).await,
+    }
 }
 
-fn letters(connection: &Connection, protocol: Protocol) -> Vec<Reply> {
-    connection.mailbox.take(protocol).map(|frame| Reply::unasked(frame, protocol)).collect()
+fn letters(connection: &Connection, protocol: Protocol, known_version: u64) -> Vec<Reply> {
+    connection.mailbox.take(protocol, known_version).map(|frame| Reply::unasked(frame, protocol)).collect()
 }
 
 fn confirm_sent(leases: &mut Vec<Lease>, is_all_sent: bool) {
