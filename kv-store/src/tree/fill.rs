@@ -13,10 +13,15 @@ pub(super) const fn usual(max: usize) -> usize {
     max - least(max)
 }
 
-/// How many items a full node keeps when it splits for a new item at `at`. An item after all others
-/// suggests that keys arrive in order, and then the left node gets no more.
+/// How many items a full node keeps when it splits for a new item at `at`. An item near an end
+/// suggests that keys arrive in order, and then the other node gets no more. A list grows at either
+/// end, and a stream just before its last few records.
 pub(super) fn left_of_split(at: usize, max: usize) -> usize {
-    if at == max { usual(max) } else { max / 2 }
+    match at {
+        ..=1 => least(max),
+        _ if at >= max - max / 8 => usual(max),
+        _ => max / 2,
+    }
 }
 
 /// How many of the `total` items of two neighbours the left one gets, if one of them has too few.
