@@ -530,6 +530,9 @@ impl Sending<'_> {
         let (term, committed) = (self.term, self.committed);
         let message = Message::AppendEntries(AppendEntries { term, prev, committed, round, connection, entries });
         self.outputs.push_back(Output::Send { to, message });
+        if committed > peer.sent_committed {
+            peer.sent_committed_at = self.now;
+        }
         (peer.sent_round, peer.sent_committed, peer.tell_commit_at) = (round, committed, None);
     }
 

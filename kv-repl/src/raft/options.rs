@@ -33,7 +33,8 @@ pub struct Options {
     /// How often a leader sends heartbeats.
     pub heartbeat_interval: Duration,
     /// How long a new commit index waits for entries to be sent with, which saves every second
-    /// message under load. Followers learn it that much later, unless their clients wait for it.
+    /// message under load. Followers learn it that much later, unless their clients wait for it, or
+    /// it is the only new commit for that long.
     pub commit_delay_max: Duration,
     /// AppendEntries messages with entries in flight to one follower, at most.
     pub inflight_messages_max: usize,

@@ -43,6 +43,8 @@ pub(super) struct Peer {
     /// Round and commit index of the last message sent.
     pub(super) sent_round: u64,
     pub(super) sent_committed: Index,
+    /// When that index was first sent.
+    pub(super) sent_committed_at: Duration,
     /// Clients of the follower wait until it may apply the entries up to here.
     pub(super) awaited: Index,
     /// When a newer commit index is sent, if there are no entries to send before.
@@ -127,6 +129,7 @@ impl Peer {
             answered_round: 0,
             sent_round: 0,
             sent_committed: Index::ZERO,
+            sent_committed_at: now,
             awaited: Index::ZERO,
             tell_commit_at: None,
             healing: None,
@@ -144,14 +147,16 @@ impl Peer {
     }
 
     /// Whether a new commit index is sent alone now: it has waited for entries to be sent with for
-    /// `delay`, or clients wait for it.
+    /// `delay`, or clients wait for it, or it is for one entry after a quiet time, so that no more
+    /// are likely to follow.
     pub(super) fn must_hear_commit(&mut self, now: Duration, committed: Index, delay: Duration) -> bool {
         if self.sent_committed >= committed || !matches!(self.progress, Progress::Replicate { .. }) {
             self.tell_commit_at = None;
             return false;
         }
         let at = *self.tell_commit_at.get_or_insert(now.saturating_add(delay));
-        self.sent_committed < self.awaited || now >= at
+        let is_alone = committed == self.sent_committed.next() && now >= self.sent_committed_at.saturating_add(delay);
+        self.sent_committed < self.awaited || now >= at || is_alone
     }
 
     /// Whether it is connected and has replied lately.
