@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures collections, streams and messages on three nodes, beside one server with `appendfsync always`.
 
-    data_types.py [--server valkey-server] [--rounds 3] [speed] [memory] [latency] [fanout] [huge]
+    data_types.py [--server valkey-server] [--rounds 7] [speed] [memory] [latency] [fanout] [huge]
 """
 
 import argparse
@@ -18,18 +18,20 @@ import time
 from servers import ROOT, Cluster, call, free_port, kill, wait_for
 
 MILLION = 1_000_000
+REQUESTS = 12_000
 RANDOM = "__rand_int__"
 # The rows of `redis-benchmark`, all on one key but the first of each kind, and those that it lacks.
 WRITES = ["-t set", "-t lpush", "-t rpop", "-t sadd", "-t spop", "-t hset", "-t zadd", "-t zpopmin", "xadd events * field xxx"]
 READS = ["-t get", f"hget myhash element:{RANDOM}", f"zscore myzset element:{RANDOM}", "lrange ranged 0 99", "xrange events - + count 10"]
-# For each shape of data, the request that adds element number n.
+# For each shape of data: the start of a request, the words for element number n, and the elements per request.
 SHAPES = {
-    "a million hashes of three fields": lambda n: ("HSET", f"user:{n}", "name", f"name-{n}", "age", n % 90, "city", "Lisbon"),
-    "one hash": lambda n: ("HSET", "k", f"field:{n}", f"value-{n:010}"),
-    "one list": lambda n: ("RPUSH", "k", f"value-{n:010}"),
-    "one set": lambda n: ("SADD", "k", f"value-{n:010}"),
-    "one sorted set": lambda n: ("ZADD", "k", n, f"value-{n:010}"),
-    "one stream": lambda n: ("XADD", "k", "*", "field", f"value-{n:010}"),
+    "a million hashes of three fields": (["HSET"], lambda n: (f"user:{n}", "name", f"name-{n}", "age", n % 90, "city", "Lisbon"), 1),
+    "one hash": (["HSET", "k"], lambda n: (f"field:{n}", f"value-{n:010}"), 100),
+    "one list": (["RPUSH", "k"], lambda n: (f"value-{n:010}",), 100),
+    "one list of jobs of 300 bytes": (["LPUSH", "k"], lambda n: (f"{n:0300}",), 100),
+    "one set": (["SADD", "k"], lambda n: (f"value-{n:010}",), 100),
+    "one sorted set": (["ZADD", "k"], lambda n: (n, f"value-{n:010}"), 100),
+    "one stream": (["XADD", "k", "*"], lambda n: ("field", f"value-{n:010}"), 1),
 }
 
 
@@ -91,13 +93,15 @@ def row(*cells):
     print("| " + " | ".join(f"{cell:,.0f}" if isinstance(cell, (int, float)) else cell for cell in cells) + " |", flush=True)
 
 
-def compare(name, measure, servers):
-    """The servers take turns. The ratio is the median of the ratios of each round."""
-    rounds = [[measure(ports) for ports in servers] for _ in range(ARGS.rounds)]
-    row(name, *map(statistics.median, zip(*rounds)), f"{statistics.median(ours / theirs for ours, theirs in rounds):.2f}")
+def compare(measures, servers):
+    """Rows and servers take turns. A ratio is the median of the ratios of each round."""
+    rounds = [{name: [measure(ports) for ports in servers] for name, measure in measures.items()} for _ in range(ARGS.rounds)]
+    for name in measures:
+        pairs = [one[name] for one in rounds]
+        row(name, *map(statistics.median, zip(*pairs)), f"{statistics.median(ours / theirs for ours, theirs in pairs):.2f}")
 
 
-def benchmark(port, test, count=30_000):
+def benchmark(port, test, count=REQUESTS):
     shown = call(["redis-benchmark", "-p", str(port), "-q", "-c", "64", "-n", str(count), "-r", "100000", *test.split()])
     return float(re.findall(r"([\d.]+) requests per second", shown)[-1])
 
@@ -106,13 +110,13 @@ def speed():
     """Requests per second with 64 clients."""
     with kv() as (ours, _), peer() as (theirs, _):
         for port in ours[0], theirs[0]:
-            Client(port).ask("RPUSH", "ranged", *["xxx"] * 1000)
-        for test in WRITES + READS:
+            client = Client(port)
+            client.ask("RPUSH", "ranged", *["xxx"] * 1000)
             # Pops must find elements.
-            for port in (ours[0], theirs[0]) if test in ("-t spop", "-t zpopmin") else ():
-                add = ("SADD", "myset") if test == "-t spop" else ("ZADD", "myzset", 1)
-                Client(port).fill(lambda n: (*add, f"more:{n}"), 40_000 * ARGS.rounds)
-            compare(test, lambda ports: benchmark(ports[0], test), [ours, theirs])
+            for first in range(0, REQUESTS * ARGS.rounds, 1000):
+                client.ask("SADD", "myset", *range(first, first + 1000))
+                client.ask("ZADD", "myzset", *(word for n in range(first, first + 1000) for word in (n, n)))
+        compare({test: lambda ports, test=test: benchmark(ports[0], test) for test in WRITES + READS}, [ours, theirs])
 
 
 def resident_mb(process):
@@ -122,14 +126,14 @@ def resident_mb(process):
 
 def memory():
     """MiB of anonymous memory that a million elements add to one process."""
-    for name, request in SHAPES.items():
-        sizes = []
+    for name, (start, words, each) in SHAPES.items():
+        sizes, request = [], lambda at: (*start, *(word for n in range(at * each, (at + 1) * each) for word in words(n)))
         for server in kv(), peer():
             with server as (ports, process):
                 # This fills the buffers whose size does not depend on the data.
-                Client(ports[0]).fill(lambda n: ("SET", "warm", f"{n:0100}"), 100_000)
+                Client(ports[0]).fill(lambda n: ("SET", "warm", f"{n:01000}"), 20_000)
                 before = resident_mb(process)
-                Client(ports[0]).fill(request, MILLION)
+                Client(ports[0]).fill(request, MILLION // each)
                 time.sleep(2)
                 sizes.append(resident_mb(process) - before)
         row(name, *sizes, f"{sizes[0] / sizes[1]:.2f}")
@@ -159,7 +163,7 @@ def latency():
 def fanout():
     """Messages per second that subscribers on all nodes receive from 64 publishers."""
     def deliveries(ports, subscribers):
-        count = min(30_000, 2 * MILLION // subscribers)
+        count = min(REQUESTS, MILLION // subscribers)
         with selectors.DefaultSelector() as selector:
             clients = [Client(ports[number % 3]) for number in range(subscribers)]
             for client in clients:
@@ -179,8 +183,7 @@ def fanout():
             return rate
 
     with kv() as (ours, _), peer() as (theirs, _):
-        for subscribers in 1, 100, 1000:
-            compare(f"{subscribers:,} subscribers", lambda ports: deliveries(ports, subscribers), [ours, theirs])
+        compare({f"{count:,} subscribers": lambda ports, count=count: deliveries(ports, count) for count in (1, 100, 1000)}, [ours, theirs])
 
 
 def huge():
@@ -210,7 +213,7 @@ def huge():
 PARTS = {part.__name__: part for part in (speed, memory, latency, fanout, huge)}
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--server", default="valkey-server", help="the program to compare with")
-parser.add_argument("--rounds", type=int, default=3)
+parser.add_argument("--rounds", type=int, default=7)
 parser.add_argument("parts", nargs="*", metavar="PART")
 ARGS = parser.parse_args()
 for name in ARGS.parts or PARTS:
