@@ -187,17 +187,17 @@ def fanout():
 
 
 def huge():
-    """Milliseconds for a command on ten million elements, and the longest write of another client meanwhile."""
+    """Milliseconds for a command on a huge collection, and the longest write of another client meanwhile."""
     with kv("--write-timeout-ms", "60000") as (ports, _):
         client, other = Client(ports[0]), Client(ports[0])
-        for first in range(0, 10 * MILLION, 5000):
+        for first in range(0, ARGS.elements, 5000):
             client.ask("ZADD", "z", *(word for n in range(first, first + 5000) for word in (n, n)))
-        for first in range(0, 2 * MILLION, 5000):
-            client.ask("SADD", f"s{first // MILLION}", *range(first, first + 5000))
+        for first in range(0, MILLION, 5000):
+            client.ask("SADD", f"s{2 * first // MILLION}", *range(first, first + 5000))
             client.ask("RPUSH", "l", *range(first, first + 5000))
         term = lambda: re.search(rb'"term":\s*(\d+)', client.ask("KV.STATUS"))[1]
         first_term = term()
-        for request in ["ZADD z 5 new", "ZRANK z 5000000", "ZRANGE z 5000000 5000000", "ZREM z new", "COPY z y", "ZADD y 1 new",
+        for request in ["ZADD z 5 new", "ZRANK z 500000", "ZRANGE z 500000 500000", "ZREM z new", "COPY z y", "ZADD y 1 new",
                         "RENAME y x", "SAVE", "LRANGE l 0 -1", "SUNIONSTORE u s0 s1", "LTRIM l 0 99", "DEL x", "DEL z"]:
             client.send(request.split())
             started, pauses = time.perf_counter(), []
@@ -214,6 +214,7 @@ PARTS = {part.__name__: part for part in (speed, memory, latency, fanout, huge)}
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--server", default="valkey-server", help="the program to compare with")
 parser.add_argument("--rounds", type=int, default=7)
+parser.add_argument("--elements", type=int, default=10 * MILLION, help="the size of the sorted set of `huge`")
 parser.add_argument("parts", nargs="*", metavar="PART")
 ARGS = parser.parse_args()
 for name in ARGS.parts or PARTS:

@@ -33,6 +33,7 @@ impl Starting {
 
     /// Passes all further requests on to `replica`.
     pub(crate) fn set_ready(&self, replica: Replica<Store>) {
+        replica.allow_block_in_place();
         ReplicatedStore::from(replica.clone()).keep_history();
         let mut answer = self.answer.lock();
         if let Some(answer) = answer.take() {

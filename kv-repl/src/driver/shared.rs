@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Notify, oneshot, watch};
+use tokio::task::block_in_place;
 
 use self::time::SharedTime;
 use crate::driver::changes::Changes;
@@ -38,6 +40,8 @@ const HASHES_KEPT: usize = 2 * crate::raft::MARKS_MAX;
 
 /// How long a new reader lets a waiting applier go first.
 const APPLIER_FIRST: Duration = Duration::from_millis(50);
+/// How long a reader may keep other tasks from its thread, if it may hand them over.
+const BLOCKING_MAX: Duration = Duration::from_millis(2);
 
 /// The deadline of a state in which nothing expires.
 const NEVER: u64 = u64::MAX;
@@ -67,6 +71,8 @@ pub(crate) struct Shared<S: StateMachine> {
     pub(crate) has_founded: AtomicBool,
     /// Whether this node was removed from the cluster, as far as it knows.
     pub(crate) is_removed: AtomicBool,
+    /// See [`Replica::allow_block_in_place`](crate::Replica::allow_block_in_place).
+    pub(crate) may_block_in_place: AtomicBool,
     /// Whether the node has been told to stop, or ends by itself.
     pub(crate) is_ending: AtomicBool,
     /// Whether the node stops because of its disk, and should be opened again.
@@ -244,6 +250,7 @@ impl<S: StateMachine> Shared<S> {
             is_forming: AtomicBool::new(false),
             has_founded: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
+            may_block_in_place: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
             starts_again: AtomicBool::new(false),
             agreed: AtomicU64::new(0),
@@ -294,7 +301,12 @@ impl<S: StateMachine> Shared<S> {
             return self.state.read_recursive();
         }
         // Not for ever: the active read of another thread may wait for this one.
-        self.state.try_read_for(APPLIER_FIRST).unwrap_or_else(|| self.state.read_recursive())
+        let wait = || self.state.try_read_for(APPLIER_FIRST).unwrap_or_else(|| self.state.read_recursive());
+        self.state.try_read_for(BLOCKING_MAX).unwrap_or_else(|| {
+            let has_threads =
+                Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+            if has_threads && self.may_block_in_place.load(Ordering::Relaxed) { block_in_place(wait) } else { wait() }
+        })
     }
 
     /// Keeps changes from now on, up to this many bytes.

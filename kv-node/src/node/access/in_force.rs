@@ -58,6 +58,12 @@ fn users_of(catalog: &Catalog, version: Index, setting: Option<&Bytes>) -> Users
 impl Node {
     /// Reads the users of the local state, and ends the connections of those that were removed.
     pub(crate) fn renew_users(&self) -> Arc<Users> {
+        // Without the lock first, because a slow command can keep this waiting.
+        let mut rules = Index::ZERO;
+        self.backend.read(&mut |view| rules = view.rules());
+        if rules == self.users.version() {
+            return self.users.current();
+        }
         let mut known = self.users.users.write();
         let mut newer = None;
         self.backend.read(&mut |view| {

@@ -352,7 +352,14 @@ impl<S: StateMachine> Replica<S> {
         self.local_at(|machine, last| look(machine, last.index))
     }
 
-    /// The same with the whole id of the last entry.
+    /// Lets a read that has to wait for a [slow command](StateMachine::is_slow) hand its thread's
+    /// other tasks to another thread, with [`tokio::task::block_in_place`]. Otherwise it can hold up
+    /// the heartbeats of a runtime with few threads. Do not call it if a `LocalSet` reads the state.
+    pub fn allow_block_in_place(&self) {
+        self.inner.shared.may_block_in_place.store(true, Ordering::Relaxed);
+    }
+
+    /// Like [`local`](Replica::local), with the whole id of the last entry.
     pub(crate) fn local_at<T>(&self, look: impl FnOnce(&S, EntryId) -> T) -> T {
         let state = self.inner.shared.look();
         let _looking = Looking::begin();
