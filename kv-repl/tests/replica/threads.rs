@@ -166,8 +166,9 @@ impl StateMachine for Waiting {
     }
 }
 
-/// After quick commands, the event loop would apply the next one itself.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// After quick commands, the event loop would apply the next one itself. A task that reads the state
+/// meanwhile would block the only thread of the program.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_event_loop_goes_on_while_a_slow_command_is_applied() {
     let (dir, network) = (tempfile::tempdir().expect("temporary directory"), MemoryNetwork::new());
     let mut config = ReplicaConfig::new(1, dir.path(), [PEERS[0]]);
@@ -181,11 +182,19 @@ async fn the_event_loop_goes_on_while_a_slow_command_is_applied() {
         meet().await.expect("the command has begun");
         // Only the event loop can answer this.
         let answer = timeout(PATIENCE, node.durable()).await;
+        let (reader, (ran, has_run)) = (node.clone(), mpsc::channel());
+        reader.allow_block_in_place();
+        tokio::spawn(async move {
+            tokio::spawn(async move { ran.send(()) });
+            reader.local(|_, _| ());
+        });
+        let other_task = has_run.recv_timeout(PATIENCE);
         meet().await.expect("the command ends");
-        answer
+        (answer, other_task)
     };
-    let (written, answer) = tokio::join!(node.write("wait"), meanwhile);
+    let (written, (answer, other_task)) = tokio::join!(node.write("wait"), meanwhile);
     assert!(answer.is_ok(), "the event loop has waited for the command");
+    assert!(other_task.is_ok(), "a read has kept another task waiting");
     written.expect("confirmed");
     node.shutdown().await;
 }

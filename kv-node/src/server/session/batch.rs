@@ -517,8 +517,9 @@ fn is_ready(client: &Client, request: Request<'_>) -> bool {
     let node = &client.node;
     node.pause.paused().is_none()
         && node.users.version() == client.users.version
-        && !request.has_handling(Handling::CHANGES_USER)
-        && !request.has_handling(Handling::AWAITS_MESSAGES)
+        && !request
+            .command
+            .is_some_and(|command| command.handling.intersects(Handling::CHANGES_USER | Handling::AWAITS_MESSAGES))
         && !(request.has_handling(Handling::AWAITS_LEVEL) && node.may_be_new())
         && !command::is_refused(client, request)
 }

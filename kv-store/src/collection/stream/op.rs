@@ -115,7 +115,10 @@ impl<'a> StreamOp<'a> {
             StreamOp::SetLast { last, added_count, greatest_removed } => {
                 out.u8(3).id(*last).optional(*added_count, Fields::number).optional(*greatest_removed, Fields::id)
             }
-            StreamOp::Group { name, op } => return op.write(out.u8(4).key(name)),
+            StreamOp::Group { name, op } => {
+                op.write(out.u8(4).key(name));
+                out
+            }
         };
     }
 
