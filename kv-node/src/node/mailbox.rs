@@ -17,8 +17,8 @@ pub(crate) struct Letter {
     frame: Frame,
     bytes: usize,
     encoded: [OnceLock<Bytes>; 2],
-    /// It waits until the other nodes know this [version](super::presence::Presence::version) of the
-    /// subscriptions, and so do the letters behind it.
+    /// It waits until the other nodes know this [version](super::presence::Presence::version) of
+    /// the subscriptions, and so do the letters behind it.
     version: u64,
 }
 

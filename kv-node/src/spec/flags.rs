@@ -60,7 +60,8 @@ bitflags! {
         /// It would do less below the newest feature level, so it waits until a new cluster has
         /// that.
         const AWAITS_LEVEL = 1 << 9;
-        /// It changes which messages the connection gets, so those applied so far are delivered first.
+        /// It changes which messages the connection gets, so those applied so far are delivered
+        /// first.
         const AWAITS_MESSAGES = 1 << 10;
     }
 }

@@ -166,8 +166,8 @@ impl StateMachine for Waiting {
     }
 }
 
-/// After quick commands, the event loop would apply the next one itself. A task that reads the state
-/// meanwhile would block the only thread of the program.
+/// After quick commands, the event loop would apply the next one itself. A task that reads the
+/// state meanwhile would block the only thread of the program.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_event_loop_goes_on_while_a_slow_command_is_applied() {
     let (dir, network) = (tempfile::tempdir().expect("temporary directory"), MemoryNetwork::new());

@@ -193,10 +193,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                     return End::Now;
                 },
                 known = mail(&self.connection, &self.presence, false), if may_get_messages => {
-                    if !may_listen(&mut self.client) || self.outbox.put(letters(&self.connection, self.client.protocol, known)).is_err() {
+                    if !self.send_mail(known) {
                         return End::Now;
                     }
-                    self.count_bytes();
                 }
                 // A client that does not read its messages gets no more, until its watch ends.
                 message = next_message(&mut self.client.key_watch),
@@ -246,9 +245,16 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             return true;
         }
         let known = self.presence.spread(self.presence.version()).await;
-        may_listen(&mut self.client)
+        self.send_mail(known)
+    }
+
+    /// Sends the letters that may be sent. Returns `false` if the connection has to end.
+    fn send_mail(&mut self, known_version: u64) -> bool {
+        let is_sent = may_listen(&mut self.client)
             && !self.connection.mailbox.is_closed()
-            && self.outbox.put(letters(&self.connection, self.client.protocol, known)).is_ok()
+            && self.outbox.put(letters(&self.connection, self.client.protocol, known_version)).is_ok();
+        self.count_bytes();
+        is_sent
     }
 
     fn count_bytes(&mut self) {

@@ -353,8 +353,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Lets a read that has to wait for a [slow command](StateMachine::is_slow) hand its thread's
-    /// other tasks to another thread, with [`tokio::task::block_in_place`]. Otherwise it can hold up
-    /// the heartbeats of a runtime with few threads. Do not call it if a `LocalSet` reads the state.
+    /// other tasks to another thread, with [`tokio::task::block_in_place`]. Otherwise it can hold
+    /// up the heartbeats of a runtime with few threads. Do not call it if a `LocalSet` reads the
+    /// state.
     pub fn allow_block_in_place(&self) {
         self.inner.shared.may_block_in_place.store(true, Ordering::Relaxed);
     }
