@@ -35,9 +35,12 @@ def single(ports):
             assert "get" in client.command()
             assert client.role()[0] in ("master", "slave")
             assert client.wait(1, 10_000) >= 1
+            added = client.xadd(key + ":events", {"job": "mail"})
+            assert client.xrange(key + ":events") == [(added, {"job": "mail"})]
+            assert client.delete(key + ":events") == 1
             try:
-                client.xadd(key, {"no": "streams"})
-                raise AssertionError("there are no streams")
+                client.geoadd(key, (0, 0, "place"))
+                raise AssertionError("there are no geo commands")
             except ResponseError as error:
                 assert "unknown command" in str(error), error
 
