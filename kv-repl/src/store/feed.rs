@@ -36,9 +36,9 @@ pub enum FeedItem {
 /// use kv_repl::FeedItem;
 /// use kv_store::{Message, Op};
 ///
-/// # store.raise_level().await?;
+/// # store.wait_ready(Duration::from_secs(60)).await?;
 /// let feed = store.feed();
-/// store.write(Op::Publish { channel: b"news", text: b"hello", is_sharded: false }.encode()?.into()).await?;
+/// store.apply(&Op::Publish { channel: b"news", text: b"hello", is_sharded: false }).await?;
 ///
 /// feed.ready().await;
 /// let sent = Message::Published { channel: "news".into(), text: "hello".into(), is_sharded: false };
