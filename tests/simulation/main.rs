@@ -170,8 +170,11 @@ fn confirmed_writes_survive_faults_and_the_cluster_recovers() {
 /// Damage of a disk is often repaired before a restart needs the data.
 #[test]
 fn running_nodes_repair_their_disks_whatever_else_happens() {
-    let Some((count, all)) = run_half(|settings| settings.scrubs = true) else { return };
-    assert!(all.scrub_repairs > 0 || count < SEEDS_FOR_COVERAGE / 2, "no entry was repaired in {count} runs");
+    let Some((count, _)) = run_half(|settings| settings.scrubs = true) else { return };
+    // Among all faults, a flipped bit that only the scrub can find is too rare to count on.
+    let seeds: Vec<u64> = (1..=count / 2).collect();
+    let flipped = run_seeds(&seeds, |settings| (settings.scrubs, settings.only) = (true, vec![Fault::BitFlip]));
+    assert!(flipped.scrub_repairs > 0 || count < SEEDS_FOR_COVERAGE / 2, "no entry was repaired");
 }
 
 /// The others know nothing of the wrong state before they compare. From then on its node serves no
