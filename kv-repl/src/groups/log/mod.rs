@@ -235,7 +235,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Leaves a group where it is until it writes something.
+    /// Leaves a group where it is until it writes something, or scrubbing finds a change.
     fn set_stuck(&mut self, group: u64, error: &LogError) {
         let found = self.groups.get_mut(&group).expect("the group has a log");
         found.stuck_at = found.last_record;

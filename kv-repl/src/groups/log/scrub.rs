@@ -66,7 +66,7 @@ impl SharedScrubber {
             let suspects = self.files.suspects(REPAIR_BYTES);
             let Some(log) = self.log.upgrade() else { return Ok(()) };
             let mut writer = log.lock();
-            writer.unreadable.write().clone_from(&suspects.unreadable);
+            writer.set_unreadable(&suspects.unreadable);
             if !self.is_end_corrupt && (suspects.is_none() || suspects == before) {
                 return Ok(());
             }
@@ -77,6 +77,14 @@ impl SharedScrubber {
 }
 
 impl Writer {
+    /// After a change, groups that could not be moved get another attempt.
+    fn set_unreadable(&mut self, records: &[Range<Index>]) {
+        if *self.unreadable.read() != records {
+            *self.unreadable.write() = records.to_vec();
+            self.groups.values_mut().for_each(|group| group.stuck_at = Index::ZERO);
+        }
+    }
+
     /// Stores suspect records again, except those that running groups have to fetch.
     fn replace(&mut self, suspects: &SuspectEntries, is_end_corrupt: bool) -> Result<(), LogError> {
         self.flush()?;

@@ -392,6 +392,21 @@ fn a_group_with_a_known_bad_sector_is_not_moved_until_it_is_repaired() {
 }
 
 #[test]
+fn an_idle_group_is_moved_when_its_entry_can_be_read_again() {
+    let dir = directory();
+    let log = three_each(dir.path());
+    let (_running, (path, at)) = (log.group(2).expect("a log"), find_first(dir.path(), &text(2, 2)));
+    let last_record = || log.0.lock().groups[&2].last_record;
+    let before = last_record();
+    for (busy, is_moved) in [(4, false), (5, true)] {
+        flip(&path, at);
+        scrub(&log);
+        be_busy(&log, busy, 200);
+        assert_eq!(last_record() > before, is_moved);
+    }
+}
+
+#[test]
 fn a_summary_that_a_full_disk_has_refused_becomes_durable_when_there_is_room() {
     for is_appended_before in [false, true] {
         let (dir, disk) = (directory(), SimFs::new(1));
