@@ -25,7 +25,7 @@ use tempfile::TempDir;
 pub use binary::{benches, cargo, kv_node};
 pub use ports::{free_port, free_port_block};
 use relay::Relay;
-pub use release::Release;
+pub use release::{Release, groups_node_of_18e0686};
 
 /// How long a test waits for an event before it fails.
 pub const PATIENCE: Duration = Duration::from_secs(60);

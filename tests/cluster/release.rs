@@ -45,6 +45,13 @@ impl Release {
     }
 }
 
+/// Path of `tests/upgrade/groups_node.rs` as a program of 18e0686. It is built with that release's
+/// `kv-node`, also if `KV_RELEASE_BINARIES` has that.
+pub fn groups_node_of_18e0686() -> &'static Path {
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    BUILT.get_or_init(|| build("18e0686").with_file_name("groups-node"))
+}
+
 fn prebuilt(commit: &str) -> Option<PathBuf> {
     let dir = std::path::absolute(std::env::var_os("KV_RELEASE_BINARIES")?).expect("a path");
     Some(dir.join(format!("kv-node-{commit}"))).filter(|path| path.is_file())
@@ -101,6 +108,11 @@ fn unpack(commit: &str, sources: &Path) {
     // 31b17bd has none.
     fs::create_dir_all(sources.join("kv-node/tests")).expect("a directory");
     fs::write(sources.join("kv-node/tests/binary.rs"), "//! Empty.\n").expect("it can be written");
+    if commit == "18e0686" {
+        let programs = sources.join("kv-node/src/bin");
+        fs::create_dir_all(&programs).expect("a directory");
+        fs::copy(root.join("tests/upgrade/groups_node.rs"), programs.join("groups-node.rs")).expect("it can be copied");
+    }
 }
 
 /// The part of a workspace's manifest that says how tests are compiled.

@@ -3,6 +3,8 @@
 
 #[path = "../cluster/mod.rs"]
 mod cluster;
+mod groups;
+mod groups_node;
 mod level_4;
 mod nodes;
 mod writer;

@@ -8,7 +8,7 @@ use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::transport::shared::SharedPort;
 use kv_repl::transport::tls::{Tls, TlsError, TlsFiles};
 use kv_repl::transport::unix::Unix;
-use kv_repl::{ReplicaConfig, ReplicatedStore};
+use kv_repl::{Groups, ReplicaConfig, ReplicatedStore};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -130,6 +130,30 @@ async fn groups_share_a_port_with_tls() {
     }
     let read = tokio::time::timeout(PATIENCE, accepting).await.expect("in time").expect("no panic");
     assert_eq!(read, (1, 2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn groups_share_connections_with_tls() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let (network, authority) = (MemoryNetwork::new(), Authority::new());
+    let (peers, mut nodes) = ([(1, "one"), (2, "two"), (3, "three")], Vec::new());
+    for (id, host) in peers {
+        let mut config = ReplicaConfig::new(id, dir.path().join(host), peers);
+        (config.log_segment_bytes, config.write_timeout, config.read_timeout) = (8 << 20, PATIENCE, PATIENCE);
+        let groups = Groups::open(&config, authority.tls(host, network.transport(host))).await.expect("it opens");
+        let start = async |group| ReplicatedStore::from(groups.start(group, config.clone()).await.expect("it starts"));
+        let stores = [start(1).await, start(2).await];
+        nodes.push((groups, stores));
+    }
+    let values = [b'a', b'b'].map(|byte| vec![byte; 1 << 20]);
+    let [first, second] = &nodes[0].1;
+    tokio::try_join!(first.put(b"large", &values[0]), second.put(b"large", &values[1])).expect("confirmed");
+    for (store, value) in nodes.iter().flat_map(|(_, stores)| stores.iter().zip(&values)) {
+        assert!(store.get(b"large").await.expect("answered").expect("present") == *value);
+    }
+    for (groups, _stores) in nodes {
+        groups.shutdown().await;
+    }
 }
 
 #[test]
