@@ -2,7 +2,7 @@
 //!
 //! This is a second tree beside the tree of pairs. Its keys are a deadline, big-endian, followed by
 //! a [`Subject`] and the key of the pair. Their order is that in which expired pairs and fields are
-//! removed. The tree is as cheap to clone as the other one, which undoing a transaction needs.
+//! removed. The tree is as cheap to clone as the other one, which forks and savepoints need.
 //!
 //! It holds no information that the pairs do not hold. So it is in no hash and no checkpoint, and
 //! is rebuilt from the pairs when a checkpoint is read.

@@ -37,6 +37,7 @@ mod store;
 pub mod testing;
 mod transaction;
 mod tree;
+mod undo;
 mod wire;
 #[cfg(test)]
 mod work;
@@ -65,7 +66,8 @@ pub use op::{
     BitField, BitOperator, BitStep, Compare, Condition, DELETE_RANGE_MAX, Deadline, DeadlineCondition, Effect, Failure,
     FieldChange, FieldOverflow, KEY_BYTES_MAX, NewDeadline, OP_BYTES_MAX, OP_KEYS_MAX, OUTCOME_BYTES_MAX, Op, OpError,
     PutManyCondition, Relation, SCAN_PAIRS_MAX, TRANSACTION_CONDITIONS_MAX, TRANSACTION_COPIED_BYTES_MAX,
-    TRANSACTION_OPS_MAX, TRANSACTION_RANGES_MAX, TRANSACTION_VALUE_BYTES_MAX, Target, VALUE_BYTES_MAX,
+    TRANSACTION_OPS_MAX, TRANSACTION_RANGES_MAX, TRANSACTION_VALUE_BYTES_MAX, TRANSACTION_WEIGHT_MAX, Target,
+    VALUE_BYTES_MAX,
 };
 pub use outcome::{Outcome, OutcomeError};
 pub use page::{PAGE_BYTES_MAX, Page};

@@ -1,4 +1,5 @@
-//! The few ways in which pairs change. Each keeps the tree, the deadlines and the events in step.
+//! The few ways in which pairs change. Each keeps the tree, the deadlines, the events and the undo
+//! log in step.
 //!
 //! All of them work on the selected space. Selecting another one moves its tree out of the map of
 //! spaces, so ops in space 0 never touch that map.
@@ -7,22 +8,12 @@ use bytes::Bytes;
 
 use crate::chunks::Chunks;
 use crate::collection::{Collection, Elements, Kind};
-use crate::events::EventsPosition;
 use crate::expiry::{Due, Expiry, Subject};
 use crate::pair::{Body, Pair, PairRef, Version};
 use crate::read_view::{PAIR_OVERHEAD_BYTES, ReadView};
-use crate::space::{Space, SpaceMap};
+use crate::space::Space;
 use crate::store::Store;
 use crate::tree::{Observe, Tree};
-
-/// The state of a store at one moment, for undoing changes.
-pub(crate) struct Savepoint {
-    state: ReadView,
-    expiry: Expiry,
-    other_expiry: SpaceMap<Expiry>,
-    /// The end of the events, and the number of messages.
-    recorded: (EventsPosition, usize),
-}
 
 impl Store {
     /// Selects a space, and returns the one that was selected.
@@ -50,6 +41,7 @@ impl Store {
 
     /// Sets the pair of `key`. A key that is present keeps its creation index.
     pub(crate) fn overwrite(&mut self, key: &[u8], pair: PairRef<'_>) {
+        self.before_change_of(key);
         let ReadView { selected, clock_ms, .. } = self.state;
         self.state.is_extended |= selected != Space::ZERO || pair.is_chunked() || pair.kind() != Kind::String;
         let mut record = self.recorder.as_mut().map(|recorder| {
@@ -66,6 +58,7 @@ impl Store {
 
     /// Changes the value of `key`, which must be live and chunked, and gives it this version.
     pub(crate) fn change_chunks(&mut self, key: &[u8], version: Version, change: impl FnOnce(&mut Chunks)) {
+        self.before_change_of(key);
         if let Some(recorder) = &mut self.recorder {
             recorder.changed_in_place(self.state.selected, key, || self.state.get(key).expect("the key is live"));
         }
@@ -83,6 +76,7 @@ impl Store {
         key: &[u8],
         change: impl FnOnce(Collection) -> (Collection, Option<Version>),
     ) {
+        self.before_change_of(key);
         let stored = self.state.tree.get(key).expect("the key is live");
         let (old, due) = (stored.metadata().with_kind(stored.kind()), stored.due());
         let mut version = None;
@@ -106,6 +100,7 @@ impl Store {
 
     /// Removes and returns the pair of `key`, even if it has expired. Also says whether it has not.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(Pair, bool)> {
+        self.before_change_of(key);
         let stored = self.state.tree.get(key)?;
         let (due, live) = (stored.due(), stored.seen_at(self.state.clock_ms));
         if let (Some(recorder), Some(_)) = (&mut self.recorder, live) {
@@ -120,6 +115,7 @@ impl Store {
 
     /// Removes all pairs of the selected space.
     pub(crate) fn clear(&mut self) {
+        self.before_change_of_all();
         self.record_all(self.state.selected, Recording::Removed);
         self.state.tree = Tree::new(self.state.tree.secret().cloned());
         self.expiry = Expiry::new();
@@ -127,6 +123,7 @@ impl Store {
 
     /// Exchanges the pairs of two spaces, in O(1) but for the events.
     pub(crate) fn swap(&mut self, a: Space, b: Space) {
+        self.before_change_of_all();
         let selected = self.select(a);
         [a, b].into_iter().for_each(|space| self.record_all(space, Recording::Removed));
         self.exchange_expiry(b, b);
@@ -223,24 +220,6 @@ impl Store {
         });
         self.send_notice(self.state.selected, key, "hexpired");
         count as usize
-    }
-
-    /// Remembers the current state, in O(1). While the savepoint exists, nodes are copied before
-    /// they change.
-    pub(crate) fn savepoint(&self) -> Savepoint {
-        let recorded = self.recorder.as_ref().map(|recorder| (recorder.events.end(), recorder.messages.len()));
-        let (state, expiry, other_expiry) = (self.state.clone(), self.expiry.clone(), self.other_expiry.clone());
-        Savepoint { state, expiry, other_expiry, recorded: recorded.unwrap_or_default() }
-    }
-
-    /// Undoes all changes since the savepoint, and drops their events and messages.
-    pub(crate) fn restore(&mut self, savepoint: Savepoint) {
-        let Savepoint { state, expiry, other_expiry, recorded: (events_end, messages_count) } = savepoint;
-        (self.state, self.expiry, self.other_expiry) = (state, expiry, other_expiry);
-        if let Some(recorder) = &mut self.recorder {
-            recorder.undo(events_end);
-            recorder.messages.truncate(messages_count);
-        }
     }
 }
 

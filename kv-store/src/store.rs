@@ -15,6 +15,7 @@ use crate::read_view::ReadView;
 use crate::settings::Settings;
 use crate::space::{Space, SpaceMap};
 use crate::tree::Tree;
+use crate::undo::UndoLog;
 
 /// Most expired pairs that one entry removes in addition to one for each change that its op makes
 /// (see [`Store::apply`]). The limit keeps an entry fast when many pairs expire at once.
@@ -62,6 +63,8 @@ pub struct Store {
     pub(crate) evicted_count: u64,
     pub(crate) changes_count: u64,
     pub(crate) results: Results,
+    /// While a transaction runs that may fail.
+    pub(crate) undo_log: Option<UndoLog>,
 }
 
 impl Store {
@@ -89,6 +92,7 @@ impl Store {
             evicted_count: 0,
             changes_count: 0,
             results: Results::default(),
+            undo_log: None,
         }
     }
 
@@ -189,7 +193,7 @@ impl Store {
     /// ```
     pub fn fork(&self) -> Store {
         let (state, expiry, other_expiry) = (self.state.clone(), self.expiry.clone(), self.other_expiry.clone());
-        Store { state, expiry, other_expiry, recorder: None, results: self.results.share(), ..*self }
+        Store { state, expiry, other_expiry, recorder: None, results: self.results.share(), undo_log: None, ..*self }
     }
 
     /// The current state, in O(1). Later changes do not show in the view.

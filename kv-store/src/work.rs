@@ -6,6 +6,7 @@ use std::cell::Cell;
 thread_local! {
     static HASHED_BYTES: Cell<u64> = const { Cell::new(0) };
     static BUILT_BYTES: Cell<u64> = const { Cell::new(0) };
+    static COPIED_NODES: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Counts bytes that were hashed for the contribution of a pair.
@@ -16,6 +17,18 @@ pub(crate) fn note_hashed(bytes: usize) {
 /// Counts the bytes of a value that was built in order to be written.
 pub(crate) fn note_built(bytes: usize) {
     BUILT_BYTES.set(BUILT_BYTES.get() + bytes as u64);
+}
+
+/// Counts a node of a tree that was copied because it is shared.
+pub(crate) fn note_copied_node() {
+    COPIED_NODES.set(COPIED_NODES.get() + 1);
+}
+
+/// The number of nodes copied during `work`.
+pub(crate) fn copied_nodes(work: impl FnOnce()) -> u64 {
+    let before = COPIED_NODES.get();
+    work();
+    COPIED_NODES.get() - before
 }
 
 /// The number of bytes hashed during `work`.

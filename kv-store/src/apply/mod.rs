@@ -70,14 +70,39 @@ impl Store {
     /// Each command of a history needs an index of its own, and indexes must rise, because versions
     /// are made from them.
     pub fn apply(&mut self, index: Index, stamp_ms: u64, command: &[u8]) -> Outcome {
+        self.apply_entry(index, stamp_ms, command, None)
+    }
+
+    /// As [`Store::apply`], and also returns the weight of the op: how much of the limits of a
+    /// transaction it would use. Consecutive ops that weigh at most
+    /// [`TRANSACTION_WEIGHT_MAX`](crate::TRANSACTION_WEIGHT_MAX) together would not exceed the
+    /// limits on work and outcomes as one transaction either. An op that cannot be part of a
+    /// transaction weighs `u64::MAX`.
+    ///
+    /// ```
+    /// use kv_store::{Index, Op, Store, TRANSACTION_WEIGHT_MAX};
+    ///
+    /// let mut store = Store::new([7; 32]);
+    /// let small = Op::SetRange { key: b"k", offset: 0, value: b"v" }.encode()?;
+    /// let large = Op::SetRange { key: b"k", offset: 8 << 20, value: b"v" }.encode()?;
+    /// assert!(store.apply_and_weigh(Index::new(1), 0, &small).1 < 100);
+    /// assert!(store.apply_and_weigh(Index::new(2), 0, &large).1 > TRANSACTION_WEIGHT_MAX);
+    /// # Ok::<(), kv_store::OpError>(())
+    /// ```
+    pub fn apply_and_weigh(&mut self, index: Index, stamp_ms: u64, command: &[u8]) -> (Outcome, u64) {
+        let mut weight = u64::MAX;
+        (self.apply_entry(index, stamp_ms, command, Some(&mut weight)), weight)
+    }
+
+    fn apply_entry(&mut self, index: Index, stamp_ms: u64, command: &[u8], weight: Option<&mut u64>) -> Outcome {
         self.advance_clock(stamp_ms);
         let Ok(op) = Op::decode(command) else { return Outcome::Invalid };
         if self.level() < Store::LEVEL_MAX && op.level() > self.level() {
             return Outcome::Invalid;
         }
-        let (rules, op) = match op {
-            Op::UnderRules { rules, op } => (rules, *op),
-            op => (Index::ZERO, op),
+        let (rules, op, weight) = match op {
+            Op::UnderRules { rules, op } => (rules, *op, None),
+            op => (Index::ZERO, op, weight),
         };
         if !self.accepts_rules(rules) {
             return Outcome::OtherRules;
@@ -90,7 +115,13 @@ impl Store {
                 let held = entry.all_hold(&conditions);
                 entry.transaction(held, if held { &then } else { &otherwise }, failure)
             }
-            op => entry.run_whole(&op),
+            op => {
+                let outcome = entry.run_whole(&op);
+                if let Some(weight) = weight {
+                    *weight = entry.weight(&outcome);
+                }
+                outcome
+            }
         };
         let changes = entry.changes;
         if let Some(recorder) = &mut self.recorder {

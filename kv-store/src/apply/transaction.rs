@@ -1,10 +1,9 @@
 //! Transactions: conditions on the state before them, and ops that run without other ops in
 //! between.
 //!
-//! A transaction keeps the state that it began with, in O(1), and restores it if it is undone. Then
-//! all pairs, deadlines, digests and the memory limit are as before. The clock and the removal of
-//! expired pairs are not undone, because they belong to the entry and happen before the
-//! transaction.
+//! A transaction that may fail keeps an [undo log](crate::undo). After a rollback, all pairs,
+//! deadlines and digests are as before. The clock and the removal of expired pairs are not undone,
+//! because they belong to the entry and happen before the transaction.
 
 use std::cmp::Ordering;
 
@@ -12,7 +11,6 @@ use super::put::PREFETCHED_PAIRS;
 use super::{Applying, OUTCOME_HEADER_BYTES_MAX};
 use crate::collection::Kind;
 use crate::digest::Sum;
-use crate::mutate::Savepoint;
 use crate::op::{
     Compare, Failure, OP_BYTES_MAX, OUTCOME_BYTES_MAX, Op, Relation, TRANSACTION_COPIED_BYTES_MAX, TRANSACTION_OPS_MAX,
     TRANSACTION_VALUE_BYTES_MAX, Target,
@@ -49,7 +47,20 @@ impl Applying<'_> {
         if self.memory_limit_bytes.is_none() && ops.iter().all(cannot_fail) {
             return Outcome::Transaction { held, outcomes: self.run_all(ops) };
         }
-        let (savepoint, memory_bytes) = (self.store.savepoint(), self.store.memory_bytes());
+        self.store.begin_undo_log();
+        let result = self.run_within_limits(ops, failure);
+        if result.is_err() && !planted::is(Mistake::FailedTransactionKept) {
+            self.store.roll_back();
+            // The transaction is the whole entry, so no change of the entry remains.
+            self.changes = 0;
+        }
+        self.store.end_undo_log();
+        result.map_or_else(|failed| failed, |outcomes| Outcome::Transaction { held, outcomes })
+    }
+
+    /// Returns the outcome of each op, or that of a transaction that must be undone.
+    fn run_within_limits(&mut self, ops: &[Op<'_>], failure: Failure) -> Result<Vec<Outcome>, Outcome> {
+        let memory_bytes = self.store.memory_bytes();
         let final_limit_bytes = match failure {
             Failure::Undo | Failure::GoOn => None,
             Failure::GoOnWithinLimits => self.memory_limit_bytes.take(),
@@ -67,23 +78,20 @@ impl Applying<'_> {
             let has_written_too_much =
                 self.value_bytes > TRANSACTION_VALUE_BYTES_MAX || self.copied_bytes > TRANSACTION_COPIED_BYTES_MAX;
             if bytes - self.shared_bytes > OUTCOME_BYTES_MAX || has_written_too_much {
-                self.undo(savepoint);
-                return Outcome::TooLarge;
+                return Err(Outcome::TooLarge);
             }
             if undoes(failure, &outcome) {
-                self.undo(savepoint);
-                return Outcome::Failed { op: number, outcome: Box::new(outcome) };
+                return Err(Outcome::Failed { op: number, outcome: Box::new(outcome) });
             }
             outcomes.push(outcome);
         }
         if final_limit_bytes.is_some_and(|limit| self.store.memory_bytes() > limit.max(memory_bytes)) {
-            self.undo(savepoint);
-            return Outcome::OutOfMemory;
+            return Err(Outcome::OutOfMemory);
         }
-        Outcome::Transaction { held, outcomes }
+        Ok(outcomes)
     }
 
-    /// Needs no savepoint, which would make each write copy its path of the tree.
+    /// Needs no undo log.
     fn run_all(&mut self, ops: &[Op<'_>]) -> Vec<Outcome> {
         let mut outcomes = Vec::with_capacity(ops.len());
         for ops in ops.chunks(PREFETCHED_PAIRS) {
@@ -94,12 +102,12 @@ impl Applying<'_> {
         outcomes
     }
 
-    /// The transaction is the whole entry, so no change of the entry remains.
-    fn undo(&mut self, savepoint: Savepoint) {
-        if !planted::is(Mistake::FailedTransactionKept) {
-            self.store.restore(savepoint);
-            self.changes = 0;
-        }
+    /// The [weight](crate::Store::apply_and_weigh) of the op that has run as the whole entry.
+    pub(super) fn weight(&self, outcome: &Outcome) -> u64 {
+        // Outside of a transaction, a write to a large value counts its whole length. That covers
+        // the copy that it may need inside of one.
+        let bytes = self.value_bytes + self.copied_bytes + self.scanned_bytes + outcome.encoded_bytes();
+        bytes as u64 + self.ranged_pairs + self.scanned_pairs
     }
 }
 

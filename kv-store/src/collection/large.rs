@@ -208,7 +208,7 @@ impl Collection {
 
 impl Drop for Trees {
     fn drop(&mut self) {
-        // The copy in a view or a savepoint usually shares all but a few nodes with the store.
+        // The copy in a view or an undo log usually shares all but a few nodes with the store.
         if self.elements.owns_at_least(FREED_ELSEWHERE_MIN) {
             let trees = (std::mem::replace(&mut self.elements, Tree::new(None)), self.index.take());
             // Without a thread, they are freed here.

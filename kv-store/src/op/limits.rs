@@ -41,6 +41,17 @@ pub const TRANSACTION_VALUE_BYTES_MAX: usize = 64 << 20;
 /// Most bytes of large values that a transaction may have to copy: see [`Failure`](crate::Failure).
 pub const TRANSACTION_COPIED_BYTES_MAX: usize = 1 << 30;
 
+/// Ops of this total [weight](crate::Store::apply_and_weigh) keep the limits of a transaction.
+pub const TRANSACTION_WEIGHT_MAX: u64 = 1 << 20;
+
+const _: () = assert!(
+    TRANSACTION_WEIGHT_MAX <= DELETE_RANGE_MAX
+        && TRANSACTION_WEIGHT_MAX <= SCAN_PAIRS_MAX
+        && TRANSACTION_WEIGHT_MAX < OUTCOME_BYTES_MAX as u64
+        && TRANSACTION_WEIGHT_MAX <= TRANSACTION_VALUE_BYTES_MAX as u64
+        && TRANSACTION_WEIGHT_MAX <= TRANSACTION_COPIED_BYTES_MAX as u64
+);
+
 /// Longest encoded op, in bytes. It has room for the largest value, and fits into an entry.
 pub const OP_BYTES_MAX: usize = 32 << 20;
 

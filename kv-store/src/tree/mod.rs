@@ -161,6 +161,8 @@ impl Subtree {
 
 impl Clone for Node {
     fn clone(&self) -> Node {
+        #[cfg(test)]
+        crate::work::note_copied_node();
         match self {
             Node::Leaf(leaf) => Node::Leaf(leaf.clone()),
             Node::Inner(children) => {

@@ -4,7 +4,7 @@ use super::*;
 use crate::checkpoint::{self, CheckpointMeta};
 use crate::op::Failure;
 use crate::outcome::item_bytes;
-use crate::work::{built_bytes, hashed_bytes};
+use crate::work::{built_bytes, copied_nodes, hashed_bytes};
 
 const LARGE: usize = 100_000;
 
@@ -21,6 +21,33 @@ fn large() -> Replica {
 fn apply(replica: &mut Replica, op: Op<'_>) -> Outcome {
     replica.index += 1;
     replica.store.apply(Index::new(replica.index), replica.clock_ms, &op.encode().unwrap())
+}
+
+#[test]
+fn a_transaction_on_few_keys_copies_no_node() {
+    let mut replica = Replica::new();
+    (0..200).for_each(|key| drop(replica.put_until(&[key], b"1", Deadline::At(5000))));
+    let mut copied = |keys: &[u8]| {
+        let expire = |key| Op::ExpireIn { key, after_ms: 9, condition: DeadlineCondition::Always, want_value: false };
+        let then = keys.chunks(1).flat_map(|key| [Op::Increment { key, by: 1 }, expire(key)]).collect();
+        let op = Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo };
+        copied_nodes(|| assert!(!apply(&mut replica, op).is_failure()))
+    };
+    assert_eq!(copied(&[0, 50, 100, 0, 50, 150]), 0);
+    assert!(copied(&[1, 51, 101, 151, 199]) > 0, "the undo log is full");
+}
+
+#[test]
+fn a_rollback_hashes_no_large_value() {
+    let mut replica = Replica::new();
+    // At this level values are not chunked.
+    replica.store.set_level(3);
+    replica.set(b"a", &[0; LARGE]);
+    let fails = Op::Copy { from: b"none", to: b"x", if_absent: false, remove_source: false };
+    let then = vec![Op::Delete { keys: vec![b"a"] }, fails];
+    let op = Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo };
+    assert_eq!(hashed_bytes(|| assert!(apply(&mut replica, op).is_failure())), 0);
+    assert_eq!(replica.value(b"a").map(<[u8]>::len), Some(LARGE));
 }
 
 #[test]

@@ -42,6 +42,20 @@ fn a_hash_ends_with_its_last_field_in_one_step() {
 }
 
 #[test]
+fn a_rollback_restores_expired_fields_and_the_deadlines_of_others() {
+    let (count, names) = (EXPIRED_REMOVED_MAX * 10, numbers(EXPIRED_REMOVED_MAX * 10));
+    let mut replica = Replica::with(Kind::Hash, count + 2);
+    replica.run(&expire(slices(&names), Deadline::At(5), DeadlineCondition::Always));
+    replica.clock_ms = 5;
+    let (last, other) = (count.to_string(), crate::Space::new(3));
+    let change = || expire(vec![last.as_bytes()], Deadline::At(9), DeadlineCondition::Always);
+    let moved = Op::CopyToSpace { from: b"k", space: other, to: b"k", if_absent: false, remove_source: true };
+    replica.run_and_undo(vec![change(), add(Kind::Hash, b"k", vec![names[count - 1].as_slice()])]);
+    replica.run_and_undo(vec![moved.clone(), change().in_space(other), add(Kind::Set, b"k", vec![b"a"])]);
+    replica.run_and_undo(vec![moved, Op::Clear.in_space(other), add(Kind::List, b"k", vec![b"a"])]);
+}
+
+#[test]
 fn a_pinned_op_sets_the_same_deadlines_later() {
     let mut replica = Replica::with(Kind::Hash, 2);
     replica.run(&expire(vec![b"0"], Deadline::At(100), DeadlineCondition::Always));

@@ -49,6 +49,18 @@ impl Replica {
         outcome
     }
 
+    /// Runs these ops in a transaction that fails, and checks that they leave no trace.
+    fn run_and_undo(&mut self, mut then: Vec<Op<'_>>) {
+        let mut twin = self.store.fork();
+        twin.advance_clock(self.clock_ms);
+        then.push(Op::Copy { from: b"no", to: b"", if_absent: false, remove_source: false });
+        let failing = Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo };
+        assert!(self.run(&failing).is_failure());
+        self.store.invariants();
+        let state = |store: &Store| (store.digest(), store.memory_bytes(), store.next_deadline_ms(), store.is_extended);
+        assert_eq!(state(&self.store), state(&twin));
+    }
+
     fn is_packed(&self) -> bool {
         self.store.get(b"k").unwrap().is_packed()
     }

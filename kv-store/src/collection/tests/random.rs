@@ -169,16 +169,14 @@ proptest! {
     fn ops_do_what_the_model_does(steps in vec((op(), 0..10), 0..100)) {
         let (mut replica, mut twin, mut model) = (Replica::new(), Replica::new(), Model::default());
         let mut views = Vec::new();
-        for (op, before) in &steps {
+        for (at, (op, before)) in steps.iter().enumerate() {
             replica.clock_ms += 1;
             twin.clock_ms += 1;
             match before {
                 0 => views.push((replica.store.view(), model.clone())),
                 1 => twin.store = from_checkpoint(&twin.store),
                 2 => {
-                    let then = vec![op.clone(), Op::Copy { from: b"no", to: b"", if_absent: false, remove_source: false }];
-                    let failing = Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo };
-                    prop_assert!(replica.run(&failing).is_failure());
+                    replica.run_and_undo(steps[at..].iter().take(1 + at % 8).map(|(op, _)| op.clone()).collect());
                     twin.index += 1;
                 }
                 _ => {}

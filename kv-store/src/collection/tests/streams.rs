@@ -71,6 +71,13 @@ fn heavy_long_names_cannot_fill_the_memory() {
 }
 
 #[test]
+fn a_rollback_restores_entries_and_deliveries() {
+    let mut replica = with_group();
+    replica.run_and_undo(vec![add(NewId::Auto, None), read(b"c", 10).on(b"k", b"g"), GroupOp::Destroy.on(b"k", b"g")]);
+    replica.run_and_undo(vec![Op::Delete { keys: vec![b"k"] }, add(NewId::Auto, None)]);
+}
+
+#[test]
 fn an_undone_transaction_sends_no_message() {
     let mut replica = Replica::new();
     replica.store.record_events(1 << 20, Default::default());
