@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{
     Compare, Effect, Index, Kind, NewDeadline, OP_BYTES_MAX, Op, OpError, Outcome, ReadView, Relation, Space, Store,
-    TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, Target,
+    TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, TRANSACTION_WEIGHT_MAX, Target,
 };
 
 use super::writes::Writes;
@@ -41,6 +41,8 @@ pub(super) struct Draft {
     /// The ops that have changed something, as long as an entry can hold them.
     ops: Vec<Bytes>,
     ops_bytes: usize,
+    /// Their total [weight](Store::apply_and_weigh).
+    weight: u64,
     changes_count: usize,
     /// The earliest fixed deadline that it has set.
     first_fixed_ms: u64,
@@ -75,6 +77,7 @@ impl Draft {
             writes: Writes::default(),
             ops: Vec::new(),
             ops_bytes: 0,
+            weight: 0,
             changes_count: 0,
             first_fixed_ms: u64::MAX,
             is_exempt: false,
@@ -102,6 +105,11 @@ impl Draft {
 
     pub(super) fn is_exempt(&self) -> bool {
         self.is_exempt
+    }
+
+    /// Whether its ops are certain to succeed as one transaction without a memory limit.
+    pub(super) fn is_light(&self) -> bool {
+        self.weight <= TRANSACTION_WEIGHT_MAX
     }
 
     /// The job keeps a reply of this size.
@@ -167,7 +175,7 @@ impl Draft {
         let is_lowered = level < LEVEL_OF_DATABASES && op.level() == LEVEL_OF_DATABASES && can_lower(&op);
         self.index = self.index.next();
         self.state.set_level(if is_lowered { LEVEL_OF_DATABASES } else { level });
-        let outcome = self.state.apply(self.index, 0, &encoded);
+        let (outcome, weight) = self.state.apply_and_weigh(self.index, 0, &encoded);
         self.state.set_level(level);
         if self.state.changes_count() == changes_count {
             return outcome;
@@ -186,6 +194,7 @@ impl Draft {
         });
         self.changes_count += 1;
         self.ops_bytes += encoded.len();
+        self.weight = self.weight.saturating_add(if outcome.is_failure() { u64::MAX } else { weight });
         if !is_lowered && self.ops_bytes <= COMMAND_BYTES_MAX && self.changes_count <= TRANSACTION_OPS_MAX {
             // It must do the same on the replicas, although its entry may have a later time or
             // longer TTLs.

@@ -350,6 +350,21 @@ fn heavy_ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
     assert_eq!(tip.state().get(b"n").expect("it is set").value, b"66000");
 }
 
+#[test]
+fn heavy_ops_that_exceed_a_limit_only_together_become_final_values() {
+    let mut tip = Tip::new(store_with(&Op::Clear), Index::new(1), 1000);
+    let mut draft = tip.draft();
+    let (large, removal) = (Op::SetRange { key: b"a", offset: 15 << 20, value: b"x" }, Op::Take { key: b"a" });
+    write(&mut draft, &Op::Increment { key: b"n", by: 1 }, &["n"]);
+    assert!(draft.is_light());
+    (0..3).for_each(|_| [&large, &removal].into_iter().for_each(|op| write(&mut draft, op, &["a"])));
+    assert!(!draft.is_light(), "the outcomes of one transaction cannot hold three such values");
+    let mut replica = tip.state().fork();
+    let command = tip.add(&draft, Guard::Lock).expect("its final values fit");
+    assert!(!replica.apply(Index::new(2), 1000, &command).is_failure());
+    assert_eq!(replica.get(b"n").expect("it is set").value, b"1");
+}
+
 /// Time stands still while a script runs, so its second op sees the key. The entry comes later.
 #[test]
 fn a_deadline_that_passes_before_a_late_entry_removes_what_later_ops_have_written() {

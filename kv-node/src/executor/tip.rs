@@ -106,16 +106,14 @@ impl Tip {
         }
         let margin_ms = if guard == Guard::Conditions { UNLOCKED_DELAY_MAX_MS } else { LOCKED_DELAY_MAX_MS };
         let ops = draft.ops((guard != Guard::Lock).then(|| self.state.clock_ms().saturating_add(margin_ms)));
-        // The job has applied this very command.
-        if let (Some([op]), Guard::Lock, None) = (ops, guard, self.state.memory_limit_bytes())
-            && fits(op.len())
+        if let (Some(ops), Guard::Lock, None) = (ops, guard, self.state.memory_limit_bytes())
+            && let Some(command) = self.same_as(draft, ops).filter(|command| fits(command.len()))
         {
             (self.state, self.index) = (draft.state().fork(), draft.index());
-            return Ok(op.clone());
+            return Ok(command);
         }
         let memory_bytes_max = self.state.memory_ceiling_bytes().unwrap_or(u64::MAX).max(self.state.memory_bytes());
-        let decoded = ops.and_then(|ops| ops.iter().map(|op| Op::decode(op).ok()).collect());
-        let command = match decoded.map(|ops| self.apply(draft, Ok(ops), guard)) {
+        let command = match ops.and_then(decode_all).map(|ops| self.apply(draft, Ok(ops), guard)) {
             Some(Ok(command)) => command,
             Some(Err(refusal)) if draft.has_written_collection() => return Err(refusal),
             None if draft.has_written_collection() => {
@@ -126,6 +124,20 @@ impl Tip {
         // Other writes may have taken the room since the job ran.
         let is_full = guard == Guard::LaterLock && !draft.is_exempt() && self.state.memory_bytes() > memory_bytes_max;
         if is_full { Err(reply_to_write(Outcome::OutOfMemory)) } else { Ok(command) }
+    }
+
+    /// A command that is certain to have the draft's result, so that it need not be applied.
+    fn same_as(&self, draft: &Draft, ops: &[Bytes]) -> Option<Bytes> {
+        if let [op] = ops {
+            return Some(op.clone());
+        }
+        if !draft.is_light() || self.state.level() < LEVEL_OF_DATABASES {
+            return None;
+        }
+        let (then, failure) = (decode_all(ops)?, Failure::UndoWithoutMemoryLimit);
+        let command = Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure }.encode().ok()?;
+        debug_assert_eq!(refusal(self.state.fork().apply(self.index.next(), 0, &command)), None);
+        Some(command.into())
     }
 
     /// Encodes a transaction with these ops, and applies it. After an error the state is as before.
@@ -153,6 +165,10 @@ impl Tip {
         self.index = self.index.next();
         refusal(self.state.apply(self.index, 0, &command)).map_or(Ok(command.into()), Err)
     }
+}
+
+fn decode_all(ops: &[Bytes]) -> Option<Vec<Op<'_>>> {
+    ops.iter().map(|op| Op::decode(op).ok()).collect()
 }
 
 fn fits(command_bytes: usize) -> bool {
