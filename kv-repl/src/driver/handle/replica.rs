@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
 
@@ -198,14 +198,12 @@ impl<S: StateMachine> Replica<S> {
         &self,
         commands: impl IntoIterator<Item = S::Command>,
     ) -> Vec<Result<S::Outcome, WriteError>> {
-        let commands: Vec<Bytes> = commands.into_iter().map(Into::into).collect();
-        let fits: Vec<bool> = commands.iter().map(|command| command.len() <= COMMAND_BYTES_MAX).collect();
-        let taken = commands.into_iter().zip(&fits).filter_map(|(command, fits)| fits.then_some(command));
-        let result = if !self.inner.shared.may_serve() {
-            Err(WriteError::Diverged)
-        } else {
-            self.replicate(taken.map(|command| (kind::COMMAND, command)).collect()).await
-        };
+        let mut commands: Vec<(Kind, Bytes)> = commands.into_iter().map(|one| (kind::COMMAND, one.into())).collect();
+        let (count, fits) = (commands.len(), |(_, command): &(Kind, Bytes)| command.len() <= COMMAND_BYTES_MAX);
+        let too_large: Vec<usize> = (0..count).filter(|at| !fits(&commands[*at])).collect();
+        commands.retain(fits);
+        let result =
+            if self.inner.shared.may_serve() { self.replicate(commands).await } else { Err(WriteError::Diverged) };
         let mut answers = result.map(Vec::into_iter);
         let mut next = || match &mut answers {
             Err(error) => Err(*error),
@@ -214,7 +212,7 @@ impl<S: StateMachine> Replica<S> {
                 _ => Err(WriteError::Unknown),
             },
         };
-        fits.into_iter().map(|fits| if fits { next() } else { Err(WriteError::TooLarge) }).collect()
+        (0..count).map(|at| if too_large.contains(&at) { Err(WriteError::TooLarge) } else { next() }).collect()
     }
 
     /// Appends a mark to the log, and returns its position. When a replica applies the mark, it
@@ -264,10 +262,9 @@ impl<S: StateMachine> Replica<S> {
         let started = Instant::now();
         let deadline = started + self.inner.write_timeout;
         let bytes: usize = commands.iter().map(|(_, command)| command.len()).sum();
-        let room = self.inner.room.clone().acquire_many_owned(room_for(bytes));
-        let room = match timeout_at(deadline, room).await {
-            Ok(room) => room.expect("it is never closed"),
-            Err(_) => return Err(self.refusal()),
+        let room = match self.inner.room.clone().try_acquire_many_owned(room_for(bytes)) {
+            Ok(room) => room,
+            Err(_) => Box::pin(self.wait_for_room(bytes, deadline)).await?,
         };
         let (reply, answers) = oneshot::channel();
         let ticket = Ticket::new(commands, room);
@@ -292,6 +289,11 @@ impl<S: StateMachine> Replica<S> {
             Some(Err(stopped)) => Err(stopped),
             None => Err(self.refusal()),
         }
+    }
+
+    async fn wait_for_room(&self, bytes: usize, deadline: Instant) -> Result<OwnedSemaphorePermit, WriteError> {
+        let room = timeout_at(deadline, self.inner.room.clone().acquire_many_owned(room_for(bytes))).await;
+        room.map(|room| room.expect("it is never closed")).map_err(|_| self.refusal())
     }
 
     /// The error for a write that was never sent.
