@@ -8,7 +8,7 @@
 //! |---|---|
 //! | start | from the first node until each group has a leader on every node |
 //! | threads, memory | of the idle process |
-//! | idle CPU | share of one processor while nothing is written, over a minute |
+//! | idle CPU | share of one processor while nothing is written |
 //! | CPU | processor time for each write |
 //! | leaders | how many groups each node leads |
 //! | writes/s, p50, p99 | writers that each wait for one put of 128 bytes before the next, spread over all groups |
@@ -44,7 +44,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// Leaders move in the first seconds, states are compared ten seconds later, and threads end when
 /// they have been idle for another ten.
 const SETTLE_SECONDS: u64 = 30;
-const IDLE_SECONDS: u64 = 60;
+const IDLE_SECONDS: u64 = 20;
 
 /// The value of an argument such as `groups=100`.
 fn argument(name: &str) -> Option<u64> {
