@@ -32,6 +32,8 @@ import failures
 from servers import REQUESTS, ROOT, SERVERS, VALUE, call
 
 KEYS = 1_000_000
+# The rows of the chart, if they are measured.
+HEADLINE = ("SET, 64 clients", "SET, 64 clients, pipeline of 16", "GET, 64 clients")
 
 
 class Case(NamedTuple):
@@ -222,7 +224,7 @@ def main():
                   "{cpu_us:.1f} us, {written_bytes:,.0f} B, {system_calls:.1f}")
     if options.chart:
         rates = {case.name: {server.title: results[server, case].rate for server in servers if (server, case) in results}
-                 for case in rows}
+                 for case in [case for case in rows if case.name in HEADLINE] or rows}
         chart.draw(options.chart, rates)
 
 
