@@ -105,7 +105,7 @@ def take_turn(server, case, count, calls, place):
 
 def run(servers, rows, rounds, seconds, place):
     """Returns the samples of each server and row. The turns of a row are close in time, because machines drift."""
-    samples = {(server, case): [] for server in servers for case in rows if case.command in server.commands}
+    samples = {(server, case): [] for server in servers for case in rows if server.takes(case)}
     for (nodes, keys), group in itertools.groupby(rows, key=lambda case: (case.nodes, case.keys)):
         with contextlib.ExitStack() as stack:
             running = {server: stack.enter_context(server(place, nodes, keys)) for server in servers}
@@ -214,7 +214,7 @@ def main():
         if options.failures:
             return failures.compare(servers, Case("SET", "SET"), options.rounds, options.seconds, directory)
         rows = [case for case in cases(options.grow) if case.name.endswith(tuple(options.rows or [""]))]
-        rows = [case for case in rows if case.command in servers[0].commands]
+        rows = [case for case in rows if servers[0].takes(case)]
         samples = run(servers, rows, options.rounds, options.seconds, directory)
     results = {key: summary(found) for key, found in samples.items()}
     print_rates(servers, rows, results, samples)

@@ -43,6 +43,11 @@ class Server:
     # What `--grow` can change.
     grows = ("clients", "nodes", "keys")
     commands = ("SET", "GET", *REQUESTS)
+    clients_min = 1
+
+    @classmethod
+    def takes(cls, case):
+        return case.command in cls.commands and case.clients >= cls.clients_min
 
     @classmethod
     def is_installed(cls):
@@ -201,10 +206,13 @@ class ReplicatedRedis(Redis):
     """A primary and two replicas. A write counts when WAITAOF says that two of the three have synced it.
 
     redis-benchmark cannot send two commands for one request, so `kv-node bench` makes the load.
+    Unless other clients write, WAITAOF waits up to a second for a replica's next periodic
+    acknowledgement. So few clients are not measured, and the last wait of a turn does not count.
     """
     name, title, packages = "waitaof", "Redis, 2 replicas, WAITAOF", "redis-server 7.2 or later"
     grows = ("clients",)
     commands = ("SET",)
+    clients_min = 64
 
     @classmethod
     def is_installed(cls):
@@ -223,7 +231,11 @@ class ReplicatedRedis(Redis):
     def load(self, case, count, prefix=()):
         report = self.bench("--requests", count, "--keys", min(count, case.keys), "--clients", case.clients,
                             "--pipeline", case.pipeline, "--value-size", case.value_bytes, prefix=prefix)
-        return report["requests_per_second"], *(report["latency_us"]["all"][name] / 1000 for name in ("p50", "p99"))
+        latency_us = report["latency_us"]["all"]
+        # A turn that is hardly longer than one request keeps a tenth of its time.
+        seconds = count / report["requests_per_second"]
+        seconds = max(seconds - latency_us["max"] / 1e6, seconds / 10)
+        return count / seconds, latency_us["p50"] / 1000, latency_us["p99"] / 1000
 
     def bench(self, *options, replicas=1, prefix=()):
         report = json.loads(call([*prefix, binary(ROOT), "bench", "--addr", f"127.0.0.1:{self.port}", "--json",
