@@ -1,12 +1,16 @@
 //! A state machine is upgraded node by node. Its new commands are used once all nodes know them.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
+use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
-use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::transport::Transport;
+use kv_repl::transport::memory::{Memory, MemoryNetwork, MemoryStream};
 use kv_repl::types::Index;
-use kv_repl::{BoxError, Consistency, LevelError, Replica, ReplicaConfig, StartError, StateMachine};
+use kv_repl::{BoxError, Consistency, LevelError, Replica, ReplicaConfig, Role, StartError, StateMachine};
 use tempfile::TempDir;
+use tokio::sync::watch;
 
 use crate::eventually;
 
@@ -45,7 +49,7 @@ impl<const VERSION: u16> StateMachine for Sum<VERSION> {
         self.clone()
     }
 
-    fn save(view: &Self, out: &mut dyn Write) -> std::io::Result<()> {
+    fn save(view: &Self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&view.sum.to_le_bytes())
     }
 
@@ -128,4 +132,58 @@ async fn the_level_is_raised_on_request() {
     node.shutdown().await;
     assert!(!node.starts_again(), "it was asked to stop");
     assert_eq!(node.raise_level().await, Err(LevelError::NotRunning));
+}
+
+/// Accepts connections, but makes none until it may. So its node hears, and is not heard.
+struct Shy(Memory, watch::Receiver<bool>);
+
+impl Transport for Shy {
+    type Stream = MemoryStream;
+
+    async fn connect(&self, address: &str) -> io::Result<MemoryStream> {
+        self.1.clone().wait_for(|may_connect| *may_connect).await.map_err(io::Error::other)?;
+        self.0.connect(address).await
+    }
+
+    async fn accept(&self) -> io::Result<MemoryStream> {
+        self.0.accept().await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_waits_for_the_levels_of_a_node_that_has_just_connected() {
+    let (dir, network) = (tempfile::tempdir().expect("temporary directory"), MemoryNetwork::new());
+    let (may_connect, shyness) = watch::channel(true);
+    let open = async |id: u64, shyness| {
+        let (address, peers) = (id.to_string(), [(1, "1"), (2, "2"), (3, "3")]);
+        let mut config = ReplicaConfig::new(id, dir.path().join(&address), peers);
+        (config.raises_level, config.write_timeout) = (false, Duration::from_secs(100));
+        config.raft.election_timeout_min = Duration::from_secs(2);
+        config.raft.election_timeout_max = Duration::from_secs(4);
+        Replica::<Sum<2>>::open(config, Shy(network.transport(&address), shyness)).await.expect("starts")
+    };
+    let always = watch::channel(true).1;
+    let (one, two) = (open(1, always.clone()).await, open(2, always.clone()).await);
+    let three = open(3, always).await;
+    expect(&three, "5", Some(5)).await;
+    three.shutdown().await;
+    let is_connected = |node: &Replica<Sum<2>>| node.status().peers.iter().all(|peer| peer.connected);
+    let leader = eventually("a leader that misses a node", || {
+        [&one, &two].into_iter().find(|node| node.status().role == Role::Leader && !is_connected(node))
+    })
+    .await;
+    assert_eq!(leader.raise_level().await, Err(LevelError::Held { by: vec![3.into()] }));
+
+    may_connect.send_replace(false);
+    let three = open(3, shyness).await;
+    eventually("the connection to the node", || is_connected(leader).then_some(())).await;
+    let mut raised = pin!(leader.raise_level());
+    assert!(futures::poll!(&mut raised).is_pending());
+    // The leader has seen the request when it has executed a later one.
+    expect(leader, "1", Some(6)).await;
+    may_connect.send_replace(true);
+    assert_eq!(raised.await.map(|levels| levels.machine), Ok(2));
+    for node in [&one, &two, &three] {
+        node.shutdown().await;
+    }
 }

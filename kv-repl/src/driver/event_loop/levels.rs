@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tracing::{debug, info};
 
 use super::Task;
@@ -15,7 +16,7 @@ use crate::driver::readiness::LevelRise;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::levels::EPOCHS_SINCE;
 use crate::raft::Role;
-use crate::types::{Levels, NodeId};
+use crate::types::{Levels, Member, NodeId};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -25,6 +26,8 @@ pub(crate) struct Raising {
     pub(crate) is_automatic: bool,
     /// A caller has requested a higher level.
     is_wanted: bool,
+    /// The callers that wait until the connected members have reported their levels.
+    requests: Vec<oneshot::Sender<Result<Levels, LevelError>>>,
     look_at: Duration,
     /// The lowest level that peers must support.
     spoken: u16,
@@ -32,7 +35,11 @@ pub(crate) struct Raising {
 
 impl Raising {
     pub(crate) fn new(is_automatic: bool) -> Raising {
-        Raising { is_automatic, is_wanted: false, look_at: Duration::ZERO, spoken: 0 }
+        Raising { is_automatic, is_wanted: false, requests: Vec::new(), look_at: Duration::ZERO, spoken: 0 }
+    }
+
+    pub(crate) fn request(&mut self, reply: oneshot::Sender<Result<Levels, LevelError>>) {
+        self.requests.push(reply);
     }
 }
 
@@ -87,6 +94,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Raises the level if this node is the leader and all members support a higher one.
     pub(crate) fn raise_level(&mut self, now: Duration) {
+        self.answer_level_requests();
         if self.level_deadline().is_none_or(|at| now < at) {
             return;
         }
@@ -99,8 +107,22 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
     }
 
+    /// Answers the requests, unless a member has just connected: until it has reported its levels,
+    /// it looks like one of an older release.
+    fn answer_level_requests(&mut self) {
+        self.raising.requests.retain(|reply| !reply.is_closed());
+        let is_new =
+            |member| self.introductions.is_present(member) && !self.introductions.has_introduced_itself(member);
+        if self.raising.requests.is_empty() || self.raft.role() == Role::Leader && self.holding_level().any(is_new) {
+            return;
+        }
+        for reply in std::mem::take(&mut self.raising.requests) {
+            drop(reply.send(self.request_level()));
+        }
+    }
+
     /// Requests the highest level that all members support, and returns it.
-    pub(crate) fn request_level(&mut self) -> Result<Levels, LevelError> {
+    fn request_level(&mut self) -> Result<Levels, LevelError> {
         if self.raft.role() != Role::Leader {
             return Err(LevelError::NotLeader { leader: self.raft.leader() });
         }
@@ -139,18 +161,20 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// The members that keep the cluster at its level although this node supports a higher one:
     /// they are not connected, or run an older release.
     pub(crate) fn level_held_by(&self) -> Vec<NodeId> {
-        let configuration = self.raft.configuration();
-        let (now, own) = (configuration.levels(), self.introductions.own_levels());
-        if now.covers(own) {
+        if self.raft.configuration().levels().covers(self.introductions.own_levels()) {
             return Vec::new();
         }
-        let holds = |levels: Levels| {
+        // A node that has lost its disk may be in the configuration twice.
+        let ids: BTreeSet<NodeId> = self.holding_level().map(|member| member.id).collect();
+        ids.into_iter().collect()
+    }
+
+    fn holding_level(&self) -> impl Iterator<Item = Member> {
+        let (now, own) = (self.raft.configuration().levels(), self.introductions.own_levels());
+        self.raft.configuration().members().filter(move |member| {
+            let levels = self.introductions.levels_of(*member);
             own.replication > now.replication && levels.replication < own.replication
                 || own.machine > now.machine && levels.machine < own.machine
-        };
-        let holding = configuration.members().filter(|member| holds(self.introductions.levels_of(*member)));
-        // A node that has lost its disk may be in the configuration twice.
-        let ids: BTreeSet<NodeId> = holding.map(|member| member.id).collect();
-        ids.into_iter().collect()
+        })
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::replica::Replica;
 use crate::driver::error::{CallError, LevelError, MembershipError};
@@ -89,7 +89,11 @@ impl<S: StateMachine> Replica<S> {
     async fn ask_to_raise(&self) -> Result<Levels, LevelError> {
         let (reply, asked) = oneshot::channel();
         self.inner.core.tell(NodeEvent::RaiseLevel(reply));
-        asked.await.map_err(|_| LevelError::NotRunning)?
+        match timeout(self.inner.write_timeout, asked).await {
+            Ok(answer) => answer.map_err(|_| LevelError::NotRunning)?,
+            // A member is connected, but does not report its levels.
+            Err(_) => Err(LevelError::Held { by: self.inner.shared.core.borrow().level_held_by.clone() }),
+        }
     }
 
     /// Waits until this node has applied these levels, or until the leader can no longer raise
