@@ -107,7 +107,7 @@ impl Tip {
         let margin_ms = if guard == Guard::Conditions { UNLOCKED_DELAY_MAX_MS } else { LOCKED_DELAY_MAX_MS };
         let ops = draft.ops((guard != Guard::Lock).then(|| self.state.clock_ms().saturating_add(margin_ms)));
         if let (Some(ops), Guard::Lock, None) = (ops, guard, self.state.memory_limit_bytes())
-            && let Some(command) = self.same_as(draft, ops).filter(|command| fits(command.len()))
+            && let Some(command) = self.same_as(draft, ops)
         {
             (self.state, self.index) = (draft.state().fork(), draft.index());
             return Ok(command);
@@ -129,19 +129,28 @@ impl Tip {
     /// A command that is certain to have the draft's result, so that it need not be applied.
     fn same_as(&self, draft: &Draft, ops: &[Bytes]) -> Option<Bytes> {
         if let [op] = ops {
-            return Some(op.clone());
+            return fits(op.len()).then(|| op.clone());
         }
         if !draft.is_light() || self.state.level() < LEVEL_OF_DATABASES {
             return None;
         }
-        let (then, failure) = (decode_all(ops)?, Failure::UndoWithoutMemoryLimit);
-        let command = Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure }.encode().ok()?;
+        let command = self.encode(draft, Ok(decode_all(ops)?), Guard::Lock).ok()?;
         debug_assert_eq!(refusal(self.state.fork().apply(self.index.next(), 0, &command)), None);
-        Some(command.into())
+        Some(command)
     }
 
     /// Encodes a transaction with these ops, and applies it. After an error the state is as before.
     fn apply(&mut self, draft: &Draft, ops: Result<Vec<Op<'_>>, OpError>, guard: Guard) -> Result<Bytes, Frame> {
+        let command = self.encode(draft, ops, guard)?;
+        // Its conditions need a higher level. It waits for that when it is submitted.
+        if guard == Guard::Conditions && Op::level_of(&command) > self.state.level() {
+            return Ok(command);
+        }
+        self.index = self.index.next();
+        refusal(self.state.apply(self.index, 0, &command)).map_or(Ok(command), Err)
+    }
+
+    fn encode(&self, draft: &Draft, ops: Result<Vec<Op<'_>>, OpError>, guard: Guard) -> Result<Bytes, Frame> {
         let conditions = if guard == Guard::Conditions { draft.conditions() } else { Some(Default::default()) };
         let (conditions, witness) = conditions.ok_or(Frame::error(NO_CONDITION))?;
         let otherwise = witness.iter().map(|key| Op::Get { key }).collect();
@@ -151,19 +160,12 @@ impl Tip {
             // The job was checked against the limit when it ran.
             _ => Failure::UndoWithoutMemoryLimit,
         };
-        let command = ops.and_then(|then| Op::Transaction { conditions, then, otherwise, failure }.encode());
-        let command = match command {
-            Ok(command) if fits(command.len()) => command,
-            Ok(command) => return Err(too_long(command.len())),
-            Err(OpError::TooLong { bytes }) => return Err(too_long(bytes)),
-            Err(error) => return Err(Frame::error(format!("ERR {error}"))),
-        };
-        // Its conditions need a higher level. It waits for that when it is submitted.
-        if guard == Guard::Conditions && Op::level_of(&command) > self.state.level() {
-            return Ok(command.into());
+        match ops.and_then(|then| Op::Transaction { conditions, then, otherwise, failure }.encode()) {
+            Ok(command) if fits(command.len()) => Ok(command.into()),
+            Ok(command) => Err(too_long(command.len())),
+            Err(OpError::TooLong { bytes }) => Err(too_long(bytes)),
+            Err(error) => Err(Frame::error(format!("ERR {error}"))),
         }
-        self.index = self.index.next();
-        refusal(self.state.apply(self.index, 0, &command)).map_or(Ok(command.into()), Err)
     }
 }
 
