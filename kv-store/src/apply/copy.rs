@@ -38,7 +38,7 @@ impl Applying<'_> {
         let source = self.live(from).expect("it was found above");
         let (draft, is_shared) = (self.same_value(&source, source.deadline_ms), self.shared_value(&source).is_some());
         if remove_source {
-            self.lend_to_savepoint(from);
+            self.count_lent(from);
             self.remove(from);
         } else if is_shared {
             // The next write to either key has to copy the value.

@@ -26,7 +26,7 @@ impl Applying<'_> {
         condition: DeadlineCondition,
         want_value: bool,
     ) -> Outcome {
-        self.lend_to_savepoint(key);
+        self.count_lent(key);
         let present = self.live(key);
         if want_value && is_collection(present) {
             return Outcome::WrongType;

@@ -355,8 +355,8 @@ impl<'a> Applying<'a> {
     }
 
     /// Notes that a large value is about to get a new version. If this is its first one of the
-    /// entry, the savepoint of the transaction shares it.
-    fn lend_to_savepoint(&mut self, key: &[u8]) {
+    /// entry, the undo log of the transaction shares it.
+    fn count_lent(&mut self, key: &[u8]) {
         let shared = self.live(key).filter(|pair| pair.chunks().is_some() && pair.version.index != self.index);
         self.lent_bytes += shared.map_or(0, |pair| pair.value.len());
     }

@@ -35,7 +35,7 @@ impl Applying<'_> {
         if present.is_some_and(|pair| self.shared_value(&pair).is_some()) {
             let written_bytes = parts().map(|(_, part)| part.len()).sum::<usize>().max(length - before.len());
             let before_bytes = before.len();
-            self.lend_to_savepoint(key);
+            self.count_lent(key);
             let copied_bytes = before_bytes.min(self.lent_bytes);
             self.lent_bytes -= copied_bytes;
             self.copied_bytes += copied_bytes;
