@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
 
@@ -262,10 +262,8 @@ impl<S: StateMachine> Replica<S> {
         let started = Instant::now();
         let deadline = started + self.inner.write_timeout;
         let bytes: usize = commands.iter().map(|(_, command)| command.len()).sum();
-        let room = match self.inner.room.clone().try_acquire_many_owned(room_for(bytes)) {
-            Ok(room) => room,
-            Err(_) => Box::pin(self.wait_for_room(bytes, deadline)).await?,
-        };
+        let room = timeout_at(deadline, self.inner.room.clone().acquire_many_owned(room_for(bytes))).await;
+        let room = room.map_err(|_| self.refusal())?.expect("it is never closed");
         let (reply, answers) = oneshot::channel();
         let ticket = Ticket::new(commands, room);
         let submission = Submission { reply, ticket: ticket.clone() };
@@ -289,11 +287,6 @@ impl<S: StateMachine> Replica<S> {
             Some(Err(stopped)) => Err(stopped),
             None => Err(self.refusal()),
         }
-    }
-
-    async fn wait_for_room(&self, bytes: usize, deadline: Instant) -> Result<OwnedSemaphorePermit, WriteError> {
-        let room = timeout_at(deadline, self.inner.room.clone().acquire_many_owned(room_for(bytes))).await;
-        room.map(|room| room.expect("it is never closed")).map_err(|_| self.refusal())
     }
 
     /// The error for a write that was never sent.
