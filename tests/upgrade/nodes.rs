@@ -48,6 +48,10 @@ impl Nodes {
 
     /// Finishes the upgrade with `kv-node upgrade`.
     pub(crate) fn upgrade(&self) {
+        eventually("the leader to be connected to all nodes", || {
+            let status = self.cluster.ask(self.leader()).ok_or("no answer")?;
+            if status["upgrade_held_by"].as_array().is_some_and(Vec::is_empty) { Ok(()) } else { Err("it is held") }
+        });
         let mut command = Command::new(Release::Today.kv_node());
         let output = command.args(["upgrade", "--addr", &self.cluster.address(1)]).output().expect("kv-node runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -167,16 +167,18 @@ async fn a_request_waits_for_the_levels_of_a_node_that_has_just_connected() {
     let three = open(3, always).await;
     expect(&three, "5", Some(5)).await;
     three.shutdown().await;
-    let is_connected = |node: &Replica<Sum<2>>| node.status().peers.iter().all(|peer| peer.connected);
-    let leader = eventually("a leader that misses a node", || {
-        [&one, &two].into_iter().find(|node| node.status().role == Role::Leader && !is_connected(node))
+    let missing = |node: &Replica<Sum<2>>| -> Vec<u64> {
+        node.status().peers.iter().filter(|peer| !peer.connected).map(|peer| peer.id.get()).collect()
+    };
+    let leader = eventually("a leader that misses only that node", || {
+        [&one, &two].into_iter().find(|node| node.status().role == Role::Leader && missing(node) == [3])
     })
     .await;
     assert_eq!(leader.raise_level().await, Err(LevelError::Held { by: vec![3.into()] }));
 
     may_connect.send_replace(false);
     let three = open(3, shyness).await;
-    eventually("the connection to the node", || is_connected(leader).then_some(())).await;
+    eventually("the connection to the node", || missing(leader).is_empty().then_some(())).await;
     let mut raised = pin!(leader.raise_level());
     assert!(futures::poll!(&mut raised).is_pending());
     // The leader has seen the request when it has executed a later one.

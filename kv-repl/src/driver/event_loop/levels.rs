@@ -116,6 +116,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if self.raising.requests.is_empty() || self.raft.role() == Role::Leader && self.holding_level().any(is_new) {
             return;
         }
+        // The callers read the published status next.
+        self.show_core();
         for reply in std::mem::take(&mut self.raising.requests) {
             drop(reply.send(self.request_level()));
         }

@@ -70,6 +70,8 @@ impl<S: StateMachine> Replica<S> {
     /// this by itself: see [`ReplicaConfig::raises_level`](crate::ReplicaConfig::raises_level). The
     /// level cannot be lowered again: from then on, older releases refuse to start with this data.
     ///
+    /// A member that has just connected gets the write timeout to report its levels.
+    ///
     /// # Errors
     ///
     /// See [`LevelError`].
@@ -87,12 +89,17 @@ impl<S: StateMachine> Replica<S> {
     }
 
     async fn ask_to_raise(&self) -> Result<Levels, LevelError> {
-        let (reply, asked) = oneshot::channel();
+        let (reply, mut asked) = oneshot::channel();
         self.inner.core.tell(NodeEvent::RaiseLevel(reply));
-        match timeout(self.inner.write_timeout, asked).await {
-            Ok(answer) => answer.map_err(|_| LevelError::NotRunning)?,
+        loop {
+            if let Ok(answer) = timeout(self.inner.write_timeout, &mut asked).await {
+                return answer.map_err(|_| LevelError::NotRunning)?;
+            }
             // A member is connected, but does not report its levels.
-            Err(_) => Err(LevelError::Held { by: self.inner.shared.core.borrow().level_held_by.clone() }),
+            let by = self.inner.shared.core.borrow().level_held_by.clone();
+            if !by.is_empty() {
+                return Err(LevelError::Held { by });
+            }
         }
     }
 
