@@ -175,6 +175,10 @@ fn a_removed_node_refuses_requests_and_names_the_others() {
 
     let again = node(&cluster, removed);
     kv_node(&["member", "add", &again, "--addr", &cluster.address(leader)]);
+    eventually("the node to learn that it was added", || {
+        let status = cluster.ask(removed).ok_or("no answer")?;
+        if status["removed"] == false { Ok(()) } else { Err("not yet") }
+    });
     set(&cluster, removed, "it is a member again");
     cluster.kill(removed);
     kv_node(&["member", "remove", &removed.to_string(), "--addr", &cluster.address(other)]);
@@ -221,8 +225,7 @@ fn a_removed_node_sends_clients_of_a_redis_cluster_on() {
 /// Three nodes become five, seven, and three again. The leader is among the removed ones.
 #[test]
 fn no_write_is_lost_while_a_cluster_grows_and_shrinks() {
-    // The client must not give up because this machine is busy.
-    let arguments = ["--write-timeout-ms", "60000"].map(str::to_owned).to_vec();
+    let arguments = vec![super::PATIENT_WRITES.to_owned()];
     let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let (done, entry) = (AtomicBool::new(false), cluster.address(1));
     let checked = std::thread::scope(|scope| {

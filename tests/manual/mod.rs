@@ -79,8 +79,11 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     four.run(WITH_PASSWORD);
     four.run(&setup.next("Add, replace and remove a node"));
     two.stop_nodes();
-    let verified = one.run("kv-node verify --addr 10.0.0.1:7001");
-    assert!(verified.contains("3 of 3 nodes hold the same state"), "{verified}");
+    // A node names the removed one until it has applied the removal.
+    eventually("three equal nodes", || {
+        let verified = one.run("kv-node verify --addr 10.0.0.1:7001 || true");
+        if verified.contains("3 of 3 nodes hold the same state") { Ok(()) } else { Err(verified) }
+    });
 
     let load = monitoring.next("Load tests").replace("--duration 1m", "--duration 1s");
     // Node 2 was removed.

@@ -119,7 +119,12 @@ fn groups_of_18e0686_are_upgraded_node_by_node_and_a_node_can_go_back() {
 
     // The old node misses so many entries that it needs checkpoints of today's leaders.
     all.stop(3);
-    (0..60).for_each(|_| all.expect_progress());
+    for _ in 0..4 {
+        (0..15).for_each(|_| all.expect_progress());
+        for node in all.nodes.iter_mut().flatten() {
+            (0..GROUPS).for_each(|group| drop(node.ask(&format!("checkpoint {group}")).expect("written")));
+        }
+    }
     all.start(3, old, "3");
     all.expect_progress();
     (0..GROUPS).for_each(|group| assert_eq!(all.node(3).check(&format!("got-checkpoint {group}")), Ok(())));

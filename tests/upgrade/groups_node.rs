@@ -54,6 +54,7 @@ async fn answer(replica: &Replica<Store>, request: &str, numbers: &[u64]) -> Res
         ("mark", []) => replica.mark().await?.get().to_string(),
         ("hash", [index]) => format!("{:02x?}", replica.marked(Index::new(*index)).ok_or("no such mark yet")?.hash),
         ("transfer", [to]) => replica.transfer_leadership(NodeId::new(*to)).await.map(|()| String::new())?,
+        ("checkpoint", []) => replica.checkpoint().await?.get().to_string(),
         ("leads", []) => (replica.summary().role == Role::Leader).to_string(),
         ("got-checkpoint", []) => (replica.stats().checkpoint_bytes_received > 0).to_string(),
         ("votes", []) => {

@@ -36,7 +36,9 @@ const TOO_NEW: &[(u32, &str)] = &[
 
 #[test]
 fn new_commands_work_beside_18e0686_and_databases_after_the_upgrade() {
-    let mut nodes = Nodes::start_all_with(Release::Of18e0686, &["--write-timeout-ms=50000"]);
+    // A pause of a busy machine must neither fail a write nor change the chosen leader.
+    let patience = [("KV_WRITE_TIMEOUT_MS", "50000"), ("KV_ELECTION_TIMEOUT_MS", "3000")];
+    let mut nodes = Nodes::start_all_with(Release::Of18e0686, &patience);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
     for (leader, through) in [(3, 1), (1, 1), (1, 2)] {

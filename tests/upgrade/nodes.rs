@@ -17,10 +17,11 @@ impl Nodes {
         Nodes::start_all_with(old, &[])
     }
 
-    /// The same with more arguments.
-    pub(crate) fn start_all_with(old: Release, more: &[&str]) -> Nodes {
-        let arguments = ["--checkpoint-log-bytes=12000"].iter().chain(more).map(|word| (*word).to_owned()).collect();
-        let mut nodes = Nodes { cluster: Cluster::prepare(Setup { arguments, ..Setup::default() }), old };
+    /// The same with environment variables. A release ignores those that it does not know.
+    pub(crate) fn start_all_with(old: Release, variables: &[(&str, &str)]) -> Nodes {
+        let arguments = vec!["--checkpoint-log-bytes=12000".to_owned()];
+        let variables = variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let mut nodes = Nodes { cluster: Cluster::prepare(Setup { arguments, variables, ..Setup::default() }), old };
         (1..=3).for_each(|id| nodes.start(id, old));
         nodes.leader();
         nodes.expect_level_of(old);

@@ -153,7 +153,7 @@ async fn a_removal_that_failed_halfway_does_not_reach_the_next_group_with_that_n
     let dir = tempfile::tempdir().expect("temporary directory");
     let network = MemoryNetwork::new();
     let mut config = ReplicaConfig::new(1, dir.path(), [(1, "one")]);
-    config.log_segment_bytes = 1 << 20;
+    (config.log_segment_bytes, config.write_timeout, config.read_timeout) = (1 << 20, PATIENCE, PATIENCE);
     let groups = Groups::open(&config, network.transport("one")).await.expect("it opens");
     let replica: Replica<Store> = groups.start(7, config.clone()).await.expect("it starts");
     write(&replica, put("name", "old")).await.expect("confirmed");

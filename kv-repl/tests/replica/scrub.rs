@@ -24,7 +24,8 @@ fn flip(log: &Path, value: &str, at: impl Fn(usize) -> usize) {
             flipped += 1;
         }
     }
-    assert_eq!(flipped, 1, "{value}");
+    // A write that was sent again is in the log twice.
+    assert!(flipped > 0, "{value}");
 }
 
 fn expect_sound(log: &Path) {

@@ -19,7 +19,10 @@ use crate::{PATIENCE, eventually, increment, put, read, write};
 impl Nodes {
     /// Three nodes whose groups have counted to 1, and write nothing by themselves.
     async fn start_quiet() -> Nodes {
-        let all = Nodes::start_with(|config| config.compare_interval = Duration::from_secs(3600)).await;
+        let all = Nodes::start_with(|config| {
+            (config.compare_interval, config.balances_leaders) = (Duration::from_secs(3600), false)
+        })
+        .await;
         for group in GROUPS {
             for node in 0..3 {
                 write(all.replica(node, group), put("early", "kept")).await.expect("confirmed");
@@ -38,7 +41,7 @@ impl Nodes {
         }
     }
 
-    /// Flips a bit of the only record with the value of this key.
+    /// Flips a bit of the record with the value of this key. A write that was sent again has several.
     fn corrupt(&self, node: usize, key: &str) {
         let mut flipped = 0;
         for file in fs::read_dir(self.home(node).join("log")).expect("the directory of the log") {
@@ -49,7 +52,7 @@ impl Nodes {
                 flipped += 1;
             }
         }
-        assert_eq!(flipped, 1, "{key}");
+        assert!(flipped > 0, "{key}");
     }
 
     /// Whether the last entry of a group on a stopped node has the value of this key.
@@ -183,7 +186,8 @@ async fn expect_recoverable(given_up: &Path, key: &str) {
     options.peers = PEERS.map(|(id, address)| (NodeId::new(id), address.to_owned())).into();
     let port = SharedPort::new(network.transport("two"));
     let recovered = Replica::<Store>::recover(options, port.group(7)).await.expect("recovered");
-    let config = ReplicaConfig::new(recovered.id, dir.path(), [(2, "alone")]);
+    let mut config = ReplicaConfig::new(recovered.id, dir.path(), [(2, "alone")]);
+    (config.log_segment_bytes, config.read_timeout) = (1 << 20, PATIENCE);
     let node: Replica<Store> = Replica::open(config, network.transport("alone")).await.expect("it starts");
     assert_eq!(read(&node, key).await, Ok(Some("kept".to_owned())));
     node.shutdown().await;

@@ -196,6 +196,8 @@ async fn leaders_spread_over_the_nodes_follow_the_voters_and_return_to_a_node_th
         let ms = Duration::from_millis;
         let raft = &mut config.raft;
         (raft.heartbeat_interval, raft.election_timeout_min, raft.election_timeout_max) = (ms(50), ms(300), ms(400));
+        // A leader that has given way because of its disk does not get its group back.
+        raft.write_stall_max = PATIENCE;
     });
     let mut nodes = cluster.run_all().await;
     for (group, node) in [0, 1, 0, 2, 1, 0].into_iter().enumerate() {
