@@ -18,10 +18,11 @@ jobs:
         # The oldest runners, so that the binaries need no newer glibc than 2.35.
         runner: [ubuntu-22.04, ubuntu-22.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 40
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
+      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends redis-tools
       - run: deploy/release "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4
         with:
