@@ -41,7 +41,7 @@ impl Nodes {
         }
     }
 
-    /// Flips a bit of the record with the value of this key. A write that was sent again has several.
+    /// Flips a bit of each record with the value of this key: a write may have been sent again.
     fn corrupt(&self, node: usize, key: &str) {
         let mut flipped = 0;
         for file in fs::read_dir(self.home(node).join("log")).expect("the directory of the log") {
