@@ -260,8 +260,10 @@ pub(super) fn run(args: ServeArgs) -> ExitCode {
     if !unknown.is_empty() {
         warn!(variables = unknown.join(" "), "ignoring unknown environment variables");
     }
+    // They outlive a restart, so that no signal is lost in between.
+    let mut signals = None;
     let ended = loop {
-        match run_once(&args) {
+        match run_once(&args, &mut signals) {
             Err(ServeError::MustRestart(reason)) => warn!(%reason, "the node stopped and is restarting"),
             ended => break ended,
         }
@@ -276,20 +278,24 @@ fn default_threads() -> usize {
     available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
 }
 
-fn run_once(args: &ServeArgs) -> Result<(), ServeError> {
+fn run_once(args: &ServeArgs, signals: &mut Option<Signals>) -> Result<(), ServeError> {
     let threads = args.threads.map_or_else(default_threads, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
-    let ended = runtime.block_on(serve(args));
+    let signals = match signals {
+        Some(signals) => signals,
+        // Installed first, so that a signal during the start does not kill the process without a
+        // log line.
+        None => signals.insert(runtime.block_on(async { Signals::watch() })?),
+    };
+    let ended = runtime.block_on(serve(args, signals));
     // Does not wait for a thread that hangs on a disk. Nothing is lost: confirmed writes are
     // durable.
     runtime.shutdown_background();
     ended
 }
 
-async fn serve(args: &ServeArgs) -> Result<(), ServeError> {
-    // Installed first, so that a signal during the start does not kill the process without a log
-    // line.
-    let mut signals = Signals::watch()?;
+async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError> {
+    signals.is_ready = false;
     let (id, peer_address) = args.id.find(&args.peers)?;
     let options = args.node_options()?;
     make_directory(&args.dir)?;
@@ -353,11 +359,12 @@ async fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     // After a failure, the other nodes archive what this one has confirmed.
     let archiving = archiving.filter(|_| failure.is_none());
     stop.cancel();
-    end(server, &replica, archiving, &mut signals).await;
+    end(server, &replica, archiving, signals).await;
     monitoring.shutdown().await;
     EARLIER_CORRUPTIONS.fetch_add(replica.stats().state_corruptions, Relaxed);
     match failure {
         None => Ok(()),
+        Some(_) if replica.starts_again() && signals.has_stopped => Ok(()),
         Some(reason) if replica.starts_again() => Err(ServeError::MustRestart(reason)),
         Some(reason) => Err(ServeError::Stopped(reason)),
     }

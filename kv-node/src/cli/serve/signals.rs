@@ -16,6 +16,8 @@ pub(crate) struct Signals {
     /// Whether the service manager knows that the node is ready. A reload ends with the same
     /// message, which must not come earlier.
     pub(crate) is_ready: bool,
+    /// Whether [`Signals::stop`] has returned.
+    pub(crate) has_stopped: bool,
     reloads: JoinSet<()>,
 }
 
@@ -26,6 +28,7 @@ impl Signals {
             interrupted: signal(SignalKind::interrupt())?,
             hung_up: signal(SignalKind::hangup())?,
             is_ready: false,
+            has_stopped: false,
             reloads: JoinSet::new(),
         })
     }
@@ -40,8 +43,8 @@ impl Signals {
     pub(crate) async fn stop(&mut self) {
         loop {
             tokio::select! {
-                _ = self.terminated.recv() => return,
-                _ = self.interrupted.recv() => return,
+                _ = self.terminated.recv() => break,
+                _ = self.interrupted.recv() => break,
                 _ = self.hung_up.recv() => {
                     info!("SIGHUP: reloading certificates and passwords. The log goes to standard error");
                     // In a task, because a disk that hangs must not keep the node from stopping.
@@ -53,5 +56,27 @@ impl Signals {
                 Some(_) = self.reloads.join_next() => {}
             }
         }
+        self.has_stopped = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustix::process::{Signal, getpid, kill_process};
+    use tokio::runtime::Runtime;
+    use tokio::time::timeout;
+
+    use super::Signals;
+
+    /// A node that restarts gets a new runtime. Tokio does not promise this.
+    #[test]
+    fn a_signal_between_two_runtimes_is_not_lost() {
+        let mut signals = Runtime::new().unwrap().block_on(async { Signals::watch() }).unwrap();
+        kill_process(getpid(), Signal::TERM).unwrap();
+        let stopped =
+            Runtime::new().unwrap().block_on(async { timeout(Duration::from_secs(60), signals.stop()).await });
+        assert!(stopped.is_ok() && signals.has_stopped);
     }
 }
