@@ -54,12 +54,15 @@ fn clients_of_a_follower_see_a_pause_and_no_error() {
         load.finish();
         // Wait until the restarted node follows, too.
         cluster.leader();
+        // A debug load may end after fewer round trips.
+        eventually("the checker to have 21 answers", || {
+            if checker::missing(&mut cluster.client(entry), &[21]).is_empty() { Ok(()) } else { Err("not yet") }
+        });
         done.store(true, Ordering::Relaxed);
         (checker.join().expect("the checking client does not panic"), without_leader)
     });
     let seconds = started.elapsed().as_secs_f64();
-    // Each client of the load makes 20 round trips or more meanwhile.
-    assert!(checked.confirmed.len() > 5, "only {} numbered keys were confirmed", checked.confirmed.len());
+    assert!(checked.confirmed.len() > 20, "only {} numbered keys were confirmed", checked.confirmed.len());
     assert_eq!(checked.errors, Vec::<String>::new(), "the checking client got errors");
     for id in 1..=3 {
         let missing = checker::missing(&mut cluster.client(id), &checked.confirmed);

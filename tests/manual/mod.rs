@@ -79,11 +79,14 @@ fn run_a_cluster(backup: &mut Page, site: &Site, password: &mut String) -> Value
     four.run(WITH_PASSWORD);
     four.run(&setup.next("Add, replace and remove a node"));
     two.stop_nodes();
-    // A node names the removed one until it has applied the removal.
-    eventually("three equal nodes", || {
-        let verified = one.run("kv-node verify --addr 10.0.0.1:7001 || true");
-        if verified.contains("3 of 3 nodes hold the same state") { Ok(()) } else { Err(verified) }
+    // A node names the removed one until it has applied the removal. That gives status 2.
+    let verify = "kv-node verify --addr 10.0.0.1:7001";
+    eventually("answers of all nodes", || {
+        let verified = one.run(&format!("{verify} || echo status $?"));
+        if verified.contains("status 2") { Err(verified) } else { Ok(()) }
     });
+    let verified = one.run(verify);
+    assert!(verified.contains("3 of 3 nodes hold the same state"), "{verified}");
 
     let load = monitoring.next("Load tests").replace("--duration 1m", "--duration 1s");
     // Node 2 was removed.
