@@ -252,6 +252,8 @@ pub(crate) struct PeerView {
     pub(crate) problem: Option<PeerProblem>,
     /// The last entry that it has durably, as the leader knows it. Out of date on other nodes.
     pub(crate) stored: Option<Index>,
+    /// It was removed, and is dialed only to be told so.
+    pub(crate) is_removed: bool,
 }
 
 impl PeerView {

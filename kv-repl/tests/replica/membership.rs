@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::transport::Transport;
+use kv_repl::transport::memory::{Memory, MemoryNetwork, MemoryStream};
 use kv_repl::types::NodeId;
 use kv_repl::{Consistency, MembershipError, Obstacle, ReadError, Replica, ReplicaConfig, ReplicatedStore, Role};
 use kv_store::Store;
 use tempfile::TempDir;
+use tokio::sync::watch;
 
 use crate::{PATIENCE, eventually};
 
@@ -21,6 +23,10 @@ fn address(id: u64) -> String {
     format!("node-{id}")
 }
 
+fn lists(node: &ReplicatedStore, id: u64) -> bool {
+    node.status().peers.iter().any(|peer| peer.id.get() == id)
+}
+
 impl Nodes {
     /// Nodes 1 to `count` have founded a cluster.
     async fn of(count: u64) -> Nodes {
@@ -29,6 +35,17 @@ impl Nodes {
         for id in 1..=count {
             nodes.open(id, 1..=count).await;
         }
+        nodes
+    }
+
+    /// Node 4 was down when it was removed, and no other node dials it any more.
+    async fn after_removal_of_node_4() -> Nodes {
+        let mut nodes = Nodes::of(4).await;
+        eventually("node 4 is a member", || nodes.running[&4].status().leader).await;
+        nodes.stop(4).await;
+        nodes.remove(4).await;
+        let is_forgotten = || nodes.running.values().all(|node| !lists(node, 4));
+        eventually("all have applied the removal", || is_forgotten().then_some(())).await;
         nodes
     }
 
@@ -89,7 +106,7 @@ async fn a_cluster_outlives_all_its_founders() {
         nodes.remove(old).await;
         nodes.stop(old).await;
     }
-    assert_eq!(nodes.voters(6), [4, 5, 6]);
+    eventually("node 6 has the last change", || (nodes.voters(6) == [4, 5, 6]).then_some(())).await;
     // All start at once, with a list that names a removed node. The log has the right members.
     for id in [4, 5, 6] {
         nodes.stop(id).await;
@@ -241,7 +258,7 @@ async fn requests_for_members_do_not_wait_for_each_other() {
     assert!(!waiting.is_finished(), "no node runs at that address");
     nodes.remove(4).await;
     assert_eq!(waiting.await.expect("no panic"), Err(MembershipError::Superseded), "a newer request replaces this one");
-    assert_eq!(nodes.voters(1), [1, 2, 3, 5, 6]);
+    eventually("node 1 has both changes", || (nodes.voters(1) == [1, 2, 3, 5, 6]).then_some(())).await;
 }
 
 /// The other nodes know its old address, and go on. It has its disk, so it is still the same
@@ -278,6 +295,9 @@ async fn an_id_that_is_used_twice_stays_with_the_member() {
             nodes.running[&1].status().peers.into_iter().find(|peer| peer.id == NodeId::new(2) && peer.connected);
         seen.and_then(|peer| peer.client_address)
     };
+    for node in nodes.running.values() {
+        node.wait_ready(PATIENCE).await.expect("it is ready");
+    }
     let before = eventually("node 2 is there", || client_address(&nodes)).await;
     let mut config = nodes.config(2, 1..=3);
     config.dir = nodes.dir.path().join("second");
@@ -303,13 +323,7 @@ async fn an_id_that_is_used_twice_stays_with_the_member() {
 /// It was down, so its log still names it as a member. Its clients must not wait for a leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_learns_of_it_and_refuses_at_once() {
-    let mut nodes = Nodes::of(4).await;
-    eventually("node 4 is a member", || nodes.running[&4].status().leader).await;
-    nodes.stop(4).await;
-    nodes.remove(4).await;
-    // A node that starts at the very moment of its removal may not be told.
-    let is_forgotten = |node: &ReplicatedStore| node.status().peers.iter().all(|peer| peer.id.get() != 4);
-    eventually("all have applied the removal", || nodes.running.values().all(is_forgotten).then_some(())).await;
+    let nodes = Nodes::after_removal_of_node_4().await;
     let mut config = nodes.config(4, 1..=4);
     (config.write_timeout, config.read_timeout) = (PATIENCE * 10, PATIENCE * 10);
     let removed = Replica::<Store>::open(config, nodes.network.transport(&address(4))).await.expect("it starts");
@@ -318,5 +332,46 @@ async fn a_removed_node_learns_of_it_and_refuses_at_once() {
     assert_eq!(reading.await.expect("it refuses at once"), Err(ReadError::NoLeader));
     let members = removed.status().configuration;
     assert_eq!(members.voters().iter().map(|voter| voter.id.get()).collect::<Vec<_>>(), [1, 2, 3]);
+    assert!(nodes.running.values().all(|node| !lists(node, 4)), "they have dialed it only to tell it");
+    nodes.add(4).await;
+    eventually("all list it again", || nodes.running.values().all(|node| lists(node, 4)).then_some(())).await;
+    removed.shutdown().await;
+}
+
+/// Dials at once, but accepts connections only when it is open.
+struct SlowToAccept {
+    inner: Memory,
+    is_open: watch::Receiver<bool>,
+}
+
+impl Transport for SlowToAccept {
+    type Stream = MemoryStream;
+
+    async fn connect(&self, address: &str) -> std::io::Result<MemoryStream> {
+        self.inner.connect(address).await
+    }
+
+    async fn accept(&self) -> std::io::Result<MemoryStream> {
+        self.is_open.clone().wait_for(|is_open| *is_open).await.map_err(std::io::Error::other)?;
+        self.inner.accept().await
+    }
+}
+
+/// Each entry about members makes a node drop its links to removed ones. Here that happens after
+/// the removed node has connected, and before the others have connected back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_learns_of_it_although_members_change_while_it_connects() {
+    let nodes = Nodes::after_removal_of_node_4().await;
+    let (open, is_open) = watch::channel(false);
+    let transport = SlowToAccept { inner: nodes.network.transport(&address(4)), is_open };
+    let removed = Replica::<Store>::open(nodes.config(4, 1..=4), transport).await.expect("it starts");
+    let has_greeted = || removed.status().peers.iter().all(|peer| peer.connected);
+    eventually("it is connected to all", || has_greeted().then_some(())).await;
+    nodes.add(1).await;
+    for node in nodes.running.values() {
+        while node.increment(b"after the request", 1).await.is_err() {}
+    }
+    open.send_replace(true);
+    eventually("the notice", || (removed.obstacle() == Some(Obstacle::Removed)).then_some(())).await;
     removed.shutdown().await;
 }

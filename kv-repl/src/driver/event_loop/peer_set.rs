@@ -72,6 +72,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             if !self.link(id).is_some_and(|link| link.addresses.contains(&wanted.address)) {
                 self.dial(now, id, &wanted.address);
             }
+            self.shared.peers.lock().entry(id).and_modify(|view| view.is_removed = false);
         }
     }
 
@@ -109,6 +110,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 {
                     view.client_address = Some(greeting.client_address);
                 }
+                if self.link(id).is_some() {
+                    self.removals.greeted(id, greeting.refusal);
+                }
             }
         }
     }
@@ -119,7 +123,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let before = self.link(id).map(|link| link.addresses.clone()).unwrap_or_default();
         let addresses = [address.to_owned()].into_iter().chain(before).take(ADDRESSES_MAX).collect();
         self.drop_link(now, id);
-        address.clone_into(&mut self.shared.peers.lock().entry(id).or_default().peer_address);
+        let is_removed = self.is_removed(id);
+        {
+            let mut peers = self.shared.peers.lock();
+            let view = peers.entry(id).or_default();
+            (view.peer_address, view.is_removed) = (address.to_owned(), is_removed);
+        }
         self.links.push(self.peer_set.dial(id, addresses));
     }
 
@@ -152,7 +161,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let removed: Vec<NodeId> = links.filter(|id| is_removed(*id) && !is_needed(*id)).collect();
         for id in removed {
             info!(%id, "a node was removed from the cluster");
-            self.tell_removal(id);
+            self.dismiss(id);
             self.drop_link(now, id);
             self.shared.peers.lock().remove(&id);
         }

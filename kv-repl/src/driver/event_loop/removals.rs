@@ -9,8 +9,9 @@
 //! A removed node gets no more entries. It may have been down or cut off meanwhile. Then its own
 //! log still names it as a member.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::Task;
@@ -28,6 +29,8 @@ pub(super) struct Removals {
     /// The removal of this node, as another one has told it: the last entry applied there, and the
     /// configuration.
     told: Option<(Index, Configuration)>,
+    /// Each closes the last connection from a peer that this node dials, with a reason.
+    refusals: BTreeMap<NodeId, oneshot::Sender<String>>,
 }
 
 impl Removals {
@@ -45,6 +48,11 @@ impl Removals {
     /// Whether the removal of this node was requested.
     pub(super) fn is_requested(&self, id: NodeId) -> bool {
         self.requested.contains(&id)
+    }
+
+    /// A peer that this node dials has connected. `refusal` closes that connection.
+    pub(super) fn greeted(&mut self, peer: NodeId, refusal: oneshot::Sender<String>) {
+        self.refusals.insert(peer, refusal);
     }
 
     /// The configuration without this node, if another one has told it. A node that has applied
@@ -66,11 +74,28 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         self.removals.told(self.shared.applied()).unwrap_or(self.raft.configuration())
     }
 
-    /// Tells a peer that it was removed, if that is certain.
-    pub(super) fn tell_removal(&self, peer: NodeId) {
+    /// Tells a removed peer before its link is dropped. If the link has no connection, the peer's
+    /// own connection is closed instead: it connects again, is dialed, and is told then.
+    pub(super) fn dismiss(&mut self, peer: NodeId) {
+        let refusal = self.removals.refusals.remove(&peer);
+        if self.raft.connected().any(|member| member.id == peer) {
+            self.tell_removal(peer);
+        } else if let Some(refusal) = refusal {
+            // The connection may have ended already.
+            let _ = refusal.send(format!("node {peer} was removed from the cluster"));
+        }
+    }
+
+    /// Whether the removal of a peer was requested, and the newest configuration is without it.
+    pub(super) fn is_removed(&self, peer: NodeId) -> bool {
         let configuration = self.raft.configuration();
         let is_member = configuration.is_joint() || configuration.members().any(|member| member.id == peer);
-        if !self.removals.is_requested(peer) || is_member {
+        self.removals.is_requested(peer) && !is_member
+    }
+
+    /// Tells a peer that it was removed, if that is certain.
+    pub(super) fn tell_removal(&self, peer: NodeId) {
+        if !self.is_removed(peer) {
             return;
         }
         // The cluster may be at a lower level than the peer.
@@ -79,7 +104,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if levels.is_none_or(|levels| levels.replication < REMOVALS_TOLD_SINCE) {
             return;
         }
-        let notice = Removed { applied: self.shared.applied(), configuration: configuration.encode() };
+        let notice = Removed { applied: self.shared.applied(), configuration: self.raft.configuration().encode() };
         if let Some(link) = self.link(peer) {
             // If it is lost, the peer is told when it connects again.
             link.send(Message::Removed(notice));

@@ -502,7 +502,8 @@ impl<S: StateMachine> Replica<S> {
         let now = monotonic();
         let leading_to = (core.role == Role::Leader).then_some(core.last);
         let peers = self.inner.shared.peers.lock();
-        let peers = peers.iter().map(|(id, view)| view.status(*id, now, leading_to));
+        let peers = peers.iter().filter(|(_, view)| !view.is_removed);
+        let peers = peers.map(|(id, view)| view.status(*id, now, leading_to));
         ReplicaStatus {
             me: self.inner.me,
             role: core.role,
