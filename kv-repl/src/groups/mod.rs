@@ -169,9 +169,9 @@ impl<T: Transport> Groups<T> {
     ///
     /// With many groups, lower two settings. Up to `config.changes_bytes_max` of commands are kept
     /// in memory for each group. And up to three times `config.checkpoint_log_bytes` of entries are
-    /// kept in the log: if an idle group holds back old segments, its entries are written again in
-    /// one go, while the other groups wait. The log takes up to about four times what its groups
-    /// keep.
+    /// kept in the log, or more if the group's checkpoint is larger: if an idle group holds back
+    /// old segments, its entries are written again in one go, while the other groups wait. The log
+    /// takes up to about four times what its groups keep.
     ///
     /// # Errors
     ///

@@ -58,6 +58,10 @@ const SYNC_BYTES: u64 = 4096;
 const CLEANINGS_PER_SEGMENT: u64 = 8;
 /// Segments that the log may have beside twice what is needed.
 const SPARE_SEGMENTS: u64 = 2;
+/// A group is written again in batches of at most so many segments and bytes of its entries. A
+/// batch is held in memory, and kv-wal limits its size.
+const MOVED_SEGMENTS_MAX: u64 = 4;
+const MOVED_BYTES_MAX: u64 = 256 << 20;
 
 /// The log of all groups of a node. Clones are the same log.
 #[derive(Clone)]
@@ -253,12 +257,19 @@ impl Writer {
         if let Some(lost) = found.places.read().entries_in(&self.unreadable.read()).first() {
             return Err(LogError::new(format!("entry {} of group {group} cannot be read", lost.start)));
         }
-        let mut contents = vec![found.restated()];
+        let batch_bytes = (MOVED_SEGMENTS_MAX * self.segment_bytes).min(MOVED_BYTES_MAX) as usize;
+        let (mut contents, mut bytes) = (vec![found.restated()], 0);
         let held = found.places.read().held();
         for Range { start: mut next, end } in held {
             while next < end {
-                let entries = reader.read(next..end, usize::MAX)?;
+                if bytes >= batch_bytes {
+                    // Copies remove nothing, so a crash may keep any number of these batches.
+                    self.write(group, std::mem::take(&mut contents))?;
+                    bytes = 0;
+                }
+                let entries = reader.read(next..end, batch_bytes - bytes)?;
                 next = next.plus(entries.len() as u64);
+                bytes += entries.iter().map(|entry| entry.frame().len()).sum::<usize>();
                 contents.extend(entries.into_iter().map(Content::Copy));
             }
         }

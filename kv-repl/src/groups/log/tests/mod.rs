@@ -351,3 +351,34 @@ fn heavy_a_crash_during_a_removal_leaves_the_group_whole_or_absent_and_the_other
         }
     }
 }
+
+/// Group 1 has more than one batch of entries, and holds back those of group 2, which is removed.
+fn remove_behind_large_group(dir: &Path, disk: &SimFs, operations: u64) -> (View, bool) {
+    let log = SharedLog::open(Arc::new(disk.clone()), dir, options(), &BTreeSet::new()).expect("it opens");
+    let [mut idle, mut removed] = [1, 2].map(|group| log.group(group).expect("a log"));
+    for (part, count) in [(&mut idle, 30), (&mut removed, 50)] {
+        let entries: Vec<Entry> = (1..=count).map(|at| command(at, &at.to_string().repeat(10_000))).collect();
+        part.append(&entries, Some(b"state")).expect("written");
+        part.sync().expect("synced");
+    }
+    let (whole, last_record) = (View::of(&idle), log.0.lock().log.last().index);
+    disk.power_off_after(operations);
+    let is_removed = removed.remove_and_compact(|| ()).is_ok();
+    let is_moved = log.0.lock().groups[&1].oldest_record() > Some(last_record);
+    (whole, is_removed && is_moved)
+}
+
+#[test]
+fn heavy_a_crash_while_a_group_is_moved_in_several_batches_leaves_it_whole() {
+    for operations in 0.. {
+        let (dir, disk, after) = (directory(), SimFs::new(operations), directory());
+        let (whole, is_moved) = remove_behind_large_group(dir.path(), &disk, operations);
+        let (was_interrupted, disk) = (disk.is_off(), disk.after_power_loss(operations, after.path()));
+        let log = SharedLog::open(Arc::new(disk), after.path(), options(), &BTreeSet::new()).expect("it opens");
+        assert!(View::of(&log.group(1).expect("a log")) == whole, "after {operations} operations");
+        if !was_interrupted {
+            assert!(is_moved);
+            break;
+        }
+    }
+}
