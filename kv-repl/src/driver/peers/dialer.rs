@@ -65,8 +65,17 @@ pub(crate) fn dial(
     let since = context.connections.load(Ordering::Relaxed);
     let link = Link { peer, addresses: addresses.clone(), since, queue, announced };
     let route = Route::new(addresses);
-    let dialer =
-        Dialer { context, peer, route, frames, heard, greeted: None, missing_since: None, address: String::new() };
+    let dialer = Dialer {
+        context,
+        peer,
+        route,
+        frames,
+        heard,
+        greeted: None,
+        missing_since: None,
+        has_logged_move: false,
+        address: String::new(),
+    };
     (link, dialer.run())
 }
 
@@ -83,6 +92,7 @@ struct Dialer {
     greeted: Option<(Member, Instant)>,
     /// The peer has not answered since then.
     missing_since: Option<Instant>,
+    has_logged_move: bool,
 }
 
 impl Dialer {
@@ -347,9 +357,10 @@ impl Dialer {
 /// this node causes a warning.
 impl Dialer {
     /// After a brief connection, the next one is not logged: a peer that keeps closing connections
-    /// would fill the log.
-    fn log_connected(&self, peer: Member, is_listed: bool, was_brief: bool) {
-        if was_brief && self.note_problem(&format!("connected at {}", self.address)).is_none() {
+    /// would fill the log. The first one at an announced address always is.
+    fn log_connected(&mut self, peer: Member, is_listed: bool, was_brief: bool) {
+        let is_first_move = !is_listed && !std::mem::replace(&mut self.has_logged_move, true);
+        if was_brief && !is_first_move && self.note_problem(&format!("connected at {}", self.address)).is_none() {
             return;
         }
         if is_listed {
