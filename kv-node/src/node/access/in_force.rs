@@ -109,7 +109,8 @@ impl Node {
     /// Reads the users that are in force now, anywhere, if that is known within a moment. A refusal
     /// waits for this: a node that lags may not know yet that the user may do it.
     pub(crate) async fn learn_users(&self) -> Arc<Users> {
-        if self.may_have_settings() {
+        // In a new cluster, it may not even know that the feature level has risen.
+        if self.may_have_settings() || self.may_be_new() {
             // Without a leader, what this node knows has to do.
             let _ = timeout(NEWEST_WITHIN, self.backend.barrier()).await;
         }
