@@ -6,7 +6,7 @@ use super::data::{Streams, expect_equal, fill, write_randomly};
 use super::server::Redis;
 use super::{connect, import, one_node};
 use crate::cluster::eventually;
-use crate::differential::wire::{several, words};
+use crate::differential::wire::{Request, several, words};
 
 #[test]
 fn an_rdb_file_of_random_data_is_imported() {
@@ -100,4 +100,40 @@ fn damage_and_what_does_not_fit_are_found_before_the_first_write() {
     fs::write(&damaged, [set, b"*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n"].concat()).expect("written");
     import(&address, &[&damaged, "--flush"], 1, "the command \"INCR\" \"k\" has failed");
     import(&address, &["--finish"], 0, "A command had failed");
+}
+
+fn aof_of(requests: &[Request]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for request in requests {
+        bytes.extend(format!("*{}\r\n", request.len()).bytes());
+        for word in request {
+            bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+        }
+    }
+    bytes
+}
+
+#[test]
+fn commands_that_exceed_the_limits_of_a_transaction_are_applied_apart_or_skipped() {
+    let (cluster, dir) = (one_node(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+    let (mut node, address) = (connect(&cluster, 1), cluster.address(1));
+    let file = &dir.path().join("appendonly.aof").display().to_string();
+    // These few bytes write 96 MiB.
+    let grow = |number| several(&format!("SELECT 1; SETRANGE k{number} 12582911 x; SELECT 2; INCR count"));
+    let requests: Vec<Request> = (0..8).flat_map(grow).collect();
+    fs::write(file, aof_of(&requests)).expect("written");
+    import(&address, &[file], 0, "16 commands");
+    let replies = node.ask_all(&several("SELECT 1; DBSIZE; STRLEN k7; SELECT 2; GET count"));
+    assert_eq!(format!("{replies:?}"), r#"[+OK, :8, :12582912, +OK, $"8"]"#);
+
+    fs::write(file, aof_of(&several("SELECT 2; INCR count; SETRANGE k 16777216 x; INCR count"))).expect("written");
+    import(&address, &[file, "--flush"], 1, "the command \"SETRANGE\" \"k\" has failed");
+    import(&address, &[file, "--flush", "--skip-unsupported"], 0, "the command \"SETRANGE\" \"k\" has failed");
+    assert_eq!(format!("{:?}", node.ask("MGET count k")), r#"*[$"2", $-1]"#);
+
+    let long = "k".repeat((64 << 10) + 1);
+    fs::write(file, aof_of(&several(&format!("MSET a 1 b 2; SET {long} 3; DEL {long} a")))).expect("written");
+    assert!(import(&address, &[file, "--dry-run"], 1, "of 65537 bytes").contains("1 items"));
+    import(&address, &[file, "--flush", "--skip-unsupported"], 0, "imported");
+    assert_eq!(format!("{:?}", node.ask_all(&several("SELECT 0; KEYS *"))), r#"[+OK, *[$"b"]]"#);
 }

@@ -184,3 +184,18 @@ fn redis_may_require_tls_and_a_password() {
     run("default:p%40ss@", "--cut-over", 0, "the cutover is complete");
     expect_equal(&mut source, &mut connect(&cluster, 1), Streams::Exactly);
 }
+
+/// The three writes arrive together, so the one in the middle is refused in one batch with the others.
+#[test]
+fn an_import_that_stops_within_a_batch_resumes_there() {
+    let (redis, cluster) = (Redis::start("--proto-max-bulk-len 32mb"), one_node());
+    let (address, mut node, mut source, url) = (cluster.address(1), connect(&cluster, 1), redis.connect(), redis.url());
+    let mut first = Importer::start(&address, &["--from", &url]);
+    first.await_text("following");
+    source.ask_all(&several("SELECT 3; MULTI; INCR count; SETRANGE k 16777216 x; INCRBY count 10; EXEC"));
+    first.await_text("--skip-unsupported skips this");
+    node.ask("SELECT 3");
+    assert_eq!(node.ask("GET count").text().as_deref(), Some("1"));
+    import(&address, &["--from", &url, "--skip-unsupported", "--cut-over", "--no-compare"], 0, "resuming");
+    assert_eq!(node.ask("GET count").text().as_deref(), Some("11"));
+}

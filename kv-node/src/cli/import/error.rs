@@ -26,16 +26,24 @@ impl Error {
     pub(super) fn fatal(text: impl Display) -> Error {
         Error::Fatal(text.to_string())
     }
+
+    /// For a key or command that the cluster cannot take.
+    pub(super) fn unless_skipped(what: &str) -> Error {
+        Error::Fatal(format!("{what}. The import is incomplete; --skip-unsupported skips this"))
+    }
+}
+
+/// The code of an error reply, or that of its cause if a transaction was discarded.
+pub(super) fn code_of(reply: &str) -> &str {
+    let cause = reply.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(reply);
+    cause.split_once(' ').map_or(cause, |(code, _)| code)
 }
 
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Error {
         let is_temporary = match &error {
             ClientError::Connection { .. } => true,
-            ClientError::Refused { text, .. } => {
-                let cause = text.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(text);
-                cause.split(' ').next().is_some_and(|code| TEMPORARY.contains(&code))
-            }
+            ClientError::Refused { text, .. } => TEMPORARY.contains(&code_of(text)),
             ClientError::Nonsense { .. } => false,
         };
         if is_temporary { Error::Temporary(error.to_string()) } else { Error::fatal(error) }

@@ -122,8 +122,9 @@ impl Follower<'_> {
             // Redis may have restarted without its data. Then the cluster has the only copy.
             _ => {
                 return Err(Error::Fatal(format!(
-                    "{address} cannot resume the import: it has restarted, or its repl-backlog-size is too small. The \
-                     cluster keeps its data. --flush starts over, and --finish ends the import as it is"
+                    "{address} cannot resume the import: it has restarted, its repl-backlog-size is too small, or it was \
+                     promoted with fewer writes than the cluster has. The cluster keeps its data. --flush starts \
+                     over, and --finish ends the import as it is"
                 )));
             }
         };

@@ -272,9 +272,7 @@ impl Loader {
     fn unfit(&mut self, what: String) -> Result<(), Error> {
         self.tally.unfit_count += 1;
         match self.options.on_unfit {
-            OnUnfit::Stop => {
-                return Err(Error::Fatal(format!("{what}. The import is incomplete; --skip-unsupported skips this")));
-            }
+            OnUnfit::Stop => return Err(Error::unless_skipped(&what)),
             OnUnfit::List if self.listed.len() < LISTED_COUNT_MAX && !self.listed.contains(&what) => {
                 print_line(format_args!("does not fit: {what}"));
                 self.listed.insert(what);

@@ -6,6 +6,7 @@
 //! follow <- link <- Redis                  +-> commands -------+
 //! ```
 
+mod batch;
 mod compare;
 mod digest;
 mod error;

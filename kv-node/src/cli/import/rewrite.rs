@@ -4,7 +4,7 @@
 //! only what has taken effect, so conditions can be left out, also those of newer releases.
 
 use bytes::Bytes;
-use kv_store::VALUE_BYTES_MAX;
+use kv_store::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::shown;
 use crate::command::catalog;
@@ -43,14 +43,20 @@ pub(super) fn rewrite(command: Vec<Bytes>, now_ms: u64) -> Rewritten {
 
 /// Why the cluster would refuse a command, as far as that can be told without it.
 pub(super) fn why_unfit(command: &[Bytes]) -> Option<String> {
+    let name = || shown(&command[0]);
+    let Ok(spec) = catalog().resolve(command).known() else {
+        return Some(format!("the command {} is not supported", name()));
+    };
     let bytes: usize = command.iter().map(Bytes::len).sum();
-    if catalog().resolve(command).known().is_err() {
-        Some(format!("the command {} is not supported", shown(&command[0])))
-    } else if bytes > BULK_BYTES_MAX || command.iter().any(|word| word.len() > VALUE_BYTES_MAX) {
-        Some(format!("the command {} has {bytes} bytes", shown(&command[0])))
-    } else {
-        None
+    if bytes > BULK_BYTES_MAX || command.iter().any(|word| word.len() > VALUE_BYTES_MAX) {
+        return Some(format!("the command {} has {bytes} bytes", name()));
     }
+    // A key that is too long counts as absent for these, and their other keys must go.
+    if bytes <= KEY_BYTES_MAX || is(&command[0], "DEL") || is(&command[0], "UNLINK") {
+        return None;
+    }
+    let (key, _) = spec.keys.of(command).ok()?.into_iter().find(|(key, _)| key.len() > KEY_BYTES_MAX)?;
+    Some(format!("the command {} has the key {} of {} bytes", name(), shown(key), key.len()))
 }
 
 fn try_rewrite(name: &[u8], mut command: Vec<Bytes>, clock: Clock) -> Option<Rewritten> {

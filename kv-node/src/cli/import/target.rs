@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kv_store::Op;
 
+use super::batch::{Answer, Batch, Command, Gathered, failure};
 use super::error::Error;
 use super::load::Limits;
 use super::position::Stage;
-use super::shown;
 use super::source::{databases_in_use, number_of};
-use crate::cli::client::{Client, ClientError, encode_request};
+use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::Access;
 use crate::cli::remote::nodes::discover;
 use crate::cli::{addresses, print_error};
@@ -51,26 +51,6 @@ pub(super) struct Target {
     batch_bytes_max: usize,
     sent: Option<Batch>,
     skips_failures: bool,
-}
-
-/// Either ops or commands.
-#[derive(Default)]
-struct Gathered {
-    ops: Vec<Vec<u8>>,
-    commands: Vec<Vec<Bytes>>,
-    /// The database that the commands have selected.
-    database: Option<u64>,
-    bytes: usize,
-}
-
-struct Batch {
-    expected: Bytes,
-    next: Bytes,
-    /// Those within `MULTI`, if it has no ops.
-    commands: Vec<Vec<Bytes>>,
-    encoded: Vec<u8>,
-    /// As [`Gathered`] counts them.
-    bytes: usize,
 }
 
 /// The connection to one node at a time.
@@ -170,10 +150,7 @@ impl Target {
 
     pub(super) fn add_command(&mut self, database: u64, command: Vec<Bytes>) -> Result<(), Error> {
         self.make_room(command.iter().map(Bytes::len).sum(), !self.gathered.ops.is_empty())?;
-        if self.gathered.database.replace(database) != Some(database) {
-            self.gathered.commands.push(vec!["SELECT".into(), database.to_string().into()]);
-        }
-        self.gathered.commands.push(command);
+        self.gathered.commands.push(Command { database, words: command, before: self.stage.clone() });
         Ok(())
     }
 
@@ -258,30 +235,55 @@ impl Target {
     fn settle(&mut self) -> Result<(), Error> {
         let Some(batch) = self.sent.take() else { return Ok(()) };
         let (mut is_sent, began) = (self.nodes.client.is_some(), Instant::now());
-        let replies = self.retry(|client| {
+        let answer = self.retry(|client| {
             if !mem::take(&mut is_sent) {
                 match ask_position(client, &["KV.IMPORTPOSITION"])? {
-                    stored if stored == batch.next => return Ok(Vec::new()),
+                    stored if stored == batch.next => return Ok(Answer::Lost),
                     stored if stored == batch.expected => client.send(&batch.encoded)?,
                     _ => return Err(Error::TakenOver),
                 }
             }
             batch.receive(client)
         })?;
-        if replies.is_empty() && !batch.commands.is_empty() {
-            print_error("a batch of commands was applied, but its replies are lost: one may have failed unnoticed");
-        }
+        let failures = match answer {
+            Answer::Applied(failures) => failures,
+            Answer::Lost if batch.commands.is_empty() => Vec::new(),
+            Answer::Lost => {
+                print_error("a batch of commands was applied, but its replies are lost: one may have failed unnoticed");
+                Vec::new()
+            }
+            Answer::Discarded(error) => {
+                self.nodes.client = None;
+                return self.send_in_halves(batch, &error);
+            }
+        };
         let fitting_bytes = match began.elapsed() {
             waited if waited > BATCH_TIME_MAX => batch.bytes.min(self.batch_bytes_max) / 2,
             waited if waited < BATCH_TIME_MAX / 4 => self.batch_bytes_max.max(2 * batch.bytes),
             _ => self.batch_bytes_max,
         };
         self.batch_bytes_max = fitting_bytes.clamp(*BATCH_BYTES.start(), *BATCH_BYTES.end());
-        for (command, reply) in batch.commands.iter().zip(replies.iter().skip(1)) {
-            if let Frame::Error(text) = reply {
-                let words: Vec<String> = command.iter().take(2).map(|word| shown(word)).collect();
-                self.fail(format!("the command {} has failed in the cluster: {text}", words.join(" ")))?;
+        failures.into_iter().try_for_each(|what| self.fail(what))
+    }
+
+    /// Applies a batch that the cluster has discarded. The size of a command does not tell how much
+    /// it writes or replies, so a batch can exceed the limits of a transaction.
+    fn send_in_halves(&mut self, batch: Batch, error: &str) -> Result<(), Error> {
+        let Batch { expected, next, mut commands, bytes, .. } = batch;
+        if let [Command { words, .. }] = &commands[..] {
+            if !self.skips_failures {
+                return Err(Error::unless_skipped(&failure(words, error)));
             }
+            print_error(failure(words, error));
+            self.post(Batch::new(expected, next, Gathered::default()));
+            return self.settle();
+        }
+        let rest = commands.split_off(commands.len() / 2);
+        self.batches_count += 1;
+        let middle = rest[0].before.to_position(self.importer, self.batches_count);
+        for (expected, next, commands) in [(expected, middle.clone(), commands), (middle, next, rest)] {
+            self.post(Batch::new(expected, next, Gathered { ops: Vec::new(), commands, bytes: bytes / 2 }));
+            self.settle()?;
         }
         Ok(())
     }
@@ -295,37 +297,10 @@ impl Target {
         let failed = Stage::Failed.to_position(self.importer, 0);
         self.post(Batch::new(self.position.clone(), failed, Gathered::default()));
         self.settle()?;
-        Err(Error::fatal("the import is incomplete: repeat it with --flush --skip-unsupported"))
-    }
-}
-
-impl Batch {
-    fn new(expected: Bytes, next: Bytes, Gathered { ops, commands, bytes, .. }: Gathered) -> Batch {
-        let mut encoded = Vec::with_capacity(bytes);
-        let import = [&b"KV.IMPORT"[..], &expected, &next].into_iter().chain(ops.iter().map(Vec::as_slice));
-        if !commands.is_empty() {
-            encode_request(&["MULTI"], &mut encoded);
-        }
-        encode_request(&import.collect::<Vec<_>>(), &mut encoded);
-        if !commands.is_empty() {
-            commands.iter().for_each(|command| encode_request(command, &mut encoded));
-            encode_request(&["EXEC"], &mut encoded);
-        }
-        Batch { expected, next, commands, encoded, bytes }
-    }
-
-    /// Returns the replies of its transaction, or the first refusal.
-    fn receive(&self, client: &mut Client) -> Result<Vec<Frame>, Error> {
-        let replies_count = if self.commands.is_empty() { 1 } else { self.commands.len() + 3 };
-        let mut replies = Vec::new();
-        for _ in 0..replies_count {
-            match client.receive()? {
-                Frame::Error(text) => return Err(client.refusal(&text).into()),
-                Frame::Array(all) => replies = all,
-                _ => {}
-            }
-        }
-        Ok(replies)
+        Err(Error::fatal(
+            "the import is incomplete: repeat it with --skip-unsupported. Add --flush, or, to keep the cluster's other \
+             keys, run kv-node import --finish first and add --merge",
+        ))
     }
 }
 
