@@ -60,6 +60,24 @@ fn redis_loads_the_files_of_random_data() {
 }
 
 #[test]
+fn random_data_of_a_server_goes_in_and_out_again() {
+    let (cluster, dir, source) = (Cluster::start_one(), temporary_directory(), Redis::start());
+    let (address, file) = (cluster.address(1), dir.path().join("dump.rdb"));
+    let mut workload = Workload::new(source.connect(), source.has_field_ttls());
+    workload.write(4);
+    workload.write_edges();
+    run(&mut source.connect(), "SAVE");
+    let saved = source.dir.path().join("dump.rdb");
+    connect(&cluster, 1);
+    let imported = run_kv_node(&["import", saved.to_str().expect("a plain path"), "--addr", &address]);
+    assert!(imported.status.success(), "{imported:?}");
+    backup(&["--addr", &address, "--format", if is_valkey() { "valkey-rdb" } else { "rdb" }], &file);
+    let digest = source.connect().ask("DEBUG DIGEST");
+    assert!(digest.text().is_some_and(|digest| digest.len() == 40 && digest != "0".repeat(40)), "{digest:?}");
+    assert_eq!(Redis::load(&file).connect().ask("DEBUG DIGEST"), digest);
+}
+
+#[test]
 fn a_file_has_the_oldest_version_that_holds_its_data() {
     let (cluster, dir) = (Cluster::start_one(), temporary_directory());
     let (mut node, file) = (connect(&cluster, 1), dir.path().join("dump.rdb"));
