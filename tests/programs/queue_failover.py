@@ -45,6 +45,8 @@ LOAD = run.HERE / "load"
 WORKERS = 2
 # Celery looks for jobs to redeliver every 100 seconds.
 IDLE_SECONDS_MAX = 240
+# With --at-least-once-pops, a job is in no queue for about five seconds before it returns.
+IDLE_SECONDS_MIN = 8
 # The commands that count a framework's waiting jobs, and its other unfinished ones.
 BACKLOG = {
     "bullmq": (["LLEN bull:load:wait"], ["LLEN bull:load:active"]),
@@ -106,7 +108,7 @@ def command_of(framework):
 def start_target(stack, place, arguments):
     options = shlex.split(arguments.server_options)
     if arguments.target == "kv":
-        return targets.Kv(stack, run.ROOT, place, options, arguments.direct)
+        return targets.Kv(stack, run.ROOT, place, options, arguments.route)
     if arguments.target == "sentinel":
         return targets.Sentinel(stack, arguments.binary, place, options, arguments.down_after_ms)
     return targets.Single(stack, arguments.binary, place, options)
@@ -135,7 +137,7 @@ def measure(target, clients, arguments):
         time.sleep(0.1)
     ended = time.time()
     clients.supervise()
-    while (left := count(target, waiting + unfinished)) or clients.idle_seconds() < 2:
+    while (left := count(target, waiting + unfinished)) or clients.idle_seconds() < IDLE_SECONDS_MIN:
         if clients.idle_seconds() > IDLE_SECONDS_MAX:
             print(f"the server still has {left} unfinished jobs; any that never ran count as lost", file=sys.stderr)
             break
@@ -166,7 +168,10 @@ def parse_arguments():
     add("--concurrency", type=int, default=16, help="calls or jobs in flight in each process (default: %(default)s)")
     add("--kill-every", type=float, metavar="SECONDS", help="kill the leader this long after each recovery")
     add("--server-options", default="", help="more options for `kv-node serve` or the Redis servers")
-    add("--direct", action="store_true", help="kv: connect each process to one node, without HAProxy")
+    add("--direct", dest="route", action="store_const", const="direct", default="haproxy",
+        help="kv: connect each process to one node, without HAProxy")
+    add("--as-sentinels", dest="route", action="store_const", const="sentinel",
+        help="kv: the clients ask the nodes for the leader, without HAProxy")
     add("--binary", default="redis-server", help="sentinel, single: the server (default: %(default)s)")
     # With 1,000 ms, Sentinel sometimes fails over a master that it has just promoted.
     add("--down-after-ms", type=int, default=2000, help="sentinel: the failure timeout (default: %(default)s)")
@@ -187,7 +192,7 @@ def main():
             target = start_target(stack, place, arguments)
             clients = Clients(stack, place, target, arguments)
             kills, ended = measure(target, clients, arguments)
-        if target.master_name and target.promotions() > kills:
+        if arguments.target == "sentinel" and target.promotions() > kills:
             print(f"{target.promotions()} failovers for {kills} kills: raise --down-after-ms", file=sys.stderr)
         confirmed = clients.tally("confirmed")
         title = f"{target.title} {arguments.server_options}".strip()

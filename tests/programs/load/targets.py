@@ -15,15 +15,17 @@ from run import kill_group
 
 
 class Kv:
-    """Three nodes, behind HAProxy unless `direct` is set."""
-    master_name = None
+    """Three nodes. Clients reach them through HAProxy, directly, or by asking them as Sentinels."""
 
-    def __init__(self, stack, root, place, options, direct):
+    def __init__(self, stack, root, place, options, route):
         self.cluster = Cluster(root, place=place, options=options)
         stack.push(lambda error, *_: self.cluster.close(keep_logs=error is not None))
         self.title = "kv-node, 3 nodes"
         self.ports = list(self.cluster.ports.values())
-        if not direct:
+        self.master_name = "mymaster" if route == "sentinel" else None
+        if route == "sentinel":
+            self.title += " as Sentinels"
+        if route == "haproxy":
             self.title += ", HAProxy"
             self.ports = [start_haproxy(stack, place, self.ports)]
 
