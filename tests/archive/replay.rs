@@ -67,8 +67,10 @@ fn transactions_that_look_at_all_keys_are_restored() {
 #[test]
 fn a_state_without_the_recorded_hash_is_refused() {
     let (cluster, archive) = start();
+    cluster.await_databases(&[1]);
     let _: () = cluster.client(1).set("key", "value").expect("confirmed");
     let last = state(&cluster, 1);
+    archived(&cluster, &[1], &last["index"]);
     let matches_at = eventually("a hash of the last write", || {
         let verified = json(&["backup", "verify", &archive], &[]);
         let matches_at = verified["histories"][0]["hash_matches_at"].as_u64();

@@ -66,7 +66,9 @@ fn a_script_that_runs_too_long_is_stopped() {
     for id in 1..=3 {
         let reply = eval(&cluster, id, "redis.call('INCR', 'n') while true do end");
         expect_error(reply, "it ran for more than 100 ms; nothing was written");
-        assert_eq!(eval(&cluster, id, "return redis.call('INCR', 'm')"), Ok(Value::Int(id as i64)));
+        // A pause of the machine counts as time of the script.
+        let count = eventually("a short script", || eval(&cluster, id, "return redis.call('INCR', 'm')"));
+        assert_eq!(count, Value::Int(id as i64));
     }
     assert_eq!(cluster.client(1).get("n"), Ok(None::<i64>));
 }

@@ -340,6 +340,17 @@ impl Cluster {
         })
     }
 
+    /// Waits until all nodes have applied the same index, and have it on their disks.
+    pub fn settle_on_disks(&self) {
+        self.settle();
+        eventually("all disks have the entries", || {
+            match redis::cmd("WAITAOF").arg(&[1, 2, 1000]).query(&mut self.client(self.leader())) {
+                Ok((1, 2)) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        });
+    }
+
     /// Runs `kv-node verify --json`. Returns its exit status and its output.
     pub fn verify(&self, through: usize) -> (i32, Value) {
         let output = run_kv_node(&["verify", "--addr", &self.address(through), "--json"]);

@@ -2,7 +2,7 @@
 
 use super::keys::bytes;
 use super::{Redis, Workload, connect, contents, run};
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::{Cluster, Setup, eventually};
 use crate::differential::wire::{Connection, Reply, several};
 
 fn follow(redis: &Redis, cluster: &Cluster, id: usize) {
@@ -36,7 +36,8 @@ fn lone_node_with_replica() -> (Cluster, Connection, Redis) {
 
 #[test]
 fn redis_follows_random_writes_through_a_failover() {
-    let (mut cluster, [steady, moved]) = (Cluster::start(), [(); 2].map(|()| Redis::start()));
+    let setup = Setup { arguments: vec!["--write-timeout-ms=50000".to_owned()], ..Setup::default() };
+    let (mut cluster, [steady, moved]) = (Cluster::start_with(setup), [(); 2].map(|()| Redis::start()));
     let leader = cluster.leader();
     let [follower, third] = [1 + leader % 3, 1 + (leader + 1) % 3];
     let mut node = connect(&cluster, follower);

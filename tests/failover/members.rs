@@ -203,7 +203,9 @@ fn a_removed_node_sends_clients_of_a_redis_cluster_on() {
     for id in 1..=3 {
         let address = cluster.address(id);
         let (_, port) = address.split_once(':').expect("a port");
-        assert_eq!(slots.contains(port), id != removed, "{slots}");
+        // The number of the last slot can be a port too.
+        let is_named = slots.replacen("int(16383)", "", 1).contains(&format!("int({port})"));
+        assert_eq!(is_named, id != removed, "{slots}");
     }
     let mut client = cluster.client(removed);
     redis::cmd("READONLY").exec(&mut client).expect("accepted");

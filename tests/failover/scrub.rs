@@ -43,7 +43,7 @@ fn damaged_disks_are_repaired_while_a_client_writes() {
     for id in 1..=3 {
         let _: () = cluster.client(leader).set(format!("marked {id}"), format!("<value {id}>")).expect("confirmed");
     }
-    cluster.settle();
+    cluster.settle_on_disks();
     let (done, address) = (AtomicBool::new(false), cluster.address(leader % 3 + 1));
     let checked = std::thread::scope(|scope| {
         let checker = scope.spawn(|| checker::write_until(&done, &address));

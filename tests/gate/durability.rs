@@ -13,6 +13,11 @@ fn short_write_timeout() -> Vec<String> {
     vec!["--write-timeout-ms".into(), "2000".into()]
 }
 
+/// Sets a key through a node that may not have a session yet, which can take longer than that.
+fn set_first(client: &mut redis::Connection, key: &str, value: &str) {
+    eventually("a confirmed write", || client.set::<_, _, ()>(key, value));
+}
+
 /// With two of three nodes down no write is confirmed, and the client gets an error. When one of
 /// them is back, writes work again.
 pub(crate) fn no_majority_no_confirmation() -> String {
@@ -20,7 +25,7 @@ pub(crate) fn no_majority_no_confirmation() -> String {
     let leader = cluster.leader();
     let (one, two) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let mut client = cluster.client(leader);
-    let _: () = client.set("before", "confirmed").expect("three of three");
+    set_first(&mut client, "before", "confirmed");
     cluster.kill(one);
     let _: () = client.set("with two", "confirmed").expect("two of three confirm");
     cluster.kill(two);
@@ -35,7 +40,7 @@ pub(crate) fn no_majority_no_confirmation() -> String {
     assert_eq!(read.code(), Some("CLUSTERDOWN"), "{read}");
     cluster.run(one);
     cluster.leader_among(&[leader, one]);
-    let _: () = cluster.client(one).set("after", "confirmed").expect("two of three again");
+    set_first(&mut cluster.client(one), "after", "confirmed");
     cluster.run(two);
     cluster.leader();
     for id in 1..=3 {
@@ -59,6 +64,7 @@ pub(crate) fn cut_off_follower_catches_up() -> String {
     cluster.cut(follower, leader);
     cluster.cut(follower, third);
     let mut client = cluster.client(leader);
+    set_first(&mut client, "first", "confirmed");
     for key in 0..200 {
         let _: () = client.set(format!("key {key}"), key).expect("two of three confirm");
     }
@@ -88,12 +94,12 @@ pub(crate) fn cut_off_leader_confirms_nothing() -> String {
     let old = cluster.leader();
     let others: Vec<usize> = (1..=3).filter(|id| *id != old).collect();
     let mut client = cluster.client(old);
-    let _: () = client.set("contested", "before").expect("three of three");
+    set_first(&mut client, "contested", "before");
     others.iter().for_each(|other| cluster.cut(old, *other));
     let tail = client.set::<_, _, ()>("tail", "never confirmed").expect_err("an isolated leader confirms nothing");
     assert_eq!(tail.code(), Some("UNKNOWN"), "it had been appended: {tail}");
     let new = cluster.leader_among(&others);
-    let _: () = cluster.client(new).set("contested", "after").expect("two of three confirm");
+    set_first(&mut cluster.client(new), "contested", "after");
     let stale = client.get::<_, Option<String>>("contested").expect_err("it must not return an old value");
     assert_eq!(stale.code(), Some("CLUSTERDOWN"), "{stale}");
     others.iter().for_each(|other| cluster.heal(old, *other));

@@ -1,5 +1,7 @@
 //! Promises about replication: every write reaches every node, and a node that was down catches up.
 
+use std::collections::BTreeSet;
+
 use kv_wal::{Entry, Index};
 use redis::Commands;
 
@@ -67,14 +69,16 @@ pub(crate) fn catch_up_from_a_checkpoint() -> String {
     let mut client = cluster.client(leader);
     let value = vec![b'v'; 1000];
     let mut written = 0_u64;
-    // Two checkpoints, because the log is kept from the second newest one on.
-    eventually("two checkpoints at the leader", || {
+    // The log is kept from the second newest checkpoint on, and truncated a moment after a new one
+    // appears. The third one shows that this has happened.
+    let mut seen = BTreeSet::new();
+    eventually("three checkpoints at the leader", || {
         for _ in 0..100 {
             let _: () = client.set(format!("key {}", written % 700), &value).expect("two of three confirm");
             written += 1;
         }
-        let found = checkpoints(&cluster, leader).len();
-        if found >= 2 { Ok(()) } else { Err(format!("{found} after {written} writes")) }
+        seen.extend(checkpoints(&cluster, leader));
+        if seen.len() >= 3 { Ok(()) } else { Err(format!("{} after {written} writes", seen.len())) }
     });
     cluster.run(absent);
     let mut late = cluster.client(absent);

@@ -134,17 +134,19 @@ fn the_page_shows_the_cluster_in_a_browser() {
         let address = format!("<b>kv{id}</b>:7001");
         cluster.run_with(id, &["--http", &format!("127.0.0.1:{}", ports[id - 1]), "--advertise", &address]);
     }
-    let leader = cluster.leader();
-    let mut client = cluster.client(leader);
+    let mut client = cluster.client(cluster.leader());
     for number in 0..1234 {
         redis::cmd("SET").arg(number).arg("value").exec(&mut client).expect("confirmed");
     }
 
     browser.open(ports[0], "/", DESKTOP);
+    let mut leader = cluster.leader();
     expect_all_parts(&mut browser, &cluster, leader);
     let mut backgrounds = Vec::new();
     for look in [DESKTOP, DARK, PHONE] {
         browser.open(ports[0], "/", look);
+        // The browser keeps the machine busy, which may have caused an election.
+        leader = cluster.leader();
         browser.wait_for(&format!("Node {leader} is leader, 3 of 3 reachable"));
         browser.wait_for("1,234 keys");
         for id in 1..=3 {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::{is_ready, run};
 use crate::cluster::http::expect_not_ready;
-use crate::cluster::{Cluster, Setup, run_kv_node};
+use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
 
 #[test]
 fn a_removed_node_is_not_ready() {
@@ -19,8 +19,10 @@ fn a_removed_node_is_not_ready() {
     assert!(output.status.success(), "{output:?}");
     expect_not_ready(ports[removed - 1], &cluster.address(removed), "member", "this node was removed from its cluster");
     is_ready(ports[other - 1]);
-    let status = run_kv_node(&["status", "--check", "--addr", &cluster.address(other)]);
-    assert!(status.status.success(), "the two others are a whole cluster: {status:?}");
+    eventually("the two others are a whole cluster", || {
+        let status = run_kv_node(&["status", "--check", "--addr", &cluster.address(other)]);
+        if status.status.success() { Ok(()) } else { Err(format!("{status:?}")) }
+    });
 }
 
 /// Flips a bit of a value in the log of a node that does not run.
@@ -51,7 +53,7 @@ fn a_node_with_a_damaged_log_is_not_ready_until_others_repair_it() {
     for (key, value) in [("key", "<some value>"), ("later", "1"), ("last", "2")] {
         redis::cmd("SET").arg(key).arg(value).exec(&mut client).expect("confirmed");
     }
-    cluster.settle();
+    cluster.settle_on_disks();
     (1..=3).for_each(|id| cluster.kill(id));
     damage(&cluster.dir(1).join("log"), "<some value>");
     cluster.run_with(1, &["--http", &format!("127.0.0.1:{}", ports[0])]);

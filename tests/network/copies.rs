@@ -87,7 +87,10 @@ fn a_cluster_can_be_restored_from_copies_of_all_its_nodes() {
         cluster.run(id);
     }
     cluster.expect_line(1, "start it with --trust-older-copy");
-    (1..=3).for_each(|id| cluster.stop(id));
+    for id in 1..=3 {
+        eventually("a node that handles signals", || cluster.ask(id).ok_or("no answer"));
+        cluster.stop(id);
+    }
     (1..=3).for_each(|id| cluster.run_with(id, &["--trust-older-copy"]));
     cluster.leader();
     assert_eq!(get(&cluster, 1), "in all copies");

@@ -120,7 +120,11 @@ fn subscribers_outlast_the_leader(cluster: &mut Cluster) {
     let mut subscribers = alive.map(|id| listener(cluster, id, "SUBSCRIBE order"));
     let (_doomed, mut publishers) =
         (listener(cluster, leader, "SUBSCRIBE order"), alive.map(|id| connect(cluster, id)));
-    assert_eq!(last(&mut publishers[0], "PUBSUB NUMSUB order"), r#"*[$"order", :3]"#);
+    // A node that has been slow is not waited for.
+    eventually("all subscribers are counted", || match last(&mut publishers[0], "PUBSUB NUMSUB order") {
+        counted if counted == r#"*[$"order", :3]"# => Ok(()),
+        counted => Err(counted),
+    });
     for round in 0..ROUNDS {
         publishers[0]
             .send(&several(&format!("PUBLISH order a{round}; MULTI; XADD ids * f v; PUBLISH order m{round}; EXEC")));

@@ -30,6 +30,7 @@ fn a_node_keeps_running_when_the_reader_of_its_log_ends() {
     let first = lines.next().expect("it logs").expect("text");
     assert!(first.contains("INFO"), "{first}");
     drop(lines);
+    node.serves();
     for _ in 0..3 {
         cause_a_line(&node);
         node.serves();

@@ -36,10 +36,14 @@ fn full_memory_refuses_writes_until_something_is_deleted() {
     assert_eq!(policy.1, "noeviction");
 
     // The option is for new clusters: a later start does not change the limit.
+    assert_eq!(cluster.client(3).del::<_, u64>("absent"), Ok(0), "this write follows any limit that node 3 has set");
     redis::cmd("CONFIG").arg("SET").arg("maxmemory").arg("2mb").exec(&mut two).expect("it is set");
     cluster.stop(3);
     cluster.run(3);
     for id in 1..=3 {
-        assert_eq!(limit(&mut cluster.client(id)), 2 << 20, "node {id}");
+        let mut client = cluster.client(id);
+        // Without a leader, `CONFIG GET` soon answers with what the node has.
+        eventually("a read", || client.exists::<_, bool>("absent"));
+        assert_eq!(limit(&mut client), 2 << 20, "node {id}");
     }
 }

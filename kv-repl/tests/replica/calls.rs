@@ -107,6 +107,8 @@ async fn an_error_says_whether_the_request_may_have_arrived() {
     assert_eq!(node.call(id(1), "?".into()).await, Err(CallError::NotConnected { to: id(1) }));
 
     cluster.run(1).await.expect("it starts");
+    let can_answer = || cluster.node(1).status().peers.iter().any(|peer| peer.id == id(0) && peer.connected);
+    eventually("a connection for the answer", || can_answer().then_some(())).await;
     let answer = loop {
         match node.call(id(1), "new".into()).await {
             Err(CallError::NotConnected { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,

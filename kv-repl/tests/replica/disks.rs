@@ -156,6 +156,9 @@ async fn with_a_wrong_state(cluster: &mut Cluster) -> (usize, usize) {
     let leader = cluster.leader().await;
     fill(cluster, leader, 200).await;
     let node = (leader + 1) % 3;
+    // The log would correct a checkpoint from before that key.
+    read(cluster.node(node), "key-7").await.expect("answered");
+    cluster.node(node).checkpoint().await.expect("written");
     cluster.stop(node).await;
     make_wrong(cluster, node);
     cluster.run(node).await.expect("it starts");

@@ -12,7 +12,7 @@ use kv_store::Store;
 use tempfile::TempDir;
 
 use crate::log::{Disk, DiskSwitch, FaultyLog};
-use crate::{PATIENCE, eventually, put, read, write};
+use crate::{NEVER, PATIENCE, eventually, put, read, write};
 
 struct Alone {
     dir: TempDir,
@@ -26,6 +26,14 @@ impl Alone {
         let peers = vec![(NodeId::new(1), "alone".to_owned())];
         let config = ReplicaConfig::new(NodeId::new(1), dir.path().join("checkpoints"), peers);
         Alone { dir, disk: DiskSwitch::default(), config }
+    }
+
+    /// The node appends nothing by itself, so the first write on a full disk is that of the test.
+    fn without_own_entries() -> Alone {
+        let mut alone = Alone::new();
+        (alone.config.raises_level, alone.config.compare_interval) = (false, NEVER);
+        alone.config.write_timeout = Duration::from_secs(1);
+        alone
     }
 
     fn log(&self) -> FaultyLog {
@@ -53,6 +61,9 @@ async fn three_nodes() -> (Vec<Alone>, Vec<Replica<Store>>, usize) {
             Replica::<Store>::start(home.config.clone(), home.log(), network.transport(address)).await.expect("starts"),
         );
         homes.push(home);
+    }
+    for node in &nodes {
+        node.wait_ready(PATIENCE).await.expect("it is ready");
     }
     write(&nodes[0], put("key", "before")).await.expect("confirmed");
     let follower = (0..3).find(|node| nodes[*node].status().role != kv_repl::Role::Leader).expect("two of them");
@@ -137,8 +148,7 @@ async fn a_panic_while_a_checkpoint_is_written_ends_the_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_refuses_writes_answers_reads_and_goes_on_when_there_is_room() {
-    let mut alone = Alone::new();
-    alone.config.write_timeout = Duration::from_secs(1);
+    let alone = Alone::without_own_entries();
     let node = alone.start::<Store>().await.expect("the node starts");
     confirmed(&node, "before").await;
     alone.disk.set(Disk::Full);
@@ -154,8 +164,7 @@ async fn a_full_disk_refuses_writes_answers_reads_and_goes_on_when_there_is_room
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_full_disk_can_be_stopped() {
-    let mut alone = Alone::new();
-    alone.config.write_timeout = Duration::from_secs(1);
+    let alone = Alone::without_own_entries();
     let node = alone.start::<Store>().await.expect("the node starts");
     confirmed(&node, "before").await;
     alone.disk.set(Disk::Full);

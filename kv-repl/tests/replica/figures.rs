@@ -13,7 +13,10 @@ async fn writes_of_followers_are_counted_as_forwarded() {
         for node in 0..3 {
             write(cluster.node(node), put("key", "value")).await.expect("confirmed");
         }
-        let stats = [0, 1, 2].map(|node| cluster.node(node).stats());
+        // A follower answers without waiting for its own disk.
+        let stats = || [0, 1, 2].map(|node| cluster.node(node).stats());
+        let has_synced = || Some(stats()).filter(|all| all.iter().all(|stats| stats.log_syncs >= writes));
+        let stats = eventually("a sync for each round", has_synced).await;
         // The leader may have changed meanwhile, but two of three nodes always follow it.
         if stats.iter().filter(|stats| stats.commands_forwarded > 0).count() >= 2 {
             break stats;
@@ -21,7 +24,7 @@ async fn writes_of_followers_are_counted_as_forwarded() {
     };
     for stats in counts {
         assert!(stats.commands_forwarded - stats.commands_forwarded_again <= writes, "{writes} writes: {stats:?}");
-        assert!(stats.log_syncs >= writes && stats.log_sync_us_total >= stats.log_sync_us_max, "{stats:?}");
+        assert!(stats.log_sync_us_total >= stats.log_sync_us_max, "{stats:?}");
         assert!(stats.log_sync_us_total < (stats.log_sync_us_max + 1) * stats.log_syncs, "{stats:?}");
         assert!(stats.log_sync_us_max > 0, "a sync of a file takes time");
     }

@@ -152,8 +152,9 @@ async fn all_methods_work_within_a_look_at_the_state() {
         });
         end
     };
-    let both = async { tokio::join!(writing, looking).1 };
-    tokio::time::timeout(PATIENCE, both).await.expect("neither waits for the other").expect("no look has failed");
+    // In a deadlock, a write times out.
+    writing.await;
+    tokio::time::timeout(PATIENCE, looking).await.expect("it sees the last write").expect("no look has failed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

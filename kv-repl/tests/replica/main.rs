@@ -42,6 +42,10 @@ use kv_store::{Condition, Deadline, Op, Outcome, Store};
 use tempfile::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(60);
+/// For tests that wait until a request times out.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// An interval that no clock reaches. The first one is counted from the machine's start.
+const NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 struct Cluster {
     dir: TempDir,
@@ -49,31 +53,31 @@ struct Cluster {
     peers: Vec<(NodeId, String)>,
     nodes: Vec<Option<Replica<Store>>>,
     checkpoint_log_bytes: u64,
-    write_timeout: Duration,
+    timeout: Duration,
     lease: Option<Duration>,
 }
 
 impl Cluster {
     async fn start(checkpoint_log_bytes: u64) -> Cluster {
-        Cluster::start_with(checkpoint_log_bytes, Duration::from_secs(3)).await
+        Cluster::start_with(checkpoint_log_bytes, PATIENCE).await
     }
 
     /// Leaders answer reads without asking the others, as long as they hold a lease.
     async fn start_leased() -> Cluster {
         let lease = Some(Duration::from_millis(300));
-        Cluster::start_all(u64::MAX, Duration::from_secs(3), lease).await
+        Cluster::start_all(u64::MAX, SHORT_TIMEOUT, lease).await
     }
 
-    async fn start_with(checkpoint_log_bytes: u64, write_timeout: Duration) -> Cluster {
-        Cluster::start_all(checkpoint_log_bytes, write_timeout, None).await
+    async fn start_with(checkpoint_log_bytes: u64, timeout: Duration) -> Cluster {
+        Cluster::start_all(checkpoint_log_bytes, timeout, None).await
     }
 
-    async fn start_all(checkpoint_log_bytes: u64, write_timeout: Duration, lease: Option<Duration>) -> Cluster {
+    async fn start_all(checkpoint_log_bytes: u64, timeout: Duration, lease: Option<Duration>) -> Cluster {
         let peers: Vec<_> = (1..=3).map(|id| (NodeId::new(id), format!("node-{id}"))).collect();
         let dir = tempfile::tempdir().expect("temporary directory");
         let nodes = vec![None, None, None];
         let network = MemoryNetwork::new();
-        let mut cluster = Cluster { dir, network, peers, nodes, checkpoint_log_bytes, write_timeout, lease };
+        let mut cluster = Cluster { dir, network, peers, nodes, checkpoint_log_bytes, timeout, lease };
         for node in 0..3 {
             cluster.run(node).await.expect("the node starts");
         }
@@ -87,13 +91,12 @@ impl Cluster {
         let mut config = ReplicaConfig::new(id, home, self.peers.clone());
         config.log_segment_bytes = 1 << 20;
         config.scrub_bytes_per_second = 64 << 20;
-        config.write_timeout = self.write_timeout;
+        (config.write_timeout, config.read_timeout) = (self.timeout, self.timeout);
         config.raft.lease = self.lease;
         // A short pause of a busy machine must not change the leader under a test.
         config.raft.fast_failover = false;
-        config.read_timeout = Duration::from_secs(3);
         // Tests append the marks themselves.
-        config.compare_interval = Duration::from_secs(3600);
+        config.compare_interval = NEVER;
         config.checkpoint_log_bytes = self.checkpoint_log_bytes;
         let transport = self.network.transport(&address);
         self.nodes[node] = Some(Replica::open(config, transport).await?);
@@ -281,7 +284,7 @@ async fn increments_count_exactly_once_through_changes_of_leader() {
 /// once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_goes_round_without_a_failed_write() {
-    let mut cluster = Cluster::start_with(64 << 20, PATIENCE).await;
+    let mut cluster = Cluster::start(64 << 20).await;
     let done = std::sync::Arc::new(AtomicBool::new(false));
     let mut writers = Vec::new();
     for node in 0..3 {
@@ -325,7 +328,7 @@ async fn leadership_goes_round_without_a_failed_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_a_cut_off_leader_has_given_up_never_happens() {
-    let cluster = Cluster::start(64 << 20).await;
+    let cluster = Cluster::start_with(64 << 20, SHORT_TIMEOUT).await;
     let old = cluster.leader().await;
     write(cluster.node(old), put("key", "before")).await.expect("confirmed");
     cluster.cut(old);

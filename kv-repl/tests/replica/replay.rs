@@ -41,14 +41,21 @@ async fn copied_entries_give_the_same_state() {
     store.mark().await.expect("confirmed");
 
     let mut replay = begin(copy, &state);
-    let entries = store.applied_entries(first, 1 << 20).expect("the log has them");
+    // The node goes on to apply entries of its own.
+    let (applied, view) = store.local(|store, applied| (applied, store.view()));
+    let entries = eventually("they are durable", || {
+        let entries = store.applied_entries(first, 1 << 20).expect("the log has them");
+        let entries: Vec<Entry> = entries.into_iter().filter(|entry| entry.index() <= applied).collect();
+        (entries.last()?.index() == applied).then_some(entries)
+    })
+    .await;
     assert!(entries.iter().any(|entry| entry.kind() == kind::COMMAND));
     for entry in &entries {
         replay.apply(entry).expect("they follow each other");
     }
     let again: &Entry = entries.last().expect("there are some");
     assert_eq!(replay.apply(again), Err(ReplayError::Order { last: again.id(), found: again.id() }));
-    let original = store.local(|store, applied| (applied, hash(Backup::new(store.view(), again.id(), [0; 32]))));
+    let original = (applied, hash(Backup::new(view, again.id(), [0; 32])));
     assert_eq!(original, (replay.last().index, hash(Backup::new(replay.machine().view(), again.id(), [0; 32]))));
     let secret = store.applied_entries(Index::new(1), 1).expect("the first entry")[0].payload()[1..33].to_vec();
     assert!(!state.windows(32).any(|part| part == secret), "the secret stays in the cluster");

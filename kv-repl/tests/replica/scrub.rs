@@ -43,6 +43,9 @@ async fn damaged_logs_and_checkpoints_are_repaired_while_the_nodes_run() {
         cluster.stop(node).await;
         cluster.run(node).await.expect("it starts");
     }
+    for node in 0..3 {
+        read(cluster.node(node), "key-199").await.expect("it has applied its log");
+    }
     let leader = cluster.leader().await;
     let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let log = |cluster: &Cluster, node: usize| cluster.home(node).join("log");

@@ -35,7 +35,7 @@ async fn single() -> (TempDir, ReplicatedStore) {
 }
 
 async fn three() -> (Cluster, [ReplicatedStore; 3]) {
-    let cluster = Cluster::start_with(64 << 20, PATIENCE).await;
+    let cluster = Cluster::start(64 << 20).await;
     let stores = [0, 1, 2].map(|node| ReplicatedStore::from(cluster.node(node).clone()));
     for store in &stores {
         store.wait_ready(PATIENCE).await.expect("ready");
