@@ -185,7 +185,7 @@ fn redis_may_require_tls_and_a_password() {
     expect_equal(&mut source, &mut connect(&cluster, 1), Streams::Exactly);
 }
 
-/// The three writes arrive together, so the one in the middle is refused in one batch with the others.
+/// The three writes arrive together, so the middle one is refused in one batch with the others.
 #[test]
 fn an_import_that_stops_within_a_batch_resumes_there() {
     let (redis, cluster) = (Redis::start("--proto-max-bulk-len 32mb"), one_node());
