@@ -30,7 +30,7 @@ impl StateMachine for Store {
     }
 
     fn prefetch_for<'a>(&self, commands: impl Iterator<Item = &'a [u8]>) {
-        self.prefetch(commands.filter_map(Op::first_key_of));
+        self.prefetch_ops(commands);
     }
 
     fn is_slow(command: &[u8]) -> bool {

@@ -87,8 +87,13 @@ impl Editor {
 
     /// Sets the score of a member, which has the score `before` if it is present.
     pub(super) fn put_score(&mut self, member: &[u8], before: Option<Score>, score: Score) {
-        if before.is_some() {
-            self.remove(member);
+        match (&mut self.content, before) {
+            (Content::Large(collection), Some(before)) => {
+                self.is_changed = true;
+                return collection.change_score(member, before, score);
+            }
+            (Content::Packed(_), Some(_)) => _ = self.remove(member),
+            (_, None) => {}
         }
         let key = score.key(member);
         self.make_room(key.len(), |_| true);

@@ -167,6 +167,13 @@ impl Collection {
         }
     }
 
+    /// Gives a member of a sorted set, which must have the score `before`, another one. Its entry
+    /// in the index stays where it is.
+    pub(super) fn change_score(&mut self, member: &[u8], before: Score, score: Score) {
+        Arc::make_mut(&mut self.0).elements.remove_present(&before.key(member));
+        self.insert(&score.key(member), b"");
+    }
+
     /// Removes an element, which must be present.
     pub(super) fn remove(&mut self, key: &[u8]) {
         let trees = Arc::make_mut(&mut self.0);

@@ -26,6 +26,7 @@ mod list;
 mod op;
 pub(crate) mod packed;
 mod parking;
+mod prefetch;
 mod prepared;
 mod score;
 mod set;

@@ -97,6 +97,12 @@ impl<'a> Op<'a> {
         }
         read_key(&mut reader).ok()
     }
+
+    /// The key of an encoded [`Op::Collection`] in space 0, and the bytes that follow it.
+    pub(crate) fn collection_key_of(encoded: &[u8]) -> Option<(&[u8], Reader<'_>)> {
+        let (Space::ZERO, TAG_COLLECTION, mut reader) = unwrapped(encoded)? else { return None };
+        Some((read_key(&mut reader).ok()?, reader))
+    }
 }
 
 /// The space, the tag and the fields of the op within `UnderRules` and `InSpace`.

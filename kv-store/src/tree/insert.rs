@@ -72,7 +72,7 @@ impl Subtree {
     /// Returns the right part of the node, if it had to be split.
     fn insert(&mut self, insertion: &mut Insertion<'_, '_>) -> Option<Subtree> {
         let right = match Arc::make_mut(&mut self.node) {
-            Node::Leaf(leaf) => insert_pair(leaf, insertion),
+            Node::Leaf(leaf) => insert_pair(leaf, self.digest, insertion),
             Node::Inner(children) => insert_below(children, insertion),
         };
         self.digest += insertion.added;
@@ -81,7 +81,8 @@ impl Subtree {
     }
 }
 
-fn insert_pair(leaf: &mut Leaf, insertion: &mut Insertion<'_, '_>) -> Option<Subtree> {
+/// `digest` is that of the leaf before the insertion.
+fn insert_pair(leaf: &mut Leaf, mut digest: RangeDigest, insertion: &mut Insertion<'_, '_>) -> Option<Subtree> {
     let Insertion { key, mut pair, clock_ms, secret, .. } = *insertion;
     match leaf.find(key) {
         Ok(at) => {
@@ -100,7 +101,14 @@ fn insert_pair(leaf: &mut Leaf, insertion: &mut Insertion<'_, '_>) -> Option<Sub
             insertion.observe.iter_mut().for_each(|observe| observe(None, pair));
             insertion.added = kept_digest_of(key, &pair, secret);
             let right = leaf.insert_or_split(at, key, &pair, insertion.added.sum)?;
-            Some(Subtree::new(Node::Leaf(right), secret))
+            if right.count() <= leaf.count() {
+                return Some(Subtree::new(Node::Leaf(right), secret));
+            }
+            // Only the smaller part is hashed.
+            digest += insertion.added;
+            digest -= leaf.digest(0..leaf.count(), secret);
+            let node = Node::Leaf(right);
+            Some(Subtree { from: node.from(), digest, node: Arc::new(node) })
         }
     }
 }

@@ -51,6 +51,7 @@ pub(crate) use build::Builder;
 pub(crate) use insert::Observe;
 pub(crate) use large::Large;
 use leaf::Leaf;
+pub(crate) use prefetch::prefetch_all;
 pub use range::Range;
 use separator::Separator;
 use sorted::{Keyed, Sorted};
@@ -178,9 +179,14 @@ impl Clone for Node {
 impl Node {
     /// Computes the digest from the level below.
     fn digest(&self, secret: Option<&Secret>) -> RangeDigest {
+        self.digest_of(0..self.len(), secret)
+    }
+
+    /// The same for the pairs or children at these positions.
+    fn digest_of(&self, positions: std::ops::Range<usize>, secret: Option<&Secret>) -> RangeDigest {
         match self {
-            Node::Leaf(leaf) => leaf.digest(0..leaf.count(), secret),
-            Node::Inner(children) => children.iter().map(|child| child.digest).sum(),
+            Node::Leaf(leaf) => leaf.digest(positions, secret),
+            Node::Inner(children) => children[positions].iter().map(|child| child.digest).sum(),
         }
     }
 
@@ -192,10 +198,11 @@ impl Node {
         }
     }
 
-    fn is_empty(&self) -> bool {
+    /// The number of its pairs or children.
+    fn len(&self) -> usize {
         match self {
-            Node::Leaf(leaf) => leaf.count() == 0,
-            Node::Inner(children) => children.is_empty(),
+            Node::Leaf(leaf) => leaf.count(),
+            Node::Inner(children) => children.len(),
         }
     }
 

@@ -18,9 +18,14 @@ const GROUP_KEYS: usize = 32;
 const PAIRS_MIN: u64 = if cfg!(test) { 1 } else { 8192 };
 
 impl Tree {
+    /// Whether prefetching in it would gain nothing.
+    pub(crate) fn fits_in_cache(&self) -> bool {
+        self.total().count < PAIRS_MIN
+    }
+
     /// Prefetches what lookups of these keys will read.
     pub(crate) fn prefetch(&self, keys: &mut dyn Iterator<Item = &[u8]>) {
-        if self.total().count < PAIRS_MIN {
+        if self.fits_in_cache() {
             return;
         }
         loop {
@@ -37,24 +42,28 @@ impl Tree {
     }
 }
 
+/// Prefetches what the lookup of each key in its tree will read.
+pub(crate) fn prefetch_all<'a>(lookups: impl Iterator<Item = (&'a Tree, Vec<u8>)>) {
+    let lookups: Vec<_> = lookups.collect();
+    let mut paths: Vec<_> = lookups.iter().map(|(tree, key)| (&key[..], &tree.root)).collect();
+    paths.chunks_mut(GROUP_KEYS).for_each(descend);
+}
+
 /// Moves each key from its subtree down to its leaf, and prefetches its record there.
 pub(super) fn descend(group: &mut [(&[u8], &Subtree)]) {
-    // All leaves have the same depth.
-    let mut has_arrived = group.is_empty();
     loop {
+        let mut have_arrived = true;
         for (key, subtree) in group.iter_mut() {
             match &*subtree.node {
                 Node::Inner(children) => {
                     *subtree = &children[children.child_of(key)];
                     prefetch(slice::from_ref(*subtree));
+                    have_arrived = false;
                 }
-                Node::Leaf(leaf) => {
-                    leaf.prefetch_record_of(key);
-                    has_arrived = true;
-                }
+                Node::Leaf(leaf) => leaf.prefetch_record_of(key),
             }
         }
-        if has_arrived {
+        if have_arrived {
             return;
         }
         group.iter().for_each(|(_, subtree)| subtree.prefetch_node());

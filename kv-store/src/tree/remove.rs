@@ -63,16 +63,22 @@ fn refill_child(children: &mut Sorted<Subtree, INNER_CHILDREN_MAX>, at: usize, s
 /// Merges two neighbours if that leaves room in the node. Otherwise both get half, and the new
 /// right one is returned.
 pub(super) fn refill(left: &mut Subtree, mut right: Subtree, secret: Option<&Secret>) -> Option<Subtree> {
+    let before = left.node.len();
     match (Arc::make_mut(&mut left.node), Arc::make_mut(&mut right.node)) {
         (Node::Leaf(left), Node::Leaf(right)) => left.share_with(right),
         (Node::Inner(left), Node::Inner(right)) => left.share_with(right),
         _ => unreachable!("neighbours have the same depth"),
     }
-    left.digest += right.digest;
-    if right.node.is_empty() {
+    if right.node.len() == 0 {
+        left.digest += right.digest;
         return None;
     }
-    let right = Subtree { from: right.node.from(), digest: right.node.digest(secret), node: right.node };
-    left.digest -= right.digest;
-    Some(right)
+    // Only what has moved is hashed.
+    let (moved, from, to) = match left.node.len() {
+        after if after >= before => (left.node.digest_of(before..after, secret), &mut right, left),
+        after => (right.node.digest_of(0..before - after, secret), left, &mut right),
+    };
+    from.digest -= moved;
+    to.digest += moved;
+    Some(Subtree { from: right.node.from(), ..right })
 }

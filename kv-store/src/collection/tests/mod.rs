@@ -210,6 +210,22 @@ fn small_changes_of_a_large_collection_hash_few_bytes() {
     }
 }
 
+/// Each element is hashed when it comes and when it goes, and a few more when leaves change.
+#[test]
+fn a_queue_hashes_as_little_in_one_direction_as_in_the_other() {
+    const COUNT: u64 = 6000;
+    let [to_front, to_back] = [(End::Front, End::Back), (End::Back, End::Front)].map(|(pushed, popped)| {
+        let mut replica = Replica::with(Kind::List, 200);
+        let push = ListOp::Push { end: pushed, values: vec![&[7; 92]; COUNT as usize], if_present: false };
+        let pop = ListOp::Pop { end: popped, count: COUNT / 3, others: vec![] };
+        let percent = [(push, COUNT), (pop, COUNT / 3)]
+            .map(|(op, count)| hashed_bytes(|| drop(replica.run(&op.on(b"k")))) / count);
+        replica.store.invariants();
+        percent
+    });
+    assert!(to_front.iter().chain(&to_back).all(|percent| *percent < 160), "{to_front:?} {to_back:?}");
+}
+
 /// Otherwise each write after a view would start a thread to free a few nodes.
 #[test]
 fn an_earlier_copy_owns_only_the_nodes_that_have_changed() {
