@@ -117,11 +117,18 @@ impl Encoder<Frame> for FrameCodec {
     type Error = WireError;
 
     fn encode(&mut self, frame: Frame, wire: &mut BytesMut) -> Result<(), WireError> {
+        FrameCodec::put(&frame, wire)
+    }
+}
+
+impl FrameCodec {
+    /// Appends the bytes of a frame.
+    pub(crate) fn put(frame: &Frame, wire: &mut BytesMut) -> Result<(), WireError> {
         let start = wire.len();
         wire.put_bytes(0, PREFIX_BYTES + FIXED_BYTES);
-        let tag = fields::put_head(&frame, wire);
+        let tag = fields::put_head(frame, wire);
         let head_end = wire.len();
-        if let Frame::Message(message) = &frame {
+        if let Frame::Message(message) = frame {
             wire.reserve(message.entries().iter().map(|entry| entry.frame().len()).sum());
             for entry in message.entries() {
                 wire.put_slice(entry.frame());

@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
 use super::Transport;
+use super::mux::Inlet;
 
 /// A transport whose type is forgotten.
 pub(crate) struct AnyTransport(pub(super) Box<dyn Connections>);
@@ -20,6 +21,8 @@ pub(crate) struct AnyStream {
     /// Present if the connection is monitored: both of its ends have a heartbeat below the stream.
     /// It changes whenever the peer falls silent.
     pub(crate) silences: Option<watch::Receiver<()>>,
+    /// Present if it is a stream of a shared connection.
+    pub(crate) inlet: Option<Inlet>,
 }
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -59,7 +62,7 @@ impl AnyTransport {
 
 impl AnyStream {
     fn new(stream: impl Stream + 'static) -> AnyStream {
-        AnyStream { io: Box::new(stream), silences: None }
+        AnyStream { io: Box::new(stream), silences: None, inlet: None }
     }
 }
 

@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::codec::Framed;
 use tracing::{debug, info, warn};
 
+use super::bypass::Bypass;
 use super::dialer::dial;
 use super::gate::Gate;
 use super::handshake::{Identity, Relation, waits_to_be_let_in};
@@ -161,6 +162,7 @@ pub(crate) struct Link {
     /// greater ones.
     pub(crate) since: u64,
     pub(crate) queue: mpsc::Sender<Frame>,
+    pub(super) bypass: Arc<Bypass>,
     pub(crate) announced: watch::Sender<Option<Announced>>,
 }
 
@@ -169,7 +171,7 @@ impl Link {
     #[cfg(feature = "testing")]
     pub(crate) fn to(peer: NodeId, addresses: Vec<String>) -> (Link, mpsc::Receiver<Frame>) {
         let (queue, frames) = mpsc::channel(crate::driver::peers::dialer::QUEUE_FRAMES);
-        (Link { peer, addresses, since: 0, queue, announced: watch::Sender::new(None) }, frames)
+        (Link { peer, addresses, since: 0, queue, bypass: Arc::default(), announced: watch::Sender::new(None) }, frames)
     }
 
     /// The peer has announced this address. It is dialed there if its other addresses fail.
@@ -179,23 +181,26 @@ impl Link {
 
     /// Queues a message. Returns false if the queue is full and the message is lost.
     pub(crate) fn send(&self, message: Message) -> bool {
-        self.queue.try_send(Frame::Message(message)).is_ok()
+        self.bypass.send(&self.queue, message)
     }
 
     /// For other threads. This does not keep the link alive.
     pub(crate) fn downgrade(&self) -> WeakLink {
-        WeakLink(self.queue.downgrade())
+        WeakLink { queue: self.queue.downgrade(), bypass: self.bypass.clone() }
     }
 }
 
 /// Sends on a [`Link`] until that is dropped.
-pub(crate) struct WeakLink(mpsc::WeakSender<Frame>);
+pub(crate) struct WeakLink {
+    queue: mpsc::WeakSender<Frame>,
+    bypass: Arc<Bypass>,
+}
 
 impl WeakLink {
     /// Queues a message. Returns false if the link is gone or its queue is full: then the message
     /// is lost.
     pub(crate) fn send(&self, message: Message) -> bool {
-        self.0.upgrade().is_some_and(|queue| queue.try_send(Frame::Message(message)).is_ok())
+        self.queue.upgrade().is_some_and(|queue| self.bypass.send(&queue, message))
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::codec::Framed;
 use tracing::{info, warn};
 
+use super::bypass::Bypass;
 use super::connection::{Context, GREETING_TIMEOUT, Link, PeerEvent, REDIAL_WAIT};
 use super::gate::Answer;
 use super::handshake::{Relation, answer_in, waits_to_be_let_in};
@@ -63,13 +64,15 @@ pub(crate) fn dial(
     let (queue, frames) = mpsc::channel(QUEUE_FRAMES);
     let (announced, heard) = watch::channel(None);
     let since = context.connections.load(Ordering::Relaxed);
-    let link = Link { peer, addresses: addresses.clone(), since, queue, announced };
+    let bypass = Arc::<Bypass>::default();
+    let link = Link { peer, addresses: addresses.clone(), since, queue, bypass: bypass.clone(), announced };
     let route = Route::new(addresses);
     let dialer = Dialer {
         context,
         peer,
         route,
         frames,
+        bypass,
         heard,
         greeted: None,
         missing_since: None,
@@ -86,6 +89,7 @@ struct Dialer {
     /// The address that is dialed now.
     address: String,
     frames: mpsc::Receiver<Frame>,
+    bypass: Arc<Bypass>,
     /// The address that the peer has announced.
     heard: watch::Receiver<Option<Announced>>,
     /// The member that answered on the last connection, and when.
@@ -287,7 +291,10 @@ impl Dialer {
     /// them it sends the long ones in pieces.
     async fn pump(&mut self, stream: &mut Framed<AnyStream, FrameCodec>, level_max: u16) -> Ended {
         let (mut batch, mut long) = (Vec::with_capacity(FLUSH_FRAMES), LongMessages::default());
+        // The bypass does not check the level, so the peer must support every level of this node.
+        let inlet = stream.get_mut().inlet.take().filter(|_| level_max >= *self.context.identity.read().levels.end());
         loop {
+            let bypass = inlet.as_ref().map(|inlet| self.bypass.open(inlet, &self.frames));
             tokio::select! {
                 count = self.frames.recv_many(&mut batch, FLUSH_FRAMES) => {
                     if count == 0 {
@@ -301,6 +308,7 @@ impl Dialer {
                 frame = stream.next() => return ended_by(frame),
                 () = std::future::ready(()), if !long.is_empty() => {}
             }
+            drop(bypass);
             batch.extend(long.next_piece());
             if let Err(error) = self.send_batch(stream, batch.drain(..)).await {
                 return Ended::Failed(error);

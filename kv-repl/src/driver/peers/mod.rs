@@ -1,5 +1,6 @@
 //! The connections to the other nodes: dialing, accepting, greeting and keeping them.
 
+mod bypass;
 pub(crate) mod connection;
 pub(crate) mod dialer;
 pub(crate) mod gate;

@@ -26,6 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
+pub(crate) use self::trunk::Inlet;
 use self::trunk::{Running, Trunk};
 use super::any::{AnyStream, AnyTransport, Connections};
 use super::request::{self, BACKLOG, UNNAMED_MAX};

@@ -145,21 +145,34 @@ impl Streams {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         let batch = &mut self.batch;
-        let share = batch.share_bytes();
-        let used = if stream.share.0 == batch.number { stream.share.1 } else { 0 };
-        let bytes = data.len().min(share.saturating_sub(used)).min(WINDOW_BYTES - stream.sent_bytes);
+        let bytes = data.len().min(stream.room_bytes(batch));
         if bytes == 0 && !data.is_empty() {
-            if used >= share && batch.blocked.last() != Some(&number) {
+            if stream.used_bytes(batch) >= batch.share_bytes() && batch.blocked.last() != Some(&number) {
                 batch.blocked.push(number);
             }
             register(&mut stream.writer, cx);
             return Poll::Pending;
         }
-        stream.share = (batch.number, used + bytes);
-        stream.sent_bytes += bytes;
-        self.send(Kind::Data, number, bytes as u64);
-        self.batch.bytes.extend_from_slice(&data[..bytes]);
+        stream.count_sent(batch, bytes);
+        self.send_data(number, &data[..bytes]);
         Poll::Ready(Ok(bytes))
+    }
+
+    /// Writes all of `data` if that is possible now. The stream's handle may have been dropped.
+    pub(super) fn try_write(&mut self, number: u64, data: &[u8]) -> bool {
+        let is_open = |stream: &&mut Stream| self.ended.is_none() && !stream.is_closed;
+        let Some(stream) = self.all.get_mut(&number).filter(is_open) else { return false };
+        let has_room = data.len() <= stream.room_bytes(&self.batch);
+        if has_room {
+            stream.count_sent(&self.batch, data.len());
+            self.send_data(number, data);
+        }
+        has_room
+    }
+
+    fn send_data(&mut self, number: u64, data: &[u8]) {
+        self.send(Kind::Data, number, data.len() as u64);
+        self.batch.bytes.extend_from_slice(data);
     }
 
     /// Ends a stream in both directions, after the data that were written.
@@ -278,6 +291,21 @@ impl Batch {
 }
 
 impl Stream {
+    /// How much of its share of this batch it has used.
+    fn used_bytes(&self, batch: &Batch) -> usize {
+        if self.share.0 == batch.number { self.share.1 } else { 0 }
+    }
+
+    /// How much it may write now.
+    fn room_bytes(&self, batch: &Batch) -> usize {
+        batch.share_bytes().saturating_sub(self.used_bytes(batch)).min(WINDOW_BYTES - self.sent_bytes)
+    }
+
+    fn count_sent(&mut self, batch: &Batch, bytes: usize) {
+        self.share = (batch.number, self.used_bytes(batch) + bytes);
+        self.sent_bytes += bytes;
+    }
+
     fn receive(&mut self, header: Header, data: &[u8], woken: &mut Vec<Waker>) -> io::Result<()> {
         match header.kind {
             Kind::Accept => self.accepted_at = self.accepted_at.or(Some(Instant::now())),

@@ -56,6 +56,20 @@ struct Stream {
     number: u64,
 }
 
+/// Writes to a stream without its handle, and without waiting.
+#[derive(Clone)]
+pub(crate) struct Inlet {
+    trunk: Arc<Trunk>,
+    number: u64,
+}
+
+impl Inlet {
+    /// Writes all of `data`, or nothing if the stream has no room for it now or has ended.
+    pub(crate) fn try_write(&self, data: &[u8]) -> bool {
+        self.trunk.with(|streams| streams.try_write(self.number, data))
+    }
+}
+
 /// Fails the streams of a trunk, however its task ends.
 pub(super) struct Running(pub(super) Arc<Trunk>);
 
@@ -98,7 +112,11 @@ impl Trunk {
     }
 
     fn handle(self: &Arc<Self>, number: u64) -> AnyStream {
-        AnyStream { io: Box::new(Stream { trunk: self.clone(), number }), silences: Some(self.silences.subscribe()) }
+        AnyStream {
+            io: Box::new(Stream { trunk: self.clone(), number }),
+            silences: Some(self.silences.subscribe()),
+            inlet: Some(Inlet { trunk: self.clone(), number }),
+        }
     }
 
     /// Works on the streams, and then wakes the tasks that this concerns.
