@@ -205,7 +205,7 @@ impl Fs for RealFs {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         let file = private_file().truncate(false).open(path)?;
         file.try_lock()?;
-        Ok(Box::new(file))
+        Ok(Box::new(LockedFile(file)))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -268,6 +268,20 @@ impl Fs for RealFs {
 
 impl Lock for fs::File {}
 
+/// Unlocks its file when it is dropped. Closing is not enough: a process that another thread is
+/// spawning has a copy of every descriptor until its program starts, and a copy holds the lock too.
+#[derive(Debug)]
+struct LockedFile(fs::File);
+
+impl Lock for LockedFile {}
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        // If this fails, the lock ends with the last descriptor.
+        let _ = self.0.unlock();
+    }
+}
+
 impl File for fs::File {
     fn bytes(&self) -> io::Result<u64> {
         Ok(self.metadata()?.len())
@@ -306,5 +320,23 @@ impl File for fs::File {
 
     fn map(&self) -> io::Result<Arc<dyn Region>> {
         Ok(Arc::new(Mapping::new(self)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_ends_although_a_copy_of_its_descriptor_is_open() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("LOCK");
+        let locked = LockedFile(fs::File::create(&path).expect("created"));
+        locked.0.try_lock().expect("it is free");
+        let _inherited = locked.0.try_clone().expect("copied");
+        let other = fs::File::open(&path).expect("opened");
+        assert!(other.try_lock().is_err());
+        drop(locked);
+        other.try_lock().expect("it is free again");
     }
 }
