@@ -75,7 +75,7 @@ spec:
       containers:
         - name: kv-node
           # Built with deploy/docker/Dockerfile. Replace this with the image name in your registry.
-          image: kv-node:0.1.2
+          image: kv-node:0.1.3
           args: [serve]
           env:
             # The pod name matches a host in KV_PEERS, which determines the node id.

@@ -27,7 +27,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: restore
-      image: kv-node:0.1.2
+      image: kv-node:0.1.3
       # Reads a backup from standard input. For an archive, replace "-" with its address, add options such
       # as --to-time, and set the AWS_* variables.
       args: [restore, "-", --id, "1", --dir, /data/node]
