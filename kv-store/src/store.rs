@@ -69,7 +69,7 @@ pub struct Store {
 
 impl Store {
     /// The highest feature level that this release knows.
-    pub const LEVEL_MAX: u16 = 4;
+    pub const LEVEL_MAX: u16 = 5;
 
     /// An empty store. `secret` is the key of the state hash (see [`ReadView::digest`]). All
     /// replicas need the same secret, and clients that choose keys and values must not know it.
@@ -103,6 +103,7 @@ impl Store {
 
     /// Sets the feature level, which decides what ops the store knows ([`Op::level`]). Ops above it
     /// have the outcome [`Invalid`](crate::Outcome::Invalid), as in releases that do not know them.
+    /// A level can also correct the effect of an op: see [`Op`](crate::Op#levels).
     ///
     /// A store begins at level 1, also when it comes from a checkpoint. So replicas of different
     /// releases agree, and so does a replay of a log that an earlier release has applied. Raise the

@@ -87,7 +87,8 @@ pub(crate) const FORMS: &[&str] = &[
     "ZUNIONSTORE|ZINTERSTORE zk 2 zk|sk zk ?WEIGHTS=weight=weight ?AGGREGATE=SUM|AGGREGATE=MIN|AGGREGATE=MAX",
     "ZUNIONSTORE|ZINTERSTORE|ZDIFFSTORE zk 1=zk|2=zk=zk|3=zk=zk=sk|count=zk",
     "ZINTERCARD 1=zk|2=zk=zk|2=sk=zk|count=zk ?LIMIT=count",
-    // Ranges of names are defined only if all scores are equal.
+    // Ranges of names are defined only if all scores are equal, or rise with the names.
+    "ZADD rising 1 a 2 b 3 c 3 d 4 e 5 m5",
     "ZADD names 0 e 0 e 0 e ?zeros",
     "ZRANGE xk name name BYLEX ?REV ?LIMIT=index=index",
     "ZRANGEBYLEX|ZREVRANGEBYLEX xk name name ?LIMIT=index=index|WITHSCORES",
@@ -198,7 +199,7 @@ pub(super) fn expand(rng: &mut Rng, word: &str) -> Option<Request> {
         "ms-*" => format!("{}-*", rng.u32(..5)),
         "length" => rng.u32(..9).to_string(),
         "xk" if rng.u32(..8) == 0 => one_of(rng, &["text", "absent"]),
-        "xk" => "names".to_owned(),
+        "xk" => one_of(rng, &["names", "names", "rising"]),
         "score" | "bound" if rng.u32(..12) == 0 => one_of(rng, ODD_SCORES),
         "score" => one_of(rng, SCORES),
         "bound" if rng.u32(..3) == 0 => one_of(rng, &["-inf", "+inf", "(inf", "(-inf"]),

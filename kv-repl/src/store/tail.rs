@@ -43,6 +43,8 @@ pub struct Applied {
     pub index: Index,
     /// The replicated clock at this entry, in milliseconds since 1970.
     pub clock_ms: u64,
+    /// The store's [feature level](Op#levels) at this entry. The effect of an op can depend on it.
+    pub level: u16,
     /// The keys that it has removed, by an op or otherwise. It may lack those that expired, and
     /// those of a space that changed as a whole.
     pub removed: Vec<(Space, Bytes)>,
@@ -100,9 +102,9 @@ impl Applied {
     }
 
     fn of(entry: &Entry, effect: &Effect<Outcome>, store: &mut Store) -> Applied {
-        let (index, clock_ms) = (entry.index(), store.clock_ms());
-        let mut applied =
-            Applied { index, clock_ms, removed: Vec::new(), command: Bytes::new(), held: true, effective: Vec::new() };
+        let (index, clock_ms, level) = (entry.index(), store.clock_ms(), store.level());
+        let (removed, command, effective) = Default::default();
+        let mut applied = Applied { index, clock_ms, level, removed, command, held: true, effective };
         if let Effect::Outcome { outcome, .. } = effect
             && may_have_effect(outcome)
         {

@@ -30,6 +30,10 @@ impl Applying<'_> {
         Editor::new(Content::Large(collection), self.store.secret().clone())
     }
 
+    pub(crate) fn level(&self) -> u16 {
+        self.store.level()
+    }
+
     pub(crate) fn results(&mut self) -> &mut Results {
         &mut self.store.results
     }

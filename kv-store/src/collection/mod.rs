@@ -44,6 +44,8 @@ pub use prepared::Prepared;
 pub(crate) use prepared::Results;
 pub use score::Score;
 pub use set::{SetOp, SetOperator, SetRef};
+#[cfg(feature = "durable")]
+pub(crate) use sorted_set::ANY_SCORES_SINCE;
 pub use sorted_set::{Aggregate, Combination, ScoreCondition, Selection, SortedRange, SortedSetOp, SortedSetRef};
 pub use stream::{
     Claim, Consumer, Delivery, Group, GroupOp, NewId, Pending, StreamEntry, StreamError, StreamId, StreamOp,

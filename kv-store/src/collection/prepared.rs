@@ -1,7 +1,7 @@
 //! The results of ops that combine collections, built before these ops are applied.
 //!
-//! A result is found by a hash of its op and of the contents of its sources. So it is the same as
-//! the one that apply would build, and it does not matter which replicas have it.
+//! A result is found by a hash of its op, the feature level and the contents of its sources. So it
+//! is the same as the one that apply would build, and it does not matter which replicas have it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -164,7 +164,7 @@ impl Applying<'_> {
         sources.iter().find(|source| matches!(source, Some(Elements::Large(_))))?;
         let mut encoded = Vec::new();
         op.write(&mut encoded);
-        let mut hash = Sha256::new().chain_update(encoded);
+        let mut hash = Sha256::new().chain_update(self.level().to_le_bytes()).chain_update(encoded);
         // Each of these forms says its own length.
         for source in sources {
             match source {

@@ -90,7 +90,13 @@ mod tests {
     #[test]
     fn the_version_is_the_level_of_the_ops() {
         let identity = Identity::new([7; 32]);
-        for (level, head) in [(1, b"KVDS\x01\x07"), (2, b"KVDS\x02\x07"), (3, b"KVDS\x03\x07"), (4, b"KVDS\x04\x07")] {
+        for (level, head) in [
+            (1, b"KVDS\x01\x07"),
+            (2, b"KVDS\x02\x07"),
+            (3, b"KVDS\x03\x07"),
+            (4, b"KVDS\x04\x07"),
+            (5, b"KVDS\x05\x07"),
+        ] {
             let identity = identity.with_ops_of(level);
             let bytes = identity.encode();
             assert_eq!((&bytes[..6], &bytes[5..]), (&head[..], &[7; 32][..]));
@@ -102,7 +108,7 @@ mod tests {
     #[test]
     fn other_versions_and_foreign_bytes_are_told_apart() {
         let bytes = Identity::new([7; 32]).encode();
-        assert_eq!(Identity::decode(b"KVDS\x05a newer format"), Err(IdentityError::Version(5)));
+        assert_eq!(Identity::decode(b"KVDS\x06a newer format"), Err(IdentityError::Version(6)));
         assert_eq!(Identity::decode(b"KVDS\0no version"), Err(IdentityError::Version(0)));
         for foreign in [&b""[..], b"KVDS", &bytes[..36], b"another program", &[&bytes[..], b"!"].concat()] {
             assert_eq!(Identity::decode(foreign), Err(IdentityError::Foreign), "{foreign:?}");

@@ -11,10 +11,16 @@ use crate::store::Store;
 
 /// A store without replication has no elections, so one term is enough.
 pub(super) const TERM: Term = Term::new(1);
-/// An entry with an op.
+/// An entry with an op, which is applied at [`LEVEL_OF_KIND_OP`].
 const KIND_OP: Kind = Kind(1);
 /// An entry with only a timestamp, which advances the clock.
 const KIND_CLOCK: Kind = Kind(2);
+/// An entry with an op that is applied at level 5.
+const KIND_OP_5: Kind = Kind(3);
+/// Earlier releases wrote every op as [`KIND_OP`], and it must replay as they applied it.
+const LEVEL_OF_KIND_OP: u16 = 4;
+
+const _: () = assert!(Store::LEVEL_MAX == 5, "a new level needs a new kind of entry");
 
 pub(super) const fn id_of(index: Index) -> EntryId {
     EntryId::new(TERM, index)
@@ -25,7 +31,7 @@ pub(super) const fn id_of(index: Index) -> EntryId {
 pub(super) enum Change {
     Ops {
         encoded: Vec<Vec<u8>>,
-        /// The highest [feature level](crate::Op::level) of the ops.
+        /// The highest feature level that the ops need for their newest effect.
         level: u16,
     },
     /// Advances the clock to the machine's time, so that expired pairs are removed.
@@ -56,7 +62,8 @@ impl AppliedState {
     pub(super) fn apply(&mut self, entry: &Entry) -> Option<Outcome> {
         assert_eq!(entry.index(), self.last.next(), "entries are applied in the order of the log");
         let outcome = match entry.kind() {
-            KIND_OP => Some(self.store.apply(entry.index(), entry.stamp_ms(), &entry.payload())),
+            KIND_OP => Some(self.apply_op(entry, LEVEL_OF_KIND_OP)),
+            KIND_OP_5 => Some(self.apply_op(entry, 5)),
             _ => {
                 self.store.advance_clock(entry.stamp_ms());
                 None
@@ -65,11 +72,19 @@ impl AppliedState {
         self.last = entry.index();
         outcome
     }
+
+    fn apply_op(&mut self, entry: &Entry, level: u16) -> Outcome {
+        let known = self.store.level();
+        self.store.set_level(level.min(known));
+        let outcome = self.store.apply(entry.index(), entry.stamp_ms(), &entry.payload());
+        self.store.set_level(known);
+        outcome
+    }
 }
 
 /// Whether this release knows the kind of an entry.
 pub(super) fn is_known(entry: &Entry) -> bool {
-    [KIND_OP, KIND_CLOCK].contains(&entry.kind())
+    [KIND_OP, KIND_CLOCK, KIND_OP_5].contains(&entry.kind())
 }
 
 /// The log, and the counters that decide when a checkpoint is due.
@@ -118,7 +133,10 @@ impl Journal {
             Entry::encode(&mut buffer, id_of(index), stamp_ms, kind, payload)
         };
         let entries: Vec<Entry> = match change {
-            Change::Ops { encoded, .. } => encoded.iter().map(|op| encode(KIND_OP, op)).collect(),
+            Change::Ops { encoded, level } => {
+                let kind = if *level > LEVEL_OF_KIND_OP { KIND_OP_5 } else { KIND_OP };
+                encoded.iter().map(|op| encode(kind, op)).collect()
+            }
             Change::Clock { .. } => vec![encode(KIND_CLOCK, b"")],
         };
         let identity = match change {

@@ -192,7 +192,7 @@ impl DurableStore {
     ///
     /// See the variants of [`DurableError`].
     pub fn apply(&self, op: &Op<'_>) -> Result<Outcome, DurableError> {
-        let mut outcomes = self.submit_ops(vec![op.encode()?], op.level())?;
+        let mut outcomes = self.submit_ops(vec![op.encode()?], op.newest_effect_level())?;
         Ok(outcomes.pop().expect("an outcome for each op"))
     }
 
@@ -209,7 +209,7 @@ impl DurableStore {
         if ops.is_empty() {
             return Ok(Vec::new());
         }
-        let level = ops.iter().map(Op::level).max().unwrap_or(1);
+        let level = ops.iter().map(Op::newest_effect_level).max().unwrap_or(1);
         self.submit_ops(ops.iter().map(Op::encode).collect::<Result<_, _>>()?, level)
     }
 

@@ -6,6 +6,7 @@
 //! | 2 | 0.1.1 | `ExpireIn`, `Clock`, `Deadline::In`, `Target::Range` |
 //! | 3 | 0.1.1 | `SetSetting`, `UnderRules` |
 //! | 4 | 0.1.2 | spaces; collections; `Publish`; eviction; chunked values; ops on bits; `PutManyUntil`; two `Failure`s; two conditions; transactions of more than 65,536 ops |
+//! | 5 | 0.1.3 | ranges of members in sorted sets with several scores |
 
 use super::Op;
 use super::condition::{Deadline, DeadlineCondition, Failure, PutManyCondition, Target};
@@ -61,6 +62,22 @@ impl Op<'_> {
             | Op::Scan { .. }
             | Op::Clear
             | Op::SetMemoryLimit { .. } => 1,
+        }
+    }
+
+    /// The lowest level at which the op has the effect that it has at the newest one.
+    #[cfg(feature = "durable")]
+    pub(crate) fn newest_effect_level(&self) -> u16 {
+        if self.has_member_range() { crate::collection::ANY_SCORES_SINCE } else { self.level() }
+    }
+
+    #[cfg(feature = "durable")]
+    fn has_member_range(&self) -> bool {
+        match self {
+            Op::Collection { op: crate::CollectionOp::SortedSet(op), .. } => op.has_member_range(),
+            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.has_member_range(),
+            Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::has_member_range),
+            _ => false,
         }
     }
 }

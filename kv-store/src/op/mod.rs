@@ -43,9 +43,12 @@ use crate::space::Space;
 /// outcome is [`Invalid`](crate::Outcome::Invalid):
 ///
 /// - `kv_repl::ReplicatedStore` has the level when all nodes of the cluster run a release that
-///   knows it. On a new cluster, that is when `wait_ready` has returned.
+///   knows it. Its calls wait for the level of a new cluster.
 /// - `DurableStore` always has it.
 /// - A [`Store`](crate::Store) of your own has it after [`set_level`](crate::Store::set_level).
+///
+/// Level 5 corrects the ops with a [range of members](crate::SortedRange::Members). So replay each
+/// entry of a log at the level at which it was first applied.
 ///
 /// ```
 /// use kv_store::{Condition, Deadline, Op};

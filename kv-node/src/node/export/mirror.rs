@@ -23,6 +23,7 @@ use thiserror::Error;
 use super::BACKLOG_BYTES_MAX;
 use super::commands::Commands;
 use super::translate::{Before, Change};
+use crate::node::submit::LEVEL_OF_DATABASES;
 use crate::rdb::write::Dialect;
 
 /// Entries are translated until their commands have this size.
@@ -94,6 +95,8 @@ impl Mirror {
 
     fn follow(&mut self, entry: &Applied) -> Result<(), MirrorError> {
         self.index = entry.index;
+        // Its own deletions name their space.
+        self.store.set_level(entry.level.max(LEVEL_OF_DATABASES));
         self.store.for_each_expired_at(entry.clock_ms, |space, key, field| match field {
             Some(field) => self.commands.add(space, &[b"HDEL", key, field]),
             None => self.commands.add(space, &[b"DEL", key]),

@@ -5,7 +5,7 @@
 //! the rules only make it cheaper.
 
 use kv_store::{BitStep, CollectionOp, FieldChange, Kind, ListRef, Op, Outcome, PairRef, ParkOp, ReadView};
-use kv_store::{End, Parked, SortedSetOp, SortedSetRef, Space};
+use kv_store::{End, Parked, SortedSetOp, SortedSetRef, Space, Store};
 
 use super::BACKLOG_BYTES_MAX;
 use super::commands::{Commands, text};
@@ -22,12 +22,12 @@ pub(super) enum Before {
 }
 
 impl Before {
-    pub(super) fn of(state: &ReadView, space: Space, op: &Op<'_>) -> Before {
+    pub(super) fn of(state: &Store, space: Space, op: &Op<'_>) -> Before {
         let Op::Collection { key, op } = op else { return Before::Nothing };
         let before = match op {
-            CollectionOp::SortedSet(SortedSetOp::RemoveRange(range)) => {
-                SortedSetRef::of(state.get_in(space, key)).ok().map(|set| Before::Ranks(set.ranks(*range)))
-            }
+            CollectionOp::SortedSet(SortedSetOp::RemoveRange(range)) => SortedSetRef::of(state.get_in(space, key))
+                .ok()
+                .map(|set| Before::Ranks(set.ranks_at(state.level(), *range))),
             CollectionOp::Park(ParkOp::Return { name }) => state.get_in(Space::SYSTEM, name).and_then(|copy| {
                 let items = ListRef::of(Some(copy)).ok()?.range(1..u64::MAX);
                 Some(Before::Parked(Parked::of(copy)?.end, items.map(Vec::from).collect()))

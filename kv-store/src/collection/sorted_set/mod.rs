@@ -2,12 +2,15 @@
 
 mod op;
 
-use std::ops::{Bound, Range};
+use std::ops::{Bound, Range, RangeBounds};
 
 pub use op::{ScoreCondition, SortedSetOp};
 
 use super::{Elements, Kind, Score, SetOperator, WrongType, ranks_between};
 use crate::pair::PairRef;
+
+/// The feature level from which ops find a range of members whatever their scores are.
+pub(crate) const ANY_SCORES_SINCE: u16 = 5;
 
 /// The members of a sorted set, borrowed from a store or a view. They are in the order of their
 /// scores, and in byte order where those are equal.
@@ -38,7 +41,11 @@ pub enum SortedRange<'a> {
     Indexes(i64, i64),
     /// From the least score to the greatest one.
     Scores(Bound<Score>, Bound<Score>),
-    /// From the least member to the greatest one, in a set whose scores are all equal.
+    /// From the least member to the greatest one. The scores must not fall as the members rise.
+    /// Otherwise it has only some of the members in the range, but never one outside of it.
+    ///
+    /// Below [level 5](crate::Op#levels), ops need a set whose scores are all equal. In any other,
+    /// they can take members outside of the range.
     Members(Bound<&'a [u8]>, Bound<&'a [u8]>),
 }
 
@@ -95,8 +102,20 @@ impl<'a> SortedSetRef<'a> {
         self.0.range(ranks).map(|(key, _)| split(key))
     }
 
-    /// The ranks of a range, in O(log n).
+    /// The ranks of a range, in O(log n). A range of members in a set with several scores also
+    /// takes a step for each of them.
     pub fn ranks(self, range: SortedRange<'_>) -> Range<u64> {
+        self.ranks_at(ANY_SCORES_SINCE, range)
+    }
+
+    /// The ranks of a selection, at the cost of [`ranks`](Self::ranks). They ascend also if it is
+    /// reversed.
+    pub fn select(self, selection: &Selection<'_>) -> Range<u64> {
+        self.select_at(ANY_SCORES_SINCE, selection)
+    }
+
+    /// The ranks of a range, as an op at this [feature level](crate::Op#levels) finds them.
+    pub fn ranks_at(self, level: u16, range: SortedRange<'_>) -> Range<u64> {
         let (from, to) = match range {
             SortedRange::Indexes(first, last) => return ranks_between(first, last, self.len()),
             SortedRange::Scores(least, greatest) => {
@@ -104,7 +123,11 @@ impl<'a> SortedSetRef<'a> {
                 (least.map(around), greatest.map(around))
             }
             SortedRange::Members(least, greatest) => {
-                let score = self.nth(0).map_or(Score::ZERO, |(_, score)| score);
+                let score_at = |rank| self.nth(rank).map_or(Score::ZERO, |(_, score)| score);
+                let score = score_at(0);
+                if level >= ANY_SCORES_SINCE && score != score_at(self.len().saturating_sub(1)) {
+                    return self.search_members(least, greatest);
+                }
                 let around = |member| [score.key(member), [&score.key(member)[..], &[0]].concat()];
                 (least.map(around), greatest.map(around))
             }
@@ -120,12 +143,24 @@ impl<'a> SortedSetRef<'a> {
         start..end.max(start)
     }
 
-    /// The ranks of a selection, in O(log n). They ascend also if it is reversed.
-    pub fn select(self, selection: &Selection<'_>) -> Range<u64> {
+    /// Bisects by rank, so the result does not depend on the shape of a tree. The members may be
+    /// in any order, so each one of the result is checked.
+    fn search_members(self, least: Bound<&[u8]>, greatest: Bound<&[u8]>) -> Range<u64> {
+        let (mut start, mut end) = (0, self.len());
+        while start < end {
+            let middle = start.midpoint(end);
+            let (member, _) = self.nth(middle).expect("a rank below the length");
+            if is_within(member, (least, Bound::Unbounded)) { end = middle } else { start = middle + 1 }
+        }
+        let inside = self.range(start..self.len()).take_while(|(member, _)| is_within(member, (least, greatest)));
+        start..start + inside.count() as u64
+    }
+
+    fn select_at(self, level: u16, selection: &Selection<'_>) -> Range<u64> {
         let Selection { range, is_reversed, offset, count } = *selection;
         let mirror =
             |ranks: Range<u64>| if is_reversed { self.len() - ranks.end..self.len() - ranks.start } else { ranks };
-        let ranks = self.ranks(range);
+        let ranks = self.ranks_at(level, range);
         let ranks = if let SortedRange::Indexes(..) = range { ranks } else { mirror(ranks) };
         let start = ranks.start.saturating_add(offset).min(ranks.end);
         mirror(start..start.saturating_add(count).min(ranks.end))
@@ -136,6 +171,10 @@ impl<'a> SortedSetRef<'a> {
         let (found, next) = self.0.scan(cursor, count);
         (found.into_iter().map(|(member, score)| (member, split(score).1)).collect(), next)
     }
+}
+
+fn is_within(member: &[u8], bounds: (Bound<&[u8]>, Bound<&[u8]>)) -> bool {
+    RangeBounds::<[u8]>::contains(&bounds, member)
 }
 
 fn split(key: &[u8]) -> (&[u8], Score) {

@@ -170,6 +170,16 @@ impl<'a> SortedSetOp<'a> {
         })
     }
 
+    /// Whether its effect depends on [`ANY_SCORES_SINCE`](super::ANY_SCORES_SINCE).
+    #[cfg(feature = "durable")]
+    pub(crate) fn has_member_range(&self) -> bool {
+        match self {
+            SortedSetOp::RemoveRange(range) => matches!(range, SortedRange::Members(..)),
+            SortedSetOp::Select { selection, .. } => matches!(selection.range, SortedRange::Members(..)),
+            _ => false,
+        }
+    }
+
     pub(in crate::collection) fn reach(&self) -> Reach<'_, 'a> {
         match self {
             SortedSetOp::Add { .. } | SortedSetOp::Increment { .. } | SortedSetOp::Remove { .. } => Reach::Quick,
@@ -214,11 +224,14 @@ impl<'a> SortedSetOp<'a> {
                 Ok(Outcome::Score(score))
             }
             SortedSetOp::Remove { ref members } => entry.remove_names(key, Kind::SortedSet, members),
-            SortedSetOp::RemoveRange(range) => entry.edit(key, Kind::SortedSet, |set| {
-                let ranks = SortedSetRef(set.elements()).ranks(range);
-                set.remove_ranks(ranks.clone());
-                Outcome::Count(ranks.end - ranks.start)
-            }),
+            SortedSetOp::RemoveRange(range) => {
+                let level = entry.level();
+                entry.edit(key, Kind::SortedSet, |set| {
+                    let ranks = SortedSetRef(set.elements()).ranks_at(level, range);
+                    set.remove_ranks(ranks.clone());
+                    Outcome::Count(ranks.end - ranks.start)
+                })
+            }
             SortedSetOp::Pop { end, count, ref others } => entry.pop(Kind::SortedSet, key, others, end, count),
             SortedSetOp::Combine(ref combination) => {
                 entry.store_result(key, CollectionOp::SortedSet(self.clone()), |entry| {
@@ -229,7 +242,7 @@ impl<'a> SortedSetOp<'a> {
             SortedSetOp::Select { source, ref selection } => {
                 entry.store_result(key, CollectionOp::SortedSet(self.clone()), |entry| {
                     let source = SortedSetRef::of(entry.live(source))?;
-                    let members = source.range(source.select(selection));
+                    let members = source.range(source.select_at(entry.level(), selection));
                     Ok(entry.editor(Kind::SortedSet).filled(members.map(|(member, score)| (member, Some(score)))))
                 })
             }

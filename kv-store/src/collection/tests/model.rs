@@ -349,16 +349,27 @@ fn combine(operator: SetOperator, sets: Vec<BTreeSet<Name>>) -> BTreeSet<Name> {
 fn select(set: &BTreeMap<Name, Score>, range: SortedRange<'_>, is_reversed: bool) -> Vec<(Name, Score)> {
     let mut all: Vec<_> = set.clone().into_iter().collect();
     all.sort_by_key(|(_, score)| *score);
-    let least = all.first().map_or(Score::ZERO, |(_, score)| *score);
+    if let SortedRange::Members(from, to) = range {
+        // The members may be in any order, so the steps of the search matter.
+        let (mut start, mut end) = (0, all.len());
+        while start < end {
+            let middle = (start + end) / 2;
+            let is_below = !RangeBounds::<[u8]>::contains(&(from, std::ops::Bound::Unbounded), &all[middle].0[..]);
+            (start, end) = if is_below { (middle + 1, end) } else { (start, middle) };
+        }
+        all = all
+            .into_iter()
+            .skip(start)
+            .take_while(|(member, _)| RangeBounds::<[u8]>::contains(&(from, to), &member[..]))
+            .collect();
+    }
     if is_reversed {
         all.reverse();
     }
-    let is_in = |(at, (member, score)): &(usize, (Name, Score))| match range {
+    let is_in = |(at, (_, score)): &(usize, (Name, Score))| match range {
         SortedRange::Indexes(first, last) => is_between(*at, first, last, set.len()),
         SortedRange::Scores(from, to) => (from, to).contains(score),
-        SortedRange::Members(from, to) => {
-            (from.map(|from| (least, from)), to.map(|to| (least, to))).contains(&(*score, &member[..]))
-        }
+        SortedRange::Members(..) => true,
     };
     all.into_iter().enumerate().filter(is_in).map(|(_, scored)| scored).collect()
 }

@@ -349,6 +349,28 @@ fn the_first_op_of_a_feature_level_raises_the_version_of_the_directory() {
     assert_eq!(versions(&fixture), (2, vec![1, 2]), "the checkpoint has it");
 }
 
+/// Release 0.1.2 knows the op, but would replay it with another effect.
+#[test]
+fn a_range_of_members_needs_version_5_of_the_directory() {
+    use std::ops::Bound::{Included, Unbounded};
+
+    use crate::{Outcome, Score, SortedRange, SortedSetOp, SortedSetRef};
+
+    let fixture = Fixture::new();
+    let (store, _) = fixture.open(SMALL).unwrap();
+    let members = vec![(&b"a"[..], Score::ZERO), (b"b", Score::ONE), (b"c", Score::ONE)];
+    store.apply(&SortedSetOp::Add { members, condition: Default::default() }.on(b"z")).unwrap();
+    store.close().unwrap();
+    assert_eq!(versions(&fixture).0, 4);
+    let (store, _) = fixture.open(SMALL).unwrap();
+    let remove = SortedSetOp::RemoveRange(SortedRange::Members(Included(b"c"), Unbounded));
+    assert_eq!(store.apply(&remove.on(b"z")).unwrap(), Outcome::Count(1));
+    store.close().unwrap();
+    assert_eq!(versions(&fixture).0, 5);
+    let (store, _) = fixture.open(SMALL).unwrap();
+    assert_eq!(SortedSetRef::of(store.view().get(b"z")).unwrap().len(), 2, "the replay has the same effect");
+}
+
 #[test]
 fn a_log_with_an_older_version_than_its_checkpoint_gets_the_newer_one() {
     let (fixture, _) = old_store();
@@ -368,7 +390,7 @@ fn a_directory_of_a_newer_release_is_refused_by_name_and_not_changed() {
     let options = kv_wal::Options::default().with_segment_bytes(64 << 10);
     let (mut log, _) = kv_wal::Log::open(fixture.path(), options).unwrap();
     let mut state = log.state().unwrap().to_vec();
-    state[4] = 5;
+    state[4] = 6;
     log.append(&[], Some(&state)).unwrap();
     log.close().unwrap();
     let files = || {
@@ -379,7 +401,7 @@ fn a_directory_of_a_newer_release_is_refused_by_name_and_not_changed() {
     let before = files();
     for options in [SMALL, DurableOptions { give_up_lost: true, ..SMALL }] {
         let error = fixture.open(options).unwrap_err();
-        assert!(matches!(error, DurableError::Version { found: 5, supported: 4, .. }), "{error}");
+        assert!(matches!(error, DurableError::Version { found: 6, supported: 5, .. }), "{error}");
         assert!(error.to_string().contains("written by a newer release"), "{error}");
         assert!(files() == before, "the files have changed");
     }
