@@ -179,7 +179,12 @@ fn upgrade(nodes: &[NodeReport]) -> Option<String> {
     let leader = leader(nodes)?;
     let level = leader.feature_level?;
     let known = nodes.iter().filter_map(|node| node.feature_level_known).max()?;
-    let is_behind = |node: &&NodeReport| node.member.is_some() && node.feature_level_known < Some(known);
+    // The leader may be of a release that does not report the level of its store.
+    let store_level = nodes.iter().filter_map(|node| node.store_level).max();
+    let store_known = nodes.iter().filter_map(|node| node.store_level_known).max();
+    let is_behind = |node: &&NodeReport| {
+        node.member.is_some() && (node.feature_level_known < Some(known) || node.store_level_known < store_known)
+    };
     let behind = nodes.iter().filter(is_behind).map(|node| node.id);
     let holding: BTreeSet<u64> = behind.chain(leader.upgrade_held_by.iter().flatten().copied()).collect();
     let holding: Vec<String> = holding.iter().map(u64::to_string).collect();
@@ -189,7 +194,11 @@ fn upgrade(nodes: &[NodeReport]) -> Option<String> {
         [one] => format!("node {one} is unreachable or runs an older release"),
         several => format!("nodes {} are unreachable or run older releases", several.join(", ")),
     };
-    (level < known).then(|| format!("feature level {level} of {known}: {reason}"))
+    if level < known {
+        return Some(format!("feature level {level} of {known}: {reason}"));
+    }
+    let (level, known) = store_level.zip(store_known)?;
+    (level < known).then(|| format!("store level {level} of {known}: {reason}"))
 }
 
 // The conditions of an older release, which sends only the facts.
@@ -291,7 +300,12 @@ mod tests {
             assert_eq!(upgrade(&[node.clone()]), Some(format!("feature level 1 of 3: {advice}")));
         }
         node.feature_level = Some(3);
-        assert_eq!(upgrade(&[node]), None);
+        assert_eq!(upgrade(&[node.clone()]), None);
+
+        let upgraded =
+            NodeReport { id: 2, role: None, store_level: Some(4), store_level_known: Some(5), ..node.clone() };
+        let advice = "store level 4 of 5: node 1 is unreachable or runs an older release";
+        assert_eq!(upgrade(&[node, upgraded]).as_deref(), Some(advice));
     }
 
     #[test]

@@ -73,6 +73,12 @@ pub struct NodeStatus {
     /// The highest feature level that this node supports.
     #[serde(default = "first_level")]
     pub feature_level_known: u16,
+    /// The feature level of the cluster's store. `None` from older releases.
+    #[serde(default)]
+    pub store_level: Option<u16>,
+    /// The highest feature level of the store that this node supports. `None` from older releases.
+    #[serde(default)]
+    pub store_level_known: Option<u16>,
     /// Ids of the members that keep the cluster from a higher level, because they are unreachable
     /// or run an older release.
     #[serde(default)]
@@ -183,6 +189,8 @@ impl NodeStatus {
                 .collect(),
             feature_level: status.configuration.levels().replication,
             feature_level_known: status.levels_known.replication,
+            store_level: Some(status.configuration.levels().machine),
+            store_level_known: Some(status.levels_known.machine),
             upgrade_held_by: status.level_held_by.iter().map(|id| id.get()).collect(),
             upgrade_on_request: Some(node.options.holds_upgrade),
             clock_ahead_ms: status.clock_ahead_ms,
