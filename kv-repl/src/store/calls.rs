@@ -9,19 +9,36 @@ use kv_store::{
 };
 
 use super::{ReplicatedStore, StoreError};
+use crate::driver::error::WriteError;
+use crate::driver::obstacle::Obstacle;
+use crate::driver::readiness::NotReady;
 use crate::driver::reads::Consistency;
 
 impl ReplicatedStore {
-    /// Executes any op of kv-store, including transactions. Some ops need a
-    /// [feature level](Op#levels), which a new cluster has when
-    /// [`wait_ready`](crate::Replica::wait_ready) has returned.
+    /// Executes any op of kv-store, including transactions. If the op needs a
+    /// [feature level](Op#levels) that a new cluster is about to raise, this waits for it.
     ///
     /// # Errors
     ///
-    /// The op is above a limit, or the write has no outcome. An op that the store could not do is
-    /// not an error here: its [`Outcome`] says why.
+    /// The op is above a limit, or the write has no outcome. [`StoreError::Refused`] with
+    /// [`Outcome::Invalid`] if the cluster does not support the op, because an upgrade is not
+    /// complete. An op that the store supports but could not do is not an error here: its
+    /// [`Outcome`] says why.
     pub async fn apply(&self, op: &Op<'_>) -> Result<Outcome, StoreError> {
-        Ok(self.replica.write(Bytes::from(op.encode()?)).await?)
+        let command = Bytes::from(op.encode()?);
+        if self.is_too_new(op) {
+            Box::pin(self.replica.wait_ready(self.replica.inner.write_timeout)).await.map_err(unsent)?;
+            if self.is_too_new(op) {
+                return Err(StoreError::Refused(Outcome::Invalid));
+            }
+        }
+        Ok(self.replica.write(command).await?)
+    }
+
+    /// Whether this node's state is below the level of an op. A level never falls.
+    fn is_too_new(&self, op: &Op<'_>) -> bool {
+        let needed = op.level();
+        needed > 1 && needed > self.replica.local(|store, _| store.level())
     }
 
     /// Sets the value of a key, and removes its deadline if it had one: it never expires then.
@@ -169,7 +186,6 @@ impl ReplicatedStore {
     ///
     /// ```
     #[doc = include_str!("../doc/store.md")]
-    /// store.wait_ready(Duration::from_secs(60)).await?; // once, after the start
     /// store.put_with_ttl(b"list:7/", b"shopping", Duration::from_secs(3600)).await?;
     ///
     /// let list = store.get_pair(b"list:7/").await?.expect("it has not expired");
@@ -197,12 +213,11 @@ impl ReplicatedStore {
     /// limit; nothing has changed then.
     pub async fn transact(&self, transaction: &Transaction<'_>) -> Result<TransactionOutcome, StoreError> {
         let mut op = transaction.to_op();
-        let is_too_new = |op: &Op<'_>| op.level() > self.replica.local(|store, _| store.level());
-        if is_too_new(&op) {
+        if self.is_too_new(&op) {
             // A node that has just started knows neither the level nor the time.
             self.replica.barrier(Consistency::Linearizable).await?;
         }
-        if is_too_new(&op) {
+        if self.is_too_new(&op) {
             use_absolute_deadlines(&mut op, self.replica.latest_clock_ms());
         }
         transaction.outcome(self.apply(&op).await?).map_err(StoreError::Refused)
@@ -249,6 +264,16 @@ impl ReplicatedStore {
     /// As for [`ReplicatedStore::get`].
     pub async fn view(&self) -> Result<ReadView, StoreError> {
         Ok(self.replica.read(Consistency::Linearizable, Store::view).await?)
+    }
+}
+
+/// The error for a write that was not sent, because the node did not get ready.
+fn unsent(not_ready: NotReady) -> WriteError {
+    match not_ready.obstacle {
+        Obstacle::Stopped => WriteError::Stopped,
+        Obstacle::Diverged => WriteError::Diverged,
+        Obstacle::DiskFull => WriteError::DiskFull,
+        _ => WriteError::NoLeader,
     }
 }
 

@@ -37,6 +37,14 @@ pub enum StoreError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The store could not execute the op, for the reason in this outcome. Nothing has changed.
-    #[error("the store could not execute the op: {0:?}")]
+    /// [`Outcome::Invalid`] means that the cluster is below the op's feature level.
+    #[error("the store could not execute the op: {:?}{}", .0, advice(.0))]
     Refused(Outcome),
+}
+
+fn advice(outcome: &Outcome) -> &'static str {
+    match outcome {
+        Outcome::Invalid => "; it needs a higher feature level: start or upgrade all members, and let the level rise",
+        _ => "",
+    }
 }

@@ -100,9 +100,22 @@ async fn a_new_cluster_is_ready_when_it_knows_all_ops() {
     config.raises_level = false;
     let held = ReplicatedStore::open(config, place.network.transport(&address(4))).await.expect("it starts");
     held.wait_ready(PATIENCE).await.expect("it leads");
-    assert_eq!(held.apply(&expire).await, Ok(Outcome::Invalid));
+    assert_eq!(held.apply(&expire).await, Err(kv_repl::StoreError::Refused(Outcome::Invalid)));
     held.raise_level().await.expect("the only member knows it");
     assert_eq!(held.apply(&expire).await, Ok(Outcome::NotDone));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_op_waits_for_the_level_of_a_new_cluster() {
+    for members in [&[1][..], &[1, 2, 3]] {
+        let place = Place::new();
+        let mut nodes = Vec::new();
+        for id in members {
+            nodes.push(place.open(*id, members).await);
+        }
+        let push = kv_store::ListOp::Push { end: kv_store::End::Back, values: vec![b"job"], if_present: false };
+        assert_eq!(nodes[0].apply(&push.on(b"jobs")).await, Ok(Outcome::Length(1)), "{members:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
