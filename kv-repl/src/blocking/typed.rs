@@ -81,6 +81,11 @@ impl<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> TypedStor
         self.runtime.block_on(self.typed.all())
     }
 
+    /// See [`json::TypedStore::all_readable`].
+    pub fn all_readable(&self) -> Result<TypedPage<K, V>, TypedError> {
+        self.runtime.block_on(self.typed.all_readable())
+    }
+
     /// See [`json::TypedStore::page`].
     pub fn page(&self, from: Option<&K>, limit: usize) -> Result<TypedPage<K, V>, TypedError> {
         self.runtime.block_on(self.typed.page(from, limit))
@@ -100,6 +105,13 @@ impl<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> TypedStor
     #[expect(clippy::type_complexity, reason = "as in the async call")]
     pub fn all_and_watch(&self) -> Result<(Vec<(K, V)>, TypedWatch<K, V>), TypedError> {
         let (all, watch) = self.runtime.block_on(self.typed.all_and_watch())?;
+        Ok((all, self.blocking(watch)))
+    }
+
+    /// See [`json::TypedStore::all_readable_and_watch`].
+    #[expect(clippy::type_complexity, reason = "as in the async call")]
+    pub fn all_readable_and_watch(&self) -> Result<(TypedPage<K, V>, TypedWatch<K, V>), TypedError> {
+        let (all, watch) = self.runtime.block_on(self.typed.all_readable_and_watch())?;
         Ok((all, self.blocking(watch)))
     }
 

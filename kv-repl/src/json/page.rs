@@ -4,7 +4,6 @@ use bytes::Bytes;
 use kv_store::{PAGE_BYTES_MAX, ReadView};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tracing::warn;
 
 use super::order::Collection;
 use super::{TypedError, TypedStore, stored};
@@ -21,6 +20,13 @@ pub struct TypedPage<K, V> {
     pub next: Option<K>,
 }
 
+impl<K, V> TypedPage<K, V> {
+    /// The entries, or the error of the first unreadable one.
+    pub(super) fn complete(self) -> Result<Vec<(K, V)>, TypedError> {
+        self.unreadable.into_iter().next().map_or(Ok(self.entries), |first| Err(first.error.into()))
+    }
+}
+
 /// A stored entry whose key or value is not of the collection's types. Write the key again, or
 /// delete it: [`ReplicatedStore::delete`](crate::ReplicatedStore::delete) takes it as it is here.
 #[derive(Debug)]
@@ -35,13 +41,21 @@ pub struct Unreadable {
 impl<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> TypedStore<K, V> {
     /// All keys and values of one moment, in the [order of the collection](TypedStore#order).
     ///
-    /// Stored entries that are not of these types are left out, and a warning is logged.
-    /// [`TypedStore::page`] lists them.
+    /// # Errors
+    ///
+    /// See [`TypedError`]. One stored entry that is not of these types fails the call, so the
+    /// result is never incomplete. [`TypedStore::all_readable`] skips such entries.
+    pub async fn all(&self) -> Result<Vec<(K, V)>, TypedError> {
+        self.all_readable().await?.complete()
+    }
+
+    /// Like [`TypedStore::all`], but lists the stored entries that are not of these types in
+    /// [`TypedPage::unreadable`]. There is no next page.
     ///
     /// # Errors
     ///
-    /// See [`TypedError`].
-    pub async fn all(&self) -> Result<Vec<(K, V)>, TypedError> {
+    /// The store could not be read.
+    pub async fn all_readable(&self) -> Result<TypedPage<K, V>, TypedError> {
         Ok(self.all_in(&self.store.view().await?))
     }
 
@@ -89,15 +103,8 @@ impl<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> TypedStor
         Ok(self.read(view, from.as_deref(), limit.max(1), PAGE_BYTES_MAX))
     }
 
-    pub(super) fn all_in(&self, view: &ReadView) -> Vec<(K, V)> {
-        let TypedPage { entries, unreadable, .. } = self.read(view, None, usize::MAX, usize::MAX);
-        if let Some(Unreadable { key, error }) = unreadable.first() {
-            warn!(
-                count = unreadable.len(), first = %key.escape_ascii(), %error,
-                "skipped stored entries that are not of the collection's types; `TypedStore::page` lists them"
-            );
-        }
-        entries
+    pub(super) fn all_in(&self, view: &ReadView) -> TypedPage<K, V> {
+        self.read(view, None, usize::MAX, usize::MAX)
     }
 
     fn read(&self, view: &ReadView, from: Option<&[u8]>, count_max: usize, bytes_max: usize) -> TypedPage<K, V> {

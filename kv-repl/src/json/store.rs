@@ -46,8 +46,8 @@ use crate::{ReplicatedStore, StoreError};
 /// - The last digit of an `f64` can change if the value also contains serde_json's `RawValue`, or
 ///   if the program has its feature `arbitrary_precision`.
 ///
-/// A stored value that is not of the type is an error for its own key only. Write or delete the key
-/// to repair it.
+/// A stored value that is not of the type is an error for its own key, and for
+/// [`all`](TypedStore::all). Write or delete the key to repair it.
 ///
 /// # Order
 ///

@@ -10,7 +10,7 @@ use kv_store::{KeyChange, Pair, Version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{TypedError, TypedStore, Unreadable, stored};
+use super::{TypedError, TypedPage, TypedStore, Unreadable, stored};
 use crate::types::Index;
 use crate::{ChangesError, Consistency, StoreError, Update, Watch};
 
@@ -154,8 +154,18 @@ impl<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> TypedStor
     ///
     /// # Errors
     ///
-    /// See [`TypedError`].
+    /// As for [`TypedStore::all`].
     pub async fn all_and_watch(&self) -> Result<(Vec<(K, V)>, TypedWatch<K, V>), TypedError> {
+        let (all, watch) = self.all_readable_and_watch().await?;
+        Ok((all.complete()?, watch))
+    }
+
+    /// Like [`TypedStore::all_and_watch`], with the entries of [`TypedStore::all_readable`].
+    ///
+    /// # Errors
+    ///
+    /// The store could not be read.
+    pub async fn all_readable_and_watch(&self) -> Result<(TypedPage<K, V>, TypedWatch<K, V>), TypedError> {
         // It begins before the state is read, so no change is missing between them.
         let watch = self.watch();
         self.store.barrier(Consistency::Linearizable).await.map_err(StoreError::from)?;

@@ -48,7 +48,7 @@ async fn floats_come_back_with_all_bits_or_are_refused() {
 
 /// Release 0.1.1 has stored NaN as `null`.
 #[tokio::test]
-async fn an_unreadable_entry_concerns_only_its_key() {
+async fn an_unreadable_entry_is_never_left_out_silently() {
     let (_dir, store) = open().await;
     let prices: TypedStore<u32, f64> = TypedStore::new(&store, "prices:");
     let mut watch = prices.watch();
@@ -56,7 +56,13 @@ async fn an_unreadable_entry_concerns_only_its_key() {
         store.put(key.as_bytes(), value.as_bytes()).await.expect("confirmed");
     }
     assert!(matches!(prices.get(&2).await, Err(TypedError::Json(_))));
-    assert_eq!(prices.all().await.expect("confirmed"), [(1, 0.5), (3, 1.5)]);
+    assert!(matches!(prices.all().await, Err(TypedError::Json(_))));
+    assert!(matches!(prices.all_and_watch().await, Err(TypedError::Json(_))));
+    let with_watch = prices.all_readable_and_watch().await.expect("confirmed").0;
+    for all in [prices.all_readable().await.expect("confirmed"), with_watch] {
+        assert_eq!(all.entries, [(1, 0.5), (3, 1.5)]);
+        assert_eq!((keys(&all.unreadable), all.next), (vec!["prices:2", "prices:x"], None));
+    }
     let first = prices.page(None, 2).await.expect("confirmed");
     assert_eq!((&first.entries[..], keys(&first.unreadable), first.next), (&[(1, 0.5)][..], vec!["prices:2"], Some(3)));
     let last = prices.page(Some(&3), 1).await.expect("confirmed");
