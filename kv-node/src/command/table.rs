@@ -30,6 +30,7 @@ impl Command {
         handling: Handling::empty(),
         keys: Keys::NONE,
         reach: Reach::Keys,
+        secrets: |_, _| false,
         group: Group::Generic,
         categories: None,
         tips: &[],

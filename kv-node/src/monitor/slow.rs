@@ -122,7 +122,7 @@ impl Slow {
             keys => keys.map_or(0, |keys| keys.len()),
         };
         let Some(request) = requests.iter().max_by_key(keys_count) else { return };
-        let (request, (address, client_name)) = (cut(request.args), client());
+        let (request, (address, client_name)) = (cut(request.redacted()), client());
         let mut log = self.log.lock();
         let id = log.next_id;
         log.next_id += 1;
@@ -170,29 +170,16 @@ impl Event {
     }
 }
 
-/// A copy of the first words of a request, and of their first bytes. As in Redis, it has no
-/// passwords.
-fn cut(request: &[Bytes]) -> Vec<Bytes> {
-    if let [name, _, ..] = request
-        && [&b"auth"[..], b"hello"].iter().any(|secret| name.eq_ignore_ascii_case(secret))
-    {
-        return vec![Bytes::copy_from_slice(name), Bytes::from_static(b"(redacted)")];
-    }
-    if let [name, sub, _, ..] = request
-        && name.eq_ignore_ascii_case(b"acl")
-        && sub.eq_ignore_ascii_case(b"setuser")
-    {
-        let [name, sub] = [name, sub].map(|word| Bytes::copy_from_slice(word));
-        return vec![name, sub, Bytes::from_static(b"(redacted)")];
-    }
-    let kept = if request.len() > WORDS_MAX { WORDS_MAX - 1 } else { request.len() };
-    let word = |word: &Bytes| match word.len().checked_sub(WORD_BYTES_MAX) {
+/// A copy of the first words of a request, and of their first bytes.
+fn cut<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Bytes> {
+    let kept = if words.len() > WORDS_MAX { WORDS_MAX - 1 } else { words.len() };
+    let word = |word: &[u8]| match word.len().checked_sub(WORD_BYTES_MAX) {
         None | Some(0) => Bytes::copy_from_slice(word),
         Some(more) => [&word[..WORD_BYTES_MAX], format!("... ({more} more bytes)").as_bytes()].concat().into(),
     };
-    let rest = request.len() - kept;
+    let rest = words.len() - kept;
     let rest = (rest > 0).then(|| format!("... ({rest} more arguments)").into());
-    request[..kept].iter().map(word).chain(rest).collect()
+    words.take(kept).map(word).chain(rest).collect()
 }
 
 #[cfg(test)]
@@ -238,21 +225,40 @@ mod tests {
 
     #[test]
     fn passwords_are_not_kept() {
-        for text in ["AUTH secret", "auth default secret", "Hello 3 AUTH default secret"] {
-            let name = text.split(' ').next().unwrap();
-            assert_eq!(cut(&request(text)), request(&format!("{name} (redacted)")));
+        for text in [
+            "AUTH ?",
+            "auth ? ? ?",
+            "hello",
+            "Hello 3 AUTH ? ? setname me",
+            "HELLO 3 ? ? ?",
+            "ACL setuser ? ? ?",
+            "ACL DRYRUN ada AUTH ?",
+            "ACL SETUSR ? ?",
+            "AUHT ?",
+            "MIGRATE host 1 key 0 0 COPY auth ? KEYS a",
+            "MIGRATE host 1 key 0 0 AUTH2 ? ? REPLACE",
+            "MIGRATE AUTH ?",
+            "COMMAND GETKEYS MIGRATE host 1 key 0 0 AUTH ?",
+            "CONFIG SET maxmemory 1 RequirePass ? masterauth ?",
+            "SET auth value",
+        ] {
+            let (slow, sent) = (Slow::default(), request(&text.replace('?', "secret")));
+            slow.note(
+                Kind::Read,
+                Duration::from_secs(1),
+                &[crate::command::catalog().resolve(&sent)],
+                Default::default,
+            );
+            assert_eq!(slow.entries(1)[0].request, request(&text.replace('?', "(redacted)")));
         }
-        assert_eq!(cut(&request("hello")), request("hello"));
-        assert_eq!(cut(&request("ACL setuser ada on >secret")), request("ACL setuser (redacted)"));
     }
 
     #[test]
     fn long_requests_are_cut() {
-        let word = Bytes::from("x".repeat(130));
-        assert_eq!(cut(&[word])[0], "x".repeat(128) + "... (2 more bytes)");
-        let words = |count: usize| vec![Bytes::from_static(b"a"); count];
-        assert_eq!(cut(&words(32)), words(32));
-        let long = cut(&words(34));
+        assert_eq!(cut([&[b'x'; 130][..]].into_iter())[0], "x".repeat(128) + "... (2 more bytes)");
+        let words = |count: usize| std::iter::repeat_n(&b"a"[..], count);
+        assert_eq!(cut(words(32)), vec!["a"; 32]);
+        let long = cut(words(34));
         assert_eq!((long.len(), &long[31][..]), (32, &b"... (3 more arguments)"[..]));
     }
 }

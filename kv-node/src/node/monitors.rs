@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::SystemTime;
 
-use bytes::Bytes;
 use kv_store::Space;
 use parking_lot::Mutex;
 
@@ -58,7 +57,7 @@ impl Drop for Monitor {
 
 impl Node {
     /// Shows a request that comes from this address, or from `lua`. As in Redis, commands for
-    /// operators are left out: they may have passwords anywhere.
+    /// operators are left out.
     #[cold]
     pub(crate) fn show_to_monitors(&self, database: Space, origin: &str, request: Request<'_>) {
         if request.has_flag(Flags::ADMIN) {
@@ -66,18 +65,17 @@ impl Node {
         }
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let mut line = format!("{}.{:06} [{database} {origin}]", now.as_secs(), now.subsec_micros());
-        write_words(&mut line, request.args).expect("a string takes all that is written to it");
+        write_words(&mut line, request).expect("a string takes all that is written to it");
         let letter = Letter::confirmation(Frame::Simple(line.into()), 0);
         self.monitors.connections.lock().iter().for_each(|connection| self.post(connection, &letter));
     }
 }
 
-fn write_words(line: &mut String, request: &[Bytes]) -> std::fmt::Result {
-    for (at, word) in request.iter().enumerate() {
+fn write_words(line: &mut String, request: Request<'_>) -> std::fmt::Result {
+    for (at, word) in request.redacted().enumerate() {
         let Some(room) = SHOWN_BYTES_MAX.checked_sub(line.len()) else {
-            return write!(line, " \"... ({} more arguments)\"", request.len() - at);
+            return write!(line, " \"... ({} more arguments)\"", request.args.len() - at);
         };
-        let word: &[u8] = if is_secret(request, at) { b"(redacted)" } else { word };
         line.push_str(" \"");
         for byte in word.iter().take(room) {
             match byte {
@@ -93,16 +91,4 @@ fn write_words(line: &mut String, request: &[Bytes]) -> std::fmt::Result {
         line.push('"');
     }
     Ok(())
-}
-
-/// Whether this word of a request may be a password, or the user beside one.
-fn is_secret(request: &[Bytes], at: usize) -> bool {
-    let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-    let follows = |option, distance: usize| at > distance && is(&request[at - distance], option);
-    match &request[0] {
-        name if is(name, "auth") => at > 0,
-        name if is(name, "hello") => follows("auth", 1) || follows("auth", 2),
-        name if is(name, "migrate") => follows("auth", 1) || follows("auth2", 1) || follows("auth2", 2),
-        _ => false,
-    }
 }

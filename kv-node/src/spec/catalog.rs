@@ -79,6 +79,7 @@ fn numbered<H: Copy>(row: &Spec<H>, handlers: &mut Vec<H>) -> Spec {
         handling: row.handling,
         keys: row.keys,
         reach: row.reach,
+        secrets: row.secrets,
         group: row.group,
         categories: row.categories,
         tips: row.tips,

@@ -9,6 +9,7 @@ mod groups;
 pub(crate) mod keys;
 mod request;
 mod row;
+pub(crate) mod secrets;
 
 pub(crate) use absent::is_absent;
 pub(crate) use argument::{Argument, ArgumentKind};

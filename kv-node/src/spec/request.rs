@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kv_store::KEY_BYTES_MAX;
 
+use super::secrets::REDACTED;
 use super::{CommandError, Flags, Handling, Spec, quote};
 
 /// A request with its command. [`Catalog::resolve`](super::Catalog::resolve) makes it.
@@ -44,6 +45,20 @@ impl<'a> Request<'a> {
     /// Whether the command is known, and is treated in this way.
     pub(crate) fn has_handling(self, handling: Handling) -> bool {
         self.command.is_some_and(|command| command.handling.contains(handling))
+    }
+
+    /// Whether the item at this position may be a password. Any argument of an unknown command may
+    /// be one.
+    pub(crate) fn is_secret(self, at: usize) -> bool {
+        match self.command {
+            Some(command) => (command.secrets)(self.args, at),
+            None => at > usize::from(self.named.is_some()),
+        }
+    }
+
+    /// The items as a log may show them.
+    pub(crate) fn redacted(self) -> impl ExactSizeIterator<Item = &'a [u8]> {
+        self.args.iter().enumerate().map(move |(at, item)| if self.is_secret(at) { REDACTED } else { &item[..] })
     }
 
     /// The keys that can exist; `None` if the command uses keys that it does not name.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::keys::{KeyFlags, Keys, Reach};
+use super::secrets::Secrets;
 use super::{Argument, Category, CommandError, Flags, Group, Handling};
 
 /// One row of the table of commands. Rows are written with a handler of type `H`; those in the
@@ -22,6 +23,8 @@ pub(crate) struct Spec<H: 'static = ()> {
     /// Which arguments are keys.
     pub(crate) keys: Keys,
     pub(crate) reach: Reach,
+    /// Which arguments may be passwords.
+    pub(crate) secrets: Secrets,
     /// Family, as Redis names it.
     pub(crate) group: Group,
     /// The categories for access control that do not follow from the flags; `None` if the family

@@ -17,6 +17,7 @@ use crate::node::staleness::Staleness;
 use crate::node::subscriptions::Subscriptions;
 use crate::resp::{Frame, Protocol, parse_integer};
 use crate::spec::flags::ANY_TIME_FAST;
+use crate::spec::secrets::follows;
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 use crate::{REDIS_VERSION, SERVER_NAME};
 
@@ -71,6 +72,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "hello",
+        secrets: is_secret_of_hello,
         handling: Handling::CHANGES_USER,
         arity: -1,
         since: "6.0.0",
@@ -87,6 +89,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "auth",
+        secrets: |_, at| at > 0,
         handling: Handling::CHANGES_USER,
         arity: -2,
         summary: "Authenticates as the given user, or as the default user.",
@@ -159,6 +162,12 @@ pub(super) fn login_of(request: &[Bytes]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Changes nothing unless the whole request is valid.
+/// All but the version, the options and the name: a client may have misspelled `AUTH`.
+fn is_secret_of_hello(request: &[Bytes], at: usize) -> bool {
+    let is_option = [&b"auth"[..], b"setname"].iter().any(|option| request[at].eq_ignore_ascii_case(option));
+    follows(request, at, "auth", 2) || at > 1 && !is_option && !follows(request, at, "setname", 1)
+}
+
 fn hello(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let protocol = match request.get(1) {
         None => client.protocol,

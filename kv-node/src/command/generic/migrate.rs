@@ -24,6 +24,7 @@ use crate::node::watched::unchanged;
 use crate::resp::{Frame, LINE_BYTES_MAX, Protocol, parse_integer};
 use crate::spec::flags::REMOVE;
 use crate::spec::keys::{self, Keys};
+use crate::spec::secrets::follows;
 use crate::spec::{Argument, Category, CommandError, quote};
 use crate::util::blocking::block;
 
@@ -38,6 +39,7 @@ const OPTIONS_AT: usize = 6;
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "migrate",
     arity: -6,
+    secrets: |request, at| follows(request, at, "auth", 1) || follows(request, at, "auth2", 2),
     flags: REMOVE,
     keys: Keys::at(keys::TAKE, 3).or_rest(keys::TAKE, after_keys),
     categories: Some(&[Category::Keyspace, Category::Dangerous]),

@@ -89,6 +89,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "acl|setuser",
+        secrets: |_, at| at > 1,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         arity: -3,
         complexity: "O(users)",
@@ -119,6 +120,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "acl|dryrun",
+        secrets: |_, at| at > 3,
         arity: -4,
         since: "7.0.0",
         summary: "Checks whether a user has permission to run a command, without running it.",

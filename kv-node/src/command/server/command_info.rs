@@ -77,6 +77,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         },
         Command {
             name: "command|getkeys",
+            secrets: |request, at| at > 1 && catalog().resolve(&request[2..]).is_secret(at - 2),
             arity: -3,
             summary: "Returns the keys that a command would access.",
             arguments: &[Argument::string("command"), Argument::string("arg").optional_multiple()],
@@ -85,6 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         },
         Command {
             name: "command|getkeysandflags",
+            secrets: |request, at| at > 1 && catalog().resolve(&request[2..]).is_secret(at - 2),
             arity: -3,
             since: "7.0.0",
             summary: "Returns the keys that a command would access, with their access flags.",

@@ -22,6 +22,7 @@ use crate::node::submit::LEVEL_OF_DATABASES;
 use crate::node::{Node, split_address};
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
+use crate::spec::secrets::follows;
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 use crate::util::glob;
 use crate::util::units::parse_bytes;
@@ -33,6 +34,10 @@ const CONFIG: Command = Command {
     since: "2.0.0",
     ..Command::DEFAULT
 };
+
+/// These settings are refused, but programs try them.
+const PASSWORDS_OF_REDIS: [&str; 5] =
+    ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "config",
@@ -51,6 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         },
         Command {
             name: "config|set",
+            secrets: |request, at| PASSWORDS_OF_REDIS.iter().any(|name| follows(request, at, name, 1)),
             handling: Handling::NOT_IN_SCRIPTS.union(Handling::AWAITS_LEVEL),
             tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
             arity: -4,

@@ -79,6 +79,10 @@ async fn nothing_shows_a_password() {
     let node = node(Arc::new(Single::new()), options);
     let slow = "AUTH s3cret\r\nCONFIG SET slowlog-log-slower-than 0\r\nTIME\r\nACL SETUSER ada >s3cret\r\n";
     converse(Arc::clone(&node), slow.as_bytes()).await;
+    // Each of these is queued or refused, and is timed together with the write before it.
+    for between in ["MULTI\r\nMIGRATE host 1 \"\" 0 0 AUTH s3cret KEYS a b\r\nDISCARD", "CONFIG SET requirepass s3cret"] {
+        converse(Arc::clone(&node), format!("AUTH s3cret\r\nPUBLISH a b\r\n{between}\r\n").as_bytes()).await;
+    }
     let questions = "AUTH s3cret\r\nSLOWLOG GET 100\r\nCLIENT LIST\r\nCLIENT INFO\r\nINFO everything\r\nCONFIG GET *\r\n\
                      ACL LIST\r\nACL GETUSER default\r\nKV.STATUS\r\nAUTH s3cret wrong\r\nHELLO 3 AUTH s3cret s3cret\r\n";
     let replies = String::from_utf8_lossy(&converse(node, questions.as_bytes()).await).into_owned();
