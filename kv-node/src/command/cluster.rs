@@ -90,10 +90,7 @@ const SUBCOMMANDS: &[Command] = &[
         summary: "Returns the only shard, with the role and health of each node.",
         run: |client, _| {
             let node = Arc::clone(&client.node);
-            Action::later(async move {
-                let (status, logs) = (node.backend.status(), node.backend.durable().await);
-                Ok(shards(&members(&node), &status, &logs))
-            })
+            Action::later(async move { Ok(shards(&members(&node), &node.backend.status())) })
         },
         ..CLUSTER
     },
@@ -274,8 +271,9 @@ fn slots(members: &[Shown]) -> Frame {
     Frame::Array(if range.len() > 2 { vec![Frame::Array(range)] } else { Vec::new() })
 }
 
-/// `logs` has the last entry of each node, as far as it is known.
-fn shards(members: &[Shown], status: &ReplicaStatus, logs: &[(NodeId, Index)]) -> Frame {
+fn shards(members: &[Shown], status: &ReplicaStatus) -> Frame {
+    let others = status.peers.iter().filter_map(|peer| Some((peer.id, peer.durable?)));
+    let logs: Vec<(NodeId, Index)> = others.chain([(status.me.id, status.durable)]).collect();
     let offset = |id: &str| logs.iter().find(|log| long_id(status, log.0) == id).map_or(0, |log| log.1.get());
     let nodes = members.iter().filter(|member| member.port > 0).map(|member| {
         Frame::map([

@@ -75,7 +75,7 @@ pub(crate) enum Action {
     /// Remember the versions of the keys of this request, for the next transaction.
     Watch,
     /// Reply when this future is done. It is started after all requests before it are done, so it
-    /// sees the writes that the client sent before it.
+    /// sees the writes that the client sent before it. A transaction or script polls it once.
     Later(BoxFuture<'static, Frame>),
     /// Reply. If the node has a password, the client has to give it again.
     Reset(Frame),
@@ -139,6 +139,15 @@ impl Action {
         answer: impl Future<Output = Result<Frame, CommandError>> + Send + 'static,
     ) -> Result<Action, CommandError> {
         Ok(Action::Later(Box::pin(async move { answer.await.unwrap_or_else(CommandError::into_frame) })))
+    }
+
+    /// For a reply that waits for another task. In a transaction or script, it would be a race
+    /// whether the reply is ready, so the request is refused there before it has any effect.
+    fn outside_transactions(
+        client: &Client,
+        answer: impl Future<Output = Result<Frame, CommandError>> + Send + 'static,
+    ) -> Result<Action, CommandError> {
+        if client.is_executing { Ok(Action::Reply(not_allowed())) } else { Action::later(answer) }
     }
 
     /// The same action on the keys of another database than 0.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kv_repl::{NodeId, Role};
+use kv_repl::{NodeId, ReplicaStatus, Role};
 use kv_store::Index;
 use tokio::time::timeout;
 
@@ -33,6 +33,19 @@ pub(crate) struct Copies {
     pub(crate) followers_count: usize,
 }
 
+impl Copies {
+    /// The nodes that are known to have all that this node has applied, without asking any.
+    pub(crate) fn of_applied(status: &ReplicaStatus) -> Copies {
+        let known = status.peers.iter().filter(|peer| peer.durable >= Some(status.applied)).count();
+        Copies { is_here: status.durable >= status.applied, followers_count: known.max(followers_of_quorum(status)) }
+    }
+}
+
+/// A majority has every committed entry, and the leader may be one of them.
+fn followers_of_quorum(status: &ReplicaStatus) -> usize {
+    status.configuration.all_voters().count() / 2
+}
+
 impl Node {
     /// Counts the nodes that have this committed entry on disk.
     pub(crate) async fn copies(&self, entry: Index) -> Copies {
@@ -49,9 +62,7 @@ impl Node {
         let followers_count = match known {
             // The leader puts itself first.
             Some(logs) => logs[1..].iter().filter(has_it).count(),
-            // The leader cannot be asked, but the entry is committed: a majority has it, and the
-            // leader may be one of them.
-            None => status.configuration.all_voters().count() / 2,
+            None => followers_of_quorum(&status),
         };
         Copies { is_here, followers_count }
     }

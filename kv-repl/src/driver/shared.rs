@@ -181,6 +181,7 @@ pub(crate) struct CoreView {
     pub(crate) leader: Option<NodeId>,
     pub(crate) base: Index,
     pub(crate) last: Index,
+    pub(crate) durable: Index,
     pub(crate) committed: Index,
     pub(crate) leader_committed: Index,
     /// Why the node has its role.
@@ -262,6 +263,7 @@ impl<S: StateMachine> Shared<S> {
                 leader: None,
                 base: Index::ZERO,
                 last: Index::ZERO,
+                durable: Index::ZERO,
                 committed: Index::ZERO,
                 leader_committed: Index::ZERO,
                 cause: Cause::Started,

@@ -37,6 +37,8 @@ pub struct ReplicaStatus {
     pub base: Index,
     /// The last entry of its log.
     pub last: Index,
+    /// The last entry that its log has durably.
+    pub durable: Index,
     /// The last entry that it knows to be committed.
     pub committed: Index,
     /// The last committed entry that a leader has told it of. Its own log may not have it yet.
@@ -120,6 +122,7 @@ impl ReplicaStatus {
             leader: None,
             base: Index::ZERO,
             last: Index::ZERO,
+            durable: Index::ZERO,
             committed: Index::ZERO,
             leader_committed: Index::ZERO,
             applied: Index::ZERO,
@@ -181,6 +184,8 @@ pub struct PeerStatus {
     /// How many entries of the leader's log it has not stored durably yet. Only the leader knows
     /// this, and only of members.
     pub entries_behind: Option<u64>,
+    /// The last entry that its log has durably. Only the leader knows this, and only of members.
+    pub durable: Option<Index>,
 }
 
 /// Why a node has no connection to another one: see [`PeerStatus::problem`].
@@ -251,6 +256,8 @@ pub(crate) struct PeerView {
     /// Why there is no connection.
     pub(crate) problem: Option<PeerProblem>,
     /// The last entry that it has durably, as the leader knows it. Out of date on other nodes.
+    pub(crate) durable: Option<Index>,
+    /// The same, but a member without data counts as having what the leader's log no longer has.
     pub(crate) stored: Option<Index>,
     /// It was removed, and is dialed only to be told so.
     pub(crate) is_removed: bool,
@@ -287,6 +294,7 @@ impl PeerView {
             connections_failed: self.connections_failed,
             problem: self.problem.clone().filter(|_| self.connected.is_none()),
             entries_behind: leading_to.zip(self.stored).map(|(last, stored)| last.get().saturating_sub(stored.get())),
+            durable: leading_to.and(self.durable),
         }
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::dump::serialize;
 use crate::command::args::Arguments;
 use crate::command::table::Command;
-use crate::command::{Action, integer, not_allowed};
+use crate::command::{Action, integer};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
@@ -140,10 +140,7 @@ fn migrate(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         replaces,
         login: login.to_vec(),
     };
-    if client.is_executing {
-        return Ok(Action::Reply(not_allowed()));
-    }
-    Action::later(async move { Ok(migration.run().await.unwrap_or_else(|error| error)) })
+    Action::outside_transactions(client, async move { Ok(migration.run().await.unwrap_or_else(|error| error)) })
 }
 
 impl Migration {

@@ -105,7 +105,7 @@ fn status(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 
 fn mark(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
-    Action::later(async move {
+    Action::outside_transactions(client, async move {
         let index = node.backend.mark().await;
         Ok(index.map_or_else(|error| errors::write_error(&node, error), |index| Frame::count(index.get())))
     })
@@ -113,7 +113,7 @@ fn mark(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 
 fn unmark(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
-    Action::later(async move {
+    Action::outside_transactions(client, async move {
         Ok(node.backend.unmark(index).await.map_or_else(|error| errors::write_error(&node, error), |()| Frame::OK))
     })
 }

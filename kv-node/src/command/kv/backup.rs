@@ -92,7 +92,7 @@ fn next(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     };
     let open = client.backup.clone().ok_or_else(ended)?;
     let node = Arc::clone(&client.node);
-    Action::later(async move {
+    Action::outside_transactions(client, async move {
         // Copies and hashes up to a few megabytes, which must not delay other clients.
         let piece = tokio::task::spawn_blocking(move || open.next_piece());
         let piece = piece.await.map_err(|error| CommandError::other(format!("ERR the backup failed: {error}")))?;

@@ -89,7 +89,7 @@ fn transfer(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
         _ => return Err(CommandError::Syntax),
     };
     let node = Arc::clone(&client.node);
-    Action::later(async move {
+    Action::outside_transactions(client, async move {
         let status = node.backend.status();
         if status.role != Role::Leader {
             return Err(refused(&node, MembershipError::NotLeader { leader: status.leader }));
@@ -141,7 +141,7 @@ async fn not_transferred(node: &Node, error: TransferError, committed: Index) ->
 
 fn upgrade(client: &mut Client, _request: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
-    Action::later(async move {
+    Action::outside_transactions(client, async move {
         match timeout(DONE_WITHIN, node.backend.upgrade()).await {
             Ok(Ok(levels)) => Ok(Frame::Integer(i64::from(levels.replication))),
             Ok(Err(error @ LevelError::NotLeader { .. })) => Err(CommandError::other(format!("NOTLEADER {error}"))),
@@ -156,7 +156,7 @@ fn upgrade(client: &mut Client, _request: &[Bytes]) -> Result<Action, CommandErr
 fn change(client: &Client, request: &[Bytes], to: Membership) -> Result<Action, CommandError> {
     let id = node_id(&request[1])?;
     let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
-    Action::later(async move {
+    Action::outside_transactions(client, async move {
         check_now(&node, &login, &request).await?;
         let pending = if to == Membership::Removed {
             format!(

@@ -168,7 +168,8 @@ fn fixed(node: &Node) -> [(&'static str, String); 15] {
 
 fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-    if ![MAX_MEMORY, POLICY, NOTIFICATIONS, protection::SETTING].iter().any(|name| is_wanted(&patterns, name)) {
+    let replicated = [MAX_MEMORY, POLICY, NOTIFICATIONS, protection::SETTING];
+    if client.is_executing || !replicated.iter().any(|name| is_wanted(&patterns, name)) {
         return Ok(Action::Reply(settings(&client.node, &patterns)));
     }
     let node = Arc::clone(&client.node);

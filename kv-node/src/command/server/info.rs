@@ -51,8 +51,6 @@ struct Facts<'a> {
     node: &'a Node,
     status: ReplicaStatus,
     stats: Stats,
-    /// The last entry that each node has on disk, as far as it is known.
-    logs: Vec<(NodeId, Index)>,
 }
 
 type Section = fn(&mut String, &Facts<'_>);
@@ -82,8 +80,7 @@ fn info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let asked: Vec<Vec<u8>> = request[1..].iter().map(|section| section.to_ascii_lowercase()).collect();
     Action::later(async move {
         let (status, stats) = (node.backend.status(), node.backend.stats());
-        let logs = node.backend.durable().await;
-        Ok(Frame::verbatim(report(&Facts { node: &node, status, stats, logs }, &asked)))
+        Ok(Frame::verbatim(report(&Facts { node: &node, status, stats }, &asked)))
     })
 }
 
@@ -238,14 +235,14 @@ fn stats(text: &mut String, Facts { node, .. }: &Facts<'_>) {
 /// A follower reports the leader as its master, as a Redis replica would. Unlike one, it accepts
 /// writes and forwards them. Connected nodes hear from each other several times a second, so their
 /// lag in seconds is 0.
-fn replication(text: &mut String, Facts { node, status, logs, .. }: &Facts<'_>) {
+fn replication(text: &mut String, Facts { node, status, .. }: &Facts<'_>) {
     let followers: Vec<_> = status.peers.iter().filter(|peer| peer.connected).collect();
     if status.role == Role::Leader {
         field(text, "role", "master");
         field(text, "connected_slaves", followers.len());
         for (number, peer) in followers.iter().enumerate() {
             let (host, port) = split_address(peer.client_address.as_deref().unwrap_or_default());
-            let offset = logs.iter().find(|log| log.0 == peer.id).map_or(0, |log| log.1.get());
+            let offset = peer.durable.map_or(0, Index::get);
             line(text, format_args!("slave{number}:ip={host},port={port},state=online,offset={offset},lag=0"));
         }
     } else {

@@ -110,6 +110,9 @@ fn wait(
     until: Option<Instant>,
     reply: fn(Copies) -> Frame,
 ) -> Result<Action, CommandError> {
+    if client.is_executing {
+        return Ok(Action::Reply(reply(Copies::of_applied(&client.node.backend.status()))));
+    }
     let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
     Action::later(async move {
         let mut unblocked = connection.block();
@@ -140,7 +143,7 @@ fn wait(
 fn wait_for_redis(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (wanted, until) = (at_least_zero(integer(&request[1])?), timeout(&request[2])?);
     let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
-    Action::later(async move {
+    Action::outside_transactions(client, async move {
         let last = match node.backend.barrier().await {
             Ok(last) => last,
             Err(error) => return Ok(errors::read_error(&node, error)),
@@ -177,19 +180,18 @@ fn end(how: Result<Unblocked, oneshot::error::RecvError>, reply: Frame) -> Resul
 
 fn role(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
-    Action::later(async move { Ok(describe(&node).await) })
+    Action::later(async move { Ok(describe(&node)) })
 }
 
-async fn describe(node: &Node) -> Frame {
+fn describe(node: &Node) -> Frame {
     let status = node.backend.status();
     let address = |id| {
         let peer = status.peers.iter().find(|peer| peer.id == id);
         split_address(peer.and_then(|peer| peer.client_address.as_deref()).unwrap_or_default())
     };
     if status.role == Role::Leader {
-        let logs = node.backend.durable().await;
-        let followers = logs.iter().filter(|(id, _)| *id != status.me.id).map(|(id, durable)| {
-            let (host, port) = address(*id);
+        let followers = status.peers.iter().filter_map(|peer| Some((peer.id, peer.durable?))).map(|(id, durable)| {
+            let (host, port) = address(id);
             Frame::Array(vec![Frame::text(host), Frame::text(port.to_string()), Frame::text(durable.to_string())])
         });
         let followers = Frame::Array(followers.collect());

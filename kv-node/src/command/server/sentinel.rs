@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use crate::command::Action;
 use crate::command::table::{Command, help};
-use crate::command::{Action, not_allowed};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::sentinel::Member;
@@ -122,11 +122,8 @@ fn check_name(client: &Client, request: &[Bytes]) -> Result<(), CommandError> {
 
 fn describe(client: &Client, request: &[Bytes], reply: fn(&Seen) -> Frame) -> Result<Action, CommandError> {
     check_name(client, request)?;
-    if client.is_executing {
-        return Ok(Action::Reply(not_allowed()));
-    }
     let node = Arc::clone(&client.node);
-    Action::later(async move {
+    Action::outside_transactions(client, async move {
         // A node that is cut off would send clients to a leader that has been replaced.
         let is_current = matches!(timeout(LEADER_TIME_MAX, node.backend.barrier()).await, Ok(Ok(_)));
         let (status, mut followers) = (node.backend.status(), node.members());
@@ -139,11 +136,10 @@ fn describe(client: &Client, request: &[Bytes], reply: fn(&Seen) -> Frame) -> Re
 
 fn fail_over(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     check_name(client, request)?;
-    if client.is_executing {
-        return Ok(Action::Reply(not_allowed()));
-    }
     let node = Arc::clone(&client.node);
-    Action::later(async move { node.fail_over().await.map(|()| Frame::OK).map_err(CommandError::other) })
+    Action::outside_transactions(client, async move {
+        node.fail_over().await.map(|()| Frame::OK).map_err(CommandError::other)
+    })
 }
 
 impl Seen {

@@ -93,3 +93,19 @@ fn reads_between_writes_cost_no_round_of_their_own() {
     // A barrier, three writes with four reads between them, and a barrier.
     assert_eq!(backend.calls(), [0, 7, 0]);
 }
+
+/// None of them may depend on whether another task answers in time.
+#[test]
+fn reports_work_in_every_transaction_and_script() {
+    let queued = ["INFO", "ROLE", "CLUSTER SHARDS", "CONFIG GET maxmemory", "WAIT 1 0", "WAITAOF 1 1 0", "KV.STATUS"];
+    let script = "EVAL \"return #redis.call('INFO', 'replication') + #redis.call('CLUSTER', 'SHARDS')\" 0\r\n";
+    let replies = super::talk(&format!("MULTI\r\n{}\r\nEXEC\r\n{script}", queued.join("\r\n")).repeat(30));
+    assert_eq!(replies.lines().find(|line| line.starts_with('-')), None);
+}
+
+#[test]
+fn a_request_that_waits_for_the_cluster_is_refused_in_a_transaction() {
+    for request in ["SAVE", "KV.MARK", "KV.UNMARK 1", "KV.UPGRADE", "KV.ADDMEMBER 2 host:1", "KV.WAITREDIS 0 0"] {
+        check(&["MULTI", request, "EXEC"], "+OK\r\n+QUEUED\r\n*1\r\n-ERR Command not allowed inside a transaction\r\n");
+    }
+}

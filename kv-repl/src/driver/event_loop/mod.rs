@@ -480,7 +480,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             let base = self.raft.base().index;
             let counted =
                 |stored: Index| if stored <= FoundingRecord::ENTRY_ID.index { base.max(stored) } else { stored };
-            peers.iter_mut().for_each(|(id, view)| view.stored = self.raft.stored_by(*id).map(counted));
+            for (id, view) in peers.iter_mut() {
+                view.durable = self.raft.stored_by(*id);
+                view.stored = view.durable.map(counted);
+            }
         }
         let mut configuration = self.shared.core.borrow().configuration.clone();
         if *configuration != *self.newest_configuration() {
@@ -493,6 +496,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             leader: self.raft.leader(),
             base: self.raft.base().index,
             last: self.raft.last().index,
+            durable: self.raft.durable(),
             committed: self.raft.committed(),
             leader_committed: self.raft.leader_committed(),
             cause: self.raft.cause(),

@@ -513,6 +513,7 @@ impl<S: StateMachine> Replica<S> {
             base: core.base,
             // What is applied is committed, even if the event loop has not shown that yet.
             last: core.last.max(hash_index),
+            durable: core.durable,
             committed: core.committed.max(hash_index),
             leader_committed: core.leader_committed.max(hash_index),
             applied: hash_index,
