@@ -107,7 +107,7 @@ fn no_function_is_too_long() {
 
 /// The files and folders of kv-repl's driver, each with those that it may import. A row names only
 /// rows above it, so that there are no circles. To read the driver, read it in this order.
-const DRIVER: [(&str, &[&str]); 28] = [
+const DRIVER: [(&str, &[&str]); 29] = [
     ("audit", &[]),
     ("traits", &["audit"]),
     ("obstacle", &[]),
@@ -118,7 +118,8 @@ const DRIVER: [(&str, &[&str]); 28] = [
     ("stats", &[]),
     ("status", &["obstacle"]),
     ("readiness", &["obstacle", "status"]),
-    ("config", &["traits"]),
+    ("manual_clock", &[]),
+    ("config", &["manual_clock", "traits"]),
     ("host", &["config", "traits"]),
     ("machines", &["traits"]),
     ("state", &["machines", "traits"]),
@@ -132,6 +133,7 @@ const DRIVER: [(&str, &[&str]); 28] = [
         &[
             "changes",
             "lease",
+            "manual_clock",
             "observer",
             "obstacle",
             "readiness",

@@ -136,9 +136,12 @@ pub struct ReplicaConfig {
     pub founding_mark: Option<[u8; 8]>,
     /// The highest replication level that this node supports.
     pub(crate) level_max: u16,
-    /// The highest level of the state machine that this node supports, if it is a simulated node
-    /// with an earlier version of the state machine.
+    /// The highest level of the state machine that this node supports, if a test gives it an
+    /// earlier version of the state machine.
     pub(crate) machine_level_max: Option<u16>,
+    /// The cluster's time, if a test sets it.
+    #[cfg(feature = "testing")]
+    pub(crate) manual_clock: Option<crate::driver::manual_clock::ManualClock>,
     /// How often this node's disk begins a new epoch while commands are executed.
     pub(crate) epoch_interval: Duration,
 }
@@ -179,6 +182,8 @@ impl ReplicaConfig {
             founding_mark: None,
             level_max: LEVEL_MAX,
             machine_level_max: None,
+            #[cfg(feature = "testing")]
+            manual_clock: None,
             epoch_interval: Duration::from_secs(600),
         }
     }

@@ -26,6 +26,8 @@ pub(crate) mod host;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod machines;
+#[cfg(feature = "testing")]
+pub(crate) mod manual_clock;
 pub(crate) mod observer;
 pub(crate) mod obstacle;
 pub(crate) mod peers;

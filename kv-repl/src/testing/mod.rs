@@ -6,9 +6,11 @@
 //! | [`linearizability`] | checks what the clients of a cluster saw |
 //! | [`conformance`] | checks a state machine or a log of your own |
 //! | [`MemoryLog`], [`Counter`] | a log without a disk, and a small state machine |
+//! | [`use_clock`], [`limit_machine_level`] | a time that a test sets, and a node of an older version |
 //! | [`alter_checkpoint`] | makes the state of a stopped node wrong |
 
 pub mod conformance;
+mod control;
 mod counter;
 mod divergence;
 mod ledger;
@@ -17,6 +19,7 @@ mod memory_log;
 pub mod sim;
 mod summary;
 
+pub use control::{ManualClock, limit_machine_level, use_clock};
 pub use counter::Counter;
 pub use divergence::alter_checkpoint;
 #[doc(hidden)]

@@ -11,6 +11,9 @@ pub(crate) struct SharedTime {
     /// The same for the latest that the true time can be.
     latest_began_us: AtomicU64,
     clock_ahead_ms: AtomicI64,
+    /// Takes the place of all clocks.
+    #[cfg(feature = "testing")]
+    pub(crate) manual: std::sync::OnceLock<crate::driver::manual_clock::ManualClock>,
 }
 
 impl SharedTime {
@@ -25,14 +28,22 @@ impl SharedTime {
 
     /// The cluster's time when the monotonic clock is `now`, in milliseconds since 1970.
     pub(crate) fn at(&self, now: Duration) -> Option<u64> {
-        continued_ms(&self.began_us, now)
+        self.manual_ms().or_else(|| continued_ms(&self.began_us, now))
     }
 
     /// A time that neither the cluster's nor the true time has passed when the monotonic clock is
     /// `now`, in milliseconds since 1970.
     #[cfg(feature = "store")]
     pub(crate) fn latest_at(&self, now: Duration) -> Option<u64> {
-        continued_ms(&self.latest_began_us, now)
+        self.manual_ms().or_else(|| continued_ms(&self.latest_began_us, now))
+    }
+
+    /// The cluster's time, if a test sets it.
+    pub(crate) fn manual_ms(&self) -> Option<u64> {
+        #[cfg(feature = "testing")]
+        return self.manual.get().map(crate::driver::manual_clock::ManualClock::now_ms);
+        #[cfg(not(feature = "testing"))]
+        None
     }
 
     /// How far this node's wall clock is ahead of a majority's; negative if it is behind.

@@ -174,7 +174,7 @@ impl<S: StateMachine> Replica<S> {
         let (phase, origin) = (bootstrap::phase(booted.restored.as_ref()), origin(&booted));
         // A restored node may still give up its own cluster.
         let founding = booted.founding.filter(|_| phase != Phase::Waiting);
-        let shared = Arc::new(Shared::new(booted.state).keeping_changes(config.changes_bytes_max));
+        let shared = shared(booted.state, &config);
         shared.is_diverged.store(booted.node.is_diverged, Ordering::Release);
         *shared.checkpoint.lock() = booted.checkpoint;
         shared.counters.checkpoints_skipped.add(booted.checkpoints.skipped_count.load(Ordering::Relaxed));
@@ -235,6 +235,13 @@ impl<S: StateMachine> Replica<S> {
         tokio::spawn(node.run(inboxes, in_use).instrument(span));
         Replica::new(inner)
     }
+}
+
+fn shared<S: StateMachine>(state: Replicated<S>, config: &ReplicaConfig) -> Arc<Shared<S>> {
+    let shared = Shared::new(state).keeping_changes(config.changes_bytes_max);
+    #[cfg(feature = "testing")]
+    config.manual_clock.iter().for_each(|clock| _ = shared.time.manual.set(clock.clone()));
+    Arc::new(shared)
 }
 
 /// What a node greets with while it forms a cluster: from a restored state, or as its creator.

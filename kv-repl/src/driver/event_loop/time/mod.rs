@@ -128,6 +128,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// sent its command since.
     pub(super) fn read_time(&mut self) -> Reading {
         let now = micros(self.host.monotonic());
+        if let Some(time) = self.shared.time.manual_ms().map(|ms| ms * 1000) {
+            return Reading { time, bounds: Bounds { at: now, earliest: time, latest: time } };
+        }
         let bounds = match self.time.bounds {
             Some(bounds) if now < bounds.at + UPDATE_AFTER => bounds.aged(now),
             _ => self.update_bounds(now),
