@@ -1,11 +1,10 @@
 //! What the server needs from replication, as one small trait.
 //!
-//! The real implementation is the replica. The tests of the commands use a plain store, so that
-//! they can check exact replies without a cluster.
+//! The replica implements it. The tests of the commands use a replica too, with faults around it.
 
-#[cfg(test)]
-pub(crate) mod single;
 pub(crate) mod starting;
+#[cfg(test)]
+pub(crate) mod testing;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

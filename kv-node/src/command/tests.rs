@@ -1,5 +1,4 @@
-//! Helpers that send bytes to a session with a store of its own, without a cluster, and return all
-//! replies.
+//! Helpers that send bytes to a session on a replica of its own, and return all replies.
 
 mod bits;
 mod clients;
@@ -24,16 +23,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::backend::single::Single;
+use crate::backend::Backend;
+use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::node::client::Client;
 use crate::node::{About, Node, NodeOptions};
 use crate::server::session;
 
-/// How long a test waits for an event before it fails.
-const PATIENCE: Duration = Duration::from_secs(60);
-
 /// A node with this backend.
-pub(crate) fn node(backend: Arc<Single>, options: NodeOptions) -> Arc<Node> {
+pub(crate) fn node(backend: Arc<impl Backend>, options: NodeOptions) -> Arc<Node> {
     let about = About {
         client_address: "127.0.0.1:7001".to_owned(),
         peer_address: "127.0.0.1:7101".to_owned(),
@@ -43,17 +40,17 @@ pub(crate) fn node(backend: Arc<Single>, options: NodeOptions) -> Arc<Node> {
 }
 
 /// Sends these bytes at once over a new connection, and returns all replies until it is closed.
-fn talk_to(backend: Arc<Single>, sent: &[u8]) -> String {
+fn talk_to(backend: Arc<impl Backend>, sent: &[u8]) -> String {
     talk_with(backend, NodeOptions::default(), sent)
 }
 
 /// The same with options for the node.
-fn talk_with(backend: Arc<Single>, options: NodeOptions, sent: &[u8]) -> String {
+fn talk_with(backend: Arc<impl Backend>, options: NodeOptions, sent: &[u8]) -> String {
     String::from_utf8_lossy(&exchange(backend, options, sent)).into_owned()
 }
 
 /// The same, with the bytes as they are.
-fn exchange(backend: Arc<Single>, options: NodeOptions, sent: &[u8]) -> Vec<u8> {
+fn exchange(backend: Arc<impl Backend>, options: NodeOptions, sent: &[u8]) -> Vec<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     runtime.block_on(converse(node(backend, options), sent))
 }
@@ -78,7 +75,22 @@ fn check(lines: &[&str], replies: &str) {
 
 /// The same with a new, empty store.
 fn talk(sent: &str) -> String {
-    talk_to(Arc::new(Single::new()), sent.as_bytes())
+    talk_to(Arc::new(TestBackend::new()), sent.as_bytes())
+}
+
+/// Waits until a condition holds.
+async fn until(holds: impl Fn() -> bool) {
+    let polling = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(PATIENCE, polling).await.expect("the condition holds in time");
+}
+
+/// Waits until the connection with this id is blocked.
+async fn until_blocked(node: &Node, id: u64) {
+    until(|| node.connections.all().iter().any(|one| one.id == id && one.is_blocked())).await;
 }
 
 /// One of several connections to a node.

@@ -39,6 +39,12 @@ impl KillSwitch {
         running != 0
     }
 
+    /// The number of the running script, from 1; 0 if none runs.
+    #[cfg(test)]
+    pub(crate) fn running(&self) -> u64 {
+        self.running.load(SeqCst)
+    }
+
     /// Whether the running script has been killed; `None` if none runs.
     fn is_killed(&self) -> Option<bool> {
         let running = self.running.load(SeqCst);

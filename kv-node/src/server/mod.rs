@@ -178,13 +178,10 @@ fn refuse(stream: &TcpStream, node: &Node) {
 
 #[cfg(test)]
 mod tests {
-    use std::panic::{AssertUnwindSafe, catch_unwind};
-
     use tokio::io::AsyncWriteExt;
 
     use super::*;
-    use crate::backend::Backend;
-    use crate::backend::single::Single;
+    use crate::backend::testing::TestBackend;
     use crate::node::About;
 
     #[tokio::test]
@@ -198,16 +195,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_session_that_panics_ends_the_server() {
-        let backend = Arc::new(Single::new());
-        // The panic poisons the lock, so that every later request panics, too.
-        let poisoned = catch_unwind(AssertUnwindSafe(|| backend.read(&mut |_| panic!("a planted mistake"))));
-        assert!(poisoned.is_err());
+        let mut backend = TestBackend::new();
+        backend.edit_stats = |_| panic!("a planted mistake");
         let about = About { client_address: String::new(), peer_address: String::new(), dir: "/data".into() };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let server = tokio::spawn(run(listener, Node::new(backend, about), CancellationToken::new()));
+        let server = tokio::spawn(run(listener, Node::new(Arc::new(backend), about), CancellationToken::new()));
         let mut client = TcpStream::connect(address).await.unwrap();
-        client.write_all(b"KV.STATUS\r\n").await.unwrap();
+        client.write_all(b"INFO\r\n").await.unwrap();
         let ended = timeout(Duration::from_secs(60), server).await.expect("the server ends");
         assert!(ended.unwrap_err().is_panic());
     }

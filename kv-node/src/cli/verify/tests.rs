@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use kv_store::{Condition, Deadline, Op};
+use kv_repl::Mark;
+use kv_store::{Condition, Deadline, Op, Store};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::backend::Backend;
-use crate::backend::single::Single;
+use crate::backend::testing::TestBackend;
 use crate::node::{About, Node};
 use crate::server;
 
@@ -29,18 +29,20 @@ fn nodes(parts: &[(Change, [u8; 32])]) -> Nodes {
 /// The same, with the replicated clock of one of them ahead.
 fn nodes_with_clock_ahead(parts: &[(Change, [u8; 32])], ahead: Option<u64>) -> Nodes {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let mut index = Index::ZERO;
+    let index = Index::new(201);
     let reports = (1..).zip(parts).map(|(id, (change, replication))| {
-        let backend = Single::node(id, *replication);
-        backend.advance(u64::from(ahead == Some(id)));
+        let mut store = Store::new([7; 32]);
         for number in 0..200 {
             let (key, value) = change(number).unwrap_or_else(|| (format!("key{number:03}"), "value"));
             let (key, value) = (key.as_bytes(), value.as_bytes());
             let op =
                 Op::Put { key, value, condition: Condition::Always, deadline: Deadline::None, want_previous: false };
-            runtime.block_on(backend.submit(vec![op.encode().unwrap().into()])).pop().unwrap().unwrap();
+            store.apply(Index::new(number as u64 + 1), 1000 + u64::from(ahead == Some(id)), &op.encode().unwrap());
         }
-        index = runtime.block_on(backend.mark()).unwrap();
+        let (view, mut backend) = (store.view(), TestBackend::start(id, Store::LEVEL_MAX));
+        let hash = kv_repl::state_hash(index, &view.digest(), replication);
+        backend.fixed_mark = Some(Mark { index, hash, blob_hash: *replication, view });
+        backend.edit_status = |status| status.cluster = Some([1; 32]);
         let address = serve(&runtime, backend);
         discover(&address, &Access::default()).unwrap().remove(0)
     });
@@ -48,7 +50,7 @@ fn nodes_with_clock_ahead(parts: &[(Change, [u8; 32])], ahead: Option<u64>) -> N
     Nodes { _runtime: runtime, reports, index }
 }
 
-fn serve(runtime: &Runtime, backend: Single) -> String {
+fn serve(runtime: &Runtime, backend: TestBackend) -> String {
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let about = About { client_address: address.clone(), peer_address: String::new(), dir: "/data".into() };

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{Connected, check, node, talk};
-use crate::backend::single::Single;
+use kv_store::Index;
+
+use super::{Connected, check, node, talk, until, until_blocked};
+use crate::backend::testing::TestBackend;
 use crate::node::{Node, NodeOptions};
 
 fn new_node() -> Arc<Node> {
-    node(Arc::new(Single::new()), NodeOptions::default())
+    node(Arc::new(TestBackend::new()), NodeOptions::default())
 }
 
 #[test]
@@ -57,7 +59,7 @@ async fn a_connection_closes_others() {
 
 #[tokio::test]
 async fn a_client_is_closed_while_it_waits_for_a_confirmation() {
-    let node = node(Arc::new(Single::unconfirmed()), NodeOptions::default());
+    let node = node(Arc::new(TestBackend::unconfirmed()), NodeOptions::default());
     let (mut one, mut two) = (Connected::to(&node, 1), Connected::to(&node, 2));
     one.send("SET a 1").await;
     // Its session runs first, because both share one thread.
@@ -86,8 +88,8 @@ async fn paused_clients_wait() {
 
 #[tokio::test]
 async fn wait_counts_the_followers_that_have_the_write_on_disk() {
-    let backend = Arc::new(Single::new());
-    *backend.followers.lock().unwrap() = vec![0, 0];
+    let backend = Arc::new(TestBackend::new());
+    *backend.followers.lock() = vec![Index::ZERO; 2];
     let node = node(backend.clone(), NodeOptions::default());
     let (mut one, mut two) = (Connected::to(&node, 1), Connected::to(&node, 2));
     one.check("SET a 1\r\nSET a 2", "+OK\r\n+OK\r\n").await;
@@ -96,10 +98,10 @@ async fn wait_counts_the_followers_that_have_the_write_on_disk() {
     one.send("WAIT 1 0").await;
     // Other clients do not wait.
     two.check("SET b 1", "+OK\r\n").await;
-    *backend.followers.lock().unwrap() = vec![1, 3];
+    *backend.followers.lock() = vec![Index::new(1), backend.applied()];
     one.expect(":1\r\n").await;
     one.send("WAITAOF 1 2 0").await;
-    *backend.followers.lock().unwrap() = vec![3, 3];
+    *backend.followers.lock() = vec![backend.applied(); 2];
     one.expect("*2\r\n:1\r\n:2\r\n").await;
 }
 
@@ -109,6 +111,7 @@ async fn earlier_replies_are_sent_while_a_request_waits() {
     let (mut one, mut two) = (Connected::to(&node, 1), Connected::to(&node, 2));
     one.check("SET a 1\r\nCLIENT REPLY SKIP\r\nPING\r\nGET a\r\nWAIT 1 0\r\nINCR a", "+OK\r\n$1\r\n1\r\n").await;
     one.send("INCR a").await;
+    until_blocked(&node, 1).await;
     two.check("GET a\r\nCLIENT UNBLOCK 1", "$1\r\n1\r\n:1\r\n").await;
     one.expect(":0\r\n:2\r\n:3\r\n").await;
 
@@ -124,12 +127,7 @@ async fn a_client_that_disconnects_while_it_waits_is_noticed() {
     let mut one = Connected::to(&node, 1);
     one.check("PING\r\nWAIT 1 0", "+PONG\r\n").await;
     drop(one);
-    let closed = async {
-        while !node.connections.all().is_empty() {
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(super::PATIENCE, closed).await.expect("the session ends");
+    until(|| node.connections.all().is_empty()).await;
 }
 
 #[tokio::test]
@@ -138,6 +136,7 @@ async fn a_client_that_waits_can_be_unblocked() {
     let (mut one, mut two) = (Connected::to(&node, 1), Connected::to(&node, 2));
     for (how, reply) in [("", ":0\r\n"), (" error", "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n")] {
         one.send("WAIT 1 0").await;
+        until_blocked(&node, 1).await;
         two.check(&format!("CLIENT UNBLOCK 1{how}"), ":1\r\n").await;
         one.expect(reply).await;
         two.check("CLIENT UNBLOCK 1", ":0\r\n").await;

@@ -3,18 +3,23 @@
 use std::sync::Arc;
 
 use super::{Connected, check, node, talk, talk_with};
-use crate::backend::single::Single;
+use crate::backend::Backend;
+use crate::backend::testing::TestBackend;
 use crate::node::{FollowerMode, NodeOptions};
-
-/// The id of node 1 of the cluster in these tests.
-const ID: &str = "0101010101010101010101010000000000000001";
+use crate::util::hex::hex;
 
 #[test]
 fn the_leader_has_all_slots() {
-    let node = format!("*4\r\n$9\r\n127.0.0.1\r\n:7001\r\n$40\r\n{ID}\r\n*0\r\n");
+    let backend = Arc::new(TestBackend::new());
+    let status = backend.status();
+    let (id, term) = (hex(&status.cluster.expect("it is founded")[..12]) + "0000000000000001", status.term);
+    let check = |lines: &[&str], replies: &str| {
+        assert_eq!(super::talk_to(Arc::clone(&backend), (lines.join("\r\n") + "\r\n").as_bytes()), replies);
+    };
+    let node = format!("*4\r\n$9\r\n127.0.0.1\r\n:7001\r\n$40\r\n{id}\r\n*0\r\n");
     check(&["CLUSTER SLOTS"], &format!("*1\r\n*3\r\n:0\r\n:16383\r\n{node}"));
-    check(&["cluster myid"], &format!("$40\r\n{ID}\r\n"));
-    let line = format!("{ID} 127.0.0.1:7001@7101 myself,master - 0 0 2 connected 0-16383\n");
+    check(&["cluster myid"], &format!("$40\r\n{id}\r\n"));
+    let line = format!("{id} 127.0.0.1:7001@7101 myself,master - 0 0 {term} connected 0-16383\n");
     check(&["CLUSTER NODES"], &format!("${}\r\n{line}\r\n", line.len()));
     let info = talk("CLUSTER INFO\r\n");
     for field in ["cluster_state:ok\r\n", "cluster_slots_ok:16384\r\n", "cluster_known_nodes:1\r\n"] {
@@ -47,7 +52,7 @@ fn the_mode_is_the_same_everywhere() {
         [(FollowerMode::Forward, "standalone", 0, "no"), (FollowerMode::Redirect, "cluster", 1, "yes")]
     {
         let options = NodeOptions { follower_mode, ..NodeOptions::default() };
-        let told = talk_with(Arc::new(Single::new()), options, b"HELLO\r\nINFO\r\nCONFIG GET cluster-enabled\r\n");
+        let told = talk_with(Arc::new(TestBackend::new()), options, b"HELLO\r\nINFO\r\nCONFIG GET cluster-enabled\r\n");
         let hello = format!("$4\r\nmode\r\n${}\r\n{mode}\r\n", mode.len());
         for part in [hello, format!("redis_mode:{mode}\r\n"), format!("cluster_enabled:{flag}\r\n")] {
             assert!(told.contains(&part), "{part} in {told}");
@@ -60,7 +65,7 @@ fn the_mode_is_the_same_everywhere() {
 fn followers_redirect_clients_to_the_leader() {
     let redirecting = |sent: &[u8]| {
         let options = NodeOptions { follower_mode: FollowerMode::Redirect, ..NodeOptions::default() };
-        talk_with(Arc::new(Single::follower()), options, sent)
+        talk_with(Arc::new(TestBackend::follower()), options, sent)
     };
     assert_eq!(redirecting(b"SET foo 1\r\nget foo\r\n"), "-MOVED 12182 10.0.0.2:7002\r\n".repeat(2));
     assert_eq!(redirecting(b"PING\r\nDBSIZE\r\n"), "+PONG\r\n:0\r\n");
@@ -76,7 +81,7 @@ fn followers_redirect_clients_to_the_leader() {
 #[test]
 fn reads_are_as_new_as_the_connection_wants_them() {
     let barriers = |lines: &str| {
-        let backend = Arc::new(Single::new());
+        let backend = Arc::new(TestBackend::new());
         super::talk_to(Arc::clone(&backend), lines.replace('|', "\r\n").as_bytes());
         backend.calls().len()
     };
@@ -94,7 +99,7 @@ fn reads_are_as_new_as_the_connection_wants_them() {
 
 #[tokio::test]
 async fn one_barrier_serves_several_connections() {
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     let node = node(Arc::clone(&backend), NodeOptions::default());
     let (mut one, mut two) = (Connected::to(&node, 1), Connected::to(&node, 2));
     one.check("READONLY 3600000", "+OK\r\n").await;
@@ -110,7 +115,7 @@ async fn one_barrier_serves_several_connections() {
 /// Reads that accept an old state still do not see what has expired, and ask no other node.
 #[tokio::test]
 async fn local_reads_skip_expired_keys() {
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     let node = node(Arc::clone(&backend), NodeOptions::default());
     let mut one = Connected::to(&node, 1);
     one.check("SET a 1 PX 1000", "+OK\r\n").await;

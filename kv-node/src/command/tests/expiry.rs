@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{check, talk_to};
-use crate::backend::single::Single;
+use crate::backend::testing::TestBackend;
 
-/// The clock of a new [`Single`] is at 1,000 seconds.
+/// The clock of a new [`TestBackend`] is at 1,000 seconds.
 #[test]
 fn times_to_live() {
     for set in ["SET a 1 EX 10", "SET a 1 PX 10000", "SETEX a 10 1", "PSETEX a 10000 1", "SET a 1 EXAT 1010"] {
@@ -28,7 +28,7 @@ fn times_to_live() {
 
 #[test]
 fn keys_expire() {
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     assert_eq!(talk_to(Arc::clone(&backend), b"SET a 1 PX 1500\r\nSET b 1 EX 2\r\n"), "+OK\r\n+OK\r\n");
     backend.advance(500);
     assert_eq!(

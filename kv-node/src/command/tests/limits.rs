@@ -6,7 +6,7 @@ use kv_store::{KEY_BYTES_MAX, Store, VALUE_BYTES_MAX};
 
 use super::talk_to;
 use crate::backend::Backend;
-use crate::backend::single::Single;
+use crate::backend::testing::TestBackend;
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 const ABORTED: &str = "-EXECABORT Transaction discarded because of: ";
@@ -32,7 +32,7 @@ fn request<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 /// Sends a unit, and returns the reply to its last request.
-fn send(backend: &Arc<Single>, way: Way, commands: &[&str]) -> String {
+fn send(backend: &Arc<TestBackend>, way: Way, commands: &[&str]) -> String {
     let plain: String = commands.iter().map(|command| request(command.split(' '))).collect();
     let script = |first_line: &str| {
         let calls = commands.iter().map(|command| format!("redis.call('{}')\n", command.replace(' ', "','")));
@@ -49,14 +49,14 @@ fn send(backend: &Arc<Single>, way: Way, commands: &[&str]) -> String {
 }
 
 /// A node with money in `alice` and a job in `todo`.
-fn node(level: u16) -> Arc<Single> {
-    let backend = Arc::new(Single::at_level(level));
+fn node(level: u16) -> Arc<TestBackend> {
+    let backend = Arc::new(TestBackend::at_level(level));
     assert_eq!(talk_to(Arc::clone(&backend), b"MSET alice 100 todo job\r\n"), "+OK\r\n");
     backend
 }
 
 /// The same with no byte of memory left.
-fn full_node(level: u16) -> Arc<Single> {
+fn full_node(level: u16) -> Arc<TestBackend> {
     let backend = node(level);
     let replies = talk_to(Arc::clone(&backend), b"CONFIG SET maxmemory 143\r\nAPPEND todo x\r\nSET todo job\r\n");
     assert_eq!(replies, format!("+OK\r\n-{OOM}\r\n+OK\r\n"));
@@ -64,7 +64,7 @@ fn full_node(level: u16) -> Arc<Single> {
 }
 
 /// The values of `alice`, `todo`, `bob` and `finished`.
-fn state(backend: &Arc<Single>) -> String {
+fn state(backend: &Arc<TestBackend>) -> String {
     let reply = talk_to(Arc::clone(backend), b"MGET alice todo bob finished\r\n").replace("$-1", "-");
     reply.lines().skip(1).filter(|line| !line.starts_with('$')).collect::<Vec<_>>().join(" ")
 }
@@ -185,7 +185,7 @@ fn a_full_disk_discards_the_unit() {
 
 #[tokio::test]
 async fn a_disk_that_fills_before_exec_discards_the_transaction() {
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     let mut client = super::Connected::to(&super::node(Arc::clone(&backend), Default::default()), 1);
     client.check("SET todo job\r\nMULTI\r\nDEL todo\r\nSET finished job", "+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n").await;
     backend.fill_disk();

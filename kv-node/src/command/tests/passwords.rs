@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{converse, node, talk_to, talk_with};
 use crate::auth::passwords::Passwords;
-use crate::backend::single::Single;
+use crate::backend::testing::TestBackend;
 use crate::command::catalog;
 use crate::node::NodeOptions;
 
@@ -18,18 +18,17 @@ fn options() -> NodeOptions {
 #[track_caller]
 fn check(lines: &[&str], replies: &[&str]) {
     let sent = lines.join("\r\n") + "\r\n";
-    assert_eq!(talk_with(Arc::new(Single::new()), options(), sent.as_bytes()), replies.concat());
+    assert_eq!(talk_with(Arc::new(TestBackend::new()), options(), sent.as_bytes()), replies.concat());
 }
 
 #[test]
 fn no_command_of_the_table_runs_without_the_password() {
-    let mut open = Vec::new();
+    let (mut open, backend) = (Vec::new(), Arc::new(TestBackend::new()));
+    talk_to(Arc::clone(&backend), b"SET 1 1\r\n");
     for command in catalog().by_number() {
         let name = command.name.replace('|', " ");
         let arguments = (command.arity.unsigned_abs() as usize).saturating_sub(name.split(' ').count());
         let request = name + &" 1".repeat(arguments) + "\r\n";
-        let backend = Arc::new(Single::new());
-        talk_to(Arc::clone(&backend), b"SET 1 1\r\n");
         // Alone, and after a word of every kind that could change the state of the connection.
         for before in ["", "MULTI\r\n", "RESET\r\n"] {
             let reply = talk_with(Arc::clone(&backend), options(), (before.to_owned() + &request).as_bytes());
@@ -37,7 +36,7 @@ fn no_command_of_the_table_runs_without_the_password() {
                 open.push(command.name);
             }
         }
-        assert_eq!(talk_to(backend, b"GET 1\r\n"), "$1\r\n1\r\n", "{request}");
+        assert_eq!(talk_to(Arc::clone(&backend), b"GET 1\r\n"), "$1\r\n1\r\n", "{request}");
     }
     open.dedup();
     open.sort_unstable();
@@ -49,7 +48,7 @@ fn each_form_of_the_password_is_accepted() {
     for form in ["AUTH new", "AUTH old", "auth default new"] {
         check(&["PING", form, "PING"], &[REQUIRED, "+OK\r\n", "+PONG\r\n"]);
     }
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     let replies = talk_with(backend, options(), b"HELLO 3 AUTH default new SETNAME a\r\nCLIENT GETNAME\r\n");
     assert!(replies.starts_with("%8\r\n") && replies.ends_with("$1\r\na\r\n"), "{replies}");
 }
@@ -61,7 +60,7 @@ fn wrong_passwords_are_refused() {
         // As in Redis, the client stays logged in.
         check(&["AUTH new", form, "PING"], &["+OK\r\n", WRONG, "+PONG\r\n"]);
     }
-    let replies = talk_with(Arc::new(Single::new()), options(), b"HELLO 3\r\nPING\r\n");
+    let replies = talk_with(Arc::new(TestBackend::new()), options(), b"HELLO 3\r\nPING\r\n");
     assert!(replies.starts_with("-NOAUTH HELLO must be called") && replies.ends_with(REQUIRED), "{replies}");
 }
 
@@ -76,11 +75,12 @@ fn a_reset_connection_needs_the_password_again() {
 #[tokio::test]
 async fn nothing_shows_a_password() {
     let options = NodeOptions { passwords: Some(Passwords::new(b"s3cret\n").unwrap()), ..NodeOptions::default() };
-    let node = node(Arc::new(Single::new()), options);
+    let node = node(Arc::new(TestBackend::new()), options);
     let slow = "AUTH s3cret\r\nCONFIG SET slowlog-log-slower-than 0\r\nTIME\r\nACL SETUSER ada >s3cret\r\n";
     converse(Arc::clone(&node), slow.as_bytes()).await;
     // Each of these is queued or refused, and is timed together with the write before it.
-    for between in ["MULTI\r\nMIGRATE host 1 \"\" 0 0 AUTH s3cret KEYS a b\r\nDISCARD", "CONFIG SET requirepass s3cret"] {
+    for between in ["MULTI\r\nMIGRATE host 1 \"\" 0 0 AUTH s3cret KEYS a b\r\nDISCARD", "CONFIG SET requirepass s3cret"]
+    {
         converse(Arc::clone(&node), format!("AUTH s3cret\r\nPUBLISH a b\r\n{between}\r\n").as_bytes()).await;
     }
     let questions = "AUTH s3cret\r\nSLOWLOG GET 100\r\nCLIENT LIST\r\nCLIENT INFO\r\nINFO everything\r\nCONFIG GET *\r\n\
@@ -94,7 +94,7 @@ async fn nothing_shows_a_password() {
 fn requests_are_short_until_the_password_is_given() {
     let long = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$20000\r\n{}\r\n", "x".repeat(20_000));
     let many = format!("*11\r\n{}", "$4\r\nPING\r\n".repeat(11));
-    let talk = |sent: String| talk_with(Arc::new(Single::new()), options(), sent.as_bytes());
+    let talk = |sent: String| talk_with(Arc::new(TestBackend::new()), options(), sent.as_bytes());
     assert_eq!(talk(long.clone()), "-ERR Protocol error: too big request\r\n");
     assert_eq!(talk(many.clone()), "-ERR Protocol error: invalid multibulk length\r\n");
     let replies = talk(format!("PING\r\nAUTH new\r\n{long}{many}"));

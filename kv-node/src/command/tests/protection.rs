@@ -6,7 +6,7 @@ use tokio::io::duplex;
 use tokio_util::sync::CancellationToken;
 
 use super::{Connected, node};
-use crate::backend::single::Single;
+use crate::backend::testing::TestBackend;
 use crate::command::catalog;
 use crate::node::access::protection::{FOUNDING_MARK, REFUSAL};
 use crate::node::client::Client;
@@ -31,8 +31,9 @@ impl Connected {
     }
 }
 
-fn founded(mark: Option<[u8; 8]>) -> (Arc<Single>, Arc<Node>) {
-    let backend = Arc::new(Single::founded(mark));
+fn founded(mark: Option<[u8; 8]>) -> (Arc<TestBackend>, Arc<Node>) {
+    let backend = Arc::new(TestBackend::new());
+    *backend.founding_mark.lock() = mark;
     (Arc::clone(&backend), node(backend, NodeOptions::default()))
 }
 
@@ -82,7 +83,7 @@ async fn nobody_slips_in_while_a_cluster_is_founded() {
     patient.check("SET a 1", refusal).await;
     patient.check("CONFIG SET maxmemory 1", refusal).await;
     patient.check("CLIENT GETNAME", "$-1\r\n").await;
-    backend.found(Some(FOUNDING_MARK));
+    *backend.founding_mark.lock() = Some(FOUNDING_MARK);
     patient.send("SET a 1").await;
     patient.expect_refusal().await;
     Connected::to(&node, 1).check("GET a", "$-1\r\n").await;
@@ -90,7 +91,7 @@ async fn nobody_slips_in_while_a_cluster_is_founded() {
     let (backend, node) = founded(None);
     let mut patient = Connected::from_elsewhere(&node);
     patient.check("SET a 1", refusal).await;
-    backend.found(Some(OLD_MARK));
+    *backend.founding_mark.lock() = Some(OLD_MARK);
     patient.check("SET a 1", "+OK\r\n").await;
 }
 

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use super::talk_to;
-use crate::backend::single::Single;
+use crate::backend::testing::TestBackend;
 
 /// A store, and a script that is run on it again and again.
 struct Recipe {
-    backend: Arc<Single>,
+    backend: Arc<TestBackend>,
     script: &'static str,
 }
 
 impl Recipe {
     fn new(script: &'static str) -> Recipe {
-        Recipe { backend: Arc::new(Single::new()), script }
+        Recipe { backend: Arc::new(TestBackend::new()), script }
     }
 
     /// Runs the script with these keys and arguments, beginning with the number of keys.

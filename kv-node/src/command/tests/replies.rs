@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use kv_repl::{ReadError, WriteError};
+use kv_repl::types::{Configuration, Incarnation, Member};
+use kv_repl::{NodeId, ReadError, WriteError};
 use kv_store::KEY_BYTES_MAX;
 use proptest::prelude::*;
 
 use super::{check, talk, talk_to, talk_with};
-use crate::backend::single::Single;
+use crate::backend::starting::Starting;
+use crate::backend::testing::TestBackend;
 use crate::command::catalog;
 use crate::node::NodeOptions;
 
@@ -73,7 +75,9 @@ fn users() {
 
 #[test]
 fn positions_of_the_nodes() {
-    check(&["SET a 1", "ROLE"], "+OK\r\n*3\r\n$6\r\nmaster\r\n:1\r\n*0\r\n");
+    let backend = Arc::new(TestBackend::new());
+    let role = format!("+OK\r\n*3\r\n$6\r\nmaster\r\n:{}\r\n*0\r\n", backend.applied().next());
+    assert_eq!(talk_to(backend, b"SET a 1\r\nROLE\r\n"), role);
     check(&["WAIT x 0", "WAIT 0 -1"], "-ERR value is not an integer or out of range\r\n-ERR timeout is negative\r\n");
     check(&["WAIT 0 x"], "-ERR timeout is not an integer or out of range\r\n");
     check(&["WAITAOF 2 0 0"], "-ERR value is out of range, value must between 0 and 1\r\n");
@@ -124,7 +128,7 @@ fn http_closes_the_connection_and_executes_nothing() {
         "*2\r\n$5\r\nHost:\r\n$1\r\nx\r\nSET a 1\r\n",
         "MULTI\r\nPOST /\r\nEXEC\r\nSET a 1\r\n",
     ] {
-        let backend = Arc::new(Single::new());
+        let backend = Arc::new(TestBackend::new());
         assert_eq!(talk_to(Arc::clone(&backend), sent.as_bytes()), "", "{sent:?}");
         assert_eq!(talk_to(backend, b"DBSIZE\r\n"), ":0\r\n", "{sent:?}");
     }
@@ -132,7 +136,7 @@ fn http_closes_the_connection_and_executes_nothing() {
 
 #[test]
 fn a_loading_node_answers_only_commands_that_need_no_data() {
-    let talk = |sent: &str| talk_to(Arc::new(Single::loading()), sent.as_bytes());
+    let talk = |sent: &str| talk_to(Arc::new(Starting::new(NodeId::new(1))), sent.as_bytes());
     let loading = "-LOADING this node is still loading its data from disk; retry shortly\r\n";
     for refused in ["PING", "GET a", "SET a 1", "DBSIZE", "SCAN 0", "FLUSHALL", "KV.MARK", "KV.HASH 1"] {
         assert_eq!(talk(&format!("{refused}\r\n")), loading, "{refused}");
@@ -190,7 +194,7 @@ fn values_are_accepted_up_to_the_reported_limit() {
 #[test]
 fn the_limit_of_clients_is_reported() {
     let options = NodeOptions { clients_count_max: 77, ..NodeOptions::default() };
-    let replies = talk_with(Arc::new(Single::new()), options, b"CONFIG GET maxclients\r\nINFO clients\r\n");
+    let replies = talk_with(Arc::new(TestBackend::new()), options, b"CONFIG GET maxclients\r\nINFO clients\r\n");
     assert!(replies.starts_with("*2\r\n$10\r\nmaxclients\r\n$2\r\n77\r\n"), "{replies}");
     assert!(replies.contains("maxclients:77\r\n"), "{replies}");
 }
@@ -271,7 +275,12 @@ fn info_has_the_fields_that_tools_read() {
 
 #[test]
 fn info_tells_voters_from_learners() {
-    for (node, is_voting) in [(Single::new(), "yes"), (Single::learner(), "no")] {
+    let mut learner = TestBackend::new();
+    learner.edit_status = |status| {
+        let voter = Member::new(NodeId::new(2), Incarnation::new(1));
+        status.configuration = Configuration::new(vec![voter]).with_learner(status.me).into();
+    };
+    for (node, is_voting) in [(TestBackend::new(), "yes"), (learner, "no")] {
         let raft = talk_to(Arc::new(node), b"INFO raft\r\n");
         for field in ["raft_role:leader", &format!("is_voting:{is_voting}"), "num_voting_nodes:1"] {
             assert!(raft.contains(&format!("{field}\r\n")), "{field} in {raft}");
@@ -281,14 +290,20 @@ fn info_tells_voters_from_learners() {
 
 #[test]
 fn info_has_the_figures_of_the_replica() {
-    let raft = talk_to(Arc::new(Single::follower()), b"SET a 1\r\nSET a 2\r\nINFO raft\r\n");
+    let mut backend = TestBackend::follower();
+    backend.edit_stats = |stats| {
+        (stats.log_syncs, stats.log_sync_us_total, stats.log_sync_us_max) = (4, 10, 7);
+        (stats.commands_forwarded, stats.commands_forwarded_again) = (5, 1);
+    };
+    let last = backend.applied().get() + 2;
+    let raft = talk_to(Arc::new(backend), b"SET a 1\r\nSET a 2\r\nSAVE\r\nINFO raft\r\n");
     for field in [
         "node0:id=2,state=connected,voting=yes,addr=10.0.0.2,port=7002,last_conn_secs=-1,conn_errors=0,conn_oks=0",
-        "log_entries:2",
+        &format!("log_entries:{last}"),
         "fsync_count:4",
         "fsync_max_microseconds:7",
         "fsync_avg_microseconds:2",
-        "snapshot_last_idx:2",
+        &format!("snapshot_last_idx:{last}"),
         "snapshot_last_term:2",
         "proxy_reqs:5",
         "proxy_failed_reqs:1",
@@ -304,11 +319,13 @@ fn own_commands() {
     let status: crate::NodeStatus = serde_json::from_str(json).unwrap();
     assert_eq!((status.id, status.role.as_str(), status.member.as_deref()), (1, "leader", Some("voter")));
 
-    let talk =
-        talk("SET a 1\r\nKV.MARK\r\nSET b 1\r\nKV.HASH 2 AUDIT\r\nKV.PAIRS 2 \"\"\r\nKV.SPLIT 2 \"\"\r\nKV.HASH 9\r\n");
+    let backend = Arc::new(TestBackend::new());
+    let (set, mark) = (backend.applied().next(), backend.applied().next().next());
+    let about_mark = format!("KV.HASH {mark} AUDIT\r\nKV.PAIRS {mark} \"\"\r\nKV.SPLIT {mark} \"\"\r\n");
+    let talk = talk_to(backend, format!("SET a 1\r\nKV.MARK\r\nSET b 1\r\n{about_mark}KV.HASH 99\r\n").as_bytes());
     let (digest, audit) = (field(&talk, "digest"), field(&talk, "audit"));
     assert_eq!(digest, audit);
-    assert!(talk.contains("*1\r\n*4\r\n$1\r\na\r\n:1\r\n:0\r\n$64\r\n"), "{talk}");
+    assert!(talk.contains(&format!("*1\r\n*4\r\n$1\r\na\r\n:{set}\r\n:0\r\n$64\r\n")), "{talk}");
     assert!(talk.ends_with("$-1\r\n$-1\r\n"), "{talk}");
     check(&["KV.HASH x"], "-ERR value is not an integer or out of range\r\n");
     check(
@@ -336,7 +353,7 @@ fn field<'a>(talk: &'a str, name: &str) -> &'a str {
 
 #[test]
 fn consecutive_writes_share_a_submit_and_reads_a_barrier() {
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     let sent = b"SET a 1\r\nSET b 2\r\nPING\r\nINCR a\r\nGET a\r\nPING\r\nDBSIZE\r\nSET a 5\r\nGET a\r\n";
     let replies = talk_to(Arc::clone(&backend), sent);
     assert_eq!(replies, "+OK\r\n+OK\r\n+PONG\r\n:2\r\n$1\r\n2\r\n+PONG\r\n:2\r\n+OK\r\n$1\r\n5\r\n");
@@ -345,7 +362,7 @@ fn consecutive_writes_share_a_submit_and_reads_a_barrier() {
 
 #[test]
 fn an_error_says_whether_the_write_may_have_been_applied() {
-    let refused = |write, read| talk_to(Arc::new(Single::refusing(write, read)), b"SET a 1\r\nGET a\r\n");
+    let refused = |write, read| talk_to(Arc::new(TestBackend::refusing(write, read)), b"SET a 1\r\nGET a\r\n");
     assert!(refused(WriteError::NoLeader, ReadError::NoLeader).starts_with("-LOADING "));
     let unknown = refused(WriteError::Unknown, ReadError::Stopped);
     assert!(unknown.starts_with("-UNKNOWN ") && unknown.contains("\r\n-LOADING "), "{unknown}");
@@ -357,7 +374,7 @@ fn an_error_says_whether_the_write_may_have_been_applied() {
 /// A barrier alone would not wait for a write that is still on its way to the leader.
 #[test]
 fn a_read_after_unknown_waits_for_another_write() {
-    let backend = Arc::new(Single::refusing(WriteError::Unknown, ReadError::Stopped));
+    let backend = Arc::new(TestBackend::refusing(WriteError::Unknown, ReadError::Stopped));
     let replies = talk_to(Arc::clone(&backend), b"SET a 1\r\nGET a\r\nPING\r\n");
     assert!(replies.starts_with("-UNKNOWN ") && replies.ends_with("nothing was written\r\n+PONG\r\n"), "{replies}");
     assert_eq!(backend.calls(), [1, 1]);
@@ -409,7 +426,7 @@ proptest! {
         }
         // A transaction or a subscription may have been left open.
         sent.extend(b"RESET\r\nECHO the-end\r\n");
-        let replies = talk_to(Arc::new(Single::new()), &sent);
+        let replies = talk_to(Arc::new(TestBackend::new()), &sent);
         prop_assert!(replies.ends_with("$7\r\nthe-end\r\n"), "{replies}");
     }
 }

@@ -7,19 +7,18 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::{check, converse, exchange, node, talk, talk_to};
-use crate::backend::Backend;
-use crate::backend::single::Single;
+use crate::backend::testing::TestBackend;
 use crate::node::NodeOptions;
 use crate::resp::Frame;
 
 /// Runs the requests of a file, the lines that begin with `> `, and compares all replies.
 #[track_caller]
-fn check_file(text: &str, greeting: &str) {
+fn check_file(backend: TestBackend, text: &str, greeting: &str) {
     let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("# ")).collect();
     let requests: String =
         lines.iter().filter_map(|line| line.strip_prefix("> ")).map(|line| format!("{line}\r\n")).collect();
     let greeting_bytes = if greeting.is_empty() { 0 } else { talk(greeting).len() };
-    let all = exchange(Arc::new(Single::new()), NodeOptions::default(), format!("{greeting}{requests}").as_bytes());
+    let all = exchange(Arc::new(backend), NodeOptions::default(), format!("{greeting}{requests}").as_bytes());
     let replies: String = all[greeting_bytes..].iter().copied().map(char::from).collect();
     let mut replies = replies.split("\r\n").map(escaped);
     let mut request = "";
@@ -43,10 +42,12 @@ fn escaped(line: &str) -> String {
 
 #[test]
 fn replies_are_those_of_redis() {
-    check_file(include_str!("../../../testdata/scripts/types.txt"), "");
-    check_file(include_str!("../../../testdata/scripts/types3.txt"), "HELLO 3\r\n");
-    check_file(include_str!("../../../testdata/scripts/errors.txt"), "");
-    check_file(include_str!("../../../testdata/scripts/libraries.txt"), "");
+    for backend in [TestBackend::new, TestBackend::without_replica] {
+        check_file(backend(), include_str!("../../../testdata/scripts/types.txt"), "");
+        check_file(backend(), include_str!("../../../testdata/scripts/types3.txt"), "HELLO 3\r\n");
+        check_file(backend(), include_str!("../../../testdata/scripts/errors.txt"), "");
+        check_file(backend(), include_str!("../../../testdata/scripts/libraries.txt"), "");
+    }
 }
 
 /// A client that gets `NOSCRIPT` sends the text once, and then the name again.
@@ -63,7 +64,7 @@ fn a_script_is_known_by_its_name_after_eval() {
 /// The work of other clients in the same round is done again without the script.
 #[test]
 fn a_killed_script_has_written_nothing() {
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     let node = node(Arc::clone(&backend), NodeOptions::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let requests = [
@@ -74,10 +75,10 @@ fn a_killed_script_has_written_nothing() {
     let sent = requests.join("\r\n") + "\r\n";
     let replies = runtime.block_on(async {
         let kill = async {
-            // Not the first script.
-            while backend.fork().is_none_or(|(state, _)| state.is_empty()) || node.kill_script().await != Frame::OK {
+            while node.running_script() < 2 {
                 tokio::task::yield_now().await;
             }
+            assert_eq!(node.kill_script().await, Frame::OK);
         };
         tokio::join!(converse(Arc::clone(&node), sent.as_bytes()), kill).0
     });
@@ -118,7 +119,7 @@ const CHANGES: [&str; 24] = [
     "FLUSHALL",
 ];
 
-fn state_of(backend: &Arc<Single>) -> String {
+fn state_of(backend: &Arc<TestBackend>) -> String {
     let sent = "DBSIZE\r\nMGET a b c\r\nPTTL a\r\nPTTL b\r\nPTTL c\r\n";
     talk_to(Arc::clone(backend), sent.as_bytes())
 }
@@ -130,8 +131,10 @@ proptest! {
         // After up to 5 ms, `PTTL` may still tell the time of the last entry, and a script that
         // changes nothing makes none.
         scripts in vec((vec(select(CHANGES.to_vec()), 1..8), prop_oneof![Just(0), 6..900u64]), 1..5),
+        has_replica: bool,
     ) {
-        let [by_script, by_command] = [(); 2].map(|()| Arc::new(Single::new()));
+        let by_script = Arc::new(if has_replica { TestBackend::new() } else { TestBackend::without_replica() });
+        let by_command = Arc::new(TestBackend::new());
         for (commands, pause_ms) in scripts {
             let calls: Vec<String> =
                 commands.iter().map(|command| format!("redis.pcall('{}')", command.replace(' ', "','"))).collect();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kv_repl::{ReadError, WriteError};
 
 use super::{Connected, check, node, talk, talk_to};
-use crate::backend::single::Single;
+use crate::backend::testing::TestBackend;
 use crate::node::NodeOptions;
 
 /// Every request is slow enough for this limit.
@@ -73,7 +73,9 @@ fn at_the_memory_limit_only_what_adds_data_is_refused() {
 
 #[test]
 fn a_full_disk_takes_only_commands_that_remove_data() {
-    let told = talk_to(Arc::new(Single::short_of_disk()), b"SET a 1\r\nGET a\r\nDEL a\r\nFLUSHALL\r\nPING\r\n");
+    let backend = Arc::new(TestBackend::new());
+    backend.fill_disk();
+    let told = talk_to(backend, b"SET a 1\r\nGET a\r\nDEL a\r\nFLUSHALL\r\nPING\r\n");
     let (refusal, others) = told.split_once("\r\n").expect("several replies");
     assert!(refusal.starts_with("-MISCONF this node's disk is full"), "{refusal}");
     assert_eq!(others, "$-1\r\n:0\r\n+OK\r\n+PONG\r\n");
@@ -85,7 +87,7 @@ fn counters_begin_again() {
     let (before, after) = told.split_once("+OK\r\n").expect("two reports");
     assert!(before.contains("errorstat_ERR:count=3\r\n") && !after.contains("errorstat_"), "{told}");
     assert!(after.contains("total_commands_processed:0\r\n"), "{after}");
-    let node = node(Arc::new(Single::new()), NodeOptions::default());
+    let node = node(Arc::new(TestBackend::new()), NodeOptions::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     runtime.block_on(super::converse(Arc::clone(&node), b"nonsense\r\nGET\r\nEVALSHA x 0\r\nPING\r\n"));
     let info = runtime.block_on(super::converse(node, b"INFO errorstats\r\nINFO stats\r\n"));
@@ -98,7 +100,7 @@ fn counters_begin_again() {
 /// What the panels of common dashboards show.
 #[test]
 fn the_work_of_each_command_is_counted() {
-    let node = node(Arc::new(Single::new()), NodeOptions::default());
+    let node = node(Arc::new(TestBackend::new()), NodeOptions::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let ask = |requests: &[u8]| {
         let told = runtime.block_on(super::converse(Arc::clone(&node), requests));
@@ -127,7 +129,7 @@ fn the_work_of_each_command_is_counted() {
 
 #[tokio::test]
 async fn slow_requests_are_shown() {
-    let node = node(Arc::new(Single::new()), NodeOptions::default());
+    let node = node(Arc::new(TestBackend::new()), NodeOptions::default());
     let mut one = Connected::to(&node, 1);
     one.check("SLOWLOG GET", "*0\r\n").await;
     one.check("LATENCY LATEST", "*0\r\n").await;
@@ -151,7 +153,7 @@ async fn slow_requests_are_shown() {
 
 #[tokio::test]
 async fn waiting_for_a_confirmation_is_a_sample() {
-    let backend = Arc::new(Single::unconfirmed());
+    let backend = Arc::new(TestBackend::unconfirmed());
     let node = node(Arc::clone(&backend), NodeOptions::default());
     let (mut one, mut two) = (Connected::to(&node, 1), Connected::to(&node, 2));
     one.check("CONFIG SET latency-monitor-threshold 1", "+OK\r\n").await;
@@ -177,7 +179,7 @@ async fn waiting_for_a_confirmation_is_a_sample() {
 
 #[test]
 fn requests_are_in_the_histogram_of_their_command() {
-    let node = node(Arc::new(Single::new()), NodeOptions::default());
+    let node = node(Arc::new(TestBackend::new()), NodeOptions::default());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let say = |lines: &[&str]| {
         let sent = lines.join("\r\n") + "\r\n";
@@ -252,7 +254,14 @@ fn checkpoints_are_written_on_request() {
     let started = "+Background saving started\r\n".repeat(2);
     check(&["SET a 1", "SAVE", "BGSAVE", "BGSAVE schedule"], &("+OK\r\n".repeat(2) + &started));
     check(&["BGSAVE now"], "-ERR syntax error\r\n");
-    assert_eq!(talk_to(Arc::new(Single::follower()), b"SAVE\r\n"), "-ERR no checkpoint was written: no space left\r\n");
+    let backend = TestBackend::new();
+    std::fs::remove_dir_all(backend.dir.path()).expect("it is there");
+    std::fs::write(backend.dir.path(), "").expect("a file takes its place");
+    let refusal = talk_to(Arc::new(backend), b"SAVE\r\n");
+    assert!(
+        refusal.starts_with("-ERR no checkpoint was written: ") && refusal.contains("Not a directory"),
+        "{refusal}"
+    );
     let saved: u64 = talk("LASTSAVE\r\n")[1..].trim_end().parse().expect("a number");
     assert!(saved > 1_700_000_000);
     check(&["MODULE LIST", "module load x"], "*0\r\n-ERR unknown subcommand 'load'. Try MODULE HELP.\r\n");
@@ -289,16 +298,20 @@ fn tools_can_connect() {
 /// A connection has one backup, which it reads to the end.
 #[test]
 fn a_backup_is_read_in_pieces() {
-    let told = talk("SET key value\r\nKV.BACKUP\r\nKV.BACKUPNEXT\r\nKV.BACKUPNEXT\r\nKV.BACKUPNEXT\r\n");
-    let begins = "+OK\r\n*8\r\n$5\r\nindex\r\n:1\r\n$4\r\nterm\r\n:1\r\n$4\r\nkeys\r\n:1\r\n$5\r\nbytes\r\n:8\r\n$";
-    assert!(told.starts_with(begins) && told.contains("\r\nKVBACKUP"), "{told}");
+    let backend = Arc::new(TestBackend::new());
+    let index = backend.applied().next();
+    let told = talk_to(backend, b"SET key value\r\nKV.BACKUP\r\nKV.BACKUPNEXT\r\nKV.BACKUPNEXT\r\nKV.BACKUPNEXT\r\n");
+    let begins = format!(
+        "+OK\r\n*8\r\n$5\r\nindex\r\n:{index}\r\n$4\r\nterm\r\n:2\r\n$4\r\nkeys\r\n:1\r\n$5\r\nbytes\r\n:8\r\n$"
+    );
+    assert!(told.starts_with(&begins) && told.contains("\r\nKVBACKUP"), "{told}");
     let none = "-ERR no backup in progress: start one with KV.BACKUP, and request each chunk within a minute\r\n";
     assert!(told.ends_with(&format!("\r\n$-1\r\n{none}")), "{told}");
     check(&["KV.BACKUPNEXT"], none);
     check(&["KV.BACKUP now"], "-ERR syntax error\r\n");
     assert!(talk("SET a 1\r\nKV.BACKUP stale\r\nRESET\r\nKV.BACKUPNEXT\r\n").ends_with(&format!("+RESET\r\n{none}")));
     // A node without data has nothing to give.
-    assert!(talk("KV.BACKUP STALE\r\n").starts_with('-'));
-    let refusing = Arc::new(Single::refusing(WriteError::NoLeader, ReadError::NoLeader));
+    let refusing = Arc::new(TestBackend::refusing(WriteError::NoLeader, ReadError::NoLeader));
+    assert!(talk_to(Arc::clone(&refusing), b"KV.BACKUP STALE\r\n").starts_with('-'));
     assert!(talk_to(refusing, b"KV.BACKUP\r\n").starts_with("-LOADING this node is not in a cluster yet"));
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{check, talk_to};
-use crate::backend::single::Single;
+use crate::backend::testing::TestBackend;
 
 #[test]
 fn a_transaction_replies_with_an_array() {
@@ -86,7 +86,7 @@ fn time_between_writes() {
 /// Each request sees the writes before it and none after it, and all of them cost one submit.
 #[test]
 fn reads_between_writes_cost_no_round_of_their_own() {
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     let sent = "GET a\r\n".to_owned() + &"INCR a\r\nGET a\r\nMGET a b\r\n".repeat(3) + "STRLEN a\r\n";
     let replies = (1..=3).map(|n| format!(":{n}\r\n$1\r\n{n}\r\n*2\r\n$1\r\n{n}\r\n$-1\r\n"));
     assert_eq!(talk_to(Arc::clone(&backend), sent.as_bytes()), format!("$-1\r\n{}:1\r\n", replies.collect::<String>()));

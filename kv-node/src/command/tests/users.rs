@@ -6,7 +6,7 @@ use kv_repl::{ReadError, WriteError};
 
 use super::{Connected, converse, node, talk_to};
 use crate::auth::passwords::Passwords;
-use crate::backend::single::Single;
+use crate::backend::testing::TestBackend;
 use crate::command::catalog;
 use crate::node::{Node, NodeOptions};
 use crate::script::Digest;
@@ -24,7 +24,7 @@ async fn last(node: &Arc<Node>, lines: &[&str]) -> String {
 }
 
 fn new_node() -> Arc<Node> {
-    node(Arc::new(Single::new()), NodeOptions::default())
+    node(Arc::new(TestBackend::new()), NodeOptions::default())
 }
 
 async fn set_user(node: &Arc<Node>, rules: &str) {
@@ -130,7 +130,7 @@ struct Two {
 
 impl Two {
     fn new() -> Two {
-        let backend = Arc::new(Single::new());
+        let backend = Arc::new(TestBackend::new());
         let [first, second] = [(); 2].map(|()| node(Arc::clone(&backend), NodeOptions::default()));
         Two { first, second }
     }
@@ -276,7 +276,7 @@ async fn connections_of_a_removed_user_are_not_those_of_the_next_one() {
 /// A node that has just started knows only the user `default`, who needs no password at first.
 #[tokio::test]
 async fn nobody_without_a_password_gets_in_through_a_node_that_lags() {
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     let first = node(Arc::clone(&backend), NodeOptions::default());
     set_user(&first, "admin on >pw +@all").await;
     set_user(&first, "default off").await;
@@ -291,7 +291,7 @@ async fn nobody_without_a_password_gets_in_through_a_node_that_lags() {
 #[test]
 fn members_are_not_changed_while_rights_are_uncertain() {
     for request in ["KV.REMOVEMEMBER 2\r\n", "KV.ADDMEMBER 4 host:7104\r\n"] {
-        let cut_off = Arc::new(Single::refusing(WriteError::NoLeader, ReadError::NoLeader));
+        let cut_off = Arc::new(TestBackend::refusing(WriteError::NoLeader, ReadError::NoLeader));
         let reply = talk_to(cut_off, request.as_bytes());
         assert!(reply.starts_with("-TRYAGAIN no leader confirmed"), "{request}: {reply}");
     }
@@ -299,7 +299,7 @@ fn members_are_not_changed_while_rights_are_uncertain() {
 
 #[tokio::test]
 async fn no_accepted_rule_locks_everyone_out() {
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     let first = node(Arc::clone(&backend), NodeOptions::default());
     set_user(&first, "bob on >pw +ping %R~* ~foo %W~*").await;
     let reply = last(&first, &["ACL SETUSER bob \"(~a) ~b +get)\""]).await;
@@ -339,7 +339,7 @@ async fn someone_can_always_change_the_users() {
 /// The password of the file counts beside those of `ACL`, and only for the user `default`.
 #[tokio::test]
 async fn the_password_file_is_for_the_user_default() {
-    let backend = Arc::new(Single::new());
+    let backend = Arc::new(TestBackend::new());
     let options = NodeOptions { passwords: Some(Passwords::new(b"file").unwrap()), ..NodeOptions::default() };
     let (with_file, without) = (node(Arc::clone(&backend), options), node(backend, NodeOptions::default()));
     assert_eq!(last(&with_file, &["PING"]).await, "-NOAUTH Authentication required.");
@@ -373,7 +373,7 @@ async fn refusals_are_in_the_log() {
 
 #[tokio::test]
 async fn there_are_no_users_until_every_node_knows_them() {
-    let node = node(Arc::new(Single::at_level(2)), NodeOptions::default());
+    let node = node(Arc::new(TestBackend::at_level(2)), NodeOptions::default());
     let reply = last(&node, &["ACL SETUSER ada on"]).await;
     assert!(reply.starts_with("-ERR this command is not available until"), "{reply}");
     assert_eq!(last(&node, &["SET a 1", "ACL USERS"]).await, "default");

@@ -203,6 +203,11 @@ impl Node {
         if is_killed { Frame::OK } else { Frame::error("NOTBUSY No scripts in execution right now.") }
     }
 
+    #[cfg(test)]
+    pub(crate) fn running_script(&self) -> u64 {
+        self.executor().switch.running()
+    }
+
     /// Answers another node's call to kill the running script.
     pub(crate) fn answer_kill(&self) -> Bytes {
         if self.executor().switch.kill() { Bytes::from_static(wire::KILLED) } else { Bytes::new() }

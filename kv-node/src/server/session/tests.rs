@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore};
@@ -11,13 +10,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, split};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::backend::single::Single;
+use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::command::tests::node;
 use crate::node::client::Client;
 use crate::node::{About, Node, NodeOptions};
 
-/// How long a test waits for an event before it fails.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Size of the connection's buffer in each direction.
 const SOCKET_BYTES: usize = 1024;
 
@@ -30,10 +27,10 @@ struct Talk {
 
 impl Talk {
     fn start(options: NodeOptions) -> Talk {
-        Talk::with(Arc::new(Single::new()), options)
+        Talk::with(Arc::new(TestBackend::new()), options)
     }
 
-    fn with(backend: Arc<Single>, options: NodeOptions) -> Talk {
+    fn with(backend: Arc<TestBackend>, options: NodeOptions) -> Talk {
         Talk::to(node(backend, options))
     }
 
@@ -162,7 +159,7 @@ async fn a_client_that_leaves_without_reading_ends_its_session() {
 /// A write may take as long as an election. Replies to earlier requests are sent meanwhile.
 #[tokio::test]
 async fn replies_do_not_wait_for_the_writes_behind_them() {
-    let backend = Arc::new(Single::unconfirmed());
+    let backend = Arc::new(TestBackend::unconfirmed());
     let mut talk = Talk::with(Arc::clone(&backend), NodeOptions::default());
     talk.send("PING\r\n".repeat(1000).as_bytes()).await;
     talk.send(b"SET a 1\r\n").await;
