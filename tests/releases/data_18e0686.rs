@@ -7,10 +7,9 @@
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Consistency, Groups, ReplicaConfig, Store};
 use redis::{Commands, Connection};
-use serde_json::Value as Json;
 
-use super::{Node, file_of, unpack};
-use crate::cluster::{PATIENCE, eventually, run_kv_node};
+use super::{Node, file_of, report, restore, unpack};
+use crate::cluster::{PATIENCE, eventually};
 
 const COMMIT: &str = "18e0686";
 const YEAR_2100_MS: i64 = 4_102_444_800_000;
@@ -87,17 +86,8 @@ async fn groups_of_18e0686_are_read_completely() {
     }
 }
 
-/// Runs a subcommand that must succeed, and returns its JSON.
-fn report(words: &[&str]) -> Json {
-    let output = run_kv_node(&[words, &["--json"]].concat());
-    assert!(output.status.success(), "{words:?}: {output:?}");
-    serde_json::from_slice(&output.stdout).expect("JSON")
-}
-
 fn expect_restored(source: &[&str], index: u64, rounds: usize) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
-    let restored = report(&[&["restore", "--dir", &dir.path().display().to_string()], source].concat());
-    assert_eq!(restored["index"], index, "{source:?}");
+    let dir = restore(source, index);
     expect_rounds(&Node::start(dir.path()), rounds);
 }
 

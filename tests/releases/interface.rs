@@ -46,7 +46,8 @@ fn every_name_in_the_interface_of_earlier_releases_still_exists() {
         offered.add_report(&format!("restore {kind}"), &["restore", source, "--dir", &path(&format!("from-{kind}"))]);
     }
     // Some metrics appear only on the leader, or after a while.
-    let wanted = ["31b17bd", "18e0686"].map(|commit| std::fs::read_to_string(file_of(commit, "interface.txt")));
+    let wanted =
+        ["31b17bd", "18e0686", "70b3a89b"].map(|commit| std::fs::read_to_string(file_of(commit, "interface.txt")));
     let wanted = wanted.map(|list| list.expect("it is there")).concat();
     let is_of_stopped_node = |line: &&str| line.starts_with("recover ") || line.starts_with("doctor ");
     eventually("all names of a running cluster", || {

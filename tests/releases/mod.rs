@@ -4,7 +4,9 @@
 
 mod api;
 mod api_18e0686;
+mod api_70b3a89b;
 mod data_18e0686;
+mod data_70b3a89b;
 mod interface;
 mod log;
 
@@ -13,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::cluster::{eventually, free_port, kv_node};
+use crate::cluster::{eventually, free_port, kv_node, run_kv_node};
 
 /// The data is of a node that was killed with -9. It has small log segments, a checkpoint, removed
 /// keys, and writes after the checkpoint.
@@ -59,6 +61,21 @@ fn unpack(commit: &str, name: &str) -> TempDir {
     let archive = file_of(commit, &format!("{name}.tar.gz"));
     let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status().expect("tar runs");
     assert!(unpacked.success());
+    dir
+}
+
+/// Runs a subcommand that must succeed, and returns its JSON.
+fn report(words: &[&str]) -> serde_json::Value {
+    let output = run_kv_node(&[words, &["--json"]].concat());
+    assert!(output.status.success(), "{words:?}: {output:?}");
+    serde_json::from_slice(&output.stdout).expect("JSON")
+}
+
+/// A temporary data directory restored from a backup or an archive, which must end at this index.
+fn restore(source: &[&str], index: u64) -> TempDir {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
+    let restored = report(&[&["restore", "--dir", &dir.path().display().to_string()], source].concat());
+    assert_eq!(restored["index"], index, "{source:?}");
     dir
 }
 

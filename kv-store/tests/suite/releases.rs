@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use kv_store::{DurableOptions, DurableStore, Index, ReadView};
+use kv_store::{DurableOptions, DurableStore, Index, ReadView, SortedSetRef};
 use tempfile::TempDir;
 
 /// No threads, so that only this test changes the directory.
@@ -65,6 +65,24 @@ fn a_durable_store_of_18e0686_opens_completely() {
         assert_eq!(view.setting(b"early").expect("it is set"), "in the checkpoint");
         assert_eq!(view.setting(b"late").expect("it is set"), "in the log");
         assert_eq!((view.len(), view.rules(), view.memory_limit_bytes()), (64, Index::new(126), Some(1 << 30)));
+        store.checkpoint().expect("the disk works");
+        store.close().expect("the disk works");
+    }
+}
+
+/// The checkpoint and the log after it have the same: small and large collections of every kind,
+/// parked pops, and a range of members that this release removed wrongly.
+#[test]
+fn a_durable_store_of_70b3a89b_opens_completely() {
+    let dir = unpack("70b3a89b");
+    for checkpoint in [173, 346] {
+        let (store, recovered) = DurableStore::open(&dir.path().join("store"), options()).expect("it opens");
+        assert!(!recovered.log.is_damaged() && recovered.damaged_checkpoints.is_empty(), "{recovered:?}");
+        assert_eq!((recovered.last, recovered.checkpoint), (Index::new(346), Some(Index::new(checkpoint))));
+        let view = store.view();
+        let hash = crate::hex(&view.digest_with(&view.audit()));
+        assert_eq!(hash, "d2cda1021fd1380e42d5fa122617b8aaeb962a819b370807bab705883f0d8c4d", "as 70b3a89b computed");
+        assert_eq!((view.len(), SortedSetRef::of(view.get(b"zset:4:2")).expect("a sorted set").len()), (20, 1));
         store.checkpoint().expect("the disk works");
         store.close().expect("the disk works");
     }

@@ -25,3 +25,6 @@ pub mod release_31b17bd {}
 
 #[doc = include_str!("../18e0686/items.md")]
 pub mod release_18e0686 {}
+
+#[doc = include_str!("../70b3a89b/items.md")]
+pub mod release_70b3a89b {}

@@ -1,10 +1,10 @@
-//! Requests and replies as bytes. Replies are taken apart only as far as the comparison needs it.
+//! Requests and replies as bytes. Replies are taken apart only as far as a comparison needs it.
 
 use std::fmt;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use crate::cluster::PATIENCE;
+use super::PATIENCE;
 
 /// The words of a request.
 pub(crate) type Request = Vec<Vec<u8>>;
@@ -25,7 +25,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn open(address: &str) -> std::io::Result<Connection> {
+    pub(crate) fn open(address: &str) -> io::Result<Connection> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
@@ -40,18 +40,17 @@ impl Connection {
 
     /// Sends requests, and does not wait for their replies.
     pub(crate) fn send(&mut self, requests: &[Request]) {
-        let bytes: Vec<u8> = requests.iter().flat_map(encode).collect();
-        self.stream.get_mut().write_all(&bytes).expect("requests are taken");
+        self.stream.get_mut().write_all(&encode_all(requests)).expect("requests are taken");
     }
 
     /// Sends requests that may have any number of replies, and returns all that the server sends.
     pub(crate) fn send_and_quit(mut self, requests: &[Request]) -> String {
-        let bytes: Vec<u8> = requests.iter().chain([&words("QUIT")]).flat_map(encode).collect();
+        let bytes = encode_all(requests.iter().chain([&words("QUIT")]));
         self.stream.get_mut().write_all(&bytes).expect("requests are taken");
         let mut replies = Vec::new();
         // After an earlier `QUIT`, the server may reset the connection.
         if let Err(error) = self.stream.read_to_end(&mut replies) {
-            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+            assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
         }
         String::from_utf8_lossy(&replies).into_owned()
     }
@@ -65,32 +64,35 @@ impl Connection {
     pub(crate) fn await_end(mut self) -> usize {
         let mut rest = Vec::new();
         if let Err(error) = self.stream.read_to_end(&mut rest) {
-            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+            assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
         }
         rest.len()
     }
 
     pub(crate) fn receive(&mut self) -> Reply {
-        let mut line = Vec::new();
-        self.stream.read_until(b'\n', &mut line).expect("a reply");
-        assert!(line.ends_with(b"\r\n"), "the connection has ended");
-        let line = String::from_utf8_lossy(&line[..line.len() - 2]).into_owned();
-        let kind = line.as_bytes()[0];
-        let count = line[1..].parse::<usize>();
-        match (kind, count) {
-            (b'$' | b'=', Ok(length)) => {
-                let mut bytes = vec![0; length + 2];
-                self.stream.read_exact(&mut bytes).expect("the rest of the reply");
-                bytes.truncate(length);
-                Reply::Bulk(kind, bytes)
-            }
-            (b'*' | b'~' | b'%' | b'>', Ok(count)) => {
-                let count = if kind == b'%' { 2 * count } else { count };
-                Reply::Many(kind, (0..count).map(|_| self.receive()).collect())
-            }
-            _ => Reply::Line(line),
-        }
+        read_reply(&mut self.stream).expect("a reply")
     }
+}
+
+/// Reads one reply of RESP2 or RESP3.
+pub(crate) fn read_reply(stream: &mut impl BufRead) -> io::Result<Reply> {
+    let mut line = Vec::new();
+    stream.read_until(b'\n', &mut line)?;
+    let Some(line @ &[kind, ..]) = line.strip_suffix(b"\r\n") else { return Err(io::ErrorKind::UnexpectedEof.into()) };
+    let line = String::from_utf8_lossy(line).into_owned();
+    Ok(match (kind, line[1..].parse::<usize>()) {
+        (b'$' | b'=', Ok(length)) => {
+            let mut bytes = vec![0; length + 2];
+            stream.read_exact(&mut bytes)?;
+            bytes.truncate(length);
+            Reply::Bulk(kind, bytes)
+        }
+        (b'*' | b'~' | b'%' | b'>', Ok(count)) => {
+            let count = if kind == b'%' { 2 * count } else { count };
+            Reply::Many(kind, (0..count).map(|_| read_reply(stream)).collect::<io::Result<_>>()?)
+        }
+        _ => Reply::Line(line),
+    })
 }
 
 pub(crate) fn words(request: &str) -> Request {
@@ -102,14 +104,19 @@ pub(crate) fn several(requests: &str) -> Vec<Request> {
     requests.split("; ").map(words).collect()
 }
 
-fn encode(request: &Request) -> Vec<u8> {
+fn encode(request: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", request.len()).into_bytes();
-    for word in request {
-        bytes.extend(format!("${}\r\n", word.len()).bytes());
-        bytes.extend(word);
-        bytes.extend(b"\r\n");
+    for word in request.iter().map(AsRef::as_ref) {
+        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+        bytes.extend_from_slice(word);
+        bytes.extend_from_slice(b"\r\n");
     }
     bytes
+}
+
+/// Requests as one piece of bytes.
+pub(crate) fn encode_all<'a, W: AsRef<[u8]> + 'a>(requests: impl IntoIterator<Item = &'a Vec<W>>) -> Vec<u8> {
+    requests.into_iter().map(|request| encode(request)).collect::<Vec<_>>().concat()
 }
 
 impl Reply {
