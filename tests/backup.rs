@@ -7,8 +7,8 @@ use redis::{Commands, Connection};
 use serde_json::Value;
 
 use crate::cluster::http::expect_not_ready;
+use crate::cluster::resp::{self, several};
 use crate::cluster::{Cluster, Setup, eventually, free_port, run_kv_node};
-use crate::differential::wire::{self, several};
 
 /// Far in the future, so that nothing expires while the test runs.
 const DEADLINE_S: u64 = 4_102_444_800;
@@ -195,7 +195,7 @@ fn wait_for_value(cluster: &Cluster, id: usize, value: &str) {
 
 /// The first request that node 2 serves is a blocking pop. No event has told of the restored list.
 fn a_worker_gets_the_restored_job_and_a_later_one(cluster: &Cluster) {
-    let mut worker = wire::Connection::open(&cluster.address(2)).expect("the node listens");
+    let mut worker = resp::Connection::open(&cluster.address(2)).expect("the node listens");
     let restored = eventually("the node serves", || match format!("{:?}", worker.ask("BLPOP jobs 0")) {
         reply if reply.starts_with("-LOADING") || reply.starts_with("-CLUSTERDOWN") => Err(reply),
         reply => Ok(reply),

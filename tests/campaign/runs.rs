@@ -29,7 +29,7 @@ const OVERTIME: Duration = Duration::from_secs(900);
 pub(crate) fn run_all(options: &Options) -> Vec<Report> {
     let program = options.program.clone().unwrap_or_else(|| match options.system {
         System::This => kv_node().to_owned(),
-        System::Release => Release::Of18e0686.kv_node().to_owned(),
+        System::Release => Release::Of18e0686.kv_node(),
         System::Redis => PathBuf::from("redis-server"),
     });
     let version = execute(Command::new(&program).arg("--version")).unwrap_or_else(|error| panic!("{error}"));

@@ -2,13 +2,16 @@
 //! was sent.
 
 use std::fmt;
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
+
+use crate::cluster::resp;
 
 /// Longer than the write timeout of the nodes, and shorter than some pauses.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(2500);
 
+/// A reply without the differences between RESP2 and RESP3.
 #[derive(Clone, PartialEq)]
 pub(crate) enum Reply {
     Nil,
@@ -41,12 +44,7 @@ impl Wire {
 
     /// Sends requests at once, and reads a reply for each.
     pub(crate) fn exchange(&mut self, requests: &[Vec<&str>]) -> io::Result<Vec<Reply>> {
-        let mut bytes = Vec::new();
-        for request in requests {
-            write!(bytes, "*{}\r\n", request.len())?;
-            request.iter().try_for_each(|word| write!(bytes, "${}\r\n{word}\r\n", word.len()))?;
-        }
-        self.stream.get_mut().write_all(&bytes)?;
+        self.stream.get_mut().write_all(&resp::encode_all(requests))?;
         requests.iter().map(|_| self.read()).collect()
     }
 
@@ -60,24 +58,21 @@ impl Wire {
     }
 
     fn read(&mut self) -> io::Result<Reply> {
-        let mut line = String::new();
-        self.stream.read_line(&mut line)?;
-        let line = line.strip_suffix("\r\n").and_then(|line| line.split_at_checked(1));
-        let (kind, rest) = line.ok_or(ErrorKind::UnexpectedEof)?;
-        Ok(match (kind, rest.parse::<usize>()) {
-            ("-", _) => Reply::Error(rest.to_owned()),
-            ("$" | "=", Ok(length)) => {
-                let mut bytes = vec![0; length + 2];
-                self.stream.read_exact(&mut bytes)?;
-                Reply::Text(String::from_utf8_lossy(&bytes[..length]).into_owned())
-            }
-            ("*" | "~" | ">" | "%", Ok(count)) => {
-                let count = if kind == "%" { 2 * count } else { count };
-                Reply::List((0..count).map(|_| self.read()).collect::<io::Result<_>>()?)
-            }
-            ("$" | "*" | "_", _) => Reply::Nil,
-            _ => Reply::Text(rest.to_owned()),
-        })
+        resp::read_reply(&mut self.stream).map(Reply::from)
+    }
+}
+
+impl From<resp::Reply> for Reply {
+    fn from(reply: resp::Reply) -> Reply {
+        match reply {
+            resp::Reply::Bulk(_, bytes) => Reply::Text(String::from_utf8_lossy(&bytes).into_owned()),
+            resp::Reply::Many(_, items) => Reply::List(items.into_iter().map(Reply::from).collect()),
+            resp::Reply::Line(line) => match line.split_at(1) {
+                ("-", error) => Reply::Error(error.to_owned()),
+                ("$" | "*" | "_", _) => Reply::Nil,
+                (_, text) => Reply::Text(text.to_owned()),
+            },
+        }
     }
 }
 

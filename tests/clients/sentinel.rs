@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::cluster::resp::{Connection, Reply, several};
 use crate::cluster::{Cluster, Setup, eventually, require};
-use crate::differential::wire::{Connection, Reply, several};
 
 fn port(cluster: &Cluster, id: usize) -> String {
     cluster.address(id).rsplit(':').next().expect("a port").to_owned()

@@ -13,6 +13,7 @@ pub mod http;
 mod ports;
 mod relay;
 mod release;
+pub mod resp;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -25,10 +26,14 @@ use tempfile::TempDir;
 pub use binary::{benches, cargo, kv_node};
 pub use ports::{free_port, free_port_block};
 use relay::Relay;
-pub use release::{Release, groups_node_of_18e0686};
+pub use release::Release;
 
 /// How long a test waits for an event before it fails.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Longer than the stalls of a busy machine, which must not change the leader under a test. A
+/// failover takes up to twice as long.
+pub const ELECTION_TIMEOUT_MS: &str = "1500";
 
 /// How a cluster is started.
 #[derive(Clone, Default)]
@@ -43,8 +48,7 @@ pub struct Setup {
     pub program: Option<PathBuf>,
     /// Additional variables for every node.
     pub variables: Vec<(String, String)>,
-    /// Uses the default election timeout. Otherwise it is fixed at 500 ms, so that a short pause of
-    /// a busy machine does not change the leader under a test.
+    /// Uses the default election timeout. Otherwise it is [`ELECTION_TIMEOUT_MS`].
     pub fast_failover: bool,
 }
 
@@ -198,8 +202,8 @@ impl Cluster {
         let node = &mut self.nodes[id - 1];
         assert!(node.child.is_none(), "node {id} is running");
         let mut command = Command::new(program);
-        if !self.fast_failover && program == kv_node() {
-            command.env("KV_ELECTION_TIMEOUT_MS", "500");
+        if !self.fast_failover {
+            command.env("KV_ELECTION_TIMEOUT_MS", ELECTION_TIMEOUT_MS);
         }
         command
             .args(&node.arguments)

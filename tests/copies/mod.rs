@@ -11,10 +11,10 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::archive::{archived, expect_equal, json, restore, state, sub_dir};
+use crate::cluster::resp::{Connection, Reply, Request, several, words};
 use crate::cluster::{Cluster, Setup, eventually, say};
 use crate::differential::collections::reads_of;
 use crate::differential::requests::DATABASES;
-use crate::differential::wire::{Connection, Reply, Request, several, words};
 use workload::Unit;
 
 /// The workload has this many parts. Every second one runs at a memory limit.

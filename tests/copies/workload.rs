@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::cluster::resp::{Request, words};
 use crate::differential::requests::{FORMS, Requests};
 use crate::differential::scripts::script;
-use crate::differential::wire::{Request, words};
 use crate::differential::{collections, functions, geo, hyperloglog};
 
 /// Forms of the commands that are not compared with Redis, and deadlines that pass during the test.

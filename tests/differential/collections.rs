@@ -5,7 +5,7 @@
 
 use fastrand::Rng;
 
-use super::wire::{Connection, Reply, Request, words};
+use crate::cluster::resp::{Connection, Reply, Request, words};
 
 pub(crate) const FORMS: &[&str] = &[
     "HSET|HMSET hk e v ?e=e",

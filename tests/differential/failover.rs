@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use super::functions::load;
-use super::wire::{Connection, several, words};
 use super::{Redis, compare};
+use crate::cluster::resp::{Connection, several, words};
 use crate::cluster::{Cluster, eventually};
 
 /// How many rounds the client sends before the leader is killed, and after it.

@@ -2,9 +2,9 @@
 
 use fastrand::Rng;
 
-use super::wire::{Connection, Reply, Request, several, words};
 use super::{Pair, run_family};
 use crate::cluster::eventually;
+use crate::cluster::resp::{Connection, Reply, Request, several, words};
 
 pub(crate) const FORMS: &[&str] = &[
     "FUNCTION LOAD ?REPLACE library",

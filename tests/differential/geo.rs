@@ -6,8 +6,8 @@ use fastrand::Rng;
 
 use super::requests::Requests;
 use super::ways::four_ways;
-use super::wire::{Request, several, words};
 use super::{Pair, run_family};
+use crate::cluster::resp::{Request, several, words};
 
 pub(crate) const FORMS: &[&str] = &[
     "GEOADD gk ?NX|XX ?CH spot place spot place ?spot=place",

@@ -4,8 +4,8 @@ use fastrand::Rng;
 
 use super::requests::Requests;
 use super::ways::four_ways;
-use super::wire::{Connection, Reply, Request, several, words};
 use super::{Pair, run_family};
+use crate::cluster::resp::{Connection, Reply, Request, several, words};
 
 pub(crate) const FORMS: &[&str] = &[
     "PFADD pk ?items",

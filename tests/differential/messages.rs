@@ -2,8 +2,8 @@
 //! Redis.
 
 use super::Redis;
-use super::wire::{Connection, several};
 use crate::cluster::Cluster;
+use crate::cluster::resp::{Connection, several};
 
 const SUBSCRIPTIONS: &str =
     "SUBSCRIBE a b a; PSUBSCRIBE a* ?; SSUBSCRIBE a s; PING; UNSUBSCRIBE b x; SUNSUBSCRIBE s; GET k";

@@ -17,7 +17,6 @@ mod samples;
 pub(crate) mod scripts;
 mod table;
 mod ways;
-pub(crate) mod wire;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -25,11 +24,11 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
+use crate::cluster::resp::{Connection, Reply, Request, show_request, words};
 use crate::cluster::{Cluster, eventually, free_port, missing, say};
 use requests::{FORMS, NEWER_FORMS, Requests};
 use rules::{DIFFERENT, agree};
 use scripts::sent_by;
-use wire::{Connection, Reply, Request, show_request, words};
 
 /// How many seeds run by default. They use all nodes, and both protocols.
 const SEEDS: u64 = 4;

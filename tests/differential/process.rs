@@ -1,8 +1,8 @@
 //! `MONITOR`, `SHUTDOWN`, and what `INFO` tells of a run.
 
 use super::Pair;
-use super::wire::{Connection, several, words};
 use crate::cluster::eventually;
+use crate::cluster::resp::{Connection, several, words};
 
 /// The lines up to that of `ECHO end`, without times and ports.
 fn lines(monitor: &mut Connection) -> Vec<String> {

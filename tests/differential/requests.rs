@@ -12,8 +12,8 @@ use fastrand::Rng;
 
 use super::collections::{self, FILLING_FORMS};
 use super::scripts::script;
-use super::wire::Request;
 use super::{functions, geo, hyperloglog};
+use crate::cluster::resp::Request;
 
 pub(crate) const FORMS: &[&str] = &[
     "GET k",

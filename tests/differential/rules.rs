@@ -1,6 +1,6 @@
 //! Which replies may differ, and how. All others must be equal byte for byte.
 
-use super::wire::{Reply, Request};
+use crate::cluster::resp::{Reply, Request};
 
 /// When two different replies count as the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use super::wire::{Connection, Reply};
 use crate::cluster::Cluster;
+use crate::cluster::resp::{Connection, Reply};
 
 /// The elements of a reply, each of which has `width` items.
 fn elements(reply: &Reply, width: usize) -> Vec<Vec<Reply>> {

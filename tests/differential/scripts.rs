@@ -1,7 +1,7 @@
 //! Requests that a script sends. Each has the same reply as without a script, but for what Lua
 //! cannot express.
 
-use super::wire::Request;
+use crate::cluster::resp::Request;
 
 /// Sends requests, each of which stands after the number of its words, and returns their replies.
 const SCRIPT: &[u8] = b"

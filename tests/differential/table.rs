@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::wire::{Connection, Reply, several};
 use super::{Pair, Redis};
 use crate::cluster::Cluster;
+use crate::cluster::resp::{Connection, Reply, several};
 
 /// What differs on purpose: the command, the field, and why.
 const DIFFERENT: &[(&str, &str, &str)] = &[

@@ -10,8 +10,8 @@ use super::collections::{self, reads_of};
 use super::requests::{DATABASES, FORMS, NEWER_FORMS, Requests};
 use super::rules::agree;
 use super::scripts::script;
-use super::wire::{Connection, Reply, Request, several, show_request, words};
 use crate::cluster::Cluster;
+use crate::cluster::resp::{Connection, Reply, Request, several, show_request, words};
 
 /// Most bytes that a request may add to the log beyond its own, with the writes around it.
 const LOGGED_BYTES_MAX: usize = 2000;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::cluster::resp::{Connection, Reply, Request, show_request};
 use crate::differential::collections::{deadline_of, reads_of};
-use crate::differential::wire::{Connection, Reply, Request, show_request};
 
 /// What `XINFO STREAM FULL` says of streams, groups and consumers that a copy keeps.
 const STREAM_FIELDS: [&str; 11] = [

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 
 use super::{Redis, Workload, connect, is_valkey, run};
+use crate::cluster::resp::{Connection, Reply, Request, several, words};
 use crate::cluster::{Cluster, free_port};
-use crate::differential::wire::{Connection, Reply, Request, several, words};
 
 pub(super) fn bytes(reply: &Reply) -> Vec<u8> {
     let Reply::Bulk(_, bytes) = reply else { panic!("not a string: {reply:?}") };

@@ -18,10 +18,10 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
+use crate::cluster::resp::{Connection, Reply, Request, several, words};
 use crate::cluster::{Cluster, eventually, free_port};
 use crate::differential::redis_server;
 use crate::differential::requests::Requests;
-use crate::differential::wire::{Connection, Reply, Request, several, words};
 
 /// A server that ends at the first replicated command that fails, and checks all that it loads.
 struct Redis {

@@ -2,8 +2,8 @@
 
 use super::keys::bytes;
 use super::{Redis, Workload, connect, contents, run};
+use crate::cluster::resp::{Connection, Reply, several};
 use crate::cluster::{Cluster, Setup, eventually};
-use crate::differential::wire::{Connection, Reply, several};
 
 fn follow(redis: &Redis, cluster: &Cluster, id: usize) {
     run(&mut redis.connect(), &format!("REPLICAOF {}", cluster.address(id).replace(':', " ")));

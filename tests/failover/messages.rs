@@ -4,8 +4,8 @@
 use serde_json::Value;
 
 use crate::archive::{archived, restore, sub_dir};
+use crate::cluster::resp::{Connection, several};
 use crate::cluster::{Cluster, Setup, eventually};
-use crate::differential::wire::{Connection, several};
 
 /// With this, an election or a busy machine only delays a request, and disconnects no listener.
 const PATIENT: &str = "--write-timeout-ms=600000";

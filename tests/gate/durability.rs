@@ -1,14 +1,14 @@
 //! Promises about confirmed writes: a majority has them, and they are never lost.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use redis::Commands;
 
 use crate::cluster::{Cluster, Setup, eventually};
 use crate::replication::other_than;
 
-/// A shorter time until a node reports a write as not confirmed, so that the rows are quick.
+/// A shorter time until a node reports a write as not confirmed, so that the tests are quick.
 fn short_write_timeout() -> Vec<String> {
     vec!["--write-timeout-ms".into(), "2000".into()]
 }
@@ -20,7 +20,8 @@ fn set_first(client: &mut redis::Connection, key: &str, value: &str) {
 
 /// With two of three nodes down no write is confirmed, and the client gets an error. When one of
 /// them is back, writes work again.
-pub(crate) fn no_majority_no_confirmation() -> String {
+#[test]
+fn no_majority_no_confirmation() {
     let mut cluster = Cluster::start_with(Setup { arguments: short_write_timeout(), ..Setup::default() });
     let leader = cluster.leader();
     let (one, two) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -29,12 +30,9 @@ pub(crate) fn no_majority_no_confirmation() -> String {
     cluster.kill(one);
     let _: () = client.set("with two", "confirmed").expect("two of three confirm");
     cluster.kill(two);
-    let mut refusals = Vec::new();
     for attempt in 0..3 {
         let error = client.set::<_, _, ()>(format!("alone {attempt}"), "x").expect_err("one of three confirms nothing");
-        let code = error.code().unwrap_or_default().to_owned();
-        assert!(["UNKNOWN", "CLUSTERDOWN"].contains(&code.as_str()), "{error}");
-        refusals.push(code);
+        assert!(matches!(error.code(), Some("UNKNOWN" | "CLUSTERDOWN")), "{error}");
     }
     let read = client.get::<_, Option<String>>("before").expect_err("a read could be stale, so it fails, too");
     assert_eq!(read.code(), Some("CLUSTERDOWN"), "{read}");
@@ -51,12 +49,12 @@ pub(crate) fn no_majority_no_confirmation() -> String {
     }
     cluster.settle();
     cluster.expect_match();
-    format!("alone: {}", refusals.join(", "))
 }
 
 /// A disconnected follower answers no reads, because it may lack confirmed writes. Once connected
 /// again, it has all of them.
-pub(crate) fn cut_off_follower_catches_up() -> String {
+#[test]
+fn cut_off_follower_catches_up() {
     let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::default() });
     let leader = cluster.leader();
     let follower = other_than(leader);
@@ -84,12 +82,12 @@ pub(crate) fn cut_off_follower_catches_up() -> String {
         "pre-vote: a node that returns causes no election"
     );
     cluster.expect_match();
-    "200 writes caught up, leader undisturbed".into()
 }
 
 /// An isolated leader confirms no write and answers no read. Its unconfirmed writes are dropped
 /// when it is connected again.
-pub(crate) fn cut_off_leader_confirms_nothing() -> String {
+#[test]
+fn cut_off_leader_confirms_nothing() {
     let cluster = Cluster::start_with(Setup { cables: true, arguments: short_write_timeout(), ..Setup::default() });
     let old = cluster.leader();
     let others: Vec<usize> = (1..=3).filter(|id| *id != old).collect();
@@ -112,17 +110,16 @@ pub(crate) fn cut_off_leader_confirms_nothing() -> String {
     let _: () = cluster.client(old).set("tail", "through the old leader").expect("it forwards writes as a follower");
     cluster.settle();
     cluster.expect_match();
-    "unconfirmed tail dropped".into()
 }
 
 /// A client numbers its writes and remembers each confirmed one, while one node after the other is
 /// killed with -9 and started again. In the end every confirmed write is on every node.
-pub(crate) fn kill_nine_loses_nothing() -> String {
+#[test]
+fn kill_nine_loses_nothing() {
     let rounds = if cfg!(debug_assertions) { 6 } else { 12 };
     let mut cluster = Cluster::start();
     let (done, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     let addresses: Vec<String> = (1..=3).map(|id| cluster.address(id)).collect();
-    let mut longest = Duration::ZERO;
     let confirmed = std::thread::scope(|scope| {
         let writer = scope.spawn(|| write_until(&done, &count, &addresses));
         for round in 0..rounds {
@@ -131,9 +128,7 @@ pub(crate) fn kill_nine_loses_nothing() -> String {
             std::thread::sleep(Duration::from_millis(37 * (round % 5)));
             cluster.kill(victim);
             let survivors: Vec<usize> = (1..=3).filter(|id| *id != victim).collect();
-            let killed = Instant::now();
             cluster.leader_among(&survivors);
-            longest = longest.max(killed.elapsed());
             cluster.run(victim);
         }
         cluster.leader();
@@ -157,11 +152,6 @@ pub(crate) fn kill_nine_loses_nothing() -> String {
     }
     cluster.settle();
     cluster.expect_match();
-    format!(
-        "{} confirmed, 0 missing, {rounds} kills, at most {} ms without leader",
-        confirmed.len(),
-        longest.as_millis()
-    )
 }
 
 /// Writes numbered keys through any node that answers. Returns the numbers that were confirmed.

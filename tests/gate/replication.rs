@@ -9,7 +9,8 @@ use crate::cluster::{Cluster, Setup, eventually};
 
 /// The logs of the three nodes hold the same bytes, record by record, including headers and
 /// checksums.
-pub(crate) fn logs_hold_the_same_bytes() -> String {
+#[test]
+fn logs_hold_the_same_bytes() {
     let mut cluster = Cluster::start();
     let mut client = cluster.client(2);
     for key in 0..50 {
@@ -24,7 +25,6 @@ pub(crate) fn logs_hold_the_same_bytes() -> String {
         let frames = [&logs[0], &logs[1], &logs[2]].map(|log| log[index].frame());
         assert!(frames[0] == frames[1] && frames[1] == frames[2], "record {index} differs: {frames:?}");
     }
-    format!("{shortest} records equal")
 }
 
 fn read_log(cluster: &Cluster, id: usize) -> Vec<Entry> {
@@ -36,7 +36,8 @@ fn read_log(cluster: &Cluster, id: usize) -> Vec<Entry> {
 }
 
 /// A follower that was down gets the missing writes from the leader's log.
-pub(crate) fn catch_up_from_the_log() -> String {
+#[test]
+fn catch_up_from_the_log() {
     let mut cluster = Cluster::start();
     let leader = cluster.leader();
     let absent = other_than(leader);
@@ -53,12 +54,12 @@ pub(crate) fn catch_up_from_the_log() -> String {
     cluster.settle();
     assert!(checkpoints(&cluster, absent).is_empty(), "it needed no checkpoint");
     cluster.expect_match();
-    "500 writes caught up".into()
 }
 
 /// A follower that was down for so long that the leader's log no longer has the missing writes gets
 /// a checkpoint.
-pub(crate) fn catch_up_from_a_checkpoint() -> String {
+#[test]
+fn catch_up_from_a_checkpoint() {
     let arguments = vec!["--checkpoint-log-bytes".to_owned(), "200000".to_owned()];
     let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let leader = cluster.leader();
@@ -94,11 +95,11 @@ pub(crate) fn catch_up_from_a_checkpoint() -> String {
     cluster.run(absent);
     cluster.settle();
     cluster.expect_match();
-    format!("{written} writes, log truncated, checkpoint installed")
 }
 
 /// Every key that is written through one node can be read from every node.
-pub(crate) fn every_key_on_every_node() -> String {
+#[test]
+fn every_key_on_every_node() {
     let count: usize = if cfg!(debug_assertions) { 100 } else { 100_000 };
     let cluster = Cluster::start();
     let mut writer = cluster.client(1);
@@ -123,7 +124,6 @@ pub(crate) fn every_key_on_every_node() -> String {
         assert_eq!(present, count);
     }
     cluster.expect_match();
-    format!("{count} keys, each read from each node")
 }
 
 pub(crate) fn other_than(leader: usize) -> usize {

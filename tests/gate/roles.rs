@@ -1,13 +1,13 @@
 //! Promises about elections: there is one leader, and another node takes over when it fails.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use crate::cluster::{Cluster, run_kv_node};
 
 /// Three `kv-node serve` processes find each other and agree on a leader, and `kv-node status`
 /// shows all of them.
-pub(crate) fn three_serve_processes() -> String {
+#[test]
+fn three_serve_processes() {
     let cluster = Cluster::start();
     let leader = cluster.leader();
     for through in 1..=3 {
@@ -26,22 +26,19 @@ pub(crate) fn three_serve_processes() -> String {
             assert_eq!(node["member"], "voter");
         }
     }
-    format!("leader is node {leader}")
 }
 
 /// When the leader is killed, another node takes over in a higher term. The old leader returns as a
 /// follower.
-pub(crate) fn roles_come_from_elections() -> String {
+#[test]
+fn roles_come_from_elections() {
     let mut cluster = Cluster::start();
-    let mut pauses = Vec::new();
     let mut leaders = BTreeSet::new();
     for _ in 0..3 {
         let old = cluster.leader();
         let old_term = cluster.ask(old).expect("it answers")["term"].as_u64().expect("term");
         cluster.kill(old);
-        let killed = Instant::now();
         let new = cluster.leader();
-        pauses.push(killed.elapsed().as_millis());
         let status = cluster.ask(new).expect("it answers");
         assert_ne!(new, old);
         assert!(status["term"].as_u64().expect("term") > old_term, "a new leader has a higher term");
@@ -53,5 +50,4 @@ pub(crate) fn roles_come_from_elections() -> String {
         leaders.insert(new);
     }
     assert!(leaders.len() > 1);
-    format!("new leader after {pauses:?} ms")
 }

@@ -1,4 +1,4 @@
-//! Rows about the commands that a user types.
+//! Promises about the commands that a user types.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -6,13 +6,13 @@ use std::process::{Child, Command, Stdio};
 use redis::Commands;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::PLANTED;
 use crate::cluster::http::get;
 use crate::cluster::{benches, eventually, free_port_block, kv_node};
 
 /// `kv-node cluster` starts three nodes, names ports, leader and status page, stops all with
 /// Ctrl-C, and finds its data again.
-pub(crate) fn one_command() -> String {
+#[test]
+fn one_command_starts_three_nodes() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
     let (port, http_port) = (free_port_block(), free_port_block());
     for (start, before) in [None, Some("kept".to_owned())].into_iter().enumerate() {
@@ -38,7 +38,6 @@ pub(crate) fn one_command() -> String {
             assert!(std::net::TcpStream::connect(&address).is_err(), "a node still listens on {address}");
         }
     }
-    format!("ports {port} to {}", port + 2)
 }
 
 struct Running(Child);
@@ -90,7 +89,8 @@ fn connect(port: u16) -> redis::Connection {
 
 /// Every bench builds, runs, and reports throughput for its rows. Each row is measured with as few
 /// iterations as possible, because the figures do not matter here.
-pub(crate) fn every_bench_reports_throughput() -> String {
+#[test]
+fn heavy_every_bench_reports_throughput() {
     // Not where `cargo bench` keeps its results, which the next run is compared with.
     let results = tempfile::tempdir().expect("temporary directory");
     let mut running = Vec::new();
@@ -102,25 +102,11 @@ pub(crate) fn every_bench_reports_throughput() -> String {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         running.push((bench, command.spawn().expect("the bench starts")));
     }
-    let mut reports = Vec::new();
+    assert!(!running.is_empty(), "cargo names no bench");
     for (bench, child) in running {
         let output = child.wait_with_output().expect("the bench runs");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(output.status.success(), "{bench}: {text}\n{}", String::from_utf8_lossy(&output.stderr));
-        let count = text.lines().filter(|line| line.contains("thrpt:")).count();
-        assert!(count > 0, "{bench} reports no throughput:\n{text}");
-        reports.push(format!("{bench} {count}"));
+        assert!(text.contains("thrpt:"), "{bench} reports no throughput:\n{text}");
     }
-    assert!(!reports.is_empty(), "cargo names no bench");
-    format!("rows: {}", reports.join(", "))
-}
-
-/// The gate, asked for a row that is always red, says so and exits with 1.
-pub(crate) fn a_red_row_fails_the_gate() -> String {
-    let gate = std::env::current_exe().expect("this program has a path");
-    let output = Command::new(gate).arg(PLANTED).output().expect("the gate runs");
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(output.status.code(), Some(1), "{text}");
-    assert!(text.contains("RED") && text.contains("0 passed, 1 failed"), "{text}");
-    "exit status 1 on red".into()
 }

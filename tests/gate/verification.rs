@@ -9,7 +9,8 @@ use crate::wrong_state::{add_faults, newest_checkpoint};
 
 /// `verify` says MATCH when all nodes have the same hash at one index, recomputed from every stored
 /// byte.
-pub(crate) fn verify_says_match() -> String {
+#[test]
+fn verify_says_match() {
     let mut cluster = Cluster::start();
     let mut client = cluster.client(1);
     for key in 0..300 {
@@ -32,12 +33,12 @@ pub(crate) fn verify_says_match() -> String {
     cluster.kill(3);
     let (code, _) = cluster.verify(1);
     assert_eq!(code, 2, "without an answer from every node there is no MATCH");
-    format!("at index {}", nodes[0]["hash_index"])
 }
 
 /// When one node's data was changed on its disk, `verify` names exactly the keys that differ. The
 /// node then gets the data of the others.
-pub(crate) fn verify_names_what_differs() -> String {
+#[test]
+fn verify_names_what_differs() {
     let arguments = vec!["--checkpoint-log-bytes".to_owned(), "100000".to_owned()];
     let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
     let mut client = cluster.client(1);
@@ -73,5 +74,4 @@ pub(crate) fn verify_names_what_differs() -> String {
     });
     let mut client = cluster.client(3);
     assert_eq!(client.get("only on node 3"), Ok(None::<String>), "it serves the right data");
-    "exit status 1, both keys named, then replaced".into()
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::server::other_program;
+use crate::cluster::resp::{Connection, Reply, Request, several, show_request, words};
 use crate::differential::collections::{deadline_of, reads_of};
 use crate::differential::requests::Requests;
-use crate::differential::wire::{Connection, Reply, Request, several, show_request, words};
 
 /// Random commands use the databases 0, 1 and 15, and may flush them.
 pub(super) const DATABASES: [u32; 2] = [2, 14];

@@ -6,7 +6,7 @@ use super::data::{Streams, expect_equal, fill, write_randomly};
 use super::server::Redis;
 use super::{connect, import, one_node};
 use crate::cluster::eventually;
-use crate::differential::wire::{Request, several, words};
+use crate::cluster::resp::{Request, several, words};
 
 #[test]
 fn an_rdb_file_of_random_data_is_imported() {

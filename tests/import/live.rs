@@ -10,8 +10,8 @@ use super::data::{Streams, expect_equal, fill, write_randomly};
 use super::server::Redis;
 use super::{connect, import, one_node};
 use crate::cluster::certificates::{Authority, Validity};
+use crate::cluster::resp::{Connection, Reply, several};
 use crate::cluster::{Cluster, eventually, free_port, kv_node, say};
-use crate::differential::wire::{Connection, Reply, several};
 
 /// So that a slow machine sends no other random requests than a fast one.
 const RANDOM_ROUNDS: u64 = 200;

@@ -4,7 +4,7 @@ use super::data::{Streams, expect_equal};
 use super::server::Redis;
 use super::{connect, one_node};
 use crate::cluster::require;
-use crate::differential::wire::several;
+use crate::cluster::resp::several;
 use crate::manual::machine::{Site, Terminal};
 use crate::manual::pages::Page;
 

@@ -11,8 +11,8 @@ mod server;
 
 use std::process::Output;
 
+use crate::cluster::resp::Connection;
 use crate::cluster::{Cluster, run_kv_node};
-use crate::differential::wire::Connection;
 
 fn one_node() -> Cluster {
     let cluster = Cluster::start_one();

@@ -6,8 +6,8 @@ use super::data::{DATABASES, Streams, expect_equal, fill};
 use super::server::Redis;
 use super::{connect, one_node};
 use crate::cluster::Cluster;
+use crate::cluster::resp::{Connection, Reply, Request, several, words};
 use crate::differential::scripts::script;
-use crate::differential::wire::{Connection, Reply, Request, several, words};
 
 fn restore(redis: &mut Connection, key: &[u8], options: &str) -> Request {
     let replies = redis.ask_all(&["PEXPIRETIME", "DUMP"].map(|name| vec![name.into(), key.to_vec()]));

@@ -5,9 +5,9 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
+use crate::cluster::resp::Connection;
 use crate::cluster::{eventually, free_port};
 use crate::differential::redis_server;
-use crate::differential::wire::Connection;
 
 pub(super) struct Redis {
     pub(super) port: u16,

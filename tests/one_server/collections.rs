@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc;
 
 use super::{connect, last};
+use crate::cluster::resp::{Connection, Reply, several};
 use crate::cluster::{Cluster, eventually};
-use crate::differential::wire::{Connection, Reply, several};
 
 /// Each client has at least so many rounds before the kill, and after it.
 const ROUNDS: usize = 4;

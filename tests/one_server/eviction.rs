@@ -1,8 +1,8 @@
 //! Eviction: by every policy, for clients of any node, and through a failover.
 
 use super::{connect, last, start};
+use crate::cluster::resp::{Connection, several};
 use crate::cluster::{Cluster, eventually};
-use crate::differential::wire::{Connection, several};
 
 const LIMIT_BYTES: u64 = 200_000;
 /// About 350 keys with such a value fit.

@@ -2,8 +2,8 @@
 //! disconnected.
 
 use super::{connect, last, start};
+use crate::cluster::resp::{Connection, several};
 use crate::cluster::{Cluster, eventually};
-use crate::differential::wire::{Connection, several};
 
 fn listener(cluster: &Cluster, id: usize, requests: &str) -> Connection {
     let mut client = connect(cluster, id);

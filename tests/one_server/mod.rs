@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use crate::archive::{archived, restore, state};
+use crate::cluster::resp::{Connection, Reply, several, words};
 use crate::cluster::{Cluster, Setup, eventually};
-use crate::differential::wire::{Connection, Reply, several, words};
 
 /// With these, an election or a busy machine only delays a request.
 const PATIENT: [&str; 4] = ["--write-timeout-ms", "50000", "--script-timeout-ms", "50000"];

@@ -1,8 +1,8 @@
 //! Job queues: blocking pops on any node, and through a failover.
 
 use super::{connect, last, start};
+use crate::cluster::resp::{Connection, several};
 use crate::cluster::{Cluster, eventually};
-use crate::differential::wire::{Connection, several};
 
 fn await_blocked(cluster: &Cluster, id: usize, count: usize) {
     let mut client = connect(cluster, id);

@@ -1,8 +1,8 @@
 //! `WATCH` and `KV.WATCH` through nodes that lag or are cut off.
 
 use super::{connect, last};
+use crate::cluster::resp::{Connection, Reply, several};
 use crate::cluster::{Cluster, Setup, eventually};
-use crate::differential::wire::{Connection, Reply, several};
 
 /// What happens to the follower between `WATCH` and `EXEC`.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::lead;
 use super::wrong_state::{add_faults, newest_checkpoint};
+use crate::cluster::resp::{Connection, Reply, several};
 use crate::cluster::{Cluster, eventually, run_kv_node};
-use crate::differential::wire::{Connection, Reply, several};
 
 /// Three nodes with the same data, each of which has all of it in a checkpoint.
 fn with_data() -> Cluster {

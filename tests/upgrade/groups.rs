@@ -1,4 +1,4 @@
-//! Nodes with `Groups` of 18e0686 and of today serve the same groups.
+//! Nodes with `Groups` of an earlier release and of today serve the same groups.
 
 use std::io::{self, BufRead, BufReader, PipeReader, PipeWriter, Write};
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 
 use tempfile::TempDir;
 
-use crate::cluster::{Release, eventually, free_port, groups_node_of_18e0686};
+use crate::cluster::{Release, eventually, free_port};
 use crate::groups_node::{GROUPS, serve};
 
 /// It stops when it is dropped.
@@ -22,7 +22,7 @@ impl Node {
         let running = thread::spawn(move || match release {
             Release::Today => serve(&arguments, BufReader::new(input), output),
             _ => {
-                let ended = Command::new(groups_node_of_18e0686()).args(arguments).stdin(input).stdout(output).status();
+                let ended = Command::new(release.groups_node()).args(arguments).stdin(input).stdout(output).status();
                 assert!(ended.expect("it runs").success());
             }
         });
@@ -99,10 +99,20 @@ impl Nodes {
     }
 }
 
+/// As docs/upgrade.md says, a node goes back to this release with an empty directory.
 #[test]
 fn groups_of_18e0686_are_upgraded_node_by_node_and_a_node_can_go_back() {
-    let (old, new) = (Release::Of18e0686, Release::Today);
-    groups_node_of_18e0686();
+    upgrade_groups(Release::Of18e0686, "empty");
+}
+
+#[test]
+fn groups_of_70b3a89b_are_upgraded_node_by_node_and_a_node_can_go_back() {
+    upgrade_groups(Release::Of70b3a89b, "2");
+}
+
+/// Node 2 goes back to the old release with the directory `dir_to_go_back`.
+fn upgrade_groups(old: Release, dir_to_go_back: &str) {
+    let new = Release::Today;
     let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut all = Nodes { nodes: [None, None, None], addresses, dir, count: 0 };
@@ -129,12 +139,11 @@ fn groups_of_18e0686_are_upgraded_node_by_node_and_a_node_can_go_back() {
     all.expect_progress();
     (0..GROUPS).for_each(|group| assert_eq!(all.node(3).check(&format!("got-checkpoint {group}")), Ok(())));
 
-    // As docs/upgrade.md says, a node goes back with an empty directory.
-    all.start(2, old, "empty");
+    all.start(2, old, dir_to_go_back);
     (0..GROUPS).for_each(|group| eventually("its vote", || all.node(2).check(&format!("votes {group}"))));
     all.expect_progress();
 
-    for (id, dir) in [(2, "empty"), (3, "3")] {
+    for (id, dir) in [(2, dir_to_go_back), (3, "3")] {
         all.start(id, new, dir);
         all.expect_progress();
     }

@@ -1,9 +1,7 @@
 //! What level 4 of the store brings, before and after a cluster of 18e0686 has reached it.
 
-use redis::{Connection, Value};
-
 use crate::cluster::Release;
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, ask};
 
 /// Requests with their last reply. They start from any data, and leave `kept` and `bits`.
 const STEPS: &[(&str, &str)] = &[
@@ -36,9 +34,7 @@ const TOO_NEW: &[(u32, &str)] = &[
 
 #[test]
 fn new_commands_work_beside_18e0686_and_databases_after_the_upgrade() {
-    // A pause of a busy machine must neither fail a write nor change the chosen leader.
-    let patience = [("KV_WRITE_TIMEOUT_MS", "50000"), ("KV_ELECTION_TIMEOUT_MS", "3000")];
-    let mut nodes = Nodes::start_all_with(Release::Of18e0686, &patience);
+    let mut nodes = Nodes::start_all_patient(Release::Of18e0686);
     nodes.replace(1, Release::Today);
     nodes.replace(2, Release::Today);
     for (leader, through) in [(3, 1), (1, 1), (1, 2)] {
@@ -77,22 +73,4 @@ fn new_commands_work_beside_18e0686_and_databases_after_the_upgrade() {
     assert_eq!(ask(&mut nodes.client(3, 0), "LRANGE list 0 -1"), "[b]");
     assert_eq!(ask(&mut nodes.client(3, 1), "GETRANGE large 99999 -1"), "xy");
     nodes.expect_equal();
-}
-
-/// Sends requests that are separated by a semicolon and a blank. Returns the last reply as text.
-fn ask(client: &mut Connection, requests: &str) -> String {
-    let replies = requests.split("; ").map(|request| {
-        let words: Vec<&str> = request.split(' ').collect();
-        redis::cmd(words[0]).arg(&words[1..]).query(client).map_or_else(|error| error.to_string(), |reply| text(&reply))
-    });
-    replies.collect::<Vec<_>>().pop().expect("a request")
-}
-
-fn text(reply: &Value) -> String {
-    match reply {
-        Value::Int(number) => number.to_string(),
-        Value::BulkString(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Value::Array(items) => format!("[{}]", items.iter().map(text).collect::<Vec<_>>().join(" ")),
-        other => format!("{other:?}"),
-    }
 }

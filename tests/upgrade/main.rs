@@ -1,11 +1,15 @@
 //! A cluster of each earlier release can be upgraded node by node while clients write, and each
 //! node can go back until the upgrade is finished.
+//!
+//! The name of each test has the commit of the release that it needs. `.ci/run` runs those of the
+//! previous release, and `.ci/nightly` the others.
 
 #[path = "../cluster/mod.rs"]
 mod cluster;
 mod groups;
 mod groups_node;
 mod level_4;
+mod level_5;
 mod nodes;
 mod writer;
 
@@ -24,6 +28,11 @@ fn a_cluster_of_18e0686_is_upgraded_node_by_node_and_a_node_can_go_back() {
 }
 
 #[test]
+fn a_cluster_of_70b3a89b_is_upgraded_node_by_node_and_a_node_can_go_back() {
+    upgrade_node_by_node(Release::Of70b3a89b);
+}
+
+#[test]
 fn a_cluster_of_31b17bd_is_upgraded_by_replacing_its_machines() {
     replace_machines(Release::Of31b17bd);
 }
@@ -31,6 +40,11 @@ fn a_cluster_of_31b17bd_is_upgraded_by_replacing_its_machines() {
 #[test]
 fn a_cluster_of_18e0686_is_upgraded_by_replacing_its_machines() {
     replace_machines(Release::Of18e0686);
+}
+
+#[test]
+fn a_cluster_of_70b3a89b_is_upgraded_by_replacing_its_machines() {
+    replace_machines(Release::Of70b3a89b);
 }
 
 /// A node can go back to the old release until the cluster is at a feature level that it lacks.
@@ -54,7 +68,7 @@ fn upgrade_node_by_node(old: Release) {
         nodes.expect_equal();
     }
 
-    assert_eq!(nodes.feature_levels(), [old.levels().0; 3], "the level stays until it is raised");
+    assert_eq!(nodes.are_at_levels_of(old), Ok(()), "the levels stay until they are raised");
     if old == Release::Of31b17bd {
         let refusal = nodes.set_user(leader).expect_err("that release has no users");
         assert!(refusal.to_string().contains("until the rolling upgrade is complete"), "{refusal}");

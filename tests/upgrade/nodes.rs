@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use redis::{Connection, Value};
+
 use crate::cluster::{Cluster, Release, Setup, eventually};
 
 pub(crate) struct Nodes {
@@ -17,8 +19,13 @@ impl Nodes {
         Nodes::start_all_with(old, &[])
     }
 
-    /// The same with environment variables. A release ignores those that it does not know.
-    pub(crate) fn start_all_with(old: Release, variables: &[(&str, &str)]) -> Nodes {
+    /// The same, such that a pause of a busy machine neither fails a write nor changes the leader.
+    pub(crate) fn start_all_patient(old: Release) -> Nodes {
+        Nodes::start_all_with(old, &[("KV_WRITE_TIMEOUT_MS", "50000"), ("KV_ELECTION_TIMEOUT_MS", "3000")])
+    }
+
+    /// A release ignores the environment variables that it does not know.
+    fn start_all_with(old: Release, variables: &[(&str, &str)]) -> Nodes {
         let arguments = vec!["--checkpoint-log-bytes=12000".to_owned()];
         let variables = variables.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
         let mut nodes = Nodes { cluster: Cluster::prepare(Setup { arguments, variables, ..Setup::default() }), old };
@@ -31,7 +38,7 @@ impl Nodes {
     /// Starts a node that is not running, on the directory that it had.
     fn start(&mut self, id: usize, release: Release) {
         let more: &[&str] = if release == Release::Today { &["--hold-upgrade"] } else { &[] };
-        self.cluster.run_program(id, release.kv_node(), more);
+        self.cluster.run_program(id, &release.kv_node(), more);
     }
 
     /// Stops a node, expects that a release refuses its data directory and says why, and starts it
@@ -60,10 +67,7 @@ impl Nodes {
     }
 
     fn expect_level_of(&self, release: Release) {
-        eventually(&format!("the feature level of {release:?} on all nodes"), || {
-            let levels = self.feature_levels();
-            if levels == [release.levels().0; 3] { Ok(()) } else { Err(format!("{levels:?}")) }
-        });
+        eventually(&format!("the feature levels of {release:?} on all nodes"), || self.are_at_levels_of(release));
     }
 
     /// Creates a user through a node of today's release.
@@ -71,11 +75,14 @@ impl Nodes {
         redis::cmd("ACL").arg(&["SETUSER", "ada", "on", ">secret", "+ping"]).exec(&mut self.cluster.client(id))
     }
 
-    pub(crate) fn feature_levels(&self) -> [u16; 3] {
-        [1, 2, 3].map(|id| {
+    pub(crate) fn are_at_levels_of(&self, release: Release) -> Result<(), String> {
+        let (replication, store) = release.levels();
+        (1..=3).try_for_each(|id| {
             let status = eventually("an answer", || self.cluster.ask(id).ok_or("none"));
-            // 31b17bd does not report its level.
-            status["feature_level"].as_u64().unwrap_or(1) as u16
+            // 31b17bd reports no level, and no earlier release reports that of the store.
+            let level = |name: &str, unreported: u16| status[name].as_u64().map_or(unreported, |level| level as u16);
+            let levels = (level("feature_level", 1), level("store_level", store));
+            if levels == (replication, store) { Ok(()) } else { Err(format!("node {id} is at {levels:?}")) }
         })
     }
 
@@ -105,7 +112,7 @@ impl Nodes {
     }
 
     /// A connection to a node, in this database.
-    pub(crate) fn client(&self, id: usize, database: u32) -> redis::Connection {
+    pub(crate) fn client(&self, id: usize, database: u32) -> Connection {
         let mut client = self.cluster.client(id);
         if database != 0 {
             redis::cmd("SELECT").arg(database).exec(&mut client).expect("the node has databases");
@@ -138,5 +145,23 @@ impl Nodes {
             });
             assert!(output.0.success(), "{release:?} finds that nodes differ: {}", output.1);
         }
+    }
+}
+
+/// Sends requests that are separated by a semicolon and a blank. Returns the last reply as text.
+pub(crate) fn ask(client: &mut Connection, requests: &str) -> String {
+    let replies = requests.split("; ").map(|request| {
+        let words: Vec<&str> = request.split(' ').collect();
+        redis::cmd(words[0]).arg(&words[1..]).query(client).map_or_else(|error| error.to_string(), |reply| text(&reply))
+    });
+    replies.collect::<Vec<_>>().pop().expect("a request")
+}
+
+fn text(reply: &Value) -> String {
+    match reply {
+        Value::Int(number) => number.to_string(),
+        Value::BulkString(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Value::Array(items) => format!("[{}]", items.iter().map(text).collect::<Vec<_>>().join(" ")),
+        other => format!("{other:?}"),
     }
 }

@@ -1,0 +1,30 @@
+//! What level 5 of the store changes, before and after a cluster of 70b3a89b has reached it.
+
+use crate::cluster::Release;
+use crate::nodes::{Nodes, ask};
+
+/// The scores rise with the members, so the range is well defined.
+const REMOVAL: &str = "DEL z; ZADD z 1 a 2 b 3 c 4 d 5 e; ZREMRANGEBYLEX z [b [c; ZRANGE z 0 -1";
+
+#[test]
+fn a_range_of_members_is_removed_as_70b3a89b_does_until_the_upgrade() {
+    let mut nodes = Nodes::start_all_patient(Release::Of70b3a89b);
+    let left_by_old = ask(&mut nodes.client(1, 0), REMOVAL);
+    assert_ne!(left_by_old, "[a d e]", "that release has the defect");
+    nodes.replace(1, Release::Today);
+    nodes.replace(2, Release::Today);
+    for (leader, through) in [(3, 1), (1, 3), (1, 2)] {
+        nodes.lead(leader);
+        assert_eq!(ask(&mut nodes.client(through, 0), REMOVAL), left_by_old, "through {through}, leader {leader}");
+        nodes.expect_equal();
+    }
+
+    nodes.replace(3, Release::Today);
+    nodes.upgrade();
+    assert_eq!(ask(&mut nodes.client(2, 1), REMOVAL), "[a d e]");
+    // A restart applies each entry at the level that it had.
+    nodes.replace(3, Release::Today);
+    assert_eq!(ask(&mut nodes.client(3, 0), "ZRANGE z 0 -1"), left_by_old);
+    assert_eq!(ask(&mut nodes.client(3, 1), "ZRANGE z 0 -1"), "[a d e]");
+    nodes.expect_equal();
+}
