@@ -4,9 +4,9 @@ on:
   push:
     branches: [main]
   pull_request:
-  # New advisories appear without a commit.
+  # For the long tests, and for new advisories, which appear without a commit.
   schedule:
-    - cron: "17 4 * * 1"
+    - cron: "17 4 * * *"
 
 permissions:
   contents: read
@@ -21,7 +21,7 @@ env:
 jobs:
   tests:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 180
     # .ci/setup installs Debian's packages, and tests create network namespaces and mount file systems.
     container:
       image: rust:1.95-bookworm
@@ -35,6 +35,8 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run
+      - if: github.event_name == 'schedule'
+        run: .ci/nightly
 
   advisories:
     runs-on: ubuntu-24.04

@@ -200,7 +200,7 @@ fn simulate(seed: u64, disks: &Disks, wrong_states: bool) {
 }
 
 #[test]
-fn a_replica_always_equals_its_log_whatever_its_own_disk_has() {
+fn heavy_a_replica_always_equals_its_log_whatever_its_own_disk_has() {
     let disks = Disks::default();
     for seed in 1..=8 {
         simulate(seed, &disks, false);
@@ -216,7 +216,7 @@ fn a_wrong_state_is_replaced_on_its_own_disk() {
 }
 
 #[test]
-fn the_simulator_finds_data_without_their_position() {
+fn heavy_the_simulator_finds_data_without_their_position() {
     let disks = Disks { tears_commits: true, ..Disks::default() };
     let fails = |seed| catch_unwind(AssertUnwindSafe(|| simulate(seed, &disks, false))).is_err();
     assert!((1..=8).any(fails), "the states differ");

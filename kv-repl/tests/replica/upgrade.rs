@@ -187,7 +187,7 @@ fn both_versions_conform() {
 }
 
 #[test]
-fn two_versions_agree_while_faults_happen() {
+fn heavy_two_versions_agree_while_faults_happen() {
     (1..=8).for_each(|seed| simulate(seed, false));
 }
 
