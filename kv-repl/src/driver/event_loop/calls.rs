@@ -6,10 +6,11 @@
 //! ```
 //!
 //! A connection delivers each message once or ends, so a request is never repeated: only the
-//! program knows whether that would be harmless. When the connection ends, all calls on it are
-//! lost. An answer that comes later finds no call with its id, and is ignored.
+//! program knows whether that would be harmless. Request and answer travel on two connections,
+//! one dialed by each node. When this node's ends, or the peer replaces its own, all calls to that
+//! peer are lost. An answer that comes later finds no call with its id, and is ignored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,6 +54,11 @@ pub(crate) struct Calls {
     /// The number of waiting calls at which those that the program has given up are removed.
     waiting_max: usize,
     answering: Arc<Semaphore>,
+    /// The peers that have dialed this process.
+    greeted: BTreeSet<Member>,
+    /// Answers that wait for a connection to their caller, and the room that they take.
+    held: Vec<(Member, CallReply)>,
+    held_kib: usize,
 }
 
 impl Calls {
@@ -60,7 +66,8 @@ impl Calls {
     /// so a late answer to an earlier process matches no call of this one.
     pub(crate) fn new(nonce: u64) -> Calls {
         let answering = Arc::new(Semaphore::new(ANSWERING_KIB));
-        Calls { last_id: nonce, waiting: BTreeMap::new(), waiting_max: 64, answering }
+        let (waiting, greeted, held) = Default::default();
+        Calls { last_id: nonce, waiting, waiting_max: 64, answering, greeted, held, held_kib: 0 }
     }
 
     /// Notes a call to `to`, and returns the message.
@@ -95,6 +102,32 @@ impl Calls {
             let _ = reply.send(Err(CallError::Lost));
         }
     }
+
+    /// A peer has dialed this node. Answers on its previous connection may be lost.
+    pub(super) fn greeted(&mut self, peer: Member) {
+        if !self.greeted.insert(peer) {
+            self.disconnected(peer);
+        }
+    }
+
+    /// Keeps an answer until there is a connection. If too many wait, the old ones are dropped.
+    fn hold(&mut self, to: Member, reply: CallReply) {
+        if self.held_kib >= CALLING_KIB {
+            (self.held, self.held_kib) = Default::default();
+        }
+        self.held_kib += room_of(&reply);
+        self.held.push((to, reply));
+    }
+
+    fn take_held(&mut self, peer: Member) -> Vec<CallReply> {
+        let replies: Vec<_> = self.held.extract_if(.., |(to, _)| *to == peer).map(|(_, reply)| reply).collect();
+        self.held_kib -= replies.iter().map(room_of).sum::<usize>();
+        replies
+    }
+}
+
+fn room_of(reply: &CallReply) -> usize {
+    reply.answer.as_ref().map_or(SHORT_KIB, |answer| room_for(answer) as usize)
 }
 
 impl<S: StateMachine, R: LogReader> Task<S, R> {
@@ -132,6 +165,19 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             // Meanwhile the other node may have another address, and so another link.
             core.tell(NodeEvent::CallAnswered { to: from, reply: CallReply { id, answer } });
         });
+    }
+
+    /// A caller may have seen the handshake of a new connection before this node has.
+    pub(super) fn send_answer(&mut self, to: Member, reply: CallReply) {
+        if self.raft.connected().any(|peer| peer == to) {
+            self.send(to, Message::CallReply(reply));
+        } else {
+            self.calls.hold(to, reply);
+        }
+    }
+
+    pub(super) fn send_held_answers(&mut self, to: Member) {
+        self.calls.take_held(to).into_iter().for_each(|reply| self.send(to, Message::CallReply(reply)));
     }
 
     /// Has this node's program answer a request, in a task of its own.

@@ -85,7 +85,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             NodeEvent::Transfer { to, reply } => drop(reply.send(self.transfer(now, to))),
             NodeEvent::AskedDurable(reply) => drop(reply.send(self.durable_logs())),
             NodeEvent::AskedCheckpoint(reply) => self.fail_unless(self.apply.push(ApplyTask::AskedCheckpoint(reply))),
-            NodeEvent::CallAnswered { to, reply } => self.send(to, Message::CallReply(reply)),
+            NodeEvent::CallAnswered { to, reply } => self.send_answer(to, reply),
             NodeEvent::CheckpointFinished => self.fail_unless(self.apply.push(ApplyTask::CheckpointFinished)),
             NodeEvent::CheckpointWanted { needed } => {
                 self.fail_unless(self.apply.push(ApplyTask::Checkpoint { needed }))
@@ -208,6 +208,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 self.see_connection(now, peer);
                 self.raft.handle_connected(now, peer, connection);
                 self.tell_removal(peer.id);
+                self.send_held_answers(peer);
                 if self.raft.leader() == Some(peer.id) {
                     self.origin.send_again(now);
                 }
@@ -225,7 +226,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 self.shared.count_failed_connection(peer);
                 self.raft.handle_unreachable(now, peer);
             }
-            PeerEvent::Greeted { peer, address } => self.handle_greeting(now, peer, &address),
+            PeerEvent::Greeted { peer, address } => {
+                self.calls.greeted(peer.member);
+                self.handle_greeting(now, peer, &address);
+            }
             // These come late: the cluster is founded already.
             PeerEvent::Empty { .. } | PeerEvent::Found { .. } => {}
         }
