@@ -31,7 +31,7 @@ fn locks(node: usize) -> Vec<(String, Pipeline)> {
 
 /// The first two nodes go on from the last stamp. The third shows that this time is behind.
 #[test]
-fn locks_last_their_ttl_while_the_time_catches_up_after_a_restart() {
+fn locks_and_deliveries_last_while_the_time_catches_up_after_a_restart() {
     let mut cluster = Cluster::start_with(Setup { clock_offsets: [-60, 0, 0], ..Setup::default() });
     eventually("the cluster knows TTLs", || {
         cmd("SET").arg("first").arg("").arg("PX").arg(1).exec(&mut cluster.client(2))
@@ -53,6 +53,12 @@ fn locks_last_their_ttl_while_the_time_catches_up_after_a_restart() {
             held.push((key, sent));
         }
     }
+    let mut stream = pipe();
+    stream.cmd("XGROUP").arg(&["CREATE", "jobs", "workers", "$", "MKSTREAM"]).cmd("XADD").arg(&["jobs", "*", "n", "1"]);
+    let delivered = Instant::now();
+    stream.cmd("XREADGROUP").arg(&["GROUP", "workers", "ada", "STREAMS", "jobs", ">"]);
+    stream.exec(&mut clients[0]).expect("the entry is delivered");
+    let mut is_claimed = false;
     cluster.run(3);
     eventually("the locks expire", || {
         for client in &mut clients {
@@ -63,7 +69,12 @@ fn locks_last_their_ttl_while_the_time_catches_up_after_a_restart() {
                 !is_gone
             });
         }
-        if held.is_empty() { Ok(()) } else { Err(format!("{held:?}")) }
+        let claim = cmd("XAUTOCLAIM").arg(&["jobs", "workers", "bob"]).arg(TTL_MS).arg(&["0", "JUSTID"]).clone();
+        is_claimed |=
+            claim.query::<(String, Vec<String>, Vec<String>)>(&mut clients[1]).is_ok_and(|reply| !reply.1.is_empty());
+        let idle = delivered.elapsed();
+        assert!(!is_claimed || idle + RESOLUTION >= Duration::from_millis(TTL_MS), "claimed after {idle:?}");
+        if held.is_empty() && is_claimed { Ok(()) } else { Err(format!("{held:?}")) }
     });
 
     eventually("the time is right again", || {

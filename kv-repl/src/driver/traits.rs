@@ -139,6 +139,12 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
         None
     }
 
+    /// The same for a state machine that needs the `stamp_ms` which the command will get. By
+    /// default, this calls [`extend_ttls`](Self::extend_ttls).
+    fn extend_ttls_at(command: &[u8], _stamp_ms: u64, extend: &mut dyn FnMut(u64) -> u64) -> Option<Bytes> {
+        Self::extend_ttls(command, extend)
+    }
+
     /// The current state, as an image that later commands do not change.
     fn view(&self) -> Self::View;
 

@@ -10,6 +10,10 @@ use crate::driver::audit::{Audit, AuditedSlice, StateCorruption};
 use crate::driver::traits::{BoxError, StateMachine};
 use crate::types::Index;
 
+/// The idle time of a stream entry is protected like a TTL of this length. A consumer names its
+/// threshold only when it claims the entry.
+const IDLE_MS_MAX: u64 = 5 * 60 * 1000;
+
 impl StateMachine for Store {
     type Command = Bytes;
     type Outcome = Outcome;
@@ -51,6 +55,13 @@ impl StateMachine for Store {
             return None;
         }
         op.encode().ok().map(Bytes::from)
+    }
+
+    fn extend_ttls_at(command: &[u8], stamp_ms: u64, extend: &mut dyn FnMut(u64) -> u64) -> Option<Bytes> {
+        let mut op = Op::decode(command).ok()?;
+        let has_ttls = op.change_ttls(extend);
+        let has_deliveries = op.postpone_deliveries(stamp_ms, &mut || extend(IDLE_MS_MAX) - IDLE_MS_MAX);
+        (has_ttls || has_deliveries).then(|| op.encode().ok().map(Bytes::from))?
     }
 
     fn view(&self) -> ReadView {

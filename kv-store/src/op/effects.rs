@@ -3,7 +3,7 @@
 
 use super::Op;
 use super::condition::{Condition, Deadline, DeadlineCondition, PutManyCondition};
-use crate::collection::{CollectionOp, HashOp};
+use crate::collection::{CollectionOp, GroupOp, HashOp, StreamOp};
 use crate::outcome::Outcome;
 use crate::space::Space;
 
@@ -165,6 +165,35 @@ impl<'a> Op<'a> {
             }
             Time::Deadline(_) | Time::Expiry(..) => false,
         })
+    }
+
+    /// Makes the idle times that the op starts in consumer groups begin later, by the milliseconds
+    /// that `delay` returns. It delivers and claims the same entries as before, if it is applied at
+    /// `clock_ms`. Returns whether it starts any.
+    pub fn postpone_deliveries(&mut self, clock_ms: u64, delay: &mut dyn FnMut() -> u64) -> bool {
+        match self {
+            Op::Collection { op: CollectionOp::Stream { op: StreamOp::Group { op, .. }, at_ms }, .. } => {
+                let threshold_ms = match op {
+                    GroupOp::Read { .. } => &mut 0,
+                    GroupOp::Claim { claim, delivered_ms: None, .. } | GroupOp::ClaimIdle { claim, .. } => {
+                        &mut claim.idle_ms
+                    }
+                    _ => return false,
+                };
+                let delay_ms = delay();
+                *at_ms = Some(at_ms.unwrap_or(clock_ms).saturating_add(delay_ms));
+                if *threshold_ms > 0 {
+                    *threshold_ms = threshold_ms.saturating_add(delay_ms);
+                }
+                true
+            }
+            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.postpone_deliveries(clock_ms, delay),
+            Op::Transaction { then, otherwise, .. } => then
+                .iter_mut()
+                .chain(otherwise)
+                .fold(false, |has_any, op| op.postpone_deliveries(clock_ms, delay) | has_any),
+            _ => false,
+        }
     }
 
     /// Rewrites an op that has changed something at `clock_ms`, with this outcome, so that it does

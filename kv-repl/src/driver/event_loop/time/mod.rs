@@ -208,7 +208,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let mut needed = Slew::default();
         let mut extend = |ttl_ms| reading.extend(ttl_ms, &mut needed);
         let extended = entries.clone().map(|(kind, [_, command])| match kind {
-            kind::COMMAND => S::extend_ttls(command, &mut extend),
+            kind::COMMAND => S::extend_ttls_at(command, stamp_ms, &mut extend),
             _ => None,
         });
         let extended: Vec<Option<Bytes>> = extended.collect();
