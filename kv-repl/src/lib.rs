@@ -31,6 +31,7 @@ pub use driver::error::{
     TransferError, WriteError,
 };
 pub use driver::handle::backup::BackupError;
+pub use driver::handle::log_end::LogEnd;
 pub use driver::handle::log_lock::LogLock;
 pub use driver::handle::replica::Replica;
 pub use driver::lock::{Derived, DerivedCommand, LockError};

@@ -43,12 +43,16 @@ pub enum Obstacle {
     Restoring,
     /// The node was restored from another state than one of its peers, so they form no cluster.
     OtherBackup,
+    /// A write to the node's log has been waiting for the disk for
+    /// [`write_stall_max`](crate::raft::Options::write_stall_max) while the others commit without
+    /// it, or for twice as long.
+    DiskStalled,
 }
 
 impl Obstacle {
     /// Whether the obstacle lasts until an operator acts, so that waiting does not help.
     pub fn is_lasting(self) -> bool {
-        !matches!(self, Obstacle::CatchingUp | Obstacle::NoLeader | Obstacle::CheckingPeers)
+        !matches!(self, Obstacle::CatchingUp | Obstacle::NoLeader | Obstacle::CheckingPeers | Obstacle::DiskStalled)
     }
 }
 
@@ -59,6 +63,7 @@ impl fmt::Display for Obstacle {
             Obstacle::NoData => "this node has no data yet; waiting for the leader to send it",
             Obstacle::Removed => "this node was removed from its cluster",
             Obstacle::DiskFull => "this node's log cannot grow; free up disk space",
+            Obstacle::DiskStalled => "this node's disk has stalled: a sync of its log does not return",
             Obstacle::Diverged => "this node's state has diverged from the majority",
             Obstacle::OlderCopy => "this node's data directory is a stale copy; see its log messages for what to do",
             Obstacle::CatchingUp => "this node is still catching up with the leader",

@@ -87,6 +87,8 @@ pub(crate) struct Shared<S: StateMachine> {
     /// Notifies of every change of the core's or the state's position.
     pub(crate) moved: watch::Sender<()>,
     pub(crate) lease: ShownLease,
+    /// Where a leader has overwritten the end of the log: one index for each time.
+    pub(crate) overwrites: Mutex<Vec<Index>>,
     pub(crate) counters: Counters,
     /// The last entry in the newest checkpoint.
     pub(crate) checkpoint: Mutex<EntryId>,
@@ -181,6 +183,8 @@ pub(crate) struct CoreView {
     pub(crate) leader: Option<NodeId>,
     pub(crate) base: Index,
     pub(crate) last: Index,
+    /// The length of [`Shared::overwrites`] when the log ended with `last`.
+    pub(crate) overwrites_count: usize,
     pub(crate) durable: Index,
     pub(crate) committed: Index,
     pub(crate) leader_committed: Index,
@@ -246,6 +250,7 @@ impl<S: StateMachine> Shared<S> {
             waiting_reads: Mutex::new(Vec::new()),
             pending: Mutex::new(PendingWrites { batches: VecDeque::new(), next: 1, left_out: 0 }),
             receipts: Arc::default(),
+            overwrites: Mutex::default(),
             is_awaited: AtomicBool::new(false),
             marks: Mutex::new(VecDeque::new()),
             is_diverged: AtomicBool::new(false),
@@ -263,6 +268,7 @@ impl<S: StateMachine> Shared<S> {
                 leader: None,
                 base: Index::ZERO,
                 last: Index::ZERO,
+                overwrites_count: 0,
                 durable: Index::ZERO,
                 committed: Index::ZERO,
                 leader_committed: Index::ZERO,

@@ -9,7 +9,8 @@
 //! A vote is a promise, so it must outlast a crash. A candidate counts its own vote, and a voter
 //! sends its vote, only when it is durable. Then no node votes twice in a term, any two majorities
 //! of a term share a voter, and a term has one leader. A node does not begin another term while its
-//! last vote is on its way to the disk: on a slow disk no election would ever finish.
+//! last vote is on its way to the disk: on a slow disk no election would ever finish. The disks of
+//! the other voters may be slower than the timeout too, so it doubles until a term has a leader.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +18,9 @@ use super::{Raft, State};
 use crate::message::{Message, VoteReply, VoteRequest};
 use crate::planted::{self, Mistake};
 use crate::types::{HardState, Member};
+
+/// An election may take up to 32 timeouts.
+const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 
 pub(super) struct PreCandidate {
     /// The nodes that would vote for this one, itself included.
@@ -107,10 +111,18 @@ impl Raft {
         if self.writes.is_hard_state_durable() && candidate.granted.insert(self.me) {
             let is_ordered = candidate.is_ordered;
             let request = VoteRequest { term: self.hard_state.term, last: self.log.last(), is_ordered };
-            self.reset_election_timer();
+            self.await_election();
             self.send_to_voters(&Message::RequestVote(request));
             self.count_votes();
         }
+    }
+
+    /// This node's vote is durable. It waits for the result twice as long as in the term before,
+    /// if that had no leader either.
+    pub(super) fn await_election(&mut self) {
+        self.reset_election_timer();
+        let doublings = self.leaderless_terms.saturating_sub(1).min(BACKOFF_DOUBLINGS_MAX);
+        self.election_at = self.now.saturating_add(self.election_timeout.saturating_mul(1 << doublings));
     }
 
     /// Votes for the first candidate of a term whose log is not behind this node's own (section

@@ -153,7 +153,7 @@ impl Raft {
     /// The leader of this term has sent a message, perhaps with a waiver.
     pub(super) fn hear_leader(&mut self, leader: Member, waiver: Option<LeaseWaiver>) {
         self.election_at = self.now + self.election_timeout;
-        self.heard_leader_at = Some(self.now);
+        (self.heard_leader_at, self.leaderless_terms) = (Some(self.now), 0);
         let before = self.failover.watched.take();
         let assumed = planted::is(Mistake::WaiverAssumed).then(LeaseWaiver::default);
         let waiver = waiver.or(before.as_ref().map(|before| before.waiver)).or(assumed);

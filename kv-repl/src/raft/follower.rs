@@ -185,7 +185,7 @@ impl Raft {
         let State::Follower(follower) = &mut self.state else { return };
         if let Some(candidate) = follower.vote_due.take() {
             // The candidate gets a whole election timeout from now on, however long the disk took.
-            self.reset_election_timer();
+            self.await_election();
             self.send(candidate, Message::RequestVoteReply(VoteReply { term, granted: true }));
         }
         self.release_installed();

@@ -304,6 +304,7 @@ impl Raft {
     /// A candidate has won its election: appends the no-op of this term and sends heartbeats.
     pub(super) fn become_leader(&mut self) {
         let leader = Leader::new(self);
+        self.leaderless_terms = 0;
         self.enter(State::Leader(leader));
         self.append_own(kind::NOOP, Bytes::new());
         self.handle_leader_timeout();

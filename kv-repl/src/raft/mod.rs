@@ -148,6 +148,8 @@ pub struct Raft {
     election_at: Duration,
     /// How long a leader may be silent. Drawn anew for each election.
     election_timeout: Duration,
+    /// The terms that this node has entered since it last knew a leader.
+    leaderless_terms: u32,
     /// When this node last heard a leader.
     heard_leader_at: Option<Duration>,
     failover: Failover,
@@ -227,6 +229,7 @@ impl Raft {
             now,
             election_at: now,
             election_timeout: Duration::ZERO,
+            leaderless_terms: 0,
             heard_leader_at: None,
             failover: Failover::new(promised_until),
             quiet: Quiet::default(),
@@ -502,6 +505,7 @@ impl Raft {
         if hard_state.term > self.hard_state.term {
             self.end_watch();
             self.end_quiet_term();
+            self.leaderless_terms = self.leaderless_terms.saturating_add(1);
         }
         self.hard_state = hard_state;
         self.writes.set_hard_state(hard_state);
@@ -537,12 +541,6 @@ impl Raft {
         let (min, max) = (self.options.election_timeout_min, self.options.election_timeout_max);
         self.election_timeout = self.rng.between(min, max);
         self.election_at = self.now + self.election_timeout;
-    }
-
-    /// Whether the disk has not completed a write for `write_stall_max`.
-    fn is_stalled(&self) -> bool {
-        let stalled_at = self.writes.oldest_since().map(|since| since.saturating_add(self.options.write_stall_max));
-        stalled_at.is_some_and(|at| self.now >= at)
     }
 
     fn fresh_token(&mut self) -> u64 {

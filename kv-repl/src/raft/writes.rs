@@ -15,6 +15,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::Raft;
 use super::io::{Durable, Write};
 use crate::planted::{self, Mistake};
 use crate::types::{Entries, EntryId, HardState, Index};
@@ -146,6 +147,22 @@ impl Writes {
     /// Whether the last reset is durable.
     pub(super) fn is_reset_durable(&self) -> bool {
         self.reset_sequence <= self.durable_sequence
+    }
+}
+
+impl Raft {
+    /// Whether the disk has not completed a write for `write_stall_max`.
+    pub(super) fn is_stalled(&self) -> bool {
+        let stalled_at = self.writes.oldest_since().map(|since| since.saturating_add(self.options.write_stall_max));
+        stalled_at.is_some_and(|at| self.now >= at)
+    }
+
+    /// Whether a stalled disk keeps this node from serving. If no other disk is faster, that takes
+    /// twice as long: a slow cluster is better than none.
+    pub(crate) fn is_held_up_by_disk(&self) -> bool {
+        let waited = self.writes.oldest_since().map_or(Duration::ZERO, |since| self.now.saturating_sub(since));
+        let is_outrun = self.leader_committed() > self.writes.durable();
+        self.is_stalled() && (is_outrun || waited / 2 >= self.options.write_stall_max)
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kv_store::{Event, Events, Message, Space, Store};
+use kv_store::{Event, Events, Index, Message, Space, Store};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -57,7 +57,7 @@ struct Queue {
 
 #[derive(Default)]
 struct Waiting {
-    items: Vec<FeedItem>,
+    items: Vec<(Index, FeedItem)>,
     bytes: usize,
     wants_changes: bool,
 }
@@ -72,6 +72,11 @@ impl Feed {
 
     /// Takes the items that wait.
     pub fn take(&self) -> Vec<FeedItem> {
+        self.take_with_indexes().into_iter().map(|(_, item)| item).collect()
+    }
+
+    /// The same, each with the index of its entry. A gap has the index 0.
+    pub fn take_with_indexes(&self) -> Vec<(Index, FeedItem)> {
         let mut waiting = self.0.waiting.lock();
         waiting.bytes = 0;
         std::mem::take(&mut waiting.items)
@@ -108,20 +113,20 @@ pub(super) struct Feeding(Weak<Queue>);
 
 impl Feeding {
     /// Adds what an entry has done. Returns whether the feed still exists.
-    pub(super) fn add(&self, events: &Events, messages: &[Message]) -> bool {
+    pub(super) fn add(&self, index: Index, events: &Events, messages: &[Message]) -> bool {
         let Some(queue) = self.0.upgrade() else { return false };
         let waiting = &mut *queue.waiting.lock();
         let was_empty = waiting.items.is_empty();
         if waiting.wants_changes {
             events.iter().for_each(|event| match event {
                 Event::Changed { space, key, .. } => {
-                    waiting.push(FeedItem::Changed(space, Bytes::copy_from_slice(key)))
+                    waiting.push(index, FeedItem::Changed(space, Bytes::copy_from_slice(key)))
                 }
-                Event::Unlisted { space, .. } => waiting.push(FeedItem::AnyChanged(space)),
+                Event::Unlisted { space, .. } => waiting.push(index, FeedItem::AnyChanged(space)),
                 _ => {}
             });
         }
-        messages.iter().for_each(|message| waiting.push(FeedItem::Message(message.clone())));
+        messages.iter().for_each(|message| waiting.push(index, FeedItem::Message(message.clone())));
         if was_empty && !waiting.items.is_empty() {
             queue.news.notify_one();
         }
@@ -130,24 +135,24 @@ impl Feeding {
 
     pub(super) fn add_gap(&self) {
         if let Some(queue) = self.0.upgrade() {
-            queue.waiting.lock().push(FeedItem::Gap);
+            queue.waiting.lock().push(Index::ZERO, FeedItem::Gap);
             queue.news.notify_one();
         }
     }
 }
 
 impl Waiting {
-    fn push(&mut self, item: FeedItem) {
-        self.bytes += size_of::<FeedItem>()
+    fn push(&mut self, index: Index, item: FeedItem) {
+        self.bytes += size_of::<(Index, FeedItem)>()
             + match &item {
                 FeedItem::Message(Message::Published { channel, text, .. }) => channel.len() + text.len(),
                 FeedItem::Message(Message::Notice { key, .. }) | FeedItem::Changed(_, key) => key.len(),
                 _ => 0,
             };
         if self.bytes > BYTES_MAX {
-            (self.items, self.bytes) = (vec![FeedItem::Gap], 0);
+            (self.items, self.bytes) = (vec![(Index::ZERO, FeedItem::Gap)], 0);
         } else {
-            self.items.push(item);
+            self.items.push((index, item));
         }
     }
 }

@@ -314,7 +314,7 @@ impl Observer<Store> for History {
         kept.tails.retain(|tail| tail.add(entry, &effect, &mut state.machine));
         let messages = state.machine.take_messages();
         if let Some(events) = state.machine.events_mut().filter(|_| !kept.is_wrong) {
-            kept.feeds.retain(|feed| feed.add(events, &messages));
+            kept.feeds.retain(|feed| feed.add(index, events, &messages));
         }
         match state.machine.events_mut() {
             Some(events) if events.is_empty() => {}

@@ -19,6 +19,7 @@ use std::time::Duration;
 use tracing::{debug, info, warn};
 
 use super::Task;
+use crate::driver::obstacle::Obstacle;
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::message::Message;
 use crate::raft::Role;
@@ -71,5 +72,16 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             Ok(()) => info!(%to, "transferring leadership because this node's disk is full"),
             Err(error) => debug!(%error, "cannot transfer leadership"),
         }
+    }
+}
+
+/// Logs that the disk has stalled, or works again, when the node's obstacle changes.
+pub(super) fn log_stall(before: Option<Obstacle>, now: Option<Obstacle>) {
+    match [before, now].map(|obstacle| obstacle == Some(Obstacle::DiskStalled)) {
+        [false, true] => {
+            tracing::warn!("the disk has stalled: a sync of the log does not return, so this node cannot serve")
+        }
+        [true, false] if now.is_none() => tracing::info!("the disk responds again"),
+        _ => {}
     }
 }

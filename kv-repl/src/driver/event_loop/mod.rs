@@ -354,7 +354,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             _ if self.was_told_removal() => Some(Obstacle::Removed),
             (_, true, None) | (false, true, _) => Some(Obstacle::Removed),
             (false, false, _) => Some(Obstacle::NoData),
-            _ => self.is_refusing().then_some(Obstacle::DiskFull),
+            _ if self.is_refusing() => Some(Obstacle::DiskFull),
+            _ => self.raft.is_held_up_by_disk().then_some(Obstacle::DiskStalled),
         }
     }
 
@@ -490,18 +491,21 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             configuration = Arc::new(self.newest_configuration().clone());
             info!(%configuration, "cluster membership");
         }
+        let obstacle = self.obstacle();
+        disk_room::log_stall(self.shared.core.borrow().obstacle, obstacle);
         self.shared.see_core(CoreView {
             role: self.raft.role(),
             term: self.raft.term(),
             leader: self.raft.leader(),
             base: self.raft.base().index,
             last: self.raft.last().index,
+            overwrites_count: self.shared.overwrites.lock().len(),
             durable: self.raft.durable(),
             committed: self.raft.committed(),
             leader_committed: self.raft.leader_committed(),
             cause: self.raft.cause(),
             is_disk_full: self.is_refusing(),
-            obstacle: self.obstacle(),
+            obstacle,
             transfer_to: self.raft.transfer_to(),
             is_damaged: self.raft.is_damaged() || self.raft.lacks_entry_to_apply().is_some(),
             configuration,

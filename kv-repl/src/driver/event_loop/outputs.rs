@@ -17,7 +17,7 @@ use crate::driver::workers::log_writer::{GiveUpReason, LogTask};
 use crate::levels::LEASES_SINCE;
 use crate::message::Message;
 use crate::raft::{Apply, LogRead, LogReadResult, Output, ReadLog, Role};
-use crate::types::{Index, Member, NodeId};
+use crate::types::{Entry, Index, Member, NodeId};
 
 impl<S: StateMachine, R: LogReader> Task<S, R> {
     pub(super) fn carry_out(&mut self, now: Duration, output: Output) {
@@ -28,6 +28,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             }
             Output::Write(write) => {
                 self.keep_epochs(now);
+                let first = write.entries.first().map(Entry::index);
+                if let Some(first) = first.filter(|first| *first <= self.shared.core.borrow().last) {
+                    self.shared.overwrites.lock().push(first);
+                }
                 self.introductions.see(&write.entries);
                 self.time.see(&write.entries);
                 self.tell_log(now, LogTask::Write(write));

@@ -6,6 +6,7 @@ mod calls;
 #[cfg(feature = "store")]
 mod clock;
 mod leadership;
+pub(crate) mod log_end;
 pub(crate) mod log_lock;
 mod membership;
 pub(crate) mod replica;

@@ -174,7 +174,7 @@ impl<S: StateMachine> Replica<S> {
         let (phase, origin) = (bootstrap::phase(booted.restored.as_ref()), origin(&booted));
         // A restored node may still give up its own cluster.
         let founding = booted.founding.filter(|_| phase != Phase::Waiting);
-        let shared = shared(booted.state, &config);
+        let shared = shared(booted.state, booted.log.reader().last().index, &config);
         shared.is_diverged.store(booted.node.is_diverged, Ordering::Release);
         *shared.checkpoint.lock() = booted.checkpoint;
         shared.counters.checkpoints_skipped.add(booted.checkpoints.skipped_count.load(Ordering::Relaxed));
@@ -237,8 +237,9 @@ impl<S: StateMachine> Replica<S> {
     }
 }
 
-fn shared<S: StateMachine>(state: Replicated<S>, config: &ReplicaConfig) -> Arc<Shared<S>> {
+fn shared<S: StateMachine>(state: Replicated<S>, last: Index, config: &ReplicaConfig) -> Arc<Shared<S>> {
     let shared = Shared::new(state).keeping_changes(config.changes_bytes_max);
+    shared.core.send_modify(|core| core.last = last);
     #[cfg(feature = "testing")]
     config.manual_clock.iter().for_each(|clock| _ = shared.time.manual.set(clock.clone()));
     Arc::new(shared)

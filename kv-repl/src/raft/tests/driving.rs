@@ -3,8 +3,8 @@
 use super::lone::{SECOND, append, durable_at, elected, follower, heartbeat, outputs};
 use super::sim::member;
 use super::{id, index};
-use crate::message::{InstallSnapshot, InstallSnapshotReply, Message, Proposal, SnapshotResult};
-use crate::raft::{Options, ProposeError, Role, SnapshotProgress};
+use crate::message::{InstallSnapshot, InstallSnapshotReply, Message, Proposal, SnapshotResult, VoteReply};
+use crate::raft::{Options, ProposeError, Raft, Role, SnapshotProgress};
 use crate::types::{EntryId, Incarnation, Index, Member, kind};
 
 const NOW: std::time::Duration = SECOND.saturating_mul(3);
@@ -132,4 +132,29 @@ fn a_follower_takes_the_term_and_the_leader_from_a_heartbeat() {
     assert_eq!((raft.term().get(), raft.leader()), (4, Some(member(1).id)));
     raft.handle_message(NOW, member(1), append(4, EntryId::ZERO, 1, 1..=2));
     assert_eq!((raft.last(), raft.committed()), (id(4, 2), index(1)));
+}
+
+/// The other voters' disks may be slower than any fixed timeout.
+#[test]
+fn the_wait_for_votes_doubles_until_a_term_has_a_leader() {
+    let (mut raft, mut now) = (follower(5), SECOND * 3);
+    let mut campaign = |raft: &mut Raft| {
+        now = raft.poll_timeout().expect("it may campaign").max(now);
+        raft.handle_timeout(now);
+        raft.handle_message(
+            now,
+            member(1),
+            Message::PreVoteReply(VoteReply { term: raft.term().next(), granted: true }),
+        );
+        outputs(raft, now);
+        (now, raft.poll_timeout().expect("it waits for votes") - now)
+    };
+    for factor in [1, 2, 4, 8, 16, 32, 32] {
+        let (_, waits) = campaign(&mut raft);
+        assert!((SECOND / 2 * factor..=SECOND * factor).contains(&waits), "{waits:?} is not {factor} timeouts");
+    }
+    let (now, _) = campaign(&mut raft);
+    raft.handle_message(now, member(1), append(raft.term().get(), id(1, 5), 0, 6..=6));
+    outputs(&mut raft, now);
+    assert!(campaign(&mut raft).1 <= SECOND);
 }

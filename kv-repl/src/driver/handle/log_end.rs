@@ -1,0 +1,37 @@
+//! Tells entries that a node had at one moment from those that it got later.
+
+use super::replica::Replica;
+use crate::driver::traits::StateMachine;
+use crate::types::Index;
+
+/// Where a node's log ended at one moment. Every entry up to there was proposed before that moment.
+///
+/// ```
+#[doc = include_str!("../../doc/ledger.md")]
+#[doc = include_str!("../../doc/node.md")]
+/// let end = node.log_end();
+/// let later = node.mark().await?;
+/// assert!(!node.had_entry(end, later));
+#[doc = include_str!("../../doc/end.md")]
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogEnd {
+    last: Index,
+    overwrites_count: usize,
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// The present end of this node's log, with the entries that are not committed yet.
+    pub fn log_end(&self) -> LogEnd {
+        let core = self.inner.shared.core.borrow();
+        LogEnd { last: core.last, overwrites_count: core.overwrites_count }
+    }
+
+    /// Whether the entry that this node has applied at `index` was in its log at `end`. It was not
+    /// if a leader has overwritten that part since. A checkpoint that was received since is not
+    /// noticed.
+    pub fn had_entry(&self, end: LogEnd, index: Index) -> bool {
+        let overwrites = &self.inner.shared.overwrites;
+        index <= end.last && overwrites.lock().iter().skip(end.overwrites_count).all(|first| index < *first)
+    }
+}
