@@ -58,6 +58,22 @@ fn flags_go_before_variables_and_variables_before_the_file() {
     assert_eq!(values(&text(&printed.stdout)), values(&lines), "{}", text(&printed.stderr));
 }
 
+#[test]
+fn drop_in_turns_on_the_settings_that_are_not_set() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory");
+    let path = dir.path().join("node.toml");
+    let file = "id = 1\ndir = 'd'\nlisten = 7001\npeer-listen = 7101\npeers = ['1=h:1']\n\
+                drop-in = true\nhide-cluster = false\n";
+    std::fs::write(&path, file).expect("written");
+    let arguments = ["print", "--at-least-once-pops=no", "--config", path.to_str().expect("a plain path")];
+    let printed = text(&config(&arguments, &[("KV_LIST_ALL_CLIENTS", "0")]).stdout);
+    let printed = printed.split_whitespace().collect::<Vec<_>>().join(" ");
+    let expected = "drop-in = true # file at-least-once-pops = false # --at-least-once-pops announce-as-redis = true # file \
+                    list-all-clients = false # KV_LIST_ALL_CLIENTS disconnect-when-unavailable = true # file \
+                    hide-cluster = false # file";
+    assert!(printed.contains(expected), "{printed}");
+}
+
 /// Kubernetes sets `KV_PORT` for a Service named kv.
 #[test]
 fn unknown_variables_are_reported_and_ignored() {

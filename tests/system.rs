@@ -17,6 +17,7 @@ mod manual;
 mod network;
 mod one_server;
 mod operator;
+mod outages;
 mod recover;
 mod releases;
 mod settings;

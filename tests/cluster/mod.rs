@@ -273,6 +273,16 @@ impl Cluster {
         self.cables(one, other).for_each(Relay::cut);
     }
 
+    /// Closes the connections that one node has dialed to another. It can dial again at once.
+    pub fn reset(&self, from: usize, to: usize) {
+        self.cables(from, to).filter(|relay| relay.is_from(from)).for_each(Relay::reset);
+    }
+
+    /// The process of a running node.
+    pub fn pid(&self, id: usize) -> u32 {
+        self.nodes[id - 1].child.as_ref().expect("the node is running").id()
+    }
+
     /// Repairs the cables between two nodes.
     pub fn heal(&self, one: usize, other: usize) {
         self.cables(one, other).for_each(Relay::heal);

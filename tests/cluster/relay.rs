@@ -44,9 +44,18 @@ impl Relay {
         (self.from, self.to) == (one, other) || (self.from, self.to) == (other, one)
     }
 
+    pub fn is_from(&self, node: usize) -> bool {
+        self.from == node
+    }
+
     pub fn cut(&self) {
+        self.state.lock().expect("no panic under the lock").cut = true;
+        self.reset();
+    }
+
+    /// Closes the present connections.
+    pub fn reset(&self) {
         let mut state = self.state.lock().expect("no panic under the lock");
-        state.cut = true;
         for stream in state.streams.drain(..) {
             // The peer may have closed it already.
             let _ = stream.shutdown(Shutdown::Both);

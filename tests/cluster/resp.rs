@@ -69,6 +69,17 @@ impl Connection {
         rest.len()
     }
 
+    /// Whether more has arrived together with the last reply.
+    pub(crate) fn has_more(&self) -> bool {
+        !self.stream.buffer().is_empty()
+    }
+
+    /// The reply to one request, unless the connection ends first.
+    pub(crate) fn try_ask(&mut self, request: &str) -> io::Result<Reply> {
+        self.stream.get_mut().write_all(&encode(&words(request)))?;
+        read_reply(&mut self.stream)
+    }
+
     pub(crate) fn receive(&mut self) -> Reply {
         read_reply(&mut self.stream).expect("a reply")
     }

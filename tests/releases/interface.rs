@@ -89,7 +89,7 @@ impl Names {
         let place = |kind: &str| [&[kind], words].concat().join(" ");
         // Other lines may mention flags, too.
         let options = help.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
-        self.add(&place("flag"), options.filter_map(|line| line.split(' ').find(|word| word.starts_with("--"))));
+        self.add(&place("flag"), options.filter_map(|line| line.split([' ', '[']).find(|word| word.starts_with("--"))));
         self.add(&place("variable"), help.split("[env: ").skip(1).filter_map(|rest| rest.split([']', '=']).next()));
         let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
         let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());

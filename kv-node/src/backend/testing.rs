@@ -46,6 +46,8 @@ pub(crate) struct TestBackend {
     calls: Mutex<Vec<usize>>,
     /// The errors that every write and read gets, if set.
     refusal: Option<(WriteError, ReadError)>,
+    /// The same for only the call with this number, from 0.
+    pub(crate) refuses_once: Option<(usize, WriteError, ReadError)>,
     /// Writes are confirmed while this has a permit.
     confirmations: Semaphore,
     is_short_of_disk: AtomicBool,
@@ -98,6 +100,7 @@ impl TestBackend {
             clock,
             calls: Mutex::default(),
             refusal: None,
+            refuses_once: None,
             confirmations: Semaphore::new(1),
             is_short_of_disk: false.into(),
             hides_replica: false,
@@ -167,6 +170,14 @@ impl TestBackend {
         self.calls.lock().clone()
     }
 
+    /// Returns the errors of this call, if it is refused.
+    fn note_call(&self, ops_count: usize) -> Option<(WriteError, ReadError)> {
+        let calls = &mut *self.calls.lock();
+        let once = self.refuses_once.filter(|(number, ..)| *number == calls.len());
+        calls.push(ops_count);
+        self.refusal.or(once.map(|(_, write, read)| (write, read)))
+    }
+
     pub(crate) fn applied(&self) -> Index {
         self.replica.summary().applied
     }
@@ -181,9 +192,9 @@ impl Drop for TestBackend {
 
 impl Backend for TestBackend {
     fn submit(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<Outcome, WriteError>>> {
-        self.calls.lock().push(ops.len());
+        let refusal = self.note_call(ops.len());
         Box::pin(async move {
-            if let Some((error, _)) = self.refusal {
+            if let Some((error, _)) = refusal {
                 return vec![Err(error); ops.len()];
             }
             let outcomes = self.replica.submit(ops).await;
@@ -193,8 +204,8 @@ impl Backend for TestBackend {
     }
 
     fn barrier(&self) -> BoxFuture<'_, Result<Index, ReadError>> {
-        self.calls.lock().push(0);
-        self.refusal.map_or_else(|| Backend::barrier(&self.replica), |(_, error)| async move { Err(error) }.boxed())
+        self.note_call(0)
+            .map_or_else(|| Backend::barrier(&self.replica), |(_, error)| async move { Err(error) }.boxed())
     }
 
     fn status(&self) -> ReplicaStatus {

@@ -42,6 +42,9 @@ pub(super) struct ClusterArgs {
     /// HTTP port of the first node, for the status page and metrics. The others use the next ports
     #[arg(long, value_name = "PORT", overrides_with = "http_port", value_parser = clap::value_parser!(u16).range(1..=65_500))]
     http_port: Option<u16>,
+    /// Start the nodes with --drop-in, so that they behave as programs written for Redis expect
+    #[arg(long, overrides_with = "drop_in")]
+    drop_in: bool,
     #[command(flatten)]
     protected_mode: ProtectedMode,
     #[command(flatten)]
@@ -219,7 +222,8 @@ fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
             let options = options.into_iter().chain(http.clone().map(|address| ("--http", address)));
             let options = options.flat_map(|(option, value)| [option.into(), value.into()]);
             let files = [shell::option("dir", &dir)].into_iter().chain(args.protection());
-            let arguments = std::iter::once("serve".into()).chain(options).chain(files).collect();
+            let drop_in = args.drop_in.then(|| "--drop-in".into());
+            let arguments = std::iter::once("serve".into()).chain(options).chain(drop_in).chain(files).collect();
             Ok(NodePlan { id, clients, peers, http, dir, program: program.clone(), arguments })
         })
         .collect()

@@ -16,7 +16,7 @@ use super::{catalog, check_rights};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::connections::{Connection, UNBLOCKED, Unblocked};
-use crate::node::errors::read_error;
+use crate::node::errors::{WAIT_CUT_SHORT, read_error};
 use crate::node::waiters::{Place, Wanted};
 use crate::resp::Frame;
 use crate::spec::CommandError;
@@ -134,7 +134,11 @@ impl Blocked {
         };
         tokio::select! {
             biased;
-            how = unblocked => if matches!(how, Ok(Unblocked::Error)) { Err(Frame::error(UNBLOCKED)) } else { Ok(Woken::Unblocked) },
+            how = unblocked => match how {
+                Ok(Unblocked::Error) => Err(Frame::error(UNBLOCKED)),
+                Ok(Unblocked::Closing) => Err(Frame::error(WAIT_CUT_SHORT)),
+                Ok(Unblocked::Timeout) | Err(_) => Ok(Woken::Unblocked),
+            },
             () = sleep_until(self.until.unwrap_or_else(Instant::now)), if self.until.is_some() => Ok(Woken::Timeout),
             happened = event => Ok(Woken::By(happened)),
             refusal = cut_off => Err(refusal),

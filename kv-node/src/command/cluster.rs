@@ -16,7 +16,7 @@ use crate::node::staleness::Staleness;
 use crate::node::{FollowerMode, Node, split_address};
 use crate::resp::Frame;
 use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Request};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Request, Spec};
 use crate::util::hex::hex;
 use crate::util::slots::{SLOTS_COUNT, slot_of};
 
@@ -220,6 +220,15 @@ fn usable(members: &[Shown]) -> Vec<&Shown> {
     let has_leader = members.first().is_some_and(|first| first.is_leader && first.port > 0);
     let is_usable = |member: &&Shown| has_leader && member.port > 0 && (member.is_connected || member.is_leader);
     members.iter().filter(is_usable).collect()
+}
+
+/// Refuses `CLUSTER` on a node that passes for a standalone Redis.
+pub(super) fn check(node: &Node, command: &Spec) -> Result<(), CommandError> {
+    let is_standalone = node.options.hides_cluster && node.options.follower_mode == FollowerMode::Forward;
+    if is_standalone && command.group == Group::Cluster && command.name.starts_with("cluster|") {
+        return Err(CommandError::other("ERR This instance has cluster support disabled"));
+    }
+    Ok(())
 }
 
 /// Tells a cluster client where to send a request. `None` if this node takes it.

@@ -36,7 +36,7 @@ use kv_store::{KEY_BYTES_MAX, Op, Outcome, PairRef, Space};
 
 pub(crate) use self::function::Libraries;
 pub(crate) use self::kv::watch::{next_message, permitted_message};
-pub(crate) use self::pubsub::{is_confirmed_by_mail, may_listen};
+pub(crate) use self::pubsub::{ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen};
 pub(crate) use self::read::{CountedView, LoggedRead, Read};
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
 pub(crate) use self::server::info::process_memory_bytes;
@@ -364,15 +364,21 @@ fn note_use(client: &Client, command: &Spec, request: Request<'_>) {
 /// The command of a request, if the request is valid and the node can run it now.
 fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, CommandError> {
     let command = request.known()?;
+    if client.connection.is_sentinel() && !server::sentinel::has_command(command) {
+        return Err(CommandError::unknown(request.args));
+    }
     client.connection.activity.command.store(command.number, Relaxed);
     if !command.accepts(request.args.len()) {
         return Err(CommandError::Arity(command.name));
     }
     check_rights_to(client, command, request)?;
+    cluster::check(&client.node, command)?;
     if client.node.backend.is_loading() && !command.flags.contains(Flags::LOADING) {
         return Err(CommandError::Loading);
     }
-    if client.is_undecided && !is_about_node(command) {
+    // The commands of a refused `MULTI` would run one by one. They are refused themselves.
+    let is_bracket = command.group == Group::Transactions && command.keys.is_none();
+    if client.is_undecided && !is_about_node(command) && !is_bracket {
         return Err(CommandError::Other(errors::obstacle(&client.node)));
     }
     let backend = &client.node.backend;

@@ -2,17 +2,21 @@
 //! [hands them](crate::node::listeners) to its own subscribers.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use kv_store::{Op, Outcome};
+use futures::FutureExt;
+use kv_store::{Index, Op, Outcome};
 
 use super::table::{Command, help, misused_subcommand};
 use super::{Action, catalog, may_send};
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
 use crate::node::mailbox::Letter;
-use crate::node::subscriptions::Kind;
+use crate::node::sentinel::SWITCH_CHANNEL;
+use crate::node::subscription_start::Start;
+use crate::node::subscriptions::{Kind, Subscriber};
 use crate::resp::{Frame, Protocol};
 use crate::spec::flags::ANY_TIME;
 use crate::spec::keys::{KeyFlags, Keys, Reach};
@@ -194,22 +198,44 @@ pub(super) fn check(client: &Client, command: &Spec) -> Result<(), CommandError>
 /// closed, as in Redis.
 pub(crate) fn may_listen(client: &mut Client) -> bool {
     client.follow_users();
-    if client.monitor.is_some() && !super::server::process::may_monitor(client) {
-        return false;
-    }
-    if client.subscriptions.permitted_by == client.users.version {
+    if client.subscriptions.permitted_by == client.users.version && client.monitor.is_none() {
         return true;
     }
-    let is_permitted = |kind| {
-        let request: Vec<Bytes> =
-            [name_of(kind, "subscribe").into()].into_iter().chain(client.subscriptions.names(kind).cloned()).collect();
-        request.len() == 1 || may_send(client, catalog().resolve(&request)) == Some(true)
-    };
-    let may = !client.is_locked && !client.is_removed() && KINDS.into_iter().all(is_permitted);
+    let may = permits(client, &listening_requests(client));
     if may {
         client.subscriptions.permitted_by = client.users.version;
     }
     may
+}
+
+/// The requests that have made a connection a listener.
+fn listening_requests(client: &Client) -> Vec<Vec<Bytes>> {
+    let subscription = |kind| -> Vec<Bytes> {
+        [name_of(kind, "subscribe").into()].into_iter().chain(client.subscriptions.names(kind).cloned()).collect()
+    };
+    let monitor = client.monitor.as_ref().map(|_| vec![Bytes::from_static(b"monitor")]);
+    KINDS.into_iter().map(subscription).filter(|request| request.len() > 1).chain(monitor).collect()
+}
+
+fn permits(client: &Client, requests: &[Vec<Bytes>]) -> bool {
+    let is_permitted = |request: &Vec<Bytes>| may_send(client, catalog().resolve(request)) == Some(true);
+    !client.is_locked && !client.is_removed() && requests.iter().all(is_permitted)
+}
+
+/// Answers [`may_listen`] for a client that is busy with a request.
+pub(crate) fn listening_check(client: &Client) -> impl FnMut() -> bool + use<> {
+    let requests = listening_requests(client);
+    let mut copy = Client::in_name_of(client.login.clone(), Arc::clone(&client.users), Arc::clone(&client.node));
+    let mut permitted_by = None;
+    move || {
+        copy.follow_users();
+        permitted_by.replace(copy.users.version) == Some(copy.users.version) || permits(&copy, &requests)
+    }
+}
+
+/// Whether a request ends subscriptions. They must first get what was published before it.
+pub(crate) fn ends_subscriptions(client: &Client, request: Request<'_>) -> bool {
+    request.command.is_some_and(|command| command.name.ends_with("unsubscribe")) && client.subscriptions.follow_log()
 }
 
 const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
@@ -224,8 +250,9 @@ fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Actio
     if subscriptions.len() + names.len() > COUNT_MAX || subscriptions.bytes + bytes > BYTES_MAX {
         return confirm(client, vec![Frame::error("ERR too many subscriptions on this connection")]);
     }
+    let subscriber = Subscriber { connection: Arc::clone(&client.connection), start: Start::now(&client.node) };
     let add = |name: &Bytes| {
-        client.subscriptions.add(&client.node, &client.connection, kind, name);
+        client.subscriptions.add(&client.node, &subscriber, kind, name);
         confirmation(client, kind, "subscribe", Some(name))
     };
     let replies = names.iter().map(add).collect();
@@ -268,9 +295,12 @@ fn confirm(client: &mut Client, replies: Vec<Frame>) -> Result<Action, CommandEr
     for (kind, shown) in KINDS.into_iter().zip(&client.connection.activity.subscriptions) {
         shown.store(client.subscriptions.names(kind).len(), Relaxed);
     }
-    client
-        .node
-        .post(&client.connection, &Letter::confirmation(Frame::Several(replies), client.node.presence.version()));
+    // A letter, so that later changes need not wait for this one: many clients count on a
+    // subscription as soon as they have sent it.
+    let (presence, letter) = (client.node.presence.clone(), Letter::at(Letter::UNLOGGED, Frame::Several(replies)));
+    let version = if client.connection.is_sentinel() { 0 } else { presence.version() };
+    let counted = async move { presence.spread(version).await }.map(|()| Index::ZERO);
+    client.node.post_behind(Some(counted.boxed().shared()), &client.connection, &letter);
     client.has_confirmations = true;
     Ok(Action::Reply(Frame::Several(Vec::new())))
 }
@@ -285,6 +315,10 @@ pub(crate) fn is_confirmed_by_mail(client: &Client, request: Request<'_>) -> boo
 }
 
 fn publish(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
+    // Sentinel clients would send their password to the address in the message.
+    if kind == Kind::Channel && request[1] == SWITCH_CHANNEL {
+        return Err(CommandError::other(format!("ERR only the nodes themselves publish to {SWITCH_CHANNEL}")));
+    }
     // Now, because a subscriber may leave as soon as it has the message.
     let count = client.node.receivers_count(kind, &request[1]);
     let op = Op::Publish { channel: &request[1], text: &request[2], is_sharded: kind == Kind::ShardChannel };

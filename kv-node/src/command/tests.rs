@@ -9,6 +9,7 @@ mod limits;
 mod passwords;
 mod protection;
 mod recipes;
+mod refusals;
 mod replies;
 mod scripts;
 mod server;
@@ -122,9 +123,13 @@ impl Connected {
     }
 
     /// Waits until the server has closed the connection.
-    async fn expect_end(mut self) {
+    async fn expect_end(self) {
+        assert_eq!(self.read_to_end().await, "");
+    }
+
+    async fn read_to_end(mut self) -> String {
         let mut rest = Vec::new();
         timeout(PATIENCE, self.0.read_to_end(&mut rest)).await.expect("it is closed").expect("readable");
-        assert_eq!(String::from_utf8_lossy(&rest), "");
+        String::from_utf8_lossy(&rest).into_owned()
     }
 }

@@ -19,6 +19,8 @@ pub(super) const CLIENT_LIST: u8 = 7;
 pub(super) const FAILOVER: u8 = 12;
 pub(super) const KEY_USES: u8 = 16;
 pub(super) const PREPARE: u8 = 17;
+pub(super) const COMMITTED_BEFORE: u8 = 18;
+pub(super) const HEALTH: u8 = 19;
 
 impl Node {
     pub(super) async fn answer_call(self: Arc<Node>, request: Bytes) -> Bytes {
@@ -29,6 +31,8 @@ impl Node {
             [CURSOR, cursor @ ..] => self.cursors.answer_call(cursor).unwrap_or_default(),
             [PRESENCE, counts @ ..] => self.presence.answer_call(counts),
             [CLIENT_LIST] => self.answer_about_clients(),
+            [COMMITTED_BEFORE, age @ ..] => self.timeline.answer_call(age).unwrap_or_default(),
+            [HEALTH] => self.answer_about_health(),
             [FAILOVER] => self.hand_over().await,
             [KEY_USES, hashes @ ..] => {
                 self.uses.add_remote(hashes);

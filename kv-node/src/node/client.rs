@@ -47,6 +47,8 @@ pub(crate) struct Client {
     pub(crate) subscriptions: Subscriptions,
     /// Whether its mailbox may have replies, which later ones must not overtake.
     pub(crate) has_confirmations: bool,
+    /// Whether its mailbox may have invalidations that must leave with the next replies.
+    pub(crate) has_invalidations: bool,
     pub(crate) tracking: Option<Tracking>,
     /// The transaction that is open, if any.
     pub(crate) transaction: Option<Transaction>,
@@ -109,6 +111,7 @@ impl Client {
             staleness: Staleness::default(),
             subscriptions: Subscriptions::default(),
             has_confirmations: false,
+            has_invalidations: false,
             tracking: None,
             transaction: None,
             watched: Watches::default(),

@@ -23,7 +23,6 @@ use super::calls;
 use super::mailbox::Mailbox;
 use super::parking::Lease;
 use crate::auth::users::DEFAULT_USER;
-use crate::resp::Protocol;
 use crate::spec::Catalog;
 
 /// TCP keepalive probes a silent client after this time, as in Redis, so that one that has vanished
@@ -95,6 +94,16 @@ pub(crate) struct Endpoints {
     pub(crate) local: String,
     /// The file descriptor.
     pub(crate) descriptor: i32,
+    pub(crate) port: Port,
+}
+
+/// What a node is to the clients of a port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Port {
+    #[default]
+    Clients,
+    /// A Sentinel, without data.
+    Sentinel,
 }
 
 /// Who the client is, and what it has told about itself.
@@ -115,7 +124,7 @@ pub(crate) struct Names {
 /// What other connections can see of one.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// Counted from 1 since the node started.
+    /// Grows with each connection, and differs between nodes.
     pub(crate) id: u64,
     pub(crate) endpoints: Endpoints,
     started: Instant,
@@ -124,11 +133,13 @@ pub(crate) struct Connection {
     is_killed: AtomicBool,
     /// Whether its session ends, so that no command may block.
     is_ending: AtomicBool,
+    /// Whether that is because its input has ended.
+    has_hung_up: AtomicBool,
     blocked: Mutex<Option<oneshot::Sender<Unblocked>>>,
     pub(crate) activity: Activity,
     pub(crate) mailbox: Mailbox,
-    /// Those of the pops whose replies the session has not taken yet.
-    pub(crate) leases: Mutex<Vec<Lease>>,
+    /// That of the pop whose reply the session has not taken yet.
+    pub(crate) lease: Mutex<Option<Lease>>,
 }
 
 /// What a session is doing. Only the session itself writes it.
@@ -151,6 +162,8 @@ pub(crate) struct Activity {
     /// Bytes of replies that the client has not read.
     pub(crate) unread_bytes: AtomicUsize,
     pub(crate) is_read_only: AtomicBool,
+    /// Whether it has sent a command that needs a quorum.
+    pub(crate) uses_data: AtomicBool,
     /// Accepted from the client, and shown. No client is evicted here.
     pub(crate) is_never_evicted: AtomicBool,
     /// Whether its requests do not count as uses of their keys.
@@ -160,13 +173,15 @@ pub(crate) struct Activity {
 /// The reply after `CLIENT UNBLOCK ... ERROR`.
 pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
-/// How `CLIENT UNBLOCK` ends the command that a client waits for.
+/// How the command that a client waits for is ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unblocked {
     /// As if its timeout had passed.
     Timeout,
     /// With an error.
     Error,
+    /// The connection ends. Nothing may claim that the timeout has passed.
+    Closing,
 }
 
 impl Connection {
@@ -189,9 +204,10 @@ impl Connection {
             }),
             is_killed: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
+            has_hung_up: AtomicBool::new(false),
             blocked: Mutex::new(None),
             mailbox: Mailbox::default(),
-            leases: Mutex::default(),
+            lease: Mutex::default(),
             activity: Activity {
                 last_ms: AtomicU64::new(0),
                 command: AtomicU16::new(u16::MAX),
@@ -203,6 +219,7 @@ impl Connection {
                 redirect: AtomicI64::new(-1),
                 unread_bytes: AtomicUsize::new(0),
                 is_read_only: AtomicBool::new(false),
+                uses_data: AtomicBool::new(false),
                 is_never_evicted: AtomicBool::new(false),
                 touches_nothing: AtomicBool::new(false),
             },
@@ -219,7 +236,7 @@ impl Connection {
         let activity = &self.activity;
         activity.subscriptions.iter().for_each(|count| count.store(0, Relaxed));
         activity.redirect.store(-1, Relaxed);
-        self.mailbox.take(Protocol::Resp2, u64::MAX).for_each(drop);
+        self.mailbox.clear();
         activity.is_never_evicted.store(false, Relaxed);
         activity.touches_nothing.store(false, Relaxed);
     }
@@ -247,7 +264,7 @@ impl Connection {
         let (unblock, unblocked) = oneshot::channel();
         *self.blocked.lock() = Some(unblock);
         if self.is_ending.load(Relaxed) {
-            self.unblock(Unblocked::Timeout);
+            self.unblock(Unblocked::Closing);
         }
         unblocked
     }
@@ -266,10 +283,24 @@ impl Connection {
         self.blocked.lock().as_ref().is_some_and(|unblock| !unblock.is_closed())
     }
 
+    /// The client has closed its sending side, and may be gone.
+    pub(crate) fn hang_up(&self) {
+        self.has_hung_up.store(true, Relaxed);
+        self.end_waits();
+    }
+
+    pub(crate) fn has_hung_up(&self) -> bool {
+        self.has_hung_up.load(Relaxed)
+    }
+
+    pub(crate) fn is_sentinel(&self) -> bool {
+        self.endpoints.port == Port::Sentinel
+    }
+
     /// The session ends after its present requests: no command waits any longer.
     pub(crate) fn end_waits(&self) {
         self.is_ending.store(true, Relaxed);
-        self.unblock(Unblocked::Timeout);
+        self.unblock(Unblocked::Closing);
     }
 }
 

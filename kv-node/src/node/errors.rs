@@ -23,6 +23,7 @@ pub(crate) fn aborted(error: Frame) -> Frame {
 pub(crate) fn write_error(node: &Node, error: WriteError) -> Frame {
     let reason = match error {
         WriteError::Unknown => {
+            node.availability.note_failure();
             return Frame::error("UNKNOWN not acknowledged in time: the write may or may not have been applied");
         }
         WriteError::TooLarge => "ERR the command is too large to be replicated".into(),
@@ -56,6 +57,10 @@ pub(crate) fn read_error(node: &Node, error: ReadError) -> Frame {
     Frame::error(format!("{reason}; nothing was read"))
 }
 
+/// Stands for the reply to a request that was still waiting when its connection had to end. It is
+/// never sent.
+pub(crate) const WAIT_CUT_SHORT: &str = "CLOSING the connection ends";
+
 const DISK_FULL: &str = "MISCONF this node's log cannot grow, because its disk is full or too many files are open: \
      free disk space, or use another node";
 const DIVERGED: &str = "CLUSTERDOWN this node's state has diverged from the majority: use another node";
@@ -63,6 +68,7 @@ const STOPPING: &str = "CLUSTERDOWN this node is shutting down";
 
 /// Why a request found no leader in time, as far as the node knows.
 pub(crate) fn obstacle(node: &Node) -> Cow<'static, str> {
+    node.availability.note_failure();
     let status = node.backend.status();
     let reason = match status.obstacle.or(status.cluster.is_none().then_some(Obstacle::NotFounded)) {
         Some(Obstacle::NotFounded) => {
@@ -77,6 +83,7 @@ pub(crate) fn obstacle(node: &Node) -> Cow<'static, str> {
             return format!("CLUSTERDOWN this node was removed from its cluster: use {}", others(&status)).into();
         }
         Some(Obstacle::DiskFull) => DISK_FULL,
+        Some(Obstacle::DiskStalled) => "CLUSTERDOWN this node's disk has stalled: use another node",
         Some(Obstacle::Diverged) => DIVERGED,
         Some(Obstacle::OlderCopy) => {
             "CLUSTERDOWN this node's data directory is a stale copy (see its log for what to do): use another node"

@@ -8,8 +8,9 @@
 //! disconnected.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use kv_repl::{Feed, FeedItem};
 use kv_store::{Message, Space};
 use parking_lot::{Mutex, MutexGuard};
@@ -19,9 +20,9 @@ use tracing::warn;
 
 use super::Node;
 use super::connections::Connection;
-use super::mailbox::{Letter, MAILBOX_BYTES_MAX};
+use super::mailbox::{Gate, Letter, MAILBOX_BYTES_MAX};
 use super::notifications;
-use super::subscriptions::{Kind, Subscribers};
+use super::subscriptions::{Kind, Published, Source, Subscribers};
 use super::tracking::Caches;
 use crate::util::blocking::block;
 
@@ -40,7 +41,10 @@ pub(crate) struct Listeners {
 
 #[derive(Default)]
 pub(crate) struct Registry {
-    pub(crate) subscribers: Subscribers,
+    of_log: Subscribers,
+    of_sentinel: Subscribers,
+    /// All messages that were committed before this moment have been delivered.
+    current_at: Option<Instant>,
     pub(crate) caches: Caches,
 }
 
@@ -63,6 +67,17 @@ impl Node {
     pub(crate) fn catch_up_with_messages(&self) {
         self.begin_feed();
         self.dispatch();
+    }
+
+    /// Delivers all messages that the cluster has committed, or disconnects all listeners.
+    pub(crate) async fn catch_up_with_cluster(&self) {
+        let began = Instant::now();
+        if self.backend.barrier().await.is_err() {
+            return self.disconnect_listeners(&self.listeners.lock(), "this node cannot reach a leader");
+        }
+        self.catch_up_with_messages();
+        let current_at = &mut self.listeners.lock().current_at;
+        *current_at = Some(began).max(*current_at);
     }
 
     fn begin_feed(&self) {
@@ -93,9 +108,7 @@ impl Node {
                     continue;
                 }
                 self.begin_feed();
-                if self.backend.barrier().await.is_err() {
-                    self.disconnect_listeners(&self.listeners.lock(), "this node cannot reach a leader");
-                }
+                self.catch_up_with_cluster().await;
             }
         };
         tokio::join!(deliver, check);
@@ -106,21 +119,24 @@ impl Node {
         // as new as the items. Reading them can wait for a slow command, and must not hold the
         // registry meanwhile: other tasks wait for that lock without yielding their thread.
         let _turn = self.listeners.turn.try_lock().unwrap_or_else(|| block(|| self.listeners.turn.lock()));
-        let items = self.listeners.feed.get().map(Feed::take).unwrap_or_default();
+        let items = self.listeners.feed.get().map(Feed::take_with_indexes).unwrap_or_default();
         if items.is_empty() {
             return;
         }
         self.renew_users();
         let registry = &mut *self.listeners.lock();
-        for item in items {
+        for (index, item) in items {
+            let deliver = |kind, channel: &Bytes, text: &Bytes| {
+                registry.of_log.deliver(self, &Published { index, kind, channel, text }, registry.current_at);
+            };
             match item {
                 FeedItem::Message(Message::Published { channel, text, is_sharded }) => {
                     let kind = if is_sharded { Kind::ShardChannel } else { Kind::Channel };
-                    registry.subscribers.deliver(self, kind, &channel, &text);
+                    deliver(kind, &channel, &text);
                 }
                 FeedItem::Message(Message::Notice { space, key, name, setting }) => {
                     for (channel, text) in notifications::messages(&setting, space, &key, name) {
-                        registry.subscribers.deliver(self, Kind::Channel, &channel, &text);
+                        deliver(Kind::Channel, &channel, &text);
                     }
                 }
                 FeedItem::Changed(Space::SYSTEM, _) | FeedItem::AnyChanged(Space::SYSTEM) => {}
@@ -142,7 +158,12 @@ impl Node {
 
     /// Gives a message to a connection, or disconnects it if too many wait.
     pub(crate) fn post(&self, connection: &Connection, letter: &Arc<Letter>) {
-        if !connection.mailbox.put(letter) && connection.mailbox.close() {
+        self.post_behind(None, connection, letter);
+    }
+
+    /// The same, to be sent when a gate has opened.
+    pub(crate) fn post_behind(&self, gate: Option<Gate>, connection: &Connection, letter: &Arc<Letter>) {
+        if !connection.mailbox.put(letter, gate) && connection.mailbox.close() {
             self.connections.end(connection.id);
             warn!(client = connection.id, limit = MAILBOX_BYTES_MAX, "disconnected a client: too many unread messages");
         }
@@ -150,7 +171,15 @@ impl Node {
 }
 
 impl Registry {
+    pub(super) fn subscribers(&mut self, source: Source) -> &mut Subscribers {
+        match source {
+            Source::Log => &mut self.of_log,
+            Source::Sentinel => &mut self.of_sentinel,
+        }
+    }
+
+    /// The listeners that depend on the log.
     fn connections(&self) -> impl Iterator<Item = Arc<Connection>> {
-        self.subscribers.connections().cloned().chain(self.caches.live().map(|cache| Arc::clone(&cache.connection)))
+        self.of_log.connections().cloned().chain(self.caches.live().map(|cache| Arc::clone(&cache.connection)))
     }
 }

@@ -4,6 +4,8 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use futures::future::{BoxFuture, Shared};
+use kv_store::Index;
 use parking_lot::Mutex;
 
 use crate::resp::{Frame, Protocol};
@@ -11,26 +13,30 @@ use crate::resp::{Frame, Protocol};
 /// Most bytes of messages that wait for a client, as in Redis. Then it is disconnected.
 pub(crate) const MAILBOX_BYTES_MAX: usize = 32 << 20;
 
+/// Holds up a letter, and those behind it, until it is ready. The letter is dropped unless its
+/// entry comes after the resulting index.
+pub(crate) type Gate = Shared<BoxFuture<'static, Index>>;
+
 /// A message, which is encoded once for all its receivers.
 #[derive(Debug)]
 pub(crate) struct Letter {
     frame: Frame,
     bytes: usize,
     encoded: [OnceLock<Bytes>; 2],
-    /// It waits until the other nodes know this [version](super::presence::Presence::version) of
-    /// the subscriptions, and so do the letters behind it.
-    version: u64,
+    /// Of the entry that has published it.
+    index: Index,
 }
 
 impl Letter {
+    /// The index of what no entry has published.
+    pub(crate) const UNLOGGED: Index = Index::new(u64::MAX);
+
     pub(crate) fn new(items: Vec<Frame>) -> Arc<Letter> {
-        Letter::confirmation(Frame::Push(items), 0)
+        Letter::at(Letter::UNLOGGED, Frame::Push(items))
     }
 
-    /// The reply to a change of subscriptions. It is a letter so that later changes need not wait
-    /// for it: many clients count on a subscription as soon as they have sent it.
-    pub(crate) fn confirmation(frame: Frame, version: u64) -> Arc<Letter> {
-        Arc::new(Letter { bytes: frame.size_bytes(), frame, encoded: Default::default(), version })
+    pub(crate) fn at(index: Index, frame: Frame) -> Arc<Letter> {
+        Arc::new(Letter { bytes: frame.size_bytes(), frame, encoded: Default::default(), index })
     }
 }
 
@@ -39,7 +45,7 @@ pub(crate) struct Mailbox(Mutex<Waiting>);
 
 #[derive(Debug, Default)]
 struct Waiting {
-    letters: Vec<Arc<Letter>>,
+    letters: Vec<(Arc<Letter>, Option<Gate>)>,
     bytes: usize,
     is_closed: bool,
     waker: Option<Waker>,
@@ -48,13 +54,13 @@ struct Waiting {
 impl Mailbox {
     /// Returns `false` if it is full or closed.
     #[must_use]
-    pub(crate) fn put(&self, letter: &Arc<Letter>) -> bool {
+    pub(crate) fn put(&self, letter: &Arc<Letter>, gate: Option<Gate>) -> bool {
         let waiting = &mut *self.0.lock();
         if waiting.is_closed || waiting.bytes + letter.bytes > MAILBOX_BYTES_MAX {
             return false;
         }
         waiting.bytes += letter.bytes;
-        waiting.letters.push(Arc::clone(letter));
+        waiting.letters.push((Arc::clone(letter), gate));
         if let Some(waker) = waiting.waker.take() {
             waker.wake();
         }
@@ -71,24 +77,51 @@ impl Mailbox {
         self.0.lock().is_closed
     }
 
-    /// Ready when it has a letter, with the version that the first one waits for.
-    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<u64> {
+    /// Whether a letter for the client was dropped, or still waits.
+    pub(crate) fn has_undelivered(&self) -> bool {
+        let waiting = self.0.lock();
+        waiting.is_closed || !waiting.letters.is_empty()
+    }
+
+    pub(crate) fn clear(&self) {
         let waiting = &mut *self.0.lock();
-        if let Some(first) = waiting.letters.first() {
-            return Poll::Ready(first.version);
+        (waiting.letters, waiting.bytes) = (Vec::new(), 0);
+    }
+
+    /// Ready when it has a letter. The result says whether a gate holds up the first one.
+    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<bool> {
+        let waiting = &mut *self.0.lock();
+        if let Some((_, gate)) = waiting.letters.first() {
+            return Poll::Ready(gate.as_ref().is_some_and(is_shut));
         }
         waiting.waker.get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
         Poll::Pending
     }
 
-    /// Takes the letters up to the first one that waits for a later version than this.
-    pub(crate) fn take(&self, protocol: Protocol, known_version: u64) -> impl Iterator<Item = Frame> + use<> {
+    /// Waits until no gate holds up one of the present letters. Cancel safe.
+    pub(crate) async fn open_gates(&self) {
+        let shut = |(_, gate): &(_, Option<Gate>)| gate.clone().filter(is_shut);
+        let gates: Vec<Gate> = self.0.lock().letters.iter().filter_map(shut).collect();
+        for gate in gates {
+            gate.await;
+        }
+    }
+
+    /// Takes the letters up to the first one that a gate holds up.
+    pub(crate) fn take(&self, protocol: Protocol) -> impl Iterator<Item = Frame> + use<> {
         let waiting = &mut *self.0.lock();
-        let held =
-            waiting.letters.split_off(waiting.letters.iter().take_while(|one| one.version <= known_version).count());
-        waiting.bytes = held.iter().map(|letter| letter.bytes).sum();
-        std::mem::replace(&mut waiting.letters, held).into_iter().map(move |letter| {
+        let free_count = waiting.letters.iter().take_while(|(_, gate)| !gate.as_ref().is_some_and(is_shut)).count();
+        let held = waiting.letters.split_off(free_count);
+        waiting.bytes = held.iter().map(|(letter, _)| letter.bytes).sum();
+        let is_wanted = |(letter, gate): &(Arc<Letter>, Option<Gate>)| {
+            gate.as_ref().and_then(Gate::peek).is_none_or(|before| letter.index > *before)
+        };
+        std::mem::replace(&mut waiting.letters, held).into_iter().filter(is_wanted).map(move |(letter, _)| {
             Frame::Encoded(letter.encoded[protocol as usize].get_or_init(|| letter.frame.to_bytes(protocol)).clone())
         })
     }
+}
+
+fn is_shut(gate: &Gate) -> bool {
+    gate.peek().is_none()
 }

@@ -1,6 +1,7 @@
 //! The state that all client connections of a node share.
 
 pub(crate) mod access;
+pub(crate) mod availability;
 pub(crate) mod backups;
 mod calls;
 pub(crate) mod client;
@@ -24,6 +25,7 @@ pub(crate) mod sentinel;
 pub(crate) mod staleness;
 pub(crate) mod status;
 pub(crate) mod submit;
+pub(crate) mod subscription_start;
 pub(crate) mod subscriptions;
 pub(crate) mod tracking;
 pub(crate) mod transaction;
@@ -101,6 +103,11 @@ pub struct Node {
     preparations: preparation::Preparations,
     pub(crate) presence: presence::Presence,
     pub(crate) listeners: listeners::Listeners,
+    timeline: subscription_start::Timeline,
+    pub(crate) availability: availability::Availability,
+    peer_health: sentinel::PeerHealth,
+    /// Held by the one listener that does the work in the background.
+    background: tokio::sync::Mutex<()>,
     pub(crate) monitors: monitors::Monitors,
     pub(crate) process: process::Process,
     pub(crate) replicas: export::Replicas,
@@ -185,6 +192,13 @@ pub struct NodeOptions {
     pub lists_all_clients: bool,
     /// Whether `HELLO` names the server `redis`.
     pub announces_redis: bool,
+    /// Whether the node closes a client's connection, in place of replying `CLUSTERDOWN` or
+    /// `UNKNOWN` to a command on keys.
+    pub disconnects_when_unavailable: bool,
+    /// Whether `CLUSTER` fails as on a standalone Redis, unless followers redirect clients.
+    pub hides_cluster: bool,
+    /// The port on which the node is a Sentinel and nothing else.
+    pub(crate) sentinel_port: Option<u16>,
     /// The name under which Sentinel clients find the leader.
     pub sentinel_name: String,
     /// Whether the cluster's feature level rises only on request. The status tells it.
@@ -223,6 +237,9 @@ impl Default for NodeOptions {
             parks_pops: false,
             lists_all_clients: false,
             announces_redis: false,
+            disconnects_when_unavailable: false,
+            hides_cluster: false,
+            sentinel_port: None,
             sentinel_name: "mymaster".to_owned(),
             holds_upgrade: false,
             tls: None,
@@ -261,6 +278,10 @@ impl Node {
             preparations: Default::default(),
             presence: Default::default(),
             listeners: Default::default(),
+            timeline: Default::default(),
+            availability: Default::default(),
+            peer_health: Default::default(),
+            background: Default::default(),
             monitors: Default::default(),
             process: Default::default(),
             replicas: Default::default(),
@@ -296,6 +317,7 @@ impl Node {
 
     /// Does what its clients need between their requests. It never returns.
     pub(crate) async fn serve_in_background(self: Arc<Node>) {
+        let _alone = self.background.lock().await;
         // Eviction can block its task for a while. The set ends it with this one.
         let mut apart = tokio::task::JoinSet::new();
         apart.spawn(Arc::clone(&self).serve_eviction());
@@ -304,7 +326,9 @@ impl Node {
             self.serve_listeners(),
             self.serve_parking(),
             self.prove_logins(),
-            self.announce_leaders()
+            self.record_timeline(),
+            self.watch_availability(),
+            self.serve_sentinel_clients()
         );
     }
 

@@ -66,7 +66,7 @@ impl Node {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let mut line = format!("{}.{:06} [{database} {origin}]", now.as_secs(), now.subsec_micros());
         write_words(&mut line, request).expect("a string takes all that is written to it");
-        let letter = Letter::confirmation(Frame::Simple(line.into()), 0);
+        let letter = Letter::at(Letter::UNLOGGED, Frame::Simple(line.into()));
         self.monitors.connections.lock().iter().for_each(|connection| self.post(connection, &letter));
     }
 }

@@ -1,11 +1,17 @@
-//! At-least-once delivery of blocking pops.
+//! Returns the elements of blocking pops that their clients did not get.
 //!
-//! The pop [parks](ParkOp) a copy of its elements under a name that a [`Lease`] holds. When the
-//! reply has been written, the node deletes the copy. A copy that no lease holds returns to its
-//! queue: by its own node at once, and by the leader if it stays for long.
+//! A pop [parks](ParkOp) a copy of its elements under a name that a [`Lease`] holds. When the reply
+//! has been written, the node deletes the copy. A copy that no lease holds returns to its queue.
+//! The two kinds of delivery differ in what counts as written, and in what happens after a crash:
+//!
+//! | delivery | name | written | the copy of a dead process |
+//! |---|---|---|---|
+//! | at most once | `popped:` node, process, random | the first byte | is deleted |
+//! | at least once | `parked:` node, random | the last byte | returns |
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,56 +24,79 @@ use tracing::info;
 
 use super::Node;
 
-/// Names are this, the node's id, and a random number.
-const PREFIX: &[u8] = b"parked:";
+const AT_LEAST_ONCE: &[u8] = b"parked:";
+const AT_MOST_ONCE: &[u8] = b"popped:";
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// A copy that never returns after a crash can wait, so that one entry deletes many.
+const RELEASE_DELAY: Duration = Duration::from_millis(20);
 /// The leader takes another node for dead if a copy of it stays for this long.
 const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Parking(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
+    /// Tells this run of the node from earlier ones.
+    process: u64,
     /// The names of leases, until their copies are deleted.
     held: Mutex<HashSet<Bytes>>,
-    delivered: Mutex<Vec<Bytes>>,
+    delivered: Mutex<HashSet<Bytes>>,
     news: Notify,
+    /// Whether a lease has ended whose pop may have been executed.
+    has_abandoned: AtomicBool,
+}
+
+impl Default for Parking {
+    fn default() -> Parking {
+        Parking(Arc::new(Shared { process: fastrand::u64(..), ..Shared::default() }))
+    }
 }
 
 /// Keeps parked elements from returning while their reply is on its way.
 #[derive(Debug)]
 pub(crate) struct Lease {
     parking: Parking,
+    /// Empty once the lease is over.
     pub(crate) name: Bytes,
 }
 
 impl Lease {
+    pub(crate) fn is_at_least_once(&self) -> bool {
+        self.name.starts_with(AT_LEAST_ONCE)
+    }
+
     /// The reply has been written, so the elements must not return.
     pub(crate) fn confirm(mut self) {
-        self.parking.0.delivered.lock().push(std::mem::take(&mut self.name));
+        self.parking.0.delivered.lock().insert(std::mem::take(&mut self.name));
         self.parking.0.news.notify_one();
+    }
+
+    /// The pop has certainly taken nothing.
+    pub(crate) fn discard(mut self) {
+        self.parking.0.held.lock().remove(&std::mem::take(&mut self.name));
     }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.parking.0.held.lock().remove(&self.name);
+        if !self.name.is_empty() {
+            self.parking.0.held.lock().remove(&self.name);
+            self.parking.0.has_abandoned.store(true, Relaxed);
+        }
     }
 }
 
 impl Node {
-    /// A lease for one pop, if this node delivers at least once.
-    pub(crate) fn lease(&self) -> Option<Lease> {
-        self.options.parks_pops.then(|| {
-            let name = Bytes::from([&self.parking_prefix()[..], &fastrand::u128(..).to_be_bytes()].concat());
-            self.parking.0.held.lock().insert(name.clone());
-            Lease { parking: self.parking.clone(), name }
-        })
-    }
-
-    fn parking_prefix(&self) -> Vec<u8> {
-        [PREFIX, &self.id().get().to_be_bytes()].concat()
+    /// A lease for one pop.
+    pub(crate) fn lease(&self) -> Lease {
+        let (node, random) = (self.id().get().to_be_bytes(), fastrand::u128(..).to_be_bytes());
+        let name = Bytes::from(match self.options.parks_pops {
+            true => [AT_LEAST_ONCE, &node, &random].concat(),
+            false => [AT_MOST_ONCE, &node, &self.parking.0.process.to_be_bytes(), &random].concat(),
+        });
+        self.parking.0.held.lock().insert(name.clone());
+        Lease { parking: self.parking.clone(), name }
     }
 
     /// Deletes the copies that were delivered, and returns those that were not, for ever.
@@ -75,6 +104,9 @@ impl Node {
         let release = async {
             loop {
                 self.parking.0.news.notified().await;
+                if !self.options.parks_pops {
+                    sleep(RELEASE_DELAY).await;
+                }
                 while !self.release_delivered().await {
                     sleep(SWEEP_INTERVAL).await;
                 }
@@ -84,52 +116,94 @@ impl Node {
             let mut first_seen = HashMap::new();
             loop {
                 sleep(SWEEP_INTERVAL).await;
-                self.return_abandoned(&mut first_seen).await;
+                self.sweep(&mut first_seen).await;
             }
         };
         tokio::join!(release, sweep);
     }
 
+    /// The same once more, after the last client has left.
+    pub(crate) async fn settle_pops(&self) {
+        self.release_delivered().await;
+        // This write follows all earlier pops of this node.
+        if self.parking.0.has_abandoned.load(Relaxed) && self.advance_clock(self.renew_users().version).await.is_ok() {
+            self.sweep(&mut HashMap::new()).await;
+        }
+    }
+
     /// Returns whether it has deleted all copies that were delivered before this call.
-    pub(crate) async fn release_delivered(&self) -> bool {
+    async fn release_delivered(&self) -> bool {
         let Shared { held, delivered, .. } = &*self.parking.0;
-        let names = delivered.lock().clone();
-        let delete = |names: &[Bytes]| {
-            encode(&Op::Delete { keys: names.iter().map(|name| &name[..]).collect() }.in_space(Space::SYSTEM))
-        };
-        let outcomes =
-            self.submit(names.chunks(OP_KEYS_MAX / 16).map(delete).collect(), self.renew_users().version).await;
+        let names: Vec<Bytes> = delivered.lock().iter().cloned().collect();
+        let outcomes = self.submit(deletions(&names), self.renew_users().version).await;
         let is_done = outcomes.iter().all(|outcome| matches!(outcome, Ok(Outcome::Count(_))));
         if is_done {
-            delivered.lock().drain(..names.len());
-            names.iter().for_each(|name| _ = held.lock().remove(name));
+            for set in [delivered, held] {
+                let set = &mut *set.lock();
+                names.iter().for_each(|name| _ = set.remove(name));
+            }
         }
         is_done
     }
 
-    async fn return_abandoned(&self, first_seen: &mut HashMap<Bytes, Instant>) {
+    /// Returns or deletes the copies that no process will deliver.
+    async fn sweep(&self, first_seen: &mut HashMap<Bytes, Instant>) {
         let mut copies = None;
         self.backend.read(&mut |state| copies = Some(state.space(Space::SYSTEM)));
-        let (mut ops, mut seen) = (Vec::new(), HashMap::new());
-        for (name, copy) in copies.iter().flat_map(|copies| copies.range(PREFIX, Some(b"parked;"))) {
-            let since = *seen
-                .entry(Bytes::copy_from_slice(name))
-                .or_insert(first_seen.get(name).copied().unwrap_or_else(Instant::now));
-            let is_abandoned = match name.starts_with(&self.parking_prefix()) {
-                true => !self.parking.0.held.lock().contains(name),
-                false => since.elapsed() >= PARKED_TIME_MAX && self.backend.role() == Role::Leader,
-            };
-            let from = Parked::of(copy).filter(|_| is_abandoned);
-            ops.extend(from.map(|from| encode(&ParkOp::Return { name }.on(from.key).in_space(from.space))));
+        let (mut returns, mut dead, mut seen) = (Vec::new(), Vec::new(), HashMap::new());
+        let ranges = [(AT_LEAST_ONCE, b"parked;"), (AT_MOST_ONCE, b"popped;")];
+        for (name, copy) in
+            copies.iter().flat_map(|all| ranges.iter().flat_map(|(from, to)| all.range(from, Some(*to))))
+        {
+            let since = first_seen.get(name).copied().unwrap_or_else(Instant::now);
+            let name = Bytes::copy_from_slice(name);
+            match (self.fate_of(&name, since), Parked::of(copy)) {
+                (Fate::Return, Some(from)) => {
+                    returns.push(encode(&ParkOp::Return { name: &name }.on(from.key).in_space(from.space)));
+                }
+                (Fate::Delete, _) => dead.push(name.clone()),
+                _ => {}
+            }
+            seen.insert(name, since);
         }
         *first_seen = seen;
         drop(copies);
-        if !ops.is_empty() {
-            let outcomes = self.submit(ops, self.renew_users().version).await;
-            let count = outcomes.iter().filter(|outcome| matches!(outcome, Ok(Outcome::Done))).count();
+        let outcomes = self.submit([returns, deletions(&dead)].concat(), self.renew_users().version).await;
+        let count = outcomes.iter().filter(|outcome| matches!(outcome, Ok(Outcome::Done))).count();
+        if count > 0 {
             info!(pops = count, "returned the elements of undelivered pops to their queues");
         }
     }
+
+    /// What this node does with a copy that it has seen `since` then.
+    fn fate_of(&self, name: &[u8], since: Instant) -> Fate {
+        let (kind, rest) = name.split_at(AT_LEAST_ONCE.len());
+        let Some((node, rest)) = rest.split_first_chunk() else { return Fate::Stay };
+        let node = u64::from_be_bytes(*node);
+        let is_overdue = || since.elapsed() >= PARKED_TIME_MAX && self.backend.role() == Role::Leader;
+        let is_member = || self.backend.status().configuration.members().any(|member| member.id.get() == node);
+        match (kind, node == self.id().get()) {
+            (_, true) if self.parking.0.held.lock().contains(name) => Fate::Stay,
+            (AT_MOST_ONCE, true) if !rest.starts_with(&self.parking.0.process.to_be_bytes()) => Fate::Delete,
+            (_, true) => Fate::Return,
+            (AT_LEAST_ONCE, false) if is_overdue() => Fate::Return,
+            (AT_MOST_ONCE, false) if is_overdue() && !is_member() => Fate::Delete,
+            (_, false) => Fate::Stay,
+        }
+    }
+}
+
+enum Fate {
+    Stay,
+    Return,
+    Delete,
+}
+
+fn deletions(names: &[Bytes]) -> Vec<Bytes> {
+    let delete = |names: &[Bytes]| {
+        encode(&Op::Delete { keys: names.iter().map(|name| &name[..]).collect() }.in_space(Space::SYSTEM))
+    };
+    names.chunks(OP_KEYS_MAX / 16).map(delete).collect()
 }
 
 fn encode(op: &Op<'_>) -> Bytes {

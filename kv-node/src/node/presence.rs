@@ -24,7 +24,7 @@ use kv_repl::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::time::{Instant, interval, sleep, timeout, timeout_at};
 
 use super::Node;
 use super::calls;
@@ -33,6 +33,7 @@ const ACCEPTED: &[u8] = &[1];
 /// A call ends with the topic that makes it this long.
 const CALL_BYTES: usize = 1 << 20;
 const CALL_TIME_MAX: Duration = Duration::from_secs(1);
+const SLOW_TIME: Duration = Duration::from_millis(100);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The counts of a node that was silent for this long are dropped.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -79,6 +80,8 @@ struct Link {
     known_version: u64,
     /// Whether it does not answer, or has a release that knows no such calls.
     is_deaf: bool,
+    /// Whether its last answer took longer than [`SLOW_TIME`].
+    is_slow: bool,
 }
 
 /// Counts for a topic until it is dropped.
@@ -139,17 +142,24 @@ impl Presence {
         self.0.tables.lock().version
     }
 
-    /// Waits until each peer that answers knows this version, and returns the latest one that they
-    /// know. Cancel safe.
-    pub(crate) async fn spread(&self, version: u64) -> u64 {
+    /// Waits until the peers know this version. It does not wait for those that do not answer, nor
+    /// for a slow minority. Cancel safe.
+    pub(crate) async fn spread(&self, version: u64) {
+        let patient_until = Instant::now() + SLOW_TIME;
         loop {
             let answered = self.0.answered.notified();
-            let listening = |link: &Link| if link.is_deaf { u64::MAX } else { link.known_version };
-            let known = self.0.tables.lock().links.values().map(listening).min().unwrap_or(u64::MAX);
-            if known >= version {
-                return known;
+            let is_overdue = Instant::now() >= patient_until;
+            {
+                let links = &mut self.0.tables.lock().links;
+                let nodes_count = links.len() + 1;
+                let mut behind: Vec<_> =
+                    links.values_mut().filter(|one| !one.is_deaf && one.known_version < version).collect();
+                behind.iter_mut().for_each(|link| link.is_slow |= is_overdue);
+                if 2 * behind.len() < nodes_count && behind.iter().all(|link| link.is_slow) {
+                    return;
+                }
             }
-            answered.await;
+            if is_overdue { answered.await } else { _ = timeout_at(patient_until, answered).await }
         }
     }
 
@@ -208,6 +218,7 @@ impl Presence {
                 continue;
             };
             is_heartbeat = false;
+            let called_at = Instant::now();
             let answer = timeout(CALL_TIME_MAX, node.backend.call_node(peer, call.into())).await;
             let is_deaf = {
                 let links = &mut self.0.tables.lock().links;
@@ -219,6 +230,7 @@ impl Presence {
                     Ok(Ok(_)) if link.number > 1 => *link = Link::default(),
                     _ => *link = Link { is_deaf: true, ..Link::default() },
                 }
+                link.is_slow = called_at.elapsed() >= SLOW_TIME;
                 link.is_deaf
             };
             self.0.answered.notify_waiters();

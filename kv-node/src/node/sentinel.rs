@@ -1,20 +1,30 @@
-//! What Sentinel clients need of a node: the members with their addresses, a message when the
-//! leader changes, and a way to change it from any node.
+//! What Sentinel clients need of a node: the members with their addresses and their health,
+//! messages when these change, and a way to change the leader from any node.
+//!
+//! ```text
+//! call   := 19
+//! answer := can serve:u8  Sentinel port, or 0:u16
+//! ```
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::join_all;
 use kv_repl::{NodeId, Role};
-use tokio::time::sleep;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
-use super::calls;
 use super::mailbox::Letter;
-use super::subscriptions::Kind;
-use super::{Node, split_address};
-use crate::resp::Frame;
+use super::subscriptions::{Kind, Published, Source};
+use super::{Node, calls, split_address};
 use crate::util::hex::hex;
 
-const CHANNEL: &str = "+switch-master";
+pub(crate) const SWITCH_CHANNEL: &str = "+switch-master";
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// A peer that takes longer to answer is down.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
 /// How often a node looks whether the leader has changed.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// The answer of a leader that has handed over. Any other is the text of an error.
@@ -30,8 +40,25 @@ pub(crate) struct Member {
     pub(crate) port: u16,
     /// Whether this node has a connection to it, or is it.
     pub(crate) is_connected: bool,
+    /// Whether it also answers, and can serve clients.
+    pub(crate) is_up: bool,
+    pub(crate) sentinel_port: Option<u16>,
     pub(crate) is_leader: bool,
     pub(crate) is_voter: bool,
+}
+
+/// What the peers have answered.
+#[derive(Default)]
+pub(super) struct PeerHealth {
+    /// Cancelled by the first Sentinel client. Until then no peer is asked.
+    unwanted: CancellationToken,
+    answers: Mutex<BTreeMap<NodeId, Health>>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Health {
+    is_down: bool,
+    sentinel_port: Option<u16>,
 }
 
 impl Node {
@@ -43,7 +70,10 @@ impl Node {
         let member = |(id, address, is_connected): (NodeId, &str, bool)| {
             let (host, port) = split_address(address);
             let (is_leader, is_voter) = (status.leader == Some(id), status.configuration.voter(id).is_some());
-            Member { id, run_id: self.run_id_of(id), host: host.to_owned(), port, is_connected, is_leader, is_voter }
+            let of_peer = || self.peer_health.answers.lock().get(&id).copied().unwrap_or_default();
+            let Health { is_down, sentinel_port } = if id == status.me.id { self.health() } else { of_peer() };
+            let (run_id, host, is_up) = (self.run_id_of(id), host.to_owned(), is_connected && !is_down);
+            Member { id, run_id, host, port, is_connected, is_up, sentinel_port, is_leader, is_voter }
         };
         let all = [(status.me.id, self.client_address(), true)].into_iter().chain(others);
         all.filter(|(id, ..)| status.configuration.members().any(|member| member.id == *id)).map(member).collect()
@@ -53,8 +83,64 @@ impl Node {
         format!("{}{:016x}", hex(&self.backend.status().cluster.unwrap_or_default()[..12]), id.get())
     }
 
-    /// Tells subscribers of each new leader, for ever.
-    pub(super) async fn announce_leaders(&self) {
+    fn health(&self) -> Health {
+        let is_down = self.availability.is_down() || self.availability.is_timing_out() || self.backend.is_loading();
+        Health { is_down, sentinel_port: self.options.sentinel_port }
+    }
+
+    pub(super) fn answer_about_health(&self) -> Bytes {
+        let Health { is_down, sentinel_port } = self.health();
+        [&[u8::from(!is_down)][..], &sentinel_port.unwrap_or(0).to_le_bytes()].concat().into()
+    }
+
+    /// From now on, [`Member::is_up`] follows the health of the peers.
+    pub(crate) fn begin_probing(&self) {
+        self.peer_health.unwanted.cancel();
+    }
+
+    /// Follows the leader and the health of the members, for ever.
+    pub(super) async fn serve_sentinel_clients(&self) {
+        self.options.sentinel_port.inspect(|_| self.begin_probing());
+        tokio::join!(self.announce_leaders(), self.announce_failures());
+    }
+
+    /// Tells subscribers of each follower that goes down, or comes back.
+    async fn announce_failures(&self) {
+        self.peer_health.unwanted.cancelled().await;
+        let mut were_up = BTreeMap::new();
+        loop {
+            join_all(self.backend.status().peers.iter().map(|peer| self.probe(peer.id))).await;
+            let members = self.members();
+            if let Some(leader) = members.iter().find(|member| member.is_leader) {
+                let master = format!("{} {} {}", self.options.sentinel_name, leader.host, leader.port);
+                for Member { id, host, port, is_up, .. } in members.iter().filter(|member| !member.is_leader) {
+                    if were_up.insert(*id, *is_up).unwrap_or(true) != *is_up {
+                        let channel = if *is_up { "-sdown" } else { "+sdown" };
+                        self.announce(channel, format!("slave {host}:{port} {host} {port} @ {master}"));
+                    }
+                }
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    async fn probe(&self, peer: NodeId) {
+        let answer = timeout(PROBE_TIME_MAX, self.backend.call_node(peer, Bytes::from_static(&[calls::HEALTH]))).await;
+        let answers = &mut *self.peer_health.answers.lock();
+        let health = answers.entry(peer).or_default();
+        match answer.as_ref().map(|answer| answer.as_deref()) {
+            Ok(Ok(&[can_serve, low, high, ..])) => {
+                let sentinel_port = Some(u16::from_le_bytes([low, high])).filter(|port| *port > 0);
+                *health = Health { is_down: can_serve == 0, sentinel_port };
+            }
+            // It has an earlier release, or is not connected.
+            Ok(_) => health.is_down = false,
+            Err(_) => health.is_down = true,
+        }
+    }
+
+    /// Tells subscribers of each new leader.
+    async fn announce_leaders(&self) {
         let mut known: Option<Member> = None;
         loop {
             sleep(LOOK_INTERVAL).await;
@@ -65,16 +151,18 @@ impl Node {
             let Some(new) = self.members().into_iter().find(|member| member.is_leader) else { continue };
             if let Some(old) = known.replace(new.clone()) {
                 let name = &self.options.sentinel_name;
-                self.announce(format!("{name} {} {} {} {}", old.host, old.port, new.host, new.port));
+                self.announce(SWITCH_CHANNEL, format!("{name} {} {} {} {}", old.host, old.port, new.host, new.port));
             }
         }
     }
 
-    /// Patterns do not get it: a program that subscribes to `*` expects only its own messages.
-    fn announce(&self, text: String) {
-        let letter = Letter::new(vec![Frame::text("message"), Frame::text(CHANNEL), Frame::text(text)]);
-        let (registry, topic) = (self.listeners.lock(), Kind::Channel.topic(CHANNEL.as_bytes()));
-        registry.subscribers.of(&topic).for_each(|connection| self.post(connection, &letter));
+    /// On the client port, patterns do not get it: a program that subscribes to `*` expects only
+    /// its own messages.
+    fn announce(&self, channel: &'static str, text: String) {
+        let (channel, text) = (&Bytes::from(channel), &Bytes::from(text));
+        let message = Published { index: Letter::UNLOGGED, kind: Kind::Channel, channel, text };
+        let registry = &mut *self.listeners.lock();
+        registry.subscribers(Source::Sentinel).deliver(self, &message, Some(Instant::now()));
     }
 
     /// Makes the leader hand over to the best follower. An error is the reply.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use kv_store::Index;
@@ -11,6 +12,8 @@ use super::Node;
 use super::connections::Connection;
 use super::mailbox::Letter;
 use super::presence::Present;
+use super::sentinel::SWITCH_CHANNEL;
+use super::subscription_start::{Start, Verdict};
 use crate::resp::Frame;
 use crate::util::glob;
 
@@ -43,12 +46,21 @@ struct Subscription {
     node: Arc<Node>,
     topic: Bytes,
     connection: u64,
-    _present: Present,
+    source: Source,
+    _present: Option<Present>,
+}
+
+/// Where the messages of a subscription come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Log,
+    /// This node, as a Sentinel. No client can publish them, and they need no quorum.
+    Sentinel,
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.node.listeners.lock().subscribers.0.remove(&(self.topic.clone(), self.connection));
+        self.node.listeners.lock().subscribers(self.source).0.remove(&(self.topic.clone(), self.connection));
     }
 }
 
@@ -65,13 +77,20 @@ impl Subscriptions {
         self.by_kind[kind as usize].keys()
     }
 
-    pub(crate) fn add(&mut self, node: &Arc<Node>, connection: &Arc<Connection>, kind: Kind, name: &[u8]) {
-        let topic = kind.topic(name);
+    /// Whether any of them gets messages of the log.
+    pub(crate) fn follow_log(&self) -> bool {
+        self.by_kind.iter().flat_map(BTreeMap::values).any(|subscription| subscription.source == Source::Log)
+    }
+
+    pub(crate) fn add(&mut self, node: &Arc<Node>, subscriber: &Subscriber, kind: Kind, name: &[u8]) {
+        let (topic, connection) = (kind.topic(name), &subscriber.connection);
+        let is_announced = connection.is_sentinel() || kind == Kind::Channel && name == SWITCH_CHANNEL.as_bytes();
+        let source = if is_announced { Source::Sentinel } else { Source::Log };
         self.by_kind[kind as usize].entry(topic.slice(1..)).or_insert_with(|| {
             self.bytes += name.len();
-            node.listeners.lock().subscribers.0.insert((topic.clone(), connection.id), Arc::clone(connection));
-            let _present = node.presence.add(topic.clone());
-            Subscription { node: Arc::clone(node), topic, connection: connection.id, _present }
+            node.listeners.lock().subscribers(source).0.insert((topic.clone(), connection.id), subscriber.clone());
+            let _present = (!connection.is_sentinel()).then(|| node.presence.add(topic.clone()));
+            Subscription { node: Arc::clone(node), topic, connection: connection.id, source, _present }
         });
     }
 
@@ -82,17 +101,31 @@ impl Subscriptions {
     }
 }
 
+#[derive(Clone)]
+pub(crate) struct Subscriber {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) start: Arc<Start>,
+}
+
 /// The subscribers on this node, by topic and id.
 #[derive(Default)]
-pub(crate) struct Subscribers(BTreeMap<(Bytes, u64), Arc<Connection>>);
+pub(crate) struct Subscribers(BTreeMap<(Bytes, u64), Subscriber>);
+
+/// A message for subscribers.
+pub(super) struct Published<'a> {
+    pub(super) index: Index,
+    pub(super) kind: Kind,
+    pub(super) channel: &'a Bytes,
+    pub(super) text: &'a Bytes,
+}
 
 impl Subscribers {
     pub(super) fn connections(&self) -> impl Iterator<Item = &Arc<Connection>> {
-        self.0.values()
+        self.0.values().map(|subscriber| &subscriber.connection)
     }
 
-    pub(super) fn of(&self, topic: &Bytes) -> impl Iterator<Item = &Arc<Connection>> {
-        self.0.range((topic.clone(), 0)..=(topic.clone(), u64::MAX)).map(|(_, connection)| connection)
+    fn of(&self, topic: &Bytes) -> impl Iterator<Item = &Subscriber> {
+        self.0.range((topic.clone(), 0)..=(topic.clone(), u64::MAX)).map(|(_, subscriber)| subscriber)
     }
 
     /// The topics of all patterns, each once.
@@ -105,14 +138,18 @@ impl Subscribers {
             .take_while(|topic| topic[0] == Kind::Pattern as u8)
     }
 
-    /// Gives a message to all whom it concerns.
-    pub(super) fn deliver(&self, node: &Node, kind: Kind, channel: &Bytes, text: &Bytes) {
+    /// Gives a message to all whom it concerns. See [`Start::judge`] for `current_at`.
+    pub(super) fn deliver(&self, node: &Node, message: &Published<'_>, current_at: Option<Instant>) {
+        let Published { index, kind, channel, text } = *message;
         let send = |topic: &Bytes, what: &'static str, pattern: Option<Bytes>| {
             let mut letter = None;
-            for connection in self.of(topic) {
+            for Subscriber { connection, start } in self.of(topic) {
+                let Verdict::Deliver(gate) = start.judge(node, index, current_at) else { continue };
                 let items =
                     || [Bytes::from(what)].into_iter().chain(pattern.clone()).chain([channel.clone(), text.clone()]);
-                node.post(connection, letter.get_or_insert_with(|| Letter::new(items().map(Frame::Bulk).collect())));
+                let letter =
+                    letter.get_or_insert_with(|| Letter::at(index, Frame::Push(items().map(Frame::Bulk).collect())));
+                node.post_behind(gate, connection, letter);
             }
         };
         if kind == Kind::ShardChannel {

@@ -208,24 +208,41 @@ impl Cache {
 
     /// Invalidates a key, or all.
     fn tell(&self, node: &Node, key: Option<&Bytes>) {
-        let has_pushes = |connection: &Connection| connection.activity.protocol.load(Relaxed) == 3;
         let keys = key.map_or(Frame::Null, |key| Frame::Array(vec![Frame::Bulk(key.clone())]));
         let redirect = u64::try_from(self.connection.activity.redirect.load(Relaxed)).ok().filter(|id| *id > 0);
-        let (to, items) = match redirect.map(|id| (id, node.connections.get(id))) {
+        let (to, items) = match redirect.map(|id| node.connections.get(id)) {
             None => (Arc::clone(&self.connection), vec![Frame::text("invalidate"), keys]),
-            Some((id, None)) => {
-                (Arc::clone(&self.connection), vec![Frame::text("tracking-redir-broken"), Frame::count(id)])
-            }
-            Some((_, Some(other))) if has_pushes(&other) => (other, vec![Frame::text("invalidate"), keys]),
-            Some((_, Some(other))) => {
+            Some(Some(other)) if has_pushes(&other) => (other, vec![Frame::text("invalidate"), keys]),
+            Some(Some(other)) if is_subscriber(&other) => {
                 let items = vec![Frame::text("message"), Frame::text("__redis__:invalidate"), keys];
-                return if is_subscriber(&other) {
-                    node.post(&other, &Letter::new(items))
-                };
+                return node.post(&other, &Letter::new(items));
             }
+            Some(_) => return self.report_broken_redirect(node),
         };
         if has_pushes(&to) {
             node.post(&to, &Letter::new(items));
         }
     }
+
+    /// RESP2 has no way to say it.
+    fn report_broken_redirect(&self, node: &Node) {
+        let redirect = Frame::Integer(self.connection.activity.redirect.load(Relaxed));
+        if has_pushes(&self.connection) {
+            node.post(&self.connection, &Letter::new(vec![Frame::text("tracking-redir-broken"), redirect]));
+        }
+    }
+}
+
+impl Node {
+    /// A connection has ended. If it has not sent all invalidations, their clients are told.
+    pub(crate) fn report_lost_invalidations(&self, ended: &Connection) {
+        if ended.mailbox.has_undelivered() {
+            let redirects = |cache: &Arc<Cache>| cache.connection.activity.redirect.load(Relaxed) == ended.id as i64;
+            self.listeners.lock().caches.live().filter(redirects).for_each(|cache| cache.report_broken_redirect(self));
+        }
+    }
+}
+
+fn has_pushes(connection: &Connection) -> bool {
+    connection.activity.protocol.load(Relaxed) == 3
 }

@@ -24,7 +24,11 @@ pub(crate) struct Watched {
 
 /// The keys that a connection watches. Only a backend with events has trackers.
 #[derive(Clone, Default)]
-pub(crate) struct Watches(BTreeMap<(Space, Bytes), Watch>);
+pub(crate) struct Watches {
+    keys: BTreeMap<(Space, Bytes), Watch>,
+    /// Whether a `WATCH` has failed. A transaction that was sent behind it must not run unguarded.
+    pub(crate) is_incomplete: bool,
+}
 
 type Watch = (Watched, Option<Arc<KeyTracker>>);
 
@@ -54,7 +58,7 @@ impl Watched {
 impl Watches {
     /// Watches a key from the present state of this node on, unless it is watched already.
     pub(crate) fn add(&mut self, node: &Node, space: Space, key: &[u8]) {
-        self.0.entry((space, Bytes::copy_from_slice(key))).or_insert_with_key(|(_, key)| {
+        self.keys.entry((space, Bytes::copy_from_slice(key))).or_insert_with_key(|(_, key)| {
             // It begins before the version is read, so it misses nothing after that.
             let (tracker, mut watched) = (node.store().map(|store| Arc::new(store.track_key(space, key))), None);
             node.backend.read(&mut |state| watched = Some(Watched::in_state(state, space, key.clone())));
@@ -63,16 +67,19 @@ impl Watches {
     }
 
     pub(crate) fn clear(&mut self) {
-        self.0.clear();
+        *self = Watches::default();
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Watched> {
-        self.0.values().map(|(watched, _)| watched)
+        self.keys.values().map(|(watched, _)| watched)
     }
 
     pub(crate) fn tracked(&self) -> Tracked {
+        if self.is_incomplete {
+            return Tracked::Written;
+        }
         let mut absent_until = None;
-        for (watched, tracker) in self.0.values() {
+        for (watched, tracker) in self.keys.values() {
             match tracker.as_ref().map(|tracker| tracker.unwritten_until()) {
                 Some(None) => return Tracked::Written,
                 // The first one is the earliest.

@@ -119,6 +119,11 @@ impl RequestDecoder {
         self.limits = if is_locked { locked } else { Limits::default() };
     }
 
+    /// Whether it has taken a part of a request.
+    pub(crate) fn is_within_request(&self) -> bool {
+        self.partial.is_some()
+    }
+
     /// The bytes of all requests since the last call.
     pub(crate) fn take_taken_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.taken_bytes)

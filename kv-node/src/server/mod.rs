@@ -30,7 +30,7 @@ use crate::node::Node;
 use crate::node::access::in_force::LOOK_INTERVAL;
 use crate::node::access::protection::is_loopback;
 use crate::node::client::Client;
-use crate::node::connections::{Endpoints, PROBE_AFTER};
+use crate::node::connections::{Endpoints, PROBE_AFTER, Port};
 
 /// How long sessions may take to finish when the server stops.
 const STOP_TIME_MAX: Duration = Duration::from_secs(5);
@@ -39,6 +39,8 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(5);
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_secs(100);
 const PROBES: u32 = 3;
+/// The last three digits of a client id are those of its node.
+const NODE_IDS: u64 = 1000;
 
 /// Serves clients until `stop` is cancelled and the sessions have ended.
 ///
@@ -63,6 +65,10 @@ const PROBES: u32 = 3;
 ///
 /// If a session has panicked.
 pub async fn run(listener: TcpListener, node: Arc<Node>, stop: CancellationToken) {
+    run_port(listener, Port::Clients, node, stop).await;
+}
+
+pub(crate) async fn run_port(listener: TcpListener, port: Port, node: Arc<Node>, stop: CancellationToken) {
     let mut sessions = JoinSet::new();
     let mut background = JoinSet::new();
     background.spawn(Arc::clone(&node).serve_in_background());
@@ -87,7 +93,7 @@ pub async fn run(listener: TcpListener, node: Arc<Node>, stop: CancellationToken
             Ok((stream, _)) => {
                 has_failed = false;
                 match Arc::clone(&node.client_permits).try_acquire_owned() {
-                    Ok(place) => drop(sessions.spawn(serve(stream, Arc::clone(&node), stop.clone(), place))),
+                    Ok(place) => drop(sessions.spawn(serve(stream, port, Arc::clone(&node), stop.clone(), place))),
                     Err(_) => refuse(&stream, &node),
                 }
             }
@@ -108,10 +114,8 @@ pub async fn run(listener: TcpListener, node: Arc<Node>, stop: CancellationToken
         warn!(sessions = sessions.len(), "shutdown timeout: disconnected clients with unfinished requests");
     }
     background.shutdown().await;
-    if node.options.parks_pops {
-        // Otherwise the last elements are delivered twice, which is allowed.
-        let _ = timeout(STOP_TIME_MAX, node.release_delivered()).await;
-    }
+    // Without a quorum, this shutdown is like a crash for the last pops.
+    let _ = timeout(STOP_TIME_MAX, node.settle_pops()).await;
     info!("stopped serving clients");
 }
 
@@ -128,20 +132,27 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&probes)
 }
 
-fn endpoints(stream: &TcpStream) -> Endpoints {
+fn endpoints(stream: &TcpStream, port: Port) -> Endpoints {
     let text = |address: io::Result<SocketAddr>| address.map(|address| address.to_string()).unwrap_or_default();
-    Endpoints { client: text(stream.peer_addr()), local: text(stream.local_addr()), descriptor: stream.as_raw_fd() }
+    Endpoints {
+        client: text(stream.peer_addr()),
+        local: text(stream.local_addr()),
+        descriptor: stream.as_raw_fd(),
+        port,
+    }
 }
 
-async fn serve(stream: TcpStream, node: Arc<Node>, stop: CancellationToken, _place: OwnedSemaphorePermit) {
-    let id = increment(&node.counters.connection_ids);
+async fn serve(stream: TcpStream, port: Port, node: Arc<Node>, stop: CancellationToken, _place: OwnedSemaphorePermit) {
+    // Behind a load balancer, `CLIENT TRACKING ... REDIRECT` can name a client of another node.
+    // That must fail, and not reach a stranger.
+    let id = increment(&node.counters.connection_ids) * NODE_IDS + node.id().get() % NODE_IDS;
     increment(&node.counters.connections_accepted);
     if let Err(error) = prepare(&stream) {
         debug!(%error, id, "the client disconnected immediately");
         return;
     }
     increment(&node.counters.connections_open);
-    let mut client = Client::with_endpoints(id, endpoints(&stream), Arc::clone(&node));
+    let mut client = Client::with_endpoints(id, endpoints(&stream, port), Arc::clone(&node));
     // A client that has disconnected has no address, and counts as one from elsewhere.
     let is_local = stream.peer_addr().is_ok_and(|address| is_loopback(&address));
     client.is_undecided = !is_local && !node.always_authenticates();

@@ -63,6 +63,8 @@ bitflags! {
         /// It changes which messages the connection gets, so those applied so far are delivered
         /// first.
         const AWAITS_MESSAGES = 1 << 10;
+        /// It acts on other connections, which must see the effects of the requests before it.
+        const AWAITS_EARLIER = 1 << 11;
     }
 }
 

@@ -23,6 +23,10 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
     if !is_protected && !args.listen.is_loopback() {
         findings.push(without_password(args));
     }
+    if !args.drop_in.drop_in {
+        findings
+            .push(Finding::ok(CHECK, "--drop-in is off; set it for programs written for Redis, above all job queues"));
+    }
     let announced = args.announced_address();
     let is_elsewhere = |(_, address): &(u64, String)| !is_loopback(address);
     if is_loopback(&announced) && args.peers.iter().any(is_elsewhere) {

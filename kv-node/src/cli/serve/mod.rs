@@ -3,6 +3,7 @@
 pub(super) mod budgets;
 pub(super) mod client_tls;
 pub(super) mod data_directory;
+pub(super) mod drop_in;
 mod election_timeout;
 pub(super) mod listen;
 pub(super) mod memory_limit;
@@ -36,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use self::client_tls::{ClientTlsArgs, ClientTlsError};
+use self::drop_in::DropIn;
 use self::election_timeout::ElectionTimeout;
 use self::listen::ListenAddress;
 use self::memory_limit::set_first_limit;
@@ -54,6 +56,7 @@ use crate::archive::{Archive, Archiving};
 use crate::backend::starting::Starting;
 use crate::monitor::counters::EARLIER_CORRUPTIONS;
 use crate::node::access::protection::is_loopback;
+use crate::node::connections::Port;
 use crate::node::status::history;
 use crate::node::{About, CLIENTS_COUNT_MAX, FollowerMode, Node, NodeOptions};
 use crate::{http, server};
@@ -66,6 +69,9 @@ const THREADS_MAX: i64 = 1024;
 /// How long a client waits while the node knows that it cannot serve. Short, so that the client
 /// tries another node soon.
 const HOPELESS_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a sync may hang before a node that disconnects its clients gives up its disk. They
+/// should be on another node before their own timeout, which is often 5 seconds.
+const STALL_TIME_MAX: Duration = Duration::from_secs(2);
 
 // Each flag is also a variable and a key in a file: see `settings`. A comment for documentation
 // would replace what the help says of the command.
@@ -156,17 +162,12 @@ pub(super) struct ServeArgs {
     /// Number of databases that clients can SELECT. Use the same on all nodes
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=i64::from(i32::MAX)))]
     databases: u32,
-    /// Deliver the elements of blocking pops at least once: if this node dies before it has
-    /// replied, they return to their queue. By default they are lost then, as in Redis
-    #[arg(long)]
-    at_least_once_pops: bool,
-    /// Make CLIENT LIST return the clients of all nodes
-    #[arg(long)]
-    list_all_clients: bool,
-    /// Name the server "redis" in HELLO, for clients that insist on it, such as redis-py with
-    /// client-side caching
-    #[arg(long)]
-    announce_as_redis: bool,
+    #[command(flatten)]
+    pub(super) drop_in: DropIn,
+    /// Address on which this node is a Redis Sentinel and nothing else: HOST:PORT, or PORT for all
+    /// interfaces. Off by default
+    #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
+    pub(super) sentinel_listen: Option<ListenAddress>,
     /// Master name that Sentinel clients ask for
     #[arg(long, value_name = "NAME", default_value = "mymaster")]
     sentinel_name: String,
@@ -297,15 +298,14 @@ fn run_once(args: &ServeArgs, signals: &mut Option<Signals>) -> Result<(), Serve
 async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError> {
     signals.is_ready = false;
     let (id, peer_address) = args.id.find(&args.peers)?;
-    let options = args.node_options()?;
+    let mut options = args.node_options()?;
     make_directory(&args.dir)?;
     let clients = listen("--listen", &args.listen).await?;
-    let is_reachable = !clients.iter().all(is_local);
+    let sentinels = listen_if_set("--sentinel-listen", &args.sentinel_listen).await?;
+    options.sentinel_port = sentinels.first().and_then(|listener| Some(listener.local_addr().ok()?.port()));
+    let is_reachable = !clients.iter().chain(&sentinels).all(is_local);
     let peers = listen("--peer-listen", &args.peer_listen).await?.remove(0);
-    let monitors = match &args.http {
-        Some(address) => listen("--http", address).await?,
-        None => Vec::new(),
-    };
+    let monitors = listen_if_set("--http", &args.http).await?;
 
     let starting = Arc::new(Starting::new(NodeId::new(id)));
     let about =
@@ -322,7 +322,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let mut opening = pin!(start_replica(args, id, node.client_address(), peers));
     // If the data takes longer to read, clients may connect meanwhile and get `-LOADING`.
     let opened = timeout(QUIET_START_MAX, &mut opening).await;
-    let mut server = Server::start(clients, &node, &stop);
+    let mut server = Server::start(clients, sentinels, &node, &stop);
     let replica = match opened {
         Ok(opened) => opened?,
         Err(_) => tokio::select! {
@@ -389,8 +389,15 @@ async fn end(mut server: Server, replica: &Replica<Store>, archiving: Option<Arc
 struct Server(JoinSet<()>);
 
 impl Server {
-    fn start(listeners: Vec<TcpListener>, node: &Arc<Node>, stop: &CancellationToken) -> Server {
-        Server(listeners.into_iter().map(|listener| server::run(listener, node.clone(), stop.clone())).collect())
+    fn start(
+        clients: Vec<TcpListener>,
+        sentinels: Vec<TcpListener>,
+        node: &Arc<Node>,
+        stop: &CancellationToken,
+    ) -> Server {
+        let all = [(clients, Port::Clients), (sentinels, Port::Sentinel)].into_iter();
+        let all = all.flat_map(|(listeners, port)| listeners.into_iter().map(move |listener| (listener, port)));
+        Server(all.map(|(listener, port)| server::run_port(listener, port, node.clone(), stop.clone())).collect())
     }
 
     /// Waits until one of them ends, which only a defect causes.
@@ -419,6 +426,13 @@ async fn listen(option: &'static str, address: &ListenAddress) -> Result<Vec<Tcp
     address.bind().await.map_err(failed)
 }
 
+async fn listen_if_set(option: &'static str, address: &Option<ListenAddress>) -> Result<Vec<TcpListener>, ServeError> {
+    match address {
+        Some(address) => listen(option, address).await,
+        None => Ok(Vec::new()),
+    }
+}
+
 /// Whether only clients on this machine can connect.
 fn is_local(listener: &TcpListener) -> bool {
     listener.local_addr().is_ok_and(|address| is_loopback(&address))
@@ -445,6 +459,9 @@ async fn start_replica(
     config.audit_bytes_per_second = args.audit_bytes_per_second;
     config.raises_level = !args.hold_upgrade;
     config.raft = args.election_timeout_ms.raft_options(args.lease_reads);
+    if args.drop_in.disconnects() {
+        config.raft.write_stall_max = STALL_TIME_MAX.max(config.raft.election_timeout_max);
+    }
     config.founding_mark = args.protected_mode.founding_mark();
     config.trusts_older_copy = args.trust_older_copy;
     config.ignores_other_clusters = args.ignore_other_clusters;
@@ -494,6 +511,8 @@ impl ServeArgs {
     }
 
     fn node_options(&self) -> Result<NodeOptions, ServeError> {
+        let [parks_pops, announces_redis, lists_all_clients, disconnects_when_unavailable, hides_cluster] =
+            self.drop_in.parts();
         Ok(NodeOptions {
             clients_count_max: make_room(self.max_clients as usize, self.log_files())?,
             unread_bytes_max: usize::try_from(self.max_unread_bytes).unwrap_or(usize::MAX),
@@ -504,9 +523,12 @@ impl ServeArgs {
             advertised_address: Some(self.announced_address()),
             databases_count: self.databases,
             script_time_max: Duration::from_millis(self.script_timeout_ms),
-            parks_pops: self.at_least_once_pops,
-            lists_all_clients: self.list_all_clients,
-            announces_redis: self.announce_as_redis,
+            parks_pops,
+            announces_redis,
+            lists_all_clients,
+            disconnects_when_unavailable,
+            hides_cluster,
+            sentinel_port: None,
             sentinel_name: self.sentinel_name.clone(),
             holds_upgrade: self.hold_upgrade,
             passwords: self.password_file.as_deref().map(password_file::load).transpose()?,

@@ -20,7 +20,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, CommandFactory, Id};
 
 pub(super) use self::file::{FileError, read};
-use super::serve::ServeArgs;
+use super::serve::{ServeArgs, drop_in};
 
 /// The flag that names the file. It is no setting itself.
 const FILE: &str = "config";
@@ -93,7 +93,11 @@ fn with_optional_user(option: Arg) -> Arg {
 
 /// Whether a setting is true or false.
 fn is_flag(setting: &Arg) -> bool {
-    matches!(setting.get_action(), ArgAction::SetTrue)
+    matches!(setting.get_action(), ArgAction::SetTrue) || is_part_of_drop_in(setting)
+}
+
+fn is_part_of_drop_in(setting: &Arg) -> bool {
+    setting.get_long().is_some_and(|name| drop_in::PARTS.contains(&name))
 }
 
 fn with_variable(setting: Arg) -> Arg {
@@ -126,7 +130,7 @@ impl Words {
                     continue;
                 }
                 let is_flag = settings(&serve).any(|setting| setting.get_long() == Some(&name) && is_flag(setting));
-                match (is_flag, &*value) {
+                match (is_flag && !drop_in::PARTS.contains(&&*name), &*value) {
                     (false, _) => words.push(format!("--{name}={value}").into()),
                     (true, "true") => words.push(format!("--{name}").into()),
                     (true, _) => continue,
@@ -167,11 +171,13 @@ pub(super) fn effective(matches: &ArgMatches, from_file: &BTreeSet<String>) -> V
     let line = |setting: &Arg| {
         let name = setting.get_long().expect("each setting has a name");
         let id = setting.get_id().as_str();
+        let is_implied = is_part_of_drop_in(setting) && !matches.contains_id(id);
+        let (id, origin) = if is_implied { ("drop_in", "drop-in") } else { (id, name) };
         let Some(source) = matches.value_source(id) else { return format!("# {name} is not set") };
         let source = match source {
-            ValueSource::CommandLine if from_file.contains(name) => "file".to_owned(),
-            ValueSource::CommandLine => format!("--{name}"),
-            ValueSource::EnvVariable => variable(name),
+            ValueSource::CommandLine if from_file.contains(origin) => "file".to_owned(),
+            ValueSource::CommandLine => format!("--{origin}"),
+            ValueSource::EnvVariable => variable(origin),
             _ => "default".to_owned(),
         };
         let value = if is_flag(setting) {

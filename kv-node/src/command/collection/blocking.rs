@@ -11,6 +11,7 @@ use crate::command::Action;
 use crate::command::blocked::{Blocked, copies, deadline};
 use crate::command::table::Command;
 use crate::node::client::Client;
+use crate::node::parking::Lease;
 use crate::node::waiters::Wanted;
 use crate::resp::Frame;
 use crate::spec::Flags;
@@ -152,7 +153,7 @@ fn wait(
     let seconds = parse_score(timeout).ok_or(CommandError::other("ERR timeout is not a float or out of range"))?;
     let until = deadline((seconds.get() * 1000.0).ceil() as i64)?;
     // An element that is moved stays stored anyway.
-    let lease = if moving.is_none() && !client.is_executing { client.node.lease() } else { None };
+    let lease = (moving.is_none() && !client.is_executing).then(|| client.node.lease());
     let op = match (moving, &lease) {
         (Some(op), _) => op,
         (None, None) => pop_op(pop, kind),
@@ -168,12 +169,16 @@ fn wait(
     let wanted = Wanted { space: client.database, keys: copies(pop.keys), kind, group: Bytes::new(), count: pop.count };
     let mut blocked = Blocked::new(client, request, until);
     Action::later(async move {
-        Ok(match blocked.take(&wanted, &op).await {
+        let taken = blocked.take(&wanted, &op).await;
+        match (&taken, lease) {
+            (Ok(Outcome::Popped { .. }), lease) => *blocked.connection.lease.lock() = lease,
+            // If the pop is executed after all, its elements return.
+            (Err(refusal), _) if refusal.is_unknown() => {}
+            (_, lease) => lease.into_iter().for_each(Lease::discard),
+        }
+        Ok(match taken {
             Ok(Outcome::NotDone) => Frame::NullArray,
-            Ok(outcome) => {
-                blocked.connection.leases.lock().extend(lease);
-                reply(outcome)
-            }
+            Ok(outcome) => reply(outcome),
             Err(refusal) => refusal,
         })
     })

@@ -26,6 +26,7 @@ const CLIENT: Command = Command {
     since: "2.4.0",
     ..Command::DEFAULT
 };
+const ON_OTHERS: Handling = CLIENT.handling.union(Handling::AWAITS_EARLIER);
 const ADMIN: Command = Command { flags: ADMIN_OUTSIDE, ..CLIENT };
 
 const ID: Argument = Argument::integer("client-id");
@@ -76,6 +77,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "client|kill",
+        handling: ON_OTHERS,
         arity: -3,
         complexity: "O(connections)",
         summary: "Disconnects the client with this address, or all clients that match the filters.",
@@ -143,6 +145,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "client|pause",
+        handling: ON_OTHERS,
         arity: -3,
         since: "3.0.0",
         summary: "Pauses all requests, or only writes, from this node's clients.",
@@ -155,6 +158,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "client|unpause",
+        handling: ON_OTHERS,
         arity: 2,
         since: "6.2.0",
         summary: "Resumes paused clients.",
@@ -166,6 +170,7 @@ const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "client|unblock",
+        handling: ON_OTHERS,
         arity: -3,
         since: "5.0.0",
         summary: "Interrupts another client's blocking command, by default as if it had timed out.",

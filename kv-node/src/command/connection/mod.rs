@@ -108,7 +108,8 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn ping(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    if let Some(refusal) = crate::node::status::health::ping_refusal(&client.node).filter(|_| !client.is_executing) {
+    let is_health_check = !client.is_executing && !client.connection.is_sentinel();
+    if let Some(refusal) = crate::node::status::health::ping_refusal(&client.node).filter(|_| is_health_check) {
         return Ok(Action::Reply(Frame::error(refusal)));
     }
     let is_subscriber = !client.subscriptions.is_empty() && client.protocol == Protocol::Resp2;
@@ -215,7 +216,7 @@ fn greeting(client: &Client) -> Frame {
         ("version", Frame::text(REDIS_VERSION)),
         ("proto", Frame::Integer(client.protocol.number())),
         ("id", Frame::count(client.id())),
-        ("mode", Frame::text(client.node.mode())),
+        ("mode", Frame::text(if client.connection.is_sentinel() { "sentinel" } else { client.node.mode() })),
         ("role", Frame::text(role)),
         ("modules", Frame::Array(Vec::new())),
         ("kv_version", Frame::text(env!("CARGO_PKG_VERSION"))),

@@ -49,6 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
 /// What the sections are made from.
 struct Facts<'a> {
     node: &'a Node,
+    is_sentinel: bool,
     status: ReplicaStatus,
     stats: Stats,
 }
@@ -72,15 +73,22 @@ const SECTIONS: [(&str, Section); 14] = [
     ("Keyspace", keyspace),
 ];
 
+const SECTIONS_OF_SENTINEL: [(&str, Section); 4] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("CPU", processor),
+    ("Sentinel", |text, facts| text.push_str(&super::sentinel::info(facts.node))),
+];
+
 /// Sections that are shown only if they are requested, alone or with all others.
 const LONG: [&str; 2] = ["Commandstats", "Latencystats"];
 
 fn info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let node = Arc::clone(&client.node);
+    let (node, is_sentinel) = (Arc::clone(&client.node), client.connection.is_sentinel());
     let asked: Vec<Vec<u8>> = request[1..].iter().map(|section| section.to_ascii_lowercase()).collect();
     Action::later(async move {
         let (status, stats) = (node.backend.status(), node.backend.stats());
-        Ok(Frame::verbatim(report(&Facts { node: &node, status, stats }, &asked)))
+        Ok(Frame::verbatim(report(&Facts { node: &node, is_sentinel, status, stats }, &asked)))
     })
 }
 
@@ -90,9 +98,9 @@ fn report(facts: &Facts<'_>, asked: &[Vec<u8>]) -> String {
     let all = asked.iter().any(|section| matches!(&section[..], b"all" | b"everything"));
     let usual = asked.is_empty() || asked.iter().any(|section| section == b"default");
     let mut text = String::new();
-    for (name, section) in SECTIONS {
+    for (name, section) in if facts.is_sentinel { &SECTIONS_OF_SENTINEL[..] } else { &SECTIONS } {
         let is_asked = asked.iter().any(|asked| asked.eq_ignore_ascii_case(name.as_bytes()));
-        if all || is_asked || usual && !LONG.contains(&name) {
+        if all || is_asked || usual && !LONG.contains(name) {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
@@ -111,17 +119,17 @@ fn field(text: &mut String, name: &str, value: impl std::fmt::Display) {
     line(text, format_args!("{name}:{value}"));
 }
 
-fn server(text: &mut String, Facts { node, .. }: &Facts<'_>) {
+fn server(text: &mut String, Facts { node, is_sentinel, .. }: &Facts<'_>) {
     let uptime = node.uptime().as_secs();
     field(text, "redis_version", REDIS_VERSION);
     field(text, "server_name", SERVER_NAME);
     field(text, "kv_version", env!("CARGO_PKG_VERSION"));
-    field(text, "redis_mode", node.mode());
+    field(text, "redis_mode", if *is_sentinel { "sentinel" } else { node.mode() });
     field(text, "os", std::env::consts::OS);
     field(text, "arch_bits", usize::BITS);
     field(text, "process_id", std::process::id());
     field(text, "run_id", &node.process.run_id);
-    field(text, "tcp_port", node.client_port());
+    field(text, "tcp_port", node.options.sentinel_port.filter(|_| *is_sentinel).unwrap_or(node.client_port()));
     field(text, "server_time_usec", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros());
     field(text, "uptime_in_seconds", uptime);
     field(text, "uptime_in_days", uptime / 86_400);

@@ -5,7 +5,7 @@ use tracing::info;
 
 use crate::command::args::Arguments;
 use crate::command::table::Command;
-use crate::command::{Action, catalog, may_send, not_allowed};
+use crate::command::{Action, not_allowed};
 use crate::node::client::Client;
 use crate::node::monitors::Monitor;
 use crate::resp::Frame;
@@ -59,12 +59,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..SERVER
     },
 ];
-
-/// Whether the user of a connection may still see the requests of others.
-pub(crate) fn may_monitor(client: &Client) -> bool {
-    let request = [Bytes::from_static(b"monitor")];
-    !client.is_locked && !client.is_removed() && may_send(client, catalog().resolve(&request)) == Some(true)
-}
 
 fn monitor(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     if client.is_executing {

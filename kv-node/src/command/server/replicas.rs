@@ -180,6 +180,10 @@ fn end(how: Result<Unblocked, oneshot::error::RecvError>, reply: Frame) -> Resul
 
 fn role(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
+    if client.connection.is_sentinel() {
+        let masters = Frame::Array(vec![Frame::text(&node.options.sentinel_name)]);
+        return Ok(Action::Reply(Frame::Array(vec![Frame::text("sentinel"), masters])));
+    }
     Action::later(async move { Ok(describe(&node)) })
 }
 

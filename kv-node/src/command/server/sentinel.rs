@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::sentinel::Member;
 use crate::resp::Frame;
-use crate::spec::{Argument, Category, CommandError, Flags, Group};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Spec};
 
 /// How long a request waits for an election. Then the client is better off with the next node.
 const LEADER_TIME_MAX: Duration = Duration::from_secs(2);
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     flags: Flags::empty(),
     categories: None,
     summary: "Commands for Sentinel clients.",
-    differs: "Every node answers as a sentinel, on its client port. There is nothing to configure.",
+    differs: "Every node answers as a sentinel, on its client port and its Sentinel port. There is nothing to configure.",
     subcommands: SUBCOMMANDS,
     ..PLAIN
 }];
@@ -104,9 +104,53 @@ const SUBCOMMANDS: &[Command] = &[
     Command { name: "sentinel|help", since: "6.2.0", summary: "Returns this help text.", run: help, ..PLAIN },
 ];
 
+/// Whether the Sentinel port has this command.
+pub(in crate::command) fn has_command(command: &Spec) -> bool {
+    const WHOLE: [&str; 13] = [
+        "auth",
+        "command",
+        "hello",
+        "info",
+        "ping",
+        "psubscribe",
+        "punsubscribe",
+        "quit",
+        "reset",
+        "role",
+        "sentinel",
+        "subscribe",
+        "unsubscribe",
+    ];
+    const PARTS: [&str; 8] = [
+        "acl|whoami",
+        "client|getname",
+        "client|id",
+        "client|info",
+        "client|kill",
+        "client|list",
+        "client|setinfo",
+        "client|setname",
+    ];
+    PARTS.contains(&command.name) || command.name.split('|').next().is_some_and(|name| WHOLE.contains(&name))
+}
+
+/// The section `Sentinel` of `INFO`.
+pub(super) fn info(node: &Node) -> String {
+    let members = node.members();
+    let leader = members.iter().find(|member| member.is_leader);
+    let (status, host, port) = leader.map_or(("odown", "?", 0), |leader| ("ok", &leader.host, leader.port));
+    let (name, followers_count) = (&node.options.sentinel_name, members.len() - usize::from(leader.is_some()));
+    format!(
+        "sentinel_masters:1\r\nsentinel_tilt:0\r\nsentinel_running_scripts:0\r\nsentinel_scripts_queue_length:0\r\n\
+         master0:name={name},status={status},address={host}:{port},slaves={followers_count},sentinels={}\r\n",
+        members.len()
+    )
+}
+
 /// The cluster as this node sees it.
 struct Seen {
     node: Arc<Node>,
+    is_on_sentinel_port: bool,
     /// Only one that a quorum has just confirmed.
     leader: Option<Member>,
     followers: Vec<Member>,
@@ -122,15 +166,17 @@ fn check_name(client: &Client, request: &[Bytes]) -> Result<(), CommandError> {
 
 fn describe(client: &Client, request: &[Bytes], reply: fn(&Seen) -> Frame) -> Result<Action, CommandError> {
     check_name(client, request)?;
-    let node = Arc::clone(&client.node);
+    let (node, is_on_sentinel_port) = (Arc::clone(&client.node), client.connection.is_sentinel());
+    node.begin_probing();
     Action::outside_transactions(client, async move {
         // A node that is cut off would send clients to a leader that has been replaced.
-        let is_current = matches!(timeout(LEADER_TIME_MAX, node.backend.barrier()).await, Ok(Ok(_)));
+        let is_current =
+            !node.availability.is_down() && matches!(timeout(LEADER_TIME_MAX, node.backend.barrier()).await, Ok(Ok(_)));
         let (status, mut followers) = (node.backend.status(), node.members());
         let leader = followers.extract_if(.., |member| member.is_leader && is_current).next();
         let voters_count = status.configuration.all_voters().map(|voter| voter.id).collect::<BTreeSet<_>>().len();
         let (term, applied) = (status.term.get(), status.applied.get());
-        Ok(reply(&Seen { node, leader, followers, voters_count, term, applied }))
+        Ok(reply(&Seen { node, is_on_sentinel_port, leader, followers, voters_count, term, applied }))
     })
 }
 
@@ -164,7 +210,9 @@ impl Seen {
 fn instance(name: String, role: &str, member: Option<&Member>, more: &[(&str, &dyn ToString)]) -> Frame {
     let (host, port, run_id) = member.map_or(("?", 0, ""), |member| (&member.host, member.port, &member.run_id));
     let flags = match member {
-        Some(member) if member.is_connected => role.to_owned(),
+        // A quorum has just confirmed the master.
+        Some(member) if member.is_connected && (member.is_up || role == "master") => role.to_owned(),
+        Some(member) if member.is_connected => format!("s_down,{role}"),
         Some(_) => format!("s_down,{role},disconnected"),
         None => format!("s_down,o_down,{role},disconnected"),
     };
@@ -196,7 +244,7 @@ fn replicas(seen: &Seen) -> Frame {
     let replica = |member: &Member| {
         let more: [(&str, &dyn ToString); 6] = [
             ("role-reported", &"slave"),
-            ("master-link-status", if member.is_connected && seen.leader.is_some() { &"ok" } else { &"err" }),
+            ("master-link-status", if member.is_up && seen.leader.is_some() { &"ok" } else { &"err" }),
             ("master-host", &host),
             ("master-port", &port),
             ("slave-priority", if member.is_voter { &100 } else { &0 }),
@@ -209,7 +257,11 @@ fn replicas(seen: &Seen) -> Frame {
 }
 
 fn sentinels(seen: &Seen) -> Frame {
-    Frame::Array(seen.others().map(|member| instance(member.run_id.clone(), "sentinel", Some(member), &[])).collect())
+    let sentinel = |member: &Member| {
+        let port = if seen.is_on_sentinel_port { member.sentinel_port? } else { member.port };
+        Some(instance(member.run_id.clone(), "sentinel", Some(&Member { port, ..member.clone() }), &[]))
+    };
+    Frame::Array(seen.others().filter_map(sentinel).collect())
 }
 
 fn check_quorum(seen: &Seen) -> Frame {

@@ -95,6 +95,16 @@ async fn nobody_slips_in_while_a_cluster_is_founded() {
     patient.check("SET a 1", "+OK\r\n").await;
 }
 
+#[tokio::test]
+async fn a_transaction_that_began_before_the_cluster_is_whole_or_absent() {
+    let (backend, node) = founded(None);
+    let mut client = Connected::from_elsewhere(&node);
+    client.check("MULTI\r\nDECR from", "+OK\r\n-CLUSTERDOWN no leader: could not reach a quorum in time\r\n").await;
+    *backend.founding_mark.lock() = Some(OLD_MARK);
+    let aborted = "+QUEUED\r\n-EXECABORT Transaction discarded because of previous errors.\r\n:0\r\n";
+    client.check("INCR to\r\nEXEC\r\nDBSIZE", aborted).await;
+}
+
 /// A request that reads or changes data, settings or other clients must not be among them.
 #[test]
 fn few_commands_run_before_the_node_knows_whom_it_serves() {

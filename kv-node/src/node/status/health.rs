@@ -25,7 +25,12 @@ pub(crate) struct Check {
 /// All conditions for serving clients, in a fixed order. Cheap, and needs no other node.
 pub(crate) fn checks(node: &Node) -> Vec<Check> {
     let (is_stopping, is_loading) = (node.is_stopping.load(Relaxed), node.backend.is_loading());
-    check(&node.backend.status(), is_stopping, is_loading)
+    let mut checks = check(&node.backend.status(), is_stopping, is_loading);
+    if node.availability.is_timing_out() && checks.iter().all(|check| check.problem.is_none()) {
+        let data = checks.iter_mut().find(|check| check.name == "data").expect("it is among them");
+        data.problem = Some("requests on this node time out".to_owned());
+    }
+    checks
 }
 
 /// What is wrong, one line each. Empty if the node can serve clients.
@@ -72,7 +77,7 @@ fn check(status: &ReplicaStatus, is_stopping: bool, is_loading: bool) -> Vec<Che
         ("data", data),
         ("member", obstacle(&OF_MEMBERSHIP)),
         ("leader", status.leader.is_none().then(no_leader)),
-        ("disk", obstacle(&[Obstacle::DiskFull])),
+        ("disk", obstacle(&[Obstacle::DiskFull, Obstacle::DiskStalled])),
         ("log", status.is_damaged.then(lost)),
         ("state", obstacle(&[Obstacle::Diverged, Obstacle::OlderCopy])),
     ];
@@ -112,6 +117,7 @@ mod tests {
             (Obstacle::OtherBackup, "member"),
             (Obstacle::Restoring, "data"),
             (Obstacle::DiskFull, "disk"),
+            (Obstacle::DiskStalled, "disk"),
             (Obstacle::Diverged, "state"),
             (Obstacle::OlderCopy, "state"),
         ] {

@@ -15,6 +15,8 @@
 //! ```
 
 mod batch;
+mod fence;
+mod input;
 mod order;
 mod outbox;
 mod replica;
@@ -23,37 +25,30 @@ mod tests;
 mod waiting;
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
-use std::future::{pending, poll_fn};
-use std::mem::size_of;
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use futures::{FutureExt, StreamExt};
-use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf, copy, sink};
-use tokio::time::{sleep, timeout};
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite, WriteHalf, copy, sink};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::codec::FramedRead;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 use tracing::warn;
 
-use crate::command::{may_listen, next_message, permitted_message};
+use crate::command::{listening_check, may_listen, next_message, permitted_message};
 use crate::node::access::protection::Admission;
 use crate::node::client::Client;
-use crate::node::connections::{Connection, Unblocked};
-use crate::node::parking::Lease;
-use crate::node::presence::Presence;
+use crate::node::connections::Connection;
 use crate::resp::{Frame, Protocol, RequestDecoder, RequestError};
 use batch::{Batch, Next};
+use fence::Fence;
+use input::{BATCH_REQUESTS_MAX, READ_BUFFER_BYTES, Received, Requests, discard, receive, rewind};
 use outbox::{Bound, Outbox, Reply};
 
-/// Most requests of a batch.
-const BATCH_REQUESTS_MAX: usize = 4096;
-/// A batch ends when its requests have this many bytes together.
-const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Most bytes of a client's requests that wait while the replies of all clients together are above
 /// their limit, or behind a request that waits.
 const WAITING_BYTES_MAX: usize = 1 << 20;
@@ -66,14 +61,13 @@ const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long a request still waits after the end of the input. A client that has only closed its
 /// sending side looks like one that is gone.
 const HANGUP_TIME: Duration = Duration::from_secs(1);
-/// Initial size of the read buffer.
-const READ_BUFFER_BYTES: usize = 16 << 10;
-/// A read buffer that has grown beyond this is released when it is empty.
-const KEPT_BUFFER_BYTES_MAX: usize = 256 << 10;
+/// A pipeline has ended when no request follows for this time.
+const PIPELINE_PAUSE: Duration = Duration::from_millis(10);
+/// How long a refusal waits for the end of its pipeline. Some clients never pause.
+const PIPELINE_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Ready from when the connection is told to stop, however often it is polled.
 type Stopped<'f, 't> = Pin<&'f mut WaitForCancellationFuture<'t>>;
-type Requests<S> = FramedRead<ReadHalf<S>, RequestDecoder>;
 
 /// Serves one connection until the client disconnects or violates the protocol, or the server
 /// disconnects it, or `stop` is cancelled. In the last case the current batch is finished, and its
@@ -81,7 +75,7 @@ type Requests<S> = FramedRead<ReadHalf<S>, RequestDecoder>;
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(stream: S, client: Client, stop: CancellationToken) {
     let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
     let stop = stop.child_token();
-    let _listed = node.connections.add(connection, stop.clone());
+    let listed = node.connections.add(Arc::clone(&connection), stop.clone());
     let mut session = Session::new(stream, client);
     let end = if session.is_refused().await { End::Disconnected } else { session.run(&stop).await };
     match end {
@@ -92,6 +86,8 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(stream: S, client: Client, 
             None => session.leave(true).await,
         },
     }
+    drop(listed);
+    node.report_lost_invalidations(&connection);
 }
 
 /// How a connection ends.
@@ -108,7 +104,6 @@ enum End {
 struct Session<S> {
     client: Client,
     connection: Arc<Connection>,
-    presence: Presence,
     requests: Requests<S>,
     /// Whether no more requests follow on this connection.
     input_ended: bool,
@@ -120,8 +115,8 @@ struct Session<S> {
     waiting: VecDeque<Received>,
     waiting_bytes: usize,
     outbox: Outbox<WriteHalf<S>>,
-    /// Those of the pops whose replies are in the outbox.
-    leases: Vec<Lease>,
+    /// The reply to the writes of so many of the waiting batches: see [`fence`].
+    refusal: Option<(Frame, usize)>,
 }
 
 impl<S: AsyncRead + AsyncWrite> Session<S> {
@@ -136,8 +131,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             outbox: Outbox::new(output, &client.node.options),
-            leases: Vec::new(),
-            presence: client.node.presence.clone(),
+            refusal: None,
             connection: Arc::clone(&client.connection),
             client,
         }
@@ -167,7 +161,6 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         // One for the whole connection: each new one takes locks to register, and to leave.
         let mut stopped = pin!(stop.cancelled());
         loop {
-            confirm_sent(&mut self.leases, self.outbox.is_empty());
             if self.outbox.exceeded().is_none()
                 && let Some(received) = self.waiting.pop_front()
             {
@@ -193,16 +186,12 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 || self.client.has_confirmations;
             let may_get_messages = is_listening && self.outbox.is_empty();
             tokio::select! {
-                received = receive(&mut self.requests, self.input_ended, count_max) => {
-                    self.input_ended = received.end.is_some();
-                    self.waiting_bytes += received.held_bytes();
-                    self.waiting.push_back(received);
-                }
+                received = receive(&mut self.requests, self.input_ended, count_max) => self.queue(received),
                 sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {
                     return End::Now;
                 },
-                known = mail(&self.connection, &self.presence, false), if may_get_messages => {
-                    if !self.send_mail(known) {
+                () = mail(&self.connection, false), if may_get_messages => {
+                    if !self.send_mail() {
                         return End::Now;
                     }
                 }
@@ -234,16 +223,22 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     }
 
     /// Sends the replies of a batch, or queues them.
-    fn put(&mut self, replies: Vec<Reply>) -> std::io::Result<()> {
-        self.outbox.put(replies)?;
+    fn put(&mut self, mut replies: Vec<Reply>) -> std::io::Result<()> {
+        // In one write with the replies. A connection that may not listen ends with its next mail.
+        if std::mem::take(&mut self.client.has_invalidations)
+            && self.client.protocol == Protocol::Resp3
+            && may_listen(&mut self.client)
+        {
+            replies.extend(letters(&self.connection, Protocol::Resp3));
+        }
+        // A client whose input has ended may be gone, although writing to it succeeds.
+        let lease = self.connection.lease.lock().take();
+        match lease.filter(|lease| !(self.input_ended && lease.is_at_least_once())) {
+            Some(lease) => self.outbox.put_popped(replies, lease)?,
+            None => self.outbox.put(replies)?,
+        }
         if let Some(tracking) = &mut self.client.tracking {
             tracking.repeat_invalidations(&self.client.node);
-        }
-        if self.client.node.options.parks_pops {
-            let leases = std::mem::take(&mut *self.connection.leases.lock());
-            // A client whose input has ended may be gone, although writing to it succeeds.
-            self.leases.extend(leases.into_iter().filter(|_| !self.input_ended));
-            confirm_sent(&mut self.leases, self.outbox.is_empty());
         }
         Ok(())
     }
@@ -253,17 +248,47 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         if !std::mem::take(&mut self.client.has_confirmations) {
             return true;
         }
-        let known = self.presence.spread(self.presence.version()).await;
-        self.send_mail(known)
+        self.connection.mailbox.open_gates().await;
+        self.send_mail()
     }
 
     /// Sends the letters that may be sent. Returns `false` if the connection has to end.
-    fn send_mail(&mut self, known_version: u64) -> bool {
+    fn send_mail(&mut self) -> bool {
         let is_sent = may_listen(&mut self.client)
             && !self.connection.mailbox.is_closed()
-            && self.outbox.put(letters(&self.connection, self.client.protocol, known_version)).is_ok();
+            && self.outbox.put(letters(&self.connection, self.client.protocol)).is_ok();
         self.count_bytes();
         is_sent
+    }
+
+    fn queue(&mut self, received: Received) {
+        self.input_ended = received.end.is_some();
+        self.waiting_bytes += received.held_bytes();
+        self.waiting.push_back(received);
+    }
+
+    /// Reads what the client sends before it can know of a refusal, and extends the refusal to
+    /// that. A pipeline that is too long for this ends the connection.
+    async fn fence_pipeline(&mut self, refusal: Frame) {
+        let (started, bytes_max) = (Instant::now(), self.client.node.options.unread_bytes_max / 4);
+        while !self.input_ended && !self.is_locked && started.elapsed() < PIPELINE_TIME_MAX {
+            match timeout(PIPELINE_PAUSE, receive(&mut self.requests, false, BATCH_REQUESTS_MAX)).await {
+                Ok(received) => self.queue(received),
+                Err(_) => break,
+            }
+            if self.waiting_bytes > bytes_max && !self.input_ended {
+                self.queue(Received::end_of_input());
+            }
+        }
+        self.refuse_batches(refusal, self.waiting.len());
+    }
+
+    /// Refuses the writes of the next `count` batches. If the input then ends within a request, the
+    /// pipeline goes on, and so does the refusal.
+    fn refuse_batches(&mut self, refusal: Frame, count: usize) {
+        let is_unfinished = !self.requests.read_buffer().is_empty() || self.requests.decoder().is_within_request();
+        let count = if count == 0 && self.waiting.is_empty() { is_unfinished.into() } else { count };
+        self.refusal = (count > 0).then_some((refusal, count));
     }
 
     fn count_bytes(&mut self) {
@@ -275,7 +300,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     /// Runs a batch, and sends the replies or queues them. Returns how the connection ends, if it
     /// ends.
     async fn answer(&mut self, received: Received, mut stopped: Stopped<'_, '_>) -> Option<End> {
-        let mut batch = Batch::new(&received.requests, &self.client);
+        let inherited = self.refusal.take();
+        let fence = Fence::new(inherited.as_ref().map(|(refusal, _)| refusal.clone()));
+        let mut batch = Batch::new(&received.requests, &self.client, fence);
         let mut is_waiting = false;
         let (next, mut replies) = loop {
             let Some((next, replies)) = self.run_batch(&mut batch, is_waiting, stopped.as_mut()).await else {
@@ -289,6 +316,11 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             }
             is_waiting = true;
         };
+        match (inherited, batch.fence.into_refusal()) {
+            (Some((refusal, count)), _) => self.refuse_batches(refusal, count - 1),
+            (None, Some(refusal)) if next == Next::Requests => Box::pin(self.fence_pipeline(refusal)).await,
+            (None, _) => {}
+        }
         // Nothing else may send them before the connection ends.
         if received.end.is_some()
             && next == Next::Requests
@@ -324,13 +356,11 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     ) -> Option<(Next, Vec<Reply>)> {
         // A client that is gone must not take an element.
         let waits_for_hangup = !batch.waits_for_element();
-        // Messages pass only a blocked request. Meanwhile permissions cannot be checked anew.
+        // Messages pass only a blocked request.
         let protocol = self.client.protocol;
-        let mut may_pass = !waits_for_hangup && protocol == Protocol::Resp3;
+        let may_pass = !waits_for_hangup && protocol == Protocol::Resp3;
         let needs_rights = !self.client.subscriptions.is_empty() || self.client.monitor.is_some();
-        let checked = (may_pass && needs_rights).then(|| {
-            (Arc::clone(&self.client.node), may_listen(&mut self.client).then_some(self.client.users.version))
-        });
+        let mut may_listen = (may_pass && needs_rights).then(|| Box::new(listening_check(&self.client)));
         let mut running = pin!(batch.run(&mut self.client));
         let mut hangup = pin!(async {
             if waits_for_hangup {
@@ -344,19 +374,13 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 biased;
                 result = &mut running => return Some(result),
                 sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {
-                    self.leases.clear();
                     self.outbox.clear();
-                } else {
-                    confirm_sent(&mut self.leases, self.outbox.is_empty());
                 },
-                known = mail(&self.connection, &self.presence, true), if may_pass && self.outbox.is_empty() => {
-                    may_pass = checked.as_ref().is_none_or(|(node, users)| *users == Some(node.users.version()));
-                    if may_pass {
-                        self.outbox.put(letters(&self.connection, protocol, known)).ok()?;
-                    } else {
-                        // The request ends as if it had timed out.
-                        self.connection.unblock(Unblocked::Timeout);
+                () = mail(&self.connection, true), if may_pass && self.outbox.is_empty() => {
+                    if may_listen.as_mut().is_some_and(|may_listen| !may_listen()) {
+                        return None;
                     }
+                    self.outbox.put(letters(&self.connection, protocol)).ok()?;
                 }
                 () = &mut stopped, if !is_ending => {
                     if self.connection.is_killed() {
@@ -372,7 +396,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 }
                 () = &mut hangup, if is_waiting && self.input_ended && !has_hung_up => {
                     has_hung_up = true;
-                    self.connection.end_waits();
+                    self.connection.hang_up();
                 }
                 () = standstill(), if is_waiting && !self.outbox.is_empty() => if self.outbox.is_total_exceeded() {
                     log_disconnect(&self.connection, Bound::AllClients);
@@ -404,7 +428,6 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 return;
             }
         }
-        self.leases.into_iter().for_each(Lease::confirm);
         replica::serve(self.client, request, (self.requests, self.outbox.into_output()), stop).await;
     }
 
@@ -423,7 +446,6 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 },
             }
         }
-        self.leases.into_iter().for_each(Lease::confirm);
         self.client.node.counters.sent_bytes.fetch_add(outbox.take_sent_bytes(), Relaxed);
         // The client may have disconnected; ignore the error.
         let _ = outbox.shutdown().await;
@@ -436,94 +458,23 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
 }
 
 /// Waits until the mailbox has a letter to send, and the client is blocked if it `must_be_blocked`.
-/// Returns the version for [`letters`]. Cancel safe.
-async fn mail(connection: &Connection, presence: &Presence, must_be_blocked: bool) -> u64 {
+/// Cancel safe.
+async fn mail(connection: &Connection, must_be_blocked: bool) {
     let is_open = || !must_be_blocked || connection.is_blocked();
-    match poll_fn(|context| if is_open() { connection.mailbox.poll(context) } else { Poll::Pending }).await {
-        0 => 0,
-        version => presence.spread(version).await,
+    if poll_fn(|context| if is_open() { connection.mailbox.poll(context) } else { Poll::Pending }).await {
+        connection.mailbox.open_gates().await;
     }
 }
 
-fn letters(connection: &Connection, protocol: Protocol, known_version: u64) -> Vec<Reply> {
-    connection.mailbox.take(protocol, known_version).map(|frame| Reply::unasked(frame, protocol)).collect()
-}
-
-fn confirm_sent(leases: &mut Vec<Lease>, is_all_sent: bool) {
-    if is_all_sent && !leases.is_empty() {
-        leases.drain(..).for_each(Lease::confirm);
-    }
+fn letters(connection: &Connection, protocol: Protocol) -> Vec<Reply> {
+    connection.mailbox.take(protocol).map(|frame| Reply::unasked(frame, protocol)).collect()
 }
 
 fn log_disconnect(connection: &Connection, bound: Bound) {
     warn!(client = connection.id, limit = bound.name(), "disconnected a client: output buffer limit exceeded");
 }
 
-/// Requests that arrived together, and the error or end of input after them, if any.
-#[derive(Default)]
-struct Received {
-    requests: Vec<Vec<Bytes>>,
-    /// Length of all arguments.
-    bytes: usize,
-    arguments_count: usize,
-    end: Option<RequestError>,
-}
-
-impl Received {
-    /// Memory that the requests take.
-    fn held_bytes(&self) -> usize {
-        let lists_bytes = size_of::<Received>() + self.requests.capacity() * size_of::<Vec<Bytes>>();
-        self.bytes + self.arguments_count * size_of::<Bytes>() + lists_bytes
-    }
-
-    fn is_full(&self, count_max: usize) -> bool {
-        self.end.is_some() || self.requests.len() >= count_max || self.bytes >= BATCH_BYTES_MAX
-    }
-}
-
-/// Waits for one request, and takes others that have arrived, up to a count. Cancel safe. After the
-/// end of the input it waits forever, and discards further input.
-async fn receive<S: AsyncRead>(requests: &mut Requests<S>, has_ended: bool, count_max: usize) -> Received {
-    if has_ended {
-        match discard(requests.get_mut()).await {}
-    }
-    let mut received = Received::default();
-    let mut next = requests.next().await;
-    loop {
-        match next {
-            Some(Ok(request)) => {
-                received.bytes += request.iter().map(Bytes::len).sum::<usize>();
-                received.arguments_count += request.len();
-                received.requests.push(request);
-            }
-            Some(Err(error)) => received.end = Some(error),
-            None => received.end = Some(RequestError::Connection(std::io::ErrorKind::UnexpectedEof.into())),
-        }
-        if received.is_full(count_max) {
-            return received;
-        }
-        next = match requests.next().now_or_never() {
-            Some(next) => next,
-            None => return received,
-        };
-    }
-}
-
-/// Lets the next requests begin at the start of a read buffer that nothing uses any more. That part
-/// is in the processor's cache, and the end of the buffer would cut a batch in two.
-fn rewind(buffer: &mut BytesMut) {
-    if buffer.is_empty() && buffer.try_reclaim(buffer.capacity() + 1) && buffer.capacity() > KEPT_BUFFER_BYTES_MAX {
-        *buffer = BytesMut::with_capacity(READ_BUFFER_BYTES);
-    }
-}
-
 /// Unlike `sleep`, this costs nothing in a branch of `select!` that is disabled.
 async fn standstill() {
     sleep(STANDSTILL_TIME_MAX).await;
-}
-
-async fn discard<S: AsyncRead>(input: &mut ReadHalf<S>) -> Infallible {
-    // The result does not matter: if the client has disconnected, sending the replies fails.
-    let _ = copy(input, &mut sink()).await;
-    pending().await
 }

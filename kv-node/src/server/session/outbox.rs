@@ -24,6 +24,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use crate::node::NodeOptions;
 use crate::node::access::protection::REFUSAL;
 use crate::node::client::Client;
+use crate::node::parking::Lease;
 use crate::resp::{Frame, Protocol};
 
 /// The reply to a request.
@@ -90,6 +91,9 @@ pub(super) struct Outbox<W> {
     unread: UnreadBytes,
     /// The bytes that were sent since the last look.
     sent_bytes: u64,
+    /// The leases of the pops whose replies wait, each with the bytes that are left to send before
+    /// its reply counts as written.
+    leases: Vec<(Lease, usize)>,
     bytes_max: usize,
     total_bytes_max: usize,
 }
@@ -104,6 +108,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             send_at: 0,
             unread: UnreadBytes::default(),
             sent_bytes: 0,
+            leases: Vec::new(),
             bytes_max: options.unread_bytes_max,
             total_bytes_max: options.unread_bytes_total_max,
         }
@@ -146,6 +151,24 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         self.write_ready()?;
         self.count();
         Ok(())
+    }
+
+    /// The same for replies of which the first is that to a pop with this lease. The lease is
+    /// confirmed in the same step as the write, so no error or cancellation can come between them.
+    pub(super) fn put_popped(&mut self, replies: Vec<Reply>, lease: Lease) -> io::Result<()> {
+        if !lease.is_at_least_once() {
+            self.leases.push((lease, self.bytes() + 1));
+            return self.put(replies);
+        }
+        self.put(replies)?;
+        self.leases.push((lease, self.bytes()));
+        self.confirm_leases(0);
+        Ok(())
+    }
+
+    fn confirm_leases(&mut self, sent_bytes: usize) {
+        self.leases.iter_mut().for_each(|(_, left)| *left = left.saturating_sub(sent_bytes));
+        self.leases.extract_if(.., |(_, left)| *left == 0).for_each(|(lease, _)| lease.confirm());
     }
 
     fn encode(&mut self, frame: Frame, protocol: Protocol) -> io::Result<()> {
@@ -221,6 +244,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             0 => Err(io::ErrorKind::WriteZero.into()),
             bytes => {
                 self.sent_bytes += bytes as u64;
+                self.confirm_leases(bytes);
                 self.advance(bytes);
                 Ok(())
             }
@@ -258,6 +282,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     /// Drops all replies that have not been sent.
     pub(super) fn clear(&mut self) {
+        self.leases.clear();
         self.pieces.clear();
         self.pieces_bytes = 0;
         self.tail.clear();

@@ -42,6 +42,7 @@ fn check_again(client: &Client, request: Request<'_>) -> Result<(), CommandError
 /// Remembers the versions of the keys of a request.
 pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
     if let Err(error) = client.node.backend.barrier().await {
+        client.watched.is_incomplete = true;
         return errors::read_error(&client.node, error);
     }
     let node = Arc::clone(&client.node);

@@ -17,20 +17,25 @@
 //! others were in force when the work was done, it did not count. Then the requests are handled
 //! once more.
 
+mod reads;
+
 use std::collections::VecDeque;
 use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{Outcome, ReadView, Space};
+use kv_repl::Role;
+use kv_store::{Outcome, Space};
 
-use super::order;
+use super::fence::{self, Fence};
 use super::outbox::Reply;
 use super::waiting::{admit, is_pop, later, watch};
-use crate::command::{self, Action, CountedView, LoggedRead, Read, receive};
+use super::{HANGUP_TIME, order};
+use crate::command::{self, Action, LoggedRead, Read, receive};
 use crate::monitor::slow::Kind;
 use crate::node::client::Client;
 use crate::node::jobs::{Job, Work};
@@ -39,11 +44,7 @@ use crate::node::transaction::Executed;
 use crate::node::{Node, errors};
 use crate::resp::{Frame, Protocol};
 use crate::spec::{CommandError, Handling, Request};
-use crate::util::blocking::block;
 
-/// Reads of up to this many keys run on the live state. Longer ones run on a view of it, so that
-/// they do not delay apply.
-const READ_IN_PLACE_KEYS_MAX: usize = 256;
 /// Most keys that are read by ops in the log between two writes. More are cheaper with a barrier
 /// and a sync of their own.
 const LOGGED_KEYS_MAX: usize = 64;
@@ -96,11 +97,26 @@ pub(super) struct Batch<'a> {
     /// How many requests are counted in the histograms of their commands.
     counted: usize,
     began: Instant,
+    pub(super) fence: Fence,
+    /// What has changed keys since the last replies were taken.
+    written: Written,
+    /// Whether the subscriptions have all messages from before the next request.
+    has_messages: bool,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Written {
+    #[default]
+    Nothing,
+    /// Ops, which this node has applied.
+    Here,
+    /// Jobs, which only the leader may have applied.
+    OnLeader,
 }
 
 impl<'a> Batch<'a> {
     /// A batch of these requests, which arrive now.
-    pub(super) fn new(requests: &'a [Vec<Bytes>], client: &Client) -> Batch<'a> {
+    pub(super) fn new(requests: &'a [Vec<Bytes>], client: &Client, fence: Fence) -> Batch<'a> {
         let began = Instant::now();
         client.connection.is_active_at(began);
         client.node.counters.commands.fetch_add(requests.len() as u64, Relaxed);
@@ -114,6 +130,9 @@ impl<'a> Batch<'a> {
             deselected: Vec::new(),
             counted: 0,
             began,
+            fence,
+            written: Written::Nothing,
+            has_messages: false,
         }
     }
 
@@ -124,7 +143,11 @@ impl<'a> Batch<'a> {
 
     /// Runs the requests up to the next one that waits. Returns the new replies too.
     pub(super) async fn run(&mut self, client: &mut Client) -> (Next, Vec<Reply>) {
-        let next = self.answer(client).await;
+        let mut next = self.answer(client).await;
+        let written = mem::take(&mut self.written);
+        if written != Written::Nothing && client.tracking.is_some() {
+            Box::pin(post_own_invalidations(client, written)).await;
+        }
         let end = self.replies.len() - usize::from(matches!(self.wait, Some(Wait::Reply(_))));
         if self.counted < end {
             self.count(&client.node, end, self.began.elapsed());
@@ -140,6 +163,11 @@ impl<'a> Batch<'a> {
         }
         for slot in self.unwanted.extract_if(.., |slot| *slot < end) {
             self.replies[slot].frame = Frame::Several(Vec::new());
+        }
+        let end = self.fence.closes_at.unwrap_or(end);
+        if self.fence.closes_at.is_some() && next != Next::Abort {
+            self.replies.truncate(end);
+            next = Next::Close;
         }
         if first == 0 && next != Next::Wait {
             return (next, mem::take(&mut self.replies));
@@ -157,14 +185,9 @@ impl<'a> Batch<'a> {
                     node.pause.changed().await;
                 }
             }
-            Some(Wait::Reply(answer)) => {
-                let (slot, started) = (self.replies.len() - 1, Instant::now());
-                self.replies[slot].frame = later(client, self.requests[slot], answer).await;
-                client.is_unsettled |= self.replies[slot].frame.is_unknown();
-                self.count(&node, slot + 1, started.elapsed());
-            }
+            Some(Wait::Reply(answer)) => self.await_reply(client, answer).await,
         }
-        while let Some(&request) = self.requests.get(self.replies.len()) {
+        while let Some(&request) = self.requests.get(self.replies.len()).filter(|_| self.fence.closes_at.is_none()) {
             if client.has_confirmations && !command::is_confirmed_by_mail(client, request) {
                 // The session sends them first.
                 return Next::Wait;
@@ -187,7 +210,7 @@ impl<'a> Batch<'a> {
             }
             let database = client.database;
             let action = receive(client, request);
-            let slot = self.add_reply(client);
+            let slot = self.add_reply(client, request);
             match action {
                 Action::Later(answer) => {
                     self.finish(client, slot).await;
@@ -198,6 +221,7 @@ impl<'a> Batch<'a> {
                     self.finish(client, slot).await;
                     let started = Instant::now();
                     self.replies[slot].frame = watch(client, request).await;
+                    self.see_refusals(&node, slot..slot + 1);
                     self.count(&node, slot + 1, started.elapsed());
                 }
                 Action::Close(frame) => {
@@ -212,7 +236,7 @@ impl<'a> Batch<'a> {
                     let (staleness, again) = (client.staleness(), client.executed.take());
                     match step(action, request, staleness, again) {
                         Ok(step) => self.steps.push_back((slot, step)),
-                        Err(frame) => self.replies[slot].frame = frame,
+                        Err(frame) => self.reply_at_once(client, slot, frame),
                     }
                     if client.database != database && !self.deselect(client, slot, database).await {
                         return Next::Close;
@@ -225,11 +249,54 @@ impl<'a> Batch<'a> {
         if client.is_removed() { Next::Close } else { Next::Requests }
     }
 
+    /// Waits for the reply to the last request.
+    async fn await_reply(&mut self, client: &mut Client, answer: BoxFuture<'static, Frame>) {
+        let (slot, started) = (self.replies.len() - 1, Instant::now());
+        let may_write = self.requests[slot].command.is_some_and(|command| command.may_write());
+        self.replies[slot].frame = match self.fence.refusal_of(slot, may_write) {
+            Some(refusal) => refusal,
+            None => later(client, self.requests[slot], answer).await,
+        };
+        if may_write {
+            self.written = self.written.max(Written::Here);
+        }
+        client.is_unsettled |= self.replies[slot].frame.is_unknown();
+        self.see_refusals(&client.node, slot..slot + 1);
+        // This client has given up, so the elements return. One that closes its sending side right
+        // after its request still reads.
+        let has_left = client.connection.has_hung_up() && started.elapsed() >= HANGUP_TIME;
+        if has_left && client.connection.lease.lock().take().is_some() {
+            self.fence.close_at(slot);
+        }
+        self.count(&client.node, slot + 1, started.elapsed());
+    }
+
+    fn reply_at_once(&mut self, client: &mut Client, slot: usize, frame: Frame) {
+        let is_watch = self.requests[slot].command.is_some_and(|command| command.name == "watch");
+        client.watched.is_incomplete |= is_watch && matches!(frame.error_code(), Some(b"CLUSTERDOWN" | b"LOADING"));
+        self.replies[slot].frame = frame;
+        self.see_refusals(&client.node, slot..slot + 1);
+    }
+
+    fn see_refusals(&mut self, node: &Node, slots: Range<usize>) {
+        slots.for_each(|slot| self.fence.see(&node.options, slot, self.requests[slot], &self.replies[slot]));
+    }
+
+    /// Refuses the work that waits behind the fence.
+    fn drop_fenced_steps(&mut self) {
+        if !self.fence.is_open() {
+            self.steps.retain(|(slot, step)| {
+                let refusal = self.fence.refusal_of(*slot, !matches!(step, Step::Read { .. }));
+                refusal.map(|refusal| self.replies[*slot].frame = refusal).is_none()
+            });
+        }
+    }
+
     /// Does what must happen before a request is handled. All requests that wait together were
     /// checked for the same user, against the same users.
     async fn prepare(&mut self, client: &mut Client, request: Request<'_>) {
         let node = Arc::clone(&client.node);
-        if request.has_handling(Handling::CHANGES_USER) {
+        if request.has_handling(Handling::CHANGES_USER) || request.has_handling(Handling::AWAITS_EARLIER) {
             self.finish(client, self.replies.len()).await;
         }
         if request.has_handling(Handling::AWAITS_LEVEL) {
@@ -237,6 +304,9 @@ impl<'a> Batch<'a> {
         }
         if request.has_handling(Handling::AWAITS_MESSAGES) && !client.is_locked {
             self.finish(client, self.replies.len()).await;
+            if command::ends_subscriptions(client, request) && !mem::replace(&mut self.has_messages, true) {
+                node.catch_up_with_cluster().await;
+            }
             node.catch_up_with_messages();
         }
         if self.steps.is_empty() {
@@ -264,8 +334,11 @@ impl<'a> Batch<'a> {
     }
 
     /// Adds the reply to a request that has been handled, and returns its place. It is empty yet.
-    fn add_reply(&mut self, client: &mut Client) -> usize {
+    fn add_reply(&mut self, client: &mut Client, request: Request<'_>) -> usize {
         let slot = self.replies.len();
+        if request.command.is_some_and(fence::uses_data) {
+            client.connection.activity.uses_data.store(true, Relaxed);
+        }
         if !client.takes_reply() {
             self.unwanted.push(slot);
         }
@@ -276,6 +349,7 @@ impl<'a> Batch<'a> {
     /// Does the work that waits, which belongs to the first `count` requests.
     async fn finish(&mut self, client: &mut Client, count: usize) {
         let node = Arc::clone(&client.node);
+        self.drop_fenced_steps();
         while let Some((first, step)) = self.steps.front() {
             let (first, started) = (*first, Instant::now());
             let is_stale_read = matches!(step, Step::Read { staleness, .. } if *staleness != Staleness::None);
@@ -283,7 +357,8 @@ impl<'a> Batch<'a> {
                 match Box::pin(order::settle(client)).await {
                     Ok(()) => client.is_unsettled = false,
                     Err(refusal) => {
-                        self.steps.drain(..).for_each(|(slot, _)| self.replies[slot].frame = refusal.clone())
+                        self.steps.drain(..).for_each(|(slot, _)| self.replies[slot].frame = refusal.clone());
+                        self.see_refusals(&node, first..count);
                     }
                 }
                 continue;
@@ -296,10 +371,12 @@ impl<'a> Batch<'a> {
                 }
                 Step::Write { .. } => {
                     self.write(client).await;
+                    self.written = self.written.max(Written::Here);
                     Kind::Write
                 }
                 Step::Execute(_) => {
                     self.execute(client).await;
+                    (self.written, self.has_messages) = (Written::OnLeader, false);
                     Kind::Update
                 }
             };
@@ -308,6 +385,8 @@ impl<'a> Batch<'a> {
             let took = started.elapsed();
             node.slow.note(kind, took, &self.requests[first..end], || client.connection.address_and_name());
             self.count(&node, end, took);
+            self.see_refusals(&node, first..end);
+            self.drop_fenced_steps();
         }
     }
 
@@ -414,70 +493,6 @@ impl<'a> Batch<'a> {
         count
     }
 
-    /// Runs all reads up to the next work of another kind. All accept the same staleness.
-    async fn read(&mut self, client: &mut Client, accepted: Staleness) {
-        let node = Arc::clone(&client.node);
-        let is_read =
-            |(_, step): &(usize, Step<'a>)| matches!(step, Step::Read { staleness, .. } if *staleness == accepted);
-        let count = self.steps.iter().take_while(|step| is_read(step)).count();
-        let mut reads = Vec::with_capacity(count);
-        for (slot, step) in self.steps.drain(..count) {
-            if let Step::Read { read, request, again, .. } = step {
-                reads.push(Reading { slot, read, request, again });
-            }
-        }
-        for preparation in reads.iter_mut().filter_map(|one| one.read.preparation.take()) {
-            preparation.await;
-        }
-        let mut waited = node.wait_for_state(accepted).await.map_err(|error| errors::read_error(&node, error));
-        let needs_time = waited.is_ok() && node.needs_time(reads.iter().map(|one| (&one.read, one.request)));
-        if needs_time && accepted == Staleness::None {
-            waited = node.advance_clock(client.users.version).await;
-        }
-        if let Err(refusal) = waited {
-            reads.iter().for_each(|one| self.replies[one.slot].frame = refusal.clone());
-            return;
-        }
-        // Reads that accept an old state need no entry: they use this node's clock.
-        let is_late = needs_time && accepted != Staleness::None;
-        let outdated = self.read_all(client, reads, is_late);
-        if !outdated.is_empty() {
-            let outdated = outdated.into_iter();
-            let outdated = outdated.map(|one| Outdated { slot: one.slot, again: one.again, staleness: accepted });
-            self.handle_again(client, outdated.collect());
-        } else if accepted == Staleness::None {
-            client.confirm_login();
-        }
-    }
-
-    /// Runs reads on the local state, with the time of this node's clock if `is_late` is set.
-    /// Returns them if they were checked against other users than those of the state.
-    fn read_all(&mut self, client: &Client, reads: Vec<Reading<'a>>, is_late: bool) -> Vec<Reading<'a>> {
-        let (node, users) = (&client.node, client.users.version);
-        let keys_count: usize = reads.iter().map(|one| one.read.keys_count).sum();
-        let mut waiting = reads;
-        let mut read_all = |view: &ReadView| {
-            if view.rules() == users {
-                view.prefetch(waiting.iter().flat_map(Reading::likely_keys).take(READ_IN_PLACE_KEYS_MAX));
-                let view = CountedView::new(view, &node.counters.lookups);
-                for one in waiting.drain(..) {
-                    self.replies[one.slot].frame = one.read.run(&view);
-                }
-            }
-        };
-        if keys_count <= READ_IN_PLACE_KEYS_MAX && !is_late {
-            node.backend.read(&mut read_all);
-        } else {
-            let mut view = None;
-            node.backend.read(&mut |now| view = Some(now.clone()));
-            let view = view.expect("the backend has called the closure");
-            let view = if is_late { view.at(node.backend.clock_ms()) } else { view };
-            // Others must not wait for `KEYS` or `LCS`.
-            block(|| read_all(&view));
-        }
-        waiting
-    }
-
     /// Gives all consecutive work for the executor to it.
     async fn execute(&mut self, client: &mut Client) {
         let is_work = |(_, step): &(usize, Step<'a>)| matches!(step, Step::Execute(_));
@@ -509,18 +524,30 @@ impl<'a> Batch<'a> {
     }
 }
 
+/// Puts the invalidations for a client's own writes into its mailbox. They leave with the replies,
+/// so its cache never has a value from before its write.
+async fn post_own_invalidations(client: &mut Client, written: Written) {
+    if written == Written::OnLeader && client.node.backend.role() != Role::Leader {
+        client.node.catch_up_with_cluster().await;
+    }
+    client.node.catch_up_with_messages();
+    if client.connection.activity.redirect.load(Relaxed) > 0 {
+        // The other connection sends first.
+        tokio::task::yield_now().await;
+    }
+    client.has_invalidations = true;
+}
+
 fn is_paused(client: &Client, request: Request<'_>) -> bool {
     !client.is_locked && client.node.pause.paused().is_some_and(|paused| command::is_paused(client, request, paused))
 }
 
 /// Whether nothing has to happen before a request is handled, as is usual.
 fn is_ready(client: &Client, request: Request<'_>) -> bool {
-    let node = &client.node;
+    let (node, waiting) = (&client.node, Handling::CHANGES_USER | Handling::AWAITS_MESSAGES | Handling::AWAITS_EARLIER);
     node.pause.paused().is_none()
         && node.users.version() == client.users.version
-        && !request
-            .command
-            .is_some_and(|command| command.handling.intersects(Handling::CHANGES_USER | Handling::AWAITS_MESSAGES))
+        && !request.command.is_some_and(|command| command.handling.intersects(waiting))
         && !(request.has_handling(Handling::AWAITS_LEVEL) && node.may_be_new())
         && !command::is_refused(client, request)
 }
@@ -549,26 +576,6 @@ fn once_more<'a>(
     }
     let action = receive(&mut then, request);
     step(action, request, outdated.staleness, then.executed.take())
-}
-
-/// A read that waits.
-struct Reading<'a> {
-    slot: usize,
-    read: Read,
-    request: Request<'a>,
-    again: Again,
-}
-
-impl Reading<'_> {
-    /// The keys of nearly all reads are their first arguments.
-    fn likely_keys(&self) -> impl Iterator<Item = &[u8]> {
-        let count = match self.read.space {
-            Space::ZERO if self.read.can_be_logged() => self.read.keys_count,
-            Space::ZERO => 1,
-            _ => 0,
-        };
-        self.request.args[1..].iter().take(count).map(|key| &key[..])
-    }
 }
 
 /// The work for a request that was handled, or its reply.

@@ -1,0 +1,61 @@
+//! `--drop-in`, and the settings that it turns on: those whose defaults hurt programs that were
+//! written for Redis.
+
+use clap::builder::BoolishValueParser;
+use clap::{Arg, Args};
+
+/// The settings that `--drop-in` turns on, unless they are set.
+pub(in crate::cli) const PARTS: [&str; 5] =
+    ["at-least-once-pops", "announce-as-redis", "list-all-clients", "disconnect-when-unavailable", "hide-cluster"];
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct DropIn {
+    /// Behave as programs written for Redis expect. Turns on the next five settings; turn one off
+    /// with, for example, --hide-cluster=no. Recommended
+    #[arg(long)]
+    pub(in crate::cli) drop_in: bool,
+    /// Deliver the elements of blocking pops at least once: if this node dies before it has
+    /// replied, they return to their queue. By default they are lost then, as in Redis
+    #[arg(long, switch = ())]
+    at_least_once_pops: Option<bool>,
+    /// Name the server "redis" in HELLO, for clients that insist on it, such as redis-py with
+    /// client-side caching
+    #[arg(long, switch = ())]
+    announce_as_redis: Option<bool>,
+    /// Make CLIENT LIST return the clients of all nodes
+    #[arg(long, switch = ())]
+    list_all_clients: Option<bool>,
+    /// While this node cannot serve, close connections in place of replying CLUSTERDOWN or UNKNOWN
+    /// to commands on keys, so that clients reconnect to another node
+    #[arg(long, switch = ())]
+    disconnect_when_unavailable: Option<bool>,
+    /// Answer CLUSTER with an error, as a standalone Redis does. Has no effect with
+    /// --follower-mode redirect
+    #[arg(long, switch = ())]
+    hide_cluster: Option<bool>,
+}
+
+/// A flag that also takes `=yes` or `=no`.
+trait Switch {
+    fn switch(self, _: ()) -> Arg;
+}
+
+impl Switch for Arg {
+    fn switch(self, (): ()) -> Arg {
+        let optional = self.num_args(0..=1).require_equals(true).default_missing_value("true");
+        optional.value_name("yes|no").value_parser(BoolishValueParser::new()).hide_possible_values(true)
+    }
+}
+
+impl DropIn {
+    /// Whether each of [`PARTS`] is on.
+    pub(super) fn parts(&self) -> [bool; PARTS.len()] {
+        let DropIn { at_least_once_pops, announce_as_redis, list_all_clients, disconnect_when_unavailable, .. } = *self;
+        [at_least_once_pops, announce_as_redis, list_all_clients, disconnect_when_unavailable, self.hide_cluster]
+            .map(|part| part.unwrap_or(self.drop_in))
+    }
+
+    pub(super) fn disconnects(&self) -> bool {
+        self.disconnect_when_unavailable.unwrap_or(self.drop_in)
+    }
+}

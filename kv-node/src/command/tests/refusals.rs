@@ -1,0 +1,121 @@
+//! What a refusal means for the requests behind it.
+
+use std::sync::Arc;
+
+use kv_repl::{ReadError, WriteError};
+
+use super::{Connected, converse, node, talk_to, talk_with, until_blocked};
+use crate::backend::testing::TestBackend;
+use crate::node::NodeOptions;
+
+fn refusing_once(call: usize, write: WriteError, read: ReadError) -> Arc<TestBackend> {
+    let mut backend = TestBackend::new();
+    backend.refuses_once = Some((call, write, read));
+    Arc::new(backend)
+}
+
+fn disconnecting() -> NodeOptions {
+    NodeOptions { disconnects_when_unavailable: true, ..NodeOptions::default() }
+}
+
+/// Each kind of write adds to `n`, and replies with a line that begins with `:`. `HGETALL` cannot
+/// be logged, so it ends a call.
+const PIPELINE: &str = "WATCH w\r\nMULTI\r\nINCR n\r\nEXEC\r\nEXISTS w\r\n\
+    EVAL \"return redis.call('incr','n')\" 0\r\n\
+    INCR n\r\nHGETALL h\r\nRPUSH q a\r\nBLPOP q 0\r\nINCR n\r\nHGETALL h\r\nMULTI\r\nINCR n\r\nEXEC\r\nQUIT\r\n";
+
+/// The replies if the call with this number is refused, and the value of `n` afterwards.
+fn refused_at(call: usize, options: NodeOptions, write: WriteError, read: ReadError) -> (String, String) {
+    let backend = refusing_once(call, write, read);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let replies = runtime.block_on(async {
+        let mut client = Connected::to(&node(Arc::clone(&backend), options), 1);
+        client.send(PIPELINE).await;
+        client.read_to_end().await
+    });
+    let count = talk_to(backend, b"HGETALL h\r\nINCRBY n 0\r\nINCRBY n 0\r\n");
+    (replies, count.lines().last().expect("a reply").to_owned())
+}
+
+#[test]
+fn no_write_runs_behind_a_refusal_at_any_position() {
+    let errors = [
+        (WriteError::NoLeader, ReadError::NoLeader),
+        (WriteError::Stopped, ReadError::Stopped),
+        (WriteError::Diverged, ReadError::Diverged),
+    ];
+    for (call, (write, read)) in (0..9).zip(errors.into_iter().cycle()) {
+        let (replies, count) = refused_at(call, NodeOptions::default(), write, read);
+        let (before, behind) = replies.split_once("-CLUSTERDOWN").unwrap_or_else(|| panic!("call {call}: {replies}"));
+        assert!(behind.ends_with("+OK\r\n"), "every request has a reply: {replies}");
+        let confirmed = before.lines().filter(|line| line.starts_with(':')).max().unwrap_or(":0");
+        assert_eq!(count, confirmed, "call {call}: {replies}");
+
+        let (cut, count) = refused_at(call, disconnecting(), write, read);
+        assert_eq!((&*cut, &*count), (before, confirmed), "call {call}");
+    }
+}
+
+#[test]
+fn an_unknown_outcome_closes_the_connection_if_the_node_disconnects() {
+    let backend = refusing_once(1, WriteError::Unknown, ReadError::NoLeader);
+    let sent = b"HGETALL h\r\nINCR n\r\nPING\r\nHGETALL h\r\nINCR n\r\n";
+    assert_eq!(talk_with(Arc::clone(&backend), disconnecting(), sent), "*0\r\n");
+    assert_eq!(talk_to(backend, b"GET n\r\n"), "$-1\r\n");
+}
+
+#[test]
+fn a_node_that_disconnects_still_says_why() {
+    let mut backend = TestBackend::refusing(WriteError::NoLeader, ReadError::NoLeader);
+    backend.edit_status = |status| status.leader = None;
+    let options = NodeOptions { has_strict_ping: true, ..disconnecting() };
+    let replies = talk_with(Arc::new(backend), options, b"PING\r\nECHO a\r\nGET a\r\nECHO b\r\n");
+    assert_eq!(replies, "-CLUSTERDOWN this node has no known leader\r\n$1\r\na\r\n");
+}
+
+#[test]
+fn the_errors_of_a_script_are_not_refusals() {
+    let sent = b"EVAL \"return redis.error_reply('CLUSTERDOWN mine')\" 0\r\nEVAL \"return {err='UNKNOWN job'}\" 0\r\nINCR n\r\n";
+    let replies = talk_with(Arc::new(TestBackend::new()), disconnecting(), sent);
+    assert_eq!(replies, "-CLUSTERDOWN mine\r\n-UNKNOWN job\r\n:1\r\n");
+}
+
+#[tokio::test]
+async fn a_refusal_covers_a_pipeline_of_many_batches_and_not_the_retry() {
+    let node = node(refusing_once(0, WriteError::NoLeader, ReadError::NoLeader), NodeOptions::default());
+    let refusal = "-CLUSTERDOWN no leader: could not reach a quorum in time; nothing was written\r\n";
+    let mut client = Connected::to(&node, 1);
+    client.check(&["INCR n"; 20_000].join("\r\n"), &refusal.repeat(20_000)).await;
+    client.check("INCR n", ":1\r\n").await;
+}
+
+#[tokio::test]
+async fn a_transaction_behind_a_failed_watch_aborts() {
+    let node = node(refusing_once(0, WriteError::NoLeader, ReadError::NoLeader), NodeOptions::default());
+    let mut client = Connected::to(&node, 1);
+    client.check("WATCH n", "-CLUSTERDOWN no leader: could not reach a quorum in time; nothing was read\r\n").await;
+    client.check("MULTI\r\nINCR n\r\nEXEC", "+OK\r\n+QUEUED\r\n*-1\r\n").await;
+    client.check("MULTI\r\nINCR n\r\nEXEC", "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n").await;
+}
+
+#[tokio::test]
+async fn a_wait_that_is_cut_short_gets_no_reply_and_nothing_runs_behind_it() {
+    let node = node(Arc::new(TestBackend::new()), NodeOptions::default());
+    let waits = ["BLPOP a 0", "BLMOVE a b LEFT LEFT 3600", "BZMPOP 0 1 a MIN", "XREAD BLOCK 0 STREAMS a $"];
+    for (id, wait) in (1..).zip(waits) {
+        let mut client = Connected::to(&node, id);
+        client.check(&format!("PING\r\n{wait}\r\nINCR n"), "+PONG\r\n").await;
+        until_blocked(&node, id).await;
+        node.connections.end(id);
+        client.expect_end().await;
+    }
+    assert_eq!(converse(Arc::clone(&node), b"BLPOP a 0\r\nINCR n\r\n").await, b"", "its input has ended");
+    Connected::to(&node, 9).check("GET n", "$-1\r\n").await;
+}
+
+#[test]
+fn a_node_can_pass_for_a_standalone_redis() {
+    let options = NodeOptions { hides_cluster: true, ..NodeOptions::default() };
+    let replies = talk_with(Arc::new(TestBackend::new()), options, b"CLUSTER INFO\r\ncluster slots\r\nREADONLY\r\n");
+    assert_eq!(replies, "-ERR This instance has cluster support disabled\r\n".repeat(2) + "+OK\r\n");
+}

@@ -1,0 +1,96 @@
+//! Whether this node can serve, judged over time.
+//!
+//! ```text
+//! obstacle begins: not ready ---- half the write timeout ----> down: clients are disconnected
+//! a request fails: probe with reads ---- one takes a second ----> not ready, until one succeeds
+//! ```
+//!
+//! Readiness fails first, so a load balancer sends the disconnected clients to other nodes. An
+//! election is too short to disconnect anyone.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use kv_repl::Obstacle;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::Node;
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const PROBE_TIME_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct Availability {
+    failures: Notify,
+    is_timing_out: AtomicBool,
+    is_down: AtomicBool,
+}
+
+impl Availability {
+    /// A request has found no quorum in time.
+    pub(crate) fn note_failure(&self) {
+        self.failures.notify_one();
+    }
+
+    /// Whether reads have not succeeded since then. The node may know no reason.
+    pub(crate) fn is_timing_out(&self) -> bool {
+        self.is_timing_out.load(Relaxed)
+    }
+
+    /// Whether an obstacle has lasted for longer than an election.
+    pub(crate) fn is_down(&self) -> bool {
+        self.is_down.load(Relaxed)
+    }
+}
+
+impl Node {
+    /// Keeps [`Availability`] up to date, for ever.
+    pub(super) async fn watch_availability(&self) {
+        tokio::join!(self.probe_after_failures(), self.follow_obstacles());
+    }
+
+    async fn probe_after_failures(&self) {
+        let Availability { failures, is_timing_out, .. } = &self.availability;
+        loop {
+            failures.notified().await;
+            while !matches!(timeout(PROBE_TIME_MAX, self.backend.barrier()).await, Ok(Ok(_))) {
+                // An obstacle fails readiness by itself, and no longer than it lasts.
+                is_timing_out.store(self.lasting_obstacle().is_none() && !self.backend.is_loading(), Relaxed);
+                sleep(LOOK_INTERVAL).await;
+            }
+            is_timing_out.store(false, Relaxed);
+        }
+    }
+
+    async fn follow_obstacles(&self) {
+        // Looks are counted, so a pause of this process does not count.
+        let mut lasted = Duration::ZERO;
+        loop {
+            sleep(LOOK_INTERVAL).await;
+            let Some(replica) = self.backend.replica() else { continue };
+            let obstacle = self.lasting_obstacle();
+            lasted = obstacle.map_or(Duration::ZERO, |_| lasted + LOOK_INTERVAL);
+            let obstacle = obstacle.filter(|_| lasted >= replica.write_timeout() / 2);
+            let was_down = self.availability.is_down.swap(obstacle.is_some(), Relaxed);
+            if let Some(obstacle) = obstacle.filter(|_| !was_down && self.options.disconnects_when_unavailable) {
+                self.disconnect_users_of_data(obstacle);
+            }
+        }
+    }
+
+    /// A node that is catching up serves soon, and one with a full disk says so as Redis does.
+    fn lasting_obstacle(&self) -> Option<Obstacle> {
+        self.backend.obstacle().filter(|obstacle| !matches!(obstacle, Obstacle::CatchingUp | Obstacle::DiskFull))
+    }
+
+    /// Idle connections too: each one in a client's pool would cost it a timeout.
+    fn disconnect_users_of_data(&self, obstacle: Obstacle) {
+        let users = self.connections.all().into_iter().filter(|one| one.activity.uses_data.load(Relaxed));
+        let count = users.filter(|one| self.connections.kill(one.id)).count();
+        if count > 0 {
+            warn!(clients = count, reason = %obstacle, "disconnected clients, so that they use another node");
+        }
+    }
+}

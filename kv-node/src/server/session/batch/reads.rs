@@ -1,0 +1,103 @@
+//! Runs consecutive reads of a batch, after one barrier.
+
+use std::sync::Arc;
+
+use kv_store::{ReadView, Space};
+
+use super::{Again, Batch, Outdated, Step};
+use crate::command::{CountedView, Read};
+use crate::node::client::Client;
+use crate::node::errors;
+use crate::node::staleness::Staleness;
+use crate::spec::Request;
+use crate::util::blocking::block;
+
+/// Reads of up to this many keys run on the live state. Longer ones run on a view of it, so that
+/// they do not delay apply.
+const READ_IN_PLACE_KEYS_MAX: usize = 256;
+
+impl<'a> Batch<'a> {
+    /// Runs all reads up to the next work of another kind. All accept the same staleness.
+    pub(super) async fn read(&mut self, client: &mut Client, accepted: Staleness) {
+        let node = Arc::clone(&client.node);
+        let is_read =
+            |(_, step): &(usize, Step<'a>)| matches!(step, Step::Read { staleness, .. } if *staleness == accepted);
+        let count = self.steps.iter().take_while(|step| is_read(step)).count();
+        let mut reads = Vec::with_capacity(count);
+        for (slot, step) in self.steps.drain(..count) {
+            if let Step::Read { read, request, again, .. } = step {
+                reads.push(Reading { slot, read, request, again });
+            }
+        }
+        for preparation in reads.iter_mut().filter_map(|one| one.read.preparation.take()) {
+            preparation.await;
+        }
+        let mut waited = node.wait_for_state(accepted).await.map_err(|error| errors::read_error(&node, error));
+        let needs_time = waited.is_ok() && node.needs_time(reads.iter().map(|one| (&one.read, one.request)));
+        if needs_time && accepted == Staleness::None {
+            waited = node.advance_clock(client.users.version).await;
+        }
+        if let Err(refusal) = waited {
+            reads.iter().for_each(|one| self.replies[one.slot].frame = refusal.clone());
+            return;
+        }
+        // Reads that accept an old state need no entry: they use this node's clock.
+        let is_late = needs_time && accepted != Staleness::None;
+        let outdated = self.read_all(client, reads, is_late);
+        if !outdated.is_empty() {
+            let outdated = outdated.into_iter();
+            let outdated = outdated.map(|one| Outdated { slot: one.slot, again: one.again, staleness: accepted });
+            self.handle_again(client, outdated.collect());
+        } else if accepted == Staleness::None {
+            client.confirm_login();
+        }
+    }
+
+    /// Runs reads on the local state, with the time of this node's clock if `is_late` is set.
+    /// Returns them if they were checked against other users than those of the state.
+    fn read_all(&mut self, client: &Client, reads: Vec<Reading<'a>>, is_late: bool) -> Vec<Reading<'a>> {
+        let (node, users) = (&client.node, client.users.version);
+        let keys_count: usize = reads.iter().map(|one| one.read.keys_count).sum();
+        let mut waiting = reads;
+        let mut read_all = |view: &ReadView| {
+            if view.rules() == users {
+                view.prefetch(waiting.iter().flat_map(Reading::likely_keys).take(READ_IN_PLACE_KEYS_MAX));
+                let view = CountedView::new(view, &node.counters.lookups);
+                for one in waiting.drain(..) {
+                    self.replies[one.slot].frame = one.read.run(&view);
+                }
+            }
+        };
+        if keys_count <= READ_IN_PLACE_KEYS_MAX && !is_late {
+            node.backend.read(&mut read_all);
+        } else {
+            let mut view = None;
+            node.backend.read(&mut |now| view = Some(now.clone()));
+            let view = view.expect("the backend has called the closure");
+            let view = if is_late { view.at(node.backend.clock_ms()) } else { view };
+            // Others must not wait for `KEYS` or `LCS`.
+            block(|| read_all(&view));
+        }
+        waiting
+    }
+}
+
+/// A read that waits.
+struct Reading<'a> {
+    slot: usize,
+    read: Read,
+    request: Request<'a>,
+    again: Again,
+}
+
+impl Reading<'_> {
+    /// The keys of nearly all reads are their first arguments.
+    fn likely_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let count = match self.read.space {
+            Space::ZERO if self.read.can_be_logged() => self.read.keys_count,
+            Space::ZERO => 1,
+            _ => 0,
+        };
+        self.request.args[1..].iter().take(count).map(|key| &key[..])
+    }
+}

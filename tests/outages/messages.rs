@@ -1,0 +1,84 @@
+//! Subscriptions and invalidations have their place in the log.
+
+use std::time::Duration;
+
+use super::{PATIENT, ask, connect, roles, start};
+use crate::cluster::Cluster;
+use crate::cluster::resp::{Connection, words};
+
+#[test]
+fn a_restarted_node_delivers_no_old_messages() {
+    const NEW: &str = r#"*[$"message", $"news", $"new"]"#;
+    let mut cluster = start(&[PATIENT]);
+    let [leader, follower, _] = roles(&cluster);
+    let publish = |cluster: &Cluster, id| connect(cluster, id).ask_all(&vec![words("PUBLISH news old"); 100]);
+    publish(&cluster, leader);
+    cluster.settle_on_disks();
+    (1..=3).for_each(|id| cluster.kill(id));
+    cluster.run(follower);
+    cluster.client(follower);
+    // Nothing is applied without a quorum, so this subscription sees the whole log.
+    let mut subscriber = connect(&cluster, follower);
+    subscriber.ask("SUBSCRIBE news");
+    (1..=3).filter(|id| *id != follower).for_each(|id| cluster.run(id));
+    cluster.await_databases(&[leader]);
+    connect(&cluster, leader).ask("PUBLISH news new");
+    assert_eq!(format!("{:?}", subscriber.receive()), NEW);
+
+    // These are published while the node is cut off.
+    let [leader, follower, other] = roles(&cluster);
+    [leader, other].into_iter().for_each(|id| cluster.cut(id, follower));
+    publish(&cluster, leader);
+    // The manual allows a second.
+    std::thread::sleep(Duration::from_secs(4));
+    let mut subscriber = connect(&cluster, follower);
+    subscriber.ask("SUBSCRIBE news");
+    connect(&cluster, leader).ask("PUBLISH news new");
+    [leader, other].into_iter().for_each(|id| cluster.heal(id, follower));
+    assert_eq!(format!("{:?}", subscriber.receive()), NEW);
+}
+
+#[test]
+fn a_subscription_on_a_follower_has_the_messages_between_its_requests() {
+    let mut cluster = start(&[PATIENT]);
+    let [leader, follower, other] = roles(&cluster);
+    // So every confirmed message is in the follower's log.
+    cluster.kill(other);
+    let (mut publisher, mut subscriber) = (connect(&cluster, leader), connect(&cluster, follower));
+    for round in 0..100 {
+        publisher.ask("PUBLISH news before");
+        assert_eq!(ask(&mut subscriber, "SUBSCRIBE news"), r#"*[$"subscribe", $"news", :1]"#);
+        publisher.ask(&format!("PUBLISH news {round}"));
+        assert_eq!(ask(&mut subscriber, "UNSUBSCRIBE"), format!(r#"*[$"message", $"news", $"{round}"]"#));
+        assert_eq!(format!("{:?}", subscriber.receive()), r#"*[$"unsubscribe", $"news", :0]"#);
+    }
+}
+
+#[test]
+fn the_invalidation_of_a_clients_own_write_comes_with_the_reply() {
+    let cluster = start(&[PATIENT]);
+    for id in &roles(&cluster)[..2] {
+        let mut client = connect(&cluster, *id);
+        client.ask_all(&[words("HELLO 3"), words("CLIENT TRACKING ON")]);
+        for write in ["INCR key", "EVAL return(redis.call('incr',KEYS[1])) 1 key"].repeat(20) {
+            client.ask("GET key");
+            assert!(client.ask(write).integer().is_some() && client.has_more(), "{write} on node {id}");
+            assert_eq!(format!("{:?}", client.receive()), r#">[$"invalidate", *[$"key"]]"#);
+        }
+    }
+}
+
+#[test]
+fn a_redirect_that_cannot_work_is_reported() {
+    let cluster = start(&[PATIENT]);
+    let id_of = |connection: &mut Connection| connection.ask("CLIENT ID").integer().expect("an id");
+    let [mut client, mut deaf, mut elsewhere] = [1, 1, 2].map(|id| connect(&cluster, id));
+    let ids = [&mut client, &mut deaf, &mut elsewhere].map(id_of);
+    assert_eq!(ids.map(|id| id % 1000), [1, 1, 2], "no id is valid on two nodes");
+    client.ask("HELLO 3");
+    assert!(client.ask(&format!("CLIENT TRACKING ON REDIRECT {}", ids[2])).is_error());
+    assert_eq!(ask(&mut client, &format!("CLIENT TRACKING ON REDIRECT {}", ids[1])), "+OK");
+    client.ask("GET key");
+    elsewhere.ask("SET key 1");
+    assert_eq!(format!("{:?}", client.receive()), format!(r#">[$"tracking-redir-broken", :{}]"#, ids[1]));
+}

@@ -1,0 +1,85 @@
+//! What applications see of a node that is cut off, stalled, restarted or stopped.
+
+mod disks;
+mod messages;
+mod pops;
+mod sentinel;
+
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+use crate::cluster::resp::{Connection, words};
+use crate::cluster::{Cluster, Setup, eventually};
+
+/// With this, a busy machine only delays a request.
+const PATIENT: &str = "--write-timeout-ms=50s";
+
+fn start(arguments: &[&str]) -> Cluster {
+    start_with(Setup::default(), arguments)
+}
+
+fn start_with(setup: Setup, arguments: &[&str]) -> Cluster {
+    let arguments = arguments.iter().map(|word| (*word).to_owned()).collect();
+    let cluster = Cluster::start_with(Setup { arguments, cables: true, ..setup });
+    cluster.await_databases(&[1, 2, 3]);
+    cluster
+}
+
+/// The leader, and the two followers.
+fn roles(cluster: &Cluster) -> [usize; 3] {
+    let leader = cluster.leader();
+    [leader, leader % 3 + 1, (leader + 1) % 3 + 1]
+}
+
+fn connect(cluster: &Cluster, id: usize) -> Connection {
+    eventually("a connection", || Connection::open(&cluster.address(id)))
+}
+
+/// The reply as text.
+fn ask(connection: &mut Connection, request: &str) -> String {
+    format!("{:?}", connection.ask(request))
+}
+
+#[test]
+fn a_node_without_a_quorum_disconnects_the_users_of_data() {
+    let cluster = start(&["--drop-in", "--strict-ping"]);
+    let [leader, one, other] = roles(&cluster);
+    let [mut blocked, mut idle, mut monitor] = [(); 3].map(|()| connect(&cluster, leader));
+    assert_eq!(ask(&mut idle, "LPUSH other job"), ":1");
+    blocked.send(&[words("BRPOP jobs 0")]);
+    cluster.cut(leader, one);
+    cluster.cut(leader, other);
+    assert_eq!((blocked.await_end(), idle.await_end()), (0, 0));
+    assert!(ask(&mut monitor, "PING").starts_with("-CLUSTERDOWN "), "readiness has failed first");
+    assert!(ask(&mut monitor, "INFO raft").contains("# Raft"));
+    assert!(monitor.try_ask("GET other").is_err());
+
+    cluster.heal(leader, one);
+    eventually("it serves again", || connect(&cluster, leader).try_ask("LLEN other"));
+}
+
+#[test]
+fn scripts_go_on_when_the_leaders_connection_is_reset() {
+    let cluster = start(&[PATIENT, "--script-timeout-ms=50s"]);
+    let ([leader, follower, _], is_over) = (roles(&cluster), AtomicBool::new(false));
+    let count = || connect(&cluster, leader).ask("INCRBY n 0").integer().expect("a number");
+    let confirmed: usize = std::thread::scope(|scope| {
+        let work = || {
+            let mut client = connect(&cluster, follower);
+            let replies = std::iter::repeat_with(|| client.ask("EVAL return(redis.call('incr','n')) 0"));
+            replies
+                .inspect(|reply| assert!(!reply.is_error(), "{reply:?}"))
+                .take_while(|_| !is_over.load(SeqCst))
+                .count()
+                + 1
+        };
+        let clients = [(); 4].map(|()| scope.spawn(work));
+        for _ in 0..8 {
+            let before = count();
+            eventually("scripts run", || if count() > before + 20 { Ok(()) } else { Err("not yet") });
+            cluster.reset(leader, follower);
+        }
+        is_over.store(true, SeqCst);
+        clients.into_iter().map(|client| client.join().expect("every script is answered")).sum()
+    });
+    assert_eq!(count(), confirmed as i64);
+}

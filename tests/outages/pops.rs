@@ -1,0 +1,76 @@
+//! With the default settings, a blocking pop loses an element only if its own node dies, and gives
+//! none to two clients.
+
+use super::{ask, connect, roles, start};
+use crate::cluster::resp::{Connection, words};
+use crate::cluster::{Cluster, eventually};
+
+fn expect_jobs(cluster: &Cluster, id: usize, expected: &str) {
+    eventually("the jobs are in their queue", || {
+        let jobs = ask(&mut connect(cluster, id), "SORT_RO jobs");
+        if jobs == expected { Ok(()) } else { Err(jobs) }
+    });
+}
+
+/// Sends a pop that the leader appends, and cannot commit before the followers resume.
+fn pop_without_quorum(cluster: &Cluster, [leader, one, other]: [usize; 3]) -> Connection {
+    let mut client = connect(cluster, leader);
+    // The first write of a node opens its session.
+    assert_eq!(ask(&mut client, "RPUSH jobs 1 2"), ":2");
+    cluster.settle();
+    [one, other].into_iter().for_each(|id| cluster.pause(id));
+    client.send(&[words("BLPOP jobs 0")]);
+    client
+}
+
+fn resume(cluster: &Cluster, [leader, one, other]: [usize; 3]) {
+    [one, other].into_iter().for_each(|id| cluster.resume(id));
+    eventually("a write follows the pop", || {
+        let reply = connect(cluster, leader).ask("INCR n");
+        reply.integer().ok_or(format!("{reply:?}"))
+    });
+}
+
+#[test]
+fn the_element_of_a_pop_that_got_unknown_returns() {
+    let cluster = start(&[]);
+    let roles = roles(&cluster);
+    assert!(format!("{:?}", pop_without_quorum(&cluster, roles).receive()).starts_with("-UNKNOWN "));
+    resume(&cluster, roles);
+    expect_jobs(&cluster, roles[0], r#"*[$"1", $"2"]"#);
+}
+
+#[test]
+fn the_element_returns_if_the_client_has_given_up() {
+    let cluster = start(&[super::PATIENT]);
+    let roles = roles(&cluster);
+    drop(pop_without_quorum(&cluster, roles));
+    eventually("the leader steps down", || {
+        cluster.ask(roles[0]).filter(|status| status["role"] != "leader").ok_or("it leads")
+    });
+    resume(&cluster, roles);
+    expect_jobs(&cluster, roles[0], r#"*[$"1", $"2"]"#);
+}
+
+#[test]
+fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
+    let mut cluster = start(&[super::PATIENT]);
+    let [leader, follower, _] = roles(&cluster);
+    let mut worker = connect(&cluster, follower);
+    assert_eq!(ask(&mut worker, "RPUSH jobs 1 2"), ":2");
+    assert_eq!(ask(&mut worker, "BLPOP jobs 0"), r#"*[$"jobs", $"1"]"#);
+    // Usually before the copy of the element is deleted.
+    cluster.kill(follower);
+    cluster.run(follower);
+    cluster.await_databases(&[follower]);
+
+    let mut worker = connect(&cluster, follower);
+    worker.send(&[words("BLPOP none 0"), words("DEL jobs")]);
+    eventually("it waits", || {
+        let clients = connect(&cluster, follower).ask("INFO clients").text().unwrap_or_default();
+        if clients.contains("blocked_clients:1") { Ok(()) } else { Err(clients) }
+    });
+    cluster.stop(follower);
+    assert_eq!(worker.await_end(), 0);
+    assert_eq!(ask(&mut connect(&cluster, leader), "LRANGE jobs 0 -1"), r#"*[$"2"]"#);
+}
