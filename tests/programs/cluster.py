@@ -30,12 +30,16 @@ class Cluster:
     def start(self, node):
         log = open(f"{self.dir}/node{node}.log", "a")
         listen = self.peers.split(",")[node - 1].split("=")[1]
+        peers, options, environment = self.settings(node)
         self.processes[node] = subprocess.Popen(
             [self.binary, "serve", "--id", str(node), "--dir", f"{self.dir}/node{node}",
-             "--listen", f"127.0.0.1:{self.ports[node]}", "--peer-listen", listen, "--peers", self.peers,
-             *self.options],
-            stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+             "--listen", f"127.0.0.1:{self.ports[node]}", "--peer-listen", listen, "--peers", peers, *options],
+            stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment,
         )
+
+    def settings(self, node):
+        """The list of peers, further options and the environment of a node."""
+        return self.peers, self.options, None
 
     def status(self, node):
         """What KV.STATUS answers; None if the node does not answer."""

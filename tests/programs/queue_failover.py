@@ -52,6 +52,7 @@ BACKLOG = {
     "bullmq": (["LLEN bull:load:wait"], ["LLEN bull:load:active"]),
     "sidekiq": (["LLEN queue:default"], ["ZCARD retry"]),
     "celery": (["LLEN celery"], ["HLEN unacked"]),
+    "rq": (["LLEN rq:queue:default"], ["LLEN rq:queue:default:intermediate", "ZCARD rq:wip:default"]),
 }
 
 
@@ -61,6 +62,7 @@ class Clients:
     def __init__(self, stack, place, target, arguments):
         self.stack, self.place, self.target, self.arguments = stack, place, target, arguments
         self.command = command_of(arguments.framework)
+        self.exits_count = 0
         for name in ["ready", "confirmed", "ran"]:
             (place / name).touch()
         self.workers = [self.start("worker", number) for number in range(1, WORKERS + 1)]
@@ -73,7 +75,7 @@ class Clients:
         settings = {
             "role": role, "ports": ports if self.target.master_name else [ports[number % len(ports)]],
             "master_name": self.target.master_name, "tally": str(self.place),
-            "jobs": self.arguments.jobs, "concurrency": self.arguments.concurrency,
+            "jobs": self.arguments.jobs, "concurrency": self.arguments.concurrency, "pause": self.arguments.pause,
         }
         environment = dict(os.environ, LOAD=json.dumps(settings), PYTHONDONTWRITEBYTECODE="1")
         return targets.start(self.stack, self.place, f"{role}{number}", self.command, env=environment)
@@ -85,6 +87,7 @@ class Clients:
         for index, worker in enumerate(self.workers):
             if worker.poll() is not None:
                 print(f"restarting a worker that exited with status {worker.returncode}", file=sys.stderr)
+                self.exits_count += 1
                 run.kill_group(worker)
                 self.workers[index] = self.start("worker", index + 1)
 
@@ -100,8 +103,8 @@ class Clients:
 def command_of(framework):
     if framework == "bullmq":
         return ["node", shutil.copy(LOAD / "bullmq_load.mjs", run.install_node())]
-    if framework == "celery":
-        return [run.install_python(run.HERE / "python" / "requirements.txt"), LOAD / "celery_load.py"]
+    if framework in ("celery", "rq"):
+        return [run.install_python(run.HERE / "python" / "requirements.txt"), LOAD / f"{framework}_load.py"]
     return ["ruby", LOAD / "sidekiq_load.rb"]
 
 
@@ -166,6 +169,7 @@ def parse_arguments():
     add("--framework", choices=BACKLOG, default="bullmq", help="default: %(default)s")
     add("--jobs", type=int, default=100_000, help="default: %(default)s")
     add("--concurrency", type=int, default=16, help="calls or jobs in flight in each process (default: %(default)s)")
+    add("--pause", type=float, default=0, metavar="SECONDS", help="the pause after each enqueue (default: none)")
     add("--kill-every", type=float, metavar="SECONDS", help="kill the leader this long after each recovery")
     add("--server-options", default="", help="more options for `kv-node serve` or the Redis servers")
     add("--direct", dest="route", action="store_const", const="direct", default="haproxy",

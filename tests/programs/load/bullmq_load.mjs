@@ -1,4 +1,4 @@
-// The BullMQ producer and worker of queue_failover.py.
+// The BullMQ producer and worker of queue_failover.py and outages.py.
 import { openSync, writeSync } from "node:fs"
 import { setTimeout as sleep } from "node:timers/promises"
 import { Queue, Worker } from "bullmq"
@@ -38,6 +38,7 @@ if (load.role === "worker") {
       try {
         await queue.add("job", { id })
         confirmed(id)
+        if (load.pause) await sleep(1000 * load.pause)
       } catch (error) {
         console.error(error.message)
         remaining++

@@ -1,4 +1,4 @@
-"""The Celery producer and worker of queue_failover.py."""
+"""The Celery producer and worker of queue_failover.py and outages.py."""
 
 import json
 import os
@@ -45,7 +45,8 @@ def enqueue(_number):
         id = secrets.token_hex(8)
         try:
             job.delay(id)
-            return tally("confirmed", id)
+            tally("confirmed", id)
+            return time.sleep(LOAD["pause"])
         # After a failover, kombu also raises errors such as AttributeError.
         except Exception as error:
             print(repr(error), file=sys.stderr)

@@ -1,4 +1,4 @@
-# The Sidekiq producer and worker of queue_failover.py.
+# The Sidekiq producer and worker of queue_failover.py and outages.py.
 gem "sidekiq", "6.4.1"
 require "json"
 require "securerandom"
@@ -26,6 +26,7 @@ def enqueue
   id = SecureRandom.hex(8)
   Job.perform_async(id)
   tally("confirmed", id)
+  sleep LOAD[:pause]
 rescue Redis::BaseError, SystemCallError => error
   warn error.message
   false

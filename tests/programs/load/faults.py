@@ -1,0 +1,99 @@
+"""A cluster whose links can be cut and whose disks can stall, for outages.py."""
+
+import contextlib
+import os
+import pathlib
+import socket
+import subprocess
+import threading
+import time
+
+from cluster import Cluster, free_port
+
+
+class Link:
+    """Relays the connections that one node dials to another. While it is cut, nothing passes, and nothing is closed."""
+
+    def __init__(self, target):
+        self.target, self.is_open = target, threading.Event()
+        self.is_open.set()
+        self.listener = socket.create_server(("127.0.0.1", free_port()))
+        self.port = self.listener.getsockname()[1]
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        while True:
+            near = self.listener.accept()[0]
+            self.is_open.wait()
+            try:
+                far = socket.create_connection(("127.0.0.1", self.target))
+            except OSError:
+                near.close()
+                continue
+            for source, sink in (near, far), (far, near):
+                sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                threading.Thread(target=self.copy, args=(source, sink), daemon=True).start()
+
+    def copy(self, source, sink):
+        with contextlib.suppress(OSError):
+            while (data := source.recv(1 << 16)) and self.is_open.wait():
+                sink.sendall(data)
+        self.is_open.wait()
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+
+class FaultyCluster(Cluster):
+    """Each fault returns when it is over. It returns the Unix time from which a quorum was reachable."""
+
+    def __init__(self, root, place, options, seconds):
+        self.seconds, self.links, self.library = seconds, {}, pathlib.Path(place, "slow_sync.so")
+        self.sentinel_ports = {node: free_port() for node in (1, 2, 3)}
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", self.library, root / "tests/outages/slow_sync.c"], check=True)
+        super().__init__(root, place=place, options=options)
+
+    def settings(self, node):
+        peers = []
+        for other, peer in enumerate(self.peers.split(","), 1):
+            if other != node and (node, other) not in self.links:
+                self.links[node, other] = Link(int(peer.rpartition(":")[2]))
+            peers.append(peer if other == node else f"{other}=127.0.0.1:{self.links[node, other].port}")
+        options = [*self.options, f"--sentinel-listen=127.0.0.1:{self.sentinel_ports[node]}"]
+        return ",".join(peers), options, dict(os.environ, LD_PRELOAD=str(self.library), SYNC_DIR=self.dir)
+
+    def follower(self):
+        return self.leader() % 3 + 1
+
+    def kill(self, node):
+        began, process = time.time(), self.processes.pop(node)
+        process.kill()
+        process.wait()
+        time.sleep(self.seconds)
+        self.restart()
+        return began
+
+    def cut(self, *nodes):
+        began, links = time.time(), [link for ends, link in self.links.items() if set(ends) & set(nodes)]
+        for link in links:
+            link.is_open.clear()
+        time.sleep(self.seconds)
+        for link in links:
+            link.is_open.set()
+        return began if len(nodes) == 1 else time.time()
+
+    def stall(self, node):
+        began, marker = time.time(), pathlib.Path(self.dir, str(self.processes[node].pid))
+        marker.touch()
+        time.sleep(self.seconds)
+        marker.unlink()
+        return began
+
+    def restart_in_turn(self):
+        began = time.time()
+        for node in self.ports:
+            process = self.processes.pop(node)
+            process.terminate()
+            process.wait()
+            self.restart()
+            time.sleep(self.seconds / 3)
+        return began

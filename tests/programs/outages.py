@@ -1,0 +1,169 @@
+#!/usr/bin/env python3
+"""Runs four queue frameworks through each kind of outage, and prints a table for each route.
+
+    tests/programs/outages.py
+    tests/programs/outages.py --route sentinel --framework celery --fault 'cut-off leader'
+
+All frameworks share one cluster, each with a producer and two workers. They reach it through the
+HAProxy configuration in deploy/, or by asking the nodes' Sentinel ports. It needs what run.py
+needs, and HAProxy.
+
+A cell has the longest time in which no job ran although a quorum was reachable. It also names
+workers that exited, and confirmed jobs that never ran. The exit status is 1 if a job was lost, or
+if a cell exceeds 5 seconds or has an exit, unless LIMITS_OF_LIBRARIES lists it.
+"""
+
+import argparse
+import contextlib
+import os
+import pathlib
+import shlex
+import shutil
+import signal
+import sys
+import tempfile
+import threading
+import time
+import types
+
+import run
+from cluster import free_port
+from load import targets
+from load.faults import FaultyCluster
+from queue_failover import BACKLOG, Clients
+
+FAULT_SECONDS = 10
+RECOVERY_SECONDS = 8
+PAUSE_SECONDS_MAX = 5
+# Celery looks for jobs to redeliver every 100 seconds.
+REDELIVERY_SECONDS_MAX = 240
+FAULTS = {
+    "killed leader": lambda cluster: cluster.kill(cluster.leader()),
+    "killed follower": lambda cluster: cluster.kill(cluster.follower()),
+    "cut-off leader": lambda cluster: cluster.cut(cluster.leader()),
+    "cut-off follower": lambda cluster: cluster.cut(cluster.follower()),
+    "stalled disk": lambda cluster: cluster.stall(cluster.leader()),
+    "no quorum": lambda cluster: cluster.cut(1, 2, 3),
+    "rolling restart": lambda cluster: cluster.restart_in_turn(),
+}
+# What a framework also does on Redis: see docs/job-queues.md.
+LIMITS_OF_LIBRARIES = {}
+
+
+def start_haproxy(stack, place, cluster):
+    """Returns the port of HAProxy with the shipped configuration."""
+    port, text = free_port(), (run.ROOT / "deploy/haproxy/haproxy.cfg").read_text()
+    text = "global\n    maxconn 1000\n" + text.replace("127.0.0.1:6379", f"127.0.0.1:{port}")
+    for node, node_port in cluster.ports.items():
+        text = text.replace(f"10.0.0.{node}:7001", f"127.0.0.1:{node_port}")
+    (place / "haproxy.cfg").write_text(text)
+    command = [shutil.which("haproxy") or "/usr/sbin/haproxy", "-db", "-f", place / "haproxy.cfg"]
+    targets.start(stack, place, "haproxy", command, env=dict(os.environ, KV_PASSWORD="none"))
+    targets.wait_until(lambda: targets.ask(port, "PING") == "PONG", "HAProxy does not answer")
+    return port
+
+
+@contextlib.contextmanager
+def supervised(frameworks):
+    """Restarts workers that exit meanwhile."""
+    is_over = threading.Event()
+
+    def supervise():
+        while not is_over.wait(0.2):
+            for clients in frameworks.values():
+                clients.supervise()
+
+    thread = threading.Thread(target=supervise)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+
+
+def lost(clients, since, until):
+    ran = dict(clients.tally("ran"))
+    return sum(since <= at < until and job not in ran for job, at in clients.tally("confirmed"))
+
+
+def longest_pause(clients, since, until):
+    times = sorted([since, until, *(at for _, at in clients.tally("ran") if since < at < until)])
+    return max(later - earlier for earlier, later in zip(times, times[1:]))
+
+
+def measure(route, place, arguments):
+    """Returns the pause, the exits and the lost jobs, by fault and framework."""
+    with contextlib.ExitStack() as stack:
+        cluster = FaultyCluster(run.ROOT, place, shlex.split(arguments.server_options), FAULT_SECONDS)
+        stack.callback(cluster.close, keep_logs=arguments.keep)
+        if route == "haproxy":
+            target = types.SimpleNamespace(ports=[start_haproxy(stack, place, cluster)], master_name=None)
+        else:
+            target = types.SimpleNamespace(ports=list(cluster.sentinel_ports.values()), master_name="mymaster")
+        frameworks = {}
+        for name in arguments.framework or BACKLOG:
+            (place / name).mkdir()
+            load = types.SimpleNamespace(framework=name, jobs=20_000, concurrency=1, pause=0.05)
+            frameworks[name] = Clients(stack, place / name, target, load)
+        rounds, since = {}, 0
+        with supervised(frameworks):
+            for fault in arguments.fault or FAULTS:
+                exits = {name: clients.exits_count for name, clients in frameworks.items()}
+                quorum_at = FAULTS[fault](cluster)
+                time.sleep(RECOVERY_SECONDS)
+                exits = {name: clients.exits_count - exits[name] for name, clients in frameworks.items()}
+                rounds[fault] = since, quorum_at, time.time(), exits
+                since = rounds[fault][2]
+            # Some frameworks look for lost jobs only while they get others.
+            while any(lost(clients, 0, since) for clients in frameworks.values()):
+                if time.time() > since + REDELIVERY_SECONDS_MAX:
+                    break
+                time.sleep(1)
+    return {
+        fault: {
+            name: (longest_pause(clients, quorum_at, until), exits[name], lost(clients, since, until))
+            for name, clients in frameworks.items()
+        }
+        for fault, (since, quorum_at, until, exits) in rounds.items()
+    }
+
+
+def report(route, results):
+    """Prints a table. Returns whether every cell is acceptable."""
+    names, is_good = list(next(iter(results.values()))), True
+    print(f"| {route} | {' | '.join(names)} |\n|---|{'--:|' * len(names)}")
+    for fault, cells in results.items():
+        texts = []
+        for name, (pause, exits, lost_count) in cells.items():
+            texts.append(f"{pause:.1f} s" + f", {exits} exited" * bool(exits) + f", {lost_count} lost" * bool(lost_count))
+            limits = LIMITS_OF_LIBRARIES.get(name, ())
+            is_good &= not lost_count and (not exits or "exits" in limits)
+            is_good &= pause <= PAUSE_SECONDS_MAX or fault in limits
+        print(f"| {fault} | {' | '.join(texts)} |", flush=True)
+    return is_good
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--route", action="append", choices=["haproxy", "sentinel"], help="default: both")
+    parser.add_argument("--framework", action="append", choices=BACKLOG, help="default: all")
+    parser.add_argument("--fault", action="append", choices=FAULTS, help="default: all")
+    parser.add_argument("--server-options", default="--drop-in --strict-ping", help="default: %(default)s")
+    parser.add_argument("--keep", action="store_true", help="keep the tallies and the logs")
+    arguments = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    is_good = True
+    for route in arguments.route or ["haproxy", "sentinel"]:
+        place = pathlib.Path(tempfile.mkdtemp(prefix="outages-")).resolve()
+        is_route_good = report(route, measure(route, place, arguments))
+        if is_route_good and not arguments.keep:
+            shutil.rmtree(place)
+        else:
+            print(f"tallies and logs: {place}", file=sys.stderr)
+        is_good &= is_route_good
+    sys.exit(0 if is_good else 1)
+
+
+if __name__ == "__main__":
+    main()
