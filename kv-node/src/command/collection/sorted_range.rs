@@ -110,7 +110,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Counts the members between two scores.",
         arguments: &[KEY, MIN, MAX],
-        run: |_, request| count(request, By::Score),
+        run: |client, request| count(client, request, By::Score),
         ..SORTED_SET
     },
     Command {
@@ -120,7 +120,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.8.9",
         summary: "Counts the members between two names.",
         arguments: &[KEY, MIN, MAX],
-        run: |_, request| count(request, By::Member),
+        run: |client, request| count(client, request, By::Member),
         ..SORTED_SET
     },
     Command {
@@ -268,7 +268,12 @@ impl Query {
 
 fn range(client: &Client, request: &[Bytes], fixed: Option<(By, bool)>) -> Result<Action, CommandError> {
     let query = Query::read(&request[2..], fixed, true)?;
-    let most = if let Ends::Indexes(first, last) = query.ends { span(first, last) } else { query.count };
+    let most = match query.ends {
+        Ends::Indexes(first, last) => span(first, last),
+        _ if !is_walked(client, &request[1], &query.ends) => query.count,
+        _ if query.is_reversed => u64::MAX,
+        _ => query.offset.saturating_add(query.count),
+    };
     read(&request[1], cost_of_up_to(client, &request[1], most), move |pair| {
         let set = SortedSetRef::of(pair)?;
         let members = set.range(set.select(&query.selection()));
@@ -280,15 +285,27 @@ fn range(client: &Client, request: &[Bytes], fixed: Option<(By, bool)>) -> Resul
     })
 }
 
+/// Whether the members of a range are checked one by one.
+fn is_walked(client: &Client, key: &[u8], ends: &Ends) -> bool {
+    let mut is_walked = false;
+    if matches!(ends.range(), SortedRange::Members(..)) {
+        client.node.backend.read(&mut |state| {
+            is_walked = SortedSetRef::of(state.get_in(client.database, key)).is_ok_and(|set| !set.has_equal_scores());
+        });
+    }
+    is_walked
+}
+
 fn store(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let query = Query::read(&request[3..], None, false)?;
     let op = SortedSetOp::Select { source: &request[2], selection: Box::new(query.selection()) };
     Action::write(&op.on(&request[1]), reply_to_write)
 }
 
-fn count(request: &[Bytes], by: By) -> Result<Action, CommandError> {
+fn count(client: &Client, request: &[Bytes], by: By) -> Result<Action, CommandError> {
     let ends = Ends::read(by, &request[2], &request[3])?;
-    read(&request[1], 1, move |pair| {
+    let cost = if is_walked(client, &request[1], &ends) { cost_of_up_to(client, &request[1], u64::MAX) } else { 1 };
+    read(&request[1], cost, move |pair| {
         let ranks = SortedSetRef::of(pair)?.ranks(ends.range());
         Ok(Frame::count(ranks.end - ranks.start))
     })

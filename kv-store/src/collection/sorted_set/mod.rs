@@ -123,11 +123,10 @@ impl<'a> SortedSetRef<'a> {
                 (least.map(around), greatest.map(around))
             }
             SortedRange::Members(least, greatest) => {
-                let score_at = |rank| self.nth(rank).map_or(Score::ZERO, |(_, score)| score);
-                let score = score_at(0);
-                if level >= ANY_SCORES_SINCE && score != score_at(self.len().saturating_sub(1)) {
-                    return self.search_members(least, greatest);
+                if self.must_search(level) {
+                    return self.search_members(least, greatest, u64::MAX);
                 }
+                let score = self.nth(0).map_or(Score::ZERO, |(_, score)| score);
                 let around = |member| [score.key(member), [&score.key(member)[..], &[0]].concat()];
                 (least.map(around), greatest.map(around))
             }
@@ -143,16 +142,27 @@ impl<'a> SortedSetRef<'a> {
         start..end.max(start)
     }
 
+    /// Whether all members have one score. Otherwise a range of members costs as much as it has.
+    pub fn has_equal_scores(self) -> bool {
+        let score_at = |rank| self.nth(rank).map(|(_, score)| score);
+        score_at(0) == score_at(self.len().saturating_sub(1))
+    }
+
+    fn must_search(self, level: u16) -> bool {
+        level >= ANY_SCORES_SINCE && !self.has_equal_scores()
+    }
+
     /// Bisects by rank, so the result does not depend on the shape of a tree. The members may be
     /// in any order, so each one of the result is checked.
-    fn search_members(self, least: Bound<&[u8]>, greatest: Bound<&[u8]>) -> Range<u64> {
+    fn search_members(self, least: Bound<&[u8]>, greatest: Bound<&[u8]>, count_max: u64) -> Range<u64> {
         let (mut start, mut end) = (0, self.len());
         while start < end {
             let middle = start.midpoint(end);
             let (member, _) = self.nth(middle).expect("a rank below the length");
             if is_within(member, (least, Bound::Unbounded)) { end = middle } else { start = middle + 1 }
         }
-        let inside = self.range(start..self.len()).take_while(|(member, _)| is_within(member, (least, greatest)));
+        let members = self.range(start..self.len().min(start.saturating_add(count_max)));
+        let inside = members.take_while(|(member, _)| is_within(member, (least, greatest)));
         start..start + inside.count() as u64
     }
 
@@ -160,7 +170,12 @@ impl<'a> SortedSetRef<'a> {
         let Selection { range, is_reversed, offset, count } = *selection;
         let mirror =
             |ranks: Range<u64>| if is_reversed { self.len() - ranks.end..self.len() - ranks.start } else { ranks };
-        let ranks = self.ranks_at(level, range);
+        let ranks = match range {
+            SortedRange::Members(least, greatest) if !is_reversed && self.must_search(level) => {
+                self.search_members(least, greatest, offset.saturating_add(count))
+            }
+            _ => self.ranks_at(level, range),
+        };
         let ranks = if let SortedRange::Indexes(..) = range { ranks } else { mirror(ranks) };
         let start = ranks.start.saturating_add(offset).min(ranks.end);
         mirror(start..start.saturating_add(count).min(ranks.end))

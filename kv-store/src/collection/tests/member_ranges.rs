@@ -30,7 +30,8 @@ fn an_op_takes_no_member_outside_its_range_and_all_inside_if_scores_rise() {
     let bounds: [Bound<&[u8]>; 6] =
         [Unbounded, Included(b"002"), Excluded(b"002"), Included(b"0055"), Excluded(b"150"), Included(b"9")];
     let ranges = bounds.iter().flat_map(|least| bounds.map(|greatest| (*least, greatest)));
-    let scores: [(fn(usize) -> usize, bool); 4] =
+    type ScoreOfRank = fn(usize) -> usize;
+    let scores: [(ScoreOfRank, bool); 4] =
         [(|at| at, true), (|at| at / 3, true), (|at| 999 - at, false), (|at| at * 7 % 5, false)];
     for (count, (score, rises)) in [8, 200].into_iter().flat_map(|count| scores.map(|score| (count, score))) {
         let (full, names) = scored(Store::LEVEL_MAX, count, score);
