@@ -240,6 +240,21 @@ impl Raft {
         }
     }
 
+    /// A part of a long message from `peer` has arrived. On a slow link, heartbeats and their
+    /// replies wait behind it, so it counts as one of them. It confirms no read and no lease.
+    pub fn handle_receiving(&mut self, now: Duration, peer: Member) {
+        self.note_input(now);
+        let peer = self.configurations.counted_as(peer);
+        if self.followed() == Some(peer) {
+            self.hear_leader(peer, None);
+            self.repeat_alive();
+        } else if let State::Leader(leader) = &mut self.state
+            && let Some(peer) = leader.peers.get_mut(&peer)
+        {
+            peer.heard_at = self.now;
+        }
+    }
+
     /// Gives the watched leader up, and waits for this node's first turn.
     fn lose_leader(&mut self, cause: Cause) {
         let Some(watched) = &mut self.failover.watched else { return };

@@ -204,6 +204,13 @@ impl Raft {
         }
     }
 
+    /// Tells the leader that this node runs, as a reply to a round that it has answered already.
+    pub(super) fn repeat_alive(&mut self) {
+        if let State::Follower(Follower { leader: Some(leader), round, connection, .. }) = self.state {
+            self.reply_to_append(leader, round, connection, AppendResult::Alive);
+        }
+    }
+
     fn reply_to_append(&mut self, to: Member, round: u64, connection: u64, result: AppendResult) {
         let reply = AppendEntriesReply { term: self.hard_state.term, round, connection, result };
         self.send(to, Message::AppendEntriesReply(reply));

@@ -213,6 +213,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                     self.origin.send_again(now);
                 }
             }
+            PeerEvent::Receiving { peer } => self.raft.handle_receiving(now, peer),
             PeerEvent::Monitored { peer } => self.raft.handle_monitored(now, peer),
             PeerEvent::Silent { peer } => self.raft.handle_silence(now, peer),
             PeerEvent::Disconnected { peer } => {

@@ -7,8 +7,10 @@
 //! answers with its own greeting, or with a refusal that says what to do. Messages may be lost with
 //! their connection: the core expects that.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +18,7 @@ use futures::future::BoxFuture;
 use futures::{SinkExt, StreamExt};
 use parking_lot::RwLock;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::codec::Framed;
 use tracing::{debug, info, warn};
 
@@ -44,12 +46,16 @@ pub(crate) const REDIAL_WAIT: Duration = Duration::from_millis(20);
 const STRANGERS_MAX: usize = 64;
 /// How long a restarted node may look like a copy of itself, until its old connection has ended.
 const RESTART_TIME: Duration = Duration::from_secs(1);
+/// Well below the shortest time after which a silent leader is replaced.
+const PART_INTERVAL: Duration = Duration::from_millis(25);
 
 /// An event on a connection.
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
     /// A message for the core.
     Message { from: Member, message: Message },
+    /// A long frame from this peer is arriving. Its heartbeats wait behind that.
+    Receiving { peer: Member },
     /// The connection to this peer is open. The peer supports protocol versions up to `level_max`.
     Connected { peer: Member, connection: u64, level_max: u16 },
     /// The connection to this peer, which was just reported, is monitored: see `raft::quiet`.
@@ -287,6 +293,27 @@ async fn next_silence(silences: Option<&mut watch::Receiver<()>>) -> Option<()> 
     silences?.changed().await.ok()
 }
 
+enum Arrival {
+    /// `None` at the end of the connection.
+    Frame(Option<Result<Frame, WireError>>),
+    /// More of a frame that has been arriving for [`PART_INTERVAL`].
+    Part,
+}
+
+/// Cancel safe.
+async fn next_arrival(stream: &mut Framed<AnyStream, FrameCodec>) -> Arrival {
+    let (mut since, mut bytes) = (None, stream.read_buffer().len());
+    poll_fn(|context| {
+        if let Poll::Ready(frame) = stream.poll_next_unpin(context) {
+            return Poll::Ready(Arrival::Frame(frame));
+        }
+        let has_grown = std::mem::replace(&mut bytes, stream.read_buffer().len()) < bytes;
+        let is_long = bytes > 0 && since.get_or_insert_with(Instant::now).elapsed() >= PART_INTERVAL;
+        if has_grown && is_long { Poll::Ready(Arrival::Part) } else { Poll::Pending }
+    })
+    .await
+}
+
 /// Passes on the frames of a peer until the connection ends. An error is the reason to refuse the
 /// peer.
 async fn receive(
@@ -302,7 +329,14 @@ async fn receive(
             // A silence is reported after the frames that came before it: one of them could make
             // a follower quiet again.
             biased;
-            frame = stream.next() => frame,
+            arrival = next_arrival(stream) => match arrival {
+                Arrival::Frame(frame) => frame,
+                Arrival::Part if relation != Relation::Members => continue,
+                Arrival::Part => {
+                    context.tell(PeerEvent::Receiving { peer: from }).await;
+                    continue;
+                }
+            },
             Some(()) = next_silence(silences.as_mut()) => {
                 context.tell(PeerEvent::Silent { peer: from }).await;
                 continue;
