@@ -1,5 +1,6 @@
 //! The everyday calls of a replicated store. `kv_store::DurableStore` has calls of the same names.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,8 +38,12 @@ impl ReplicatedStore {
 
     /// Whether this node's state is below the level of an op. A level never falls.
     fn is_too_new(&self, op: &Op<'_>) -> bool {
-        let needed = op.level();
-        needed > 1 && needed > self.replica.local(|store, _| store.level())
+        // A look at the state can wait for a slow op.
+        let (needed, seen) = (op.level(), &self.replica.inner.store_level_seen);
+        if needed > seen.load(Relaxed) {
+            seen.fetch_max(self.replica.local(|store, _| store.level()), Relaxed);
+        }
+        needed > seen.load(Relaxed)
     }
 
     /// Sets the value of a key, and removes its deadline if it had one: it never expires then.

@@ -110,10 +110,10 @@ impl Calls {
         }
     }
 
-    /// Keeps an answer until there is a connection. If too many wait, the old ones are dropped.
+    /// Keeps an answer until there is a connection. If too many wait, it replaces the peer's.
     fn hold(&mut self, to: Member, reply: CallReply) {
         if self.held_kib >= CALLING_KIB {
-            (self.held, self.held_kib) = Default::default();
+            self.take_held(to);
         }
         self.held_kib += room_of(&reply);
         self.held.push((to, reply));

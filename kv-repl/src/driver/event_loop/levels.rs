@@ -139,7 +139,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
     }
 
-    /// Whether the level will soon be that of this release.
+    /// Whether the level will soon rise.
     pub(crate) fn level_rise(&self) -> LevelRise {
         let (configuration, own) = (self.raft.configuration(), self.introductions.own_levels());
         if configuration.levels().covers(own) {
@@ -151,7 +151,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             (1..own.replication).contains(&known.replication) || (1..own.machine).contains(&known.machine)
         };
         let is_away = |member| self.introductions.levels_of(member).replication == 0;
-        if !self.raising.is_automatic || configuration.members().any(is_older) {
+        if !self.raising.is_automatic || configuration.members().any(is_older) && self.next_levels().is_none() {
             LevelRise::Held
         } else if configuration.members().any(is_away) {
             LevelRise::Possible

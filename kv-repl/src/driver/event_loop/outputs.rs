@@ -28,7 +28,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             }
             Output::Write(write) => {
                 self.keep_epochs(now);
-                let first = write.entries.first().map(Entry::index);
+                let first = write.reset.map(|_| Index::ZERO).or(write.entries.first().map(Entry::index));
                 if let Some(first) = first.filter(|first| *first <= self.shared.core.borrow().last) {
                     self.shared.overwrites.lock().push(first);
                 }

@@ -4,7 +4,8 @@ use super::replica::Replica;
 use crate::driver::traits::StateMachine;
 use crate::types::Index;
 
-/// Where a node's log ended at one moment. Every entry up to there was proposed before that moment.
+/// Where a node's durable log ended at one moment.
+/// Every entry up to there was proposed before that moment.
 ///
 /// ```
 #[doc = include_str!("../../doc/ledger.md")]
@@ -21,15 +22,14 @@ pub struct LogEnd {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// The present end of this node's log, with the entries that are not committed yet.
+    /// The present end of this node's durable log, with the entries that are not committed yet.
     pub fn log_end(&self) -> LogEnd {
         let core = self.inner.shared.core.borrow();
-        LogEnd { last: core.last, overwrites_count: core.overwrites_count }
+        LogEnd { last: core.durable, overwrites_count: core.overwrites_count }
     }
 
     /// Whether the entry that this node has applied at `index` was in its log at `end`. It was not
-    /// if a leader has overwritten that part since. A checkpoint that was received since is not
-    /// noticed.
+    /// if that part was overwritten since, or replaced by a checkpoint.
     pub fn had_entry(&self, end: LogEnd, index: Index) -> bool {
         let overwrites = &self.inner.shared.overwrites;
         index <= end.last && overwrites.lock().iter().skip(end.overwrites_count).all(|first| index < *first)

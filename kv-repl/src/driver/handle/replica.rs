@@ -90,6 +90,9 @@ pub(crate) struct Inner<S: StateMachine> {
     pub(crate) own_runtime: bool,
     #[cfg(feature = "store")]
     pub(crate) watch_bytes_max: usize,
+    /// The highest feature level that the store was seen to have.
+    #[cfg(feature = "store")]
+    pub(crate) store_level_seen: std::sync::atomic::AtomicU16,
     /// The runtime of the node's tasks.
     #[cfg(feature = "store")]
     pub(crate) runtime: tokio::runtime::Handle,

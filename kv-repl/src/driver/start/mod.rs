@@ -71,7 +71,7 @@ use crate::driver::workers::scrub::{self, Scrub};
 use crate::raft::{self, Lost, Raft};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
-use crate::types::{Configuration, Index};
+use crate::types::{Configuration, EntryId, Index};
 
 const PEER_EVENTS: usize = 4096;
 const SUBMISSIONS: usize = 1024;
@@ -175,9 +175,7 @@ impl<S: StateMachine> Replica<S> {
         // A restored node may still give up its own cluster.
         let founding = booted.founding.filter(|_| phase != Phase::Waiting);
         let shared = shared(booted.state, booted.log.reader().last().index, &config);
-        shared.is_diverged.store(booted.node.is_diverged, Ordering::Release);
-        *shared.checkpoint.lock() = booted.checkpoint;
-        shared.counters.checkpoints_skipped.add(booted.checkpoints.skipped_count.load(Ordering::Relaxed));
+        show_boot(&shared, booted.node.is_diverged, booted.checkpoint, &booted.checkpoints);
         let (cluster, cluster_seen) = watch::channel(founding.as_ref().map(FoundingRecord::cluster_id));
         let tasks = Tasks::of(core.clone());
         let mut identity = identify(&config, booted.node.me, founding, level);
@@ -212,6 +210,8 @@ impl<S: StateMachine> Replica<S> {
             #[cfg(feature = "store")]
             watch_bytes_max: config.watch_bytes_max,
             #[cfg(feature = "store")]
+            store_level_seen: 1.into(),
+            #[cfg(feature = "store")]
             runtime: tokio::runtime::Handle::current(),
         };
         let in_use = InUse::begin(&config.dir, Arc::downgrade(&shared) as Weak<dyn MayEnd>);
@@ -239,10 +239,16 @@ impl<S: StateMachine> Replica<S> {
 
 fn shared<S: StateMachine>(state: Replicated<S>, last: Index, config: &ReplicaConfig) -> Arc<Shared<S>> {
     let shared = Shared::new(state).keeping_changes(config.changes_bytes_max);
-    shared.core.send_modify(|core| core.last = last);
+    shared.core.send_modify(|core| (core.last, core.durable) = (last, last));
     #[cfg(feature = "testing")]
     config.manual_clock.iter().for_each(|clock| _ = shared.time.manual.set(clock.clone()));
     Arc::new(shared)
+}
+
+fn show_boot<S: StateMachine>(shared: &Shared<S>, is_diverged: bool, checkpoint: EntryId, checkpoints: &CheckpointDir) {
+    shared.is_diverged.store(is_diverged, Ordering::Release);
+    *shared.checkpoint.lock() = checkpoint;
+    shared.counters.checkpoints_skipped.add(checkpoints.skipped_count.load(Ordering::Relaxed));
 }
 
 /// What a node greets with while it forms a cluster: from a restored state, or as its creator.
