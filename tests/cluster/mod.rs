@@ -278,6 +278,11 @@ impl Cluster {
         self.cables(from, to).filter(|relay| relay.is_from(from)).for_each(Relay::reset);
     }
 
+    /// Limits every cable to a megabyte a second.
+    pub fn slow_down(&self) {
+        self.relays.iter().for_each(Relay::slow_down);
+    }
+
     /// The process of a running node.
     pub fn pid(&self, id: usize) -> u32 {
         self.nodes[id - 1].child.as_ref().expect("the node is running").id()

@@ -5,8 +5,10 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
 pub struct Relay {
     from: usize,
@@ -18,6 +20,7 @@ pub struct Relay {
 #[derive(Default)]
 struct State {
     cut: bool,
+    is_slow: Arc<AtomicBool>,
     streams: Vec<TcpStream>,
 }
 
@@ -62,6 +65,11 @@ impl Relay {
         }
     }
 
+    /// From now on it passes a megabyte a second.
+    pub fn slow_down(&self) {
+        self.state.lock().expect("no panic under the lock").is_slow.store(true, Relaxed);
+    }
+
     pub fn heal(&self) {
         self.state.lock().expect("no panic under the lock").cut = false;
     }
@@ -77,14 +85,18 @@ fn join(incoming: TcpStream, target: u16, state: &Mutex<State>) {
         // Otherwise the relay would delay small packets, and slow down the cluster.
         to.set_nodelay(true).expect("an open socket");
         let (from, to) = (from.try_clone().expect("a handle"), to.try_clone().expect("a handle"));
-        thread::spawn(move || copy(from, to));
+        let is_slow = state.is_slow.clone();
+        thread::spawn(move || copy(from, to, &is_slow));
     }
     state.streams.extend([incoming, outgoing]);
 }
 
-fn copy(mut from: TcpStream, mut to: TcpStream) {
+fn copy(mut from: TcpStream, mut to: TcpStream, is_slow: &AtomicBool) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(count @ 1..) = from.read(&mut buffer) {
+        if is_slow.load(Relaxed) {
+            thread::sleep(Duration::from_micros(count as u64));
+        }
         if to.write_all(&buffer[..count]).is_err() {
             break;
         }

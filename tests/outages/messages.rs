@@ -42,7 +42,7 @@ fn a_restarted_node_delivers_no_old_messages() {
 fn a_subscription_on_a_follower_has_the_messages_between_its_requests() {
     let mut cluster = start(&[PATIENT]);
     let [leader, follower, other] = roles(&cluster);
-    // So every confirmed message is in the follower's log.
+    // So every confirmed message is on the follower's disk.
     cluster.kill(other);
     let (mut publisher, mut subscriber) = (connect(&cluster, leader), connect(&cluster, follower));
     for round in 0..100 {
@@ -52,6 +52,22 @@ fn a_subscription_on_a_follower_has_the_messages_between_its_requests() {
         assert_eq!(ask(&mut subscriber, "UNSUBSCRIBE"), format!(r#"*[$"message", $"news", $"{round}"]"#));
         assert_eq!(format!("{:?}", subscriber.receive()), r#"*[$"unsubscribe", $"news", :0]"#);
     }
+}
+
+/// Celery waits for one result after the other in this way.
+#[test]
+fn a_subscription_does_not_wait_behind_the_end_of_another() {
+    let cluster = start(&[PATIENT]);
+    let [leader, follower, other] = roles(&cluster);
+    let mut subscriber = connect(&cluster, follower);
+    subscriber.ask("SUBSCRIBE old");
+    [leader, other].into_iter().for_each(|id| cluster.cut(id, follower));
+    subscriber.send(&[words("UNSUBSCRIBE old")]);
+    assert_eq!(ask(&mut subscriber, "SUBSCRIBE new"), r#"*[$"unsubscribe", $"old", :0]"#);
+    connect(&cluster, leader).ask("PUBLISH new result");
+    [leader, other].into_iter().for_each(|id| cluster.heal(id, follower));
+    subscriber.receive();
+    assert_eq!(format!("{:?}", subscriber.receive()), r#"*[$"message", $"new", $"result"]"#);
 }
 
 #[test]

@@ -49,11 +49,12 @@ fn a_node_without_a_quorum_disconnects_the_users_of_data() {
     cluster.cut(leader, one);
     cluster.cut(leader, other);
     assert_eq!((blocked.await_end(), idle.await_end()), (0, 0));
-    assert!(ask(&mut monitor, "PING").starts_with("-CLUSTERDOWN "), "readiness has failed first");
+    assert!(ask(&mut monitor, "PING").starts_with("-LOADING "), "readiness has failed first");
     assert!(ask(&mut monitor, "INFO raft").contains("# Raft"));
     assert!(monitor.try_ask("GET other").is_err());
 
     cluster.heal(leader, one);
+    cluster.heal(leader, other);
     eventually("it serves again", || connect(&cluster, leader).try_ask("LLEN other"));
 }
 
@@ -82,4 +83,16 @@ fn scripts_go_on_when_the_leaders_connection_is_reset() {
         clients.into_iter().map(|client| client.join().expect("every script is answered")).sum()
     });
     assert_eq!(count(), confirmed as i64);
+}
+
+#[test]
+fn a_large_write_on_a_slow_link_causes_no_election() {
+    let cluster = start(&[PATIENT]);
+    let leader = cluster.leader();
+    let term = || cluster.ask(leader).expect("it runs")["term"].clone();
+    let before = term();
+    cluster.slow_down();
+    let request = format!("SET large {}", "x".repeat(5 << 20));
+    assert_eq!(ask(&mut connect(&cluster, leader), &request), "+OK");
+    assert_eq!(term(), before);
 }

@@ -113,6 +113,9 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     if transaction.is_refused {
         return Err(CommandError::other("EXECABORT Transaction discarded because of previous errors."));
     }
+    if watched.is_incomplete {
+        return Err(CommandError::other("EXECABORT Transaction discarded because a WATCH before it has failed."));
+    }
     let Tracked::Unwritten(absent_until) = watched.tracked() else { return Ok(Action::Reply(Frame::NullArray)) };
     let parts = match parts(client, &transaction) {
         Ok(parts) => parts,

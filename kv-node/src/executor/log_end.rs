@@ -170,7 +170,11 @@ impl<'a> Round<'a> {
                 self.is_full = true;
                 break;
             }
-            let (reply, command) = self.run_job(runner, task, number, held_bytes);
+            let before = ran.last().map(|ran| &ran.reply).or(task.replies.last());
+            let (reply, command) = match before.filter(|reply| errors::is_retryable_refusal(reply)) {
+                Some(refusal) => (refusal.clone(), None),
+                None => self.run_job(runner, task, number, held_bytes),
+            };
             task.tried_count = task.tried_count.max(number + 1);
             held_bytes += reply.size_bytes();
             let last = (self.commands.len() + usize::from(command.is_some())).saturating_sub(1);

@@ -19,6 +19,8 @@ use tracing::warn;
 use super::Node;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Longer than an election.
+const DOWN_AFTER_MIN: Duration = Duration::from_secs(1);
 const PROBE_TIME_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -72,7 +74,7 @@ impl Node {
             let Some(replica) = self.backend.replica() else { continue };
             let obstacle = self.lasting_obstacle();
             lasted = obstacle.map_or(Duration::ZERO, |_| lasted + LOOK_INTERVAL);
-            let obstacle = obstacle.filter(|_| lasted >= replica.write_timeout() / 2);
+            let obstacle = obstacle.filter(|_| lasted >= DOWN_AFTER_MIN.max(replica.write_timeout() / 2));
             let was_down = self.availability.is_down.swap(obstacle.is_some(), Relaxed);
             if let Some(obstacle) = obstacle.filter(|_| !was_down && self.options.disconnects_when_unavailable) {
                 self.disconnect_users_of_data(obstacle);

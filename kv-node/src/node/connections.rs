@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use kv_store::Index;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -138,6 +138,9 @@ pub(crate) struct Connection {
     blocked: Mutex<Option<oneshot::Sender<Unblocked>>>,
     pub(crate) activity: Activity,
     pub(crate) mailbox: Mailbox,
+    /// Whether requests have arrived behind the present batch.
+    has_more_input: AtomicBool,
+    more_input: Notify,
     /// That of the pop whose reply the session has not taken yet.
     pub(crate) lease: Mutex<Option<Lease>>,
 }
@@ -207,6 +210,8 @@ impl Connection {
             has_hung_up: AtomicBool::new(false),
             blocked: Mutex::new(None),
             mailbox: Mailbox::default(),
+            has_more_input: AtomicBool::new(false),
+            more_input: Notify::new(),
             lease: Mutex::default(),
             activity: Activity {
                 last_ms: AtomicU64::new(0),
@@ -281,6 +286,20 @@ impl Connection {
 
     pub(crate) fn is_blocked(&self) -> bool {
         self.blocked.lock().as_ref().is_some_and(|unblock| !unblock.is_closed())
+    }
+
+    pub(crate) fn set_more_input(&self, has_more: bool) {
+        self.has_more_input.store(has_more, Relaxed);
+        if has_more {
+            self.more_input.notify_waiters();
+        }
+    }
+
+    /// Waits until requests have arrived behind the present batch. Only its session may call this.
+    pub(crate) async fn more_input(&self) {
+        if !self.has_more_input.load(Relaxed) {
+            self.more_input.notified().await;
+        }
     }
 
     /// The client has closed its sending side, and may be gone.

@@ -9,7 +9,7 @@ use kv_repl::{NodeId, Obstacle, ReadError, ReplicaStatus, WriteError};
 use kv_store::Outcome;
 
 use crate::node::Node;
-use crate::resp::Frame;
+use crate::resp::{Frame, Protocol};
 
 /// The reply to an `EXEC` that has executed nothing because of this error.
 pub(crate) fn aborted(error: Frame) -> Frame {
@@ -55,6 +55,13 @@ pub(crate) fn read_error(node: &Node, error: ReadError) -> Frame {
         other => return Frame::error(format!("ERR {other}; nothing was read")),
     };
     Frame::error(format!("{reason}; nothing was read"))
+}
+
+/// Whether this reply to a script or transaction makes its client send the whole pipeline again.
+/// The jobs behind it must then get the same.
+pub(crate) fn is_retryable_refusal(reply: &Frame) -> bool {
+    matches!(reply.error_code(), Some(b"CLUSTERDOWN" | b"LOADING" | b"TRYAGAIN"))
+        && reply.to_bytes(Protocol::Resp2).ends_with(b"; nothing was written\r\n")
 }
 
 /// Stands for the reply to a request that was still waiting when its connection had to end. It is

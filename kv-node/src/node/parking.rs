@@ -27,7 +27,8 @@ use super::Node;
 const AT_LEAST_ONCE: &[u8] = b"parked:";
 const AT_MOST_ONCE: &[u8] = b"popped:";
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// A copy that never returns after a crash can wait, so that one entry deletes many.
+/// How long a copy outlives its delivery. One entry then deletes many. And a worker has recorded
+/// its job by then, as Celery does with its next write, unless the quorum was lost.
 const RELEASE_DELAY: Duration = Duration::from_millis(20);
 /// The leader takes another node for dead if a copy of it stays for this long.
 const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
@@ -104,10 +105,9 @@ impl Node {
         let release = async {
             loop {
                 self.parking.0.news.notified().await;
-                if !self.options.parks_pops {
-                    sleep(RELEASE_DELAY).await;
-                }
-                while !self.release_delivered().await {
+                let names = self.delivered();
+                sleep(RELEASE_DELAY).await;
+                while !self.release(&names).await && !self.options.parks_pops {
                     sleep(SWEEP_INTERVAL).await;
                 }
             }
@@ -124,20 +124,29 @@ impl Node {
 
     /// The same once more, after the last client has left.
     pub(crate) async fn settle_pops(&self) {
-        self.release_delivered().await;
+        self.release(&self.delivered()).await;
         // This write follows all earlier pops of this node.
         if self.parking.0.has_abandoned.load(Relaxed) && self.advance_clock(self.renew_users().version).await.is_ok() {
             self.sweep(&mut HashMap::new()).await;
         }
     }
 
-    /// Returns whether it has deleted all copies that were delivered before this call.
-    async fn release_delivered(&self) -> bool {
+    fn delivered(&self) -> Vec<Bytes> {
+        self.parking.0.delivered.lock().iter().cloned().collect()
+    }
+
+    /// Returns whether it has deleted these delivered copies. If not, those that may be delivered
+    /// again are left to return.
+    async fn release(&self, names: &[Bytes]) -> bool {
         let Shared { held, delivered, .. } = &*self.parking.0;
-        let names: Vec<Bytes> = delivered.lock().iter().cloned().collect();
-        let outcomes = self.submit(deletions(&names), self.renew_users().version).await;
+        let outcomes = loop {
+            let outcomes = self.submit(deletions(names), self.renew_users().version).await;
+            if !outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::OtherRules))) {
+                break outcomes;
+            }
+        };
         let is_done = outcomes.iter().all(|outcome| matches!(outcome, Ok(Outcome::Count(_))));
-        if is_done {
+        if is_done || self.options.parks_pops {
             for set in [delivered, held] {
                 let set = &mut *set.lock();
                 names.iter().for_each(|name| _ = set.remove(name));

@@ -6,10 +6,11 @@
 //!
 //! | proof | leaves out |
 //! |---|---|
-//! | its entry was in this node's log on arrival | what is not applied yet, also after a restart |
+//! | its entry was durable on this node on arrival | what is not applied yet, also after a restart |
 //! | the leader had committed it before arrival | what this node has missed while it lagged |
 //!
-//! The leader is asked only if a message comes before this node is known to be up to date.
+//! An entry that is not durable yet may have arrived together with the request, and after it. The
+//! leader is asked only if a message comes before this node is known to be up to date.
 //!
 //! ```text
 //! call   := 18  age in microseconds:u64

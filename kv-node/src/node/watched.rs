@@ -75,9 +75,6 @@ impl Watches {
     }
 
     pub(crate) fn tracked(&self) -> Tracked {
-        if self.is_incomplete {
-            return Tracked::Written;
-        }
         let mut absent_until = None;
         for (watched, tracker) in self.keys.values() {
             match tracker.as_ref().map(|tracker| tracker.unwritten_until()) {

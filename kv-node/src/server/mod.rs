@@ -113,6 +113,7 @@ pub(crate) async fn run_port(listener: TcpListener, port: Port, node: Arc<Node>,
     if all_ended.await.is_err() {
         warn!(sessions = sessions.len(), "shutdown timeout: disconnected clients with unfinished requests");
     }
+    sessions.shutdown().await;
     background.shutdown().await;
     // Without a quorum, this shutdown is like a crash for the last pops.
     let _ = timeout(STOP_TIME_MAX, node.settle_pops()).await;

@@ -121,16 +121,8 @@ pub(in crate::command) fn has_command(command: &Spec) -> bool {
         "subscribe",
         "unsubscribe",
     ];
-    const PARTS: [&str; 8] = [
-        "acl|whoami",
-        "client|getname",
-        "client|id",
-        "client|info",
-        "client|kill",
-        "client|list",
-        "client|setinfo",
-        "client|setname",
-    ];
+    const PARTS: [&str; 6] =
+        ["acl|whoami", "client|getname", "client|id", "client|info", "client|setinfo", "client|setname"];
     PARTS.contains(&command.name) || command.name.split('|').next().is_some_and(|name| WHOLE.contains(&name))
 }
 

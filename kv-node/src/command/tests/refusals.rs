@@ -70,7 +70,7 @@ fn a_node_that_disconnects_still_says_why() {
     backend.edit_status = |status| status.leader = None;
     let options = NodeOptions { has_strict_ping: true, ..disconnecting() };
     let replies = talk_with(Arc::new(backend), options, b"PING\r\nECHO a\r\nGET a\r\nECHO b\r\n");
-    assert_eq!(replies, "-CLUSTERDOWN this node has no known leader\r\n$1\r\na\r\n");
+    assert_eq!(replies, "-LOADING this node has no known leader\r\n$1\r\na\r\n");
 }
 
 #[test]
@@ -94,7 +94,8 @@ async fn a_transaction_behind_a_failed_watch_aborts() {
     let node = node(refusing_once(0, WriteError::NoLeader, ReadError::NoLeader), NodeOptions::default());
     let mut client = Connected::to(&node, 1);
     client.check("WATCH n", "-CLUSTERDOWN no leader: could not reach a quorum in time; nothing was read\r\n").await;
-    client.check("MULTI\r\nINCR n\r\nEXEC", "+OK\r\n+QUEUED\r\n*-1\r\n").await;
+    let aborted = "+OK\r\n+QUEUED\r\n-EXECABORT Transaction discarded because a WATCH before it has failed.\r\n";
+    client.check("MULTI\r\nINCR n\r\nEXEC", aborted).await;
     client.check("MULTI\r\nINCR n\r\nEXEC", "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n").await;
 }
 
@@ -118,4 +119,14 @@ fn a_node_can_pass_for_a_standalone_redis() {
     let options = NodeOptions { hides_cluster: true, ..NodeOptions::default() };
     let replies = talk_with(Arc::new(TestBackend::new()), options, b"CLUSTER INFO\r\ncluster slots\r\nREADONLY\r\n");
     assert_eq!(replies, "-ERR This instance has cluster support disabled\r\n".repeat(2) + "+OK\r\n");
+}
+
+/// Scripts of one pipeline run together, on the leader.
+#[test]
+fn no_script_runs_behind_one_that_was_refused() {
+    let refusal = "TRYAGAIN later; nothing was written";
+    let sent =
+        format!("EVAL \"return {{err='{refusal}'}}\" 0\r\nEVAL \"return redis.call('incr','n')\" 0\r\nGET n\r\n");
+    let replies = talk_to(Arc::new(TestBackend::new()), sent.as_bytes());
+    assert_eq!(replies, format!("-{refusal}\r\n-{refusal}\r\n$-1\r\n"));
 }

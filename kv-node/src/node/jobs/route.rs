@@ -54,6 +54,8 @@ impl Node {
                 return replies;
             } else if done.rest == Rest::Unknown {
                 break Frame::error(UNKNOWN);
+            } else if let Some(refusal) = replies.last().filter(|reply| errors::is_retryable_refusal(reply)) {
+                break refusal.clone();
             } else if attempts == ATTEMPTS_MAX {
                 break Frame::error("TRYAGAIN other clients change the same keys all the time; nothing was written");
             }

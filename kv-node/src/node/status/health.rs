@@ -39,7 +39,19 @@ pub(crate) fn problems(node: &Node) -> Vec<String> {
 }
 
 /// The error with which `PING` tells a load balancer to use other nodes.
+///
+/// Libraries also send it when they connect. They retry after `LOADING`, but Celery exits after
+/// `CLUSTERDOWN`.
 pub(crate) fn ping_refusal(node: &Node) -> Option<String> {
+    let refusal = refusal_of_ping(node)?;
+    Some(if node.options.disconnects_when_unavailable {
+        refusal.replacen("CLUSTERDOWN", "LOADING", 1)
+    } else {
+        refusal
+    })
+}
+
+fn refusal_of_ping(node: &Node) -> Option<String> {
     if node.backend.obstacle() == Some(Obstacle::Removed) {
         return Some(errors::obstacle(node).into_owned());
     }

@@ -63,7 +63,7 @@ const LINGER_TIME_MAX: Duration = Duration::from_secs(1);
 const HANGUP_TIME: Duration = Duration::from_secs(1);
 /// A pipeline has ended when no request follows for this time.
 const PIPELINE_PAUSE: Duration = Duration::from_millis(10);
-/// How long a refusal waits for the end of its pipeline. Some clients never pause.
+/// How long a refusal waits for the end of its pipeline. Then the connection ends.
 const PIPELINE_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Ready from when the connection is told to stop, however often it is polled.
@@ -271,12 +271,12 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     /// that. A pipeline that is too long for this ends the connection.
     async fn fence_pipeline(&mut self, refusal: Frame) {
         let (started, bytes_max) = (Instant::now(), self.client.node.options.unread_bytes_max / 4);
-        while !self.input_ended && !self.is_locked && started.elapsed() < PIPELINE_TIME_MAX {
+        while !self.input_ended && !self.is_locked {
             match timeout(PIPELINE_PAUSE, receive(&mut self.requests, false, BATCH_REQUESTS_MAX)).await {
                 Ok(received) => self.queue(received),
                 Err(_) => break,
             }
-            if self.waiting_bytes > bytes_max && !self.input_ended {
+            if (self.waiting_bytes > bytes_max || started.elapsed() > PIPELINE_TIME_MAX) && !self.input_ended {
                 self.queue(Received::end_of_input());
             }
         }
@@ -287,7 +287,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     /// pipeline goes on, and so does the refusal.
     fn refuse_batches(&mut self, refusal: Frame, count: usize) {
         let is_unfinished = !self.requests.read_buffer().is_empty() || self.requests.decoder().is_within_request();
-        let count = if count == 0 && self.waiting.is_empty() { is_unfinished.into() } else { count };
+        let count = count.max(self.waiting.len()).max(is_unfinished.into());
         self.refusal = (count > 0).then_some((refusal, count));
     }
 
@@ -361,6 +361,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         let may_pass = !waits_for_hangup && protocol == Protocol::Resp3;
         let needs_rights = !self.client.subscriptions.is_empty() || self.client.monitor.is_some();
         let mut may_listen = (may_pass && needs_rights).then(|| Box::new(listening_check(&self.client)));
+        let is_subscriber = !self.client.subscriptions.is_empty();
+        self.connection.set_more_input(!self.waiting.is_empty());
         let mut running = pin!(batch.run(&mut self.client));
         let mut hangup = pin!(async {
             if waits_for_hangup {
@@ -369,7 +371,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         });
         let (mut is_ending, mut has_hung_up) = (false, false);
         loop {
-            let may_read = is_waiting && !self.is_locked && self.waiting_bytes < WAITING_BYTES_MAX;
+            let may_read = (is_waiting || is_subscriber) && !self.is_locked && self.waiting_bytes < WAITING_BYTES_MAX;
             tokio::select! {
                 biased;
                 result = &mut running => return Some(result),
@@ -393,6 +395,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                     self.input_ended = received.end.is_some();
                     self.waiting_bytes += received.held_bytes();
                     self.waiting.push_back(received);
+                    self.connection.set_more_input(true);
                 }
                 () = &mut hangup, if is_waiting && self.input_ended && !has_hung_up => {
                     has_hung_up = true;

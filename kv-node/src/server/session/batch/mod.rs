@@ -17,6 +17,7 @@
 //! others were in force when the work was done, it did not count. Then the requests are handled
 //! once more.
 
+mod again;
 mod reads;
 
 use std::collections::VecDeque;
@@ -39,11 +40,12 @@ use crate::command::{self, Action, LoggedRead, Read, receive};
 use crate::monitor::slow::Kind;
 use crate::node::client::Client;
 use crate::node::jobs::{Job, Work};
+use crate::node::parking::Lease;
 use crate::node::staleness::Staleness;
 use crate::node::transaction::Executed;
 use crate::node::{Node, errors};
-use crate::resp::{Frame, Protocol};
-use crate::spec::{CommandError, Handling, Request};
+use crate::resp::Frame;
+use crate::spec::{Handling, Request};
 
 /// Most keys that are read by ops in the log between two writes. More are cheaper with a barrier
 /// and a sync of their own.
@@ -262,6 +264,9 @@ impl<'a> Batch<'a> {
         }
         client.is_unsettled |= self.replies[slot].frame.is_unknown();
         self.see_refusals(&client.node, slot..slot + 1);
+        if self.unwanted.contains(&slot) {
+            client.connection.lease.lock().take().into_iter().for_each(Lease::confirm);
+        }
         // This client has given up, so the elements return. One that closes its sending side right
         // after its request still reads.
         let has_left = client.connection.has_hung_up() && started.elapsed() >= HANGUP_TIME;
@@ -305,7 +310,7 @@ impl<'a> Batch<'a> {
         if request.has_handling(Handling::AWAITS_MESSAGES) && !client.is_locked {
             self.finish(client, self.replies.len()).await;
             if command::ends_subscriptions(client, request) && !mem::replace(&mut self.has_messages, true) {
-                node.catch_up_with_cluster().await;
+                self.await_last_messages(client).await;
             }
             node.catch_up_with_messages();
         }
@@ -317,6 +322,18 @@ impl<'a> Batch<'a> {
             self.finish(client, self.replies.len()).await;
             node.learn_users().await;
             client.follow_users();
+        }
+    }
+
+    /// Delivers what was published before the next request, which ends subscriptions. A
+    /// `SUBSCRIBE` behind it would miss messages meanwhile, so this gives way to further requests.
+    async fn await_last_messages(&mut self, client: &Client) {
+        if self.requests[self.replies.len()..].iter().all(|request| command::ends_subscriptions(client, *request)) {
+            tokio::select! {
+                biased;
+                () = client.connection.more_input() => {}
+                () = client.node.catch_up_with_cluster() => {}
+            }
         }
     }
 
@@ -439,40 +456,6 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Handles requests once more, because other users were in force than those that they were
-    /// checked against. So were those that wait after them.
-    fn handle_again(&mut self, client: &mut Client, outdated: Vec<Outdated>) {
-        let before = client.users.version;
-        client.node.renew_users();
-        client.follow_users();
-        if client.users.version == before && outdated.is_empty() && !client.is_locked {
-            return;
-        }
-        let mut steps: Vec<(usize, Result<Work, Outdated>)> =
-            outdated.into_iter().map(|one| (one.slot, Err(one))).collect();
-        steps.extend(self.steps.drain(..).map(|(slot, step)| match step {
-            Step::Execute(work) => (slot, Ok(work)),
-            Step::Write { again, .. } => (slot, Err(Outdated { slot, again, staleness: Staleness::None })),
-            Step::Read { again, staleness, .. } => (slot, Err(Outdated { slot, again, staleness })),
-        }));
-        for (slot, waiting) in steps {
-            let handled = match waiting {
-                Ok(_) if client.is_locked => Err(CommandError::NoPassword.into_frame()),
-                // It is checked where it runs.
-                Ok(work) => Ok(Step::Execute(work)),
-                Err(outdated) => {
-                    let next_change = self.deselected.iter().find(|(at, _)| *at >= slot);
-                    let database = next_change.map_or(client.database, |(_, before)| *before);
-                    once_more(client, self.requests[slot], outdated, (self.replies[slot].protocol, database))
-                }
-            };
-            match handled {
-                Ok(step) => self.steps.push_back((slot, step)),
-                Err(frame) => self.replies[slot].frame = frame,
-            }
-        }
-    }
-
     /// How many steps from the first one, which is a write, can be submitted together.
     fn writes_count(&self, client: &Client) -> usize {
         let (mut count, mut read_keys) = (0, 0);
@@ -531,8 +514,9 @@ async fn post_own_invalidations(client: &mut Client, written: Written) {
         client.node.catch_up_with_cluster().await;
     }
     client.node.catch_up_with_messages();
+    client.connection.mailbox.open_gates().await;
     if client.connection.activity.redirect.load(Relaxed) > 0 {
-        // The other connection sends first.
+        // So that the other connection usually sends first.
         tokio::task::yield_now().await;
     }
     client.has_invalidations = true;
@@ -557,25 +541,6 @@ struct Outdated {
     slot: usize,
     again: Again,
     staleness: Staleness,
-}
-
-/// Handles a request once more. The connection may have gone on since, for example with another
-/// transaction.
-fn once_more<'a>(
-    client: &Client,
-    request: Request<'a>,
-    outdated: Outdated,
-    (protocol, database): (Protocol, Space),
-) -> Result<Step<'a>, Frame> {
-    let (login, users) = (client.login.clone(), Arc::clone(&client.users));
-    let mut then = Client::in_name_of(login, users, Arc::clone(&client.node));
-    (then.protocol, then.database, then.is_executing) = (protocol, database, false);
-    then.set_staleness(outdated.staleness);
-    if let Some(executed) = outdated.again {
-        (then.transaction, then.watched) = (Some(executed.transaction), executed.watched);
-    }
-    let action = receive(&mut then, request);
-    step(action, request, outdated.staleness, then.executed.take())
 }
 
 /// The work for a request that was handled, or its reply.
