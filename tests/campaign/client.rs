@@ -141,6 +141,11 @@ impl<'a> Client<'a> {
         self.wire = None;
     }
 
+    /// The server that it is connected to.
+    pub(crate) fn server(&self) -> Option<SocketAddr> {
+        self.wire.as_ref().map(|wire| wire.address)
+    }
+
     /// A number that is used only once in the run, and is not 0.
     pub(crate) fn new_id(&self) -> u64 {
         self.stage.last_id.fetch_add(1, Relaxed) + 1
@@ -169,6 +174,11 @@ impl<'a> Client<'a> {
         }
         let requests = requests.iter().map(AsRef::as_ref).chain(["EXEC"]);
         self.pipeline(&requests.map(words).collect::<Vec<_>>())
+    }
+
+    /// Whether a message has arrived together with the last reply.
+    pub(crate) fn has_message(&self) -> bool {
+        self.wire.as_ref().is_some_and(Wire::has_more)
     }
 
     /// The next pushed message, or `None` after a quiet while. Fails if the connection has ended.

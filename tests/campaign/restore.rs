@@ -49,6 +49,9 @@ fn read(address: SocketAddr) -> Option<Data> {
         let types = ask(keys.iter().map(|key| format!("TYPE {key}")).collect())?;
         let requests = keys.iter().zip(&types).flat_map(|(key, kind)| match kind.text() {
             "list" => [format!("PEXPIRETIME {key}"), format!("LRANGE {key} 0 -1")],
+            "hash" => [format!("PEXPIRETIME {key}"), format!("HLEN {key}")],
+            "set" => [format!("PEXPIRETIME {key}"), format!("SORT_RO {key}")],
+            "zset" => [format!("PEXPIRETIME {key}"), format!("ZRANGE {key} 0 -1 WITHSCORES")],
             "stream" => [format!("XPENDING {key} workers"), format!("XRANGE {key} - +")],
             _ => [format!("PEXPIRETIME {key}"), format!("GET {key}")],
         });

@@ -57,6 +57,10 @@ impl Wire {
         }
     }
 
+    pub(crate) fn has_more(&self) -> bool {
+        !self.stream.buffer().is_empty()
+    }
+
     fn read(&mut self) -> io::Result<Reply> {
         resp::read_reply(&mut self.stream).map(Reply::from)
     }

@@ -1,7 +1,10 @@
 //! Pub/sub and `KV.WATCH`. Until it is told otherwise, a listener gets every message once, and all
 //! listeners get them in the same order. That also holds if a watch resumes on another node.
+//! A subscriber that reconnects gets nothing that its node has delivered before.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
@@ -33,6 +36,8 @@ pub(super) struct Feed {
 struct Hearing {
     /// When it was confirmed.
     since: u64,
+    /// The node of a subscription, from its request until its end.
+    stay: Option<(SocketAddr, Range<u64>)>,
     ids: Vec<u64>,
     /// The index from which a watch resumes.
     position: u64,
@@ -64,9 +69,11 @@ impl Feed {
 
     fn subscribe(&self, client: &mut Client) -> Result<Hearing, Failure> {
         let call = client.call("SUBSCRIBE news");
-        call.result?;
+        call.result.clone()?;
         let mut hearing = Hearing { since: call.returned, ..Hearing::default() };
+        let node = client.server();
         self.listen(client, &mut hearing);
+        hearing.stay = node.map(|node| (node, call.called..client.stage.now()));
         Ok(hearing)
     }
 
@@ -154,6 +161,13 @@ fn check(sent: &Sent, hearings: &[Hearing]) -> Result<(), String> {
             ensure(*other == next, || format!("after {id}, one listener got {next} and another {other}"))?;
         }
     }
+    let subscriptions = || hearings.iter().filter_map(|hearing| Some((hearing.stay.as_ref()?, &hearing.ids)));
+    for ((node, stay), ids) in subscriptions() {
+        let mut earlier = subscriptions().filter(|((other, before), _)| other == node && before.end < stay.start);
+        if let Some(id) = ids.first().filter(|id| earlier.any(|(_, heard)| heard.contains(id))) {
+            return Err(format!("{node} has delivered {id} again, to a later subscriber"));
+        }
+    }
     Ok(())
 }
 
@@ -167,6 +181,10 @@ pub(super) fn test_checker(cases: &mut Cases) {
     cases.rejects("comes after", feed(&[heard(0, &[2, 1])]));
     cases.rejects("was refused", feed(&[heard(0, &[1, 2, 3, 4])]));
     cases.rejects("not disconnected", feed(&[Hearing { is_silent: true, ..heard(0, &[1]) }]));
+    let at =
+        |port, stay, ids| Hearing { stay: Some((SocketAddr::from(([127, 0, 0, 1], port)), stay)), ..heard(40, ids) };
+    cases.accepts(feed(&[at(1, 0..40, &[2, 3]), at(2, 41..50, &[3]), at(1, 39..50, &[3])]));
+    cases.rejects("again", feed(&[at(1, 0..40, &[2, 3]), at(1, 41..50, &[3])]));
     let mut concurrent = example_writes();
     concurrent.values_mut().for_each(|call| call.called = 1);
     cases.rejects("one listener got", check(&concurrent, &[heard(0, &[1, 2, 3]), heard(0, &[1, 3, 2])]));

@@ -1,5 +1,7 @@
-//! Lists as queues. No job is delivered twice or out of order. `BLMOVE` loses none, and `BLPOP` at
-//! most one for each pop whose outcome its client did not learn.
+//! Lists as queues. No job is delivered twice. `BLMOVE` loses none and keeps their order. For
+//! each `BLPOP` whose outcome its client did not learn, one job may be lost, or return late.
+
+use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 
@@ -75,15 +77,19 @@ fn check(queue: &Queue) -> Result<(), String> {
         check_order(pushes, &all)?;
         ensure(found.is_subset(&stored), || "a delivered job is not in the target of BLMOVE".into())?;
     }
-    check_losses(pushes, &found, pops.len() - delivered.len())?;
-    check_order(pushes, waiting)?;
+    let unknown_count = pops.len() - delivered.len();
+    check_losses(pushes, &found, unknown_count)?;
+    let is_older = |one: &u64, other: &u64| pushes[one].precedes(pushes[other].called);
+    let mut overtaken = BTreeSet::<u64>::new();
     for (id, pop) in &delivered {
         let later = delivered.iter().filter(|(_, other)| pop.precedes(other.called)).map(|(id, _)| id);
-        if let Some(older) = later.chain(waiting).find(|other| pushes[other].precedes(pushes[id].called)) {
-            return Err(format!("{id} was delivered before the older job {older}"));
-        }
+        overtaken.extend(later.chain(waiting).filter(|other| is_older(other, id)));
     }
-    Ok(())
+    for (at, id) in waiting.iter().enumerate() {
+        overtaken.extend(waiting[at..].iter().filter(|other| is_older(other, id)));
+    }
+    let returned_max = if moved.is_some() { 0 } else { unknown_count };
+    ensure(overtaken.len() <= returned_max, || format!("newer jobs came before the older jobs {overtaken:?}"))
 }
 
 pub(super) fn test_checker(cases: &mut Cases) {
@@ -97,6 +103,9 @@ pub(super) fn test_checker(cases: &mut Cases) {
     cases.accepts(queue(&[1, 2], &[3, 5], None));
     cases.accepts(queue(&[1, 0], &[3], None));
     cases.accepts(queue(&[1, 0], &[3], Some(&[1, 2])));
+    cases.accepts(queue(&[0, 2, 1], &[3], None));
+    cases.rejects("older job", queue(&[0, 3, 2, 1], &[], None));
+    cases.rejects("older job", queue(&[], &[2, 1, 3], None));
     cases.rejects("are lost", queue(&[1], &[3], None));
     cases.rejects("are lost", queue(&[0], &[3], None));
     cases.rejects("are lost", queue(&[1, 0], &[3], Some(&[1])));

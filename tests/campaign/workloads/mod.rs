@@ -4,6 +4,8 @@
 //! refused one never, and one with an unknown outcome at most once.
 
 mod bank;
+mod caches;
+mod collections;
 mod feeds;
 mod lists;
 mod locks;
@@ -30,12 +32,16 @@ pub(crate) enum Kind {
     Bank,
     /// Locks with a TTL
     Locks,
+    /// A hash, a set and a sorted set that are written together
+    Collections,
     /// Queues with BLPOP and BLMOVE
     Lists,
     /// A queue with a consumer group
     Streams,
     /// Subscribers of a channel
     Pubsub,
+    /// Clients that cache what they read
+    Caches,
     /// KV.WATCH, resumed on other nodes
     Watches,
     /// A restore of what the other workloads have written
@@ -46,7 +52,7 @@ impl Kind {
     pub(crate) fn runs_on(self, system: System) -> bool {
         match self {
             Kind::Writes | Kind::Registers | Kind::Transactions | Kind::Bank | Kind::Locks => true,
-            Kind::Lists | Kind::Streams | Kind::Pubsub => system != System::Release,
+            Kind::Collections | Kind::Lists | Kind::Streams | Kind::Pubsub | Kind::Caches => system != System::Release,
             Kind::Watches | Kind::Archive => system != System::Redis,
         }
     }
@@ -59,6 +65,8 @@ impl Kind {
             Kind::Transactions => Box::new(objects::Objects::new(objects::Style::Transactions)),
             Kind::Bank => Box::new(bank::Bank::default()),
             Kind::Locks => Box::new(locks::Locks::default()),
+            Kind::Collections => Box::new(collections::Collections::default()),
+            Kind::Caches => Box::new(caches::Caches::default()),
             Kind::Lists => Box::new(lists::Lists::default()),
             Kind::Streams => Box::new(streams::Streams::default()),
             Kind::Pubsub => Box::new(feeds::Feed::new(feeds::Style::Channel)),
@@ -150,6 +158,8 @@ pub(crate) fn test_checkers() -> usize {
     objects::test_checker(&mut cases);
     bank::test_checker(&mut cases);
     locks::test_checker(&mut cases);
+    collections::test_checker(&mut cases);
+    caches::test_checker(&mut cases);
     lists::test_checker(&mut cases);
     streams::test_checker(&mut cases);
     feeds::test_checker(&mut cases);
