@@ -21,6 +21,7 @@ x-node: &node
 x-settings: &settings
   KV_PEERS: 1=kv1:7101,2=kv2:7101,3=kv3:7101
   KV_PASSWORD_FILE: /run/secrets/password
+  KV_DROP_IN: "true"
 
 services:
   kv1:

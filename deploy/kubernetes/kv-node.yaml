@@ -89,6 +89,8 @@ spec:
             # is more than twice this value. The output buffer limits follow `limits` by themselves.
             - name: KV_MAX_MEMORY
               value: 512mb
+            - name: KV_DROP_IN
+              value: "true"
             - name: KV_LOG_FORMAT
               value: json
           ports:
@@ -107,7 +109,8 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http}
-            periodSeconds: 3
+            # The Service drops a node within the two seconds after which that disconnects its clients.
+            periodSeconds: 1
             timeoutSeconds: 3
             failureThreshold: 1
           resources:
