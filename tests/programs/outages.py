@@ -9,8 +9,8 @@ HAProxy configuration in deploy/, or by asking the nodes' Sentinel ports. It nee
 needs, and HAProxy.
 
 A cell has the longest time in which no job ran although a quorum was reachable. It also names
-workers that exited, and confirmed jobs that never ran. The exit status is 1 if a job was lost, or
-if a cell exceeds 5 seconds or has an exit, unless LIMITS_OF_LIBRARIES lists it.
+workers that exited, and confirmed jobs that never ran. The exit status is 1 if there are any, or if
+a pause exceeds 5 seconds.
 """
 
 import argparse
@@ -29,7 +29,7 @@ import types
 import run
 from cluster import free_port
 from load import targets
-from load.faults import FaultyCluster
+from load.faults import FaultyCluster, RestartedRedis
 from queue_failover import BACKLOG, Clients
 
 FAULT_SECONDS = 10
@@ -46,8 +46,8 @@ FAULTS = {
     "no quorum": lambda cluster: cluster.cut(1, 2, 3),
     "rolling restart": lambda cluster: cluster.restart_in_turn(),
 }
-# What a framework also does on Redis: see docs/job-queues.md.
-LIMITS_OF_LIBRARIES = {}
+# Celery waits two seconds longer after each failed connection, also on Redis.
+SLOW_TO_RECONNECT = {("celery", "no quorum")}
 
 
 def start_haproxy(stack, place, cluster):
@@ -61,6 +61,18 @@ def start_haproxy(stack, place, cluster):
     targets.start(stack, place, "haproxy", command, env=dict(os.environ, KV_PASSWORD="none"))
     targets.wait_until(lambda: targets.ask(port, "PING") == "PONG", "HAProxy does not answer")
     return port
+
+
+def start_servers(stack, route, place, arguments):
+    """Returns what takes the faults, and where clients connect."""
+    if route == "redis":
+        server = RestartedRedis(stack, place, FAULT_SECONDS)
+        return server, types.SimpleNamespace(ports=[server.port], master_name=None)
+    cluster = FaultyCluster(run.ROOT, place, shlex.split(arguments.server_options), FAULT_SECONDS)
+    stack.callback(cluster.close, keep_logs=arguments.keep)
+    if route == "haproxy":
+        return cluster, types.SimpleNamespace(ports=[start_haproxy(stack, place, cluster)], master_name=None)
+    return cluster, types.SimpleNamespace(ports=list(cluster.sentinel_ports.values()), master_name="mymaster")
 
 
 @contextlib.contextmanager
@@ -95,12 +107,7 @@ def longest_pause(clients, since, until):
 def measure(route, place, arguments):
     """Returns the pause, the exits and the lost jobs, by fault and framework."""
     with contextlib.ExitStack() as stack:
-        cluster = FaultyCluster(run.ROOT, place, shlex.split(arguments.server_options), FAULT_SECONDS)
-        stack.callback(cluster.close, keep_logs=arguments.keep)
-        if route == "haproxy":
-            target = types.SimpleNamespace(ports=[start_haproxy(stack, place, cluster)], master_name=None)
-        else:
-            target = types.SimpleNamespace(ports=list(cluster.sentinel_ports.values()), master_name="mymaster")
+        cluster, target = start_servers(stack, route, place, arguments)
         frameworks = {}
         for name in arguments.framework or BACKLOG:
             (place / name).mkdir()
@@ -108,7 +115,7 @@ def measure(route, place, arguments):
             frameworks[name] = Clients(stack, place / name, target, load)
         rounds, since = {}, 0
         with supervised(frameworks):
-            for fault in arguments.fault or FAULTS:
+            for fault in ["no quorum"] if route == "redis" else arguments.fault or FAULTS:
                 exits = {name: clients.exits_count for name, clients in frameworks.items()}
                 quorum_at = FAULTS[fault](cluster)
                 time.sleep(RECOVERY_SECONDS)
@@ -137,16 +144,15 @@ def report(route, results):
         texts = []
         for name, (pause, exits, lost_count) in cells.items():
             texts.append(f"{pause:.1f} s" + f", {exits} exited" * bool(exits) + f", {lost_count} lost" * bool(lost_count))
-            limits = LIMITS_OF_LIBRARIES.get(name, ())
-            is_good &= not lost_count and (not exits or "exits" in limits)
-            is_good &= pause <= PAUSE_SECONDS_MAX or fault in limits
+            is_good &= not lost_count and not exits and (pause <= PAUSE_SECONDS_MAX or (name, fault) in SLOW_TO_RECONNECT)
         print(f"| {fault} | {' | '.join(texts)} |", flush=True)
     return is_good
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--route", action="append", choices=["haproxy", "sentinel"], help="default: both")
+    parser.add_argument("--route", action="append", choices=["haproxy", "sentinel", "redis"],
+                        help="default: the first two; redis is one server that is down as long as the quorum")
     parser.add_argument("--framework", action="append", choices=BACKLOG, help="default: all")
     parser.add_argument("--fault", action="append", choices=FAULTS, help="default: all")
     parser.add_argument("--server-options", default="--drop-in --strict-ping", help="default: %(default)s")

@@ -9,6 +9,7 @@ import threading
 import time
 
 from cluster import Cluster, free_port
+from load.targets import ask, kill, start_redis, wait_until
 
 
 class Link:
@@ -95,5 +96,21 @@ class FaultyCluster(Cluster):
             process.terminate()
             process.wait()
             self.restart()
+            wait_until(lambda: ask(self.ports[node], "EXISTS absent") == "0", "the node has not caught up")
             time.sleep(self.seconds / 3)
         return began
+
+
+class RestartedRedis:
+    """One Redis that syncs each write, to tell what a library does by itself. Its only fault is a restart."""
+
+    def __init__(self, stack, place, seconds):
+        self.seconds, self.port = seconds, free_port()
+        self.start = lambda: start_redis(stack, "redis-server", place, self.port, ["--appendfsync", "always"])
+        self.process = self.start()
+
+    def cut(self, *_nodes):
+        kill(self.process)
+        time.sleep(self.seconds)
+        self.process = self.start()
+        return time.time()

@@ -7,6 +7,9 @@ import sys
 import time
 
 from redis import Redis, RedisError, Sentinel
+from redis import retry as retry_of_redis
+from redis.backoff import ConstantBackoff
+from redis.sentinel import SentinelManagedConnection
 from rq import Queue, Retry, SimpleWorker
 
 LOAD = json.loads(os.environ["LOAD"])
@@ -21,10 +24,22 @@ def job(id):
     tally("ran", id)
 
 
+class Rediscovering(SentinelManagedConnection):
+    """By default, redis-py retries a command at the address of the old master."""
+
+    def send_packed_command(self, *arguments, **options):
+        self.connect()
+        super().send_packed_command(*arguments, **options)
+
+
 def connect():
+    # A worker exits on a connection error, unless it is waiting for a job. So the library retries.
+    retry = retry_of_redis.Retry(ConstantBackoff(0.2), 150)
     if LOAD["master_name"]:
-        return Sentinel([("127.0.0.1", port) for port in LOAD["ports"]]).master_for(LOAD["master_name"])
-    return Redis("127.0.0.1", LOAD["ports"][0])
+        once = {"retry": retry_of_redis.Retry(ConstantBackoff(0), 0), "socket_timeout": 3}
+        sentinel = Sentinel([("127.0.0.1", port) for port in LOAD["ports"]], sentinel_kwargs=once)
+        return sentinel.master_for(LOAD["master_name"], retry=retry, connection_class=Rediscovering)
+    return Redis("127.0.0.1", LOAD["ports"][0], retry=retry)
 
 
 def enqueue(queue):
