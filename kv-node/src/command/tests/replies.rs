@@ -12,6 +12,7 @@ use crate::backend::starting::Starting;
 use crate::backend::testing::TestBackend;
 use crate::command::catalog;
 use crate::node::NodeOptions;
+use crate::spec::Flags;
 
 #[test]
 fn strings() {
@@ -416,7 +417,9 @@ proptest! {
         let mut sent = Vec::new();
         let is_last =
             |name: &[u8]| ["quit", "sync", "psync"].iter().any(|last| name.eq_ignore_ascii_case(last.as_bytes()));
-        for request in requests.iter().filter(|request| !is_last(&request[0])) {
+        // The end of the input cuts these short.
+        let waits = |name: &[u8]| catalog().find(name).is_some_and(|command| command.flags.contains(Flags::BLOCKING));
+        for request in requests.iter().filter(|request| !is_last(&request[0]) && !waits(&request[0])) {
             sent.extend(format!("*{}\r\n", request.len()).into_bytes());
             for word in request {
                 sent.extend(format!("${}\r\n", word.len()).into_bytes());

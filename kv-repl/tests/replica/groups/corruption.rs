@@ -154,6 +154,9 @@ async fn a_group_that_has_lost_its_last_entry_begins_again() {
         }
         assert!(attempt < 20, "the group never stops appending entries");
         all.run(1).await;
+        // A node that starts appends its epoch, at about the time at which it can write.
+        write(all.replica(1, 7), put("started", "again")).await.expect("confirmed");
+        tokio::time::sleep(Duration::from_millis(100 * attempt)).await;
     }
     all.run(1).await;
     assert_ne!(all.replica(1, 7).status().me, member, "the node goes on without its last entry");
