@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -256,6 +256,10 @@ impl Cluster {
     /// Stops the processor time of a node. Its connections stay open.
     pub fn pause(&self, id: usize) {
         self.signal(id, Signal::STOP);
+        // On a busy machine, its other threads run on until one of them has taken the signal.
+        let child = Pid::from_child(self.nodes[id - 1].child.as_ref().expect("the node is running"));
+        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(child), stopped).expect("the child can be waited for");
     }
 
     /// Lets a paused node go on.

@@ -35,7 +35,8 @@ fn resume(cluster: &Cluster, [leader, one, other]: [usize; 3]) {
 fn the_element_of_a_pop_that_got_unknown_returns() {
     let cluster = start(&[]);
     let roles = roles(&cluster);
-    assert!(format!("{:?}", pop_without_quorum(&cluster, roles).receive()).starts_with("-UNKNOWN "));
+    let reply = format!("{:?}", pop_without_quorum(&cluster, roles).receive());
+    assert!(reply.starts_with("-UNKNOWN "), "{reply}");
     resume(&cluster, roles);
     expect_jobs(&cluster, roles[0], r#"*[$"1", $"2"]"#);
 }
