@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use crate::apply::Parts;
 use crate::op::{Effect, Op};
 use crate::pair::{Pair, PairRef};
 use crate::space::Space;
@@ -66,7 +67,8 @@ impl Store {
     /// Returns `None` if more than about `bytes_max` bytes of keys and pairs had to be compared.
     pub fn changes_since(&self, before: &Store, command: &[u8], bytes_max: usize) -> Option<Vec<KeyChange>> {
         let (mut keys, mut ranges) = (Vec::new(), Vec::new());
-        if let Ok(op) = Op::decode(command) {
+        let parts = before.parts_of(command);
+        for op in parts.iter().flat_map(Parts::ops).chain(Op::decode(command)) {
             op.for_each_effect(&mut |effect| match effect {
                 Effect::Key(Space::ZERO, key, _) => keys.push(key),
                 Effect::Range(Space::ZERO, from, to) => ranges.push(before.range(from, to)),

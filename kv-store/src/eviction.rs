@@ -1,9 +1,10 @@
 //! Eviction: which keys may be removed at the memory limit.
 //!
-//! The store evicts nothing by itself, because it does not see reads. The program samples
+//! The store does not see reads, so the program chooses: it samples
 //! [candidates](Store::eviction_candidates), ranks them, and logs its choice as
 //! [`Op::Evict`](crate::Op::Evict). Until then, writes may exceed the limit up to a
-//! [ceiling](Store::memory_ceiling_bytes).
+//! [ceiling](Store::memory_ceiling_bytes). Above it, a write [evicts](Store::writes_evict) random
+//! keys by itself.
 
 use crate::collection::split_mix;
 use crate::expiry::Expiry;
@@ -20,6 +21,12 @@ const EVICTION_SINCE: u16 = 4;
 /// part of the state machine.
 const HEADROOM_DIVISOR: u64 = 8;
 const HEADROOM_BYTES_MIN: u64 = 32 << 20;
+/// Since this level an entry has a budget, and writes evict above the ceiling.
+pub(crate) const BUDGET_SINCE: u16 = 5;
+/// An entry may exceed the ceiling by this share of the limit, or by these bytes if that is more.
+/// Both are part of the state machine.
+const SLACK_DIVISOR: u64 = 4;
+const SLACK_BYTES_MIN: u64 = 64 << 20;
 
 /// Which keys are removed at the memory limit, as in Redis.
 ///
@@ -94,7 +101,8 @@ impl EvictionPolicy {
         Self::ALL.iter().copied().find(|policy| policy.name().as_bytes().eq_ignore_ascii_case(name))
     }
 
-    fn is_volatile(self) -> bool {
+    /// Whether it evicts only keys with a deadline.
+    pub fn is_volatile(self) -> bool {
         matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
     }
 
@@ -110,16 +118,41 @@ impl Store {
         name.and_then(|name| EvictionPolicy::of_name(name)).unwrap_or_default()
     }
 
-    /// The size above which writes that need more memory are refused. It is the memory limit. If
-    /// the policy has keys to evict, it is an eighth more, and at least 32 MiB more.
+    /// The size above which writes that need more memory are refused, or
+    /// [evict](Store::writes_evict). It is the memory limit. If the policy has keys to evict, it is
+    /// an eighth more, and at least 32 MiB more.
     pub fn memory_ceiling_bytes(&self) -> Option<u64> {
         let limit_bytes = self.memory_limit_bytes()?;
-        let can_evict = match self.eviction_policy() {
-            EvictionPolicy::NoEviction => false,
-            policy => !policy.is_volatile() || self.expiries().any(|(_, expiry)| expiry.count() > 0),
-        };
-        let headroom_bytes = if can_evict { (limit_bytes / HEADROOM_DIVISOR).max(HEADROOM_BYTES_MIN) } else { 0 };
+        let headroom_bytes =
+            if self.can_evict() { (limit_bytes / HEADROOM_DIVISOR).max(HEADROOM_BYTES_MIN) } else { 0 };
         Some(limit_bytes.saturating_add(headroom_bytes))
+    }
+
+    /// The size that the state may reach while the next entry is applied: the
+    /// [ceiling](Store::memory_ceiling_bytes) or the present size, plus a quarter of the memory
+    /// limit, and at least 64 MiB. Since [level 5](crate::Op#levels), an entry that needs more is
+    /// undone, and its outcome is [`OutOfMemory`](crate::Outcome::OutOfMemory).
+    pub fn entry_budget_bytes(&self) -> Option<u64> {
+        let slack_bytes = (self.memory_limit_bytes()? / SLACK_DIVISOR).max(SLACK_BYTES_MIN);
+        Some(self.memory_ceiling_bytes()?.max(self.memory_bytes()).saturating_add(slack_bytes))
+    }
+
+    /// Whether a write that leaves the state above the [ceiling](Store::memory_ceiling_bytes)
+    /// evicts as much as it has added, instead of being refused. That needs
+    /// [level 5](crate::Op#levels), a memory limit, and a policy that has keys to evict.
+    pub fn writes_evict(&self) -> bool {
+        self.level() >= BUDGET_SINCE && self.memory_limit_bytes().is_some() && self.can_evict()
+    }
+
+    fn can_evict(&self) -> bool {
+        let counts = |space| space != Space::SYSTEM || self.level() < BUDGET_SINCE;
+        match self.eviction_policy() {
+            EvictionPolicy::NoEviction => false,
+            policy if policy.is_volatile() => {
+                self.expiries().any(|(space, expiry)| counts(space) && expiry.count() > 0)
+            }
+            _ => true,
+        }
     }
 
     /// By how much the state exceeds the memory limit.
@@ -128,7 +161,7 @@ impl Store {
     }
 
     /// Draws `count` keys at random from all spaces, and returns those that the policy may evict. A
-    /// key can come more than once.
+    /// key can come more than once. The same state and `seed` give the same keys in every release.
     pub fn eviction_candidates(
         &self,
         count: usize,

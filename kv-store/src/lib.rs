@@ -42,6 +42,7 @@ mod wire;
 #[cfg(test)]
 mod work;
 
+pub use apply::Parts;
 pub use audit::{AuditedSlice, Corruption};
 pub use backup::{Backup, BackupError, BackupSummary};
 pub use changes::KeyChange;

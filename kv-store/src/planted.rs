@@ -16,13 +16,19 @@ pub enum Mistake {
     FailedTransactionKept,
     /// Only the first condition of a transaction is checked.
     FirstConditionOnly,
+    /// The ops of a part take effect before the last part has arrived.
+    PartRunsEarly,
 }
 
 impl Mistake {
     /// All mistakes.
     #[cfg(feature = "planted")]
-    pub const ALL: [Mistake; 3] =
-        [Mistake::DeadlineInWholeSeconds, Mistake::FailedTransactionKept, Mistake::FirstConditionOnly];
+    pub const ALL: [Mistake; 4] = [
+        Mistake::DeadlineInWholeSeconds,
+        Mistake::FailedTransactionKept,
+        Mistake::FirstConditionOnly,
+        Mistake::PartRunsEarly,
+    ];
 }
 
 #[cfg(feature = "planted")]

@@ -90,6 +90,13 @@ impl Settings {
         self.all.get(name).map(|setting| &setting.value)
     }
 
+    /// Those with these names, none of them as a rule.
+    pub(crate) fn only(&self, names: &[&[u8]]) -> Option<Settings> {
+        let chosen = self.all.iter().filter(|(name, _)| names.contains(&&name[..]));
+        let plain = chosen.map(|(name, setting)| (name.clone(), Setting { is_rule: false, ..setting.clone() }));
+        Settings::new(plain.collect(), Index::ZERO)
+    }
+
     pub(crate) fn rules(&self) -> Index {
         self.rules
     }

@@ -57,6 +57,8 @@ pub struct Store {
     level: u16,
     /// Whether ops need not name the rules in force.
     ignores_rules: bool,
+    /// Replaces the memory limit and its policy.
+    pub(crate) trial_limit_bytes: Option<u64>,
     /// Whether large values are written as chunks, once the level allows it.
     may_chunk: bool,
     pub(crate) expired_count: u64,
@@ -87,6 +89,7 @@ impl Store {
             recorder,
             level,
             ignores_rules,
+            trial_limit_bytes: None,
             may_chunk,
             expired_count: 0,
             evicted_count: 0,
@@ -159,6 +162,13 @@ impl Store {
     /// [`fork`](Store::fork) on which ops are tried before they are made.
     pub fn ignore_rules(&mut self) {
         self.ignores_rules = true;
+    }
+
+    /// From now on, ops that would grow the state beyond this size are refused, whatever its memory
+    /// limit is, and none evicts. This is for a [`fork`](Store::fork) on which ops are tried that
+    /// will be one entry.
+    pub fn set_trial_limit(&mut self, bytes: u64) {
+        self.trial_limit_bytes = Some(bytes);
     }
 
     /// For a log that does not say where its level rises. Its conditions on ranges have the sums of

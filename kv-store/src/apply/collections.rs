@@ -13,7 +13,7 @@ impl Applying<'_> {
     /// Fails if the memory limit has no room for elements of these sizes in the collection of
     /// `key`.
     pub(crate) fn allow_growth(&self, key: &[u8], sizes: impl IntoIterator<Item = usize>) -> Result<(), Outcome> {
-        if self.memory_limit_bytes.is_none() {
+        if self.limits.op_bytes.is_none() {
             return Ok(());
         }
         let bytes: u64 = sizes.into_iter().map(|bytes| (bytes + ELEMENT_BYTES) as u64).sum();
@@ -32,6 +32,10 @@ impl Applying<'_> {
 
     pub(crate) fn level(&self) -> u16 {
         self.store.level()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.store.memory_bytes()
     }
 
     pub(crate) fn results(&mut self) -> &mut Results {

@@ -19,6 +19,7 @@
 //! | `reads.rs` | get, get range, scan, clock |
 //! | `memory.rs` | the memory limit, evict |
 //! | `notices.rs` | what an op tells listeners |
+//! | `sequence.rs` | ops that span several entries |
 //! | `settings.rs` | settings |
 //! | `transaction.rs` | transactions and their conditions |
 
@@ -33,6 +34,7 @@ mod parts;
 mod put;
 mod reads;
 mod remove;
+mod sequence;
 mod settings;
 mod spaces;
 mod transaction;
@@ -42,15 +44,17 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use kv_wal::Index;
 
+use self::memory::Limits;
 use crate::chunks::{CHUNKED_BYTES_MIN, Chunks};
 use crate::collection::{Elements, Kind, WrongType};
 use crate::message::Message;
-use crate::op::{Deadline, Op};
+use crate::op::{Deadline, Failure, Op};
 use crate::outcome::Outcome;
 use crate::pair::{Body, Pair, PairRef, Version};
 use crate::store::Store;
 pub(crate) use deadlines::holds as deadline_condition_holds;
 pub(crate) use numbers::{add_decimal, add_integer, parse_integer};
+pub use sequence::Parts;
 pub(crate) use transaction::holds;
 
 impl Store {
@@ -111,12 +115,16 @@ impl Store {
         let outcome = match op {
             Op::SetSetting { name, value, is_rule } => entry.set_setting(name, value, is_rule),
             Op::SetMemoryLimit { bytes } => entry.set_memory_limit(bytes),
+            Op::Part { number, is_last: false, .. } => entry.keep_part(number, command),
+            Op::Part { .. } => entry.run_parts(command),
             Op::Transaction { conditions, then, otherwise, failure } => {
                 let held = entry.all_hold(&conditions);
-                entry.transaction(held, if held { &then } else { &otherwise }, failure)
+                let (ops, may_be_refused) =
+                    (if held { then } else { otherwise }, failure != Failure::UndoWithoutMemoryLimit);
+                entry.making_room(may_be_refused, |entry| entry.transaction(held, &ops, failure))
             }
             op => {
-                let outcome = entry.run_whole(&op);
+                let outcome = entry.making_room(!only_removes(&op), |entry| entry.run_whole(&op));
                 if let Some(weight) = weight {
                     *weight = entry.weight(&outcome);
                 }
@@ -159,8 +167,7 @@ pub(crate) struct Applying<'a> {
     lent_bytes: usize,
     /// How many bytes of large values it may have copied.
     pub(crate) copied_bytes: usize,
-    /// The memory limit that each of its ops must keep.
-    memory_limit_bytes: Option<u64>,
+    limits: Limits,
 }
 
 /// A new value for a key, before it has a version.
@@ -204,7 +211,7 @@ impl<'a> Draft<'a> {
 impl<'a> Applying<'a> {
     fn new(store: &'a mut Store, index: Index) -> Self {
         Applying {
-            memory_limit_bytes: store.memory_ceiling_bytes(),
+            limits: Limits::of(store),
             store,
             index,
             changes: 0,
@@ -265,9 +272,11 @@ impl<'a> Applying<'a> {
             Op::Scan { from, to, limit } => self.scan(from, *to, *limit),
             Op::Clock => Outcome::Integer(i64::try_from(self.store.clock_ms()).unwrap_or(i64::MAX)),
             // Decoding refuses these in a transaction, and `apply` handles them outside of one.
-            Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::UnderRules { .. } | Op::Transaction { .. } => {
-                Outcome::Invalid
-            }
+            Op::SetMemoryLimit { .. }
+            | Op::SetSetting { .. }
+            | Op::UnderRules { .. }
+            | Op::Transaction { .. }
+            | Op::Part { .. } => Outcome::Invalid,
         }
     }
 
@@ -382,6 +391,10 @@ impl<'a> Applying<'a> {
         self.changes += 1;
         Some(removed)
     }
+}
+
+fn only_removes(op: &Op<'_>) -> bool {
+    matches!(if let Op::InSpace { op, .. } = op { op } else { op }, Op::Evict { .. } | Op::Delete { .. })
 }
 
 fn is_collection(present: Option<PairRef<'_>>) -> bool {

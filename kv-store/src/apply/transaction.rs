@@ -7,6 +7,7 @@
 
 use std::cmp::Ordering;
 
+use super::memory::Limits;
 use super::put::PREFETCHED_PAIRS;
 use super::{Applying, OUTCOME_HEADER_BYTES_MAX};
 use crate::collection::Kind;
@@ -44,7 +45,7 @@ impl Applying<'_> {
     }
 
     pub(super) fn transaction(&mut self, held: bool, ops: &[Op<'_>], failure: Failure) -> Outcome {
-        if self.memory_limit_bytes.is_none() && ops.iter().all(cannot_fail) {
+        if self.limits.op_bytes.is_none() && ops.iter().all(cannot_fail) {
             return Outcome::Transaction { held, outcomes: self.run_all(ops) };
         }
         self.store.begin_undo_log();
@@ -63,9 +64,9 @@ impl Applying<'_> {
         let memory_bytes = self.store.memory_bytes();
         let final_limit_bytes = match failure {
             Failure::Undo | Failure::GoOn => None,
-            Failure::GoOnWithinLimits => self.memory_limit_bytes.take(),
+            Failure::GoOnWithinLimits => std::mem::replace(&mut self.limits.op_bytes, self.limits.budget_bytes),
             Failure::UndoWithoutMemoryLimit => {
-                self.memory_limit_bytes = None;
+                self.limits = Limits::default();
                 None
             }
         };
@@ -79,6 +80,10 @@ impl Applying<'_> {
                 self.value_bytes > TRANSACTION_VALUE_BYTES_MAX || self.copied_bytes > TRANSACTION_COPIED_BYTES_MAX;
             if bytes - self.shared_bytes > OUTCOME_BYTES_MAX || has_written_too_much {
                 return Err(Outcome::TooLarge);
+            }
+            // Only the budget refuses an op of such a transaction.
+            if failure == Failure::GoOnWithinLimits && outcome == Outcome::OutOfMemory || self.exceeds_budget() {
+                return Err(Outcome::OutOfMemory);
             }
             if undoes(failure, &outcome) {
                 return Err(Outcome::Failed { op: number, outcome: Box::new(outcome) });

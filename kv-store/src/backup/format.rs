@@ -33,6 +33,8 @@
 //! Version 2 has what level 4 brings. After the blocks of space 0, blocks of kind 3 have the number
 //! of another space (u32) before their pairs. Values may be chunked or collections, as in a
 //! checkpoint.
+//!
+//! Version 3 adds settings. Its first block is of kind 4, and has them as a checkpoint does.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
@@ -44,7 +46,9 @@ use crate::space::Space;
 use crate::wire::Reader;
 
 /// The newest version of this format. This release reads all versions.
-pub const FORMAT_VERSION: u32 = 2;
+pub const FORMAT_VERSION: u32 = 3;
+/// The version for a backup without settings.
+const FORMAT_VERSION_EXTENDED: u32 = 2;
 /// The version for a state with nothing of level 4, which every release reads.
 const FORMAT_VERSION_PLAIN: u32 = 1;
 
@@ -56,6 +60,7 @@ pub(super) const FOOTER_BYTES: usize = 57;
 pub(super) const KIND_PAIRS: u8 = 1;
 pub(super) const KIND_FOOTER: u8 = 2;
 pub(super) const KIND_PAIRS_OF_SPACE: u8 = 3;
+pub(super) const KIND_SETTINGS: u8 = 4;
 
 /// The number, size and hash of the pairs so far.
 #[derive(Clone, Debug, Default)]
@@ -99,10 +104,14 @@ impl Content {
 }
 
 /// Encodes the fields of the header, and returns its checksum too.
-pub(super) fn header(summary: &BackupSummary, is_extended: bool) -> ([u8; HEADER_BYTES], u32) {
+pub(super) fn header(summary: &BackupSummary, is_extended: bool, has_settings: bool) -> ([u8; HEADER_BYTES], u32) {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
-    let version = if is_extended { FORMAT_VERSION } else { FORMAT_VERSION_PLAIN };
+    let version = match (has_settings, is_extended) {
+        (true, _) => FORMAT_VERSION,
+        (false, true) => FORMAT_VERSION_EXTENDED,
+        (false, false) => FORMAT_VERSION_PLAIN,
+    };
     header[8..12].copy_from_slice(&version.to_le_bytes());
     header[16..24].copy_from_slice(&summary.last.term.get().to_le_bytes());
     header[24..32].copy_from_slice(&summary.last.index.get().to_le_bytes());
@@ -122,6 +131,7 @@ pub(super) struct Header {
     pub(super) crc: u32,
     /// Whether the backup may have what level 4 brings.
     pub(super) is_extended: bool,
+    pub(super) has_settings: bool,
 }
 
 /// Checks the version before the checksum, because another version may store that elsewhere.
@@ -154,7 +164,12 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, BackupE
     let last = EntryId::new(Term::new(term), Index::new(index));
     let summary =
         BackupSummary { last, clock_ms, memory_limit_bytes, cluster, pairs_count: 0, bytes: 0, hash: [0; 32] };
-    Ok(Header { summary, crc, is_extended: version == FORMAT_VERSION })
+    Ok(Header {
+        summary,
+        crc,
+        is_extended: version >= FORMAT_VERSION_EXTENDED,
+        has_settings: version == FORMAT_VERSION,
+    })
 }
 
 fn header_checksum(header: &[u8; HEADER_BYTES]) -> u32 {

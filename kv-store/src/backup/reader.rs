@@ -4,10 +4,11 @@
 //! Memory is allocated only for data that has arrived, never for a length that a field claims.
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::sync::Arc;
 
 use super::format::{
     self, BLOCK_HEADER_BYTES, Content, FOOTER_BYTES, HEADER_BYTES, Header, KIND_FOOTER, KIND_PAIRS,
-    KIND_PAIRS_OF_SPACE, MAGIC,
+    KIND_PAIRS_OF_SPACE, KIND_SETTINGS, MAGIC,
 };
 use super::{BackupError, BackupSummary};
 use crate::checkpoint::format::BLOCK_BYTES_MAX;
@@ -15,6 +16,7 @@ use crate::digest::Secret;
 use crate::item::Item;
 use crate::loading::Loading;
 use crate::read_view::ReadView;
+use crate::settings::Settings;
 use crate::space::Space;
 use crate::store::Store;
 use crate::tree::Tree;
@@ -38,11 +40,13 @@ pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSumm
     let mut empty = ReadView::new(Tree::new(Some(Secret::new(secret))), clock_ms, memory_limit_bytes);
     empty.is_extended = header.is_extended;
     let mut loading = Loading::new(empty);
-    let summary = scan(input, &header, |item| match item {
+    let (summary, settings) = scan(input, &header, |item| match item {
         Some((space, item)) => loading.push(space, item),
         None => loading.close_collection(),
     })?;
-    Ok((loading.finish(), summary))
+    let mut store = loading.finish();
+    store.state.settings = settings.map(Arc::new);
+    Ok((store, summary))
 }
 
 /// Reads a backup from `input`, up to its end, verifies every byte, and keeps none of them. See
@@ -54,7 +58,7 @@ pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSumm
 pub fn verify(input: &mut dyn Read) -> Result<BackupSummary, BackupError> {
     let mut input = Input::new(input);
     let header = input.header()?;
-    scan(input, &header, |_| true)
+    scan(input, &header, |_| true).map(|(summary, _)| summary)
 }
 
 /// Reads only the first and the last bytes of a backup, which say what is in it. The pairs may be
@@ -92,9 +96,10 @@ fn scan(
     mut input: Input<&mut dyn Read>,
     header: &Header,
     mut take: impl FnMut(Option<(Space, Item<'_>)>) -> bool,
-) -> Result<BackupSummary, BackupError> {
-    let Header { summary: header, crc: header_crc, is_extended } = *header;
+) -> Result<(BackupSummary, Option<Settings>), BackupError> {
+    let Header { summary: header, crc: header_crc, is_extended, has_settings } = *header;
     let (mut content, mut crc) = (Content::default(), header_crc);
+    let settings = has_settings.then(|| input.settings(&mut crc)).transpose()?;
     let (mut body, mut before) = (Vec::new(), None::<(Space, Vec<u8>)>);
     loop {
         let offset = input.offset;
@@ -108,7 +113,7 @@ fn scan(
                 let computed = format::footer(&content.complete(header), header_crc, crc);
                 let summary =
                     format::read_footer(&footer, &header, header_crc).filter(|_| footer == computed && take(None));
-                return summary.ok_or_else(damaged).and_then(|summary| input.end(summary));
+                return summary.ok_or_else(damaged).and_then(|summary| Ok((input.end(summary)?, settings)));
             }
             _ => return Err(damaged()),
         }
@@ -155,6 +160,14 @@ impl<R: Read> Input<R> {
         let mut bytes = Vec::with_capacity(N);
         self.take(N, &mut bytes)?;
         Ok(bytes.try_into().expect("so many were read"))
+    }
+
+    /// Reads the block with the settings, which continues the checksum `crc`.
+    fn settings(&mut self, crc: &mut u32) -> Result<Settings, BackupError> {
+        let (damaged, mut body) = (BackupError::Damaged { offset: self.offset }, Vec::new());
+        let [KIND_SETTINGS] = self.array()? else { return Err(damaged) };
+        *crc = self.block(*crc, KIND_SETTINGS, &mut body)?;
+        Settings::decode(&body).filter(|settings| settings.rules() == kv_wal::Index::ZERO).ok_or(damaged)
     }
 
     fn header(&mut self) -> Result<Header, BackupError> {

@@ -62,6 +62,30 @@ fn a_store_round_trips_under_another_secret() {
 }
 
 #[test]
+fn only_the_chosen_settings_are_kept_and_every_bit_of_them_counts() {
+    let mut store = store(7);
+    store.set_level(Store::LEVEL_MAX);
+    let with_settings = |store: &Store| -> Vec<u8> {
+        Backup::new(store.view().at(1_000), LAST, CLUSTER).with_settings(&[b"kept", b"unset"]).flatten().collect()
+    };
+    assert_eq!(with_settings(&store), bytes_of(&store), "without any, earlier releases can read it");
+    for (index, name) in (5..).zip([&b"kept"[..], b"secret"]) {
+        let op = Op::SetSetting { name, value: Some(b"value"), is_rule: false };
+        assert_eq!(store.apply(Index::new(index), 900, &op.encode().unwrap()), Outcome::Done);
+    }
+    let file = with_settings(&store);
+    let (restored, summary) = read(&mut &file[..], [9; 32]).unwrap();
+    assert_eq!(restored.setting(b"kept").map(|value| value.to_vec()), Some(b"value".to_vec()));
+    assert!(restored.setting(b"secret").is_none());
+    assert_eq!(inspect(&mut Cursor::new(&file)).unwrap(), summary);
+    for at in 0..file.len() {
+        let mut flipped = file.clone();
+        flipped[at] ^= 1;
+        assert!(verify(&mut &flipped[..]).is_err() && verify(&mut &file[..at]).is_err(), "byte {at}");
+    }
+}
+
+#[test]
 fn the_hash_covers_keys_values_and_deadlines_and_no_more() {
     let hash_of = |indexes: std::ops::Range<u64>, key: &[u8], value: &[u8], deadline| {
         let mut store = Store::new([7; 32]);
@@ -129,10 +153,10 @@ fn other_files_and_other_versions_are_refused_by_name() {
         assert!(matches!(verify(&mut &foreign[..]), Err(BackupError::NotABackup)));
     }
     let mut newer = bytes_of(&store(7));
-    newer[8] = 3;
+    newer[8] = 4;
     assert!(matches!(verify(&mut &newer[..]), Err(BackupError::Damaged { offset: 0 })), "only the number differs");
     newer[20] ^= 1;
-    assert!(matches!(verify(&mut &newer[..]), Err(BackupError::UnknownVersion { found: 3 })));
+    assert!(matches!(verify(&mut &newer[..]), Err(BackupError::UnknownVersion { found: 4 })));
 }
 
 /// Golden bytes: a later release must read them.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kv_wal::EntryId;
 
 use super::BackupSummary;
-use super::format::{self, BLOCK_HEADER_BYTES, Content, KIND_PAIRS, KIND_PAIRS_OF_SPACE};
+use super::format::{self, BLOCK_HEADER_BYTES, Content, KIND_PAIRS, KIND_PAIRS_OF_SPACE, KIND_SETTINGS};
 use crate::audit::{Corruption, verify_total};
 use crate::checkpoint::format::BLOCK_BYTES;
 use crate::digest::RangeDigest;
@@ -43,6 +43,8 @@ use crate::space::Space;
 pub struct Backup {
     view: ReadView,
     header: BackupSummary,
+    /// Encoded.
+    settings: Option<Vec<u8>>,
     header_crc: u32,
     /// The checksum of the last piece.
     crc: u32,
@@ -80,7 +82,16 @@ impl Backup {
         };
         let (content, hashed) = (Content::default(), RangeDigest::default());
         let spaces = view.trees().into_iter().rev().map(|(space, _)| space).collect();
-        Backup { view, header, header_crc: 0, crc: 0, content, spaces, hashed, next: Next::Header }
+        Backup { view, header, settings: None, header_crc: 0, crc: 0, content, spaces, hashed, next: Next::Header }
+    }
+
+    /// Adds those of these [settings](crate::Op::SetSetting) that the view has. They are no rules
+    /// in the store that is [read](super::read). Releases before 0.1.3 cannot read a backup that
+    /// has any.
+    #[must_use]
+    pub fn with_settings(self, names: &[&[u8]]) -> Backup {
+        let chosen = self.view.settings.as_ref().and_then(|settings| settings.only(names));
+        Backup { settings: chosen.map(|settings| settings.encode()), ..self }
     }
 
     /// The last entry that the backup includes.
@@ -158,9 +169,14 @@ impl Iterator for Backup {
         match mem::replace(&mut self.next, Next::Nothing) {
             Next::Header => {
                 self.next = Next::Pairs(Vec::new(), 0);
-                let (header, crc) = format::header(&self.header, self.view.is_extended);
+                let (header, crc) = format::header(&self.header, self.view.is_extended, self.settings.is_some());
                 (self.header_crc, self.crc) = (crc, crc);
-                Some(Bytes::copy_from_slice(&header))
+                let mut piece = header.to_vec();
+                if let Some(settings) = &self.settings {
+                    piece.extend([0; BLOCK_HEADER_BYTES].iter().chain(settings));
+                    self.crc = format::seal_block(&mut piece[header.len()..], KIND_SETTINGS, crc);
+                }
+                Some(piece.into())
             }
             Next::Pairs(from, skipped) => {
                 self.block_or_footer((&from, skipped)).map_err(|found| self.next = Next::Corrupt(found)).ok()

@@ -7,16 +7,20 @@
 
 use std::ops::Range;
 
-use super::large::{Collection, CollectionBuilder, name_key};
+use super::large::{Collection, CollectionBuilder, ELEMENT_OVERHEAD_BYTES, NAME_HASH_BYTES, name_key};
 use super::{Elements, Kind, Score, packed};
 use crate::apply::parse_integer;
 use crate::digest::Secret;
+use crate::outcome::Outcome;
 
 const FIRST_LABEL: u64 = 1 << 63;
 /// The distance between the labels of pushed elements. Tests reach the end of a gap sooner.
 const LABEL_STEP: u64 = if cfg!(test) { 4 } else { 1 << 16 };
 /// Most bytes for the two lengths of a packed element.
 const LENGTHS_BYTES_MAX: usize = 4;
+
+/// Members that count more than this in the large form cannot be packed.
+const ALWAYS_LARGE_BYTES: u64 = 2 * packed::BYTES_MAX as u64 + packed::COUNT_MAX * large_bytes(b"", true);
 
 /// An owned collection.
 pub(crate) enum Content {
@@ -42,9 +46,19 @@ impl Editor {
         }
     }
 
-    /// Fills an empty set or sorted set with distinct members. Only the latter has scores.
-    pub(super) fn filled<'m>(mut self, members: impl Iterator<Item = (&'m [u8], Option<Score>)>) -> Editor {
-        let members: Vec<_> = members.collect();
+    /// Fills an empty set or sorted set with distinct members. Only the latter has scores. It stops
+    /// as soon as the result is certain to exceed `room_bytes`.
+    pub(super) fn filled<'m>(
+        mut self,
+        members: impl Iterator<Item = (&'m [u8], Option<Score>)>,
+        room_bytes: u64,
+    ) -> Result<Editor, Outcome> {
+        let mut left_bytes = room_bytes.max(ALWAYS_LARGE_BYTES);
+        let fitting = members.map(|(member, score)| {
+            left_bytes = left_bytes.checked_sub(large_bytes(member, score.is_some()))?;
+            Some((member, score))
+        });
+        let members: Vec<_> = fitting.collect::<Option<_>>().ok_or(Outcome::OutOfMemory)?;
         if members.len() as u64 <= packed::COUNT_MAX {
             for (member, score) in members {
                 match score {
@@ -52,7 +66,7 @@ impl Editor {
                     None => _ = self.put(member, b""),
                 }
             }
-            return self;
+            return Ok(self);
         }
         let key =
             |(member, score): (_, Option<Score>)| score.map_or_else(|| name_key(member), |score| score.key(member));
@@ -61,11 +75,8 @@ impl Editor {
         keys.sort();
         let mut builder = CollectionBuilder::new(self.elements().kind(), &self.secret);
         assert!(keys.into_iter().all(|key| builder.push(&key, b"", None)), "the members are distinct");
-        Editor {
-            content: Content::Large(builder.finish().expect("the members are distinct")),
-            is_changed: true,
-            ..self
-        }
+        let content = Content::Large(builder.finish().expect("the members are distinct"));
+        Ok(Editor { content, is_changed: true, ..self })
     }
 
     /// Sets a field, or adds a member of a set. Returns whether it is new.
@@ -193,6 +204,14 @@ impl Editor {
         }
         self.content = Content::Large(large);
     }
+}
+
+/// What a member counts against the memory limit in the large form. One with a score is in two
+/// trees.
+const fn large_bytes(member: &[u8], has_score: bool) -> u64 {
+    let named_bytes = (NAME_HASH_BYTES + member.len()) as u64 + ELEMENT_OVERHEAD_BYTES;
+    let scored_bytes = (2 * Score::BYTES + member.len()) as u64 + ELEMENT_OVERHEAD_BYTES;
+    if has_score { named_bytes + scored_bytes } else { named_bytes }
 }
 
 /// The place of a new member in a packed set, if all are integers.

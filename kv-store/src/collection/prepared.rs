@@ -17,14 +17,26 @@ use crate::space::Space;
 use crate::store::Store;
 
 type Fingerprint = [u8; 32];
-type Built = (Fingerprint, Collection);
 
-/// Keeps the results of [`Store::prepare`] available until it is dropped.
+/// A result, until an op takes it.
+type Built = (Fingerprint, Mutex<Option<Collection>>);
+
+/// Keeps the results of [`Store::prepare`] available until an op takes them, or it is dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct Prepared {
-    #[cfg_attr(not(test), expect(dead_code, reason = "the store has only weak handles to them"))]
-    pub(super) results: Vec<Arc<Built>>,
+    results: Vec<Arc<Built>>,
+}
+
+impl Prepared {
+    /// Whether it keeps no result any more.
+    pub fn is_empty(&self) -> bool {
+        self.results.iter().all(|built| lock(&built.1).is_none())
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The prepared results, which a store shares with its forks.
@@ -33,29 +45,32 @@ pub(crate) struct Results {
     shared: Arc<Mutex<Vec<Weak<Built>>>>,
     /// Those that this store has built, if it prepares an op.
     own: Option<Vec<Arc<Built>>>,
+    own_bytes: u64,
 }
 
 impl Results {
     pub(crate) fn share(&self) -> Results {
-        Results { shared: Arc::clone(&self.shared), own: None }
+        Results { shared: Arc::clone(&self.shared), ..Results::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Built>>> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    /// A store that prepares an op leaves the result where it is.
+    fn take(&self, fingerprint: Fingerprint) -> Option<Collection> {
+        let all: Vec<_> = lock(&self.shared).iter().filter_map(Weak::upgrade).collect();
+        all.iter()
+            .filter(|built| built.0 == fingerprint)
+            .find_map(|built| if self.own.is_some() { lock(&built.1).clone() } else { lock(&built.1).take() })
     }
 
-    fn find(&self, fingerprint: Fingerprint) -> Option<Arc<Built>> {
-        let all: Vec<_> = self.lock().iter().filter_map(Weak::upgrade).collect();
-        all.into_iter().find(|built| built.0 == fingerprint)
-    }
-
-    fn keep(&mut self, built: Arc<Built>) {
-        if self.own.is_some() {
-            let mut shared = self.lock();
-            shared.retain(|other| other.strong_count() > 0);
-            shared.push(Arc::downgrade(&built));
-        }
-        self.own.iter_mut().for_each(|own| own.push(Arc::clone(&built)));
+    /// A transaction may replace its results again and again. So no more of them are kept than its
+    /// state, which has `state_bytes`, could hold.
+    fn keep(&mut self, fingerprint: Fingerprint, result: &Collection, state_bytes: u64) {
+        let Some(own) = self.own.as_mut().filter(|_| self.own_bytes <= state_bytes) else { return };
+        let built = Arc::new((fingerprint, Mutex::new(Some(result.clone()))));
+        let mut shared = lock(&self.shared);
+        shared.retain(|other| other.strong_count() > 0);
+        shared.push(Arc::downgrade(&built));
+        own.push(built);
+        self.own_bytes += result.size_bytes();
     }
 }
 
@@ -132,8 +147,8 @@ impl Store {
         let mut trial = self.fork();
         trial.ignore_rules();
         trial.results.own = Some(Vec::new());
-        trial.apply(Index::new(u64::MAX), 0, command);
-        Prepared { results: trial.results.own.take().unwrap_or_default() }
+        let is_refused = trial.apply(Index::new(u64::MAX), 0, command).is_failure();
+        Prepared { results: trial.results.own.take().filter(|_| !is_refused).unwrap_or_default() }
     }
 }
 
@@ -146,12 +161,13 @@ impl Applying<'_> {
         build: impl FnOnce(&Self) -> Result<Editor, Outcome>,
     ) -> Result<Outcome, Outcome> {
         let fingerprint = self.fingerprint(&op);
-        let result = match fingerprint.and_then(|fingerprint| self.results().find(fingerprint)) {
-            Some(built) => self.editor_of(built.1.clone()),
+        let result = match fingerprint.and_then(|fingerprint| self.results().take(fingerprint)) {
+            Some(built) => self.editor_of(built),
             None => build(self)?,
         };
         if let (Some(fingerprint), Content::Large(collection)) = (fingerprint, &result.content) {
-            self.results().keep(Arc::new((fingerprint, collection.clone())));
+            let state_bytes = self.memory_bytes();
+            self.results().keep(fingerprint, collection, state_bytes);
         }
         self.replace(key, result)
     }

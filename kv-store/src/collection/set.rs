@@ -228,22 +228,33 @@ impl<'a> SetOp<'a> {
                 Ok(Outcome::Done)
             }
             SetOp::Combine { operator, ref sources } => {
-                entry.store_result(key, CollectionOp::Set(self.clone()), |entry| combine(entry, operator, sources))
+                entry.store_result(key, CollectionOp::Set(self.clone()), |entry| {
+                    combine(entry, operator, sources, entry.room_for(key))
+                })
             }
         }
     }
 }
 
-fn combine(entry: &Applying<'_>, operator: SetOperator, sources: &[&[u8]]) -> Result<super::Editor, Outcome> {
+fn combine(
+    entry: &Applying<'_>,
+    operator: SetOperator,
+    sources: &[&[u8]],
+    room_bytes: u64,
+) -> Result<super::Editor, Outcome> {
     let sets = sources.iter().map(|source| SetRef::of(entry.live(source))).collect::<Result<Vec<_>, _>>()?;
     let total: u64 = sets.iter().map(|set| set.len()).sum();
     let dominant = sets.iter().position(|set| set.len() > total - total / 4).map(|at| (at, sets[at].0));
     let (SetOperator::Union, Some((at, Elements::Large(shared)))) = (operator, dominant) else {
-        return Ok(entry.editor(Kind::Set).filled(operator.combine(&sets).map(|member| (member, None))));
+        return entry.editor(Kind::Set).filled(operator.combine(&sets).map(|member| (member, None)), room_bytes);
     };
     // The result shares the tree of that set, so it costs only the others.
     let mut result = entry.editor_of(shared.clone());
-    sets[..at].iter().chain(&sets[at + 1..]).flat_map(|set| set.iter()).for_each(|member| _ = result.add(member));
+    for member in sets[..at].iter().chain(&sets[at + 1..]).flat_map(|set| set.iter()) {
+        if result.add(member) && result.elements().size_bytes() > room_bytes {
+            return Err(Outcome::OutOfMemory);
+        }
+    }
     Ok(result)
 }
 

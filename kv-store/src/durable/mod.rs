@@ -192,7 +192,7 @@ impl DurableStore {
     ///
     /// See the variants of [`DurableError`].
     pub fn apply(&self, op: &Op<'_>) -> Result<Outcome, DurableError> {
-        let mut outcomes = self.submit_ops(vec![op.encode()?], op.newest_effect_level())?;
+        let mut outcomes = self.submit_ops(vec![op.encode()?], self.level_for(std::slice::from_ref(op)))?;
         Ok(outcomes.pop().expect("an outcome for each op"))
     }
 
@@ -209,8 +209,15 @@ impl DurableStore {
         if ops.is_empty() {
             return Ok(Vec::new());
         }
-        let level = ops.iter().map(Op::newest_effect_level).max().unwrap_or(1);
-        self.submit_ops(ops.iter().map(Op::encode).collect::<Result<_, _>>()?, level)
+        self.submit_ops(ops.iter().map(Op::encode).collect::<Result<_, _>>()?, self.level_for(ops))
+    }
+
+    /// The lowest level at which the ops have the effect that they have at the newest one.
+    fn level_for(&self, ops: &[Op<'_>]) -> u16 {
+        let has_limit = read(&self.inner.shared.applied).store.memory_limit_bytes().is_some();
+        ops.iter()
+            .map(Op::newest_effect_level)
+            .fold(if has_limit { crate::eviction::BUDGET_SINCE } else { 1 }, u16::max)
     }
 
     /// The current state, in O(1). Later writes do not change the view.

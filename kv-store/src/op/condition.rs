@@ -170,9 +170,10 @@ pub enum Failure {
     /// Like `GoOn`, but no limit leaves a part of the transaction (Redis: EXEC). An op that is
     /// `TooLarge` undoes it, as with `Undo`. The memory limit is checked once, at the end: if the
     /// state has grown and is above it, the transaction is undone, and the outcome is
-    /// `OutOfMemory`. Since [level 4](crate::Op#levels).
+    /// `OutOfMemory`. Meanwhile it may exceed the limit up to its
+    /// [budget](crate::Store::entry_budget_bytes). Since [level 4](crate::Op#levels).
     GoOnWithinLimits,
-    /// Like `Undo`, but the memory limit does not apply (Redis: a script with `allow-oom`). Since
-    /// [level 4](crate::Op#levels).
+    /// Like `Undo`, but neither the memory limit nor the budget applies: for ops that were tried on
+    /// a fork, like those of a script. Since [level 4](crate::Op#levels).
     UndoWithoutMemoryLimit,
 }

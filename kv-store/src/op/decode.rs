@@ -98,6 +98,12 @@ impl<'a> Op<'a> {
         read_key(&mut reader).ok()
     }
 
+    /// The number of an encoded [`Op::Part`] that ends its sequence.
+    pub(crate) fn last_part_number_of(encoded: &[u8]) -> Option<u32> {
+        let (_, TAG_PART, mut reader) = unwrapped(encoded)? else { return None };
+        reader.u8().filter(|is_last| *is_last == 1).and_then(|_| reader.varint_u32())
+    }
+
     /// The key of an encoded [`Op::Collection`] in space 0, and the bytes that follow it.
     pub(crate) fn collection_key_of(encoded: &[u8]) -> Option<(&[u8], Reader<'_>)> {
         let (Space::ZERO, TAG_COLLECTION, mut reader) = unwrapped(encoded)? else { return None };
@@ -124,6 +130,7 @@ fn read_whole<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> {
         TAG_SET_MEMORY_LIMIT => read_set_memory_limit(reader),
         TAG_TRANSACTION => read_transaction(reader),
         TAG_SET_SETTING => read_set_setting(reader),
+        TAG_PART => read_part(reader),
         tag => read_simple(reader, tag),
     }
 }
@@ -308,24 +315,34 @@ fn read_transaction<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
     };
     let conditions = read_many(reader, limits::check_condition_count, read_compare)?;
     limits::check_ranges(&conditions)?;
-    let mut keys = 0;
-    let mut read_op = |reader: &mut Reader<'a>| {
-        let tag = some(reader.u8())?;
-        let op = read_contained(reader, tag)?;
-        keys += op.listed_keys();
-        limits::check_key_count(keys)?;
-        Ok(op)
-    };
+    let mut read_op = ops_reader();
     let then = read_many(reader, limits::check_op_count, &mut read_op)?;
     let check_rest = |count: usize| limits::check_op_count(then.len().saturating_add(count));
     let otherwise = read_many(reader, check_rest, &mut read_op)?;
     Ok(Op::Transaction { conditions, then, otherwise, failure })
 }
 
-/// Reads the fields of an op within a transaction or an `InSpace`.
+fn read_part<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
+    let (is_last, number) = (read_flags(reader, 1)? != 0, some(reader.varint_u32())?);
+    Ok(Op::Part { number, is_last, ops: read_many(reader, limits::check_op_count, ops_reader())? })
+}
+
+/// Reads ops that share the limit on keys.
+fn ops_reader<'a>() -> impl FnMut(&mut Reader<'a>) -> Result<Op<'a>, OpError> {
+    let mut keys = 0;
+    move |reader| {
+        let tag = some(reader.u8())?;
+        let op = read_contained(reader, tag)?;
+        keys += op.listed_keys();
+        limits::check_key_count(keys)?;
+        Ok(op)
+    }
+}
+
+/// Reads the fields of an op within another one.
 fn read_contained<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> {
     match tag {
-        TAG_TRANSACTION | TAG_SET_MEMORY_LIMIT | TAG_SET_SETTING | TAG_UNDER_RULES => {
+        TAG_TRANSACTION | TAG_SET_MEMORY_LIMIT | TAG_SET_SETTING | TAG_UNDER_RULES | TAG_PART => {
             Err(OpError::NotInTransaction { tag })
         }
         tag => read_simple(reader, tag),

@@ -7,6 +7,9 @@ use crate::collection::{CollectionOp, GroupOp, HashOp, StreamOp};
 use crate::outcome::Outcome;
 use crate::space::Space;
 
+/// A write at this offset may have to fill a long gap.
+const SLOW_OFFSET_BYTES_MIN: u64 = 256 << 10;
+
 /// Something that an op may change: see [`Op::for_each_effect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect<'a> {
@@ -55,7 +58,8 @@ impl<'a> Op<'a> {
     }
 
     /// Calls `visit` with everything that the op may change, in order. For a transaction, that is
-    /// the effects of both branches.
+    /// the effects of both branches. The last [`Op::Part`] also has the effects of the
+    /// [earlier ones](crate::Store::parts_of), which it cannot name.
     ///
     /// ```
     /// use kv_store::{Effect, NewDeadline, Op, Space};
@@ -106,7 +110,8 @@ impl<'a> Op<'a> {
             Op::Transaction { then, otherwise, .. } => {
                 then.iter().chain(otherwise).for_each(|op| op.effects_in(here, visit));
             }
-            Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => {}
+            Op::Part { is_last: true, ops, .. } => ops.iter().for_each(|op| op.effects_in(here, visit)),
+            Op::Part { .. } | Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => {}
             Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => {}
         }
     }
@@ -128,7 +133,7 @@ impl<'a> Op<'a> {
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
             Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
             Op::SetDeadline { .. } | Op::ExpireIn { .. } | Op::Transaction { .. } | Op::Collection { .. } => false,
-            Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,
+            Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock | Op::Part { .. } => false,
             Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::Evict { .. } => false,
         }
     }
@@ -137,15 +142,20 @@ impl<'a> Op<'a> {
     pub(super) fn is_slow(&self) -> bool {
         match self {
             Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::DeleteRange { .. } | Op::Scan { .. } => true,
-            Op::CombineBits { .. } => true,
+            Op::CombineBits { .. } | Op::Part { .. } => true,
+            // These can add much, and a cache may have to evict as much.
+            Op::SetRange { offset, .. } => *offset >= SLOW_OFFSET_BYTES_MIN,
+            Op::ChangeBits { steps, .. } => {
+                steps.iter().any(|step| step.field.bytes().end as u64 >= SLOW_OFFSET_BYTES_MIN)
+            }
+            Op::Copy { remove_source, .. } | Op::CopyToSpace { remove_source, .. } => !remove_source,
             Op::Collection { op, .. } => op.is_slow(),
             Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_slow(),
             Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::is_slow),
             Op::Put { .. } | Op::PutMany { .. } | Op::PutManyUntil { .. } | Op::Delete { .. } | Op::Take { .. } => {
                 false
             }
-            Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
-            Op::ChangeBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } | Op::Publish { .. } => false,
+            Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::Publish { .. } => false,
             Op::SetDeadline { .. } | Op::ExpireIn { .. } | Op::Get { .. } | Op::GetRange { .. } | Op::Clock => false,
             Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::Evict { .. } => false,
         }
@@ -192,6 +202,9 @@ impl<'a> Op<'a> {
                 .iter_mut()
                 .chain(otherwise)
                 .fold(false, |has_any, op| op.postpone_deliveries(clock_ms, delay) | has_any),
+            Op::Part { ops, .. } => {
+                ops.iter_mut().fold(false, |has_any, op| op.postpone_deliveries(clock_ms, delay) | has_any)
+            }
             _ => false,
         }
     }
@@ -222,6 +235,7 @@ impl<'a> Op<'a> {
             Op::Transaction { then, otherwise, .. } => {
                 then.iter_mut().chain(otherwise).fold(false, |has_any, op| op.change_times(change) | has_any)
             }
+            Op::Part { ops, .. } => ops.iter_mut().fold(false, |has_any, op| op.change_times(change) | has_any),
             Op::PutMany { .. } | Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } => false,
             Op::Collection { .. } | Op::SetDeadline { .. } | Op::Publish { .. } | Op::Evict { .. } => false,
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,

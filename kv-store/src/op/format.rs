@@ -41,6 +41,7 @@
 //! Collection       := tag 29  bytes(key)  kind:u8  op, as the file of its type in `collection` has it
 //! Publish          := tag 30  is sharded:u8  bytes(channel)  bytes(text)
 //! Evict            := tag 31  count:varint  count x (bytes(key)  version)
+//! Part             := tag 32  is last:u8  number:varint  many(body)
 //!
 //! step             := flags:u8  bits:u8  offset:varint  [number:signed]
 //!                       flags: bits 0-1 change: None, Set, Add    bits 2-3 overflow: Wrap, Saturate, Fail
@@ -64,7 +65,7 @@ use kv_wal::Index;
 use super::Op;
 use super::bits::{BitStep, FieldChange};
 use super::condition::{Compare, Condition, Deadline, Target};
-use super::limits::{OP_BYTES_MAX, OpError};
+use super::limits::{OP_BYTES_MAX, OP_KEYS_MAX, OpError, TRANSACTION_OPS_MAX};
 use crate::space::Space;
 use crate::wire::{Counter, Sink};
 
@@ -101,6 +102,7 @@ pub(super) const TAG_COMBINE_BITS: u8 = 28;
 pub(super) const TAG_COLLECTION: u8 = 29;
 pub(super) const TAG_PUBLISH: u8 = 30;
 pub(super) const TAG_EVICT: u8 = 31;
+pub(super) const TAG_PART: u8 = 32;
 
 /// The bits of `Put` that say what it does to the deadline, and their value for `Deadline::In`.
 pub(super) const DEADLINE_BITS: u8 = 0b11 << 3;
@@ -149,6 +151,34 @@ impl Op<'_> {
         out
     }
 
+    /// Encodes the [`Op::Part`]s of the bytes that [`Op::encode`] returned for ops that are allowed
+    /// there. Each part has ops of at most `bytes_max` together, or a single longer one.
+    /// `bytes_max` counts up to 1 MiB.
+    ///
+    /// ```
+    /// use kv_store::{Index, Op, Outcome, Store};
+    ///
+    /// let mut store = Store::new([7; 32]);
+    /// store.set_level(Store::LEVEL_MAX);
+    /// let ops = [b"a", b"b"].map(|key| Op::Increment { key, by: 1 }.encode().unwrap());
+    /// let parts = Op::encode_parts(&ops, 1);
+    /// assert_eq!((store.apply(Index::new(1), 0, &parts[0]), store.len()), (Outcome::NotDone, 0));
+    /// assert_eq!((store.apply(Index::new(2), 0, &parts[1]), store.len()), (Outcome::Done, 2));
+    /// ```
+    pub fn encode_parts(mut encoded: &[impl AsRef<[u8]>], bytes_max: usize) -> Vec<Vec<u8>> {
+        // An op or a key takes at least a byte, so no part has too many.
+        let bytes_max = bytes_max.min(OP_KEYS_MAX).min(TRANSACTION_OPS_MAX);
+        let mut parts = Vec::new();
+        while !encoded.is_empty() {
+            let count = kv_wal::take_within(encoded.iter(), bytes_max, |op| op.as_ref().len()).count();
+            let ops = encoded.split_off(..count).expect("they were counted");
+            let mut out = vec![FORMAT_VERSION, TAG_PART, flag(0, encoded.is_empty())];
+            out.number(parts.len() as u64).many(ops, |out, op| out.put(op.as_ref().get(1..).unwrap_or_default()));
+            parts.push(out);
+        }
+        parts
+    }
+
     pub(super) fn tag(&self) -> u8 {
         match self {
             Op::Put { .. } => TAG_PUT,
@@ -182,6 +212,7 @@ impl Op<'_> {
             Op::Collection { .. } => TAG_COLLECTION,
             Op::Publish { .. } => TAG_PUBLISH,
             Op::Evict { .. } => TAG_EVICT,
+            Op::Part { .. } => TAG_PART,
         }
     }
 
@@ -249,6 +280,9 @@ impl Op<'_> {
                 value.iter().for_each(|value| out.bytes(value));
             }
             Op::UnderRules { rules, op } => op.write(out.number(rules.get())),
+            Op::Part { number, is_last, ops } => {
+                out.flags(flag(0, *is_last)).number((*number).into()).many(ops, |out, op| op.write(out));
+            }
         }
     }
 }

@@ -6,7 +6,7 @@
 //! | 2 | 0.1.1 | `ExpireIn`, `Clock`, `Deadline::In`, `Target::Range` |
 //! | 3 | 0.1.1 | `SetSetting`, `UnderRules` |
 //! | 4 | 0.1.2 | spaces; collections; `Publish`; eviction; chunked values; ops on bits; `PutManyUntil`; two `Failure`s; two conditions; transactions of more than 65,536 ops |
-//! | 5 | 0.1.3 | ranges of members in sorted sets with several scores |
+//! | 5 | 0.1.3 | `Part`; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
 
 use super::Op;
 use super::condition::{Deadline, DeadlineCondition, Failure, PutManyCondition, Target};
@@ -27,6 +27,7 @@ impl Op<'_> {
     /// ```
     pub fn level(&self) -> u16 {
         match self {
+            Op::Part { .. } => 5,
             Op::Transaction { failure: Failure::GoOnWithinLimits | Failure::UndoWithoutMemoryLimit, .. } => 4,
             Op::Transaction { then, otherwise, .. } if then.len() + otherwise.len() > TRANSACTION_OPS_MAX_BEFORE => 4,
             Op::InSpace { .. } | Op::ClearAll | Op::SwapSpaces { .. } | Op::CopyToSpace { .. } => 4,

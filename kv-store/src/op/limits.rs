@@ -227,6 +227,11 @@ impl Op<'_> {
                 Op::UnderRules { .. } => Err(OpError::NotInTransaction { tag: op.tag() }),
                 _ => op.check_limits(),
             },
+            Op::Part { ops, .. } => {
+                check_op_count(ops.len())?;
+                check_key_count(ops.iter().map(Op::listed_keys).sum())?;
+                ops.iter().try_for_each(Op::check_limits_in_transaction)
+            }
             Op::Transaction { conditions, then, otherwise, .. } => {
                 check_condition_count(conditions.len())?;
                 check_ranges(conditions)?;
@@ -254,9 +259,11 @@ impl Op<'_> {
     /// Recursion stops soon, because an op in a transaction contains at most one other op.
     fn check_limits_in_transaction(&self) -> Result<(), OpError> {
         match self {
-            Op::Transaction { .. } | Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::UnderRules { .. } => {
-                Err(OpError::NotInTransaction { tag: self.tag() })
-            }
+            Op::Transaction { .. }
+            | Op::SetMemoryLimit { .. }
+            | Op::SetSetting { .. }
+            | Op::UnderRules { .. }
+            | Op::Part { .. } => Err(OpError::NotInTransaction { tag: self.tag() }),
             _ => self.check_limits(),
         }
     }

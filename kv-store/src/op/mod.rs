@@ -39,16 +39,17 @@ use crate::space::Space;
 ///
 /// # Levels
 ///
-/// Some ops are known since level 2, 3 or 4. A store at a lower level changes nothing, and the
-/// outcome is [`Invalid`](crate::Outcome::Invalid):
+/// Some ops are known only since a later level than 1. A store at a lower level changes nothing,
+/// and the outcome is [`Invalid`](crate::Outcome::Invalid):
 ///
 /// - `kv_repl::ReplicatedStore` has the level when all nodes of the cluster run a release that
 ///   knows it. Its calls wait for the level of a new cluster.
 /// - `DurableStore` always has it.
 /// - A [`Store`](crate::Store) of your own has it after [`set_level`](crate::Store::set_level).
 ///
-/// Level 5 corrects the ops with a [range of members](crate::SortedRange::Members). So replay each
-/// entry of a log at the level at which it was first applied.
+/// Level 5 corrects the ops with a [range of members](crate::SortedRange::Members), gives entries a
+/// [budget](crate::Store::entry_budget_bytes), and lets [writes evict](crate::Store::writes_evict).
+/// So replay each entry of a log at the level at which it was first applied.
 ///
 /// ```
 /// use kv_store::{Condition, Deadline, Op};
@@ -313,9 +314,9 @@ pub enum Op<'a> {
         bytes: Option<u64>,
     },
     /// Sets or removes a setting: a small text beside the pairs, which is in checkpoints and under
-    /// the state hash, but not in backups. No op on pairs changes it. Outcome `Done`, or `TooLarge`
-    /// if all settings together would exceed [`SETTINGS_BYTES_MAX`](crate::SETTINGS_BYTES_MAX).
-    /// Since [level 3](Op#levels).
+    /// the state hash, but in backups only on request. No op on pairs changes it. Outcome `Done`,
+    /// or `TooLarge` if all settings together would exceed
+    /// [`SETTINGS_BYTES_MAX`](crate::SETTINGS_BYTES_MAX). Since [level 3](Op#levels).
     SetSetting {
         /// Its name.
         name: &'a [u8],
@@ -364,6 +365,22 @@ pub enum Op<'a> {
         /// What happens if an op fails, as [`is_failure`](crate::Outcome::is_failure) says of its
         /// outcome.
         failure: Failure,
+    },
+    /// A part of a sequence of ops that is too long for one entry. The store keeps each part, with
+    /// the outcome `NotDone`. The last one runs the ops of all, with the outcome `Done`. So they
+    /// take effect together or not at all.
+    ///
+    /// Each op has the limits of an entry of its own, but no memory limit, and its outcome is
+    /// dropped: try the ops on a [fork](crate::Store::fork) first. Append the parts together. They
+    /// are dropped after a second of the replicated clock, or when another sequence begins; a later
+    /// part is then `Invalid`. [`Op::encode_parts`] has an example. Since [level 5](Op#levels).
+    Part {
+        /// The number of parts before it.
+        number: u32,
+        /// Whether it ends the sequence.
+        is_last: bool,
+        /// Any ops that are allowed in a transaction.
+        ops: Vec<Op<'a>>,
     },
 }
 

@@ -130,6 +130,17 @@ fn golden_bytes_of_level_3() {
 }
 
 #[test]
+fn golden_bytes_of_level_5() {
+    let part = |number, is_last, ops| Op::Part { number, is_last, ops };
+    let cases: [(Op<'_>, &[u8]); _] = [
+        (part(0, false, vec![Op::Clear, Op::Take { key: b"k" }]), b"\x20\x00\x00\x02\x06\x07\x01k"),
+        (part(300, true, vec![]), b"\x20\x01\xac\x02\x00"),
+    ];
+    check_golden(5, &cases);
+    assert!(Op::decode(b"\x02\x20\x01\x00\x01\x20\x01\x00\x00").is_err(), "parts do not nest");
+}
+
+#[test]
 fn limits_hold_on_both_sides() {
     let key = vec![b'k'; KEY_BYTES_MAX + 1];
     let value = vec![b'v'; VALUE_BYTES_MAX + 1];
@@ -439,7 +450,7 @@ fn first_key<'a>(op: &Op<'a>) -> Option<&'a [u8]> {
         Op::Collection { key, .. } => Some(key),
         Op::InSpace { .. } | Op::ClearAll | Op::SwapSpaces { .. } | Op::Publish { .. } => None,
         Op::DeleteRange { .. } | Op::Scan { .. } | Op::Clear | Op::Clock | Op::Transaction { .. } => None,
-        Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::Evict { .. } => None,
+        Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::Evict { .. } | Op::Part { .. } => None,
     }
 }
 
@@ -454,6 +465,7 @@ proptest! {
     #[test]
     fn every_transaction_survives_its_bytes(many in vec(material(), 0..12), split in 0usize..12, failure in 0..4usize) {
         let ops = || many.iter().filter(|one| ![TAG_SET_MEMORY_LIMIT, TAG_SET_SETTING].contains(&one.tag)).map(Material::op);
+        check_round_trip(&Op::Part { number: split as u32, is_last: failure < 2, ops: ops().collect() });
         check_round_trip(&Op::Transaction {
             conditions: many.iter().map(Material::compare).collect(),
             then: ops().take(split).collect(),

@@ -16,7 +16,7 @@ impl Replica {
         replica
     }
 
-    fn set_policy(&mut self, policy: EvictionPolicy) {
+    pub(super) fn set_policy(&mut self, policy: EvictionPolicy) {
         self.run(Op::SetSetting { name: EVICTION_SETTING, value: Some(policy.name().as_bytes()), is_rule: false });
     }
 

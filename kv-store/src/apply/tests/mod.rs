@@ -1,9 +1,11 @@
+mod budget;
 mod costs;
 mod eviction;
 mod expiry;
 mod large;
 mod levels;
 mod memory;
+mod sequences;
 mod settings;
 mod transactions;
 
@@ -44,6 +46,14 @@ impl Replica {
             self.store.invariants();
         }
         outcome
+    }
+
+    /// Goes on from a checkpoint.
+    fn restart(&mut self) {
+        let (mut file, level) = (Vec::new(), self.store.level());
+        crate::checkpoint::write(&self.store.view(), &Default::default(), &mut file).unwrap();
+        self.store = crate::checkpoint::read(&mut &file[..]).unwrap().0;
+        self.store.set_level(level);
     }
 
     fn put(&mut self, key: &[u8], value: &[u8], condition: Condition<'_>) -> Outcome {

@@ -236,14 +236,18 @@ impl<'a> SortedSetOp<'a> {
             SortedSetOp::Combine(ref combination) => {
                 entry.store_result(key, CollectionOp::SortedSet(self.clone()), |entry| {
                     let members = combination.members(|key| entry.live(key))?;
-                    Ok(entry.editor(Kind::SortedSet).filled(members.map(|(member, score)| (member, Some(score)))))
+                    entry
+                        .editor(Kind::SortedSet)
+                        .filled(members.map(|(member, score)| (member, Some(score))), entry.room_for(key))
                 })
             }
             SortedSetOp::Select { source, ref selection } => {
                 entry.store_result(key, CollectionOp::SortedSet(self.clone()), |entry| {
                     let source = SortedSetRef::of(entry.live(source))?;
                     let members = source.range(source.select_at(entry.level(), selection));
-                    Ok(entry.editor(Kind::SortedSet).filled(members.map(|(member, score)| (member, Some(score)))))
+                    entry
+                        .editor(Kind::SortedSet)
+                        .filled(members.map(|(member, score)| (member, Some(score))), entry.room_for(key))
                 })
             }
         }

@@ -63,7 +63,7 @@ fn a_result_that_was_prepared_at_another_level_is_not_used() {
     let (mut replica, _) = scored(4, 400, |at| at);
     let op = copy(SortedRange::Members(Included(b"200"), Unbounded));
     let prepared = replica.store.prepare(&op.encode().unwrap());
-    assert_eq!(prepared.results.len(), 1);
+    assert!(!prepared.is_empty());
     replica.store.set_level(5);
     assert_eq!(replica.run(&op), Outcome::Length(200));
 }

@@ -363,8 +363,7 @@ fn a_prepared_result_is_used_only_while_its_sources_are_the_same() {
             let [outcome, expected] = [&mut prepared, &mut plain]
                 .map(|replica| replica.store.apply(Index::new(99), 0, &op.encode().unwrap()));
             assert_eq!((outcome, prepared.store.digest()), (expected, plain.store.digest()));
-            let Some(Elements::Large(stored)) = prepared.store.get(b"k").unwrap().elements() else { panic!("large") };
-            assert_eq!(std::ptr::eq(stored.elements(), kept[0].results[0].1.elements()), !is_outdated);
+            assert_eq!(kept[0].is_empty(), !is_outdated, "whether the result was taken");
         }
     }
 }
