@@ -107,7 +107,7 @@ fn no_function_is_too_long() {
 
 /// The files and folders of kv-repl's driver, each with those that it may import. A row names only
 /// rows above it, so that there are no circles. To read the driver, read it in this order.
-const DRIVER: [(&str, &[&str]); 29] = [
+const DRIVER: [(&str, &[&str]); 31] = [
     ("audit", &[]),
     ("traits", &["audit"]),
     ("obstacle", &[]),
@@ -128,10 +128,12 @@ const DRIVER: [(&str, &[&str]); 29] = [
     ("observer", &["state", "traits"]),
     ("events", &["error", "lock", "state"]),
     ("threads", &["events"]),
+    ("halt", &["changes", "state", "traits"]),
     (
         "shared",
         &[
             "changes",
+            "halt",
             "lease",
             "manual_clock",
             "observer",
@@ -150,7 +152,8 @@ const DRIVER: [(&str, &[&str]); 29] = [
         "checkpoint",
         &["audit", "auditor", "error", "events", "host", "machines", "shared", "state", "stats", "threads", "traits"],
     ),
-    ("workers", &["checkpoint", "events", "receipts", "shared", "state", "threads", "traits"]),
+    ("rescue", &["checkpoint", "events", "halt", "shared", "traits"]),
+    ("workers", &["checkpoint", "events", "halt", "receipts", "shared", "state", "threads", "traits"]),
     ("peers", &["config", "events", "obstacle", "shared", "state", "status", "threads", "traits"]),
     (
         "event_loop",
@@ -166,6 +169,7 @@ const DRIVER: [(&str, &[&str]); 29] = [
             "readiness",
             "reads",
             "receipts",
+            "rescue",
             "shared",
             "state",
             "stats",
@@ -184,6 +188,7 @@ const DRIVER: [(&str, &[&str]); 29] = [
             "error",
             "event_loop",
             "events",
+            "halt",
             "host",
             "lock",
             "obstacle",
@@ -191,6 +196,7 @@ const DRIVER: [(&str, &[&str]); 29] = [
             "readiness",
             "reads",
             "receipts",
+            "rescue",
             "shared",
             "state",
             "stats",
@@ -207,6 +213,7 @@ const DRIVER: [(&str, &[&str]); 29] = [
             "error",
             "event_loop",
             "events",
+            "halt",
             "handle",
             "host",
             "lock",
@@ -214,6 +221,7 @@ const DRIVER: [(&str, &[&str]); 29] = [
             "peers",
             "reads",
             "receipts",
+            "rescue",
             "shared",
             "state",
             "status",
@@ -367,6 +375,7 @@ const STARTED: &[(&str, &str)] = &[
     ("kv-repl/src/driver/workers/log_thread.rs", "the event loops of all its nodes are told, and stop them"),
     ("kv-repl/src/driver/workers/scrub_thread.rs", "the event loops of all its nodes are told, and stop them"),
     ("kv-repl/src/driver/start/recover/mod.rs", "awaited"),
+    ("kv-repl/src/driver/rescue/calls.rs", "awaited, or it only waits and tells the event loop"),
     ("kv-repl/src/driver/start/mod.rs", "the event loop: the handle is told that it has ended"),
     ("kv-repl/src/driver/start/runtime.rs", "the handle is told that the node has ended"),
     ("kv-repl/src/driver/threads.rs", "the event loop is told, and stops the node"),

@@ -30,6 +30,8 @@ pub use driver::error::{
     CallError, ChangesError, EntriesError, LevelError, MembershipError, ReadError, ReplicaCheckpointError,
     TransferError, WriteError,
 };
+pub use driver::halt::Halt;
+pub use driver::halt::skip::{Skip, SkipError};
 pub use driver::handle::backup::BackupError;
 pub use driver::handle::log_end::LogEnd;
 pub use driver::handle::log_lock::LogLock;

@@ -122,6 +122,18 @@ pub struct ReplicaConfig {
     /// block the runtime in which it opens the node, for example with slow computations or blocking
     /// calls: otherwise the node misses heartbeats meanwhile, and loses its leadership.
     pub own_runtime: bool,
+    /// Most [bytes of outcomes](crate::StateMachine::outcome_bytes) that one call of
+    /// [`write_all`](crate::Replica::write_all) collects, beside the
+    /// [size of the state](crate::StateMachine::saved_bytes), from which they may have moved. Its
+    /// further commands are executed, but get [`Unknown`](crate::WriteError::Unknown) in place of a
+    /// large outcome. No limit by default.
+    pub outcome_bytes_max: u64,
+    /// Whether a node that has died twice while applying the same command halts there, in place of
+    /// dying at every start: see [`Replica::halt`](crate::Replica::halt). It copies the state of a
+    /// member that has applied the command. If none has, the cluster can
+    /// [skip](crate::Replica::skip_entry) it. In both cases the node stops, and the program has to
+    /// [open it again](crate::Replica::starts_again). Set it on all nodes. Off by default.
+    pub halts_at_fatal_entries: bool,
     /// Accepts this node's directory although the other nodes know that it is an older copy. Use
     /// this only if all nodes of the cluster were restored from copies, so that no newer data
     /// exists. Writes confirmed after the copies were made are lost.
@@ -177,6 +189,8 @@ impl ReplicaConfig {
             raises_level: true,
             balances_leaders: true,
             own_runtime: false,
+            outcome_bytes_max: u64::MAX,
+            halts_at_fatal_entries: false,
             trusts_older_copy: false,
             ignores_other_clusters: false,
             founding_mark: None,

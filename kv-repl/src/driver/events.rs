@@ -116,6 +116,8 @@ pub(crate) enum NodeEvent {
     RaiseLevel(oneshot::Sender<Result<Levels, LevelError>>),
     /// Request: a step of the lock of the log with this number.
     Lock(u64, LockStep),
+    /// Request: take no more part in Raft, because this node has pledged to skip an entry.
+    Withdraw(oneshot::Sender<()>),
     /// Request: stop the node.
     Stop,
 }

@@ -6,6 +6,8 @@
 //! | `state` | the replicated state and the node's own state: sessions, members, epochs, founding |
 //! | `checkpoint` | checkpoint files: writing, loading, sending and receiving them |
 //! | `workers` | the threads that write the log, apply entries and verify the disk |
+//! | `halt` | entries that end the process, and how a log drops one |
+//! | `rescue` | how halted nodes find a way on together |
 //! | `peers` | connections to the other nodes |
 //! | `event_loop` | the task that owns the core and gives everything else its work |
 //! | `handle` | `Replica`, which an embedder calls |
@@ -21,6 +23,7 @@ pub(crate) mod config;
 pub(crate) mod error;
 mod event_loop;
 mod events;
+pub(crate) mod halt;
 pub(crate) mod handle;
 pub(crate) mod host;
 pub(crate) mod lease;
@@ -34,6 +37,7 @@ pub(crate) mod peers;
 pub(crate) mod readiness;
 pub(crate) mod reads;
 pub(crate) mod receipts;
+mod rescue;
 pub(crate) mod shared;
 pub(crate) mod start;
 pub(crate) mod state;

@@ -47,6 +47,9 @@ pub enum Obstacle {
     /// [`write_stall_max`](crate::raft::Options::write_stall_max) while the others commit without
     /// it, or for twice as long.
     DiskStalled,
+    /// The node has died twice while applying an entry, and [applies no
+    /// more](crate::Replica::halt).
+    Halted,
 }
 
 impl Obstacle {
@@ -77,6 +80,7 @@ impl fmt::Display for Obstacle {
             Obstacle::OtherBackup => {
                 "this node and its peers were restored from different backups; restore the same one on every node"
             }
+            Obstacle::Halted => "this node has halted at a log entry that it cannot apply",
             Obstacle::Stopped => "this node has stopped",
             Obstacle::NoLeader => "this node has no leader; it cannot reach a quorum",
         })

@@ -2,13 +2,13 @@
 //! The applier publishes applied entries after it has released the state.
 
 mod idle;
+mod pending;
 mod time;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,8 +18,11 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::block_in_place;
 
+use self::pending::PendingWrites;
+pub(crate) use self::pending::{Answer, LARGE_OUTCOME_BYTES};
 use self::time::SharedTime;
 use crate::driver::changes::Changes;
+use crate::driver::halt::Halting;
 use crate::driver::lease::ShownLease;
 use crate::driver::observer::Observation;
 use crate::driver::obstacle::Obstacle;
@@ -92,6 +95,10 @@ pub(crate) struct Shared<S: StateMachine> {
     pub(crate) counters: Counters,
     /// The last entry in the newest checkpoint.
     pub(crate) checkpoint: Mutex<EntryId>,
+    /// The microseconds that applying the entries after it has taken.
+    pub(crate) replay_us: AtomicU64,
+    /// Set if the node [halts](crate::ReplicaConfig::halts_at_fatal_entries) at a fatal entry.
+    pub(crate) halting: OnceLock<Arc<Halting>>,
     pub(crate) disk: Mutex<Option<DiskSpace>>,
     /// Notified when the log cannot grow.
     pub(crate) disk_is_full: Notify,
@@ -207,34 +214,6 @@ pub(crate) struct CoreView {
     pub(crate) is_undecided: bool,
 }
 
-/// The answer to a command of this node.
-#[derive(Debug)]
-pub(crate) enum Answer<O> {
-    Outcome(O),
-    Marked(Index),
-    /// The command was not executed, and never will be.
-    Skipped,
-    /// The outcome did not reach this node.
-    Lost,
-}
-
-/// A batch of commands that waits for its answers.
-struct Pending<O> {
-    first: u64,
-    count: usize,
-    answers: Vec<Answer<O>>,
-    reply: oneshot::Sender<Vec<Answer<O>>>,
-}
-
-/// Batches in the order of their sequence numbers.
-struct PendingWrites<O> {
-    batches: VecDeque<Pending<O>>,
-    /// The sequence number of the next command to be answered.
-    next: u64,
-    /// Commands that were executed out of order. Always zero; the simulator checks it.
-    left_out: u64,
-}
-
 impl<S: StateMachine> Shared<S> {
     pub(crate) fn new(state: Replicated<S>) -> Shared<S> {
         let changes = Arc::new(Changes::new(state.applied.index.next(), 0));
@@ -248,7 +227,7 @@ impl<S: StateMachine> Shared<S> {
             applied,
             next_deadline_ms,
             waiting_reads: Mutex::new(Vec::new()),
-            pending: Mutex::new(PendingWrites { batches: VecDeque::new(), next: 1, left_out: 0 }),
+            pending: Mutex::new(PendingWrites::new()),
             receipts: Arc::default(),
             overwrites: Mutex::default(),
             is_awaited: AtomicBool::new(false),
@@ -286,6 +265,8 @@ impl<S: StateMachine> Shared<S> {
             lease: ShownLease::default(),
             counters: Counters::default(),
             checkpoint,
+            replay_us: AtomicU64::new(0),
+            halting: OnceLock::new(),
             disk: Mutex::new(None),
             disk_is_full: Notify::new(),
             is_short_of_disk: AtomicBool::new(false),
@@ -420,45 +401,6 @@ impl<S: StateMachine> Shared<S> {
         self.waiting_reads.lock().iter().any(|read| read.index > applied && !read.reply.is_closed())
     }
 
-    /// Adds a batch that waits for the answers with these sequence numbers.
-    pub(crate) fn expect(&self, numbers: Range<u64>, reply: oneshot::Sender<Vec<Answer<S::Outcome>>>) {
-        let (first, count) = (numbers.start, (numbers.end - numbers.start) as usize);
-        let answers = Vec::with_capacity(count);
-        self.pending.lock().batches.push_back(Pending { first, count, answers, reply });
-    }
-
-    /// Delivers answers in the order of their sequence numbers. A command that was skipped gets
-    /// [`Answer::Lost`].
-    pub(crate) fn answer(&self, answers: impl Iterator<Item = (u64, Answer<S::Outcome>)>) {
-        let mut pending = self.pending.lock();
-        for (sequence, answer) in answers {
-            pending.left_out += sequence.saturating_sub(pending.next);
-            pending.skip_to(sequence);
-            if pending.next == sequence {
-                pending.push(answer);
-            }
-        }
-    }
-
-    /// How many commands were executed out of order. A session never does that.
-    #[cfg(feature = "testing")]
-    pub(crate) fn left_out(&self) -> u64 {
-        self.pending.lock().left_out
-    }
-
-    /// The commands up to `sequence` were executed, but their outcomes did not reach this node.
-    pub(crate) fn answers_lost_up_to(&self, sequence: u64) {
-        self.pending.lock().skip_to(sequence + 1);
-    }
-
-    /// The session has ended: all waiting commands are lost, and sequence numbers begin again at 1.
-    pub(crate) fn answers_lost(&self) {
-        let mut pending = self.pending.lock();
-        let end = pending.batches.back().map_or(pending.next, |last| last.first + last.count as u64);
-        pending.skip_to(end);
-        pending.next = 1;
-    }
-
     /// Asks for an event when the next commands are answered.
     pub(crate) fn await_answers(&self) {
         self.is_awaited.store(true, Ordering::SeqCst);
@@ -467,11 +409,6 @@ impl<S: StateMachine> Shared<S> {
     /// Whether the event loop has asked for that event. Clears the request.
     pub(crate) fn take_awaited(&self) -> bool {
         self.is_awaited.load(Ordering::SeqCst) && self.is_awaited.swap(false, Ordering::SeqCst)
-    }
-
-    /// The sequence number of the next command to be answered.
-    pub(crate) fn next_unanswered(&self) -> u64 {
-        self.pending.lock().next
     }
 
     pub(crate) fn call_handler(&self) -> Option<Arc<CallHandler>> {
@@ -487,7 +424,7 @@ impl<S: StateMachine> Shared<S> {
 
     /// The node stops: drops everything that waits for an answer.
     pub(crate) fn close(&self) {
-        self.pending.lock().batches.clear();
+        self.pending.lock().clear();
         self.waiting_reads.lock().clear();
         self.receipts.forget();
         self.changes.close();
@@ -503,6 +440,16 @@ impl<S: StateMachine> Shared<S> {
         let mut marks = self.marks.lock();
         let at = marks.iter().position(|mark| mark.index == index)?;
         marks.remove(at)
+    }
+
+    /// Whether this node applies no more entries, because the next one is fatal.
+    pub(crate) fn is_halted(&self) -> bool {
+        self.halting.get().is_some_and(|halting| halting.is_halted())
+    }
+
+    /// How long applying the entries after the newest checkpoint has taken.
+    pub(crate) fn replay_time(&self) -> Duration {
+        Duration::from_micros(self.replay_us.load(Ordering::Relaxed))
     }
 
     /// Whether this node may answer requests with its state.
@@ -549,26 +496,6 @@ impl<S: StateMachine> Shared<S> {
 
     pub(crate) fn mark(&self, index: Index) -> Option<Mark<S>> {
         self.marks.lock().iter().find(|mark| mark.index == index).cloned()
-    }
-}
-
-impl<O> PendingWrites<O> {
-    fn skip_to(&mut self, sequence: u64) {
-        while self.next < sequence {
-            self.push(Answer::Lost);
-        }
-    }
-
-    fn push(&mut self, answer: Answer<O>) {
-        self.next += 1;
-        let Some(front) = self.batches.front_mut() else { return };
-        debug_assert_eq!(front.first + front.answers.len() as u64 + 1, self.next);
-        front.answers.push(answer);
-        if front.answers.len() == front.count {
-            let done = self.batches.pop_front().expect("the front exists");
-            // The client may have given up.
-            let _ = done.reply.send(done.answers);
-        }
     }
 }
 

@@ -118,6 +118,12 @@ pub trait StateMachine: Sized + Send + Sync + 'static {
         false
     }
 
+    /// About how much memory an outcome keeps, for
+    /// [`outcome_bytes_max`](crate::ReplicaConfig::outcome_bytes_max). By default, none.
+    fn outcome_bytes(_outcome: &Self::Outcome) -> u64 {
+        0
+    }
+
     /// Advances the replicated clock to `stamp_ms`, for an entry without a command. A state machine
     /// in which data expires removes it here. By default, this does nothing.
     fn advance_clock(&mut self, _stamp_ms: u64) {}

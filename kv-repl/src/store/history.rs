@@ -31,7 +31,7 @@ use super::tail::Tailing;
 use crate::driver::error::ChangesError;
 use crate::driver::observer::Observer;
 use crate::driver::shared::Shared;
-use crate::driver::state::replicated::{Effect, Replicated};
+use crate::driver::state::replicated::{Effect, Replicated, command_in};
 use crate::planted::{self, Mistake};
 use crate::types::{Entry, Index};
 
@@ -308,10 +308,11 @@ fn changes<'a>(events: impl Iterator<Item = Event<'a>>, selection: &Selection) -
 
 impl Observer<Store> for History {
     fn apply(&self, state: &mut Replicated<Store>, entry: &Entry) -> Effect<Outcome> {
+        let parts = command_in(entry).and_then(|command| state.machine.parts_of(command));
         let effect = state.apply(entry);
         let (index, stamp_ms, kept) = (entry.index(), state.stamp_ms(), &mut *self.kept.lock());
         kept.next = Some(index.next());
-        kept.tails.retain(|tail| tail.add(entry, &effect, &mut state.machine));
+        kept.tails.retain(|tail| tail.add(entry, parts.as_ref(), &effect, &mut state.machine));
         let messages = state.machine.take_messages();
         if let Some(events) = state.machine.events_mut().filter(|_| !kept.is_wrong) {
             kept.feeds.retain(|feed| feed.add(index, events, &messages));

@@ -41,6 +41,10 @@ impl StateMachine for Store {
         Op::may_be_slow(command)
     }
 
+    fn outcome_bytes(outcome: &Outcome) -> u64 {
+        outcome.encoded_bytes() as u64
+    }
+
     fn advance_clock(&mut self, stamp_ms: u64) {
         Store::advance_clock(self, stamp_ms);
     }

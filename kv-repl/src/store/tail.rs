@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kv_store::{Condition, Event, Op, Outcome, Space, Store};
+use kv_store::{Condition, Event, Op, Outcome, Parts, Space, Store};
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::Notify;
@@ -54,6 +54,8 @@ pub struct Applied {
     held: bool,
     /// For each op of a transaction, whether it may have had an effect.
     effective: Vec<bool>,
+    /// The sequence that it has run.
+    parts: Option<Parts>,
 }
 
 /// Why a [`Tail`] has ended.
@@ -83,7 +85,11 @@ struct Waiting {
 impl Applied {
     /// The ops that may have had an effect, in order. None is a transaction, and none depends on
     /// versions or rules. So they do the same to a copy with other versions and no memory limit.
+    /// The last [`Op::Part`] has the ops of all parts, with their conditions.
     pub fn ops(&self) -> Vec<Op<'_>> {
+        if let Some(parts) = &self.parts {
+            return parts.ops().collect();
+        }
         let op = Op::decode(&self.command).map(|op| if let Op::UnderRules { op, .. } = op { *op } else { op });
         let mut ops = match op {
             Ok(Op::Transaction { then, otherwise, .. }) => {
@@ -101,15 +107,16 @@ impl Applied {
         ops
     }
 
-    fn of(entry: &Entry, effect: &Effect<Outcome>, store: &mut Store) -> Applied {
+    fn of(entry: &Entry, parts: Option<&Parts>, effect: &Effect<Outcome>, store: &mut Store) -> Applied {
         let (index, clock_ms, level) = (entry.index(), store.clock_ms(), store.level());
         let (removed, command, effective) = Default::default();
-        let mut applied = Applied { index, clock_ms, level, removed, command, held: true, effective };
+        let mut applied = Applied { index, clock_ms, level, removed, command, held: true, effective, parts: None };
         if let Effect::Outcome { outcome, .. } = effect
             && may_have_effect(outcome)
         {
             // A copy, so that no log segment stays in memory.
             applied.command = Bytes::copy_from_slice(&entry.payload()[COMMAND_HEADER_BYTES..]);
+            applied.parts = parts.cloned();
             if let Outcome::Transaction { held, outcomes } = outcome {
                 (applied.held, applied.effective) = (*held, outcomes.iter().map(may_have_effect).collect());
             }
@@ -127,7 +134,11 @@ impl Applied {
 
     fn bytes(&self) -> usize {
         let removed_bytes: usize = self.removed.iter().map(|(_, key)| size_of::<(Space, Bytes)>() + key.len()).sum();
-        size_of::<Applied>() + self.command.len() + self.effective.len() + removed_bytes
+        size_of::<Applied>()
+            + self.command.len()
+            + self.effective.len()
+            + removed_bytes
+            + self.parts.as_ref().map_or(0, Parts::bytes)
     }
 }
 
@@ -196,10 +207,17 @@ impl ReplicatedStore {
 pub(super) struct Tailing(Weak<Queue>);
 
 impl Tailing {
-    /// Adds the entry that `store` has just applied. Returns whether the tail goes on.
-    pub(super) fn add(&self, entry: &Entry, effect: &Effect<Outcome>, store: &mut Store) -> bool {
+    /// Adds the entry that `store` has just applied, with the parts that it could run. Returns
+    /// whether the tail goes on.
+    pub(super) fn add(
+        &self,
+        entry: &Entry,
+        parts: Option<&Parts>,
+        effect: &Effect<Outcome>,
+        store: &mut Store,
+    ) -> bool {
         let Some(queue) = self.0.upgrade() else { return false };
-        let applied = Applied::of(entry, effect, store);
+        let applied = Applied::of(entry, parts, effect, store);
         let state = &mut *queue.waiting.lock();
         let Ok(waiting) = state else { return false };
         waiting.bytes += applied.bytes();

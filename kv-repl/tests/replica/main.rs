@@ -12,6 +12,7 @@ mod expiry;
 mod failures;
 mod figures;
 mod groups;
+mod halt;
 mod handle;
 mod lease;
 mod ledger;

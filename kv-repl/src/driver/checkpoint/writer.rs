@@ -16,6 +16,9 @@
 //! | few | little, unknown, or shared with other groups | the same |
 //! | few: they are large, or each has its own page | plenty | the whole size |
 //!
+//! A short command can take long, so the time of applying entries counts too: each second as
+//! 25 MiB of log. That bounds the time of the next start.
+//!
 //! A thread writes a read view of the state while more entries are applied. Only one checkpoint is
 //! written at a time. A request that comes meanwhile waits for the next checkpoint, which contains
 //! all entries applied before the request.
@@ -52,6 +55,11 @@ const AROUND_ENTRY_BYTES_MAX: u64 = 8 << 10;
 /// Entries are few if the last checkpoint has more than this many bytes for each. Applying them
 /// then takes about twice as long as loading that checkpoint, unless each makes many changes.
 const FILE_BYTES_PER_ENTRY: u64 = 512;
+
+/// A second of applying entries counts as this much log. Usual commands are faster.
+const LOG_BYTES_PER_SECOND: u64 = 25 << 20;
+/// However short the log may be, less time makes no checkpoint due.
+const REPLAY_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// Decides when a checkpoint is due, and starts the thread that writes it.
 pub(crate) struct Checkpointer<S: StateMachine> {
@@ -157,14 +165,19 @@ impl<S: StateMachine> Checkpointer<S> {
         self.is_alone = true;
     }
 
-    /// Notes applied entries and their bytes.
-    pub(crate) fn applied(&mut self, entries: u64, entry_bytes: u64) {
+    /// Notes applied entries, their bytes, and the time that they took.
+    pub(crate) fn applied(&mut self, entries: u64, entry_bytes: u64, took: Duration) {
+        // A simulation must not depend on real time.
+        if !self.is_alone {
+            self.shared.replay_us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
+        }
         self.growth.add(entries, entry_bytes);
     }
 
     /// Notes that the state was restored from a checkpoint, which ends with this entry.
     pub(crate) fn restored(&mut self, last: Index) {
         self.growth = Growth::since(last);
+        self.shared.replay_us.store(0, Ordering::Relaxed);
         if let Latest::Written { file_bytes, .. } = &mut *self.latest.lock() {
             *file_bytes = self.checkpoints.newest_bytes();
         }
@@ -215,7 +228,9 @@ impl<S: StateMachine> Checkpointer<S> {
         // A checkpoint that ends before that entry would not help the follower.
         let is_wanted = self.wanted > written && self.wanted <= applied;
         let log_bytes = self.log_bytes_for(file_bytes, self.may_wait_longer(file_bytes));
-        !self.asking.is_empty() || is_wanted || self.growth.has_reached(log_bytes, applied, reader)
+        let replay_time_max = Duration::from_millis(log_bytes / (LOG_BYTES_PER_SECOND / 1000)).max(REPLAY_TIME_MIN);
+        let is_slow = self.shared.replay_time() >= replay_time_max;
+        !self.asking.is_empty() || is_wanted || is_slow || self.growth.has_reached(log_bytes, applied, reader)
     }
 
     /// How much log makes the next checkpoint due after one of this size.
@@ -250,7 +265,7 @@ impl<S: StateMachine> Checkpointer<S> {
         *self.latest.lock() = Latest::Running;
         let (checkpoints, core, shared) = (self.checkpoints.clone(), self.core.clone(), self.shared.clone());
         let (latest, requests) = (self.latest.clone(), self.requests.clone());
-        let (reader, is_alone) = (reader.clone(), self.is_alone);
+        let (reader, is_alone, saved_us) = (reader.clone(), self.is_alone, shared.replay_us.load(Ordering::Relaxed));
         let write = move || {
             let counters = &shared.counters;
             let begun_at_bytes = counters.entry_bytes_applied.get();
@@ -260,6 +275,12 @@ impl<S: StateMachine> Checkpointer<S> {
                 Schedule { counters, requests: &requests, expected_bytes, log_bytes, grown_bytes: &grown_bytes };
             let schedule = (!is_alone).then_some(schedule);
             let written = write_checkpoint(&checkpoints, view, &meta, schedule, &shared, &core);
+            if written.is_ok() {
+                // A received state may have set it back meanwhile.
+                let _ = shared
+                    .replay_us
+                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |us| Some(us.saturating_sub(saved_us)));
+            }
             *latest.lock() = match &written {
                 Ok(()) => Latest::Written { last: meta.last.index, file_bytes: checkpoints.newest_bytes() },
                 Err(_) => Latest::Failed(Instant::now()),
@@ -384,6 +405,21 @@ mod tests {
             is_due(1)
         };
         assert_eq!([1801, 1802].map(is_due_after), [true, false]);
+    }
+
+    #[test]
+    fn a_short_log_that_took_long_to_apply_makes_a_checkpoint_due() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
+        for (log_bytes_min, took_ms, expected) in
+            [(100 << 20, 3900, false), (100 << 20, 4100, true), (1000, 900, false), (1000, 1000, true)]
+        {
+            let (core, _events) = CoreSender::channel();
+            let shared = Arc::new(Shared::new(state_at(9)));
+            let mut checkpointer = Checkpointer::<Counter>::new(shared, checkpoints.clone(), core, log_bytes_min);
+            checkpointer.applied(1, 10, Duration::from_millis(took_ms));
+            assert_eq!(checkpointer.is_due(&Sized), expected, "{log_bytes_min} bytes, {took_ms} ms");
+        }
     }
 
     /// The table at the top.

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, oneshot};
 use super::Task;
 use crate::driver::error::CallError;
 use crate::driver::events::{NodeEvent, ProgramCall};
+use crate::driver::rescue::calls::{Party, is_call};
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::levels::CALLS_SINCE;
 use crate::message::{CALL_BYTES_MAX, Call, CallRefusal, CallReply, Message};
@@ -187,6 +188,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         request: Bytes,
         reply: impl FnOnce(Result<Bytes, CallRefusal>) + Send + 'static,
     ) {
+        if let Some(party) = is_call(&request).then(|| Party::of(&self.shared, &self.core)).flatten() {
+            return self.peer_set.spawn(Box::pin(async move { reply(Ok(party.answer(from, request).await)) }));
+        }
         let Some(handler) = self.shared.call_handler() else { return reply(Err(CallRefusal::NotServed)) };
         let Ok(room) = self.calls.answering.clone().try_acquire_many_owned(room_for(&request)) else {
             return reply(Err(CallRefusal::Busy));

@@ -76,6 +76,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 self.removals.update(&desired);
                 self.update_peers(now, &desired, &configuration);
             }
+            NodeEvent::Withdraw(reply) => {
+                self.has_withdrawn = true;
+                let _ = reply.send(());
+            }
             NodeEvent::Lock(number, step) => self.handle_lock_step(now, number, step),
             NodeEvent::Call(call) => self.call(now, call),
             NodeEvent::AskLeader { request, reply } => self.ask_leader(now, request, reply),
@@ -193,7 +197,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             }
             // Until this disk is accepted, it must not answer for entries that it may have
             // forgotten.
-            PeerEvent::Message { from, message } if !self.introductions.is_accepted() => {
+            PeerEvent::Message { from, message } if !self.takes_part() => {
                 self.introductions.overhear(from, &message);
             }
             PeerEvent::Message { from, message } => self.raft.handle_message(now, from, message),
@@ -248,6 +252,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         {
             // A peer that began with an empty directory does not know that.
             debug!(%from, "ignored forwarded commands: the restored cluster is still bootstrapping");
+        } else if self.shared.is_halted() {
+            debug!(%from, "ignored forwarded commands: this node has halted");
         } else if self.lock.holds_writes() {
             self.lock.hold(from, forward);
         } else {

@@ -140,6 +140,8 @@ pub(crate) struct Task<S: StateMachine, R: LogReader> {
     /// A received checkpoint replaces a state that differs from the majority's. Until that is done,
     /// the log is not truncated: the checkpoints that cover it are about to be removed.
     is_replacing: bool,
+    /// To its peers the core is as good as crashed: see [`halt`](crate::driver::halt).
+    has_withdrawn: bool,
     core: CoreSender,
     links: Vec<Link>,
     peer_set: Box<dyn PeerSet>,
@@ -171,6 +173,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     pub(crate) fn new(parts: Parts<'_, S, R>, now: Duration) -> Self {
         let Parts { config, node, nonce, desired, epochs, slew, .. } = parts;
         let mut task = Task {
+            has_withdrawn: parts.shared.halting.get().is_some_and(|halting| halting.has_pledged()),
             raft: parts.raft,
             shared: parts.shared,
             reader: parts.reader,
@@ -327,7 +330,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
         self.batches.took(turn.reads.len());
         self.reads.add(turn.reads.drain(..));
-        if self.introductions.is_accepted() {
+        if self.takes_part() {
             self.raft.handle_timeout(now);
         }
         ControlFlow::Continue(())
@@ -339,7 +342,12 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     /// in the queue will certainly not be executed.
     fn may_take(&self, now: Duration) -> bool {
         let must_wait = self.lock.holds_writes() || self.batches.must_wait(now, &self.raft);
-        self.origin.has_room() && !self.is_refusing() && !must_wait
+        self.origin.has_room() && !self.is_refusing() && !must_wait && !self.shared.is_halted()
+    }
+
+    /// Whether the core gets messages and timeouts.
+    fn takes_part(&self) -> bool {
+        self.introductions.is_accepted() && !self.has_withdrawn
     }
 
     fn is_refusing(&self) -> bool {
@@ -364,7 +372,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         let mark = self.marks.deadline(self.raft.last().index, self.wants_mark()).filter(|_| self.may_append());
         let clock = self.clock.deadline();
         let all = [
-            self.raft.poll_timeout().filter(|_| self.introductions.is_accepted()),
+            self.raft.poll_timeout().filter(|_| self.takes_part()),
             self.introductions.deadline(),
             self.level_deadline(),
             self.origin.deadline(),
@@ -569,6 +577,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
     pub(crate) fn submit(&mut self, now: Duration, proposals: Vec<Proposal>) -> bool {
         match self.raft.leader() {
             None => false,
+            // As if they were lost. They would be repeated for ever, because none is applied.
+            Some(_) if self.shared.is_halted() => true,
             Some(leader) if leader == self.raft.me().id => {
                 self.propose_stamped(now, proposals.iter().map(time::parts_of)).is_ok()
             }

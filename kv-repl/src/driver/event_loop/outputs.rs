@@ -22,6 +22,7 @@ use crate::types::{Entry, Index, Member, NodeId};
 impl<S: StateMachine, R: LogReader> Task<S, R> {
     pub(super) fn carry_out(&mut self, now: Duration, output: Output) {
         match output {
+            Output::Send { .. } if self.has_withdrawn => {}
             Output::Send { to, message } => {
                 self.show_lease();
                 self.send(to, message);

@@ -17,6 +17,9 @@ use crate::levels::RECEIPTS_SINCE;
 use crate::raft::Role;
 use crate::types::{NodeId, Term};
 
+/// So many bytes of commands get another write timeout.
+const BYTES_PER_TIMEOUT: usize = 8 << 20;
+
 /// The right to append the next entries of the log: see [`Replica::lock_log`]. Dropping it lets
 /// other writes go on.
 pub struct LogLock<S: StateMachine> {
@@ -115,6 +118,7 @@ impl<S: StateMachine> LogLock<S> {
     }
 
     /// Appends the commands, and waits until they are applied. Those that are executed come first.
+    /// It waits for the write timeout, and as long again for each 8 MiB of them.
     ///
     /// All are [dropped](Derived::Dropped) if another entry was appended since the lock was
     /// granted, if this node no longer leads or has a full disk, if a command or note is too long,
@@ -124,10 +128,12 @@ impl<S: StateMachine> LogLock<S> {
         if count == 0 {
             return Vec::new();
         }
+        let bytes: usize = commands.iter().map(|derived| derived.command.len()).sum();
+        let patience = inner.write_timeout.saturating_mul(1 + (bytes / BYTES_PER_TIMEOUT) as u32);
         let Ok(answers) = self.request.append(&inner.shared, commands).await else {
             return (0..count).map(|_| Derived::Dropped).collect();
         };
-        match timeout(inner.write_timeout, answers).await {
+        match timeout(patience, answers).await {
             Ok(Ok(answers)) => answers.into_iter().map(derived_of).collect(),
             _ => (0..count).map(|_| Derived::Unknown).collect(),
         }

@@ -5,6 +5,7 @@ pub(crate) mod backup;
 mod calls;
 #[cfg(feature = "store")]
 mod clock;
+mod halt;
 mod leadership;
 pub(crate) mod log_end;
 pub(crate) mod log_lock;

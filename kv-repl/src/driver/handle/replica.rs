@@ -475,6 +475,12 @@ impl<S: StateMachine> Replica<S> {
         written.await.map_err(|_| ReplicaCheckpointError::NotRunning)?
     }
 
+    /// How long this node took to apply the entries after its newest checkpoint. Its next start
+    /// takes about as long for them, unless a [checkpoint](Replica::checkpoint) is written before.
+    pub fn replay_time(&self) -> Duration {
+        self.inner.shared.replay_time()
+    }
+
     /// The state hash and state that this node noted at the mark at `index`; `None` if the node has
     /// not applied that mark yet, or no longer keeps it. The last eight marks are kept.
     pub fn marked(&self, index: Index) -> Option<Mark<S>> {

@@ -111,6 +111,9 @@ impl<S: StateMachine> Replica<S> {
         if self.is_diverged() {
             return Some(Obstacle::Diverged);
         }
+        if self.inner.shared.is_halted() {
+            return Some(Obstacle::Halted);
+        }
         let closed = self.inner.gate.obstacle();
         if self.inner.cluster.borrow().is_none() {
             return closed.or(Some(Obstacle::NotFounded));

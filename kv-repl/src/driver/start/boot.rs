@@ -21,8 +21,10 @@ use super::resume::{Unused, founding_entry, resume};
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::file::is_unloadable;
 use crate::driver::config::{ReplicaConfig, StartError};
+use crate::driver::halt::Halting;
 use crate::driver::host::{Host, RealHost};
 use crate::driver::machines::Machines;
+use crate::driver::rescue;
 use crate::driver::state::epochs::LastEpochs;
 use crate::driver::state::founding::FoundingRecord;
 use crate::driver::state::members::DesiredMembers;
@@ -53,6 +55,7 @@ pub(crate) struct Booted<S, L> {
     /// The note of a restore whose cluster is not complete.
     pub(crate) restored: Option<Restored>,
     pub(crate) rules: FoundingRules,
+    pub(crate) halting: Option<Halting>,
 }
 
 impl<S: StateMachine, L> Booted<S, L> {
@@ -125,6 +128,9 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
     let record = inherited.and_then(|inherited| inherited.founding);
     let failed = |source: io::Error| checkpoints_failed(&config.dir, source);
     let checkpoints = CheckpointDir::open(&config.dir, host.fs()).map_err(failed)?;
+    if config.halts_at_fatal_entries {
+        rescue::before_load(&config.dir, node.me, &checkpoints).map_err(failed)?;
+    }
     let (resumed, unused) = resume(machines, &log, &checkpoints, record.as_ref(), node.is_diverged)?;
     let (mut state, checkpoint) = match resumed {
         Some(state) => (state, checkpoints.list().map_err(failed)?.first().copied().unwrap_or_default()),
@@ -180,9 +186,12 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
         id = %config.id, incarnation = %node.me.incarnation, term = %node.hard_state.term,
         checkpoint = %state.applied, last = %log.reader().last(), "loaded the local state from disk"
     );
+    let remove_older = || checkpoints.replace(state.applied, None, state.applied.index).map(drop);
+    let open = || Halting::open(&config.dir, node.me, &mut log, state.applied, remove_older);
+    let halting = config.halts_at_fatal_entries.then(open).transpose().map_err(StartError::Other)?;
     let (given_up, restored, rules) = (Vec::new(), None, FoundingRules::default());
     let mut booted =
-        Booted { log, state, node, checkpoints, checkpoint, founding, lost, known, given_up, restored, rules };
+        Booted { log, state, node, checkpoints, checkpoint, founding, lost, known, given_up, restored, rules, halting };
     booted.restored = bootstrap::unfinished(config, &booted).map_err(failed)?;
     Ok(Boot::Ready(Box::new(booted)))
 }

@@ -58,6 +58,7 @@ use crate::driver::peers::connection::{Context, Link, PeerEvent};
 use crate::driver::peers::gate::{self, Answers, Gate, Phase};
 use crate::driver::peers::setup::{connect, identify};
 use crate::driver::peers::tasks::Tasks;
+use crate::driver::rescue;
 use crate::driver::shared::Shared;
 use crate::driver::state::founding::{Founding, FoundingRecord, marked, short};
 use crate::driver::state::node_state::NodeState;
@@ -184,13 +185,9 @@ impl<S: StateMachine> Replica<S> {
         let gate = Arc::new(Gate::new(answers, &configuration));
         tasks.spawn(gate::keep(gate.clone(), shared.clone(), configuration));
         let (context, links) = connect(&config, identity, transport, peer_events, &shared, gate.clone(), tasks);
-        let reserve = common.as_ref().map_or_else(|| Reserve::new(&config.dir), |common| common.reserve.clone());
-        shared.is_short_of_disk.store(reserve.released.lock().is_some(), Ordering::Release);
-        let checkpoints = booted.checkpoints.clone();
-        context.tasks.spawn(disk::watch(shared.clone(), checkpoints, core.clone(), reserve, config.clone()));
-        let turn = common.as_ref().map(|common| common.audit_turn.clone());
-        context.tasks.spawn(auditor::run(shared.clone(), core.clone(), config.audit_bytes_per_second, turn));
+        spawn_watchers(&context.tasks, &shared, &core, &booted.checkpoints, common.as_deref(), &config);
         context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()));
+        booted.halting.into_iter().for_each(|halting| context.tasks.spawn(rescue::start(halting, &shared, &core)));
         let inner = Inner {
             me: booted.node.me,
             cluster: cluster_seen,
@@ -243,6 +240,22 @@ fn shared<S: StateMachine>(state: Replicated<S>, last: Index, config: &ReplicaCo
     #[cfg(feature = "testing")]
     config.manual_clock.iter().for_each(|clock| _ = shared.time.manual.set(clock.clone()));
     Arc::new(shared)
+}
+
+/// Starts the tasks that watch the disk and the memory.
+fn spawn_watchers<S: StateMachine>(
+    tasks: &Tasks,
+    shared: &Arc<Shared<S>>,
+    core: &CoreSender,
+    checkpoints: &CheckpointDir,
+    common: Option<&Common>,
+    config: &ReplicaConfig,
+) {
+    let reserve = common.map_or_else(|| Reserve::new(&config.dir), |common| common.reserve.clone());
+    shared.is_short_of_disk.store(reserve.released.lock().is_some(), Ordering::Release);
+    tasks.spawn(disk::watch(shared.clone(), checkpoints.clone(), core.clone(), reserve, config.clone()));
+    let turn = common.map(|common| common.audit_turn.clone());
+    tasks.spawn(auditor::run(shared.clone(), core.clone(), config.audit_bytes_per_second, turn));
 }
 
 fn show_boot<S: StateMachine>(shared: &Shared<S>, is_diverged: bool, checkpoint: EntryId, checkpoints: &CheckpointDir) {
@@ -436,6 +449,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
             self.config.checkpoint_log_bytes,
         );
         applier.checkpointer.shares_disk = self.common.is_some();
+        applier.outcome_bytes_max = self.config.outcome_bytes_max;
         let scrub = Scrub::new(log_scrubber, self.checkpoints.clone(), self.shared.clone(), self.core.clone());
         let scrub_thread = self.common.as_ref().map(|common| &common.scrub_thread);
         let (stop_scrubbing, scrub_ending) =

@@ -322,8 +322,12 @@ impl<S: StateMachine> SimNode<S> {
         LockRequest::send(&self.core, hold_max)
     }
 
-    pub(crate) fn append(&self, lock: LockRequest, command: DerivedCommand) -> oneshot::Receiver<Answers<S::Outcome>> {
-        lock.append(&self.task.shared, vec![command])
+    pub(crate) fn append(
+        &self,
+        lock: LockRequest,
+        commands: Vec<DerivedCommand>,
+    ) -> oneshot::Receiver<Answers<S::Outcome>> {
+        lock.append(&self.task.shared, commands)
     }
 
     pub(crate) fn expect_receipts(&self) -> Option<Receipts> {

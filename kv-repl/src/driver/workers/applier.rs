@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use tracing::{error, info, warn};
 
@@ -16,10 +17,11 @@ use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::pieces::Received;
 use crate::driver::checkpoint::writer::Checkpointer;
 use crate::driver::events::{CheckpointReply, CoreSender, NodeEvent};
+use crate::driver::halt::Watch;
 use crate::driver::receipts::ReceiptReader;
-use crate::driver::shared::{Answer, Mark, Shared, mark_of};
+use crate::driver::shared::{Answer, LARGE_OUTCOME_BYTES, Mark, Shared, mark_of};
 use crate::driver::state::founding::short;
-use crate::driver::state::replicated::{Effect, Replicated};
+use crate::driver::state::replicated::{Effect, Replicated, command_in};
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::planted::{self, Mistake};
 use crate::raft::Agreed;
@@ -69,6 +71,12 @@ pub(crate) struct Applier<S: StateMachine, R: LogReader> {
     is_replaced: Cell<bool>,
     receipts: ReceiptReader,
     pub(crate) checkpointer: Checkpointer<S>,
+    /// Whether the present task runs on the thread, which may wait for the disk.
+    pub(crate) may_block: bool,
+    /// See [`ReplicaConfig::outcome_bytes_max`](crate::ReplicaConfig::outcome_bytes_max).
+    pub(crate) outcome_bytes_max: u64,
+    /// The greatest size that the state had at a large outcome.
+    state_bytes_peak: u64,
 }
 
 impl<S: StateMachine, R: LogReader> Applier<S, R> {
@@ -94,6 +102,9 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             is_overtaken: false,
             is_replaced: Cell::new(false),
             checkpointer,
+            may_block: false,
+            outcome_bytes_max: u64::MAX,
+            state_bytes_peak: 0,
         }
     }
 
@@ -106,10 +117,13 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     pub(crate) fn work(&mut self, task: ApplyTask<S>) -> Result<(), String> {
         match task {
             ApplyTask::Entries(entries) => {
-                if !self.is_overtaken {
+                if self.applies() {
                     let entries = self.not_applied(entries);
                     self.shared.changes.push(&entries);
-                    self.apply(&entries)?;
+                    let is_slow = |entry| command_in(entry).is_some_and(S::is_slow);
+                    let is_risky =
+                        self.may_block && self.shared.halting.get().is_some() && entries.iter().flatten().any(is_slow);
+                    self.apply(&entries, is_risky)?;
                 }
             }
             ApplyTask::Stored { first, last } => {
@@ -135,6 +149,10 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         Ok(())
     }
 
+    fn applies(&self) -> bool {
+        !self.is_overtaken && !self.shared.is_halted()
+    }
+
     /// Leaves out the entries that the state has already. They come again if it was to be replaced
     /// by an older one, and turned out to be right.
     fn not_applied(&self, pieces: Vec<Entries>) -> Vec<Entries> {
@@ -147,7 +165,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     }
 
     fn apply_stored(&mut self, mut first: Index, last: Index) -> Result<(), String> {
-        while first <= last && !self.is_overtaken {
+        while first <= last && self.applies() {
             let entries = match self.reader.read(first..last.next(), READ_BYTES) {
                 Ok(entries) => entries,
                 Err(_) if self.reader.base().index >= first => {
@@ -158,31 +176,34 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             };
             let read = entries.last().ok_or("log: committed entries are missing")?.index();
             self.shared.changes.push_stored(&entries);
-            self.apply(&[entries.into()])?;
+            self.apply(&[entries.into()], true)?;
             first = read.next();
         }
         Ok(())
     }
 
-    fn apply(&mut self, pieces: &[Entries]) -> Result<(), String> {
+    /// If the entries are risky, the next start will know that the process has died among them.
+    fn apply(&mut self, pieces: &[Entries], is_risky: bool) -> Result<(), String> {
         let count = pieces.iter().map(|piece| piece.len()).sum();
         let mut entries = pieces.iter().flatten().peekable();
         let mut effects = Vec::with_capacity(CHUNK_ENTRIES.min(count));
         // Freeing a state can take long, so it happens after the lock is released.
-        let mut released = Vec::new();
-        while entries.peek().is_some() {
-            let (mut log_bytes, mut commands) = (0, 0);
-            let mut state = self.shared.state.write();
-            let observer = self.shared.observation.observer();
+        let (mut released, shared) = (Vec::new(), self.shared.clone());
+        while let Some(first) = entries.peek().map(|entry| entry.index()).filter(|_| self.applies()) {
+            let (mut log_bytes, mut outcome_bytes, mut commands) = (0, 0, 0);
+            let chunk = first..Index::new(first.get() + CHUNK_ENTRIES as u64);
+            let mut watch = Watch::begin(shared.halting.get().map(|halting| &**halting), chunk, is_risky);
+            let (mut state, started) = (shared.state.write(), Instant::now());
+            let observer = shared.observation.observer();
             observer.inspect(|observer| observer.begin_batch(&mut state));
             while effects.len() < CHUNK_ENTRIES
-                && log_bytes < CHUNK_BYTES
-                && let Some(entry) = entries.next()
+                && log_bytes + outcome_bytes < CHUNK_BYTES
+                && let Some(entry) = entries.next_if(|entry| watch.allows(entry))
             {
                 if effects.len().is_multiple_of(PREFETCHED_ENTRIES) {
                     state.prefetch_for(iter::once(entry).chain(entries.clone()).take(PREFETCHED_ENTRIES));
                 }
-                let effect = match observer {
+                let mut effect = match observer {
                     None => state.apply(entry),
                     Some(observer) => observer.apply(&mut state, entry),
                 };
@@ -199,6 +220,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                     _ => {}
                 }
                 self.receipts.see(entry, matches!(effect, Effect::Outcome { .. }));
+                outcome_bytes += self.keep_if_awaited(&mut effect, &state.machine);
                 effects.push((entry.index(), effect));
                 log_bytes += entry.frame().len() as u64;
             }
@@ -209,11 +231,12 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                 self.shared.observation.end();
             }
             drop(state);
+            watch.end(applied);
             let counters = &self.shared.counters;
             counters.commands_executed.add(commands);
             counters.entries_applied.add(effects.len() as u64);
             counters.entry_bytes_applied.add(log_bytes);
-            self.checkpointer.applied(effects.len() as u64, log_bytes);
+            self.checkpointer.applied(effects.len() as u64, log_bytes, started.elapsed());
             // A wrong state may have passed over a command that the others have executed.
             if !self.shared.may_serve() {
                 self.receipts.skip();
@@ -224,7 +247,27 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
             self.see_deadline(deadline_ms, stamp_ms);
             self.deliver(&mut effects);
         }
+        if self.shared.is_halted() {
+            // The next start may find no leader, and then needs the users of this state.
+            self.checkpointer.want(self.shared.applied());
+        }
         Ok(())
+    }
+
+    /// An outcome can keep a value that the state has replaced. So one for another node is dropped
+    /// at once. Returns the size of what is kept, if that is large.
+    fn keep_if_awaited(&mut self, effect: &mut Effect<S::Outcome>, machine: &S) -> u64 {
+        let Effect::Outcome { session, outcome, .. } = effect else { return 0 };
+        if Some(*session) != self.session {
+            *effect = Effect::Nothing;
+            return 0;
+        }
+        let bytes = S::outcome_bytes(outcome);
+        if bytes < LARGE_OUTCOME_BYTES {
+            return 0;
+        }
+        self.state_bytes_peak = self.state_bytes_peak.max(S::saved_bytes(&machine.view()).unwrap_or(0));
+        bytes
     }
 
     /// Tells the event loop about a new deadline, or that expired data is left after this entry.
@@ -304,7 +347,8 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         let shared = self.shared.clone();
         // A wrong state may give a wrong outcome.
         let is_wrong = !shared.may_serve();
-        shared.answer(effects.drain(..).filter_map(|(index, effect)| match effect {
+        let bytes_max = self.outcome_bytes_max.saturating_add(self.state_bytes_peak);
+        let answers = effects.drain(..).filter_map(|(index, effect)| match effect {
             Effect::Outcome { session, sequence, outcome } if Some(session) == self.session => {
                 Some((sequence, if is_wrong { Answer::Lost } else { Answer::Outcome(outcome) }))
             }
@@ -321,7 +365,8 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
                 None
             }
             _ => None,
-        }));
+        });
+        shared.answer(answers, bytes_max);
         if self.shared.take_awaited() {
             self.core.tell(NodeEvent::Answered);
         }
@@ -418,161 +463,4 @@ fn later_nonce(own: u64, seen: u64) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use kv_wal::fs::RealFs;
-
-    use super::*;
-    use crate::driver::state::replicated::{SessionCommand, session_payload};
-    use crate::driver::test_util::{Counter, Reset, entry, state_at};
-    use crate::planted::assert_found;
-    use crate::types::kind;
-
-    /// An older copy of the disk is started twice. The second process finds the session of the
-    /// first one in the log, and must not continue it.
-    #[test]
-    fn a_process_never_continues_the_session_of_an_earlier_one() {
-        let (node, seen) = (NodeId::new(1), 9 << 32 | 7);
-        let asked_with = |nonce: u64, entries: Vec<Entry>| {
-            let dir = tempfile::tempdir().expect("temporary directory");
-            let shared = Arc::new(Shared::new(state_at(3)));
-            let (core, mut events) = CoreSender::channel();
-            let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
-            let mut applier = Applier::<Counter, _>::new(shared, Reset, checkpoints, core, (node, nonce), u64::MAX);
-            assert_eq!(applier.work(ApplyTask::Entries(vec![entries.into()])), Ok(()));
-            let events: Vec<NodeEvent> = std::iter::from_fn(|| events.try_recv().ok()).collect();
-            assert!(
-                !events.iter().any(|event| matches!(event, NodeEvent::SessionOpen(_))),
-                "no session belongs to this process"
-            );
-            match events[..] {
-                [NodeEvent::SessionReplaced { nonce }] => nonce,
-                _ => panic!("it requests one new session"),
-            }
-        };
-        let session = |at, nonce| entry(at, kind::SESSION, &session_payload(node, nonce));
-        let first = asked_with(1 << 32 | 5, vec![session(4, seen)]);
-        assert!(first > seen);
-        let second = asked_with(2 << 32 | 6, vec![session(4, seen), session(5, first)]);
-        assert!(second > seen && second != first);
-    }
-
-    /// Until the majority's hash is known, its own would count, although it may be that of a copy.
-    #[test]
-    fn a_replica_that_differs_reports_a_mark_only_after_the_majority() {
-        let dir = tempfile::tempdir().expect("temporary directory");
-        let shared = Arc::new(Shared::new(state_at(3)));
-        let (core, mut events) = CoreSender::channel();
-        let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
-        let mut applier = Applier::new(shared.clone(), Reset, checkpoints, core, (NodeId::new(1), 1), u64::MAX);
-        let mut reported = |entry: Entry| {
-            assert_eq!(applier.work(ApplyTask::Entries(vec![vec![entry].into()])), Ok(()));
-            let marked = |event| if let NodeEvent::Marked(index, _) = event { Some(index.get()) } else { None };
-            std::iter::from_fn(|| events.try_recv().ok()).filter_map(marked).collect::<Vec<_>>()
-        };
-        let agreed = |index: u64, hash| Agreed { index: Index::new(index), hash }.encode();
-        assert_eq!(reported(entry(4, kind::MARK, b"")), [4]);
-        assert_eq!(reported(entry(5, kind::AGREED, &agreed(4, [9; 32]))), [4], "the leader may not know it yet");
-        assert!(reported(entry(6, kind::MARK, b"")).is_empty());
-        let hash = shared.hash_at(Index::new(6)).expect("noted");
-        assert_eq!(reported(entry(7, kind::AGREED, &agreed(6, hash))), [6]);
-        assert_eq!(reported(entry(8, kind::MARK, b"")), [8], "its state is as good as any again");
-    }
-
-    /// The checkpoints of the wrong state must never be loaded again.
-    #[test]
-    fn a_wrong_state_is_replaced_together_with_its_checkpoints() {
-        let dir = tempfile::tempdir().expect("temporary directory");
-        let shared = Arc::new(Shared::new(state_at(10)));
-        let (core, mut events) = CoreSender::channel();
-        let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
-        // One of them ends with the same entry as the received one. Another one was received for
-        // later entries, and the log may begin after it.
-        for written in [7, 8, 10, 15].map(state_at) {
-            checkpoints.write::<Counter>(written.machine.view(), &written.replication_state(), None).expect("written");
-        }
-        let wrong = std::fs::read(checkpoints.path(state_at(10).applied)).expect("readable");
-        let own = checkpoints.clone();
-        let mut applier = Applier::new(shared.clone(), Reset, own, core, (NodeId::new(1), 1), u64::MAX);
-        shared.note_hash(Index::new(9), [1; 32]);
-        shared.is_diverged.store(true, Ordering::Release);
-        assert_eq!(applier.work(ApplyTask::Replace(received(&checkpoints, 7))), Ok(()));
-        assert_eq!(checkpoints.list().expect("listed"), [15, 7].map(|at| state_at(at).applied));
-        assert_eq!(std::fs::read(checkpoints.path(state_at(7).applied)).expect("readable"), b"received");
-        let kept = checkpoints.path(state_at(10).applied).with_extension("replaced");
-        assert_eq!(std::fs::read(kept).expect("the last one is kept"), wrong);
-        assert_eq!((shared.applied(), shared.hash_at(Index::new(9))), (Index::new(7), None));
-        let mut told = std::iter::from_fn(|| events.try_recv().ok());
-        assert!(told.any(|event| matches!(event, NodeEvent::StateReplaced)));
-        let later: Entries = (8..=12).map(|at| entry(at, kind::NOOP, b"")).collect();
-        assert_eq!(applier.work(ApplyTask::Entries(vec![later])), Ok(()));
-        assert_eq!(shared.applied(), Index::new(12));
-    }
-
-    #[test]
-    fn commands_after_an_older_replacement_are_executed_again() {
-        assert_found(Mistake::ReplacedStateMixesIndexes, "commands are missing", || {
-            let dir = tempfile::tempdir().expect("temporary directory");
-            let shared = Arc::new(Shared::new(state_at(7)));
-            let (core, _events) = CoreSender::channel();
-            let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
-            let received = received(&checkpoints, 7);
-            let mut applier = Applier::new(shared.clone(), Reset, checkpoints, core, (NodeId::new(1), 1), u64::MAX);
-            let command = SessionCommand::new(kind::COMMAND, 8, 1, "count".into()).payload().concat();
-            let log =
-                vec![entry(8, kind::SESSION, &session_payload(NodeId::new(2), 1)), entry(9, kind::COMMAND, &command)];
-            assert_eq!(applier.work(ApplyTask::Entries(vec![log.clone().into()])), Ok(()));
-            shared.is_diverged.store(true, Ordering::Release);
-            assert_eq!(applier.work(ApplyTask::Replace(received)), Ok(()));
-            assert_eq!(applier.work(ApplyTask::Entries(vec![log.into()])), Ok(()));
-            assert_eq!(shared.look().machine.count(), 1, "commands are missing from the new state");
-        });
-    }
-
-    fn received(checkpoints: &CheckpointDir, applied: u64) -> Received<Counter> {
-        let mut file = checkpoints.create().expect("created");
-        std::io::Write::write_all(&mut file, b"received").expect("written");
-        Received { state: Box::new(state_at(applied)), file: Some(file) }
-    }
-
-    /// This node serves requests again, so its state must not go back.
-    #[test]
-    fn a_state_that_turns_out_to_be_right_is_not_replaced() {
-        let dir = tempfile::tempdir().expect("temporary directory");
-        let shared = Arc::new(Shared::new(state_at(10)));
-        let (core, mut events) = CoreSender::channel();
-        let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
-        let received = received(&checkpoints, 7);
-        let mut applier = Applier::new(shared.clone(), Reset, checkpoints, core, (NodeId::new(1), 1), u64::MAX);
-        assert_eq!(applier.work(ApplyTask::Replace(received)), Ok(()));
-        assert_eq!(shared.applied(), Index::new(10));
-        assert!(matches!(events.try_recv(), Ok(NodeEvent::StateReplaced)));
-        assert_eq!(std::fs::read_dir(dir.path()).expect("listed").count(), 0, "the received file is gone");
-        // The core knows only that the state went back.
-        let pieces = [8..=9, 10..=12, 13..=13].map(|piece| piece.map(|at| entry(at, kind::NOOP, b"")).collect());
-        assert_eq!(applier.work(ApplyTask::Entries(pieces.to_vec())), Ok(()));
-        assert_eq!(shared.applied(), Index::new(13));
-        assert_eq!(applier.work(ApplyTask::Stored { first: Index::new(8), last: Index::new(13) }), Ok(()));
-    }
-
-    #[test]
-    fn entries_before_a_received_checkpoint_are_not_applied() {
-        let dir = tempfile::tempdir().expect("temporary directory");
-        let shared = Arc::new(Shared::new(state_at(3)));
-        let (core, _events) = CoreSender::channel();
-        let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
-        let mut applier =
-            Applier::<Counter, _>::new(shared.clone(), Reset, checkpoints, core, (NodeId::new(1), 1), u64::MAX);
-        let entries = |range: std::ops::RangeInclusive<u64>| {
-            ApplyTask::Entries(vec![range.map(|at| entry(at, kind::NOOP, b"")).collect()])
-        };
-        for task in [
-            ApplyTask::Stored { first: Index::new(4), last: Index::new(9) },
-            entries(10..=12),
-            ApplyTask::Restore(Received { state: Box::new(state_at(20)), file: None }),
-            entries(21..=22),
-        ] {
-            assert_eq!(applier.work(task), Ok(()));
-        }
-        assert_eq!(shared.applied(), Index::new(22));
-    }
-}
+mod tests;

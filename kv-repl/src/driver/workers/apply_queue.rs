@@ -86,7 +86,7 @@ impl<S: StateMachine, R: LogReader> ApplyQueue<S, R> {
         if self.common.unfinished.load(Ordering::Acquire) == 0 {
             let mut timed = self.common.applier.lock();
             if timed.is_brief(count(&pieces)) && !pieces.iter().flatten().any(is_slow::<S>) {
-                return timed.work(ApplyTask::Entries(pieces));
+                return timed.work(ApplyTask::Entries(pieces), false);
             }
         }
         let is_much = self.common.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_MAX;
@@ -100,7 +100,7 @@ impl<S: StateMachine, R: LogReader> ApplyQueue<S, R> {
 
     /// Gives a task to the thread. Without a thread, carries it out here.
     pub(crate) fn push(&self, task: ApplyTask<S>) -> Result<(), String> {
-        let Some(tasks) = &self.tasks else { return self.common.applier.lock().work(task) };
+        let Some(tasks) = &self.tasks else { return self.common.applier.lock().work(task, false) };
         self.common.unfinished.fetch_add(1, Ordering::Relaxed);
         // If the thread has failed, its `NodeEvent::Failed` stops the node.
         tasks.push(task);
@@ -120,7 +120,7 @@ impl<S: StateMachine, R: LogReader> Common<S, R> {
     /// Carries out a task on the thread.
     fn work(&self, task: ApplyTask<S>) -> Result<(), String> {
         let bytes = if let ApplyTask::Entries(pieces) = &task { bytes(pieces) } else { 0 };
-        self.applier.lock().work(task)?;
+        self.applier.lock().work(task, true)?;
         self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.unfinished.fetch_sub(1, Ordering::Release);
         Ok(())
@@ -144,7 +144,8 @@ impl<S: StateMachine, R: LogReader> Timed<S, R> {
         self.each.is_some_and(|each| each.saturating_mul(count) <= time_max)
     }
 
-    fn work(&mut self, task: ApplyTask<S>) -> Result<(), String> {
+    fn work(&mut self, task: ApplyTask<S>, may_block: bool) -> Result<(), String> {
+        self.applier.may_block = may_block;
         let count = if let ApplyTask::Entries(pieces) = &task { count(pieces) } else { 0 };
         let started = Instant::now();
         self.applier.work(task)?;

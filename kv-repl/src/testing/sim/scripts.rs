@@ -42,7 +42,7 @@ pub(super) struct Script<W: Workload> {
 enum Stage<W: Workload> {
     Calling,
     Locking(LockRequest, oneshot::Receiver<Grant>),
-    Computing(LockRequest, Bytes),
+    Computing(LockRequest, Vec<Bytes>),
     Appending(oneshot::Receiver<Answers<Outcome<W>>>),
     /// The leader has answered that it did nothing.
     Refused,
@@ -113,13 +113,14 @@ impl<W: Workload> Simulation<W> {
                     let computed = running.look(|machine| W::script(machine, *object, input));
                     let (command, output) = computed.expect("it is a script in every state");
                     script.output = Some(output);
-                    Stage::Computing(request, command)
+                    Stage::Computing(request, running.look(|machine| W::script_entries(machine, *object, command)))
                 }
                 Err(TryRecvError::Empty) => Stage::Locking(request, grant),
                 Err(TryRecvError::Closed) => Stage::Refused,
             },
-            Stage::Computing(request, command) => {
-                let derived = DerivedCommand { command, receipt: Some((id, Bytes::new())) };
+            Stage::Computing(request, commands) => {
+                let mut derived: Vec<DerivedCommand> = commands.into_iter().map(DerivedCommand::new).collect();
+                derived.last_mut().expect("a script has a command").receipt = Some((id, Bytes::new()));
                 Stage::Appending(running.append(request, derived))
             }
             Stage::Appending(mut appended) => match appended.try_recv() {

@@ -68,6 +68,12 @@ pub trait Workload {
         None
     }
 
+    /// The commands that are appended for the command of a script, at least one. Only the last one
+    /// may affect the object. By default, it is that command alone.
+    fn script_entries(_machine: &Self::Machine, _object: u64, command: Bytes) -> Vec<Bytes> {
+        vec![command]
+    }
+
     /// Makes the state machines of a node that starts. By default, the functions of the type do.
     ///
     /// `level_max` is the highest level that the version of the state machine on this node knows:

@@ -63,6 +63,10 @@ pub struct RecoveryPlan {
     /// Entries after the checkpoint that are damaged or missing. Later ones cannot be used without
     /// them.
     pub lost: Vec<Damage>,
+    /// The entry at which the node has [halted](Replica::halt). The plan ends before it.
+    /// [`Replica::recover`] applies it, and may die there, unless it is
+    /// [given up](RecoverOptions::give_up_from).
+    pub fatal: Option<Index>,
     /// Logs that the node has set aside, because it could not use them when it was last started.
     /// They may have later entries. To recover one of them, give it the name `log`.
     pub given_up_logs: Vec<PathBuf>,
@@ -92,7 +96,8 @@ pub struct RecoverOptions {
     pub dir: PathBuf,
     /// More addresses of the old members. Necessary only if the directory does not have them.
     pub peers: Vec<(NodeId, String)>,
-    /// Gives up this entry and all later ones. It must be the first one in [`RecoveryPlan::lost`].
+    /// Gives up this entry and all later ones. It must be the first one in [`RecoveryPlan::lost`],
+    /// or the [fatal](RecoveryPlan::fatal) one.
     pub give_up_from: Option<Index>,
 }
 
@@ -254,7 +259,11 @@ impl<S: StateMachine> Replica<S> {
         let locks = Arc::new(replace::lock(&dir)?);
         let mut last = None;
         if !is_unfinished(&dir) {
-            let survivor = blocking(&dir, &locks, Survivor::<S>::read).await?;
+            let mut survivor = blocking(&dir, &locks, Survivor::<S>::read).await?;
+            if survivor.plan.fatal.is_some_and(|fatal| give_up_from != Some(fatal)) {
+                drop(survivor);
+                survivor = blocking(&dir, &locks, |dir| Survivor::<S>::read_with(dir, true)).await?;
+            }
             survivor.check_lost(give_up_from)?;
             members::check(&survivor.plan, survivor.state.configuration(), &peers, &AnyTransport::new(transport))
                 .await?;

@@ -20,6 +20,7 @@ use kv_wal::{Damage, Report, Scan, ScannedHeader};
 
 use super::{RecoverError, RecoveryMember, RecoveryPlan, is_unfinished};
 use crate::driver::checkpoint::directory::CheckpointDir;
+use crate::driver::halt::record::fatal_entry;
 use crate::driver::machines::Machines;
 use crate::driver::start::open::given_up_logs;
 use crate::driver::start::{addresses, restore};
@@ -40,7 +41,12 @@ pub(super) struct Survivor<S> {
 }
 
 impl<S: StateMachine> Survivor<S> {
+    /// Stops before the entry at which the node has halted, if any.
     pub(super) fn read(dir: &Path) -> Result<Self, RecoverError> {
+        Self::read_with(dir, false)
+    }
+
+    pub(super) fn read_with(dir: &Path, tries_fatal_entry: bool) -> Result<Self, RecoverError> {
         let unreadable = |source: BoxError| RecoverError::Unreadable { path: dir.to_owned(), source };
         if is_unfinished(dir) || restore::is_unfinished(dir) {
             return Err(RecoverError::Unfinished { path: dir.to_owned() });
@@ -59,7 +65,9 @@ impl<S: StateMachine> Survivor<S> {
         let mut committed = all.first().map_or(Index::ZERO, |newest| newest.index);
 
         let tail = Tail::after(state.applied, &log).map_err(unreadable)?;
-        while state.applied.index.next() < tail.end {
+        let fatal = node.and_then(|node| fatal_entry(&dir.join("checkpoints"), node.me));
+        let fatal = fatal.filter(|fatal| !tries_fatal_entry && (state.applied.index.next()..tail.end).contains(fatal));
+        while state.applied.index.next() < fatal.unwrap_or(tail.end) {
             let entry = log.entry(state.applied.index.next()).map_err(|error| unreadable(error.into()))?;
             check::<S>(&entry).map_err(unreadable)?;
             if let Some(agreed) = Some(entry.payload()).filter(|_| entry.kind() == kind::AGREED) {
@@ -88,6 +96,7 @@ impl<S: StateMachine> Survivor<S> {
             committed,
             log_last: log.recovery.last,
             lost: tail.lost,
+            fatal,
             given_up_logs: given_up_logs(dir).take_while(|path| path.exists()).collect(),
             is_diverged: node.is_some_and(|node| node.is_diverged),
         };
@@ -99,6 +108,7 @@ impl<S: StateMachine> Survivor<S> {
     pub(super) fn check_lost(&self, give_up_from: Option<Index>) -> Result<(), RecoverError> {
         let lost = self.plan.lost.first();
         match (lost, give_up_from) {
+            _ if self.plan.fatal.is_some() && self.plan.fatal == give_up_from => Ok(()),
             (Some(lost), Some(given)) if lost.first == given => Ok(()),
             (None, None) => Ok(()),
             (_, Some(given)) => Err(RecoverError::NotLost { given }),
