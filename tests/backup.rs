@@ -213,6 +213,41 @@ fn a_worker_gets_the_restored_job_and_a_later_one(cluster: &Cluster) {
 }
 
 #[test]
+fn a_restored_cluster_has_the_settings_of_the_old_one() {
+    let expected =
+        [("maxmemory-policy", "allkeys-lru"), ("notify-keyspace-events", "xE"), ("script-timeout-ms", "900")];
+    let await_settings = |cluster: &Cluster, expected: &[(&str, &str)]| {
+        for (name, value) in expected {
+            eventually(name, || {
+                match redis::cmd("CONFIG").arg("GET").arg(name).query::<(String, String)>(&mut cluster.client(1)) {
+                    Ok((_, found)) if found == *value => Ok(()),
+                    other => Err(format!("{other:?}")),
+                }
+            });
+        }
+    };
+    let mut old = Cluster::prepare_one();
+    old.run_with(1, &["--maxmemory-policy=allkeys-lru", "--notify-keyspace-events=Ex"]);
+    old.await_databases(&[1]);
+    redis::cmd("CONFIG").arg(&["SET", "script-timeout-ms", "900"]).exec(&mut old.client(1)).expect("confirmed");
+    await_settings(&old, &expected);
+    let file = old.dir(0).with_file_name("backup").display().to_string();
+    backup(&old, 1, &file);
+
+    let mut new = Cluster::prepare_one();
+    restore(&new, 1, &file);
+    new.run_with(1, &["--maxmemory-policy=volatile-ttl"]);
+    new.await_databases(&[1]);
+    await_settings(&new, &expected);
+
+    // The options fill in what a backup lacks.
+    let ((_other, file), mut new) = (backup_with("saved"), Cluster::prepare_one());
+    restore(&new, 1, &file);
+    new.run_with(1, &["--maxmemory-policy=volatile-ttl"]);
+    await_settings(&new, &[("maxmemory-policy", "volatile-ttl")]);
+}
+
+#[test]
 fn one_backup_restored_on_every_node_becomes_one_cluster() {
     let ((_old, file), (_other, other_file)) = (backup_with("saved"), backup_with("other"));
     let mut new = Cluster::prepare(Setup::default());

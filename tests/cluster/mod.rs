@@ -50,6 +50,8 @@ pub struct Setup {
     pub variables: Vec<(String, String)>,
     /// Uses the default election timeout. Otherwise it is [`ELECTION_TIMEOUT_MS`].
     pub fast_failover: bool,
+    /// The address space of each node. An allocation beyond it ends the process.
+    pub memory_cap_bytes: Option<u64>,
 }
 
 pub struct Cluster {
@@ -59,6 +61,7 @@ pub struct Cluster {
     program: Option<PathBuf>,
     variables: Vec<(String, String)>,
     fast_failover: bool,
+    memory_cap_bytes: Option<u64>,
 }
 
 struct Node {
@@ -112,6 +115,7 @@ impl Cluster {
             program: None,
             variables: Vec::new(),
             fast_failover: true,
+            memory_cap_bytes: None,
         }
     }
 
@@ -144,8 +148,8 @@ impl Cluster {
             })
             .collect();
         nodes.iter_mut().zip(setup.clock_offsets).for_each(|(node, offset)| node.clock_offset = offset);
-        let Setup { program, variables, fast_failover, .. } = setup;
-        Cluster { dir, nodes, relays, program, variables, fast_failover }
+        let Setup { program, variables, fast_failover, memory_cap_bytes, .. } = setup;
+        Cluster { dir, nodes, relays, program, variables, fast_failover, memory_cap_bytes }
     }
 
     /// Starts one more node, which knows only the node `known`, and waits until it is added.
@@ -202,6 +206,11 @@ impl Cluster {
         let node = &mut self.nodes[id - 1];
         assert!(node.child.is_none(), "node {id} is running");
         let mut command = Command::new(program);
+        if let Some(bytes) = self.memory_cap_bytes {
+            command = Command::new("sh");
+            let capped = format!("ulimit -c 0 && ulimit -v {} && exec \"$0\" \"$@\"", bytes >> 10);
+            command.args(["-c", &capped]).arg(program);
+        }
         if !self.fast_failover {
             command.env("KV_ELECTION_TIMEOUT_MS", ELECTION_TIMEOUT_MS);
         }
@@ -235,6 +244,12 @@ impl Cluster {
         self.signal(id, Signal::TERM);
         let status = self.wait(id);
         assert!(status.success(), "node {id} ended with {status} after SIGTERM:\n{}", self.log(id));
+    }
+
+    /// Whether a node has ended by itself. Then it can be started again.
+    pub fn has_ended(&mut self, id: usize) -> bool {
+        let child = &mut self.nodes[id - 1].child;
+        child.take_if(|child| child.try_wait().expect("child can be waited for").is_some()).is_some()
     }
 
     /// Waits for a node to end by itself.

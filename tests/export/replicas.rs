@@ -66,6 +66,17 @@ fn redis_follows_random_writes_through_a_failover() {
 }
 
 #[test]
+fn a_script_that_spans_entries_reaches_a_replica_in_one_piece() {
+    let (cluster, mut node, redis) = lone_node_with_replica();
+    let script = "for i = 1, 20 do redis.call('RPUSH', 'list', string.rep(i % 10, 1e6)) redis.call('INCR', 'n') end";
+    assert!(!node.ask_all(&[vec![b"EVAL".to_vec(), script.into(), b"0".to_vec()]])[0].is_error());
+    await_replica(&mut node);
+    let requests = several("LLEN list; LINDEX list 7; GET n");
+    assert!(redis.connect().ask_all(&requests) == node.ask_all(&requests));
+    expect_one_sync(&cluster, 1);
+}
+
+#[test]
 fn chance_time_and_limits_have_the_same_results_on_a_replica() {
     let (cluster, mut node, redis) = lone_node_with_replica();
     run(&mut node, "SADD s a b c d e f g h; SPOP s 3; XADD x * f v; INCRBYFLOAT n 0.1; INCRBYFLOAT n 0.2");

@@ -1,6 +1,7 @@
 //! The procedures of the manual are run as they stand there, against real nodes: the commands are
 //! taken from the pages. Only addresses, directories and the time of a restore are changed.
 
+mod halted;
 pub(crate) mod machine;
 pub(crate) mod pages;
 
@@ -181,7 +182,7 @@ fn restore_a_time(page: &mut Page, home: &Path, one: &mut Terminal<'_>, password
 
 #[test]
 fn the_other_pages_for_operators_have_no_commands() {
-    for name in ["consistency.md", "troubleshooting.md", "upgrade.md"] {
+    for name in ["consistency.md", "upgrade.md"] {
         Page::read(name).expect_end();
     }
 }

@@ -47,3 +47,30 @@ fn full_memory_refuses_writes_until_something_is_deleted() {
         assert_eq!(limit(&mut client), 2 << 20, "node {id}");
     }
 }
+
+/// Each pipeline has more than the room between the limit and its ceiling.
+#[test]
+fn a_cache_refuses_no_write_also_after_its_limit_is_lowered() {
+    let mut cluster = Cluster::prepare_one();
+    cluster.run_with(1, &["--max-memory=100mb", "--maxmemory-policy=allkeys-lru"]);
+    let mut client = cluster.client(1);
+    eventually("the policy of a new cluster", || {
+        match redis::cmd("CONFIG").arg("GET").arg("maxmemory-policy").query::<(String, String)>(&mut client) {
+            Ok((_, policy)) if policy == "allkeys-lru" => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    client.set::<_, _, ()>("source", vec![7_u8; 4 << 20]).expect("confirmed");
+    for (round, limit) in ["100mb", "20mb"].into_iter().enumerate() {
+        let mut writes = redis::pipe();
+        writes.cmd("CONFIG").arg("SET").arg("maxmemory").arg(limit);
+        for key in 0..40 {
+            writes.setrange(format!("{round}:{key}"), 4 << 20, "x");
+        }
+        writes.exec(&mut client).expect("no write is refused");
+    }
+    eventually("the data fit", || match redis::cmd("DBSIZE").query::<u64>(&mut client) {
+        Ok(1..=5) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+}

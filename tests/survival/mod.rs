@@ -3,12 +3,14 @@
 //! three real processes.
 
 mod corruption;
+mod extremes;
 mod files;
 mod full_disk;
 mod full_disks;
 mod healing;
 mod loading;
 mod logging;
+mod long_scripts;
 mod memory;
 mod permissions;
 mod places;

@@ -323,7 +323,14 @@ impl Progress {
 fn is_able(replica: &Replica<Store>) -> bool {
     !matches!(
         replica.obstacle(),
-        Some(Obstacle::Diverged | Obstacle::Removed | Obstacle::OlderCopy | Obstacle::NoData | Obstacle::NotFounded)
+        Some(
+            Obstacle::Diverged
+                | Obstacle::Halted
+                | Obstacle::Removed
+                | Obstacle::OlderCopy
+                | Obstacle::NoData
+                | Obstacle::NotFounded
+        )
     )
 }
 

@@ -19,7 +19,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use kv_repl::{BoxError, StateMachine};
-use kv_store::{Compare, Effect, Index, OP_BYTES_MAX, Op, Outcome, ReadView, Store, Sum, Target};
+use kv_store::{Compare, Effect, Index, OP_BYTES_MAX, Op, Outcome, Parts, ReadView, Store, Sum, Target};
 
 use super::Point;
 use super::writes::{Expected, Write};
@@ -68,7 +68,7 @@ impl Machine {
         Machine { store, hints, last_write: last, last_swap: Index::ZERO, undecided: BTreeMap::new(), writes }
     }
 
-    fn execute(&mut self, index: Index, stamp_ms: u64, command: &Bytes) -> Outcome {
+    fn execute(&mut self, index: Index, stamp_ms: u64, command: &Bytes, parts: Option<&Parts>) -> Outcome {
         if self.hints.secret.is_some() {
             return self.store.apply(index, stamp_ms, command);
         }
@@ -80,7 +80,7 @@ impl Machine {
         };
         if self.sum() != before {
             self.last_write = index;
-            Op::decode(command).iter().for_each(|op| {
+            ops_of(command, parts).for_each(|op| {
                 op.for_each_effect(&mut |effect| {
                     if let Effect::Swap(..) = effect {
                         self.last_swap = index;
@@ -171,6 +171,12 @@ impl Machine {
     }
 }
 
+/// The ops that a command runs: those of the sequence that it ends, or its own.
+fn ops_of<'a>(command: &'a [u8], parts: Option<&'a Parts>) -> impl Iterator<Item = Op<'a>> {
+    let own = parts.is_none().then(|| Op::decode(command).ok()).flatten();
+    parts.into_iter().flat_map(Parts::ops).chain(own)
+}
+
 /// Notes that the cluster had a pair which this entry has written.
 pub(super) fn settle(undecided: &mut BTreeMap<Index, Undecided>, written_by: Index) {
     if undecided.get(&written_by).is_some_and(|entry| !entry.is_skipped) {
@@ -194,8 +200,9 @@ impl StateMachine for Machine {
     }
 
     fn apply(&mut self, index: Index, stamp_ms: u64, command: &Bytes) -> Outcome {
-        let expected = self.writes.is_some().then(|| Expected::of(&self.store, command));
-        let outcome = self.execute(index, stamp_ms, command);
+        let parts = self.store.parts_of(command);
+        let expected = self.writes.is_some().then(|| Expected::of(&self.store, ops_of(command, parts.as_ref())));
+        let outcome = self.execute(index, stamp_ms, command, parts.as_ref());
         if let Some((writes, expected)) = self.writes.as_mut().zip(expected) {
             writes.retain(|write| write.at.index == index);
             writes.extend(expected.writes(&self.store, index));

@@ -53,9 +53,9 @@ fn mark(store: &Store, space: Space, key: &[u8]) -> Option<Mark> {
 }
 
 impl<'a> Expected<'a> {
-    pub(super) fn of(store: &Store, command: &'a [u8]) -> Expected<'a> {
+    pub(super) fn of(store: &Store, ops: impl Iterator<Item = Op<'a>>) -> Expected<'a> {
         let mut effects = Vec::new();
-        if let Ok(op) = Op::decode(command) {
+        for op in ops {
             op.for_each_effect(&mut |effect| match effect {
                 Effect::Key(Space::SYSTEM, ..) | Effect::Range(Space::SYSTEM, ..) => {}
                 Effect::Key(space, key, _) => effects.push((effect, mark(store, space, key))),

@@ -24,6 +24,7 @@ mod restore;
 mod serve;
 mod settings;
 mod shell;
+mod skip_entry;
 mod spellings;
 mod status;
 mod upgrade;
@@ -81,6 +82,8 @@ enum Command {
     /// Disaster recovery: create a new cluster from a surviving data directory after a majority of
     /// the disks is lost
     Recover(recover::RecoverArgs),
+    /// Let the cluster go on without a log entry that crashes every node. `kv-node status` names it
+    SkipEntry(skip_entry::SkipEntryArgs),
     /// After a password was lost: make a user an administrator, and print its new password. Needs
     /// the data directory of a running node
     ResetAdmin(reset_admin::ResetAdminArgs),
@@ -136,6 +139,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Restore(args) => restore::run(&args),
         Command::Import(args) => import::run(&args),
         Command::Recover(args) => recover::run(&args),
+        Command::SkipEntry(args) => skip_entry::run(&args),
         Command::ResetAdmin(args) => reset_admin::run(&args),
         Command::Verify(args) => verify::run(&args),
         Command::Cert(args) => cert::run(&args),

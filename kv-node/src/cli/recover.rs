@@ -48,7 +48,8 @@ struct DirArgs {
 struct ApplyArgs {
     #[command(flatten)]
     dir: DirArgs,
-    /// If the log is corrupt: discard this entry and all later ones. `recover plan` shows the index
+    /// If the log is corrupt, or the node has halted: discard this entry and all later ones.
+    /// `recover plan` shows the index
     #[arg(long, value_name = "INDEX")]
     give_up_from: Option<u64>,
     /// Peer addresses of the old nodes, if `recover plan` does not show them

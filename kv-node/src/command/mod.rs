@@ -37,7 +37,7 @@ use kv_store::{KEY_BYTES_MAX, Op, Outcome, PairRef, Space};
 pub(crate) use self::function::Libraries;
 pub(crate) use self::kv::watch::{next_message, permitted_message};
 pub(crate) use self::pubsub::{ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen};
-pub(crate) use self::read::{CountedView, LoggedRead, Read};
+pub(crate) use self::read::{CountedView, LONG, LoggedRead, Read};
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
 pub(crate) use self::server::info::process_memory_bytes;
 pub(crate) use self::table::catalog;

@@ -19,15 +19,13 @@ use crate::resp::Frame;
 use crate::spec::Request;
 
 /// The number of keys of a read that looks at all of them, or takes long for another reason.
-pub(super) const LONG: usize = 1 << 20;
+pub(crate) const LONG: usize = 1 << 20;
 
 /// The replicated clock may be so old when a reply tells the time.
 const CLOCK_AGE_MAX_MS: u64 = 5;
 
-/// Replies copy the elements of collections. Those of one batch or transaction are refused once
-/// they have this size together.
-pub(super) const COPIED_BYTES_MAX: usize = 512 << 20;
-pub(super) const TOO_MANY_ELEMENTS: &str = "ERR the elements exceed the size limit of replies: ask for fewer at a time";
+pub(super) const TOO_MANY_ELEMENTS: &str =
+    "ERR the elements exceed the size limit of replies (--max-request-memory): ask for fewer at a time";
 
 /// One database, as reads see it. Counts the keys that they look up.
 pub(crate) struct CountedView<'a> {
@@ -35,17 +33,30 @@ pub(crate) struct CountedView<'a> {
     space: Cell<Space>,
     /// Whether it has only the parts of the values that its read has asked for.
     has_parts: bool,
-    /// The size of its replies with elements.
+    /// The memory that its replies do not share with the store.
     copied_bytes: Cell<usize>,
+    /// Further reads are refused once that is more than this.
+    pub(super) copied_bytes_max: usize,
     lookups: &'a Lookups,
     found: Cell<u64>,
     missed: Cell<u64>,
 }
 
 impl<'a> CountedView<'a> {
-    pub(crate) fn new(state: &'a ReadView, lookups: &'a Lookups) -> CountedView<'a> {
+    pub(crate) fn new(state: &'a ReadView, node: &'a Node) -> CountedView<'a> {
+        let (lookups, copied_bytes_max) = (&node.counters.lookups, node.options.request_bytes_max);
         let (space, copied_bytes, found, missed) = Default::default();
-        CountedView { state, space, has_parts: false, copied_bytes, lookups, found, missed }
+        CountedView { state, space, has_parts: false, copied_bytes, copied_bytes_max, lookups, found, missed }
+    }
+
+    /// For replies that are held together with earlier ones of this size.
+    pub(crate) fn after(self, copied_bytes: usize) -> CountedView<'a> {
+        self.copied_bytes.set(copied_bytes);
+        self
+    }
+
+    pub(crate) fn copied_bytes(&self) -> usize {
+        self.copied_bytes.get()
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<PairRef<'_>> {
@@ -96,8 +107,6 @@ pub(crate) struct Read {
     /// What should be done before it runs. It also works without.
     pub(crate) preparation: Option<BoxFuture<'static, ()>>,
     extent: Extent,
-    /// Whether its reply has copies of elements, which count against a limit.
-    copies: bool,
     run: Box<dyn FnOnce(&CountedView<'_>) -> Frame + Send>,
 }
 
@@ -117,7 +126,7 @@ enum Extent {
 impl Read {
     pub(super) fn new(keys_count: usize, run: impl FnOnce(&CountedView<'_>) -> Frame + Send + 'static) -> Read {
         let (space, extent) = (Space::ZERO, Extent::Values);
-        Read { keys_count, tells_time: false, space, preparation: None, extent, copies: false, run: Box::new(run) }
+        Read { keys_count, tells_time: false, space, preparation: None, extent, run: Box::new(run) }
     }
 
     /// A read that fails if a key has the wrong type.
@@ -147,7 +156,7 @@ impl Read {
 
     /// A read that looks at the elements of collections.
     pub(super) fn of_elements(self) -> Read {
-        Read { extent: Extent::Elements, copies: true, ..self }
+        Read { extent: Extent::Elements, ..self }
     }
 
     /// Whether it can be a [`LoggedRead`], if its request names its keys.
@@ -173,14 +182,12 @@ impl Read {
     /// Reads the state, and returns the reply.
     pub(crate) fn run(self, view: &CountedView<'_>) -> Frame {
         view.space.set(self.space);
-        if !self.copies {
-            return (self.run)(view);
-        }
-        if view.copied_bytes.get() > COPIED_BYTES_MAX {
+        let before_bytes = view.copied_bytes.get();
+        if before_bytes > view.copied_bytes_max {
             return Frame::error(TOO_MANY_ELEMENTS);
         }
         let reply = (self.run)(view);
-        view.copied_bytes.update(|bytes| bytes + reply.size_bytes());
+        view.copied_bytes.set(before_bytes + reply.owned_bytes());
         reply
     }
 }
@@ -218,16 +225,16 @@ impl LoggedRead {
     }
 
     /// The reply, from the outcome of [`op`](LoggedRead::op).
-    pub(crate) fn reply(self, outcome: Outcome, lookups: &Lookups) -> Frame {
+    pub(crate) fn reply(self, outcome: Outcome, node: &Node) -> Frame {
         match outcome {
-            Outcome::Transaction { outcomes, .. } => self.reply_from(&mut outcomes.into_iter(), lookups),
-            Outcome::Value(_) | Outcome::Integer(_) => self.reply_from(&mut std::iter::once(outcome), lookups),
+            Outcome::Transaction { outcomes, .. } => self.reply_from(&mut outcomes.into_iter(), node),
+            Outcome::Value(_) | Outcome::Integer(_) => self.reply_from(&mut std::iter::once(outcome), node),
             refused => reply_to_write(refused),
         }
     }
 
     /// The reply, from the outcomes of [`ops`](LoggedRead::ops).
-    pub(crate) fn reply_from(self, outcomes: &mut impl Iterator<Item = Outcome>, lookups: &Lookups) -> Frame {
+    pub(crate) fn reply_from(self, outcomes: &mut impl Iterator<Item = Outcome>, node: &Node) -> Frame {
         let mut pairs = Vec::with_capacity(self.keys.len());
         for key in &self.keys {
             match outcomes.next() {
@@ -242,7 +249,7 @@ impl LoggedRead {
             Some(refused) => return reply_to_write(refused.unwrap_or(Outcome::Invalid)),
         };
         let state = ReadView::of_pairs(clock_ms, pairs);
-        let mut view = CountedView::new(&state, lookups);
+        let mut view = CountedView::new(&state, node);
         view.has_parts = true;
         (self.read.run)(&view)
     }

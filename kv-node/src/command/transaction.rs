@@ -17,7 +17,6 @@ use kv_store::{Op, Outcome, Space};
 use super::read::{CountedView, LoggedRead, Read};
 use super::table::Command;
 use super::{Action, Reply, catalog, earlier, try_dispatch};
-use crate::monitor::counters::Lookups;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::errors::{self, reply_to_write};
@@ -274,10 +273,10 @@ fn write(parts: Vec<Part>, watched: &Watches, node: Arc<Node>) -> Result<Action,
     }
     let failure = node.transaction_failure();
     let op = Op::Transaction { conditions, then: ops, otherwise: Vec::new(), failure }.encode()?.into();
-    Ok(Action::Write { op, reply: Box::new(move |outcome| replies(expected, outcome, &node.counters.lookups)) })
+    Ok(Action::Write { op, reply: Box::new(move |outcome| replies(expected, outcome, &node)) })
 }
 
-fn replies(expected: Vec<Expected>, outcome: Outcome, lookups: &Lookups) -> Frame {
+fn replies(expected: Vec<Expected>, outcome: Outcome, node: &Node) -> Frame {
     let outcomes = match outcome {
         Outcome::Transaction { held: true, outcomes } => outcomes,
         Outcome::Transaction { held: false, .. } => return Frame::NullArray,
@@ -288,7 +287,7 @@ fn replies(expected: Vec<Expected>, outcome: Outcome, lookups: &Lookups) -> Fram
     let reply = |part| match part {
         Expected::Ready(frame) => frame,
         Expected::Write(reply) => reply(outcomes.next().unwrap_or(Outcome::Invalid)),
-        Expected::Read(read) => read.reply_from(&mut outcomes, lookups),
+        Expected::Read(read) => read.reply_from(&mut outcomes, node),
     };
     Frame::Array(expected.into_iter().map(reply).collect())
 }

@@ -6,28 +6,29 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{
-    Compare, Effect, Index, Kind, NewDeadline, OP_BYTES_MAX, Op, OpError, Outcome, ReadView, Relation, Space, Store,
+    Compare, Effect, Index, Kind, NewDeadline, Op, OpError, Outcome, ReadView, Relation, Space, Store,
     TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, TRANSACTION_WEIGHT_MAX, Target,
 };
 
 use super::writes::Writes;
 use crate::archive::witness::Witness;
-use crate::node::submit::{LEVEL_OF_DATABASES, can_lower};
+use crate::node::submit::{LEVEL_OF_DATABASES, LEVEL_OF_PARTS, can_lower};
 use crate::node::watched::{unchanged, version_of};
 
-/// A job may make the state so much larger. What it has written cannot be replicated then, and it
-/// must not take all memory before it ends.
-const GROWTH_BYTES_MAX: u64 = 4 * OP_BYTES_MAX as u64;
-/// A job may hold so much in replies, and in notes of the keys that it has used.
-const HELD_BYTES_MAX: usize = 512 << 20;
+/// Most bytes of the ops of a job. The leader appends them in one step, between two heartbeats.
+pub(super) const OPS_BYTES_MAX: usize = 128 << 20;
+/// About what a kept op takes, beside its bytes.
+const OP_NOTE_BYTES: usize = 64;
 /// About what the notes of a key take, beside its name.
 const KEY_NOTE_BYTES: usize = 200;
 
 /// The state while a job runs on it.
 pub(super) struct Draft {
     before: ReadView,
-    /// The size above which that state refuses writes.
-    pub(super) ceiling_bytes: Option<u64>,
+    /// The size that the state may have at the end of the job, and meanwhile.
+    limits: Option<(u64, u64)>,
+    /// What the job may add to the state, and what it may hold beside it.
+    bytes_max: usize,
     /// The last entry of the log in `before`. Later versions are of jobs that may not count.
     applied: Index,
     state: Store,
@@ -35,10 +36,12 @@ pub(super) struct Draft {
     index: Index,
     /// The keys on whose earlier pairs the job depends.
     read_keys: HashSet<(Space, Bytes)>,
+    /// What these take.
+    read_bytes: usize,
     /// The spaces in which it has looked at keys that it did not name.
     read_spaces: BTreeSet<Space>,
     writes: Writes,
-    /// The ops that have changed something, as long as an entry can hold them.
+    /// The ops that have changed something, as long as the log can take all of them.
     ops: Vec<Bytes>,
     ops_bytes: usize,
     /// Their total [weight](Store::apply_and_weigh).
@@ -65,14 +68,18 @@ pub(super) enum Excess {
 
 impl Draft {
     /// Begins with a copy of a state whose last op has `index`.
-    pub(super) fn new(state: Store, applied: Index, index: Index) -> Draft {
+    pub(super) fn new(state: Store, applied: Index, index: Index, bytes_max: usize) -> Draft {
+        // The entry of the job will evict what it adds to a cache.
+        let limits = |(ceiling, budget)| (if state.writes_evict() { budget } else { ceiling }, budget);
         Draft {
             before: state.view(),
-            ceiling_bytes: state.memory_ceiling_bytes(),
+            limits: state.memory_ceiling_bytes().zip(state.entry_budget_bytes()).map(limits),
+            bytes_max,
             applied,
             state,
             index,
             read_keys: HashSet::new(),
+            read_bytes: 0,
             read_spaces: BTreeSet::new(),
             writes: Writes::default(),
             ops: Vec::new(),
@@ -119,24 +126,27 @@ impl Draft {
 
     /// The limit of memory that the job has exceeded, if any.
     pub(super) fn excess(&self) -> Option<Excess> {
-        if self.state.memory_bytes() > self.before.memory_bytes() + GROWTH_BYTES_MAX {
+        if self.growth_bytes() > self.bytes_max.max(OPS_BYTES_MAX) as u64 {
             Some(Excess::Written)
         } else {
-            (self.held_bytes + self.writes.keys_count() * KEY_NOTE_BYTES > HELD_BYTES_MAX).then_some(Excess::Held)
+            (self.held_bytes + self.writes.keys_count() * KEY_NOTE_BYTES > self.bytes_max).then_some(Excess::Held)
         }
     }
 
-    /// The memory limit of the cluster.
-    pub(super) fn memory_limit_bytes(&self) -> Option<u64> {
-        self.before.memory_limit_bytes()
+    /// How much larger it has made the state.
+    pub(super) fn growth_bytes(&self) -> u64 {
+        self.state.memory_bytes().saturating_sub(self.before.memory_bytes())
     }
 
-    /// Sets whether the memory limit refuses single ops from now on.
+    /// The size above which the job may not leave a state that it has made larger.
+    pub(super) fn ceiling_bytes(&self) -> Option<u64> {
+        self.limits.map(|(ceiling_bytes, _)| ceiling_bytes)
+    }
+
+    /// Sets whether single ops are refused at the ceiling from now on, or only at the budget.
     pub(super) fn limit_each_op(&mut self, is_limited: bool) {
-        let bytes = self.memory_limit_bytes().filter(|_| is_limited);
-        if bytes != self.state.memory_limit_bytes() {
-            self.index = self.index.next();
-            self.state.apply(self.index, 0, &Op::SetMemoryLimit { bytes }.encode().expect("it has no limits"));
+        if let Some((ceiling_bytes, budget_bytes)) = self.limits {
+            self.state.set_trial_limit(if is_limited { ceiling_bytes } else { budget_bytes });
         }
     }
 
@@ -146,11 +156,17 @@ impl Draft {
         self.is_exempt
     }
 
-    /// The job reads this key.
+    /// The job reads this key. If it reads too many to note them, it counts as reading all.
     pub(super) fn read(&mut self, space: Space, key: Bytes) {
         let bytes = key.len() + KEY_NOTE_BYTES;
-        if self.read_keys.insert((space, key)) {
-            self.held_bytes += bytes;
+        if !self.read_keys.insert((space, key)) {
+            return;
+        }
+        self.held_bytes += bytes;
+        self.read_bytes += bytes;
+        if self.read_bytes > self.bytes_max / 2 {
+            self.read_spaces.extend(std::mem::take(&mut self.read_keys).into_iter().map(|(space, _)| space));
+            self.held_bytes -= std::mem::take(&mut self.read_bytes);
         }
     }
 
@@ -195,13 +211,24 @@ impl Draft {
         self.changes_count += 1;
         self.ops_bytes += encoded.len();
         self.weight = self.weight.saturating_add(if outcome.is_failure() { u64::MAX } else { weight });
-        if !is_lowered && self.ops_bytes <= COMMAND_BYTES_MAX && self.changes_count <= TRANSACTION_OPS_MAX {
+        if is_lowered || self.ops.len() + 1 < self.changes_count || !(self.fits_one_entry() || self.fits_parts()) {
+            self.ops = Vec::new();
+        } else {
             // It must do the same on the replicas, although its entry may have a later time or
             // longer TTLs.
             let changed = op.pin(&outcome, self.state.clock_ms()).then(|| op.encode().expect("it was encoded before"));
             self.ops.push(changed.map_or_else(|| encoded.clone(), Bytes::from));
         }
         outcome
+    }
+
+    fn fits_one_entry(&self) -> bool {
+        self.ops_bytes <= COMMAND_BYTES_MAX && self.changes_count <= TRANSACTION_OPS_MAX
+    }
+
+    fn fits_parts(&self) -> bool {
+        let held_bytes = self.ops_bytes + self.changes_count * OP_NOTE_BYTES;
+        self.state.level() >= LEVEL_OF_PARTS && self.ops_bytes <= OPS_BYTES_MAX && held_bytes <= self.bytes_max / 2
     }
 
     /// Whether the job has seen a key or field as expired that is live in `stored`, the same state
@@ -260,16 +287,21 @@ impl Draft {
         Some((conditions, (!witness.counts.is_empty()).then(|| witness.to_key())))
     }
 
-    /// The encoded ops that have changed something; `None` if no entry can hold them.
+    /// The encoded ops that have changed something; `None` if the log cannot take them.
     ///
     /// `latest_ms` is the latest time of the entry, if that is later than the job's. A fixed
     /// deadline may have passed by then, and a second op would create the key anew. Such ops are
     /// not returned either.
     pub(super) fn ops(&self, latest_ms: Option<u64>) -> Option<&[Bytes]> {
-        // For strings, final values are exact at any time.
-        let may_pass = |latest_ms| self.first_fixed_ms <= latest_ms || !self.has_written_collection();
-        let may_differ = self.writes.has_fixed_deadline() && self.changes_count > 1 && latest_ms.is_some_and(may_pass);
+        let may_differ = self.changes_count > 1 && latest_ms.is_some_and(|latest_ms| self.first_fixed_ms <= latest_ms);
         (self.ops.len() == self.changes_count && !may_differ).then_some(&self.ops)
+    }
+
+    /// The same, if they are the best form for a single entry.
+    pub(super) fn ops_of_one_entry(&self, latest_ms: Option<u64>) -> Option<&[Bytes]> {
+        // For strings, final values are exact at any time.
+        let has_times = self.writes.has_fixed_deadline() && self.changes_count > 1 && latest_ms.is_some();
+        self.ops(latest_ms).filter(|_| self.fits_one_entry() && (!has_times || self.has_written_collection()))
     }
 
     /// Whether a written key holds a collection. Only its ops can replicate that.

@@ -59,6 +59,7 @@ impl Runner {
             return Ok((draft, CommandError::NoPassword.into_frame()));
         }
         client.protocol = job.protocol;
+        self.engine.set_time_max(node.script_time_max_in(draft.state()));
         let unit = Unit::begin(draft, job.work.is_transaction);
         let running = Rc::new(RefCell::new(Running { client, unit, limit: None }));
         let replies = self.run_work(&running, &job.work);
@@ -255,5 +256,5 @@ fn read(client: &Client, draft: &mut Draft, mut read: Read, request: Request<'_>
         Handle::current().block_on(preparation);
         draft.waited += started.elapsed();
     }
-    read.run(&CountedView::new(draft.state(), &client.node.counters.lookups))
+    read.run(&CountedView::new(draft.state(), &client.node))
 }

@@ -17,9 +17,9 @@ use tokio::runtime::Handle;
 use super::job::{Discarded, Runner};
 use super::returning::Returning;
 use super::task::{Answer, Kept, Queues, Task};
-use super::tip::{Guard, Tip, refusal};
+use super::tip::{Commands, Guard, Tip, refusal};
 use crate::auth::users::Users;
-use crate::node::jobs::{Rest, wire};
+use crate::node::jobs::{REPLIES_BYTES_MAX, Rest, wire};
 use crate::node::{Node, errors};
 use crate::resp::Frame;
 
@@ -171,39 +171,46 @@ impl<'a> Round<'a> {
                 break;
             }
             let before = ran.last().map(|ran| &ran.reply).or(task.replies.last());
-            let (reply, command) = match before.filter(|reply| errors::is_retryable_refusal(reply)) {
+            let (reply, commands) = match before.filter(|reply| errors::is_retryable_refusal(reply)) {
                 Some(refusal) => (refusal.clone(), None),
                 None => self.run_job(runner, task, number, held_bytes),
             };
             task.tried_count = task.tried_count.max(number + 1);
             held_bytes += reply.size_bytes();
-            let last = (self.commands.len() + usize::from(command.is_some())).saturating_sub(1);
-            ran.push(Ran { reply, has_command: command.is_some(), command: last });
-            if let Some(mut command) = command {
-                if let Some(id) = task.receipts() {
-                    let replies = task.replies.iter().chain(ran.iter().map(|ran| &ran.reply));
-                    let replies = replies.zip(task.jobs()).skip(receipted_count);
-                    let note = wire::encode_replies(replies, RECEIPT_BYTES_MAX);
-                    self.commands_bytes += note.len();
-                    (command.receipt, receipted_count) = (Some((id, note)), number + 1);
-                }
-                self.commands_bytes += command.command.len();
-                self.commands.push(command);
-                self.is_full |= !self.tip.is_exact() || self.commands_bytes >= ROUND_BYTES_MAX;
+            let has_command = commands.is_some();
+            if let Some(Commands { earlier, last }) = commands {
+                earlier.into_iter().chain([last]).for_each(|command| self.add_command(command));
             }
+            ran.push(Ran { reply, has_command, command: self.commands.len().saturating_sub(1) });
+            if let Some(id) = task.receipts().filter(|_| has_command) {
+                let replies = task.replies.iter().chain(ran.iter().map(|ran| &ran.reply));
+                let note = wire::encode_replies(replies.zip(task.jobs()).skip(receipted_count), RECEIPT_BYTES_MAX);
+                self.commands_bytes += note.len();
+                self.commands.last_mut().expect("it was added").receipt = Some((id, note));
+                receipted_count = number + 1;
+            }
+            self.is_full |=
+                (has_command || self.tip.is_spoiled) && !self.tip.is_exact() || self.commands_bytes >= ROUND_BYTES_MAX;
             self.is_full |= is_slow || self.started.elapsed() >= RUN_TIME_MAX;
         }
         ran
     }
 
-    /// Returns the reply to a job, and its command if it writes.
+    fn add_command(&mut self, op: Bytes) {
+        let rules = self.users.version;
+        let command = if rules == Index::ZERO { op } else { Op::encode_under(rules, &op).into() };
+        self.commands_bytes += command.len();
+        self.commands.push(DerivedCommand::new(command));
+    }
+
+    /// Returns the reply to a job, and its commands if it writes.
     fn run_job(
         &mut self,
         runner: &mut Runner,
         task: &mut Task,
         number: usize,
         held_bytes: usize,
-    ) -> (Frame, Option<DerivedCommand>) {
+    ) -> (Frame, Option<Commands>) {
         let started = Instant::now();
         let (draft, reply, took_before, guard) = match task.kept.remove(&number) {
             Some(Kept::Reply(reply)) => return (discard(task, number, reply), None),
@@ -212,7 +219,7 @@ impl<'a> Round<'a> {
                 (*draft, reply, took, Guard::LaterLock)
             }
             _ => {
-                let mut draft = self.tip.draft();
+                let mut draft = self.tip.draft(self.node.options.request_bytes_max);
                 draft.hold(held_bytes);
                 match runner.run(self.node, &self.users, draft, &task.jobs()[number]) {
                     Ok((draft, reply)) => (draft, reply, Duration::ZERO, Guard::Lock),
@@ -221,17 +228,15 @@ impl<'a> Round<'a> {
             }
         };
         self.needs_time |= self.tip.needs_time(&draft);
-        let command = match draft.has_written().then(|| self.tip.add(&draft, guard)).transpose() {
-            Ok(command) => command,
+        let commands = match draft.has_written().then(|| self.tip.add(&draft, guard)).transpose() {
+            Ok(commands) => commands,
             Err(reply) => return (discard(task, number, reply), None),
         };
         let took = started.elapsed().max(took_before);
         if took >= RUN_TIME_MAX {
             task.kept.insert(number, Kept::Slow { draft: Box::new(draft), reply: reply.clone(), took });
         }
-        let rules = self.users.version;
-        let under_rules = |op: Bytes| if rules == Index::ZERO { op } else { Op::encode_under(rules, &op).into() };
-        (reply, command.map(under_rules).map(DerivedCommand::new))
+        (reply, commands)
     }
 
     /// What became of each command. A round without commands has one result, which says whether
@@ -290,7 +295,7 @@ fn settle(
     }
     if is_unknown {
         task.end(Rest::Unknown);
-    } else if task.next_job().is_none() {
+    } else if task.next_job().is_none() || task.replies.len() > before && task.replies_bytes > REPLIES_BYTES_MAX {
         answers.push(task.into_answer(Rest::NotExecuted));
     } else if task.failed_rounds > 0 && node.backend.obstacle() == Some(Obstacle::DiskFull) {
         task.refuse(&errors::write_error(node, WriteError::DiskFull));

@@ -52,8 +52,8 @@ const LEVEL_TIME_MAX: Duration = Duration::from_secs(2);
 const LEVEL_PAUSE: Duration = Duration::from_millis(5);
 
 /// Starts the thread. It ends when no more orders can arrive.
-pub(crate) fn start(node: Weak<Node>, arrivals: Receiver<Order>, switch: Arc<KillSwitch>, script_time_max: Duration) {
-    let (runtime, limits) = (Handle::current(), Limits::of(script_time_max));
+pub(crate) fn start(node: Weak<Node>, arrivals: Receiver<Order>, switch: Arc<KillSwitch>, limits: Limits) {
+    let runtime = Handle::current();
     std::thread::Builder::new()
         .name("kv-script".to_owned())
         .stack_size(STACK_BYTES)

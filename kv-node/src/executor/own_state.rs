@@ -88,7 +88,7 @@ fn run_job(
     if tip.breaks_watch(node, &job.work) {
         return Step::Read(Frame::NullArray);
     }
-    let mut draft = tip.draft();
+    let mut draft = tip.draft(node.options.request_bytes_max);
     draft.hold(task.replies_bytes);
     let (draft, reply) = match runner.run(node, users, draft, job) {
         Ok(ran) => ran,
@@ -102,7 +102,7 @@ fn run_job(
         };
     }
     let command = match tip.add(&draft, Guard::Conditions) {
-        Ok(command) => command,
+        Ok(commands) => commands.last,
         Err(refusal) => return Step::Read(refusal),
     };
     match runtime.block_on(node.submit(vec![command], users.version)).remove(0) {

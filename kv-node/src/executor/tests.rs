@@ -334,7 +334,7 @@ fn heavy_ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
     store.set_level(3);
     let (mut tip, value) = (Tip::new(store.fork(), Index::new(1), 1000), vec![0; COMMAND_BYTES_MAX / 2]);
     for (keys, is_refused) in [(&["a", "a", "a"][..], false), (&["a", "b"], true)] {
-        let mut draft = tip.draft();
+        let mut draft = tip.draft(512 << 20);
         for key in keys {
             let (condition, deadline) = (Condition::Always, Deadline::None);
             let op = Op::Put { key: key.as_bytes(), value: &value, condition, deadline, want_previous: false };
@@ -344,23 +344,23 @@ fn heavy_ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
     }
     assert!(tip.state().get(b"b").is_none(), "the next job sees nothing of a refused one");
 
-    let mut draft = tip.draft();
+    let mut draft = tip.draft(512 << 20);
     (0..66_000).for_each(|_| write(&mut draft, &Op::Increment { key: b"n", by: 1 }, &["n"]));
-    assert!(tip.add(&draft, Guard::Lock).expect("it fits").len() < 100);
+    assert!(tip.add(&draft, Guard::Lock).expect("it fits").last.len() < 100);
     assert_eq!(tip.state().get(b"n").expect("it is set").value, b"66000");
 }
 
 #[test]
 fn heavy_ops_that_exceed_a_limit_only_together_become_final_values() {
     let mut tip = Tip::new(store_with(&Op::Clear), Index::new(1), 1000);
-    let mut draft = tip.draft();
+    let mut draft = tip.draft(512 << 20);
     let (large, removal) = (Op::SetRange { key: b"a", offset: 15 << 20, value: b"x" }, Op::Take { key: b"a" });
     write(&mut draft, &Op::Increment { key: b"n", by: 1 }, &["n"]);
     assert!(draft.is_light());
     (0..3).for_each(|_| [&large, &removal].into_iter().for_each(|op| write(&mut draft, op, &["a"])));
     assert!(!draft.is_light(), "the outcomes of one transaction cannot hold three such values");
     let mut replica = tip.state().fork();
-    let command = tip.add(&draft, Guard::Lock).expect("its final values fit");
+    let command = tip.add(&draft, Guard::Lock).expect("its final values fit").last;
     assert!(!replica.apply(Index::new(2), 1000, &command).is_failure());
     assert_eq!(replica.get(b"n").expect("it is set").value, b"1");
 }
@@ -382,10 +382,10 @@ fn a_deadline_that_passes_before_a_late_entry_removes_what_later_ops_have_writte
     ] {
         let mut store = store_with(&put(b"k", Deadline::None));
         let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
-        let mut draft = tip.draft();
+        let mut draft = tip.draft(512 << 20);
         write(&mut draft, &first, &["k"]);
         write(&mut draft, &Op::Increment { key: b"k", by: 1 }, &["k"]);
-        store.apply(Index::new(2), 1300, &tip.add(&draft, Guard::Conditions).expect("it fits"));
+        store.apply(Index::new(2), 1300, &tip.add(&draft, Guard::Conditions).expect("it fits").last);
         let left = store.get(b"k").map(|pair| pair.value.to_vec());
         assert_eq!(left, is_left.then(|| b"2".to_vec()), "{first:?}");
     }
@@ -397,10 +397,10 @@ fn conditions_may_need_a_higher_level_than_the_state_has() {
     let mut store = store_with(&Op::Clear);
     store.set_level(1);
     let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
-    let mut draft = tip.draft();
+    let mut draft = tip.draft(512 << 20);
     draft.read_all(Space::ZERO);
     write(&mut draft, &put(b"k", Deadline::None), &["k"]);
-    let command = tip.add(&draft, Guard::Conditions).expect("it fits");
+    let command = tip.add(&draft, Guard::Conditions).expect("it fits").last;
     store.set_level(2);
     assert!(matches!(store.apply(Index::new(2), 1000, &command), Outcome::Transaction { held: true, .. }));
 }
@@ -409,12 +409,12 @@ fn conditions_may_need_a_higher_level_than_the_state_has() {
 #[test]
 fn ttls_in_final_values_count_from_the_time_of_the_entry() {
     let mut store = store_with(&put(b"old", Deadline::At(9000)));
-    let mut draft = Tip::new(store.fork(), Index::new(1), 1000).draft();
+    let mut draft = Tip::new(store.fork(), Index::new(1), 1000).draft(512 << 20);
     write(&mut draft, &put(b"in", Deadline::In(500)), &["in"]);
     write(&mut draft, &put(b"at", Deadline::At(5000)), &["at"]);
     write(&mut draft, &Op::Increment { key: b"old", by: 1 }, &["old"]);
     write(&mut draft, &Op::Copy { from: b"in", to: b"copy", if_absent: false, remove_source: false }, &["in", "copy"]);
-    let command = Tip::new(store.fork(), Index::new(1), 1300).add(&draft, Guard::LaterLock).expect("it fits");
+    let command = Tip::new(store.fork(), Index::new(1), 1300).add(&draft, Guard::LaterLock).expect("it fits").last;
     assert!(matches!(store.apply(Index::new(2), 1300, &command), Outcome::Transaction { held: true, .. }));
     let deadlines = ["in", "at", "old", "copy"].map(|key| store.get(key.as_bytes()).expect("it is set").deadline_ms);
     assert_eq!(deadlines, [Some(1800), Some(5000), Some(9000), Some(1800)]);
@@ -429,7 +429,7 @@ fn a_slow_job_is_valid_until_something_that_it_has_read_changes() {
         later
     };
     let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
-    let mut draft = tip.draft();
+    let mut draft = tip.draft(512 << 20);
     ["read", "absent"].into_iter().for_each(|key| draft.read(Space::ZERO, key.into()));
     assert!(draft.is_valid_in(&later(put(b"other", Deadline::None), 1999)));
     assert!(!draft.is_valid_in(&later(put(b"other", Deadline::None), 2000)), "the key has expired");
@@ -440,10 +440,10 @@ fn a_slow_job_is_valid_until_something_that_it_has_read_changes() {
     assert!(!draft.is_valid_in(&later(put(b"other", Deadline::None), 1000)));
 
     // Another entry has the index that an earlier job of the round would have had.
-    let mut earlier = tip.draft();
+    let mut earlier = tip.draft(512 << 20);
     write(&mut earlier, &put(b"read", Deadline::None), &["read"]);
-    tip.add(&earlier, Guard::Lock).expect("it fits");
-    let mut draft = tip.draft();
+    tip.add(&earlier, Guard::Lock).expect("it fits").last;
+    let mut draft = tip.draft(512 << 20);
     draft.read(Space::ZERO, "read".into());
     assert!(!draft.is_valid_in(&later(Op::Append { key: b"read", value: b"x" }, 1000)));
 }
@@ -472,7 +472,7 @@ fn final_values_follow_keys_through_swaps_and_flushes() {
     };
     for chosen in 0..1 << ops.len() {
         let mut store = store_with(&put(b"a", Deadline::At(9000)));
-        let mut draft = Tip::new(store.fork(), Index::new(1), 1000).draft();
+        let mut draft = Tip::new(store.fork(), Index::new(1), 1000).draft(512 << 20);
         for (_, op) in ops.iter().enumerate().filter(|(at, _)| chosen >> at & 1 == 1) {
             draft.apply(op.encode().expect("short").into(), Space::ZERO, || None);
         }
@@ -488,11 +488,11 @@ fn an_op_that_the_cluster_does_not_know_is_logged_as_the_bytes_that_it_changes()
     let mut store = store_with(&Op::SetRange { key: b"k", offset: 9999, value: b"x" });
     store.set_level(3);
     let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
-    let mut draft = tip.draft();
+    let mut draft = tip.draft(512 << 20);
     let field = BitField { offset: 8 * 500, bits: 8, is_signed: false };
     let steps = vec![BitStep { field, change: FieldChange::Set(7), overflow: FieldOverflow::Wrap }];
     write(&mut draft, &Op::ChangeBits { key: b"k", steps }, &["k"]);
-    let command = tip.add(&draft, Guard::Lock).expect("it fits");
+    let command = tip.add(&draft, Guard::Lock).expect("it fits").last;
     assert!(command.len() < 20 && Op::level_of(&command) == 1, "{:?}", Op::decode(&command));
     store.apply(Index::new(2), 1000, &command);
     assert_eq!(field.read(store.get(b"k").expect("it is set").value), 7);

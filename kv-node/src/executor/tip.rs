@@ -1,8 +1,9 @@
 //! The state after the jobs of a round so far, and the command that each job becomes.
 //!
 //! A command has the job's ops. If they do not fit into an entry, or into the limits of a
-//! transaction, it has the final values of the keys instead. The next job gets the state that
-//! results from the encoded command, so it sees what the replicas will have.
+//! transaction, it has the final values of the keys instead. If that fails too, the ops span
+//! several entries, as [parts](Op::Part). The next job gets the state that results from the encoded
+//! command, so it sees what the replicas will have.
 
 use std::collections::HashSet;
 
@@ -10,15 +11,18 @@ use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{Failure, Index, Op, OpError, Outcome, ReadView, Space, Store};
 
-use super::draft::Draft;
+use super::draft::{Draft, OPS_BYTES_MAX};
 use crate::node::Node;
 use crate::node::errors::reply_to_write;
 use crate::node::jobs::Work;
-use crate::node::submit::LEVEL_OF_DATABASES;
+use crate::node::submit::{LEVEL_OF_DATABASES, LEVEL_OF_PARTS};
 use crate::resp::Frame;
 
 /// What [`Op::encode_under`] adds to a command at most.
 const RULES_BYTES_MAX: usize = 11;
+
+/// The size of a part. Followers get heartbeats between two of them.
+const PART_BYTES: usize = 512 << 10;
 
 /// How much later than this state the time of an entry is taken to be at most, with and without a
 /// lock on the end of the log.
@@ -42,6 +46,17 @@ pub(super) struct Tip {
     applied: Index,
     /// The index of the last op. It means nothing outside of this copy.
     index: Index,
+    /// Whether replicas may have another state after the last command.
+    pub(super) is_spoiled: bool,
+}
+
+/// The commands of a job.
+#[derive(Debug, PartialEq)]
+pub(super) struct Commands {
+    /// The parts before the last one, if it spans entries.
+    pub(super) earlier: Vec<Bytes>,
+    /// The one that executes it.
+    pub(super) last: Bytes,
 }
 
 /// What makes sure that a command meets the state that its job has read.
@@ -64,15 +79,15 @@ impl Tip {
         state.advance_clock(now_ms);
         // Permissions are checked for each request, against the users of this state.
         state.ignore_rules();
-        Tip { state, before_expiry, written: Some(Vec::new()), applied, index: applied }
+        Tip { state, before_expiry, written: Some(Vec::new()), applied, index: applied, is_spoiled: false }
     }
 
     pub(super) fn state(&self) -> &Store {
         &self.state
     }
 
-    pub(super) fn draft(&self) -> Draft {
-        Draft::new(self.state.fork(), self.applied, self.index)
+    pub(super) fn draft(&self, bytes_max: usize) -> Draft {
+        Draft::new(self.state.fork(), self.applied, self.index, bytes_max)
     }
 
     /// Whether a job depends on time that no entry has confirmed. Then it counts only after one.
@@ -92,38 +107,61 @@ impl Tip {
             || node.store().is_some_and(|store| store.may_have_written(&keys, until))
     }
 
-    /// Whether replicas accept every command that this copy has accepted. Below level 4 the memory
-    /// limit could still refuse one, so no other job may build on it.
+    /// Whether replicas will have this state, so that another job may build on it. Below level 4
+    /// the memory limit could still refuse a command.
     pub(super) fn is_exact(&self) -> bool {
-        self.state.memory_limit_bytes().is_none() || self.state.level() >= LEVEL_OF_DATABASES
+        !self.is_spoiled && (self.state.memory_limit_bytes().is_none() || self.state.level() >= LEVEL_OF_DATABASES)
     }
 
-    /// Adds the writes of a job. Returns its command, or the reply if no entry can hold them.
-    pub(super) fn add(&mut self, draft: &Draft, guard: Guard) -> Result<Bytes, Frame> {
+    /// Adds the writes of a job. Returns its commands, or the reply if the log cannot take them.
+    pub(super) fn add(&mut self, draft: &Draft, guard: Guard) -> Result<Commands, Frame> {
         match (&mut self.written, draft.writes().keys()) {
             (Some(written), Some(keys)) => written.extend(keys.cloned()),
             _ => self.written = None,
         }
         let margin_ms = if guard == Guard::Conditions { UNLOCKED_DELAY_MAX_MS } else { LOCKED_DELAY_MAX_MS };
-        let ops = draft.ops((guard != Guard::Lock).then(|| self.state.clock_ms().saturating_add(margin_ms)));
+        let latest_ms = (guard != Guard::Lock).then(|| self.state.clock_ms().saturating_add(margin_ms));
+        let (before_bytes, ceiling_bytes) = (self.state.memory_bytes(), self.state.memory_ceiling_bytes());
+        let (evicts, evicted_count) = (self.state.writes_evict(), self.state.evicted_count());
+        let (commands, after_bytes) = match self.add_as_one_entry(draft, guard, latest_ms) {
+            Ok(last) => (Commands { earlier: Vec::new(), last }, self.state.memory_bytes()),
+            Err(refusal) if guard == Guard::Conditions || self.state.level() < LEVEL_OF_PARTS => return Err(refusal),
+            // Parts are not applied here, which would take as long as the job.
+            Err(_) => {
+                let parts = parts(draft, latest_ms)?;
+                self.is_spoiled = true;
+                let makes_room = evicts && !self.state.eviction_policy().is_volatile();
+                (parts, before_bytes + if makes_room { 0 } else { draft.growth_bytes() })
+            }
+        };
+        // The job was checked when it ran. But other writes may have taken the room since, and a
+        // cache may have had too little to evict.
+        let is_checked = if evicts { ceiling_bytes < Some(before_bytes) } else { guard == Guard::LaterLock };
+        let is_full = is_checked
+            && !draft.is_exempt()
+            && ceiling_bytes.is_some_and(|ceiling| after_bytes > ceiling.max(before_bytes));
+        // The keys that an entry evicts depend on its index.
+        self.is_spoiled |= is_full || evicts && self.state.evicted_count() > evicted_count;
+        if is_full { Err(reply_to_write(Outcome::OutOfMemory)) } else { Ok(commands) }
+    }
+
+    /// After an error the state is as before.
+    fn add_as_one_entry(&mut self, draft: &Draft, guard: Guard, latest_ms: Option<u64>) -> Result<Bytes, Frame> {
+        let ops = draft.ops_of_one_entry(latest_ms);
         if let (Some(ops), Guard::Lock, None) = (ops, guard, self.state.memory_limit_bytes())
             && let Some(command) = self.same_as(draft, ops)
         {
             (self.state, self.index) = (draft.state().fork(), draft.index());
             return Ok(command);
         }
-        let memory_bytes_max = self.state.memory_ceiling_bytes().unwrap_or(u64::MAX).max(self.state.memory_bytes());
-        let command = match ops.and_then(decode_all).map(|ops| self.apply(draft, Ok(ops), guard)) {
-            Some(Ok(command)) => command,
-            Some(Err(refusal)) if draft.has_written_collection() => return Err(refusal),
+        match ops.and_then(decode_all).map(|ops| self.apply(draft, Ok(ops), guard)) {
+            Some(Ok(command)) => Ok(command),
+            Some(Err(refusal)) if draft.has_written_collection() => Err(refusal),
             None if draft.has_written_collection() => {
-                return Err(Frame::error(if draft.ops(None).is_some() { TOO_LATE } else { TOO_MANY_OPS }));
+                Err(Frame::error(if draft.ops_of_one_entry(None).is_some() { TOO_LATE } else { TOO_MANY_OPS }))
             }
-            _ => self.apply(draft, draft.final_values(), guard)?,
-        };
-        // Other writes may have taken the room since the job ran.
-        let is_full = guard == Guard::LaterLock && !draft.is_exempt() && self.state.memory_bytes() > memory_bytes_max;
-        if is_full { Err(reply_to_write(Outcome::OutOfMemory)) } else { Ok(command) }
+            _ => self.apply(draft, draft.final_values(), guard),
+        }
     }
 
     /// A command that is certain to have the draft's result, so that it need not be applied.
@@ -167,6 +205,22 @@ impl Tip {
             Err(error) => Err(Frame::error(format!("ERR {error}"))),
         }
     }
+}
+
+fn parts(draft: &Draft, latest_ms: Option<u64>) -> Result<Commands, Frame> {
+    let ops = draft.ops(latest_ms).ok_or_else(|| match draft.ops(None) {
+        Some(_) => Frame::error(TOO_LATE),
+        None => Frame::error(format!(
+            "ERR its writes exceed the size limit: {} MiB, and half of --max-request-memory; nothing was written",
+            OPS_BYTES_MAX >> 20
+        )),
+    })?;
+    let mut earlier: Vec<Bytes> = Op::encode_parts(ops, PART_BYTES).into_iter().map(Bytes::from).collect();
+    if let Some(long) = earlier.iter().find(|part| !fits(part.len())) {
+        return Err(too_long(long.len()));
+    }
+    let last = earlier.pop().expect("the job has written");
+    Ok(Commands { earlier, last })
 }
 
 fn decode_all(ops: &[Bytes]) -> Option<Vec<Op<'_>>> {

@@ -4,7 +4,9 @@
 //! nothing yet: it gets the error, and may catch it.
 //!
 //! The memory limit is checked once, at the end: the unit is discarded if the state has grown and
-//! is above the limit. The flags of a script change that, as in Redis:
+//! is above the limit. Meanwhile each op must keep the
+//! [budget](kv_store::Store::entry_budget_bytes), whatever the flags are. These change the rest, as
+//! in Redis:
 //!
 //! | first line | first write | memory limit |
 //! |---|---|---|
@@ -44,14 +46,14 @@ enum Script {
 impl Unit {
     pub(super) fn begin(mut draft: Draft, is_transaction: bool) -> Self {
         draft.limit_each_op(!is_transaction);
-        let memory_bytes_max = draft.ceiling_bytes.unwrap_or(u64::MAX).max(draft.state().memory_bytes());
+        let memory_bytes_max = draft.ceiling_bytes().unwrap_or(u64::MAX).max(draft.state().memory_bytes());
         Unit { draft, is_transaction, memory_bytes_max, script: Script::Counted }
     }
 
     pub(super) fn begin_script(&mut self, options: Options) {
         if options.are_given {
             self.decide(options.allow_oom);
-        } else if self.draft.memory_limit_bytes().is_some() {
+        } else if self.draft.ceiling_bytes().is_some() {
             self.script = Script::Undecided;
         }
     }

@@ -22,6 +22,9 @@ use crate::node::tracking::Tracking;
 use crate::node::transaction::{Executed, Transaction};
 use crate::resp::Protocol;
 
+/// The memory of a subscription, beside its name.
+const SUBSCRIPTION_BYTES: usize = 200;
+
 /// The state of a connection. Commands change it; the session owns it.
 pub(crate) struct Client {
     /// What other connections can see of this one.
@@ -129,6 +132,15 @@ impl Client {
 
     pub(crate) fn id(&self) -> u64 {
         self.connection.id
+    }
+
+    /// About how much memory its earlier requests still take.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let queued_bytes = self.transaction.as_ref().map_or(0, |transaction| transaction.held_bytes);
+        queued_bytes
+            + self.watched.held_bytes
+            + self.subscriptions.bytes
+            + self.subscriptions.len() * SUBSCRIPTION_BYTES
     }
 
     /// Whether there are users other than the one that everyone is at first.

@@ -74,6 +74,7 @@ impl Connections {
         let open = self.0.lock();
         let Some(open) = open.get(&id) else { return false };
         open.connection.is_killed.store(true, Relaxed);
+        open.connection.killed.notify_one();
         open.stop.cancel();
         true
     }
@@ -129,8 +130,9 @@ pub(crate) struct Connection {
     pub(crate) endpoints: Endpoints,
     started: Instant,
     names: Mutex<Names>,
-    /// Whether it is closed by `CLIENT KILL`.
+    /// Whether it is closed by `CLIENT KILL`, or [evicted](super::buffers).
     is_killed: AtomicBool,
+    killed: Notify,
     /// Whether its session ends, so that no command may block.
     is_ending: AtomicBool,
     /// Whether that is because its input has ended.
@@ -167,7 +169,7 @@ pub(crate) struct Activity {
     pub(crate) is_read_only: AtomicBool,
     /// Whether it has sent a command that needs a quorum.
     pub(crate) uses_data: AtomicBool,
-    /// Accepted from the client, and shown. No client is evicted here.
+    /// Set by `CLIENT NO-EVICT`.
     pub(crate) is_never_evicted: AtomicBool,
     /// Whether its requests do not count as uses of their keys.
     pub(crate) touches_nothing: AtomicBool,
@@ -206,6 +208,7 @@ impl Connection {
                 library_version: Bytes::new(),
             }),
             is_killed: AtomicBool::new(false),
+            killed: Notify::new(),
             is_ending: AtomicBool::new(false),
             has_hung_up: AtomicBool::new(false),
             blocked: Mutex::new(None),
@@ -248,6 +251,13 @@ impl Connection {
 
     pub(crate) fn is_killed(&self) -> bool {
         self.is_killed.load(Relaxed)
+    }
+
+    /// Waits until it is killed. Only its session may call this.
+    pub(crate) async fn killed(&self) {
+        if !self.is_killed() {
+            self.killed.notified().await;
+        }
     }
 
     /// Notes that requests have arrived.

@@ -92,6 +92,9 @@ pub(crate) fn obstacle(node: &Node) -> Cow<'static, str> {
         Some(Obstacle::DiskFull) => DISK_FULL,
         Some(Obstacle::DiskStalled) => "CLUSTERDOWN this node's disk has stalled: use another node",
         Some(Obstacle::Diverged) => DIVERGED,
+        Some(Obstacle::Halted) => {
+            "CLUSTERDOWN this node has halted at a log entry that it cannot apply: see kv-node status"
+        }
         Some(Obstacle::OlderCopy) => {
             "CLUSTERDOWN this node's data directory is a stale copy (see its log for what to do): use another node"
         }

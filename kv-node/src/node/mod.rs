@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod availability;
 pub(crate) mod backups;
+pub(crate) mod buffers;
 mod calls;
 pub(crate) mod client;
 pub(crate) mod connections;
@@ -11,6 +12,7 @@ pub(crate) mod errors;
 pub(crate) mod eviction;
 pub(crate) mod export;
 pub(crate) mod followers;
+pub(crate) mod halt;
 pub(crate) mod jobs;
 pub(crate) mod listeners;
 pub(crate) mod mailbox;
@@ -22,6 +24,7 @@ pub(crate) mod preparation;
 pub(crate) mod presence;
 pub(crate) mod process;
 pub(crate) mod sentinel;
+pub(crate) mod settings;
 pub(crate) mod staleness;
 pub(crate) mod status;
 pub(crate) mod submit;
@@ -59,7 +62,7 @@ use crate::node::jobs::{JobQueue, StartExecutor, Unanswered};
 use crate::node::pause::Pause;
 use crate::node::staleness::Confirmed;
 use crate::node::status::history::History;
-use crate::script::Texts;
+use crate::script::{Limits, Texts};
 use crate::spec::Catalog;
 
 /// Default of [`NodeOptions::clients_count_max`].
@@ -95,6 +98,7 @@ pub struct Node {
     /// Empty unless a task [records](crate::node::status::history::record) it.
     pub(crate) history: History,
     pub(crate) connections: Connections,
+    pub(crate) buffers: buffers::Buffers,
     pub(crate) pause: Pause,
     pub(crate) cursors: Cursors,
     pub(crate) waiters: waiters::Waiters,
@@ -177,7 +181,11 @@ pub struct NodeOptions {
     pub advertised_address: Option<String>,
     /// The number of databases that clients of this node can select.
     pub databases_count: u32,
-    /// How long a script may run. Then it is stopped, and has written nothing.
+    /// Most memory for one request: for its replies, and in a script also for the interpreter and
+    /// for its writes. The requests that wait may have twice as much together.
+    pub request_bytes_max: usize,
+    /// How long a script may run, unless the cluster has a setting for it. Then it is stopped, and
+    /// has written nothing.
     pub script_time_max: Duration,
     /// How this node serves clients while it is a follower.
     pub follower_mode: FollowerMode,
@@ -228,6 +236,7 @@ impl Default for NodeOptions {
             clients_count_max: CLIENTS_COUNT_MAX,
             unread_bytes_max: 256 << 20,
             unread_bytes_total_max: 1 << 30,
+            request_bytes_max: 512 << 20,
             advertised_address: None,
             follower_mode: FollowerMode::Forward,
             lease_reads: false,
@@ -264,6 +273,7 @@ impl Node {
             about,
             client_permits: Arc::new(Semaphore::new(clients_count_max)),
             backup_permits: Arc::new(Semaphore::new(BACKUPS_COUNT_MAX)),
+            buffers: buffers::Buffers::new(&options),
             options,
             counters: Counters::default(),
             slow: Slow::default(),
@@ -334,8 +344,9 @@ impl Node {
 
     /// Runs scripts. Its thread starts with the first one.
     pub(crate) fn executor(&self) -> &JobQueue {
-        self.executor
-            .get_or_init(|| JobQueue::start(self.start_executor, self.me.clone(), self.options.script_time_max))
+        let limits =
+            Limits { time_max: self.options.script_time_max, memory_bytes_max: self.options.request_bytes_max };
+        self.executor.get_or_init(|| JobQueue::start(self.start_executor, self.me.clone(), limits))
     }
 
     /// The replicated store, if the backend is one.

@@ -28,10 +28,11 @@ const OP_BYTES_MAX: usize = 64 << 10;
 const PEER_TIME: Duration = Duration::from_millis(200);
 /// A result is kept for three times as long as it took to build, and this much more.
 const KEPT_TIME: Duration = Duration::from_secs(1);
-/// A result that is built so quickly is small, and is kept without a permit.
-const QUICK_TIME: Duration = Duration::from_millis(100);
+/// How often it looks whether apply has taken the result.
+const TAKEN_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A permit for each result that a node may build or keep. They count against no memory limit.
+/// A permit for each result that a node may build or keep. Each is within the budget of an
+/// entry.
 pub(crate) struct Preparations(Arc<Semaphore>);
 
 impl Default for Preparations {
@@ -60,16 +61,20 @@ impl Node {
         }
     }
 
-    /// Builds the result of an op on this node, and keeps it for a while.
+    /// Builds the result of an op on this node, and keeps it until apply takes it, or for a while.
     pub(super) async fn prepare(&self, op: Bytes) {
         let Ok(permit) = Arc::clone(&self.preparations.0).try_acquire_owned() else { return };
         let Some((store, _)) = self.backend.barrier().await.ok().and_then(|_| self.backend.fork()) else { return };
         let started = Instant::now();
-        let build = move || (Store::prepare(&store, &op), (started.elapsed() > QUICK_TIME).then_some(permit));
-        let Ok(kept) = spawn_blocking(build).await else { return };
+        let Ok((prepared, permit)) = spawn_blocking(move || (Store::prepare(&store, &op), permit)).await else {
+            return;
+        };
+        let until = Instant::now() + 3 * started.elapsed() + KEPT_TIME;
         tokio::spawn(async move {
-            sleep(3 * started.elapsed() + KEPT_TIME).await;
-            drop(kept);
+            while !prepared.is_empty() && Instant::now() < until {
+                sleep(TAKEN_INTERVAL).await;
+            }
+            drop((prepared, permit));
         });
     }
 }

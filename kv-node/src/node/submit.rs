@@ -16,6 +16,8 @@ const LEVEL_TIME_MAX: Duration = Duration::from_secs(5);
 /// The feature level of the store that brings databases, ops on bits, and transactions that say how
 /// the memory limit applies to them.
 pub(crate) const LEVEL_OF_DATABASES: u16 = 4;
+/// The one that brings writes that span entries, and settings in backups.
+pub(crate) const LEVEL_OF_PARTS: u16 = 5;
 
 pub(super) const TOO_NEW: &str = "ERR this command is not available until the rolling upgrade is complete: 'kv-node status' shows \
      which node is not upgraded yet; nothing was written";

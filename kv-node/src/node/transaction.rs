@@ -13,6 +13,8 @@ const BYTES_MAX: usize = kv_repl::COMMAND_BYTES_MAX;
 pub(crate) struct Transaction {
     pub(crate) requests: Vec<Vec<Bytes>>,
     bytes: usize,
+    /// The memory of the batches that its requests came in.
+    pub(crate) held_bytes: usize,
     /// Whether a request may change the state.
     pub(crate) writes: bool,
     /// Whether a request was refused, so that nothing will be executed.

@@ -14,6 +14,9 @@ use kv_store::{Compare, Index, ReadView, Relation, Space, Target, Version};
 
 use crate::node::Node;
 
+/// The memory of a watch and its tracker, beside their copies of the key.
+const WATCH_BYTES: usize = 300;
+
 /// A key with the version that it must still have; 0.0 if it was absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Watched {
@@ -26,6 +29,8 @@ pub(crate) struct Watched {
 #[derive(Clone, Default)]
 pub(crate) struct Watches {
     keys: BTreeMap<(Space, Bytes), Watch>,
+    /// About how much memory they take.
+    pub(crate) held_bytes: usize,
     /// Whether a `WATCH` has failed. A transaction that was sent behind it must not run unguarded.
     pub(crate) is_incomplete: bool,
 }
@@ -59,6 +64,7 @@ impl Watches {
     /// Watches a key from the present state of this node on, unless it is watched already.
     pub(crate) fn add(&mut self, node: &Node, space: Space, key: &[u8]) {
         self.keys.entry((space, Bytes::copy_from_slice(key))).or_insert_with_key(|(_, key)| {
+            self.held_bytes += 2 * key.len() + WATCH_BYTES;
             // It begins before the version is read, so it misses nothing after that.
             let (tracker, mut watched) = (node.store().map(|store| Arc::new(store.track_key(space, key))), None);
             node.backend.read(&mut |state| watched = Some(Watched::in_state(state, space, key.clone())));

@@ -10,12 +10,16 @@
 //! Every length is checked against its limit first, and a length alone allocates nothing: the
 //! buffer grows with the bytes that arrive.
 
+mod oversized;
+
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
 use tokio_util::codec::Decoder;
 
+use self::oversized::{Fault, Rest};
 use super::inline::split_words;
 use super::parse_integer;
+pub(crate) use oversized::Oversized;
 
 /// Longest argument, in bytes. A little above the longest value, so that a value that is just too
 /// long is refused by its command, and the connection stays open.
@@ -31,6 +35,10 @@ pub const REQUEST_BYTES_MAX: usize = 48 << 20;
 const LOCKED_ARGUMENTS_COUNT_MAX: usize = 10;
 /// Most bytes of all these arguments together.
 const LOCKED_REQUEST_BYTES_MAX: usize = 16 << 10;
+
+/// Larger lengths and counts violate the protocol, as in Redis.
+const VALID_BULK_BYTES_MAX: i64 = 512 << 20;
+const VALID_COUNT_MAX: i64 = i32::MAX as i64;
 
 /// How much the read buffer may grow ahead of the bytes of a long argument.
 const RESERVE_BYTES_MAX: usize = 256 << 10;
@@ -92,13 +100,15 @@ pub enum RequestError {
 #[derive(Debug, Default)]
 pub struct RequestDecoder {
     partial: Option<Partial>,
+    /// What is still to come of an oversized request.
+    skipped: Option<Rest>,
     limits: Limits,
     /// The bytes that it has taken since the last look.
     taken_bytes: u64,
 }
 
 /// Limits of a request.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Limits {
     arguments_count_max: usize,
     request_bytes_max: usize,
@@ -121,7 +131,42 @@ impl RequestDecoder {
 
     /// Whether it has taken a part of a request.
     pub(crate) fn is_within_request(&self) -> bool {
-        self.partial.is_some()
+        self.partial.is_some() || self.skipped.is_some()
+    }
+
+    /// Whether it discards the rest of an oversized request.
+    pub(crate) fn is_skipping(&self) -> bool {
+        self.skipped.is_some()
+    }
+
+    /// The memory of the arguments that it has taken of an incomplete request.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.partial.as_ref().map_or(0, |partial| {
+            partial.request_bytes - partial.bulk_bytes.unwrap_or(0) + partial.arguments.capacity() * size_of::<Bytes>()
+        })
+    }
+
+    /// Like `decode`, but a request that is only too large is reported at once, and then discarded
+    /// as it arrives. Not so for a client that has yet to give the password.
+    pub(crate) fn decode_or_skip(
+        &mut self,
+        source: &mut BytesMut,
+    ) -> Result<Option<Result<Vec<Bytes>, Oversized>>, RequestError> {
+        match self.take_counted(source) {
+            Ok(request) => Ok(request.map(Ok)),
+            Err(Fault::Oversized(oversized, rest)) if self.limits == Limits::default() => {
+                (self.partial, self.skipped) = (None, Some(rest));
+                Ok(Some(Err(oversized)))
+            }
+            Err(fault) => Err(fault.into()),
+        }
+    }
+
+    fn take_counted(&mut self, source: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Fault> {
+        let before = source.len();
+        let request = self.take_request(source);
+        self.taken_bytes += (before - source.len()) as u64;
+        request
     }
 
     /// The bytes of all requests since the last call.
@@ -129,7 +174,13 @@ impl RequestDecoder {
         std::mem::take(&mut self.taken_bytes)
     }
 
-    fn take_request(&mut self, source: &mut BytesMut) -> Result<Option<Vec<Bytes>>, RequestError> {
+    fn take_request(&mut self, source: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Fault> {
+        if let Some(rest) = &mut self.skipped {
+            if !rest.discard(source)? {
+                return Ok(None);
+            }
+            self.skipped = None;
+        }
         loop {
             if let Some(partial) = &mut self.partial {
                 if !partial.fill(source)? {
@@ -172,10 +223,7 @@ impl Decoder for RequestDecoder {
     type Error = RequestError;
 
     fn decode(&mut self, source: &mut BytesMut) -> Result<Option<Vec<Bytes>>, RequestError> {
-        let before = source.len();
-        let request = self.take_request(source);
-        self.taken_bytes += (before - source.len()) as u64;
-        request
+        Ok(self.take_counted(source)?)
     }
 
     /// A client may disconnect in the middle of a request. That is not an error.
@@ -193,7 +241,7 @@ impl Partial {
     }
 
     /// Takes the arguments that `source` has. Returns whether the request is complete.
-    fn fill(&mut self, source: &mut BytesMut) -> Result<bool, ProtocolError> {
+    fn fill(&mut self, source: &mut BytesMut) -> Result<bool, Fault> {
         while self.missing_count > 0 {
             let bulk_bytes = match self.bulk_bytes {
                 Some(bulk_bytes) => bulk_bytes,
@@ -209,7 +257,7 @@ impl Partial {
             }
             let argument = source.split_to(bulk_bytes).freeze();
             if source[..2] != *b"\r\n" {
-                return Err(ProtocolError::InvalidBulkLength);
+                return Err(ProtocolError::InvalidBulkLength.into());
             }
             source.advance(2);
             self.arguments.push(argument);
@@ -219,38 +267,47 @@ impl Partial {
         Ok(true)
     }
 
-    fn take_bulk_header(&mut self, source: &mut BytesMut) -> Result<Option<usize>, ProtocolError> {
-        match source.first() {
-            None => return Ok(None),
-            Some(b'$') => {}
-            Some(&other) => return Err(ProtocolError::NotBulk(other)),
-        }
-        let Some(length) = take_header(source, ProtocolError::BulkHeaderTooLong, ProtocolError::InvalidBulkLength)?
-        else {
-            return Ok(None);
-        };
-        let bulk_bytes = usize::try_from(length).map_err(|_| ProtocolError::InvalidBulkLength)?;
+    fn take_bulk_header(&mut self, source: &mut BytesMut) -> Result<Option<usize>, Fault> {
+        let Some(bulk_bytes) = take_bulk_length(source)? else { return Ok(None) };
+        let oversized = |what| Fault::Oversized(what, Rest::within(bulk_bytes, self.missing_count));
         if bulk_bytes > BULK_BYTES_MAX {
-            return Err(ProtocolError::InvalidBulkLength);
+            return Err(oversized(Oversized::Argument { bytes: bulk_bytes }));
+        }
+        if self.request_bytes + bulk_bytes > self.request_bytes_max {
+            return Err(oversized(Oversized::Request));
         }
         self.request_bytes += bulk_bytes;
-        if self.request_bytes > self.request_bytes_max {
-            return Err(ProtocolError::RequestTooLong);
-        }
         self.bulk_bytes = Some(bulk_bytes);
         Ok(Some(bulk_bytes))
     }
 }
 
+/// Takes the header of an argument, and returns its length.
+fn take_bulk_length(source: &mut BytesMut) -> Result<Option<usize>, ProtocolError> {
+    match source.first() {
+        None => return Ok(None),
+        Some(b'$') => {}
+        Some(&other) => return Err(ProtocolError::NotBulk(other)),
+    }
+    match take_header(source, ProtocolError::BulkHeaderTooLong, ProtocolError::InvalidBulkLength)? {
+        None => Ok(None),
+        Some(length @ 0..=VALID_BULK_BYTES_MAX) => Ok(Some(length as usize)),
+        Some(_) => Err(ProtocolError::InvalidBulkLength),
+    }
+}
+
 /// Takes the header of an array and returns its count. As in Redis, a negative count is an empty
 /// request.
-fn take_array_header(source: &mut BytesMut, count_max: usize) -> Result<Option<usize>, ProtocolError> {
+fn take_array_header(source: &mut BytesMut, count_max: usize) -> Result<Option<usize>, Fault> {
     let Some(count) = take_header(source, ProtocolError::CountTooLong, ProtocolError::InvalidCount)? else {
         return Ok(None);
     };
+    if count > VALID_COUNT_MAX {
+        return Err(ProtocolError::InvalidCount.into());
+    }
     let count = usize::try_from(count).unwrap_or(0);
     if count > count_max {
-        return Err(ProtocolError::InvalidCount);
+        return Err(Fault::Oversized(Oversized::Count { count }, Rest::of(count)));
     }
     Ok(Some(count))
 }

@@ -176,15 +176,24 @@ impl Frame {
 
     /// About how much memory it takes.
     pub(crate) fn size_bytes(&self) -> usize {
+        self.measure(Bytes::len)
+    }
+
+    /// The same without the values that it shares, for example with the store.
+    pub(crate) fn owned_bytes(&self) -> usize {
+        self.measure(|bytes| if bytes.is_unique() { bytes.len() } else { 0 })
+    }
+
+    fn measure(&self, of: impl Fn(&Bytes) -> usize + Copy) -> usize {
         let content = match self {
             Frame::Integer(_) | Frame::Null | Frame::NullArray | Frame::Boolean(_) => 0,
             Frame::Simple(text) | Frame::Error(text) | Frame::Double(text) | Frame::BigNumber(text) => text.len(),
-            Frame::Bulk(bytes) | Frame::Encoded(bytes) | Frame::Verbatim { text: bytes, .. } => bytes.len(),
+            Frame::Bulk(bytes) | Frame::Encoded(bytes) | Frame::Verbatim { text: bytes, .. } => of(bytes),
             Frame::Array(items) | Frame::Set(items) | Frame::Push(items) | Frame::Several(items) => {
-                items.iter().map(Frame::size_bytes).sum()
+                items.iter().map(|item| item.measure(of)).sum()
             }
             Frame::Map(pairs) | Frame::Pairs(pairs) | Frame::Named(pairs) => {
-                pairs.iter().map(|(key, value)| key.size_bytes() + value.size_bytes()).sum()
+                pairs.iter().map(|(key, value)| key.measure(of) + value.measure(of)).sum()
             }
         };
         size_of::<Frame>() + content

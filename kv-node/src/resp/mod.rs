@@ -7,6 +7,7 @@ mod codec;
 mod frame;
 mod inline;
 
+pub(crate) use codec::Oversized;
 pub use codec::{
     ARGUMENTS_COUNT_MAX, BULK_BYTES_MAX, LINE_BYTES_MAX, ProtocolError, REQUEST_BYTES_MAX, RequestDecoder, RequestError,
 };

@@ -171,6 +171,10 @@ impl Machine {
         Ok((function, options))
     }
 
+    pub(super) fn set_time_max(&self, time_max: std::time::Duration) {
+        self.run.time_max.set(time_max);
+    }
+
     /// Runs a script. `Err` has the reply if it had to be stopped.
     pub(super) fn run(&mut self, script: &Call<'_>, host: SharedHost) -> std::result::Result<Frame, Frame> {
         self.run.begin();

@@ -165,6 +165,11 @@ impl Engine {
         Engine { limits, switch, machine: None }
     }
 
+    /// Sets the time limit of the next scripts.
+    pub(crate) fn set_time_max(&mut self, time_max: Duration) {
+        self.limits.time_max = time_max;
+    }
+
     /// Runs a script. `host` runs its commands, and is not kept afterwards.
     ///
     /// Returns the reply. It is an `Err` if the script had to be stopped, and then none of its
@@ -173,6 +178,7 @@ impl Engine {
         let machine = self.machine.get_or_insert_with(|| {
             Machine::new(self.limits, &self.switch).expect("a new interpreter has enough memory")
         });
+        machine.set_time_max(self.limits.time_max);
         machine.run(call, host)
     }
 }

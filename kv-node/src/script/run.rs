@@ -58,7 +58,7 @@ pub(super) struct Run {
     switch: Arc<KillSwitch>,
     runs_count: Cell<u64>,
     started: Cell<Instant>,
-    time_max: Duration,
+    pub(super) time_max: Cell<Duration>,
     /// The work until the next check of the clock.
     work_left: Cell<usize>,
     /// The instructions between two calls of the hook.
@@ -88,7 +88,7 @@ impl Run {
             switch,
             runs_count: Cell::new(0),
             started: Cell::new(Instant::now()),
-            time_max: limits.time_max,
+            time_max: Cell::new(limits.time_max),
             work_left: Cell::new(WORK_PER_CHECK),
             interval: Cell::new(0),
             memory: Memory::new(limits.memory_bytes_max),
@@ -131,8 +131,12 @@ impl Run {
             let Some(is_killed) = self.switch.is_killed() else { return Ok(()) };
             let reason = if is_killed {
                 "ERR Script killed by user with SCRIPT KILL...".to_owned()
-            } else if self.started.get().elapsed() >= self.time_max {
-                format!("ERR Script killed: it ran for more than {} ms; nothing was written", self.time_max.as_millis())
+            } else if self.started.get().elapsed() >= self.time_max.get() {
+                format!(
+                    "ERR Script killed: it ran for more than {} ms; nothing was written. CONFIG SET script-timeout-ms \
+                     changes this limit",
+                    self.time_max.get().as_millis()
+                )
             } else {
                 return Ok(());
             };

@@ -42,7 +42,7 @@ pub(super) fn memory(args: &ServeArgs) -> Finding {
         return Finding::skipped("memory", "cannot determine the amount of memory", "check it manually");
     };
     let limit = budgets::cgroup_limit_bytes();
-    judge_memory(total.min(limit.unwrap_or(u64::MAX)), args.data_bytes().max(args.max_memory))
+    judge_memory(total.min(limit.unwrap_or(u64::MAX)), args.data_bytes().max(args.first_settings.max_memory))
 }
 
 fn total_bytes(meminfo: &str) -> Option<u64> {

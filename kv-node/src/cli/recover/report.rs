@@ -24,6 +24,7 @@ pub(super) fn plan_to_json(plan: &RecoveryPlan) -> Value {
         "committed": plan.committed.get(),
         "log_last": plan.log_last.index.get(),
         "lost": lost.map(|lost| json!([lost.first.get(), lost.last.map(|last| last.get())])).collect::<Vec<_>>(),
+        "fatal": plan.fatal.map(|fatal| fatal.get()),
         "given_up_logs": plan.given_up_logs,
         "diverged": plan.is_diverged,
     })
@@ -69,8 +70,17 @@ impl fmt::Display for Shown<'_> {
 
 impl Shown<'_> {
     fn show_losses(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RecoveryPlan { last, committed, log_last, lost, given_up_logs, is_diverged, .. } = self.0;
+        let RecoveryPlan { last, committed, log_last, lost, fatal, given_up_logs, is_diverged, .. } = self.0;
         writeln!(f, "kv-node recover apply keeps the effect of every entry up to {}.", last.index)?;
+        if let Some(fatal) = fatal {
+            writeln!(
+                f,
+                "The node has halted at entry {fatal}. Recovery tries it again, and may die there. To discard it and \
+                 all later ones, up to entry {}, add --give-up-from {fatal}. If another node has applied them, they \
+                 may have been acknowledged to clients.",
+                log_last.index,
+            )?;
+        }
         if let Some(lost) = lost.first() {
             writeln!(
                 f,

@@ -5,6 +5,7 @@
 //! data would otherwise be open to all who reach the port.
 
 mod keys;
+mod settings;
 pub(super) mod users;
 
 use std::ffi::OsString;
@@ -116,18 +117,21 @@ pub(super) fn run(args: &RestoreArgs) -> ExitCode {
 }
 
 fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, RestoreError> {
-    let (mut read, mut warning) = (None, None);
+    let (mut read, mut warning, mut kept) = (None, None, Vec::new());
     Replica::<Store>::restore_saved(dir, args.id, Some(FOUNDING_MARK), |secret| {
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
         let (mut machine, (summary, findings)) = load(args, secret)?;
         let of_archive = machine.setting(SETTING).filter(|_| args.with_users).map(|users| users.to_vec());
+        kept = settings::kept_of(&machine);
         // The state of an archive becomes like that of a backup: the new cluster raises its level
-        // by itself, and has no settings.
+        // by itself, and has only the settings that are added here.
         machine.set_level(1);
         machine.replace_settings(b"");
         let mut saved = SavedState::of_backup(machine, &summary);
+        kept.iter()
+            .try_for_each(|(name, value)| settings::add(&mut saved, name.as_bytes(), value.as_bytes(), false))?;
         if let Some(users) = of_file.or(of_archive) {
-            users::add(&mut saved, &users)?;
+            settings::add(&mut saved, SETTING, &users, true)?;
             warning = users::are_open(&users).then_some(OPEN_USERS);
         } else if args.with_users {
             warning = Some(NO_USERS);
@@ -136,7 +140,7 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
         Ok(saved)
     })?;
     let (summary, findings) = read.expect("the state was read");
-    print_restored(&summary, findings.as_ref(), args.json);
+    print_restored(&summary, findings.as_ref(), &kept, args.json);
     if let Some(warning) = warning {
         print_error(format_args!("warning: {warning}"));
     }
@@ -164,18 +168,20 @@ fn to_cluster(args: &RestoreArgs, nodes: &str, prefix: &[u8]) -> Result<Option<F
 }
 
 /// `findings` are those of an archive's replay.
-fn print_restored(summary: &BackupSummary, findings: Option<&Findings>, as_json: bool) {
-    let Some(findings) = findings else { return print_summary(summary, as_json) };
+fn print_restored(summary: &BackupSummary, findings: Option<&Findings>, settings: &[(String, String)], as_json: bool) {
     if as_json {
         let mut json = summary_to_json(summary);
-        json["verified"] = findings.is_certain().into();
-        json["hash_matches_at"] = findings.matches_at.map(Index::get).into();
-        json["undecided"] = undecided_to_json(findings.undecided.values());
-        print_line(json);
-    } else {
-        print_summary(summary, false);
-        print_line(hash_line(findings.matches_at));
+        json["settings"] = settings.iter().cloned().collect();
+        if let Some(findings) = findings {
+            json["verified"] = findings.is_certain().into();
+            json["hash_matches_at"] = findings.matches_at.map(Index::get).into();
+            json["undecided"] = undecided_to_json(findings.undecided.values());
+        }
+        return print_line(json);
     }
+    print_summary(summary, false);
+    settings.iter().for_each(|(name, value)| print_line(format_args!("setting  {name} {}", value.escape_debug())));
+    findings.iter().for_each(|findings| print_line(hash_line(findings.matches_at)));
 }
 
 /// Why a replayed state may be wrong; `None` if nothing speaks against it.

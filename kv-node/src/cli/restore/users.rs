@@ -4,14 +4,11 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use kv_repl::{BoxError, SavedState};
-use kv_store::{Index, Op, Outcome, Store};
-use sha2::{Digest, Sha256};
+use kv_store::Index;
 
-use crate::auth::users::{DEFAULT_USER, SETTING, User, Users, merge_selectors};
+use crate::auth::users::{DEFAULT_USER, User, Users, merge_selectors};
 use crate::cli::remote::client::{Client, ClientError};
 use crate::command::catalog;
-use crate::node::access::in_force::SETTINGS_SINCE;
 use crate::resp::Frame;
 
 /// The users of a running cluster, as the contents of their file.
@@ -54,19 +51,6 @@ fn parse(file: &[u8]) -> Result<Users, String> {
 pub(super) fn are_open(users: &[u8]) -> bool {
     let users = Users::decode(catalog(), Index::ZERO, users);
     users.is_some_and(|users| users.get(DEFAULT_USER).is_some_and(|user| user.is_on && user.needs_no_password))
-}
-
-/// Makes a restored cluster begin with these users.
-pub(super) fn add(saved: &mut SavedState<Store>, users: &[u8]) -> Result<(), BoxError> {
-    let (state, op) = (&mut saved.state, Op::SetSetting { name: SETTING, value: Some(users), is_rule: true });
-    state.machine.set_level(SETTINGS_SINCE);
-    if state.machine.apply(state.last.index, state.clock_ms, &op.encode()?) != Outcome::Done {
-        return Err("the users exceed their total size limit".into());
-    }
-    saved.level = Some(SETTINGS_SINCE);
-    // Nodes that were restored with different users must not form one cluster.
-    saved.fingerprint = saved.fingerprint.map(|data| Sha256::digest([&data[..], users].concat()).into());
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,10 +1,14 @@
-//! Defaults of the output buffer limits. In a container they follow its memory limit: the kernel
-//! would otherwise kill the node before it disconnects a client that does not read.
+//! Defaults of the limits on what clients make a node hold. In a container they follow its memory
+//! limit: the kernel would otherwise kill the node before it disconnects a client that does not
+//! read.
 
 use std::fs;
 use std::path::Path;
 
 use crate::cli::settings::units::bytes;
+
+/// A request must be able to hold the largest value a few times.
+const REQUEST_BYTES_MIN: u64 = 64 << 20;
 
 /// Reads `--max-unread-bytes`; for clap.
 pub(super) fn of_one_client(text: &str) -> Result<u64, String> {
@@ -14,6 +18,12 @@ pub(super) fn of_one_client(text: &str) -> Result<u64, String> {
 /// Reads `--max-unread-bytes-total`; for clap.
 pub(super) fn of_all_clients(text: &str) -> Result<u64, String> {
     parse(text, 1 << 30, 8, cgroup_limit_bytes())
+}
+
+/// Reads `--max-request-memory`; for clap.
+pub(super) fn of_one_request(text: &str) -> Result<u64, String> {
+    let bytes = parse(text, 512 << 20, 4, cgroup_limit_bytes().map(|limit| limit.max(4 * REQUEST_BYTES_MIN)))?;
+    if bytes < REQUEST_BYTES_MIN { Err("expected at least 64mb".to_owned()) } else { Ok(bytes) }
 }
 
 /// `auto` is one of so many `parts` of the limit, up to `bytes_max`.

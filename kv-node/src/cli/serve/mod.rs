@@ -5,8 +5,8 @@ pub(super) mod client_tls;
 pub(super) mod data_directory;
 pub(super) mod drop_in;
 mod election_timeout;
+mod first_settings;
 pub(super) mod listen;
-pub(super) mod memory_limit;
 pub(super) mod open_files;
 pub(super) mod own_id;
 pub(super) mod password_file;
@@ -39,8 +39,8 @@ use tracing::{error, info, warn};
 use self::client_tls::{ClientTlsArgs, ClientTlsError};
 use self::drop_in::DropIn;
 use self::election_timeout::ElectionTimeout;
+use self::first_settings::FirstSettings;
 use self::listen::ListenAddress;
-use self::memory_limit::set_first_limit;
 use self::open_files::{TooFewFiles, make_room};
 use self::own_id::{OwnId, OwnIdError};
 use self::password_file::PasswordFileError;
@@ -65,6 +65,11 @@ const AFTER_HELP: &str = "Sizes accept kb, mb or gb, and durations ms, s, m or h
 
 /// If the data is read within this time, clients first connect to a node that is ready.
 const QUIET_START_MAX: Duration = Duration::from_millis(250);
+/// A node that stops writes no checkpoint to save less time at its next start.
+const REPLAY_TIME_MIN: Duration = Duration::from_millis(100);
+/// How long it waits for that checkpoint, and the rate that it expects.
+const LAST_CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(5);
+const CHECKPOINT_BYTES_PER_SECOND: f64 = 200e6;
 const THREADS_MAX: i64 = 1024;
 /// How long a client waits while the node knows that it cannot serve. Short, so that the client
 /// tries another node soon.
@@ -144,10 +149,8 @@ pub(super) struct ServeArgs {
     /// Defaults to half the number of CPUs
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=THREADS_MAX))]
     threads: Option<u16>,
-    /// Memory limit for the data, such as 100mb or 1gb; 0 for no limit. Applies at bootstrap only;
-    /// later, CONFIG SET maxmemory changes it on all nodes
-    #[arg(long, value_name = "SIZE", default_value = "0", value_parser = bytes)]
-    pub(super) max_memory: u64,
+    #[command(flatten)]
+    pub(super) first_settings: FirstSettings,
     #[command(flatten)]
     pub(super) protected_mode: ProtectedMode,
     /// Output buffer limit: maximum bytes of unread replies per client. A client that keeps sending
@@ -159,6 +162,10 @@ pub(super) struct ServeArgs {
     /// limit if that is less
     #[arg(long, value_name = "BYTES", default_value = "auto", value_parser = budgets::of_all_clients)]
     max_unread_bytes_total: u64,
+    /// Memory for one request: for its replies, and in a script also for Lua and for its writes.
+    /// auto is 512mb, or 1/4 of the cgroup's memory limit if that is less
+    #[arg(long, value_name = "BYTES", default_value = "auto", value_parser = budgets::of_one_request)]
+    max_request_memory: u64,
     /// Number of databases that clients can SELECT. Use the same on all nodes
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=i64::from(i32::MAX)))]
     databases: u32,
@@ -171,7 +178,8 @@ pub(super) struct ServeArgs {
     /// Master name that Sentinel clients ask for
     #[arg(long, value_name = "NAME", default_value = "mymaster")]
     sentinel_name: String,
-    /// Script timeout. A script that exceeds it is aborted and writes nothing
+    /// Script timeout. A script that exceeds it is aborted and writes nothing. CONFIG SET
+    /// script-timeout-ms overrides it on all nodes
     #[arg(long, value_name = "MS", default_value = "5s", value_parser = some_milliseconds)]
     script_timeout_ms: u64,
     /// Write a checkpoint after this much log. A large data set waits for a log of half its size,
@@ -300,6 +308,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let (id, peer_address) = args.id.find(&args.peers)?;
     let mut options = args.node_options()?;
     make_directory(&args.dir)?;
+    let is_restored = args.dir.join("checkpoints/restored").exists();
     let clients = listen("--listen", &args.listen).await?;
     let sentinels = listen_if_set("--sentinel-listen", &args.sentinel_listen).await?;
     options.sentinel_port = sentinels.first().and_then(|listener| Some(listener.local_addr().ok()?.port()));
@@ -339,9 +348,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     if is_reachable && !node.always_authenticates() {
         tokio::spawn(warn_if_open(node.clone(), replica.clone()));
     }
-    if args.max_memory > 0 {
-        tokio::spawn(set_first_limit(replica.clone(), args.max_memory));
-    }
+    tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored));
     let archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
     info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");
     service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));
@@ -374,6 +381,7 @@ async fn end(mut server: Server, replica: &Replica<Store>, archiving: Option<Arc
     let ending = async {
         // Clients first, because their last requests still need the replica.
         server.end().await;
+        spare_replay(replica).await;
         match archiving {
             Some(archiving) => archiving.shut_down().await,
             None => replica.shutdown().await,
@@ -382,6 +390,20 @@ async fn end(mut server: Server, replica: &Replica<Store>, archiving: Option<Arc
     tokio::select! {
         () = ending => info!("stopped"),
         () = signals.stop() => info!("stopped immediately after a second signal"),
+    }
+}
+
+/// Writes a checkpoint if that is much faster than it would be to apply the log again.
+async fn spare_replay(replica: &Replica<Store>) {
+    let bytes = replica.local(|store, _| store.memory_bytes());
+    let checkpoint_time = Duration::from_secs_f64(bytes as f64 / CHECKPOINT_BYTES_PER_SECOND);
+    let is_quick = 2 * checkpoint_time < LAST_CHECKPOINT_TIME_MAX;
+    if is_quick
+        && replica.replay_time() > REPLAY_TIME_MIN + 2 * checkpoint_time
+        && replica.obstacle().is_none_or(|obstacle| !obstacle.is_lasting())
+    {
+        // The log has everything anyway.
+        let _ = timeout(LAST_CHECKPOINT_TIME_MAX, replica.checkpoint()).await;
     }
 }
 
@@ -457,6 +479,8 @@ async fn start_replica(
     config.log_segment_bytes = args.log_segment_bytes;
     config.scrub_bytes_per_second = args.scrub_bytes_per_second;
     config.audit_bytes_per_second = args.audit_bytes_per_second;
+    config.outcome_bytes_max = args.max_request_memory;
+    config.halts_at_fatal_entries = true;
     config.raises_level = !args.hold_upgrade;
     config.raft = args.election_timeout_ms.raft_options(args.lease_reads);
     if args.drop_in.disconnects() {
@@ -517,6 +541,7 @@ impl ServeArgs {
             clients_count_max: make_room(self.max_clients as usize, self.log_files())?,
             unread_bytes_max: usize::try_from(self.max_unread_bytes).unwrap_or(usize::MAX),
             unread_bytes_total_max: usize::try_from(self.max_unread_bytes_total).unwrap_or(usize::MAX),
+            request_bytes_max: usize::try_from(self.max_request_memory).unwrap_or(usize::MAX),
             follower_mode: self.follower_mode,
             lease_reads: self.lease_reads,
             has_strict_ping: self.strict_ping,

@@ -4,14 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use self::Advice::{Absent, Command, Needless, Setting};
+use self::Advice::{Absent, Needless, Setting};
 
 #[derive(Clone, Copy)]
 enum Advice {
     /// A setting of `kv-node serve`, and a remark.
     Setting(&'static str, &'static str),
-    /// `CONFIG SET` takes the same name.
-    Command,
     /// Something else does the same.
     Other(&'static str),
     Needless(&'static str),
@@ -44,7 +42,8 @@ const DIRECTIVES: &[(&str, Advice)] = &[
     ("replica-announce-* slave-announce-* cluster-announce-*", Setting("advertise", "")),
     ("auto-aof-rewrite-*", Setting("checkpoint-log-bytes", "")),
     ("extended-redis-compatibility", Setting("announce-as-redis", "")),
-    ("maxmemory-policy notify-keyspace-events", Command),
+    ("maxmemory-policy", Setting("maxmemory-policy", "later CONFIG SET")),
+    ("notify-keyspace-events", Setting("notify-keyspace-events", "later CONFIG SET")),
     (
         "slowlog-log-slower-than slowlog-max-len latency-monitor-threshold",
         Advice::Other("CONFIG SET, on each node after each start"),
@@ -111,7 +110,7 @@ pub(in crate::cli) fn explain(text: &str) -> Option<Vec<String>> {
         let advice = advice(&name);
         has_known |= advice.is_some();
         if seen.insert(name.clone()) {
-            explained.push(format!("line {number}: {name}: {}", describe(&name, advice)));
+            explained.push(format!("line {number}: {name}: {}", describe(advice)));
         }
     }
     has_known.then_some(explained)
@@ -122,11 +121,10 @@ fn advice(name: &str) -> Option<Advice> {
     DIRECTIVES.iter().find(|(patterns, _)| patterns.split(' ').any(matches)).map(|(_, advice)| *advice)
 }
 
-fn describe(name: &str, advice: Option<Advice>) -> String {
+fn describe(advice: Option<Advice>) -> String {
     match advice {
         Some(Setting(setting, "")) => format!("use the setting {setting}"),
         Some(Setting(setting, remark)) => format!("use the setting {setting} ({remark})"),
-        Some(Command) => format!("use CONFIG SET {name}, once for the cluster"),
         Some(Advice::Other(other)) => format!("use {other}"),
         Some(Needless(reason)) => format!("not needed: {reason}"),
         Some(Absent(reason)) => format!("no equivalent: {reason}"),

@@ -5,7 +5,7 @@ use kv_store::{HashOp, HashRef, Kind, Outcome};
 
 use super::random::{self, Sample};
 use super::{COUNT, HASH, KEY, LINEAR, PER_ELEMENT, PER_RANGE, RANDOM, UNORDERED, bulk, cost_of, read, scan, slices};
-use crate::command::read::{COPIED_BYTES_MAX, TOO_MANY_ELEMENTS};
+use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::string::numbers::{OUT_OF_RANGE, decimal};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
@@ -248,13 +248,13 @@ fn read_field(request: &[Bytes], reply: fn(Option<&[u8]>) -> Frame) -> Result<Ac
     read(&request[1], 1, move |pair| Ok(reply(HashRef::of(pair)?.get(&field))))
 }
 
-fn get_many(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let fields = request[2..].to_vec();
+fn get_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (fields, bytes_max) = (request[2..].to_vec(), client.node.options.request_bytes_max);
     read(&request[1], fields.len(), move |pair| {
         let hash = HashRef::of(pair)?;
         let values: Vec<_> = fields.iter().map(|field| hash.get(field)).collect();
         // A field may be named many times.
-        if values.iter().flatten().map(|value| value.len()).sum::<usize>() > COPIED_BYTES_MAX {
+        if values.iter().flatten().map(|value| value.len()).sum::<usize>() > bytes_max {
             return Ok(Frame::error(TOO_MANY_ELEMENTS));
         }
         Ok(Frame::Array(values.into_iter().map(|value| value.map_or(Frame::Null, bulk)).collect()))
@@ -274,7 +274,7 @@ fn list(client: &Client, request: &[Bytes], item: fn(&[u8], &[u8]) -> Frame) -> 
 }
 
 fn random_fields(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let sample = Sample::read(&request[2..], "WITHVALUES")?;
+    let sample = Sample::read(client, &request[2..], "WITHVALUES")?;
     read(&request[1], Sample::cost(sample, || cost_of(client, &request[1..2])), move |pair| {
         let hash = HashRef::of(pair)?;
         let by_rank = hash.by_rank();

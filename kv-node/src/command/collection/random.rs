@@ -5,11 +5,12 @@ use kv_store::random_ranks;
 
 use super::signed_count;
 use crate::command::args::Arguments;
-use crate::command::read::{COPIED_BYTES_MAX, TOO_MANY_ELEMENTS};
+use crate::command::read::TOO_MANY_ELEMENTS;
+use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::CommandError;
 
-pub(super) const DIFFERS: &str = "With a negative count, the reply is limited to 512 MiB of memory.";
+pub(super) const DIFFERS: &str = "With a negative count, the reply is limited to `--max-request-memory`.";
 
 /// What a request with a count asks for.
 #[derive(Clone, Copy)]
@@ -17,11 +18,12 @@ pub(super) struct Sample {
     pub(super) count: u64,
     may_repeat: bool,
     with_values: bool,
+    bytes_max: usize,
 }
 
 impl Sample {
     /// Reads `count [option]`; `None` if there are no arguments.
-    pub(super) fn read(arguments: &[Bytes], option: &str) -> Result<Option<Sample>, CommandError> {
+    pub(super) fn read(client: &Client, arguments: &[Bytes], option: &str) -> Result<Option<Sample>, CommandError> {
         let Some((count, options)) = arguments.split_first() else { return Ok(None) };
         let (count, mut options) = (signed_count(count)?, Arguments::new(options));
         let with_values = options.accept(option);
@@ -29,7 +31,8 @@ impl Sample {
         if with_values && count.abs() > i64::MAX / 2 {
             return Err(CommandError::other("ERR value is out of range"));
         }
-        Ok(Some(Sample { count: count.unsigned_abs(), may_repeat: count < 0, with_values }))
+        let bytes_max = client.node.options.request_bytes_max;
+        Ok(Some(Sample { count: count.unsigned_abs(), may_repeat: count < 0, with_values, bytes_max }))
     }
 
     /// What the read costs, in keys, if all elements cost `all`.
@@ -41,7 +44,7 @@ impl Sample {
     /// The reply. `nth` returns the name and the value of each of the `len` elements.
     pub(super) fn reply(sample: Option<Sample>, len: u64, nth: impl Fn(u64) -> Option<(Frame, Frame)>) -> Frame {
         let any = || nth(fastrand::u64(..len.max(1)));
-        let Some(Sample { count, may_repeat, with_values }) = sample else {
+        let Some(Sample { count, may_repeat, with_values, bytes_max }) = sample else {
             return any().map_or(Frame::Null, |(name, _)| name);
         };
         let mut chosen = Vec::new();
@@ -49,7 +52,7 @@ impl Sample {
             let mut bytes = 0;
             for (name, value) in (0..count).map_while(|_| any()) {
                 bytes += name.size_bytes() + value.size_bytes();
-                if bytes > COPIED_BYTES_MAX {
+                if bytes > bytes_max {
                     return Frame::error(TOO_MANY_ELEMENTS);
                 }
                 chosen.push((name, value));

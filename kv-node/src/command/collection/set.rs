@@ -250,7 +250,7 @@ fn random_members(client: &mut Client, request: &[Bytes]) -> Result<Action, Comm
     if request.len() > 3 {
         return Err(CommandError::Syntax);
     }
-    let sample = Sample::read(&request[2..], "")?;
+    let sample = Sample::read(client, &request[2..], "")?;
     read(&request[1], Sample::cost(sample, || cost_of(client, &request[1..2])), move |pair| {
         let set = SetRef::of(pair)?;
         Ok(Sample::reply(sample, set.len(), |rank| set.nth(rank).map(|member| (bulk(member), Frame::Null))))

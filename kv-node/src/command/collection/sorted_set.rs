@@ -280,7 +280,7 @@ fn rank(request: &[Bytes], name: &'static str, from: End) -> Result<Action, Comm
 }
 
 fn random_members(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let sample = Sample::read(&request[2..], "WITHSCORES")?;
+    let sample = Sample::read(client, &request[2..], "WITHSCORES")?;
     read(&request[1], Sample::cost(sample, || cost_of(client, &request[1..2])), move |pair| {
         let set = SortedSetRef::of(pair)?;
         Ok(Sample::reply(sample, set.len(), |rank| set.nth(rank).map(|(member, score)| (bulk(member), double(score)))))

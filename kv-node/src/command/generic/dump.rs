@@ -4,7 +4,8 @@ use bytes::Bytes;
 use kv_store::PairRef;
 
 use crate::command::Action;
-use crate::command::read::{COPIED_BYTES_MAX, LONG, Read};
+use crate::command::REDIS_VALUE_BYTES_MAX;
+use crate::command::read::{LONG, Read};
 use crate::command::string::KEY;
 use crate::command::table::Command;
 use crate::node::client::Client;
@@ -40,7 +41,7 @@ fn dump(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 /// The payload for `RESTORE`.
 pub(super) fn serialize(pair: PairRef<'_>) -> Result<Bytes, CommandError> {
-    if pair.size_bytes() > COPIED_BYTES_MAX as u64 {
+    if pair.size_bytes() > REDIS_VALUE_BYTES_MAX as u64 {
         return Err(CommandError::other("ERR the value is too large to be serialized: save an RDB file instead"));
     }
     payload(pair, Dialect::Redis).map(Bytes::from).map_err(|error| CommandError::other(format!("ERR {error}")))

@@ -7,7 +7,7 @@ use kv_store::{End, HashRef, Kind, ListOp, ListRef, OP_KEYS_MAX, Op, Score, SetR
 
 use crate::command::args::Arguments;
 use crate::command::collection::{KEY, bulk, cost_of, parse_score};
-use crate::command::read::{COPIED_BYTES_MAX, TOO_MANY_ELEMENTS};
+use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::table::Command;
 use crate::command::{Action, CountedView, Derive, Read};
 use crate::node::client::Client;
@@ -158,7 +158,7 @@ impl Sort {
         let chosen = elements.into_iter().skip(self.offset).take(self.count.unwrap_or(usize::MAX));
         for value in chosen.flat_map(|element| self.get.iter().map(move |pattern| look_up(view, pattern, element))) {
             bytes += size_of::<Frame>() + value.map_or(0, <[u8]>::len);
-            if bytes > COPIED_BYTES_MAX {
+            if bytes > view.copied_bytes_max {
                 return Ok(Frame::error(TOO_MANY_ELEMENTS));
             }
             items.push(value.map_or(Frame::Null, bulk));

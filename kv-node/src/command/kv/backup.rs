@@ -15,7 +15,8 @@ use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::node::backups::{BACKUPS_COUNT_MAX, Failure, OpenBackup};
 use crate::node::client::Client;
-use crate::node::{Node, errors};
+use crate::node::submit::LEVEL_OF_PARTS;
+use crate::node::{Node, errors, settings};
 use crate::rdb::write::Dialect;
 use crate::resp::Frame;
 use crate::spec::keys::Reach;
@@ -75,6 +76,8 @@ fn start(node: &Node, open: &Arc<OpenBackup>, rdb: Option<Dialect>) -> Frame {
     let Some(backup) = node.backend.backup().filter(|backup| backup.last_entry().index > Index::ZERO) else {
         return errors::read_error(node, ReadError::NoLeader);
     };
+    // An earlier release that may still be a member could not restore such a file.
+    let backup = if node.has_level(LEVEL_OF_PARTS) { backup.with_settings(&settings::KEPT) } else { backup };
     let (last, (keys, bytes)) = (backup.last_entry(), backup.view().total_len_and_bytes());
     let fields = [("index", last.index.get()), ("term", last.term.get()), ("keys", keys), ("bytes", bytes)];
     if !open.begin(backup, rdb, Arc::clone(&node.backup_permits)) {

@@ -4,4 +4,5 @@ pub(super) mod admin;
 pub(super) mod backup;
 pub(super) mod import;
 pub(super) mod members;
+pub(super) mod skip;
 pub(super) mod watch;

@@ -1,6 +1,6 @@
 //! `CONFIG`: the settings that Redis clients and tools read, and the few that can be changed. The
-//! memory limit, its policy, notifications and protected mode are part of the replicated state. The
-//! others belong to one node.
+//! memory limit, its policy, notifications, the script timeout and protected mode are part of the
+//! replicated state. The others belong to one node.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -18,6 +18,7 @@ use crate::node::client::Client;
 use crate::node::connections::PROBE_AFTER;
 use crate::node::errors::reply_to_write;
 use crate::node::notifications::Classes;
+use crate::node::settings::{SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
 use crate::node::submit::LEVEL_OF_DATABASES;
 use crate::node::{Node, split_address};
 use crate::resp::{Frame, parse_integer};
@@ -133,6 +134,8 @@ enum Change {
     Policy(EvictionPolicy),
     ProtectedMode(bool),
     Notifications(String),
+    /// In milliseconds. With 0, each node goes by its flag.
+    ScriptTimeout(i64),
 }
 
 /// The memory limit as this node knows it; 0 if there is none.
@@ -144,7 +147,7 @@ fn memory_limit(node: &Node) -> u64 {
 
 /// Every write is durable on a majority before it is confirmed. In terms of Redis' settings this is
 /// an append-only file with a sync at every write, and no periodic snapshots.
-fn fixed(node: &Node) -> [(&'static str, String); 15] {
+fn fixed(node: &Node) -> [(&'static str, String); 16] {
     [
         ("appendfsync", "always".into()),
         ("appendonly", "yes".into()),
@@ -161,6 +164,7 @@ fn fixed(node: &Node) -> [(&'static str, String); 15] {
         ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
         ("replica-read-only", "no".into()),
         ("save", String::new()),
+        (SCRIPT_TIMEOUT, node.script_time_max().as_millis().to_string()),
         ("tcp-keepalive", PROBE_AFTER.as_secs().to_string()),
         ("timeout", "0".into()),
     ]
@@ -168,7 +172,7 @@ fn fixed(node: &Node) -> [(&'static str, String); 15] {
 
 fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-    let replicated = [MAX_MEMORY, POLICY, NOTIFICATIONS, protection::SETTING];
+    let replicated = [MAX_MEMORY, POLICY, NOTIFICATIONS, SCRIPT_TIMEOUT, protection::SETTING];
     if client.is_executing || !replicated.iter().any(|name| is_wanted(&patterns, name)) {
         return Ok(Action::Reply(settings(&client.node, &patterns)));
     }
@@ -216,6 +220,11 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
                 ops.insert(0, Op::SetSetting { name: EVICTION_SETTING, value, is_rule: false }.encode()?);
             }
             Change::ProtectedMode(is_on) => ops.push(protection::op(is_on).encode()?),
+            Change::ScriptTimeout(ms) => {
+                let text = ms.to_string();
+                let value = Some(text.as_bytes()).filter(|_| ms > 0);
+                ops.push(Op::SetSetting { name: SCRIPT_TIMEOUT.as_bytes(), value, is_rule: false }.encode()?);
+            }
             Change::Notifications(classes) => {
                 let value = Some(classes.as_bytes()).filter(|classes| !classes.is_empty());
                 ops.push(Op::SetSetting { name: NOTICES_SETTING, value, is_rule: false }.encode()?);
@@ -269,6 +278,9 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError
         let invalid = || refused(name, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
         return Ok(Change::Notifications(Classes::parse(value).ok_or_else(invalid)?.text()));
     }
+    if name.eq_ignore_ascii_case(SCRIPT_TIMEOUT.as_bytes()) {
+        return number_within(name, value, 0, SCRIPT_TIMEOUT_MS_MAX).map(Change::ScriptTimeout);
+    }
     if name.eq_ignore_ascii_case(protection::SETTING.as_bytes()) {
         let is_on = match &value.to_ascii_lowercase()[..] {
             b"yes" => true,
@@ -280,13 +292,7 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError
         return Ok(if is_so { Change::None } else { Change::ProtectedMode(is_on) });
     }
     if let Some(live) = LIVE.iter().find(|live| live.name.as_bytes().eq_ignore_ascii_case(name)) {
-        let number =
-            parse_integer(value).ok_or_else(|| refused(name, "argument couldn't be parsed into an integer"))?;
-        if number < live.least {
-            let range = format!("argument must be between {} and {} inclusive", live.least, i64::MAX);
-            return Err(refused(name, &range));
-        }
-        return Ok(Change::Live(live, number));
+        return number_within(name, value, live.least, i64::MAX).map(|number| Change::Live(live, number));
     }
     let Some((_, present)) = fixed(node).into_iter().find(|(other, _)| other.as_bytes().eq_ignore_ascii_case(name))
     else {
@@ -300,6 +306,12 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError
     } else {
         Err(refused(name, "can't set immutable config"))
     }
+}
+
+fn number_within(name: &[u8], value: &[u8], least: i64, greatest: i64) -> Result<i64, CommandError> {
+    let number = parse_integer(value).ok_or_else(|| refused(name, "argument couldn't be parsed into an integer"))?;
+    let outside = || refused(name, &format!("argument must be between {least} and {greatest} inclusive"));
+    Some(number).filter(|number| (least..=greatest).contains(number)).ok_or_else(outside)
 }
 
 fn refused(name: &[u8], reason: &str) -> CommandError {

@@ -161,6 +161,7 @@ fn memory(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     field(text, "used_memory_rss_human", in_mib(resident_bytes));
     // As in Redis, it is the quotient of the two fields above, which are the same here.
     field(text, "mem_fragmentation_ratio", "1.00");
+    field(text, "mem_clients_normal", node.buffers.bytes());
     field(text, "mem_allocator", "mimalloc");
     let system_bytes = process_bytes(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
     field(text, "total_system_memory", system_bytes);
@@ -226,6 +227,7 @@ fn stats(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     field(text, "rejected_connections", counters.connections_refused.load(Relaxed));
     field(text, "expired_keys", node.backend.expired_count());
     field(text, "evicted_keys", node.evicted_count());
+    field(text, "evicted_clients", node.buffers.evicted_count.load(Relaxed));
     field(text, "keyspace_hits", counters.lookups.found.load(Relaxed));
     field(text, "keyspace_misses", counters.lookups.missed.load(Relaxed));
     for (name, kind) in [

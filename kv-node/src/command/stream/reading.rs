@@ -13,7 +13,7 @@ use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::blocked::{Blocked, Woken, copies, deadline};
 use crate::command::collection::{KEY, PER_RANGE, cost_of, cost_of_up_to, encoded_array, read, read_many, slices};
-use crate::command::read::{COPIED_BYTES_MAX, TOO_MANY_ELEMENTS};
+use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
@@ -169,6 +169,8 @@ enum Position {
 struct Reading {
     streams: Vec<(Bytes, Position)>,
     count: u64,
+    /// Most memory for the reply.
+    bytes_max: usize,
 }
 
 impl Position {
@@ -198,7 +200,7 @@ impl Reading {
                 after.take(usize::try_from(self.count).unwrap_or(usize::MAX)).map(entry_frame).collect();
             bytes += entries.iter().map(Frame::size_bytes).sum::<usize>();
             // A key may be named many times.
-            if bytes > COPIED_BYTES_MAX {
+            if bytes > self.bytes_max {
                 return Ok(Some(Frame::error(TOO_MANY_ELEMENTS)));
             }
             found.extend((!entries.is_empty()).then(|| (Frame::Bulk(key.clone()), Frame::Array(entries))));
@@ -258,7 +260,8 @@ fn read_streams(client: &mut Client, request: &[Bytes]) -> Result<Action, Comman
         _ => id(argument).map(Position::After),
     };
     let positions = options.ids.iter().map(position).collect::<Result<Vec<_>, _>>()?;
-    let reading = Reading { streams: copies(options.keys).into_iter().zip(positions).collect(), count: options.count };
+    let streams = copies(options.keys).into_iter().zip(positions).collect();
+    let reading = Reading { streams, count: options.count, bytes_max: client.node.options.request_bytes_max };
     let Some(until) = options.block else {
         let most = usize::try_from(options.count).unwrap_or(usize::MAX).saturating_mul(options.keys.len());
         return read_many(cost_of(client, options.keys).min(most), move |view| {

@@ -124,7 +124,14 @@ pub(super) fn get(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
 fn mget(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let keys = request[1..].to_vec();
     Ok(Action::read(keys.len(), move |view| {
-        Frame::Array(keys.iter().map(|key| value_or_null(view.string(key).unwrap_or(None))).collect())
+        // A key may be named many times.
+        let mut left_bytes = view.copied_bytes_max;
+        let fitting = keys.iter().map(|key| {
+            let value = value_or_null(view.string(key).unwrap_or(None));
+            left_bytes = left_bytes.checked_sub(value.owned_bytes())?;
+            Some(value)
+        });
+        fitting.collect::<Option<_>>().map_or(Frame::error(super::read::TOO_MANY_ELEMENTS), Frame::Array)
     }))
 }
 

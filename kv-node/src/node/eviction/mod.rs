@@ -1,6 +1,9 @@
 //! Eviction: the leader chooses keys while the data exceed the memory limit, and logs their
 //! removal.
 //!
+//! Writes wait for that while it is far behind. Those that go on anyway evict random keys by
+//! themselves, in [apply](Store::writes_evict).
+//!
 //! Reads are in no log. So for LRU and LFU each node notes the keys that its clients use, and sends
 //! their hashes to the leader. A lost call or a new leader costs hit rate only.
 //!
@@ -32,6 +35,9 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(1);
 /// Time between two looks at the store, with and without eviction.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a write waits for eviction at most, and how often it looks.
+const WAIT_TIME_MAX: Duration = Duration::from_millis(250);
+const WAIT_INTERVAL: Duration = Duration::from_millis(2);
 /// Most uses that wait. Further ones are not noted.
 const WAITING_COUNT_MAX: usize = 1 << 17;
 /// So many keys are drawn for each one that is evicted, and at least so many in all.
@@ -47,6 +53,8 @@ const SAMPLES_IN_PLACE_MAX: usize = 1024;
 #[derive(Default)]
 pub(crate) struct Uses {
     are_wanted: AtomicBool,
+    /// Whether there is a memory limit, and a policy that evicts.
+    is_cache: AtomicBool,
     waiting: Mutex<Vec<u64>>,
 }
 
@@ -94,6 +102,25 @@ impl Node {
         self.look_at_store(Store::evicted_count).unwrap_or(0)
     }
 
+    /// Whether the data have taken more than half of the room between limit and ceiling.
+    pub(crate) fn is_eviction_behind(&self) -> bool {
+        let is_behind = |store: &Store| {
+            let halfway = store.memory_limit_bytes()?.midpoint(store.memory_ceiling_bytes()?);
+            Some(store.memory_bytes() > halfway && store.writes_evict())
+        };
+        self.uses.is_cache.load(Relaxed) && self.look_at_store(is_behind).flatten() == Some(true)
+    }
+
+    /// Gives the leader time to choose the keys that make room for a write.
+    pub(crate) async fn await_eviction(&self) {
+        let caught_up = async {
+            while self.is_eviction_behind() {
+                sleep(WAIT_INTERVAL).await;
+            }
+        };
+        let _ = timeout(WAIT_TIME_MAX, caught_up).await;
+    }
+
     /// Sends the uses of keys to the leader, or evicts as the leader, for ever.
     pub(crate) async fn serve_eviction(self: Arc<Node>) {
         let mut usage: Option<Usage> = None;
@@ -105,6 +132,7 @@ impl Node {
             };
             let found = self.look_at_store(look).flatten();
             let measure = found.and_then(|(policy, ..)| measure_of(policy));
+            self.uses.is_cache.store(found.is_some(), Relaxed);
             self.uses.are_wanted.store(measure.is_some(), Relaxed);
             let uses = std::mem::take(&mut *self.uses.waiting.lock());
             let Some((_, keys_count, is_exceeded)) = found.filter(|_| self.backend.role() == Role::Leader) else {

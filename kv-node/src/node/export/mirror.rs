@@ -164,6 +164,7 @@ impl Mirror {
 fn prepare(mut store: Store) -> Result<Store, OpError> {
     store.set_level(Store::LEVEL_MAX);
     store.ignore_rules();
+    store.drop_parts();
     store.apply(Index::ZERO, 0, &Op::SetMemoryLimit { bytes: None }.encode()?);
     remove_expired(&mut store, 0);
     store.record_events(0, Arc::default());

@@ -17,6 +17,9 @@ use crate::resp::{Protocol, parse_integer};
 use crate::script::Call;
 use crate::spec::CommandError;
 
+/// Once the replies to a client's jobs take this much memory, they are sent before more jobs run.
+pub(crate) const REPLIES_BYTES_MAX: usize = 4 << 20;
+
 /// Work for the executor, with the protocol for the reply, and the user whose work it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Job {

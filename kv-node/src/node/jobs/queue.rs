@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kv_repl::ReceiptId;
 use tokio::sync::oneshot;
@@ -10,10 +10,10 @@ use tokio::sync::oneshot;
 use super::Job;
 use crate::node::Node;
 use crate::resp::Frame;
-use crate::script::KillSwitch;
+use crate::script::{KillSwitch, Limits};
 
-/// Starts the thread that carries out the orders for a node, with a time limit for scripts.
-pub(crate) type StartExecutor = fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Duration);
+/// Starts the thread that carries out the orders for a node, with these limits for scripts.
+pub(crate) type StartExecutor = fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Limits);
 
 /// The way to the thread that runs jobs. The thread ends when this is dropped.
 pub(crate) struct JobQueue {
@@ -36,9 +36,9 @@ pub(crate) struct Order {
 impl JobQueue {
     /// Starts the thread. If it panics, the clients that wait for it panic too, which ends the
     /// server.
-    pub(crate) fn start(start: StartExecutor, node: Weak<Node>, script_time_max: Duration) -> JobQueue {
+    pub(crate) fn start(start: StartExecutor, node: Weak<Node>, limits: Limits) -> JobQueue {
         let ((orders, arrivals), switch) = (channel(), Arc::<KillSwitch>::default());
-        start(node, arrivals, Arc::clone(&switch), script_time_max);
+        start(node, arrivals, Arc::clone(&switch), limits);
         JobQueue { orders, switch }
     }
 

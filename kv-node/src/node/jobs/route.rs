@@ -17,7 +17,7 @@ use kv_store::Store;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use super::{Done, Job, Place, Rest, wire};
+use super::{Done, Job, Place, REPLIES_BYTES_MAX, Rest, wire};
 use crate::backend::CallRefused;
 use crate::node::submit::{LEVEL_OF_DATABASES, TOO_NEW};
 use crate::node::{Node, calls, errors};
@@ -44,7 +44,16 @@ pub(crate) struct Unanswered {
 impl Node {
     /// Runs consecutive jobs of one client, and returns a reply for each.
     pub(crate) async fn execute(&self, jobs: impl Into<Arc<[Job]>>) -> Vec<Frame> {
-        let (jobs, mut replies, mut attempts) = (jobs.into(), Vec::new(), 0);
+        self.execute_within(jobs.into(), usize::MAX).await
+    }
+
+    /// The same for the first jobs, until their replies have grown large.
+    pub(crate) async fn execute_some(&self, jobs: &Arc<[Job]>) -> Vec<Frame> {
+        self.execute_within(Arc::clone(jobs), REPLIES_BYTES_MAX).await
+    }
+
+    async fn execute_within(&self, jobs: Arc<[Job]>, bytes_max: usize) -> Vec<Frame> {
+        let (mut replies, mut attempts) = (Vec::new(), 0);
         let refusal = loop {
             let done = self.attempt(&jobs, &replies).await;
             attempts = if done.replies.is_empty() { attempts + 1 } else { 0 };
@@ -56,6 +65,8 @@ impl Node {
                 break Frame::error(UNKNOWN);
             } else if let Some(refusal) = replies.last().filter(|reply| errors::is_retryable_refusal(reply)) {
                 break refusal.clone();
+            } else if replies.iter().map(Frame::size_bytes).sum::<usize>() > bytes_max {
+                return replies;
             } else if attempts == ATTEMPTS_MAX {
                 break Frame::error("TRYAGAIN other clients change the same keys all the time; nothing was written");
             }
@@ -135,7 +146,7 @@ impl Node {
     async fn call_with_receipts(&self, replica: &Replica<Store>, mut receipts: Receipts, jobs: &[Job]) -> Option<Done> {
         let (leader, id) = (receipts.leader(), receipts.id());
         // A script may wait for another one, and run twice.
-        let patience = replica.write_timeout() + 3 * self.options.script_time_max;
+        let patience = replica.write_timeout() + 3 * self.script_time_max();
         let mut logged = Vec::new();
         // A leader that hangs answers nothing, and its connection stays.
         let term_ended = async {

@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
 use kv_repl::transport::tls::CertificateInfo;
-use kv_repl::{NodeId, Obstacle, PeerProblem, ReplicaStatus};
+use kv_repl::{Halt, NodeId, Obstacle, PeerProblem, Replica, ReplicaStatus};
+use kv_store::Store;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
@@ -16,8 +17,8 @@ use tracing::{info, warn};
 use crate::archive::ArchiveStatus;
 use crate::monitor::certificates::{self, Port};
 use crate::monitor::counters::memory_corruptions;
-use crate::node::Node;
 use crate::node::status::health::is_disk_full;
+use crate::node::{Node, halt};
 use crate::util::units::{show_bytes, show_seconds};
 
 /// Clients are affected now.
@@ -41,6 +42,7 @@ struct Rule(&'static str, &'static str, fn(&Facts) -> Option<String>);
 
 /// Names stay as they are: alerts use them.
 const ALL: &[Rule] = &[
+    Rule("halted", CRITICAL, halted),
     Rule("memory_full", CRITICAL, memory_full),
     Rule("memory_high", WARNING, memory_high),
     Rule("disk_full", CRITICAL, disk_full),
@@ -89,7 +91,7 @@ struct Facts {
     status: ReplicaStatus,
     /// The size of the data, and that at which writes are refused, if the first is near the second.
     high_memory: Option<(u64, u64)>,
-    /// `maxmemory`. A cache refuses writes only somewhat above it.
+    /// `maxmemory`.
     memory_limit_bytes: u64,
     has_refused_write: bool,
     is_disk_full: bool,
@@ -99,12 +101,16 @@ struct Facts {
     clients_count: u64,
     clients_count_max: u64,
     archive: ArchiveStatus,
+    halt: Option<Halt>,
 }
 
 impl Facts {
     fn of(node: &Node) -> Facts {
         let (status, stats, now) = (node.backend.status(), node.backend.stats(), Instant::now());
-        let memory = node.look_at_store(|store| Some((store.memory_bytes(), store.memory_ceiling_bytes()?))).flatten();
+        let limited = |store: &Store| {
+            Some((store.memory_bytes(), store.memory_ceiling_bytes().filter(|_| !store.writes_evict())?))
+        };
+        let memory = node.look_at_store(limited).flatten();
         let refusals = node.counters.errors().get("OOM").copied().unwrap_or(0);
         let (seen, flaws) = (&node.incidents, stats.scrub_flaws + stats.entries_repaired + stats.checkpoints_skipped);
         Facts {
@@ -119,6 +125,7 @@ impl Facts {
             clients_count: node.counters.connections_open.load(Relaxed),
             clients_count_max: node.options.clients_count_max as u64,
             archive: node.options.archive.as_ref().map(|archive| archive.status()).unwrap_or_default(),
+            halt: node.backend.replica().and_then(Replica::halt),
             status,
         }
     }
@@ -126,6 +133,16 @@ impl Facts {
 
 fn is_near(used: u64, limit: u64) -> bool {
     used as f64 >= limit as f64 * NEAR
+}
+
+/// It names no keys, because the status needs no password.
+fn halted(Facts { id, halt, .. }: &Facts) -> Option<String> {
+    let Halt { entry, command, .. } = halt.as_ref()?;
+    let (index, command) = (entry.index, halt::commands_of(command));
+    Some(format!(
+        "node {id} has died twice while applying entry {index} ({command}), and has halted: restart a node with more \
+         memory, or run kv-node skip-entry {index}"
+    ))
 }
 
 /// A write is refused if it would exceed the limit, so the data usually stays just below it.

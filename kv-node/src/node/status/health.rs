@@ -91,7 +91,7 @@ fn check(status: &ReplicaStatus, is_stopping: bool, is_loading: bool) -> Vec<Che
         ("leader", status.leader.is_none().then(no_leader)),
         ("disk", obstacle(&[Obstacle::DiskFull, Obstacle::DiskStalled])),
         ("log", status.is_damaged.then(lost)),
-        ("state", obstacle(&[Obstacle::Diverged, Obstacle::OlderCopy])),
+        ("state", obstacle(&[Obstacle::Diverged, Obstacle::OlderCopy, Obstacle::Halted])),
     ];
     checks.into_iter().map(|(name, problem)| Check { name, problem }).collect()
 }
@@ -132,6 +132,7 @@ mod tests {
             (Obstacle::DiskStalled, "disk"),
             (Obstacle::Diverged, "state"),
             (Obstacle::OlderCopy, "state"),
+            (Obstacle::Halted, "state"),
         ] {
             let mut status = serving();
             status.obstacle = Some(obstacle);

@@ -13,6 +13,8 @@
 //! above a limit        wait, too: the client may have sent all of them, and read next
 //! above a limit        too many wait: the client is disconnected
 //! ```
+//!
+//! The memory of all connections together is limited by [`buffers`](crate::node::buffers).
 
 mod batch;
 mod fence;
@@ -43,10 +45,10 @@ use crate::command::{listening_check, may_listen, next_message, permitted_messag
 use crate::node::access::protection::Admission;
 use crate::node::client::Client;
 use crate::node::connections::Connection;
-use crate::resp::{Frame, Protocol, RequestDecoder, RequestError};
+use crate::resp::{Frame, Oversized, Protocol, RequestError};
 use batch::{Batch, Next};
 use fence::Fence;
-use input::{BATCH_REQUESTS_MAX, READ_BUFFER_BYTES, Received, Requests, discard, receive, rewind};
+use input::{BATCH_REQUESTS_MAX, Input, READ_BUFFER_BYTES, Received, Requests, discard, hold, receive, rewind};
 use outbox::{Bound, Outbox, Reply};
 
 /// Most bytes of a client's requests that wait while the replies of all clients together are above
@@ -76,15 +78,10 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(stream: S, client: Client, 
     let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
     let stop = stop.child_token();
     let listed = node.connections.add(Arc::clone(&connection), stop.clone());
-    let mut session = Session::new(stream, client);
-    let end = if session.is_refused().await { End::Disconnected } else { session.run(&stop).await };
-    match end {
-        End::Now => {}
-        End::Answered => session.leave(false).await,
-        End::Disconnected => match session.client.handshake.request.take() {
-            Some(request) => Box::pin(session.hand_over(request, &stop)).await,
-            None => session.leave(true).await,
-        },
+    tokio::select! {
+        biased;
+        () = Session::new(stream, client).serve(&stop) => {}
+        () = connection.killed() => {}
     }
     drop(listed);
     node.report_lost_invalidations(&connection);
@@ -122,18 +119,28 @@ struct Session<S> {
 impl<S: AsyncRead + AsyncWrite> Session<S> {
     fn new(stream: S, client: Client) -> Self {
         let (input, output) = tokio::io::split(stream);
-        let mut decoder = RequestDecoder::default();
-        decoder.lock(client.is_locked);
         Session {
-            requests: FramedRead::with_capacity(input, decoder, READ_BUFFER_BYTES),
+            requests: FramedRead::with_capacity(input, Input::new(&client), READ_BUFFER_BYTES),
             input_ended: false,
             is_locked: client.is_locked,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            outbox: Outbox::new(output, &client.node.options),
+            outbox: Outbox::new(output, &client),
             refusal: None,
             connection: Arc::clone(&client.connection),
             client,
+        }
+    }
+
+    async fn serve(mut self, stop: &CancellationToken) {
+        let end = if self.is_refused().await { End::Disconnected } else { self.run(stop).await };
+        match end {
+            End::Now => {}
+            End::Answered => self.leave(false).await,
+            End::Disconnected => match self.client.handshake.request.take() {
+                Some(request) => Box::pin(self.hand_over(request, stop)).await,
+                None => self.leave(true).await,
+            },
         }
     }
 
@@ -164,14 +171,17 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             if self.outbox.exceeded().is_none()
                 && let Some(received) = self.waiting.pop_front()
             {
-                self.waiting_bytes -= received.held_bytes();
+                let held_bytes = received.held_bytes();
+                self.waiting_bytes -= held_bytes;
                 if let Some(end) = self.answer(received, stopped.as_mut()).await {
                     return end;
                 }
                 rewind(self.requests.read_buffer_mut());
+                self.client.transaction.iter_mut().for_each(|transaction| transaction.held_bytes += held_bytes);
+                hold(&mut self.requests, self.waiting_bytes + self.client.held_bytes());
                 if self.is_locked && !self.client.is_locked {
                     self.is_locked = false;
-                    self.requests.decoder_mut().lock(false);
+                    self.requests.decoder_mut().decoder.lock(false);
                 }
                 self.connection.activity.unread_bytes.store(self.outbox.bytes(), Relaxed);
                 if !self.waiting.is_empty() && stop.is_cancelled() {
@@ -286,14 +296,15 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     /// Refuses the writes of the next `count` batches. If the input then ends within a request, the
     /// pipeline goes on, and so does the refusal.
     fn refuse_batches(&mut self, refusal: Frame, count: usize) {
-        let is_unfinished = !self.requests.read_buffer().is_empty() || self.requests.decoder().is_within_request();
+        let is_unfinished =
+            !self.requests.read_buffer().is_empty() || self.requests.decoder().decoder.is_within_request();
         let count = count.max(self.waiting.len()).max(is_unfinished.into());
         self.refusal = (count > 0).then_some((refusal, count));
     }
 
     fn count_bytes(&mut self) {
         let counters = &self.client.node.counters;
-        counters.received_bytes.fetch_add(self.requests.decoder_mut().take_taken_bytes(), Relaxed);
+        counters.received_bytes.fetch_add(self.requests.decoder_mut().decoder.take_taken_bytes(), Relaxed);
         counters.sent_bytes.fetch_add(self.outbox.take_sent_bytes(), Relaxed);
     }
 
@@ -314,7 +325,10 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             if self.put(replies).is_err() || !self.send_confirmations().await {
                 return Some(End::Now);
             }
-            is_waiting = true;
+            is_waiting = !batch.waits_for_room();
+            if !is_waiting && let Some(end) = Box::pin(self.await_room(stopped.as_mut())).await {
+                return Some(end);
+            }
         };
         match (inherited, batch.fence.into_refusal()) {
             (Some((refusal, count)), _) => self.refuse_batches(refusal, count - 1),
@@ -322,7 +336,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             (None, _) => {}
         }
         // Nothing else may send them before the connection ends.
-        if received.end.is_some()
+        if (received.end.is_some() || received.oversized.is_some())
             && next == Next::Requests
             && (self.put(std::mem::take(&mut replies)).is_err() || !self.send_confirmations().await)
         {
@@ -337,11 +351,47 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 Some(End::Disconnected)
             }
             (_, Some(RequestError::Connection(_))) => Some(End::Answered),
-            (_, None) => None,
+            (_, None) => {
+                replies.extend(received.oversized.and_then(|oversized| self.refuse(oversized)));
+                None
+            }
         };
         let sent = self.put(replies);
         self.count_bytes();
         if sent.is_err() { Some(End::Now) } else { end }
+    }
+
+    /// The reply to a request that is too large, if the client wants replies.
+    fn refuse(&mut self, oversized: Oversized) -> Option<Reply> {
+        self.client.transaction.iter_mut().for_each(|transaction| transaction.is_refused = true);
+        self.client.publish();
+        let frame = Frame::error(oversized.to_string());
+        self.client.node.counters.note(&frame);
+        self.client.takes_reply().then(|| Reply::unasked(frame, self.client.protocol))
+    }
+
+    /// Waits until the client has read enough for a batch to go on. Returns how the connection
+    /// ends, if it ends.
+    async fn await_room(&mut self, mut stopped: Stopped<'_, '_>) -> Option<End> {
+        while self.outbox.exceeded().is_some() {
+            self.connection.activity.unread_bytes.store(self.outbox.bytes(), Relaxed);
+            tokio::select! {
+                received = receive(&mut self.requests, self.input_ended, BATCH_REQUESTS_MAX) => self.queue(received),
+                sent = self.outbox.send_some() => if sent.is_err() {
+                    return Some(End::Now);
+                },
+                () = &mut stopped => return Some(self.end_when_stopped()),
+                () = standstill() => if self.outbox.is_total_exceeded() {
+                    log_disconnect(&self.connection, Bound::AllClients);
+                    return Some(End::Now);
+                },
+            }
+            if let Some(bound) = self.overrun() {
+                log_disconnect(&self.connection, bound);
+                return Some(End::Now);
+            }
+        }
+        self.connection.is_killed().then_some(End::Now)
     }
 
     /// Runs a batch up to its next wait. Returns `None` if the connection has to end at once.

@@ -16,13 +16,15 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::time::{Instant, timeout_at};
 
-use crate::node::NodeOptions;
 use crate::node::access::protection::REFUSAL;
+use crate::node::buffers::{Buffer, Share};
 use crate::node::client::Client;
 use crate::node::parking::Lease;
 use crate::resp::{Frame, Protocol};
@@ -58,15 +60,18 @@ const SHARED_BYTES_MIN: usize = 16 << 10;
 const WAITING_SHARED_BYTES_MIN: usize = 512;
 /// Upper bound on the bytes of most replies beside the value.
 const FRAME_OVERHEAD_BYTES: usize = 64;
+/// Shared values count as a client's own memory once it has read nothing for this time. The store
+/// may have replaced them.
+const STALL_TIME: Duration = Duration::from_secs(1);
 /// Most pieces of one write.
 const SLICES_COUNT_MAX: usize = 64;
 
 /// A limit on the bytes of replies that wait until a client reads them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Bound {
-    /// [`NodeOptions::unread_bytes_max`].
+    /// [`unread_bytes_max`](crate::node::NodeOptions::unread_bytes_max).
     Client,
-    /// [`NodeOptions::unread_bytes_total_max`].
+    /// [`unread_bytes_total_max`](crate::node::NodeOptions::unread_bytes_total_max).
     AllClients,
 }
 
@@ -80,15 +85,28 @@ impl Bound {
     }
 }
 
+struct Piece {
+    bytes: Bytes,
+    /// Whether the store, or another connection, had the same memory when it was queued.
+    is_shared: bool,
+}
+
 /// Replies that have not been sent yet, and the connection to send them on.
 pub(super) struct Outbox<W> {
     output: W,
-    pieces: VecDeque<Bytes>,
+    pieces: VecDeque<Piece>,
     pieces_bytes: usize,
+    /// The part of those in shared pieces.
+    shared_bytes: usize,
+    /// When the client counts as stalled, unless it reads.
+    stalls_at: Option<Instant>,
+    /// Whether it has stalled since the queue was empty.
+    has_stalled: bool,
     tail: BytesMut,
     /// Number of waiting bytes at which the next write is tried.
     send_at: usize,
     unread: UnreadBytes,
+    share: Share,
     /// The bytes that were sent since the last look.
     sent_bytes: u64,
     /// The leases of the pops whose replies wait, each with the bytes that are left to send before
@@ -99,14 +117,19 @@ pub(super) struct Outbox<W> {
 }
 
 impl<W: AsyncWrite + Unpin> Outbox<W> {
-    pub(super) fn new(output: W, options: &NodeOptions) -> Self {
+    pub(super) fn new(output: W, client: &Client) -> Self {
+        let options = &client.node.options;
         Outbox {
             output,
             pieces: VecDeque::new(),
             pieces_bytes: 0,
+            shared_bytes: 0,
+            stalls_at: None,
+            has_stalled: false,
             tail: BytesMut::new(),
             send_at: 0,
             unread: UnreadBytes::default(),
+            share: Share::new(&client.node, &client.connection, Buffer::Outbox),
             sent_bytes: 0,
             leases: Vec::new(),
             bytes_max: options.unread_bytes_max,
@@ -182,12 +205,12 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             Frame::Bulk(value) if value.len() >= shared_bytes_min => {
                 Frame::encode_bulk_header(value.len(), &mut self.tail);
                 self.end_tail();
-                self.push_piece(value);
+                self.push_value(value);
                 self.tail.put_slice(b"\r\n");
             }
             Frame::Encoded(reply) if reply.len() >= shared_bytes_min => {
                 self.end_tail();
-                self.push_piece(reply);
+                self.push_value(reply);
             }
             Frame::Array(items) => {
                 Frame::encode_array_header(items.len(), &mut self.tail);
@@ -203,13 +226,16 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     }
 
     fn end_tail(&mut self) {
-        let piece = self.tail.split().freeze();
-        self.push_piece(piece);
+        let bytes = self.tail.split().freeze();
+        self.pieces_bytes += bytes.len();
+        self.pieces.push_back(Piece { bytes, is_shared: false });
     }
 
-    fn push_piece(&mut self, piece: Bytes) {
-        self.pieces_bytes += piece.len();
-        self.pieces.push_back(piece);
+    fn push_value(&mut self, bytes: Bytes) {
+        let is_shared = !bytes.is_unique();
+        self.pieces_bytes += bytes.len();
+        self.shared_bytes += if is_shared { bytes.len() } else { 0 };
+        self.pieces.push_back(Piece { bytes, is_shared });
     }
 
     fn write_ready(&mut self) -> io::Result<()> {
@@ -224,9 +250,15 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     /// Waits until the socket accepts some bytes. Cancel safe.
     pub(super) async fn send_some(&mut self) -> io::Result<()> {
-        self.write().await?;
-        self.count();
-        Ok(())
+        if self.shared_bytes > 0 && !self.has_stalled {
+            let stalls_at = *self.stalls_at.get_or_insert_with(|| Instant::now() + STALL_TIME);
+            if let Ok(written) = timeout_at(stalls_at, self.write()).await {
+                return written.map(|()| self.count());
+            }
+            self.has_stalled = true;
+            self.count();
+        }
+        self.write().await.map(|()| self.count())
     }
 
     async fn write(&mut self) -> io::Result<()> {
@@ -236,7 +268,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
                 return output.poll_write(context, &self.tail);
             }
             let mut slices = [IoSlice::new(&[]); SLICES_COUNT_MAX];
-            let waiting = self.pieces.iter().map(|piece| &piece[..]).chain([&self.tail[..]]);
+            let waiting = self.pieces.iter().map(|piece| &piece.bytes[..]).chain([&self.tail[..]]);
             let count = slices.iter_mut().zip(waiting).map(|(slice, piece)| *slice = IoSlice::new(piece)).count();
             output.poll_write_vectored(context, &slices[..count])
         });
@@ -244,6 +276,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             0 => Err(io::ErrorKind::WriteZero.into()),
             bytes => {
                 self.sent_bytes += bytes as u64;
+                self.stalls_at = None;
                 self.confirm_leases(bytes);
                 self.advance(bytes);
                 Ok(())
@@ -252,11 +285,12 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     }
 
     fn advance(&mut self, mut bytes: usize) {
-        while let Some(piece) = self.pieces.front_mut() {
+        while let Some(Piece { bytes: piece, is_shared }) = self.pieces.front_mut() {
             let taken = bytes.min(piece.len());
             piece.advance(taken);
             bytes -= taken;
             self.pieces_bytes -= taken;
+            self.shared_bytes -= if *is_shared { taken } else { 0 };
             if !piece.is_empty() {
                 return;
             }
@@ -269,7 +303,11 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         if self.is_empty() {
             // An idle connection holds no memory for replies.
             self.tail = BytesMut::new();
+            self.pieces.shrink_to(SLICES_COUNT_MAX);
+            self.has_stalled = false;
         }
+        let free_bytes = if self.has_stalled { 0 } else { self.shared_bytes };
+        self.share.set(self.bytes() - free_bytes + self.pieces.len() * size_of::<Piece>());
         // Bytes above the client's own limit belong to one long reply or batch. They do not count
         // towards the total, so that they do not take room from other clients.
         self.unread.set(self.bytes().min(self.bytes_max));
@@ -284,7 +322,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) fn clear(&mut self) {
         self.leases.clear();
         self.pieces.clear();
-        self.pieces_bytes = 0;
+        (self.pieces_bytes, self.shared_bytes) = (0, 0);
         self.tail.clear();
         self.count();
     }

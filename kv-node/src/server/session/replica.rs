@@ -244,7 +244,7 @@ impl<'a> Link<'a> {
 
     /// Takes the acknowledgements. Other requests get no reply, which would corrupt the stream.
     async fn listen<S: AsyncRead>(&self, input: &mut Requests<S>) -> Lost {
-        while let Some(Ok(request)) = input.next().await {
+        while let Some(Ok(Ok(request))) = input.next().await {
             if let [name, option, offset, ..] = &request[..]
                 && name.eq_ignore_ascii_case(b"replconf")
                 && option.eq_ignore_ascii_case(b"ack")

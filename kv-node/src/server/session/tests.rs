@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Replica, ReplicaConfig, ReplicatedStore};
@@ -35,9 +36,13 @@ impl Talk {
     }
 
     fn to(node: Arc<Node>) -> Talk {
+        Talk::of(1, node)
+    }
+
+    fn of(id: u64, node: Arc<Node>) -> Talk {
         let (near, far) = tokio::io::duplex(SOCKET_BYTES);
         let stop = CancellationToken::new();
-        let session = tokio::spawn(super::serve(far, Client::new(1, node), stop.clone()));
+        let session = tokio::spawn(super::serve(far, Client::new(id, node), stop.clone()));
         Talk { near, session, stop }
     }
 
@@ -136,6 +141,99 @@ async fn a_reply_above_the_limits_is_sent_completely() {
     talk.send((set_a + "MGET a a a\r\n").as_bytes()).await;
     talk.send("GET a\r\n".repeat(10).as_bytes()).await;
     talk.expect(&format!("+OK\r\n*3\r\n{}", a.repeat(13))).await;
+}
+
+/// A request that appends `count` elements of 1000 bytes to the list `l`, and the reply to a read
+/// of all of them.
+fn list(count: usize) -> (String, String) {
+    let elements = format!("$1000\r\n{}\r\n", "e".repeat(1000)).repeat(count);
+    (format!("*{}\r\n$5\r\nRPUSH\r\n$1\r\nl\r\n{elements}", count + 2), format!("*{count}\r\n{elements}"))
+}
+
+async fn until(mut holds: impl FnMut() -> bool) {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+        }
+    };
+    timeout(PATIENCE, waiting).await.expect("it happens");
+}
+
+/// The requests arrive in one batch.
+#[tokio::test]
+async fn a_batch_goes_on_only_as_its_replies_are_read() {
+    let script = "EVAL \"return redis.call('LRANGE','l',0,-1)\" 0";
+    for read in ["LRANGE l 0 -1", script] {
+        let ((push, all), node) = (list(1000), node(Arc::new(TestBackend::new()), limits(1 << 20, usize::MAX)));
+        let [mut talk, mut other] = [1, 2].map(|id| Talk::of(id, Arc::clone(&node)));
+        talk.send(push.as_bytes()).await;
+        talk.expect(":1000\r\n").await;
+        talk.send((format!("{read}\r\n").repeat(12) + "INCR n\r\nPING\r\n").as_bytes()).await;
+        talk.expect(&all).await;
+        other.send(b"GET n\r\n").await;
+        other.expect("$-1\r\n").await;
+        talk.expect(&(all.repeat(11) + ":1\r\n+PONG\r\n")).await;
+    }
+}
+
+#[tokio::test]
+async fn clients_that_do_not_read_are_evicted_at_the_total_limit() {
+    let ((push, _), (set_a, _)) = (list(500), set('a', 500_000));
+    // A value counts when it has waited, because the store may have replaced it.
+    for (request, first) in [("LRANGE l 0 -1\r\n", "*500"), ("GET a\r\n", "$500")] {
+        let node = node(Arc::new(TestBackend::new()), limits(usize::MAX, 1 << 20));
+        let mut reader = Talk::to(Arc::clone(&node));
+        reader.send(format!("{push}{set_a}").as_bytes()).await;
+        reader.expect(":500\r\n+OK\r\n").await;
+        let mut idle = Vec::new();
+        for id in 2..10 {
+            idle.push(Talk::of(id, Arc::clone(&node)));
+            idle.last_mut().unwrap().send(request.as_bytes()).await;
+            idle.last_mut().unwrap().expect(first).await;
+        }
+        until(|| idle.iter().filter(|talk| talk.session.is_finished()).count() >= 5).await;
+        assert_eq!(node.buffers.evicted_count.load(Relaxed), 5);
+        reader.send(b"LLEN l\r\n").await;
+        reader.expect(":500\r\n").await;
+    }
+}
+
+#[tokio::test]
+async fn what_clients_send_is_limited_in_total() {
+    let options = || NodeOptions { request_bytes_max: 100_000, ..limits(0, usize::MAX) };
+    let padded = format!("PING\r\n{}", "*0\r\n".repeat(1000));
+    let watches = (0..1000).map(|key| format!("WATCH {key}\r\n")).collect();
+    for sent in [set('a', 300_000).0, format!("MULTI\r\n{}", padded.repeat(80)), watches] {
+        let node = node(Arc::new(TestBackend::new()), options());
+        let Talk { near, session, .. } = Talk::to(Arc::clone(&node));
+        let ((mut replies, mut requests), mut nowhere) = (tokio::io::split(near), tokio::io::sink());
+        let talking =
+            async { tokio::join!(requests.write_all(sent.as_bytes()), tokio::io::copy(&mut replies, &mut nowhere)) };
+        drop(timeout(PATIENCE, talking).await.expect("the connection is closed"));
+        session.await.expect("it does not panic");
+        assert_eq!((node.buffers.evicted_count.load(Relaxed), node.buffers.bytes()), (1, 0));
+    }
+}
+
+#[tokio::test]
+async fn an_oversized_request_gets_an_error_that_names_the_limit() {
+    let (near, far) = tokio::io::duplex(1 << 20);
+    let (stop, node) = (CancellationToken::new(), node(Arc::new(TestBackend::new()), NodeOptions::default()));
+    let mut talk = Talk { near, session: tokio::spawn(super::serve(far, Client::new(1, node), stop.clone())), stop };
+    // None of its bytes may pass for a command.
+    let value = "\r\nINCR n\r\n".repeat(1_700_000);
+    let request = format!("*4\r\n$3\r\nSET\r\n$1\r\nk\r\n$17000000\r\n{value}\r\n$2\r\nNX\r\n");
+    let error = "-ERR string exceeds maximum allowed size: an argument has 17000000 bytes, and the limit is 16 MiB\r\n";
+    talk.send(format!("INCR n\r\n{request}MULTI\r\nINCR n\r\n{request}EXEC\r\nINCR n\r\n").as_bytes()).await;
+    let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
+    talk.expect(&format!(":1\r\n{error}+OK\r\n+QUEUED\r\n{error}{aborted}:2\r\n")).await;
+
+    let argument = format!("$16000000\r\n{}\r\n", &value[..16_000_000]);
+    talk.send(format!("*5\r\n$3\r\nDEL\r\n{}PING\r\n*2000000\r\n$1\r\nabc", argument.repeat(4)).as_bytes()).await;
+    let expected = "-ERR the request exceeds the limit of 48 MiB\r\n+PONG\r\n\
+                    -ERR the request has 2000000 arguments, and the limit is 1048576\r\n\
+                    -ERR Protocol error: invalid bulk length\r\n";
+    assert_eq!(talk.rest().await, expected);
 }
 
 #[tokio::test]

@@ -10,8 +10,8 @@
 //! together. Each request sees the effects of those before it, and of none after it. Requests that
 //! need none of this are answered immediately.
 //!
-//! A batch stops before a request that waits, such as `WAIT`. The session sends the replies so far,
-//! and then lets it go on.
+//! A batch stops before a request that waits, such as `WAIT`, and when its replies have grown
+//! large. The session sends the replies so far, and then lets it go on.
 //!
 //! Requests are checked against the users that this node knows ([`users`](crate::auth::users)). If
 //! others were in force when the work was done, it did not count. Then the requests are handled
@@ -19,6 +19,7 @@
 
 mod again;
 mod reads;
+mod writes;
 
 use std::collections::VecDeque;
 use std::mem;
@@ -30,33 +31,30 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_repl::Role;
-use kv_store::{Outcome, Space};
+use kv_store::Space;
 
 use super::fence::{self, Fence};
 use super::outbox::Reply;
 use super::waiting::{admit, is_pop, later, watch};
 use super::{HANGUP_TIME, order};
-use crate::command::{self, Action, LoggedRead, Read, receive};
+use crate::command::{self, Action, Read, receive};
 use crate::monitor::slow::Kind;
+use crate::node::Node;
+use crate::node::buffers::{Buffer, Share};
 use crate::node::client::Client;
-use crate::node::jobs::{Job, Work};
+use crate::node::jobs::{REPLIES_BYTES_MAX, Work};
 use crate::node::parking::Lease;
 use crate::node::staleness::Staleness;
 use crate::node::transaction::Executed;
-use crate::node::{Node, errors};
 use crate::resp::Frame;
 use crate::spec::{Handling, Request};
-
-/// Most keys that are read by ops in the log between two writes. More are cheaper with a barrier
-/// and a sync of their own.
-const LOGGED_KEYS_MAX: usize = 64;
 
 /// What happens to the connection after a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     /// It stays open for more requests.
     Requests,
-    /// The batch is not finished: its next request waits.
+    /// The batch is not finished: its next request waits, or its replies have to be sent first.
     Wait,
     /// It is closed after the replies have been sent.
     Close,
@@ -77,6 +75,8 @@ enum Wait {
     Pause,
     /// The reply to the last request that it has handled.
     Reply(BoxFuture<'static, Frame>),
+    /// Room for more replies. All requests are handled, and some work is left.
+    Room,
 }
 
 /// What is needed to handle a request once more, beside the request itself: the transaction, if it
@@ -90,6 +90,10 @@ pub(super) struct Batch<'a> {
     replies: Vec<Reply>,
     /// How many of them the session has taken.
     taken: usize,
+    /// The memory of the other replies, as far as it is not shared with the store.
+    copied_bytes: usize,
+    /// Reports that, if it is much and the batch cannot stop.
+    share: Option<Share>,
     wait: Option<Wait>,
     steps: VecDeque<(usize, Step<'a>)>,
     /// The places of replies that the client does not want.
@@ -126,6 +130,8 @@ impl<'a> Batch<'a> {
             requests: requests.iter().map(|request| client.node.catalog.resolve(request)).collect(),
             replies: Vec::with_capacity(requests.len()),
             taken: 0,
+            copied_bytes: 0,
+            share: None,
             wait: None,
             steps: VecDeque::with_capacity(requests.len()),
             unwanted: Vec::new(),
@@ -143,6 +149,10 @@ impl<'a> Batch<'a> {
         matches!(self.wait, Some(Wait::Reply(_))) && is_pop(self.requests[self.replies.len() - 1])
     }
 
+    pub(super) fn waits_for_room(&self) -> bool {
+        matches!(self.wait, Some(Wait::Room))
+    }
+
     /// Runs the requests up to the next one that waits. Returns the new replies too.
     pub(super) async fn run(&mut self, client: &mut Client) -> (Next, Vec<Reply>) {
         let mut next = self.answer(client).await;
@@ -150,7 +160,12 @@ impl<'a> Batch<'a> {
         if written != Written::Nothing && client.tracking.is_some() {
             Box::pin(post_own_invalidations(client, written)).await;
         }
-        let end = self.replies.len() - usize::from(matches!(self.wait, Some(Wait::Reply(_))));
+        let end = match (&self.wait, self.steps.front()) {
+            (Some(Wait::Room), Some((slot, _))) => *slot,
+            (Some(Wait::Reply(_)), _) => self.replies.len() - 1,
+            _ => self.replies.len(),
+        };
+        (self.copied_bytes, self.share) = (0, None);
         if self.counted < end {
             self.count(&client.node, end, self.began.elapsed());
         }
@@ -180,14 +195,8 @@ impl<'a> Batch<'a> {
 
     async fn answer(&mut self, client: &mut Client) -> Next {
         let node = Arc::clone(&client.node);
-        match self.wait.take() {
-            None => {}
-            Some(Wait::Pause) => {
-                while is_paused(client, self.requests[self.replies.len()]) {
-                    node.pause.changed().await;
-                }
-            }
-            Some(Wait::Reply(answer)) => self.await_reply(client, answer).await,
+        if let Some(wait) = self.wait.take() {
+            self.end_wait(client, wait).await;
         }
         while let Some(&request) = self.requests.get(self.replies.len()).filter(|_| self.fence.closes_at.is_none()) {
             if client.has_confirmations && !command::is_confirmed_by_mail(client, request) {
@@ -246,9 +255,32 @@ impl<'a> Batch<'a> {
                 }
             }
         }
-        self.finish(client, self.replies.len()).await;
+        // Tracking expects the reply to a read to leave with those of the requests behind it.
+        self.work(client, self.replies.len(), client.tracking.is_none()).await;
+        if !self.steps.is_empty() {
+            self.wait = Some(Wait::Room);
+            return Next::Wait;
+        }
         client.follow_users();
         if client.is_removed() { Next::Close } else { Next::Requests }
+    }
+
+    async fn end_wait(&mut self, client: &mut Client, wait: Wait) {
+        match wait {
+            Wait::Pause => {
+                while is_paused(client, self.requests[self.replies.len()]) {
+                    client.node.pause.changed().await;
+                }
+            }
+            Wait::Reply(answer) => self.await_reply(client, answer).await,
+            // A pause may have begun since the writes were handled.
+            Wait::Room => {
+                let has_writes = self.steps.iter().any(|(_, step)| !matches!(step, Step::Read { .. }));
+                while has_writes && client.node.pause.paused().is_some() {
+                    client.node.pause.changed().await;
+                }
+            }
+        }
     }
 
     /// Waits for the reply to the last request.
@@ -365,9 +397,21 @@ impl<'a> Batch<'a> {
 
     /// Does the work that waits, which belongs to the first `count` requests.
     async fn finish(&mut self, client: &mut Client, count: usize) {
+        self.work(client, count, false).await;
+    }
+
+    /// The same, but if it `may_stop`, it leaves the rest once the replies have grown large.
+    async fn work(&mut self, client: &mut Client, count: usize, may_stop: bool) {
         let node = Arc::clone(&client.node);
         self.drop_fenced_steps();
         while let Some((first, step)) = self.steps.front() {
+            if self.copied_bytes > REPLIES_BYTES_MAX {
+                if may_stop && self.fence.closes_at.is_none() {
+                    return;
+                }
+                let new = || Share::new(&node, &client.connection, Buffer::Batch);
+                self.share.get_or_insert_with(new).set(self.copied_bytes);
+            }
             let (first, started) = (*first, Instant::now());
             let is_stale_read = matches!(step, Step::Read { staleness, .. } if *staleness != Staleness::None);
             if client.is_unsettled && !is_stale_read {
@@ -415,95 +459,6 @@ impl<'a> Batch<'a> {
             }
         }
         self.counted = end;
-    }
-
-    /// Submits all writes up to the next work of another kind. Reads between them become ops.
-    async fn write(&mut self, client: &mut Client) {
-        let count = self.writes_count(client);
-        let mut ops = Vec::with_capacity(count);
-        let mut replies: Vec<(usize, command::Reply, Again)> = Vec::with_capacity(count);
-        for (slot, step) in self.steps.drain(..count) {
-            match step {
-                Step::Write { op, reply, again } => {
-                    ops.push(op);
-                    replies.push((slot, reply, again));
-                }
-                Step::Read { read, request, again, .. } => {
-                    let read = LoggedRead::new(read, request.keys().unwrap_or_default());
-                    ops.push(read.op(client.node.transaction_failure()));
-                    let node = Arc::clone(&client.node);
-                    let reply = move |outcome: Outcome| read.reply(outcome, &node.counters.lookups);
-                    replies.push((slot, Box::new(reply), again));
-                }
-                Step::Execute(_) => unreachable!("not among the writes"),
-            }
-        }
-        let outcomes = client.node.submit(ops, client.users.version).await;
-        assert_eq!(outcomes.len(), replies.len(), "one outcome for each op");
-        let mut outdated = Vec::new();
-        for ((slot, reply, again), outcome) in replies.into_iter().zip(outcomes) {
-            match outcome {
-                Ok(Outcome::OtherRules) => outdated.push(Outdated { slot, again, staleness: Staleness::None }),
-                Ok(outcome) => {
-                    client.confirm_login();
-                    self.replies[slot].frame = reply(outcome);
-                }
-                Err(refusal) => self.replies[slot].frame = refusal,
-            }
-        }
-        if !outdated.is_empty() {
-            self.handle_again(client, outdated);
-        }
-    }
-
-    /// How many steps from the first one, which is a write, can be submitted together.
-    fn writes_count(&self, client: &Client) -> usize {
-        let (mut count, mut read_keys) = (0, 0);
-        for (position, (_, step)) in self.steps.iter().enumerate() {
-            match step {
-                Step::Write { op, .. } if position > 0 && client.node.is_worth_preparing(op) => return count,
-                Step::Write { .. } => (count, read_keys) = (position + 1, 0),
-                // Only a read between two writes has to be an op.
-                Step::Read { read, request, .. } if read_keys + read.keys_count <= LOGGED_KEYS_MAX => {
-                    if !read.can_be_logged() || read.keys(*request).is_none() {
-                        return count;
-                    }
-                    read_keys += read.keys_count;
-                }
-                _ => return count,
-            }
-        }
-        count
-    }
-
-    /// Gives all consecutive work for the executor to it.
-    async fn execute(&mut self, client: &mut Client) {
-        let is_work = |(_, step): &(usize, Step<'a>)| matches!(step, Step::Execute(_));
-        let count = self.steps.iter().take_while(|step| is_work(step)).count();
-        // The leader knows the rights of the user, but not how this connection has logged in.
-        if !client.login.is_certain() && client.node.may_have_settings() {
-            if let Err(error) = client.node.backend.barrier().await {
-                let refusal = errors::write_error(&client.node, errors::for_write(error));
-                self.steps.drain(..count).for_each(|(slot, _)| self.replies[slot].frame = refusal.clone());
-                return;
-            }
-            self.handle_again(client, Vec::new());
-            if !client.is_locked {
-                client.confirm_login();
-            }
-            return;
-        }
-        let (mut slots, mut jobs) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        for (slot, step) in self.steps.drain(..count) {
-            if let Step::Execute(work) = step {
-                slots.push(slot);
-                let (protocol, login) = (self.replies[slot].protocol, &client.login);
-                jobs.push(Job { work, protocol, user: login.user.clone(), user_since: login.since });
-            }
-        }
-        for (slot, frame) in slots.into_iter().zip(client.node.execute(jobs).await) {
-            self.replies[slot].frame = frame;
-        }
     }
 }
 

@@ -1,13 +1,15 @@
 //! Runs consecutive reads of a batch, after one barrier.
 
 use std::sync::Arc;
+use std::vec::IntoIter;
 
 use kv_store::{ReadView, Space};
 
 use super::{Again, Batch, Outdated, Step};
-use crate::command::{CountedView, Read};
+use crate::command::{CountedView, LONG, Read};
 use crate::node::client::Client;
 use crate::node::errors;
+use crate::node::jobs::REPLIES_BYTES_MAX;
 use crate::node::staleness::Staleness;
 use crate::spec::Request;
 use crate::util::blocking::block;
@@ -43,42 +45,58 @@ impl<'a> Batch<'a> {
         }
         // Reads that accept an old state need no entry: they use this node's clock.
         let is_late = needs_time && accepted != Staleness::None;
-        let outdated = self.read_all(client, reads, is_late);
-        if !outdated.is_empty() {
-            let outdated = outdated.into_iter();
-            let outdated = outdated.map(|one| Outdated { slot: one.slot, again: one.again, staleness: accepted });
-            self.handle_again(client, outdated.collect());
-        } else if accepted == Staleness::None {
+        let keys_count = reads.iter().fold(0usize, |count, one| count.saturating_add(one.read.keys_count));
+        let is_long = is_late || keys_count > READ_IN_PLACE_KEYS_MAX;
+        let permit = match is_long && !reads.iter().all(|one| one.read.can_be_logged()) {
+            true => Some(node.buffers.admit_read(keys_count >= LONG).await),
+            false => None,
+        };
+        let mut reads = reads.into_iter();
+        let is_current = self.read_some(client, &mut reads, is_long, is_late);
+        drop(permit);
+        if !is_current {
+            let outdated = reads.map(|one| Outdated { slot: one.slot, again: one.again, staleness: accepted });
+            return self.handle_again(client, outdated.collect());
+        }
+        for Reading { slot, read, request, again } in reads.rev() {
+            self.steps.push_front((slot, Step::Read { read, request, staleness: accepted, again }));
+        }
+        if accepted == Staleness::None {
             client.confirm_login();
         }
     }
 
-    /// Runs reads on the local state, with the time of this node's clock if `is_late` is set.
-    /// Returns them if they were checked against other users than those of the state.
-    fn read_all(&mut self, client: &Client, reads: Vec<Reading<'a>>, is_late: bool) -> Vec<Reading<'a>> {
-        let (node, users) = (&client.node, client.users.version);
-        let keys_count: usize = reads.iter().map(|one| one.read.keys_count).sum();
-        let mut waiting = reads;
-        let mut read_all = |view: &ReadView| {
-            if view.rules() == users {
-                view.prefetch(waiting.iter().flat_map(Reading::likely_keys).take(READ_IN_PLACE_KEYS_MAX));
-                let view = CountedView::new(view, &node.counters.lookups);
-                for one in waiting.drain(..) {
-                    self.replies[one.slot].frame = one.read.run(&view);
+    /// Runs reads on the local state until their replies have grown large, with the time of this
+    /// node's clock if `is_late` is set. Runs none, and returns `false`, if they were checked
+    /// against other users than those of the state.
+    fn read_some(&mut self, client: &Client, reads: &mut IntoIter<Reading<'a>>, is_long: bool, is_late: bool) -> bool {
+        let (node, mut is_current) = (&client.node, false);
+        let mut read_some = |view: &ReadView| {
+            is_current = view.rules() == client.users.version;
+            if !is_current {
+                return;
+            }
+            view.prefetch(reads.as_slice().iter().flat_map(Reading::likely_keys).take(READ_IN_PLACE_KEYS_MAX));
+            let view = CountedView::new(view, node).after(self.copied_bytes);
+            for one in reads.by_ref() {
+                self.replies[one.slot].frame = one.read.run(&view);
+                if view.copied_bytes() > self.copied_bytes + REPLIES_BYTES_MAX {
+                    break;
                 }
             }
+            self.copied_bytes = view.copied_bytes();
         };
-        if keys_count <= READ_IN_PLACE_KEYS_MAX && !is_late {
-            node.backend.read(&mut read_all);
-        } else {
+        if is_long {
             let mut view = None;
             node.backend.read(&mut |now| view = Some(now.clone()));
             let view = view.expect("the backend has called the closure");
             let view = if is_late { view.at(node.backend.clock_ms()) } else { view };
             // Others must not wait for `KEYS` or `LCS`.
-            block(|| read_all(&view));
+            block(|| read_some(&view));
+        } else {
+            node.backend.read(&mut read_some);
         }
-        waiting
+        is_current
     }
 }
 

@@ -1,0 +1,95 @@
+//! The options for settings that all nodes have together. They are only the first values: a restart
+//! with an old file must not undo a `CONFIG SET`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use futures::StreamExt;
+use kv_repl::{Consistency, ReadError, Replica, StatusSummary};
+use kv_store::{EVICTION_SETTING, EvictionPolicy, Index, NOTICES_SETTING, Op, Outcome, Store};
+use tracing::{info, warn};
+
+use crate::cli::settings::units::bytes;
+use crate::node::notifications::Classes;
+
+/// How often a node tries to apply a setting. Each time it waits for a leader.
+const ATTEMPTS_COUNT_MAX: usize = 10;
+/// How long it waits each time for the feature level that has settings.
+const READY_TIME_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug, Args)]
+pub(in crate::cli) struct FirstSettings {
+    /// Memory limit for the data, such as 100mb or 1gb; 0 for no limit. Applies at bootstrap only;
+    /// later, CONFIG SET maxmemory changes it on all nodes
+    #[arg(long, value_name = "SIZE", default_value = "0", value_parser = bytes)]
+    pub(in crate::cli) max_memory: u64,
+    /// Which keys are evicted at the memory limit, such as allkeys-lru. Applies at bootstrap, and
+    /// after a restore that has brought no policy; later, use CONFIG SET
+    #[arg(long, value_name = "POLICY", default_value = "noeviction", value_parser = policy)]
+    maxmemory_policy: EvictionPolicy,
+    /// Classes of keyspace notifications, such as Ex. Applies at bootstrap, and after a restore
+    /// that has brought none; later, use CONFIG SET
+    #[arg(long, value_name = "CLASSES", default_value = "", value_parser = classes)]
+    notify_keyspace_events: String,
+}
+
+fn policy(text: &str) -> Result<EvictionPolicy, String> {
+    let names: Vec<_> = EvictionPolicy::ALL.iter().map(|policy| policy.name()).collect();
+    EvictionPolicy::of_name(text.as_bytes()).ok_or_else(|| format!("expected one of {}", names.join(", ")))
+}
+
+fn classes(text: &str) -> Result<String, &'static str> {
+    Classes::parse(text.as_bytes()).map(|classes| classes.text()).ok_or("expected letters of Ag$lshzxeKEtmdn")
+}
+
+impl FirstSettings {
+    /// Gives a new cluster these settings when it has a leader. Those of an older one stay.
+    pub(super) async fn apply(self, replica: Replica<Store>, is_restored: bool) {
+        let policy = Some(self.maxmemory_policy).filter(|policy| *policy != EvictionPolicy::NoEviction);
+        let classes = Some(self.notify_keyspace_events.as_bytes()).filter(|classes| !classes.is_empty());
+        let setting = |name, value| Op::SetSetting { name, value: Some(value), is_rule: false };
+        let wanted = [
+            (self.max_memory > 0).then_some(("max-memory", Op::SetMemoryLimit { bytes: Some(self.max_memory) }, false)),
+            policy.map(|policy| ("maxmemory-policy", setting(EVICTION_SETTING, policy.name().as_bytes()), is_restored)),
+            classes.map(|classes| ("notify-keyspace-events", setting(NOTICES_SETTING, classes), is_restored)),
+        ];
+        for (option, op, is_new) in wanted.into_iter().flatten() {
+            let has_leader = |summary: &StatusSummary| std::future::ready(summary.leader.is_some());
+            if replica.watch().filter(has_leader).boxed().next().await.is_none() {
+                return;
+            }
+            if !is_new && !replica.has_founded() {
+                info!("--{option} has no effect: it applies at bootstrap only. Use CONFIG SET");
+            } else if !set_if_unset(&replica, &op).await {
+                warn!("could not apply --{option}: timed out waiting for a leader. Use CONFIG SET");
+            }
+        }
+    }
+}
+
+/// Returns `false` if it has given up.
+async fn set_if_unset(replica: &Replica<Store>, op: &Op<'_>) -> bool {
+    let encoded = op.encode().expect("within all limits");
+    // Another node, or a client, may have been faster.
+    let state = |store: &Store| match op {
+        Op::SetSetting { name, .. } => (store.setting(name).is_some(), store.rules()),
+        _ => (store.memory_limit_bytes().is_some(), store.rules()),
+    };
+    for _ in 0..ATTEMPTS_COUNT_MAX {
+        if op.level() > 1 && replica.wait_ready(READY_TIME_MAX).await.is_err() {
+            continue;
+        }
+        let command = match replica.read(Consistency::Linearizable, state).await {
+            Ok((true, _)) | Err(ReadError::Stopped) => return true,
+            Ok((false, Index::ZERO)) => encoded.clone(),
+            // There are users already, and every op has to name them.
+            Ok((false, users)) => Op::encode_under(users, &encoded),
+            Err(_) => continue,
+        };
+        if replica.write(Bytes::from(command)).await == Ok(Outcome::Done) {
+            return true;
+        }
+    }
+    false
+}

@@ -1,0 +1,33 @@
+//! The settings that all nodes have together, and that a backup keeps.
+
+use std::time::Duration;
+
+use kv_store::{EVICTION_SETTING, NOTICES_SETTING, ReadView};
+
+use super::Node;
+use crate::resp::parse_integer;
+
+/// The name of the script timeout, in the store and in `CONFIG`. It overrides the flag of each
+/// node.
+pub(crate) const SCRIPT_TIMEOUT: &str = "script-timeout-ms";
+/// Longer timeouts are refused.
+pub(crate) const SCRIPT_TIMEOUT_MS_MAX: i64 = i32::MAX as i64;
+
+/// Users and protected mode are not among them: a backup may be handed on, and a restored cluster
+/// begins closed.
+pub(crate) const KEPT: [&[u8]; 3] = [EVICTION_SETTING, NOTICES_SETTING, SCRIPT_TIMEOUT.as_bytes()];
+
+impl Node {
+    /// How long a script may run, as far as this node knows.
+    pub(crate) fn script_time_max(&self) -> Duration {
+        let mut time_max = self.options.script_time_max;
+        self.backend.read(&mut |state| time_max = self.script_time_max_in(state));
+        time_max
+    }
+
+    pub(crate) fn script_time_max_in(&self, state: &ReadView) -> Duration {
+        let set_ms = state.setting(SCRIPT_TIMEOUT.as_bytes()).and_then(|text| parse_integer(text));
+        let set_ms = set_ms.filter(|ms| (1..=SCRIPT_TIMEOUT_MS_MAX).contains(ms));
+        set_ms.map_or(self.options.script_time_max, |ms| Duration::from_millis(ms.unsigned_abs()))
+    }
+}
