@@ -80,6 +80,25 @@ impl Connection {
         read_reply(&mut self.stream)
     }
 
+    /// Reads a reply without keeping it, and returns whether it is an error. Gives up with `None`
+    /// when it has used up `left_bytes`.
+    pub(crate) fn discard(&mut self, left_bytes: &mut u64) -> io::Result<Option<bool>> {
+        let (mut missing_count, mut is_error, mut line) = (1, None, String::new());
+        while missing_count > 0 {
+            line.clear();
+            self.stream.read_line(&mut line)?;
+            let (kind, rest) = line.split_at_checked(1).ok_or(io::ErrorKind::UnexpectedEof)?;
+            let number = rest.trim_end().parse::<u64>().ok();
+            let bytes = number.filter(|_| kind == "$").map_or(0, |bytes| bytes + 2);
+            missing_count = missing_count - 1 + number.filter(|_| kind == "*").unwrap_or(0);
+            is_error.get_or_insert(kind == "-");
+            let Some(left) = left_bytes.checked_sub(bytes) else { return Ok(None) };
+            *left_bytes = left;
+            io::copy(&mut self.stream.by_ref().take(bytes), &mut io::sink())?;
+        }
+        Ok(is_error)
+    }
+
     pub(crate) fn receive(&mut self) -> Reply {
         read_reply(&mut self.stream).expect("a reply")
     }

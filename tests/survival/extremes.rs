@@ -19,6 +19,9 @@ const RESIDENT_BYTES_MAX: u64 = 900 << 20;
 /// The log after a checkpoint took about a second to apply, and so may its last entry.
 const RESTART_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// Replies can repeat a value until they have gigabytes. The client hangs up after this much.
+const READ_BYTES_MAX: u64 = 500 << 20;
+
 /// These stop or reconfigure a node, connect to another server, or end the order of requests and
 /// replies. None of them takes data.
 const LEFT_OUT: &str = "acl client config debug failover hello migrate monitor psubscribe psync punsubscribe quit \
@@ -208,17 +211,20 @@ fn run(seed: u64, count: usize) {
         let group = text_of(docs, "group").replace("bitmap", "string");
         let any = &SOURCES[random.usize(..SOURCES.len())];
         let (source, fill) = SOURCES.iter().find(|(source, _)| *source == group).unwrap_or(any);
-        let client = &mut clients[random.usize(..3)];
+        let id = random.usize(1..=3);
+        let client = &mut clients[id - 1];
         reset(client, source, fill);
         let mut drawing = Drawing { random: random.fork(), source: (*source).to_owned(), request: words(name) };
         drawing.add_all(docs);
         let (requests, started) = (wrapped(&drawing.request, &mut random), Instant::now());
         let shown = format!("{} x {:.200}", requests.len(), show_request(&drawing.request));
-        let last = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            client.send(&requests);
-            requests.iter().map(|_| client.receive().is_error()).last()
-        }));
-        answered_count += usize::from(last.unwrap_or_else(|_| panic!("no reply to {shown}")) == Some(false));
+        client.send(&requests);
+        let mut left_bytes = READ_BYTES_MAX;
+        let discard = |_| client.discard(&mut left_bytes).unwrap_or_else(|error| panic!("{error} after {shown}"));
+        match requests.iter().map(discard).collect::<Option<Vec<bool>>>() {
+            Some(errors) => answered_count += usize::from(errors.last() == Some(&false)),
+            None => *client = Connection::open(&cluster.address(id)).expect("it listens"),
+        }
         if started.elapsed() > Duration::from_secs(2) {
             say(&format!("{:.1?} for {shown}", started.elapsed()));
         }

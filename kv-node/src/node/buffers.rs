@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -25,7 +25,7 @@ const COUNTED_BYTES_MIN: usize = 32 << 10;
 const IDLE_TIME_MIN: Duration = Duration::from_millis(100);
 const IDLE_TIME_MAX: Duration = Duration::from_secs(2);
 /// So many reads of many elements run at once, or one for each core if those are more.
-const READS_COUNT_MIN: usize = 4;
+const READS_COUNT_MIN: usize = 2;
 /// How long such a read waits until evicted connections have freed their memory.
 const LEAVING_TIME_MAX: Duration = Duration::from_millis(100);
 
@@ -36,7 +36,7 @@ pub(crate) struct Buffers {
     requests: Ledger,
     /// Bound the replies that are being built, which are in no ledger yet. The slowest reads have
     /// their own, so that they hold up no others.
-    reads: [Semaphore; 2],
+    reads: [Arc<Semaphore>; 2],
     pub(crate) evicted_count: AtomicU64,
 }
 
@@ -57,7 +57,7 @@ impl Buffers {
             // One reply may be larger than the limit.
             replies: Ledger::new(options.unread_bytes_total_max, true),
             requests: Ledger::new(requests_bytes_max, false),
-            reads: [(); 2].map(|()| Semaphore::new(cores_count.max(READS_COUNT_MIN))),
+            reads: [(); 2].map(|()| Arc::new(Semaphore::new(cores_count.max(READS_COUNT_MIN)))),
             evicted_count: AtomicU64::new(0),
         }
     }
@@ -75,8 +75,8 @@ impl Buffers {
     }
 
     /// Waits until a read of many elements may build its reply.
-    pub(crate) async fn admit_read(&self, is_slow: bool) -> SemaphorePermit<'_> {
-        let permit = self.reads[usize::from(is_slow)].acquire().await.expect("it is never closed");
+    pub(crate) async fn admit_read(&self, is_slow: bool) -> OwnedSemaphorePermit {
+        let permit = Arc::clone(&self.reads[usize::from(is_slow)]).acquire_owned().await.expect("it is never closed");
         let left = self.replies.left.notified();
         if self.replies.leaving_count.load(Relaxed) > 0 {
             let _ = timeout(LEAVING_TIME_MAX, left).await;

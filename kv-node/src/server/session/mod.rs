@@ -322,7 +322,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             if next != Next::Wait {
                 break (next, replies);
             }
-            if self.put(replies).is_err() || !self.send_confirmations().await {
+            let sent = self.put(replies);
+            batch.permit = None;
+            if sent.is_err() || !self.send_confirmations().await {
                 return Some(End::Now);
             }
             is_waiting = !batch.waits_for_room();

@@ -32,6 +32,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_repl::Role;
 use kv_store::Space;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::fence::{self, Fence};
 use super::outbox::Reply;
@@ -94,6 +95,9 @@ pub(super) struct Batch<'a> {
     copied_bytes: usize,
     /// Reports that, if it is much and the batch cannot stop.
     share: Option<Share>,
+    /// That of its last step, if this has read many elements. The session drops it once the replies
+    /// count in the outbox.
+    pub(super) permit: Option<OwnedSemaphorePermit>,
     wait: Option<Wait>,
     steps: VecDeque<(usize, Step<'a>)>,
     /// The places of replies that the client does not want.
@@ -132,6 +136,7 @@ impl<'a> Batch<'a> {
             taken: 0,
             copied_bytes: 0,
             share: None,
+            permit: None,
             wait: None,
             steps: VecDeque::with_capacity(requests.len()),
             unwanted: Vec::new(),
@@ -412,6 +417,7 @@ impl<'a> Batch<'a> {
                 let new = || Share::new(&node, &client.connection, Buffer::Batch);
                 self.share.get_or_insert_with(new).set(self.copied_bytes);
             }
+            self.permit = None;
             let (first, started) = (*first, Instant::now());
             let is_stale_read = matches!(step, Step::Read { staleness, .. } if *staleness != Staleness::None);
             if client.is_unsettled && !is_stale_read {

@@ -47,13 +47,12 @@ impl<'a> Batch<'a> {
         let is_late = needs_time && accepted != Staleness::None;
         let keys_count = reads.iter().fold(0usize, |count, one| count.saturating_add(one.read.keys_count));
         let is_long = is_late || keys_count > READ_IN_PLACE_KEYS_MAX;
-        let permit = match is_long && !reads.iter().all(|one| one.read.can_be_logged()) {
+        self.permit = match is_long && !reads.iter().all(|one| one.read.can_be_logged()) {
             true => Some(node.buffers.admit_read(keys_count >= LONG).await),
             false => None,
         };
         let mut reads = reads.into_iter();
         let is_current = self.read_some(client, &mut reads, is_long, is_late);
-        drop(permit);
         if !is_current {
             let outdated = reads.map(|one| Outdated { slot: one.slot, again: one.again, staleness: accepted });
             return self.handle_again(client, outdated.collect());
