@@ -73,7 +73,7 @@ pub use op::{
 pub use outcome::{Outcome, OutcomeError};
 pub use page::{PAGE_BYTES_MAX, Page};
 pub use pair::{Pair, PairRef, Version, VersionError};
-pub use read_view::{LiveRange, PAIR_OVERHEAD_BYTES, ReadView, end_of_prefix};
+pub use read_view::{CLOCK_HOLD_KEY, LiveRange, PAIR_OVERHEAD_BYTES, ReadView, end_of_prefix};
 pub use settings::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
 pub use space::Space;
 pub use store::{EXPIRED_REMOVED_MAX, Store};

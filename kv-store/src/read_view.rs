@@ -18,6 +18,11 @@ use crate::tree::{self, Range, Tree};
 /// replicas use the same number. It is close to what a pair really takes, but is not measured.
 pub const PAIR_OVERHEAD_BYTES: u64 = 64;
 
+/// While the [system space](Space::SYSTEM) has this key, the replicated clock stands still, so
+/// nothing expires. This is for replaying the writes of another system, where a renewal may arrive
+/// late. Write it only at [level 5](crate::Op#levels) or later: earlier releases ignore it.
+pub const CLOCK_HOLD_KEY: &[u8] = b"clock-hold";
+
 /// The state of a [`Store`](crate::Store) at one moment. Taking and cloning a view is O(1) and
 /// never blocks the store. Any thread may read it for any length of time. Before the store changes
 /// a node that a view shares, it copies the node.
@@ -189,7 +194,13 @@ impl ReadView {
     /// The same pairs at a later time: those that have expired by then are skipped. An earlier time
     /// than [`clock_ms`](ReadView::clock_ms) has no effect.
     pub fn at(&self, clock_ms: u64) -> ReadView {
-        ReadView { clock_ms: self.clock_ms.max(clock_ms), ..self.clone() }
+        let clock_ms = if self.is_clock_held() { self.clock_ms } else { self.clock_ms.max(clock_ms) };
+        ReadView { clock_ms, ..self.clone() }
+    }
+
+    /// Whether it has the [`CLOCK_HOLD_KEY`].
+    pub fn is_clock_held(&self) -> bool {
+        self.tree_of(Space::SYSTEM).is_some_and(|tree| tree.get(CLOCK_HOLD_KEY).is_some())
     }
 
     /// The size that counts against the memory limit: [`bytes`](ReadView::bytes) plus

@@ -57,6 +57,8 @@ pub struct Store {
     level: u16,
     /// Whether ops need not name the rules in force.
     ignores_rules: bool,
+    /// That of the last entry.
+    stamp_ms: u64,
     /// Replaces the memory limit and its policy.
     pub(crate) trial_limit_bytes: Option<u64>,
     /// Whether large values are written as chunks, once the level allows it.
@@ -89,6 +91,7 @@ impl Store {
             recorder,
             level,
             ignores_rules,
+            stamp_ms: 0,
             trial_limit_bytes: None,
             may_chunk,
             expired_count: 0,
@@ -213,13 +216,16 @@ impl Store {
     }
 
     /// Advances the replicated clock to the timestamp of an entry, unless the clock is later
-    /// already. Then removes expired pairs in order of deadline, space and key, at most
-    /// [`EXPIRED_REMOVED_MAX`]. Returns how many were removed.
+    /// already or is [held](crate::CLOCK_HOLD_KEY). Then removes expired pairs in order of
+    /// deadline, space and key, at most [`EXPIRED_REMOVED_MAX`]. Returns how many were removed.
     ///
     /// [`Store::apply`] does this first, so only entries without a command need this call. Only the
     /// replicated clock decides whether a pair has expired, never the machine's clock.
     pub fn advance_clock(&mut self, stamp_ms: u64) -> usize {
-        if stamp_ms > self.state.clock_ms {
+        if stamp_ms > 0 {
+            self.stamp_ms = stamp_ms;
+        }
+        if stamp_ms > self.state.clock_ms && !self.is_clock_held() {
             self.record_expiry_until(stamp_ms);
             self.state.clock_ms = stamp_ms;
         }
@@ -227,9 +233,17 @@ impl Store {
     }
 
     /// The earliest deadline in any space, in milliseconds of the replicated clock. It may have
-    /// passed: expired pairs stay stored until an entry removes them.
+    /// passed: expired pairs stay stored until an entry removes them. A
+    /// [held](crate::CLOCK_HOLD_KEY) clock reaches no later one.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.first_deadline().map(|(deadline_ms, _)| deadline_ms)
+        let first_ms = self.first_deadline().map(|(deadline_ms, _)| deadline_ms);
+        first_ms.filter(|deadline_ms| *deadline_ms <= self.state.clock_ms || !self.is_clock_held())
+    }
+
+    /// The time at which TTLs of keys begin, and that streams note. It is that of the clock, or of
+    /// the last entry while the clock is [held](crate::CLOCK_HOLD_KEY).
+    pub fn now_ms(&self) -> u64 {
+        self.state.clock_ms.max(self.stamp_ms)
     }
 
     /// The number of stored pairs of space 0 that have a deadline, including expired ones.

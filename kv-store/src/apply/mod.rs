@@ -258,7 +258,7 @@ impl<'a> Applying<'a> {
                 self.set_deadline(key, *deadline, *condition, *want_value)
             }
             Op::ExpireIn { key, after_ms, condition, want_value } => {
-                let deadline_ms = self.store.clock_ms().saturating_add_signed(*after_ms);
+                let deadline_ms = self.store.now_ms().saturating_add_signed(*after_ms);
                 self.set_deadline(key, Some(deadline_ms), *condition, *want_value)
             }
             Op::Copy { from, to, if_absent, remove_source } => {
@@ -291,6 +291,10 @@ impl<'a> Applying<'a> {
     /// The replicated clock.
     pub(crate) fn clock_ms(&self) -> u64 {
         self.store.clock_ms()
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.store.now_ms()
     }
 
     /// The pair of `key`, unless it has expired.

@@ -56,7 +56,7 @@ impl Applying<'_> {
             Deadline::In(after_ms) => {
                 let is_wrong = planted::is(Mistake::DeadlineInWholeSeconds);
                 let after_ms = if is_wrong { after_ms / 1000 * 1000 } else { after_ms };
-                Some(self.store.clock_ms().saturating_add(after_ms))
+                Some(self.store.now_ms().saturating_add(after_ms))
             }
         }
     }

@@ -162,7 +162,7 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::List(op) => op.apply(entry, key),
             CollectionOp::Set(op) => op.apply(entry, key),
             CollectionOp::SortedSet(op) => op.apply(entry, key),
-            CollectionOp::Stream { op, at_ms } => op.apply(entry, key, at_ms.unwrap_or(entry.clock_ms())),
+            CollectionOp::Stream { op, at_ms } => op.apply(entry, key, at_ms.unwrap_or(entry.now_ms())),
             CollectionOp::Park(op) => op.apply(entry, key),
         };
         applied.unwrap_or_else(|failure| failure)

@@ -270,3 +270,22 @@ fn heavy_outcomes_do_not_depend_on_when_expired_pairs_are_removed() {
         assert_eq!(a.run(op.clone()), b.run(op));
     }
 }
+
+#[test]
+fn nothing_expires_while_the_clock_is_held() {
+    let (mut replica, hold) = (Replica::new(), |op: Op<'static>| op.in_space(crate::Space::SYSTEM));
+    replica.put_until(b"renewed", b"", Deadline::At(1500));
+    replica.put_until(b"left", b"", Deadline::At(1500));
+    replica.run(hold(put(crate::CLOCK_HOLD_KEY, b"", Condition::Always)));
+    replica.clock_ms = 5000;
+    replica.restart();
+    let condition = DeadlineCondition::Always;
+    replica.run(Op::ExpireIn { key: b"renewed", after_ms: 100, condition, want_value: false });
+    assert_eq!((replica.deadline(b"renewed"), replica.store.next_deadline_ms()), (Some(5100), None));
+    assert!(replica.store.at(9000).get(b"left").is_some());
+
+    replica.run(hold(Op::Delete { keys: vec![crate::CLOCK_HOLD_KEY] }));
+    assert_eq!(replica.store.next_deadline_ms(), Some(1500));
+    replica.run(Op::Clock);
+    assert_eq!(replica.keys(), [b"renewed"]);
+}
