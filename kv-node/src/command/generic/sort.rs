@@ -11,7 +11,7 @@ use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::table::Command;
 use crate::command::{Action, CountedView, Derive, Read};
 use crate::node::client::Client;
-use crate::resp::Frame;
+use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys, Reach};
 use crate::spec::{Argument, Category, CommandError, Handling};
@@ -146,6 +146,9 @@ impl Sort {
             let Some(mut weighed) = weighed else {
                 return Ok(Frame::error("ERR One or more scores can't be converted into double"));
             };
+            if self.is_alpha && pair.is_some_and(|pair| pair.kind() == Kind::Set) {
+                weighed.sort_unstable_by_key(|(_, member)| (parse_integer(member), *member));
+            }
             weighed.sort_by(|a, b| self.order(a, b));
             elements = weighed.into_iter().map(|(_, element)| element).collect();
         } else if self.is_descending && pair.is_some_and(|pair| pair.kind() != Kind::Set) {
@@ -177,7 +180,9 @@ impl Sort {
     }
 
     fn order(&self, a: &(Weight<'_>, &[u8]), b: &(Weight<'_>, &[u8])) -> Ordering {
-        if self.is_descending { b.cmp(a) } else { a.cmp(b) }
+        // As in Redis, equal texts keep the order of a list, in both directions.
+        let order = if self.is_alpha { a.0.cmp(&b.0) } else { a.cmp(b) };
+        if self.is_descending { order.reverse() } else { order }
     }
 }
 
