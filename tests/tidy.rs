@@ -387,6 +387,8 @@ const STARTED: &[(&str, &str)] = &[
     ("kv-node/src/node/access/reset.rs", "awaited"),
     ("kv-node/src/cli/backup/save.rs", "awaited"),
     ("kv-node/src/cli/cluster.rs", "awaited"),
+    ("kv-node/src/cli/import/notices.rs", "the next look at its keys fails"),
+    ("kv-node/src/cli/import/pause.rs", "joined; or it ends the process"),
     ("kv-node/src/cli/serve/mod.rs", "without them, a new cluster has no memory limit, and a warning is missing"),
     (
         "kv-node/src/cli/serve/watched_files.rs",

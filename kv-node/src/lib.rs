@@ -22,6 +22,7 @@ pub mod server;
 pub use archive::ArchiveStatus;
 pub use backend::{AnswerCall, Backend, CallRefused, MakeCall};
 pub use node::status::conditions::Condition;
+pub use node::status::import::ImportStatus;
 pub use node::status::{NodeStatus, PeerAddress};
 pub use node::{About, CLIENTS_COUNT_MAX, FollowerMode, Node, NodeOptions};
 

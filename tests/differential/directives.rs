@@ -31,7 +31,7 @@ fn a_redis_conf_is_told_from_a_wrong_file_of_settings() {
         check("# Cache\nPort 6379\nsave 60 1\nsave 900 9\nmaxmemory-policy allkeys-lru\ntimeout 5\nprot 1\n");
     let expected = "line 2: port: use the setting listen (HOST:PORT)\n\
                     line 3: save: not needed: every write is on disk before it is acknowledged\n\
-                    line 5: maxmemory-policy: use CONFIG SET maxmemory-policy, once for the cluster\n\
+                    line 5: maxmemory-policy: use the setting maxmemory-policy (later CONFIG SET)\n\
                     line 6: timeout: no equivalent: idle clients stay connected\n\
                     line 7: prot: no equivalent: not a directive of Redis 7.4\n";
     assert!(report.starts_with(expected), "{report}");

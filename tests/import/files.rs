@@ -1,12 +1,13 @@
 //! Imports of RDB files and AOFs.
 
 use std::fs;
+use std::process::{Command, Stdio};
 
 use super::data::{Streams, expect_equal, fill, write_randomly};
 use super::server::Redis;
 use super::{connect, import, one_node};
-use crate::cluster::eventually;
 use crate::cluster::resp::{Request, several, words};
+use crate::cluster::{eventually, kv_node};
 
 #[test]
 fn an_rdb_file_of_random_data_is_imported() {
@@ -72,8 +73,9 @@ fn damage_and_what_does_not_fit_are_found_before_the_first_write() {
     for (content, expected) in [
         (&bytes[..value_at], format!("truncated at offset {value_at}")),
         (&flipped, format!("corrupt at offset {}: invalid checksum", bytes.len())),
-        (&[set, &set[..9]].concat(), "truncated in the command or transaction at offset 27".into()),
-        (&[set, b"*1\r\n$5\r\nMULTI\r\n", set].concat(), "truncated in the command or transaction at offset 27".into()),
+        (&aof_of(&several("SET k v; BITOP DIFF a k k")), "\"BITOP\" \"DIFF\" has a form that is not supported".into()),
+        (&aof_of(&several("SET k v; SHUTDOWN")), "the command \"SHUTDOWN\" is not supported".into()),
+        (&b"BZh91AY&SY".to_vec(), "it is compressed with bzip2".into()),
         (&[&bytes[..], set, b"\0\0"].concat(), format!("corrupt at offset {}", bytes.len() + 27)),
         (&[set, b"*1\r\n$8\r\nJSON.SET\r\n"].concat(), "the command \"JSON.SET\" is not supported".into()),
     ] {
@@ -102,7 +104,7 @@ fn damage_and_what_does_not_fit_are_found_before_the_first_write() {
     import(&address, &["--finish"], 0, "A command had failed");
 }
 
-fn aof_of(requests: &[Request]) -> Vec<u8> {
+pub(super) fn aof_of(requests: &[Request]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for request in requests {
         bytes.extend(format!("*{}\r\n", request.len()).bytes());
@@ -126,14 +128,77 @@ fn commands_that_exceed_the_limits_of_a_transaction_are_applied_apart_or_skipped
     let replies = node.ask_all(&several("SELECT 1; DBSIZE; STRLEN k7; SELECT 2; GET count"));
     assert_eq!(format!("{replies:?}"), r#"[+OK, :8, :12582912, +OK, $"8"]"#);
 
-    fs::write(file, aof_of(&several("SELECT 2; INCR count; SETRANGE k 16777216 x; INCR count"))).expect("written");
-    import(&address, &[file, "--flush"], 1, "the command \"SETRANGE\" \"k\" has failed");
-    import(&address, &[file, "--flush", "--skip-unsupported"], 0, "the command \"SETRANGE\" \"k\" has failed");
-    assert_eq!(format!("{:?}", node.ask("MGET count k")), r#"*[$"2", $-1]"#);
+    fs::write(file, aof_of(&several("SELECT 2; SETRANGE k 16777215 x; INCR count; APPEND k x; INCR count")))
+        .expect("written");
+    import(&address, &[file, "--flush"], 1, "the command \"APPEND\" \"k\" has failed");
+    import(&address, &[file, "--flush", "--skip-unsupported"], 0, "the command \"APPEND\" \"k\" has failed");
+    assert_eq!(format!("{:?}", node.ask_all(&several("GET count; STRLEN k"))), r#"[$"2", :16777216]"#);
 
     let long = "k".repeat((64 << 10) + 1);
     fs::write(file, aof_of(&several(&format!("MSET a 1 b 2; SET {long} 3; DEL {long} a")))).expect("written");
     assert!(import(&address, &[file, "--dry-run"], 1, "of 65537 bytes").contains("1 items"));
     import(&address, &[file, "--flush", "--skip-unsupported"], 0, "imported");
     assert_eq!(format!("{:?}", node.ask_all(&several("SELECT 0; KEYS *"))), r#"[+OK, *[$"b"]]"#);
+}
+
+#[test]
+fn a_truncated_aof_loads_as_in_redis() {
+    let (cluster, dir) = (one_node(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+    let (file, first) = (dir.path().join("appendonly.aof").display().to_string(), aof_of(&several("INCR n")));
+    for rest in [&first[..9], &aof_of(&several("MULTI; INCR n"))] {
+        fs::write(&file, [&first[..], rest].concat()).expect("written");
+        let printed = import(&cluster.address(1), &[&file, "--flush"], 0, "imported");
+        assert_eq!(printed.matches("warning: ").count(), 1, "{printed}");
+        assert_eq!(connect(&cluster, 1).ask("GET n").text().as_deref(), Some("1"));
+    }
+    fs::write(dir.path().join("later.aof"), &first).expect("written");
+    fs::write(dir.path().join("a.manifest"), "file appendonly.aof type b\nfile later.aof type i\n").expect("written");
+    import(&cluster.address(1), &[&dir.path().display().to_string(), "--flush"], 1, "nothing was written");
+}
+
+#[test]
+fn compressed_files_are_read_also_from_standard_input() {
+    let (redis, cluster) = (Redis::start(""), one_node());
+    let (mut source, mut node, address) = (redis.connect(), connect(&cluster, 1), cluster.address(1));
+    fill(&mut source, 8);
+    let (dump, file) = (fs::read(redis.save()).expect("read"), redis.path("packed").display().to_string());
+    // Parallel compressors write several members or frames.
+    let gzip = |part: &[u8]| {
+        let mut packed = Vec::new();
+        std::io::copy(&mut flate2::read::GzEncoder::new(part, Default::default()), &mut packed).map(|_| packed)
+    };
+    for compress in [gzip, |part: &[u8]| zstd::encode_all(part, 1)] {
+        let packed = [compress(&dump[..100]).expect("packed"), compress(&dump[100..]).expect("packed")].concat();
+        fs::write(&file, &packed).expect("written");
+        let mut piped = Command::new(kv_node());
+        piped
+            .args(["import", "-", "--flush", "--addr", &address])
+            .stdin(Stdio::from(fs::File::open(&file).expect("open")));
+        assert!(piped.output().expect("it runs").status.success());
+        expect_equal(&mut source, &mut node, Streams::Exactly);
+        fs::write(&file, &packed[..packed.len() - 20]).expect("written");
+        import(&address, &[&file, "--flush"], 1, "nothing was written");
+    }
+    fs::write(&file, gzip(&[&[b'a'; 257][..], b"ustar"].concat()).expect("packed")).expect("written");
+    import(&address, &[&file, "--flush"], 1, "it is a tar archive");
+}
+
+#[test]
+fn an_interrupted_import_of_a_file_is_resumed() {
+    let (cluster, dir) = (one_node(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+    let (mut node, address) = (connect(&cluster, 1), cluster.address(1));
+    let [file, other] = ["a.aof", "b.aof"].map(|name| dir.path().join(name).display().to_string());
+    let requests: Vec<_> =
+        (0..2000).flat_map(|key| several(&format!("SET {key} {key:01000} EX 9000; INCR n"))).collect();
+    fs::write(&file, aof_of(&requests)).expect("written");
+    fs::write(&other, aof_of(&requests[1..])).expect("written");
+    node.ask("CONFIG SET maxmemory 1mb");
+    let printed = import(&address, &[&file], 1, "The cluster may have a part of the data");
+    assert!(!printed.contains("nothing was written"), "{printed}");
+    assert_eq!(cluster.ask(1).expect("it answers")["import"]["state"], "loading");
+    node.ask("CONFIG SET maxmemory 0");
+    import(&address, &[&other], 1, "and an unfinished import");
+    import(&address, &[&file], 0, "resuming");
+    assert_eq!(format!("{:?}", node.ask_all(&several("GET n; DBSIZE"))), r#"[$"2000", :2001]"#);
+    assert!(node.ask("TTL 0").integer() <= Some(9000));
 }

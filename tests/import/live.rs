@@ -1,74 +1,23 @@
 //! Imports from a Redis that takes writes meanwhile.
 
-use std::fs::{self, File};
-use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use tempfile::NamedTempFile;
-
 use super::data::{Streams, expect_equal, fill, write_randomly};
+use super::importer::{Importer, Stop};
 use super::server::Redis;
 use super::{connect, import, one_node};
 use crate::cluster::certificates::{Authority, Validity};
-use crate::cluster::resp::{Connection, Reply, several};
-use crate::cluster::{Cluster, eventually, free_port, kv_node, say};
+use crate::cluster::resp::{Connection, Reply, several, words};
+use crate::cluster::{Cluster, eventually, free_port};
 
 /// So that a slow machine sends no other random requests than a fast one.
 const RANDOM_ROUNDS: u64 = 200;
-
-/// A `kv-node import` in the background. Dropping it kills it.
-struct Importer {
-    child: Child,
-    log: NamedTempFile,
-}
-
-impl Importer {
-    fn start(address: &str, arguments: &[&str]) -> Importer {
-        let log = NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a file");
-        let output = || File::options().append(true).open(log.path()).expect("opened");
-        let mut command = Command::new(kv_node());
-        command.args(["import", "--addr", address]).args(arguments);
-        Importer {
-            child: command.stdin(Stdio::null()).stdout(output()).stderr(output()).spawn().expect("it runs"),
-            log,
-        }
-    }
-
-    fn await_text(&mut self, text: &str) {
-        eventually(text, || {
-            let has_ended = self.child.try_wait().expect("a child").is_some();
-            let printed = fs::read_to_string(self.log.path()).expect("text");
-            assert!(printed.contains(text) || !has_ended, "the import has ended without {text:?}");
-            if printed.contains(text) { Ok(()) } else { Err(printed) }
-        });
-    }
-}
-
-impl Drop for Importer {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            say(&format!("--- the importer\n{}", fs::read_to_string(self.log.path()).unwrap_or_default()));
-        }
-    }
-}
 
 /// Waits until the cluster has applied more of the writes than so far.
 fn await_progress(node: &mut Connection) {
     node.ask("SELECT 4");
     let before = node.ask("LLEN log");
     eventually("more writes", || if node.ask("LLEN log") == before { Err("none") } else { Ok(()) });
-}
-
-/// Ends the writer also if the test fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
 }
 
 #[test]
@@ -112,7 +61,7 @@ fn a_migration_under_writes_survives_the_loss_of_the_leader_and_of_the_importer(
         third
     });
     import(&address, &["--from", &url, "--cut-over"], 0, "both sides are equal");
-    importer.child.kill().expect("a child");
+    importer.await_text("has taken over");
     redis.await_info("stats", &["sync_full:1\r"]);
     expect_equal(&mut redis.connect(), &mut node, Streams::AsReplicated);
     assert_eq!(node.ask("KV.IMPORTPOSITION").text().as_deref(), Some(""));
@@ -144,12 +93,11 @@ fn an_import_resumes_after_a_failover_of_redis() {
     let compare = [&from[..], &["--compare"]].concat();
     node.ask("SELECT 5");
     eventually("the write", || node.ask("HGET copy f").text().filter(|value| value == "1.5").ok_or("not yet"));
-    assert!(node.ask("TTL a").integer() > Some(1 << 30), "the deadline is held");
     import(&address, &compare, 0, "compared 3 keys: both sides are equal");
 
     drop(importer);
     node.ask_all(&several("SET extra 1; HSET hash g other"));
-    let printed = import(&address, &[&from[..], &["--cut-over"]].concat(), 1, "Redis takes writes again");
+    let printed = import(&address, &[&from[..], &["--cut-over"]].concat(), 1, "Redis is not paused");
     assert!(printed.contains("\"extra\" in database 5 is only in the cluster"), "{printed}");
     assert!(printed.contains("\"hash\" in database 5 has another value"), "{printed}");
     node.ask("DEL extra");
@@ -192,10 +140,55 @@ fn an_import_that_stops_within_a_batch_resumes_there() {
     let (address, mut node, mut source, url) = (cluster.address(1), connect(&cluster, 1), redis.connect(), redis.url());
     let mut first = Importer::start(&address, &["--from", &url]);
     first.await_text("following");
-    source.ask_all(&several("SELECT 3; MULTI; INCR count; SETRANGE k 16777216 x; INCRBY count 10; EXEC"));
+    source.ask_all(&several("SELECT 3; SETRANGE k 16777215 x; MULTI; INCR count; APPEND k x; INCRBY count 10; EXEC"));
     first.await_text("--skip-unsupported skips this");
     node.ask("SELECT 3");
     assert_eq!(node.ask("GET count").text().as_deref(), Some("1"));
     import(&address, &["--from", &url, "--skip-unsupported", "--cut-over", "--no-compare"], 0, "resuming");
     assert_eq!(node.ask("GET count").text().as_deref(), Some("11"));
+}
+
+#[test]
+fn no_key_expires_until_an_import_ends_and_the_status_says_so() {
+    let (redis, cluster) = (Redis::start(""), one_node());
+    let (address, mut node, mut source) = (cluster.address(1), connect(&cluster, 1), redis.connect());
+    let mut importer = Importer::start(&address, &["--from", &redis.url()]);
+    importer.await_text("following");
+    source.ask_all(&several("SET renewed 1 PX 1500; SET left 1 PX 1500"));
+    eventually("the keys arrive", || node.ask("EXISTS left").integer().filter(|count| *count == 1).ok_or("not yet"));
+    drop(importer);
+    let is_renewed = source.ask("PERSIST renewed").integer() == Some(1);
+    eventually("their time passes", || {
+        source.ask("EXISTS left").integer().filter(|count| *count == 0).ok_or("not yet")
+    });
+    node.ask("SET time passes");
+    node.ask("DEL time");
+    let status = cluster.ask(1).expect("it answers");
+    assert_eq!(status["import"]["state"], "following");
+    assert!(status["conditions"].to_string().contains("import_running"), "{status}");
+
+    import(&address, &["--from", &redis.url(), "--cut-over"], 0, "the cutover is complete");
+    assert_eq!(node.ask("EXISTS renewed left").integer(), Some(is_renewed.into()));
+    assert!(cluster.ask(1).expect("it answers")["import"].is_null());
+    node.ask("SET short 1 PX 1");
+    eventually("keys expire again", || node.ask("EXISTS short").integer().filter(|count| *count == 0).ok_or("not yet"));
+}
+
+#[test]
+fn the_load_of_a_spooled_snapshot_is_resumed() {
+    let (redis, cluster) = (Redis::start(""), one_node());
+    let (address, mut node, mut source, url) = (cluster.address(1), connect(&cluster, 1), redis.connect(), redis.url());
+    fill(&mut source, 6);
+    let pushes: Vec<_> = (0..2000).map(|number| words(&format!("RPUSH long {number:01000}"))).collect();
+    source.ask_all(&pushes);
+    let spool = redis.path("spool").display().to_string();
+    node.ask("CONFIG SET maxmemory 1mb");
+    import(&address, &["--from", &url, "--spool", &spool], 1, "OOM");
+    node.ask("CONFIG SET maxmemory 0");
+    source.ask("RPUSH long later");
+    import(&address, &["--from", &url], 1, "--flush starts over");
+    import(&address, &["--from", &url, "--spool", &spool, "--cut-over"], 0, "resuming the load");
+    redis.await_info("stats", &["sync_full:1\r"]);
+    expect_equal(&mut source, &mut node, Streams::AsReplicated);
+    assert_eq!(std::fs::read_dir(spool).expect("it was made").count(), 0);
 }

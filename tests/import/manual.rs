@@ -19,25 +19,35 @@ fn the_procedures_of_migrating_work() {
         let commands = commands
             .replace("10.0.0.1:7001", &cluster.address(1))
             .replace("redis://10.0.0.9:6379", &redis.url())
+            .replace("redis://10.0.0.8:6379", &redis.url())
             .replace("/var/lib/redis/", &redis.path("").display().to_string());
         let printed = terminal.run_exactly(&commands);
         assert!(printed.contains(expected), "no {expected:?} in\n{printed}");
     };
+    std::fs::write(redis.path("redis.conf"), "maxmemory 1gb\n").expect("written");
+    source.ask("ACL SETUSER ada on >secret +get");
+    run(page.next("Settings and users"), "imported 1 users");
     source.ask_all(&several("SET greeting hello EX 9000; RPUSH jobs a b"));
-    run(page.next("Import a file"), "imported 2 keys");
+    run(page.next("From a file"), "imported 2 keys");
     source.ask("SADD tags red");
-    run(page.next("Import a file"), " commands in ");
+    run(page.next("From a file"), " commands in ");
     expect_equal(&mut source, &mut node, Streams::Exactly);
 
     node.ask("FLUSHALL");
     // The reader leaves the last command running, and goes on in another terminal.
-    let follow = page.next("Migrate without downtime");
+    let follow = page.next("From a server");
     let wait = "until grep -q 'lag 0 ' log; do kill -0 $! || break; sleep 0.02; done; cat log";
     run(format!("touch log\n{} >log 2>&1 &\n{wait}", follow.trim_end()), "lag 0 bytes");
-    run(page.next("Migrate without downtime"), "both sides are equal");
+    run(page.next("From a server"), "both sides are equal");
     source.ask("LPOP jobs");
-    run(page.next("Migrate without downtime"), "the cutover is complete");
+    run(page.next("From a server"), "the cutover is complete");
     expect_equal(&mut source, &mut node, Streams::Exactly);
     run("wait; cat log".to_owned(), "has taken over");
+    run(page.next("With Sentinel"), "OK");
+
+    node.ask("FLUSHALL");
+    source.ask_all(&several("CLIENT UNPAUSE; LPOP jobs"));
+    run(page.next("From a hosted service"), "the cutover is complete");
+    expect_equal(&mut source, &mut node, Streams::Exactly);
     page.expect_end();
 }

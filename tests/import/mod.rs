@@ -2,12 +2,17 @@
 //!
 //! `KV_IMPORT_REDIS=program` tests another release of Redis, or Valkey.
 
+mod cutover;
 mod data;
 mod files;
+mod forms;
+mod importer;
 mod live;
 mod manual;
 mod restore;
 mod server;
+mod settings;
+mod sources;
 
 use std::process::Output;
 

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::cluster::resp::Connection;
+use crate::cluster::resp::{Connection, several};
 use crate::cluster::{eventually, free_port};
 use crate::differential::redis_server;
 
@@ -35,6 +35,35 @@ impl Redis {
         redis
     }
 
+    /// A Sentinel that watches this server under the name `shop`, and soon gives up on it.
+    pub(super) fn sentinel(&self) -> Redis {
+        let (port, dir) = (free_port(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+        let (file, watched) = (dir.path().join("sentinel.conf"), self.port);
+        let settings = format!(
+            "port {port}\nbind 127.0.0.1\nsentinel monitor shop 127.0.0.1 {watched} 1\n\
+             sentinel down-after-milliseconds shop 1000\nsentinel failover-timeout shop 1000\n"
+        );
+        std::fs::write(&file, settings).expect("written");
+        let mut command = Command::new(other_program().unwrap_or_else(|| redis_server().to_owned()));
+        let child = command.arg(file).arg("--sentinel").stdin(Stdio::null()).stdout(Stdio::null()).spawn();
+        Redis { port, child: child.expect("it starts"), dir }
+    }
+
+    /// The three primaries of a Redis Cluster.
+    pub(super) fn cluster() -> [Redis; 3] {
+        let buses = [(); 3].map(|()| free_port());
+        let all = buses.map(|bus| {
+            Redis::start(&format!("--cluster-enabled yes --cluster-port {bus} --notify-keyspace-events EA"))
+        });
+        for (redis, slots) in all.iter().zip(["0 4999", "5000 9999", "10000 16383"]) {
+            let requests =
+                format!("CLUSTER ADDSLOTSRANGE {slots}; CLUSTER MEET 127.0.0.1 {} {}", all[0].port, buses[0]);
+            redis.connect().ask_all(&several(&requests));
+        }
+        all.iter().for_each(|redis| redis.await_info_of("CLUSTER INFO", &["cluster_state:ok", "cluster_size:3"]));
+        all
+    }
+
     pub(super) fn connect(&self) -> Connection {
         eventually("a connection to Redis", || Connection::open(&format!("127.0.0.1:{}", self.port)))
     }
@@ -55,8 +84,12 @@ impl Redis {
 
     /// Waits until a section of `INFO` has all these texts.
     pub(super) fn await_info(&self, section: &str, texts: &[&str]) {
+        self.await_info_of(&format!("INFO {section}"), texts);
+    }
+
+    fn await_info_of(&self, request: &str, texts: &[&str]) {
         eventually(&format!("{texts:?}"), || {
-            let info = self.connect().ask(&format!("INFO {section}")).text().unwrap_or_default();
+            let info = self.connect().ask(request).text().unwrap_or_default();
             if texts.iter().all(|text| info.contains(text)) { Ok(()) } else { Err(info) }
         });
     }

@@ -1,12 +1,15 @@
 //! `kv-node config`: checks a file with settings, or prints the settings in force.
 
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
 use super::serve::ServeArgs;
-use super::settings::{read, redis_conf, serve};
+use super::settings::redis_conf::RedisConf;
+use super::settings::{read, redis_toml, serve};
 use super::{print_error, print_line};
 
 #[derive(Debug, Args)]
@@ -18,10 +21,13 @@ pub(super) struct ConfigArgs {
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
     /// Validate a configuration file. Reports errors with their line numbers, and exits with 1 if
-    /// there are any. For a redis.conf, names the equivalent of each directive
+    /// there are any. For a redis.conf, names the equivalent of each directive, and converts it
     Check {
         /// Configuration file, as for `kv-node serve --config`
         file: PathBuf,
+        /// For a redis.conf: write the equivalent TOML file there. It must not exist
+        #[arg(long, value_name = "FILE")]
+        to: Option<PathBuf>,
     },
     /// Print the settings that `kv-node serve` would use with the same options, and the source of
     /// each
@@ -46,22 +52,35 @@ impl ConfigArgs {
     }
 }
 
-/// Returns whether the file is a configuration of Redis.
-fn explain_redis_conf(file: &Path) -> bool {
-    let text = std::fs::read(file).unwrap_or_default();
-    let Some(lines) = redis_conf::explain(&String::from_utf8_lossy(&text)) else { return false };
-    lines.iter().for_each(print_line);
-    print_error(format_args!(
-        "{} is a configuration of Redis, which a node cannot use: put the settings above into a TOML file like \
-         docs/kv-node.toml",
-        file.display()
-    ));
-    true
+/// Explains and converts the file, if it is a configuration of Redis.
+fn convert_redis_conf(file: &Path, to: Option<&Path>) -> Option<ExitCode> {
+    let text = kv_wal::text::decode(&std::fs::read(file).ok()?).ok()?;
+    let conf = RedisConf::parse(&String::from_utf8_lossy(&text))?;
+    conf.explain().for_each(print_line);
+    let toml = redis_toml::of(&conf);
+    let Some(to) = to else {
+        print_line(format_args!("\n{toml}"));
+        print_error(format_args!(
+            "{} is a configuration of Redis, which a node cannot use. --to FILE writes the TOML file above",
+            file.display()
+        ));
+        return Some(ExitCode::FAILURE);
+    };
+    if let Err(error) = File::create_new(to).and_then(|mut file| file.write_all(toml.as_bytes())) {
+        print_error(format_args!("cannot create {}: {error}", to.display()));
+        return Some(ExitCode::FAILURE);
+    }
+    print_line(format_args!("wrote {}: check its addresses, and start a node with --config", to.display()));
+    Some(ExitCode::SUCCESS)
 }
 
 pub(super) fn run(args: &ConfigArgs) -> ExitCode {
     match &args.command {
-        ConfigCommand::Check { file } => match read(file, &serve()) {
+        ConfigCommand::Check { file, to } => match read(file, &serve()) {
+            Ok(_) if to.is_some() => {
+                print_error(format_args!("{} is no redis.conf, so --to has nothing to write", file.display()));
+                return ExitCode::FAILURE;
+            }
             Ok(settings) => {
                 for warning in super::config_check::warnings(&settings) {
                     print_error(format_args!("{}: warning: {warning}", file.display()));
@@ -74,10 +93,10 @@ pub(super) fn run(args: &ConfigArgs) -> ExitCode {
                 print_line(format_args!("{} is valid and has {} settings", file.display(), settings.len()));
             }
             Err(error) => {
-                if !explain_redis_conf(file) {
+                return convert_redis_conf(file, to.as_deref()).unwrap_or_else(|| {
                     print_error(error);
-                }
-                return ExitCode::FAILURE;
+                    ExitCode::FAILURE
+                });
             }
         },
         ConfigCommand::Print(args) => args.effective.iter().for_each(print_line),

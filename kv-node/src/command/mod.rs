@@ -35,6 +35,7 @@ use futures::future::BoxFuture;
 use kv_store::{KEY_BYTES_MAX, Op, Outcome, PairRef, Space};
 
 pub(crate) use self::function::Libraries;
+pub(crate) use self::kv::import::hold_clock;
 pub(crate) use self::kv::watch::{next_message, permitted_message};
 pub(crate) use self::pubsub::{ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen};
 pub(crate) use self::read::{CountedView, LONG, LoggedRead, Read};
@@ -305,7 +306,16 @@ pub(crate) fn dispatch(client: &mut Client, request: Request<'_>) -> Action {
     try_dispatch(client, request).unwrap_or_else(|error| Action::Reply(error.into_frame()))
 }
 
-/// The same for callers that tell errors apart.
+/// Why the handler of a request refuses it, whatever the state of the node is.
+pub(crate) fn syntax_error(client: &mut Client, request: Request<'_>) -> Option<Frame> {
+    let action = request.known().and_then(|command| match command.accepts(request.args.len()) {
+        true => table::handler_of(command)(client, request.args),
+        false => Err(CommandError::Arity(command.name)),
+    });
+    action.err().map(CommandError::into_frame)
+}
+
+/// The same as [`dispatch`], for callers that tell errors apart.
 pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<Action, CommandError> {
     if http::is_http(&request.args[0]) {
         return Ok(http::refuse(client));

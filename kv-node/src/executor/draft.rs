@@ -216,7 +216,7 @@ impl Draft {
         } else {
             // It must do the same on the replicas, although its entry may have a later time or
             // longer TTLs.
-            let changed = op.pin(&outcome, self.state.clock_ms()).then(|| op.encode().expect("it was encoded before"));
+            let changed = op.pin(&outcome, self.state.now_ms()).then(|| op.encode().expect("it was encoded before"));
             self.ops.push(changed.map_or_else(|| encoded.clone(), Bytes::from));
         }
         outcome

@@ -130,7 +130,7 @@ impl Writes {
             }
             if let Some(new) = new {
                 bytes += new.value.len();
-                values.put(key, new, is_ttl.then(|| after.clock_ms()));
+                values.put(key, new, is_ttl.then(|| after.now_ms()));
             }
         }
         if bytes > COMMAND_BYTES_MAX {

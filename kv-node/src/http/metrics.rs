@@ -15,6 +15,7 @@ use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
 use crate::node::status::conditions;
 use crate::node::status::health::{checks, is_disk_full, lag_entries};
+use crate::node::status::import::{ImportStatus, STATES};
 use crate::node::status::usage::Clients;
 
 /// All metrics of a node. It holds no lock for longer than it takes to copy some numbers.
@@ -41,6 +42,7 @@ pub(super) async fn page(source: &Source) -> String {
     page.gauge("kv_disk_full", help, u8::from(is_disk_full(node, &status)));
     data(&mut page, node);
     archive(&mut page, node);
+    import(&mut page, node);
     requests(&mut page, node);
     page.into_text()
 }
@@ -116,6 +118,16 @@ fn data(page: &mut Page, node: &Node) {
     page.gauge("kv_memory_used_bytes", "Size of the data as it counts against maxmemory.", used_bytes);
     page.gauge("kv_memory_limit_bytes", "The setting maxmemory; 0 if there is no limit.", limit_bytes.unwrap_or(0));
     page.gauge("kv_process_memory_bytes", "Memory used by the process.", command::process_memory_bytes());
+}
+
+/// All zero without an import.
+fn import(page: &mut Page, node: &Node) {
+    let status = ImportStatus::of(node);
+    let states = STATES.map(|state| (state, u8::from(status.as_ref().is_some_and(|status| status.state == state))));
+    page.labelled("gauge", ["kv_import_state", "Whether an unfinished import is in this state.", "state"], states);
+    let (lag_bytes, idle_s) = status.map(|status| (status.lag_bytes, status.idle_s)).unwrap_or_default();
+    page.gauge("kv_import_lag_bytes", "How far the import is behind Redis.", lag_bytes.unwrap_or(0));
+    page.gauge("kv_import_idle_seconds", "Time since the importer's last report.", idle_s.unwrap_or(0));
 }
 
 /// All zero without an archive, so that alerts need not know whether there is one.

@@ -71,6 +71,11 @@ impl Node {
         self.level.load(Relaxed) >= needed || self.read_level() >= needed
     }
 
+    /// For a node that only parses requests: it accepts those of every level.
+    pub(crate) fn assume_newest_level(&self) {
+        self.level.store(kv_store::Store::LEVEL_MAX, Relaxed);
+    }
+
     /// Refuses a request until all nodes know its command: a leader of an earlier release would run
     /// the rest of its transaction without it. A node that cannot serve does not know the level,
     /// and names its obstacle instead.

@@ -1,17 +1,41 @@
 //! Deadlines that an import holds back.
 //!
 //! An import replays the past. If a key expired here by its deadline, a later command that renews
-//! it would find nothing. So deadlines are moved some thousand years ahead, which keeps their order
-//! and lets them follow their keys through `RENAME`. The end of the import moves them back.
+//! it would find nothing. There are two ways to prevent that: see [`Hold`].
 
 use std::ops::Range;
 
 /// The years 3084 to 3642. Hash fields cannot have a deadline after 2^46.
 const HELD: Range<u64> = 1 << 45..(1 << 45) + (1 << 44);
 
-/// What stands for a deadline during an import. One after the year 2527 needs no holding; if it
+/// How an import keeps keys from expiring.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Hold {
+    /// Not at all, because no commands follow.
+    #[default]
+    None,
+    /// Deadlines are moved some thousand years ahead, which keeps their order and lets them follow
+    /// their keys through `RENAME`. The end of the import has to move each one back.
+    Shift,
+    /// The cluster's clock [stands still](kv_store::CLOCK_HOLD_KEY) at this time, which ends in one
+    /// step. Earlier deadlines come just after it.
+    Clock(u64),
+}
+
+impl Hold {
+    /// What is stored for a deadline.
+    pub(crate) fn stored(self, deadline_ms: u64) -> u64 {
+        match self {
+            Hold::None => deadline_ms,
+            Hold::Shift => hold(deadline_ms),
+            Hold::Clock(clock_ms) => deadline_ms.max(clock_ms + 1),
+        }
+    }
+}
+
+/// A shifted deadline. One after the year 2527 needs no holding; if it
 /// looks like a held one, it becomes the end of their range.
-pub(crate) fn hold(deadline_ms: u64) -> u64 {
+fn hold(deadline_ms: u64) -> u64 {
     match deadline_ms.saturating_add(HELD.start) {
         held if HELD.contains(&held) => held,
         _ if HELD.contains(&deadline_ms) => HELD.end,

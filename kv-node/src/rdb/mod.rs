@@ -3,6 +3,7 @@
 mod checksum;
 pub(crate) mod held;
 pub(crate) mod ops;
+pub(crate) mod position;
 pub(crate) mod read;
 pub(crate) mod write;
 

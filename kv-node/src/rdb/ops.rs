@@ -8,7 +8,7 @@ use kv_store::{
 };
 use thiserror::Error;
 
-use super::held::hold;
+use super::held::Hold;
 use super::read::{Id, Part};
 use crate::resp::BULK_BYTES_MAX;
 
@@ -34,7 +34,7 @@ pub(crate) struct Builder {
     space: Space,
     key: Vec<u8>,
     deadline: Deadline,
-    holds_fields: bool,
+    hold: Hold,
     /// The bytes of the gathered elements.
     bytes: Vec<u8>,
     gathered: Vec<Gathered>,
@@ -55,13 +55,13 @@ impl Builder {
     pub(crate) fn new(space: Space, key: &[u8], deadline: Deadline) -> Builder {
         let (bytes, gathered, ops) = Default::default();
         let (key, has_deadline) = (key.to_vec(), deadline == Deadline::None);
-        Builder { space, key, deadline, holds_fields: false, bytes, gathered, has_entries: false, has_deadline, ops }
+        Builder { space, key, deadline, hold: Hold::None, bytes, gathered, has_entries: false, has_deadline, ops }
     }
 
     /// The same with all deadlines [held](super::held).
-    pub(crate) fn holding(space: Space, key: &[u8], deadline_ms: Option<u64>) -> Builder {
-        let deadline = deadline_ms.map(hold).map_or(Deadline::None, Deadline::At);
-        Builder { holds_fields: true, ..Builder::new(space, key, deadline) }
+    pub(crate) fn holding(space: Space, key: &[u8], deadline_ms: Option<u64>, hold: Hold) -> Builder {
+        let deadline = deadline_ms.map_or(Deadline::None, |ms| Deadline::At(hold.stored(ms)));
+        Builder { hold, ..Builder::new(space, key, deadline) }
     }
 
     pub(crate) fn place(&self) -> (Space, &[u8]) {
@@ -90,7 +90,7 @@ impl Builder {
             Part::Field { name, value, deadline_ms } => {
                 let name = self.keep(name, value.len())?;
                 self.bytes.extend_from_slice(value);
-                let deadline_ms = deadline_ms.map(|ms| if self.holds_fields { hold(ms) } else { ms });
+                let deadline_ms = deadline_ms.map(|ms| self.hold.stored(ms));
                 Gathered::Field(name.clone(), name.end..self.bytes.len(), deadline_ms)
             }
             Part::String(value) => {

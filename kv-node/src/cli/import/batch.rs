@@ -6,9 +6,9 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::error::{Error, code_of};
-use super::position::Stage;
 use super::shown;
 use crate::cli::client::{Client, encode_request};
+use crate::rdb::position::Stage;
 use crate::resp::Frame;
 
 /// Either ops or commands.
@@ -76,7 +76,9 @@ impl Batch {
             }
         }
         let failures = requests(&self.commands).zip(replies.iter().skip(1)).filter_map(|(request, reply)| {
-            if let Frame::Error(text) = reply { Some(failure(&request, text)) } else { None }
+            // Each shard of a Redis Cluster deletes its own copy of a library.
+            let Frame::Error(text) = reply else { return None };
+            (!text.starts_with("ERR Library not found")).then(|| failure(&request, text))
         });
         Ok(Answer::Applied(failures.collect()))
     }

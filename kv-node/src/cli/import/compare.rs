@@ -1,16 +1,18 @@
-//! Compares all keys of Redis and the cluster, also while the import follows.
+//! Compares the keys of Redis and the cluster, also while the import follows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::digest::{Side, digests};
+use super::digest::{Depth, Digest, Knows, absent, digests};
 use super::error::Error;
+use super::load::Keys;
+use super::shards::Primary;
 use super::source::{Source, databases_in_use};
 use super::target::Target;
-use super::{now_ms, shown};
+use super::{now_ms, reconnecting, shown};
 use crate::cli::client::Client;
 use crate::cli::print_line;
 use crate::resp::Frame;
@@ -23,106 +25,237 @@ const LISTED_COUNT_MAX: usize = 100;
 const PAUSES: [Duration; 3] = [Duration::from_millis(50), Duration::from_millis(250), Duration::from_secs(1)];
 /// Keys and fields that expire so soon count as absent: the two sides are not read at one moment.
 const EXPIRY_MARGIN_MS: u64 = 2000;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-struct Comparison<'a> {
-    redis: Side<'a>,
-    cluster: Side<'a>,
-    keys_count: u64,
-    /// A line for each key that differs.
-    differences: Vec<String>,
+/// The import in which a comparison runs.
+pub(super) trait Host {
+    fn target(&mut self) -> &mut Target;
+
+    /// Does its own work, between two steps of the comparison.
+    fn keep_up(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Whether it will have this key compared again anyway.
+    fn is_changed(&self, _key: &(u64, Bytes)) -> bool {
+        false
+    }
+
+    /// Takes keys that differ. Returns those that it has not repaired.
+    fn repair(&mut self, differences: Vec<Difference>) -> Result<Vec<Difference>, Error> {
+        Ok(differences)
+    }
+}
+
+impl Host for Target {
+    fn target(&mut self) -> &mut Target {
+        self
+    }
+}
+
+pub(super) struct Difference {
+    /// With its database.
+    pub(super) key: (u64, Bytes),
+    how: &'static str,
+}
+
+/// The result of a comparison of all keys.
+pub(super) struct Search {
+    pub(super) keys_count: u64,
+    pub(super) differences: Vec<Difference>,
+    /// Not if too many keys differ.
+    pub(super) is_complete: bool,
+}
+
+pub(super) struct Comparer<'a> {
+    source: &'a Source,
+    /// Empty while it is not connected.
+    primaries: Vec<(Primary, Knows)>,
+    /// The keys whose last comparison has left out their elements.
+    measured: Keys,
 }
 
 /// Prints the keys that differ, and fails if there are any.
 pub(super) fn run(source: &Source, target: &mut Target) -> Result<(), Error> {
-    let (keys_count, differences) = target.retry(|cluster| {
-        let mut redis = source.find().map_err(Error::fatal)?.1;
-        let databases = [databases_in_use(&mut redis)?, databases_in_use(cluster)?].concat();
-        let (redis, cluster) = (Side::new(&mut redis)?, Side::new(cluster)?);
-        let mut comparison = Comparison { redis, cluster, keys_count: 0, differences: Vec::new() };
-        for database in databases.into_iter().map(|(database, _)| database).collect::<BTreeSet<_>>() {
-            comparison.database(database)?;
+    source.primaries()?;
+    let mut comparer = Comparer::new(source);
+    let Search { keys_count, mut differences, is_complete } = comparer.search(target)?;
+    // Keys that turn out equal must not hide that the search has ended early.
+    for pause in PAUSES.into_iter().filter(|_| is_complete) {
+        if !differences.is_empty() {
+            sleep(pause);
+            differences =
+                comparer.different(target, differences.into_iter().map(|one| one.key).collect(), Depth::Whole)?;
         }
-        Ok((comparison.keys_count, comparison.differences))
-    })?;
-    differences.iter().take(LISTED_COUNT_MAX).for_each(print_line);
-    match differences.len() {
-        0 => print_line(format_args!("compared {keys_count} keys: both sides are equal")),
-        count @ DIFFERENT_COUNT_MAX.. => return Err(Error::Fatal(format!("at least {count} keys differ"))),
-        count => return Err(Error::Fatal(format!("{count} keys differ"))),
     }
-    Ok(())
+    verdict(&differences).inspect(|()| print_line(format_args!("compared {keys_count} keys: both sides are equal")))
 }
 
-impl Comparison<'_> {
-    fn database(&mut self, database: u64) -> Result<(), Error> {
-        for side in [&mut self.redis, &mut self.cluster] {
-            side.client.call(&["SELECT", &database.to_string()])?;
-        }
-        let mut suspects = BTreeSet::new();
-        let mut cursor = Some(Bytes::from("0"));
-        while cursor.is_some() && suspects.len() < DIFFERENT_COUNT_MAX {
-            let keys = scan(self.redis.client, &mut cursor)?;
-            self.keys_count += keys.len() as u64;
-            suspects.extend(self.different(&keys)?.into_iter().map(|(key, _)| key));
-        }
-        let mut is_complete = cursor.is_none();
-        cursor = Some(Bytes::from("0"));
-        while cursor.is_some() && suspects.len() < DIFFERENT_COUNT_MAX {
-            let keys = scan(self.cluster.client, &mut cursor)?;
-            let absent = self.redis.absent(keys)?;
-            suspects.extend(self.different(&absent)?.into_iter().map(|(key, _)| key));
-        }
-        is_complete &= cursor.is_none();
-        let mut different: Vec<_> = suspects.into_iter().map(|key| (key, "differs")).collect();
-        // Keys that turn out equal must not hide that the search has ended early.
-        for pause in PAUSES.into_iter().take(if is_complete { PAUSES.len() } else { 0 }) {
-            if !different.is_empty() {
-                sleep(pause);
-                different = self.different(&different.into_iter().map(|(key, _)| key).collect::<Vec<_>>())?;
-            }
-        }
-        let line = |(key, how): (Bytes, &str)| format!("key {} in database {database} {how}", shown(&key));
-        self.differences.extend(different.into_iter().map(line));
-        Ok(())
+/// Prints differences, and fails if there are any.
+pub(super) fn verdict(differences: &[Difference]) -> Result<(), Error> {
+    for Difference { key: (database, key), how } in differences.iter().take(LISTED_COUNT_MAX) {
+        print_line(format_args!("key {} in database {database} {how}", shown(key)));
+    }
+    match differences.len() {
+        0 => Ok(()),
+        count @ DIFFERENT_COUNT_MAX.. => Err(Error::Fatal(format!("at least {count} keys differ"))),
+        count => Err(Error::Fatal(format!("{count} keys differ"))),
+    }
+}
+
+impl<'a> Comparer<'a> {
+    pub(super) fn new(source: &'a Source) -> Comparer<'a> {
+        Comparer { source, primaries: Vec::new(), measured: Keys::new() }
     }
 
-    /// Those of these keys that differ, and how.
-    fn different(&mut self, keys: &[Bytes]) -> Result<Vec<(Bytes, &'static str)>, Error> {
-        let mut found = Vec::new();
-        for keys in keys.chunks(KEYS_AT_ONCE) {
-            let horizon_ms = now_ms() + EXPIRY_MARGIN_MS;
-            let tolerance_ms = if self.redis.tells_deadlines { 0 } else { EXPIRY_MARGIN_MS };
-            let (theirs, ours) =
-                (digests(&mut self.redis, keys, horizon_ms)?, digests(&mut self.cluster, keys, horizon_ms)?);
-            for (key, pair) in keys.iter().zip(theirs.into_iter().zip(ours)) {
-                let how = match pair {
-                    (None, None) => continue,
-                    (Some(_), None) => "is only in Redis",
-                    (None, Some(_)) => "is only in the cluster",
-                    (Some(theirs), Some(ours)) if theirs.value != ours.value => "has another value",
-                    (Some(theirs), Some(ours)) if theirs.deadline_ms.abs_diff(ours.deadline_ms) > tolerance_ms => {
-                        "has another TTL"
-                    }
-                    (Some(_), Some(_)) => continue,
-                };
-                found.push((key.clone(), how));
+    /// What has to be added to "equal".
+    pub(super) fn caveat(&self) -> String {
+        match self.measured.len() {
+            0 => String::new(),
+            count => {
+                format!(". Of {count} large keys that were written meanwhile, only type, length and TTL were compared")
             }
+        }
+    }
+
+    pub(super) fn search(&mut self, host: &mut dyn Host) -> Result<Search, Error> {
+        let in_use =
+            |all: &mut [(Primary, Knows)]| all.iter_mut().map(|(one, _)| databases_in_use(&mut one.client)).collect();
+        let theirs: Vec<Vec<(u64, u64)>> = self.on_redis(in_use)?;
+        let total_count: u64 = theirs.iter().flatten().map(|(_, keys_count)| keys_count).sum();
+        let (mut search, mut shown_at) =
+            (Search { keys_count: 0, differences: Vec::new(), is_complete: true }, Instant::now());
+        let of_shards =
+            theirs.iter().enumerate().flat_map(|(shard, all)| all.iter().map(move |one| (Some(shard), one.0)));
+        let sides: BTreeSet<_> =
+            of_shards.chain(host.target().databases()?.into_iter().map(|one| (None, one.0))).collect();
+        // The cluster comes last.
+        for (shard, database) in sides.into_iter().rev() {
+            let mut scan = Scan::of(database);
+            while !scan.has_ended {
+                let keys = match shard {
+                    Some(shard) => self.on_redis(|all| scan.next(&mut all[shard].0.client))?,
+                    None => self.only_in_cluster(host, &mut scan)?,
+                };
+                search.keys_count += if shard.is_some() { keys.len() as u64 } else { 0 };
+                let mut found =
+                    self.different(host, keys.into_iter().map(|key| (database, key)).collect(), Depth::Whole)?;
+                found.retain(|difference| !host.is_changed(&difference.key));
+                search.differences.extend(host.repair(found)?);
+                if search.differences.len() >= DIFFERENT_COUNT_MAX {
+                    return Ok(Search { is_complete: false, ..search });
+                }
+                if shown_at.elapsed() > PROGRESS_INTERVAL {
+                    print_line(format_args!("at {} of about {total_count} keys", search.keys_count));
+                    shown_at = Instant::now();
+                }
+            }
+        }
+        search.differences.sort_by(|one, other| one.key.cmp(&other.key));
+        search.differences.dedup_by(|one, other| one.key == other.key);
+        Ok(search)
+    }
+
+    /// Those of the cluster's next keys that Redis does not have.
+    fn only_in_cluster(&mut self, host: &mut dyn Host, scan: &mut Scan) -> Result<Vec<Bytes>, Error> {
+        let keys = host.target().retry(|client| scan.next(client))?;
+        host.keep_up()?;
+        self.on_redis(|all| {
+            let mut found = Vec::new();
+            for (primary, _) in all {
+                let own: Vec<Bytes> = keys.iter().filter(|key| primary.slots.has(key)).cloned().collect();
+                found.extend(absent(&mut primary.client, scan.database, own)?);
+            }
+            Ok(found)
+        })
+    }
+
+    /// Those of these keys that differ.
+    pub(super) fn different(
+        &mut self,
+        host: &mut dyn Host,
+        keys: Keys,
+        depth: Depth,
+    ) -> Result<Vec<Difference>, Error> {
+        let (keys, mut found): (Vec<_>, _) = (keys.into_iter().collect(), Vec::new());
+        for chunk in keys.chunk_by(|one, next| one.0 == next.0).flat_map(|same| same.chunks(KEYS_AT_ONCE)) {
+            let (database, horizon_ms) = (chunk[0].0, now_ms() + EXPIRY_MARGIN_MS);
+            let names: Vec<Bytes> = chunk.iter().map(|(_, name)| name.clone()).collect();
+            let mut theirs = self.on_redis(|all| {
+                let mut theirs = BTreeMap::new();
+                for (primary, knows) in all {
+                    let own: Vec<Bytes> = names.iter().filter(|name| primary.slots.has(name)).cloned().collect();
+                    let digests = digests(&mut primary.client, *knows, (database, &own), depth, horizon_ms)?;
+                    theirs.extend(own.into_iter().zip(digests));
+                }
+                Ok(theirs)
+            })?;
+            let ours =
+                host.target().retry(|client| digests(client, Knows::ALL, (database, &names), depth, horizon_ms))?;
+            let tolerance_ms =
+                if self.primaries.iter().all(|(_, knows)| knows.deadlines) { 0 } else { EXPIRY_MARGIN_MS };
+            for (key, ours) in chunk.iter().zip(ours) {
+                match ours.as_ref().is_some_and(|ours| ours.is_measured) {
+                    true => self.measured.insert(key.clone()),
+                    false => self.measured.remove(key),
+                };
+                let how = how_different(theirs.remove(&key.1).flatten(), ours, tolerance_ms);
+                found.extend(how.map(|how| Difference { key: key.clone(), how }));
+            }
+            host.keep_up()?;
         }
         Ok(found)
     }
+
+    fn on_redis<T>(&mut self, mut work: impl FnMut(&mut [(Primary, Knows)]) -> Result<T, Error>) -> Result<T, Error> {
+        reconnecting(|| {
+            if self.primaries.is_empty() {
+                let probe = |mut primary: Primary| Knows::of(&mut primary.client).map(|knows| (primary, knows));
+                self.primaries = self.source.primaries()?.into_iter().map(probe).collect::<Result<_, _>>()?;
+            }
+            work(&mut self.primaries).inspect_err(|_| self.primaries.clear())
+        })
+    }
 }
 
-/// The next keys of a scan. The cursor becomes `None` at its end.
-fn scan(client: &mut Client, cursor: &mut Option<Bytes>) -> Result<Vec<Bytes>, Error> {
-    let request = ["SCAN".into(), cursor.take().unwrap_or_default(), "COUNT".into(), KEYS_AT_ONCE.to_string().into()];
-    if let Frame::Array(reply) = client.call::<Bytes>(&request)?
-        && let [Frame::Bulk(next), Frame::Array(keys)] = &reply[..]
-    {
-        *cursor = Some(next.clone()).filter(|next| next != "0");
-        return Ok(keys
-            .iter()
-            .filter_map(|key| if let Frame::Bulk(key) = key { Some(key.clone()) } else { None })
-            .collect());
+fn how_different(theirs: Option<Digest>, ours: Option<Digest>, tolerance_ms: u64) -> Option<&'static str> {
+    match (theirs, ours) {
+        (None, None) => None,
+        (Some(_), None) => Some("is only in Redis"),
+        (None, Some(_)) => Some("is only in the cluster"),
+        (Some(theirs), Some(ours)) if theirs.value != ours.value => Some("has another value"),
+        (Some(theirs), Some(ours)) => {
+            (theirs.deadline_ms.abs_diff(ours.deadline_ms) > tolerance_ms).then_some("has another TTL")
+        }
     }
-    Err(client.nonsense("not a reply to SCAN").into())
+}
+
+/// A scan of one database.
+pub(super) struct Scan {
+    database: u64,
+    /// `None` at the start. After an error the scan starts over, because another server may answer.
+    cursor: Option<Bytes>,
+    pub(super) has_ended: bool,
+}
+
+impl Scan {
+    pub(super) fn of(database: u64) -> Scan {
+        Scan { database, cursor: None, has_ended: false }
+    }
+
+    pub(super) fn next(&mut self, client: &mut Client) -> Result<Vec<Bytes>, Error> {
+        let cursor = self.cursor.take().unwrap_or(Bytes::from_static(b"0"));
+        client.call(&["SELECT", &self.database.to_string()])?;
+        let request = ["SCAN".into(), cursor, "COUNT".into(), KEYS_AT_ONCE.to_string().into()];
+        if let Frame::Array(reply) = client.call::<Bytes>(&request)?
+            && let [Frame::Bulk(next), Frame::Array(keys)] = &reply[..]
+        {
+            (self.cursor, self.has_ended) = (Some(next.clone()), next == "0");
+            return Ok(keys
+                .iter()
+                .filter_map(|key| if let Frame::Bulk(key) = key { Some(key.clone()) } else { None })
+                .collect());
+        }
+        Err(client.nonsense("not a reply to SCAN").into())
+    }
 }

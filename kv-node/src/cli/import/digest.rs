@@ -20,24 +20,39 @@ const PAGE_COUNT: usize = 500;
 /// Where a HyperLogLog caches its count, which reads change in Redis.
 const CACHED_COUNT: std::ops::Range<usize> = 8..16;
 
-/// Redis or the cluster.
-pub(super) struct Side<'a> {
-    pub(super) client: &'a mut Client,
-    /// Whether it has `PEXPIRETIME`. Otherwise deadlines are estimated from TTLs.
-    pub(super) tells_deadlines: bool,
-    has_field_deadlines: bool,
+/// What a [`Depth::Bounded`] comparison reads of a key at most.
+const BOUNDED_COUNT_MAX: u64 = 2000;
+const BOUNDED_BYTES_MAX: u64 = 1 << 20;
+
+/// Which of the newer commands a server has.
+#[derive(Clone, Copy)]
+pub(super) struct Knows {
+    /// `PEXPIRETIME`. Otherwise deadlines are estimated from TTLs.
+    pub(super) deadlines: bool,
+    field_deadlines: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    Whole,
+    /// The elements of a large key are only counted.
+    Bounded,
 }
 
 pub(super) struct Digest {
     pub(super) value: u64,
     /// `u64::MAX` if it has none.
     pub(super) deadline_ms: u64,
+    /// Whether it covers the length in place of the elements.
+    pub(super) is_measured: bool,
 }
 
 /// A request about a key.
 enum Ask {
     Type,
     Deadline,
+    /// With the command for that.
+    Length(&'static str),
     String,
     List {
         first: usize,
@@ -74,68 +89,97 @@ struct Reading {
     deadline_ms: u64,
     /// Hashes, because a scan may return an element twice.
     elements: BTreeSet<u64>,
+    is_measured: bool,
 }
 
-impl<'a> Side<'a> {
-    pub(super) fn new(client: &'a mut Client) -> Result<Side<'a>, Error> {
+impl Knows {
+    pub(super) const ALL: Knows = Knows { deadlines: true, field_deadlines: true };
+
+    pub(super) fn of(client: &mut Client) -> Result<Knows, Error> {
         let mut knows = |request: &[&str]| {
             let mut encoded = Vec::new();
             encode_request(request, &mut encoded);
             client.send(&encoded)?;
             Ok::<_, Error>(!matches!(client.receive()?, Frame::Error(text) if text.starts_with("ERR unknown command")))
         };
-        let (tells_deadlines, has_field_deadlines) =
-            (knows(&["PEXPIRETIME", ""])?, knows(&["HPEXPIRETIME", "", "FIELDS", "1", ""])?);
-        Ok(Side { client, tells_deadlines, has_field_deadlines })
+        Ok(Knows {
+            deadlines: knows(&["PEXPIRETIME", ""])?,
+            field_deadlines: knows(&["HPEXPIRETIME", "", "FIELDS", "1", ""])?,
+        })
     }
 
-    /// Those of these keys that it does not have.
-    pub(super) fn absent(&mut self, keys: Vec<Bytes>) -> Result<Vec<Bytes>, Error> {
-        let mut encoded = Vec::new();
-        keys.iter().for_each(|key| encode_request(&[&b"EXISTS"[..], key], &mut encoded));
-        self.client.send(&encoded)?;
-        let mut absent = Vec::new();
-        for key in keys {
-            if self.client.receive()? != Frame::Integer(1) {
-                absent.push(key);
-            }
-        }
-        Ok(absent)
+    /// The command whose reply [`Knows::deadline_ms`] takes.
+    pub(super) fn deadline_command(self) -> &'static str {
+        if self.deadlines { "PEXPIRETIME" } else { "PTTL" }
+    }
+
+    /// `u64::MAX` for a key without a deadline, and 0 for one that is absent.
+    pub(super) fn deadline_ms(self, reply: &Frame) -> u64 {
+        deadline_ms(reply, if self.deadlines { 0 } else { now_ms() })
     }
 }
 
-/// A digest for each key; `None` if it is absent at `horizon_ms`.
-pub(super) fn digests(side: &mut Side<'_>, keys: &[Bytes], horizon_ms: u64) -> Result<Vec<Option<Digest>>, Error> {
+/// Those of these keys that a server does not have.
+pub(super) fn absent(client: &mut Client, database: u64, keys: Vec<Bytes>) -> Result<Vec<Bytes>, Error> {
+    if keys.is_empty() {
+        return Ok(keys);
+    }
+    client.call(&["SELECT", &database.to_string()])?;
+    let mut encoded = Vec::new();
+    keys.iter().for_each(|key| encode_request(&[&b"EXISTS"[..], key], &mut encoded));
+    client.send(&encoded)?;
+    let mut absent = Vec::new();
+    for key in keys {
+        if client.receive()? != Frame::Integer(1) {
+            absent.push(key);
+        }
+    }
+    Ok(absent)
+}
+
+/// A digest for each key of a database; `None` if it is absent at `horizon_ms`.
+pub(super) fn digests(
+    client: &mut Client,
+    knows: Knows,
+    (database, keys): (u64, &[Bytes]),
+    depth: Depth,
+    horizon_ms: u64,
+) -> Result<Vec<Option<Digest>>, Error> {
+    if !keys.is_empty() {
+        client.call(&["SELECT", &database.to_string()])?;
+    }
     let mut readings: Vec<Reading> = keys.iter().map(|_| Reading::default()).collect();
     let mut asks: Vec<(usize, Ask)> = (0..keys.len()).flat_map(|at| [(at, Ask::Type), (at, Ask::Deadline)]).collect();
     while !asks.is_empty() {
         let mut encoded = Vec::new();
-        asks.iter().for_each(|(at, ask)| encode_request(&ask.request(&keys[*at], side), &mut encoded));
-        side.client.send(&encoded)?;
+        asks.iter().for_each(|(at, ask)| encode_request(&ask.request(&keys[*at], knows), &mut encoded));
+        client.send(&encoded)?;
         for (at, ask) in std::mem::take(&mut asks) {
-            match side.client.receive()? {
+            match client.receive()? {
                 // The key has just been replaced or removed. Then it differs, and is read again.
                 Frame::Error(text)
                     if ["WRONGTYPE", "NOGROUP", "ERR no such"].iter().any(|code| text.starts_with(code)) => {}
-                Frame::Error(text) => return Err(side.client.refusal(&text).into()),
-                reply => asks.extend(readings[at].take(ask, &reply, side, horizon_ms).into_iter().map(|ask| (at, ask))),
+                Frame::Error(text) => return Err(client.refusal(&text).into()),
+                reply => asks
+                    .extend(readings[at].take(ask, &reply, knows, depth, horizon_ms).into_iter().map(|ask| (at, ask))),
             }
         }
     }
-    let digest = |Reading { kind, deadline_ms, elements }| {
+    let digest = |Reading { kind, deadline_ms, elements, is_measured }| {
         let is_present = deadline_ms > horizon_ms && !elements.is_empty();
-        is_present.then(|| Digest { value: hash((kind, elements)), deadline_ms })
+        is_present.then(|| Digest { value: hash((kind, elements)), deadline_ms, is_measured })
     };
     Ok(readings.into_iter().map(digest).collect())
 }
 
 impl Ask {
-    fn request(&self, key: &Bytes, side: &Side<'_>) -> Vec<Bytes> {
+    fn request(&self, key: &Bytes, knows: Knows) -> Vec<Bytes> {
         let text = |number: usize| Bytes::from(number.to_string());
         let page = |from: &Bytes| vec![from.clone(), "+".into(), "COUNT".into(), text(PAGE_COUNT)];
         let (name, rest): (&'static str, Vec<Bytes>) = match self {
             Ask::Type => ("TYPE", vec![]),
-            Ask::Deadline => (if side.tells_deadlines { "PEXPIRETIME" } else { "PTTL" }, vec![]),
+            Ask::Deadline => (knows.deadline_command(), vec![]),
+            Ask::Length(name) => (name, vec![]),
             Ask::String => ("GET", vec![]),
             Ask::List { first } => ("LRANGE", vec![text(*first), text(first + PAGE_COUNT - 1)]),
             Ask::SortedSet { first } => {
@@ -159,12 +203,13 @@ impl Ask {
 
 impl Reading {
     /// Takes the reply to a request, and returns the requests that follow from it.
-    fn take(&mut self, ask: Ask, reply: &Frame, side: &Side<'_>, horizon_ms: u64) -> Vec<Ask> {
+    fn take(&mut self, ask: Ask, reply: &Frame, knows: Knows, depth: Depth, horizon_ms: u64) -> Vec<Ask> {
         let all = items(reply);
         let next = match ask {
-            Ask::Type => return self.take_type(reply),
+            Ask::Type => return self.take_type(reply, depth),
+            Ask::Length(_) => return self.take_length(number_of(reply).unwrap_or(0)),
             Ask::Deadline => {
-                self.deadline_ms = deadline_ms(reply, if side.tells_deadlines { 0 } else { now_ms() });
+                self.deadline_ms = knows.deadline_ms(reply);
                 None
             }
             Ask::String => self.add(match bytes(reply) {
@@ -187,7 +232,7 @@ impl Reading {
                 self.elements.extend(items(item(reply, 1)).iter().map(bytes).map(hash));
                 next_cursor(reply).map(|cursor| Ask::Set { cursor })
             }
-            Ask::Hash { .. } => return self.take_fields(reply, side.has_field_deadlines),
+            Ask::Hash { .. } => return self.take_fields(reply, knows.field_deadlines),
             Ask::FieldDeadlines { hashes, .. } => {
                 let fields = hashes.into_iter().zip(all.iter().map(|reply| deadline_ms(reply, 0)));
                 self.elements.extend(fields.filter(|(_, deadline_ms)| *deadline_ms > horizon_ms).map(hash));
@@ -216,8 +261,32 @@ impl Reading {
         next.into_iter().collect()
     }
 
-    fn take_type(&mut self, reply: &Frame) -> Vec<Ask> {
+    fn take_type(&mut self, reply: &Frame, depth: Depth) -> Vec<Ask> {
         self.kind = if let Frame::Simple(kind) = reply { kind.to_string() } else { String::new() };
+        let lengths = [
+            ("string", "STRLEN"),
+            ("list", "LLEN"),
+            ("zset", "ZCARD"),
+            ("set", "SCARD"),
+            ("hash", "HLEN"),
+            ("stream", "XLEN"),
+        ];
+        match lengths.iter().find(|(kind, _)| *kind == self.kind && depth == Depth::Bounded) {
+            Some((_, command)) => vec![Ask::Length(command)],
+            None => self.asks_for_elements(),
+        }
+    }
+
+    fn take_length(&mut self, length: u64) -> Vec<Ask> {
+        self.is_measured = length > if self.kind == "string" { BOUNDED_BYTES_MAX } else { BOUNDED_COUNT_MAX };
+        if !self.is_measured {
+            return self.asks_for_elements();
+        }
+        self.add(length);
+        if self.kind == "stream" { vec![Ask::Stream] } else { Vec::new() }
+    }
+
+    fn asks_for_elements(&mut self) -> Vec<Ask> {
         match &self.kind[..] {
             "none" => vec![],
             "string" => vec![Ask::String],

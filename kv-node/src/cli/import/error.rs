@@ -8,7 +8,8 @@ use crate::cli::client::ClientError;
 use crate::rdb::read::{Cause, ReadError};
 
 /// The codes of error replies after which a request may succeed, here or on another node.
-const TEMPORARY: [&str; 7] = ["CLUSTERDOWN", "LOADING", "TRYAGAIN", "UNKNOWN", "NOMASTERLINK", "MASTERDOWN", "BUSY"];
+const TEMPORARY: [&str; 8] =
+    ["MOVED", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "UNKNOWN", "NOMASTERLINK", "MASTERDOWN", "BUSY"];
 
 #[derive(Debug, Error)]
 pub(super) enum Error {
@@ -17,6 +18,11 @@ pub(super) enum Error {
     Temporary(String),
     #[error("another kv-node import has taken over")]
     TakenOver,
+    /// The streams of two shards have no order, so a key that has moved may be lost or stale.
+    #[error(
+        "slots of the Redis Cluster are moving or have moved. When that has ended, start the import over with --flush"
+    )]
+    SlotsMoved,
     /// The user has to act.
     #[error("{0}")]
     Fatal(String),
@@ -33,6 +39,11 @@ impl Error {
     }
 }
 
+/// An error of a batch, after earlier ones were applied.
+pub(super) fn midway(error: &Error) -> String {
+    error.to_string().replace("; nothing was written", "")
+}
+
 /// The code of an error reply, or that of its cause if a transaction was discarded.
 pub(super) fn code_of(reply: &str) -> &str {
     let cause = reply.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(reply);
@@ -43,6 +54,7 @@ impl From<ClientError> for Error {
     fn from(error: ClientError) -> Error {
         let is_temporary = match &error {
             ClientError::Connection { .. } => true,
+            ClientError::Refused { text, .. } if code_of(text) == "ASK" => return Error::SlotsMoved,
             ClientError::Refused { text, .. } => TEMPORARY.contains(&code_of(text)),
             ClientError::Nonsense { .. } => false,
         };

@@ -1,224 +1,337 @@
-//! Follows a live Redis as its replica, and cuts over.
+//! Follows a live Redis as its replica, or each primary of a Redis Cluster.
 //!
-//! The position in the cluster has the replication id and offset, and changes in the transaction
+//! The position in the cluster has the replication ids and offsets, and changes in the transaction
 //! that applies the commands before it. So any importer can resume there, and applies each command
 //! once.
 
+use std::io::sink;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+
+use bytes::Bytes;
 
 use super::error::Error;
 use super::link::{Link, Start};
 use super::load::{Loader, OnUnfit, Options, Tally};
-use super::position::Stage;
-use super::source::{Source, is_primary, replication_offset};
+use super::rewrite::is;
+use super::shards::Primary;
+use super::source::{Source, field, replication_offset};
+use super::spool::Spooled;
 use super::target::Target;
-use super::{ImportArgs, compare};
-use crate::cli::client::{Client, ClientError};
-use crate::cli::{print_error, print_line};
+use super::{ImportArgs, reconnecting};
+use crate::cli::print_line;
+use crate::rdb::held::Hold;
+use crate::rdb::position::{Replication, Stage, Stream};
 
-const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A cutover pauses Redis when catching up takes no longer than this.
-const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
-/// Redis stays paused after a cutover, so that a forgotten client waits instead of losing writes.
-const PAUSE_MS: &str = "86400000";
+/// The pause when none of several shards has sent anything.
+const IDLE_PAUSE: Duration = Duration::from_millis(2);
+/// Before this release, Redis replicates scripts and not their effects. Those may read the clock.
+const REDIS_WITH_EFFECTS: u32 = 5;
 
-struct Follower<'a> {
+pub(super) struct Follower<'a> {
     args: &'a ImportArgs,
     source: &'a Source,
-    loader: Loader,
+    pub(super) loader: Loader,
+    /// In the order of the streams. Empty while it is not connected.
+    shards: Vec<Shard>,
+    /// Whether this process has begun the load that is unfinished, so that it may begin it again.
+    has_begun: bool,
+    /// When it has last printed its lag, with that and the number of commands.
+    reported: Option<(Instant, (u64, u64))>,
 }
 
 /// The connections to one server.
-struct Session {
+struct Shard {
     link: Link,
     /// For requests, which a link cannot make.
-    control: Client,
+    primary: Primary,
 }
 
 pub(super) fn dry_run(source: &Source, mut target: Option<Target>) -> Result<(), Error> {
     let limits = target.as_mut().map(Target::limits).transpose()?.unwrap_or_default();
     let mut loader = Loader::new(Options { limits, ..Options::default() }, None);
-    Link::open(source.find()?.1, None)?.0.load_snapshot(&mut loader)?;
+    for primary in source.primaries()? {
+        Link::open(primary.client, &source.psync_command, None)?.0.load_snapshot(&mut loader, &mut sink())?;
+    }
     loader.verdict()
 }
 
-pub(super) fn run(args: &ImportArgs, source: &Source, mut target: Target) -> Result<(), Error> {
-    let require_room = |target: &mut Target| match target.stage {
-        Stage::Following { .. } => Ok(()),
-        _ if args.flush => Ok(()),
-        Stage::Releasing => Err(Error::fatal("a cutover was interrupted: complete it with kv-node import --finish")),
-        _ => target.require_empty("--flush removes them first"),
-    };
-    // An importer that is running must not be stopped by one that cannot work.
-    require_room(&mut target)?;
-    let limits = target.limits()?;
-    let (_, mut control) = source.find()?;
-    if args.cut_over {
-        require_primary(&mut control)?;
-    }
-    target.claim().and_then(|()| require_room(&mut target))?;
-    let on_unfit = if args.skip_unsupported { OnUnfit::List } else { OnUnfit::Stop };
-    let options = Options { limits, on_unfit, holds: true, merges: false };
-    let mut follower = Follower { args, source, loader: Loader::new(options, Some(target)) };
-    let mut last_cause = String::new();
-    loop {
-        let opened = follower.open().inspect(|_| last_cause.clear());
-        match opened.and_then(|session| follower.follow(session)) {
-            Ok(session) => return follower.cut_over(session),
-            Err(Error::Temporary(cause)) => {
-                if cause != last_cause {
-                    print_error(format_args!("{cause}; reconnecting"));
-                }
-                last_cause = cause;
-                sleep(RECONNECT_PAUSE);
+impl<'a> Follower<'a> {
+    /// Takes over from any other importer.
+    pub(super) fn new(args: &'a ImportArgs, source: &'a Source, mut target: Target) -> Result<Follower<'a>, Error> {
+        let require_room = |target: &mut Target| match target.stage {
+            Stage::Replicating(_) => Ok(()),
+            _ if args.flush => Ok(()),
+            Stage::Releasing => {
+                Err(Error::fatal("a cutover was interrupted: complete it with kv-node import --finish"))
             }
-            Err(Error::TakenOver) if !args.cut_over => {
-                print_line(Error::TakenOver);
-                return Ok(());
+            _ => target.require_empty("--flush removes them first"),
+        };
+        // An importer that is running must not be stopped by one that cannot work.
+        require_room(&mut target)?;
+        let limits = target.limits()?;
+        source.primaries()?.iter_mut().try_for_each(Primary::check_slots)?;
+        target.claim().and_then(|()| require_room(&mut target))?;
+        let on_unfit = if args.skip_unsupported { OnUnfit::List } else { OnUnfit::Stop };
+        let loader = Loader::new(Options { limits, on_unfit, ..Options::default() }, Some(target));
+        Ok(Follower { args, source, loader, shards: Vec::new(), has_begun: false, reported: None })
+    }
+
+    /// Follows until it fails, or another importer takes over.
+    pub(super) fn run(&mut self) -> Error {
+        loop {
+            if let Err(error) = self.connected(|this| this.report().and_then(|()| this.step(true))) {
+                return error;
+            }
+        }
+    }
+
+    /// Applies what has arrived.
+    pub(super) fn keep_up(&mut self) -> Result<(), Error> {
+        self.connected(|this| {
+            let began = Instant::now();
+            while this.step(false)? && began.elapsed() < REPORT_INTERVAL {}
+            Ok(())
+        })
+    }
+
+    /// Applies all that Redis has executed so far.
+    pub(super) fn catch_up(&mut self) -> Result<(), Error> {
+        self.connected(Follower::catch_up_once)
+    }
+
+    /// The same, but it fails if a connection is lost.
+    pub(super) fn catch_up_once(&mut self) -> Result<(), Error> {
+        let (began, ends) = (Instant::now(), self.ends()?);
+        while self.lag_bytes(&ends) > 0 {
+            self.step(true)?;
+            if began.elapsed() > REPORT_INTERVAL {
+                self.report()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the import.
+    pub(super) fn finish(&mut self) -> Result<(), Error> {
+        let releases = self.loader.options.hold == Hold::Shift;
+        self.loader.target().finish(releases)
+    }
+
+    /// Does some work, and connects first if that is needed.
+    fn connected<T>(&mut self, mut work: impl FnMut(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
+        let done = reconnecting(|| {
+            let opened = if self.shards.is_empty() { self.open() } else { Ok(()) };
+            opened.and_then(|()| work(self)).inspect_err(|_| self.shards.clear())
+        });
+        if matches!(done, Err(Error::SlotsMoved)) {
+            self.loader.target().abandon()?;
+        }
+        done
+    }
+
+    fn replication(&mut self) -> &mut Replication {
+        match &mut self.loader.target().stage {
+            Stage::Replicating(replication) => replication,
+            other => unreachable!("it is connected, and the stage is {other:?}"),
+        }
+    }
+
+    /// Connects, and loads the snapshots of the shards that cannot go on from the position.
+    fn open(&mut self) -> Result<(), Error> {
+        let may_begin = self.args.flush || self.has_begun;
+        match self.resume() {
+            Ok(None) => {}
+            Ok(Some(obstacle)) if !may_begin && matches!(self.loader.target().stage, Stage::Replicating(_)) => {
+                return Err(obstacle);
+            }
+            Ok(Some(_)) => {
+                self.begin()?;
+                self.resume()?.map_or(Ok(()), Err)?;
             }
             Err(error) => return Err(error),
         }
-    }
-}
-
-fn require_primary(control: &mut Client) -> Result<(), Error> {
-    match is_primary(control)? {
-        true => Ok(()),
-        false => Err(Error::Fatal(format!("{} is a replica: a cutover needs the primary", control.address()))),
-    }
-}
-
-impl Follower<'_> {
-    fn target(&mut self) -> &mut Target {
-        self.loader.target.as_mut().expect("this is no dry run")
+        self.has_begun = false;
+        Ok(())
     }
 
-    /// Connects, and loads a snapshot unless Redis can go on from the position.
-    fn open(&mut self) -> Result<Session, Error> {
-        let (server, client) = self.source.find()?;
-        let (address, stage) = (client.address().to_owned(), self.target().stage.clone());
-        let after = match &stage {
-            Stage::Following { replication_id, offset, .. } => Some((&replication_id[..], *offset)),
-            _ => None,
+    /// Removes all keys.
+    fn begin(&mut self) -> Result<(), Error> {
+        let mut primaries = self.source.primaries()?;
+        // Nothing is removed if Redis cannot be followed.
+        let probe = self.source.connect(&primaries[0].server)?;
+        super::link::require_psync(probe, &self.source.psync_command)?;
+        let version = field(&mut primaries[0].client, "server", "redis_version")?.unwrap_or_default();
+        let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
+        (self.has_begun, self.loader.tally) = (true, Tally::default());
+        let target = self.loader.target();
+        target.begin(true)?;
+        let clock_ms = if major >= Some(REDIS_WITH_EFFECTS) { target.hold_clock()? } else { None };
+        let (shards_count, streams) = (primaries.len(), Vec::new());
+        target.stage = Stage::Replicating(Replication { clock_ms, shards_count, streams, items_count: None });
+        target.commit()
+    }
+
+    /// Goes on from the position. Returns why that is impossible, if it is.
+    fn resume(&mut self) -> Result<Option<Error>, Error> {
+        self.shards.clear();
+        let Stage::Replicating(stored) = self.loader.target().stage.clone() else {
+            return Ok(Some(Error::fatal("the cluster has no import to resume")));
         };
-        let resumes = after.is_some();
-        let (mut link, start) = Link::open(client, after)?;
-        self.target().stage = match (start, stage) {
-            (Start::Continue { new_id }, Stage::Following { replication_id, offset, database }) => {
-                print_line(format_args!("resuming from {address} at offset {offset}"));
-                self.loader.database = database;
-                Stage::Following { replication_id: new_id.unwrap_or(replication_id), offset, database }
+        let primaries = self.source.primaries()?;
+        let is_same = |(stream, primary): (&Stream, &Primary)| *stream.slots == primary.slots.to_string();
+        if primaries.len() != stored.shards_count || !stored.streams.iter().zip(&primaries).all(is_same) {
+            return Ok(Some(Error::SlotsMoved));
+        }
+        self.loader.options.hold = stored.clock_ms.map_or(Hold::Shift, Hold::Clock);
+        if let Some((items_count, stream)) = stored.items_count.zip(stored.streams.last()) {
+            let spooled = self.args.spool.as_ref().map(|dir| Spooled::of(dir, stream)).filter(Spooled::exists);
+            let Some(spooled) = spooled else {
+                return Ok(Some(Error::fatal(
+                    "the import was interrupted while it loaded a snapshot, of which it has no copy in --spool. --flush \
+                     starts over",
+                )));
+            };
+            print_line("resuming the load of the snapshot");
+            self.loader.target().skipped_count = items_count;
+            self.load(|loader| spooled.load(loader)).and_then(|()| spooled.remove())?;
+        }
+        for primary in primaries {
+            if let Some(obstacle) = self.open_shard(primary)? {
+                return Ok(Some(obstacle));
             }
-            (Start::Snapshot { id, offset }, _) if self.args.flush || !resumes => {
+        }
+        self.loader.target().commit().map(|()| None)
+    }
+
+    fn open_shard(&mut self, primary: Primary) -> Result<Option<Error>, Error> {
+        let (number, address) = (self.shards.len(), &primary.server.address);
+        let stream = self.replication().streams.get(number).cloned();
+        let after = stream.as_ref().map(|stream| (&stream.replication_id[..], stream.offset));
+        let (mut link, start) = Link::open(self.source.connect(&primary.server)?, &self.source.psync_command, after)?;
+        match (start, stream) {
+            (Start::Continue { new_id }, Some(stream)) => {
+                print_line(format_args!("resuming from {address} at offset {}", stream.offset));
+                self.replication().streams[number].replication_id = new_id.map_or(stream.replication_id, Into::into);
+            }
+            (Start::Snapshot { id, offset }, None) => {
                 print_line(format_args!("loading a snapshot of {address}"));
-                (self.loader.tally, self.loader.database) = (Tally::default(), 0);
-                self.target().begin(true)?;
-                link.load_snapshot(&mut self.loader)?;
-                print_line(format_args!("loaded {}", self.loader.tally));
-                Stage::Following { replication_id: id, offset, database: self.loader.database }
+                let slots = primary.slots.to_string().into();
+                self.load_snapshot(&mut link, Stream { slots, replication_id: id.into(), offset, database: 0 })?;
             }
             // Redis may have restarted without its data. Then the cluster has the only copy.
             _ => {
-                return Err(Error::Fatal(format!(
+                return Ok(Some(Error::Fatal(format!(
                     "{address} cannot resume the import: it has restarted, its repl-backlog-size is too small, or it was \
                      promoted with fewer writes than the cluster has. The cluster keeps its data. --flush starts \
                      over, and --finish ends the import as it is"
-                )));
+                ))));
             }
-        };
-        self.target().commit()?;
-        Ok(Session { link, control: self.source.connect(server)? })
+        }
+        self.shards.push(Shard { link, primary });
+        // The streams of earlier shards wait during the snapshot of the next one.
+        if self.replication().streams.len() < self.replication().shards_count {
+            self.catch_up_once()?;
+        }
+        Ok(None)
     }
 
-    /// Applies commands and reports the lag. Returns only to cut over.
-    fn follow(&mut self, mut session: Session) -> Result<Session, Error> {
-        let mut reported = None;
-        loop {
-            let (began, end) = (Instant::now(), replication_offset(&mut session.control)?);
-            let now = (end.saturating_sub(self.offset()), self.loader.tally.commands_count);
-            if reported.replace(now) != Some(now) {
-                print_line(format_args!("following: lag {} bytes, {} commands applied", now.0, now.1));
-            }
-            while began.elapsed() < REPORT_INTERVAL {
-                self.step(&mut session.link)?;
-                if self.args.cut_over && self.offset() >= end && began.elapsed() <= CATCH_UP_TIME_MAX {
-                    return Ok(session);
-                }
-            }
+    fn load_snapshot(&mut self, link: &mut Link, stream: Stream) -> Result<(), Error> {
+        let spooled = self.args.spool.as_ref().map(|dir| Spooled::of(dir, &stream));
+        if let Some(spooled) = &spooled {
+            spooled.write(link, self.loader.options)?;
+        }
+        let replication = self.replication();
+        replication.streams.push(stream);
+        replication.items_count = Some(0);
+        match spooled {
+            Some(spooled) => self.load(|loader| spooled.load(loader)).and_then(|()| spooled.remove()),
+            None => self.load(|loader| link.load_snapshot(loader, &mut sink())),
         }
     }
 
-    /// Applies the commands that have arrived.
-    fn step(&mut self, link: &mut Link) -> Result<(), Error> {
-        let before = self.offset();
-        link.receive()?;
-        while let Some((command, bytes)) = link.next_command()? {
-            self.loader.command(command)?;
-            let selected = self.loader.database;
-            if let Stage::Following { offset, database, .. } = &mut self.target().stage {
-                (*offset, *database) = (*offset + bytes, selected);
-            }
+    /// Loads the snapshot of the last stream.
+    fn load(&mut self, read: impl FnOnce(&mut Loader) -> Result<(), Error>) -> Result<(), Error> {
+        self.loader.database = 0;
+        read(&mut self.loader)?;
+        print_line(format_args!("loaded {}", self.loader.tally));
+        let (database, (id, offset)) = (self.loader.database, std::mem::take(&mut self.loader.stream_start));
+        let replication = self.replication();
+        let stream = replication.streams.last_mut().expect("it has begun");
+        stream.database = database;
+        if stream.replication_id.is_empty() {
+            let (id, offset) = id.zip(offset).ok_or_else(|| Error::fatal("a renamed PSYNC needs Redis 4 or later"))?;
+            (stream.replication_id, stream.offset) = (id.into(), offset);
         }
-        if self.offset() != before {
-            self.target().commit()?;
-        }
-        link.acknowledge(self.offset())
+        replication.items_count = None;
+        self.loader.target().commit()
     }
 
-    fn offset(&mut self) -> u64 {
-        if let Stage::Following { offset, .. } = self.target().stage { offset } else { 0 }
-    }
-
-    fn catch_up(&mut self, session: &mut Session) -> Result<(), Error> {
-        let end = replication_offset(&mut session.control)?;
-        while self.offset() < end {
-            self.step(&mut session.link)?;
-        }
-        Ok(())
-    }
-
-    fn cut_over(&mut self, mut session: Session) -> Result<(), Error> {
-        require_primary(&mut session.control)?;
-        let is_paused = match session.control.call(&["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]) {
-            Ok(_) => true,
-            Err(refusal @ ClientError::Refused { .. }) => {
-                print_error(format_args!("cannot pause writes, so no client may write any more: {refusal}"));
-                false
-            }
-            Err(error) => return Err(error.into()),
-        };
-        if is_paused {
-            print_line("writes on Redis are paused for 24 hours, or until CLIENT UNPAUSE");
-        }
-        if let Err(error) = self.drain(session) {
-            // The cutover that has taken over relies on the pause.
-            let unpause = || Ok::<_, Error>(self.source.find()?.1.call(&["CLIENT", "UNPAUSE"])?);
-            if is_paused && !matches!(error, Error::TakenOver) && unpause().is_ok() {
-                print_line("Redis takes writes again");
-            }
-            return Err(Error::Fatal(format!("the cutover has failed: {error}")));
-        }
-        self.target().finish(true)?;
-        print_line("the cutover is complete: point your clients at the cluster");
-        Ok(())
-    }
-
-    /// Applies the last commands, and compares.
-    fn drain(&mut self, mut session: Session) -> Result<(), Error> {
-        self.catch_up(&mut session)?;
-        if self.args.no_compare {
+    /// Prints the lag now and then.
+    fn report(&mut self) -> Result<(), Error> {
+        if self.reported.is_some_and(|(at, _)| at.elapsed() < REPORT_INTERVAL) {
             return Ok(());
         }
-        // Redis would drop a replica that is silent for so long.
-        drop(session);
-        let (source, commands_count) = (self.source, self.loader.tally.commands_count);
-        compare::run(source, self.target())?;
-        let mut session = self.open()?;
-        self.catch_up(&mut session)?;
-        if self.loader.tally.commands_count != commands_count {
-            print_error("Redis has taken writes during the comparison. They are imported, but later ones are not");
+        let ends = self.ends()?;
+        let now = (self.lag_bytes(&ends), self.loader.tally.commands_count);
+        if self.reported.replace((Instant::now(), now)).is_none_or(|(_, before)| before != now) {
+            print_line(format_args!("following: lag {} bytes, {} commands applied", now.0, now.1));
+            self.loader.target().lag_bytes = Some(now.0);
+            self.loader.target().commit()?;
+        }
+        Ok(())
+    }
+
+    /// The ends of the replication streams, up to which no slot has moved.
+    fn ends(&mut self) -> Result<Vec<u64>, Error> {
+        let end = |Shard { primary, .. }: &mut Shard| {
+            replication_offset(&mut primary.client).and_then(|end| primary.check_slots().map(|()| end))
+        };
+        self.shards.iter_mut().map(end).collect()
+    }
+
+    fn lag_bytes(&mut self, ends: &[u64]) -> u64 {
+        ends.iter().zip(&self.replication().streams).map(|(end, stream)| end.saturating_sub(stream.offset)).sum()
+    }
+
+    /// Applies the commands that have arrived, and returns whether there were any. If it `waits`,
+    /// it waits a moment for some.
+    fn step(&mut self, waits: bool) -> Result<bool, Error> {
+        let (count, mut has_any) = (self.shards.len(), false);
+        let is_sharded = !self.replication().streams[0].slots.is_empty();
+        for number in 0..count {
+            self.shards[number].link.receive(waits && count == 1)?;
+            self.loader.database = self.replication().streams[number].database;
+            while let Some((command, bytes)) = self.shards[number].link.next_command()? {
+                if is_sharded {
+                    self.check_for_one_shard(&command)?;
+                }
+                self.loader.command(command)?;
+                let (database, stream) = (self.loader.database, &mut self.replication().streams[number]);
+                (stream.offset, stream.database, has_any) = (stream.offset + bytes, database, true);
+            }
+        }
+        if has_any { self.loader.target().commit() } else { self.loader.target().report() }?;
+        for number in 0..count {
+            let offset = self.replication().streams[number].offset;
+            self.shards[number].link.acknowledge(offset)?;
+        }
+        if waits && count > 1 && !has_any {
+            sleep(IDLE_PAUSE);
+        }
+        Ok(has_any)
+    }
+
+    /// Refuses the commands that would also affect the keys of other shards, or that move slots.
+    fn check_for_one_shard(&mut self, command: &[Bytes]) -> Result<(), Error> {
+        let is_any = |names: &[&str]| names.iter().any(|name| is(&command[0], name));
+        if is_any(&["RESTORE-ASKING", "TRIMSLOTS", "CLUSTER"]) {
+            return Err(Error::SlotsMoved);
+        }
+        if is_any(&["FLUSHALL", "FLUSHDB", "SFLUSH"]) && self.replication().shards_count > 1 {
+            self.loader.target().abandon()?;
+            return Err(Error::fatal("a shard of the Redis Cluster was flushed: start the import over with --flush"));
         }
         Ok(())
     }

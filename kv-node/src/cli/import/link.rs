@@ -7,7 +7,8 @@
 //! -> REPLCONF ACK offset                                          at least every second
 //! ```
 //!
-//! While Redis prepares a snapshot, it sends empty lines.
+//! While Redis prepares a snapshot, it sends empty lines. After a `rename-command`, it takes `PSYNC`
+//! for `SYNC`: it never continues, and leaves out the line `FULLRESYNC`.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
@@ -33,23 +34,21 @@ pub(super) struct Link {
     decoder: RequestDecoder,
     received: BytesMut,
     last_heard: Instant,
+    /// The line that begins a snapshot, if it has been read.
+    snapshot_line: Option<String>,
 }
 
 /// The answer to `PSYNC`.
 pub(super) enum Start {
     /// After a failover, the stream goes on under a new id.
-    Continue {
-        new_id: Option<String>,
-    },
-    Snapshot {
-        id: String,
-        offset: u64,
-    },
+    Continue { new_id: Option<String> },
+    /// The id is empty if only the snapshot itself has id and offset.
+    Snapshot { id: String, offset: u64 },
 }
 
 impl Link {
     /// Asks for the stream after an offset, or for a snapshot.
-    pub(super) fn open(mut client: Client, after: Option<(&str, u64)>) -> Result<(Link, Start), Error> {
+    pub(super) fn open(mut client: Client, psync: &str, after: Option<(&str, u64)>) -> Result<(Link, Start), Error> {
         // Older releases refuse these. Valkey needs the second one to send deadlines of fields.
         for request in [&["REPLCONF", "capa", "eof", "capa", "psync2"][..], &["REPLCONF", "version", "9.0.0"]] {
             match client.call(request) {
@@ -59,31 +58,41 @@ impl Link {
         }
         let (address, stream) = (client.address().to_owned(), client.into_stream());
         let (decoder, received) = Default::default();
-        let mut link = Link { address, stream, decoder, received, last_heard: Instant::now() };
+        let mut link = Link { address, stream, decoder, received, last_heard: Instant::now(), snapshot_line: None };
         let (id, next) = after.map_or(("?", "-1".to_owned()), |(id, offset)| (id, (offset + 1).to_string()));
-        link.send(&["PSYNC", id, &next])?;
+        link.send(&[psync, id, &next])?;
         let line = link.line()?;
+        if line.starts_with("-ERR") || line.starts_with("-NOPERM") {
+            return Err(refusal(&link.address, psync, &line[1..]));
+        }
         let start = match line.split(' ').collect::<Vec<_>>()[..] {
             ["+CONTINUE"] if after.is_some() => Some(Start::Continue { new_id: None }),
             ["+CONTINUE", id] if after.is_some() => Some(Start::Continue { new_id: Some(id.to_owned()) }),
             ["+FULLRESYNC", id, offset] => offset.parse().ok().map(|offset| Start::Snapshot { id: id.into(), offset }),
+            [first] if first.starts_with('$') => {
+                link.snapshot_line = Some(line.clone());
+                Some(Start::Snapshot { id: String::new(), offset: 0 })
+            }
             _ => None,
         };
         start.ok_or_else(|| link.unexpected(&line)).map(|start| (link, start))
     }
 
-    /// Loads the snapshot that [`Start::Snapshot`] has announced.
-    pub(super) fn load_snapshot(&mut self, loader: &mut Loader) -> Result<(), Error> {
-        let line = self.line()?;
+    /// Loads the snapshot that [`Start::Snapshot`] has announced, and writes a copy of it.
+    pub(super) fn load_snapshot(&mut self, loader: &mut Loader, copy: &mut dyn Write) -> Result<(), Error> {
+        let line = self.snapshot_line.take().map_or_else(|| self.line(), Ok)?;
         let (mark, bytes) = (line.strip_prefix("$EOF:"), line.strip_prefix('$').and_then(|bytes| bytes.parse().ok()));
         if mark.is_none() && bytes.is_none() {
             return Err(self.unexpected(&line));
         }
         let bar = progress_bar("loading the snapshot", bytes);
-        let mut shown =
-            Shown { source: (&mut self.stream).take(bytes.unwrap_or(u64::MAX)), unshown_bytes: 0, bar: &bar };
+        let source = (&mut self.stream).take(bytes.unwrap_or(u64::MAX));
+        let mut shown = Shown { source, copy, failure: None, unshown_bytes: 0, bar: &bar };
         let loaded = loader.snapshot(&mut shown);
         bar.finish_and_clear();
+        if let Some(error) = shown.failure {
+            return Err(Error::Fatal(format!("cannot write the snapshot to --spool: {error}")));
+        }
         let read_bytes = loaded.map_err(|error| match error {
             Error::Temporary(cause) => Error::Temporary(format!("the snapshot of {}: {cause}", self.address)),
             other => other,
@@ -97,9 +106,10 @@ impl Link {
         }
     }
 
-    /// Waits a moment for commands, and takes what has arrived.
-    pub(super) fn receive(&mut self) -> Result<(), Error> {
+    /// Takes what has arrived. If it `waits`, it waits a moment for that.
+    pub(super) fn receive(&mut self, waits: bool) -> Result<(), Error> {
         let before = self.received.len();
+        self.stream.get_ref().socket().set_nonblocking(!waits).map_err(|error| self.lost(&error))?;
         let filled = self.fill(before + RECEIVED_BYTES_MAX);
         self.stream.get_ref().socket().set_nonblocking(false).map_err(|error| self.lost(&error))?;
         if self.received.len() > before {
@@ -172,6 +182,22 @@ impl Link {
     }
 }
 
+/// Fails if a server does not offer the command, without making it write a snapshot.
+pub(super) fn require_psync(mut client: Client, psync: &str) -> Result<(), Error> {
+    match client.call(&[psync]) {
+        Err(ClientError::Refused { text, .. }) if text.starts_with("ERR wrong number") => Ok(()),
+        Err(ClientError::Refused { text, address }) => Err(refusal(&address, psync, &text)),
+        reply => reply.map(drop).map_err(Error::from),
+    }
+}
+
+fn refusal(address: &str, psync: &str, text: &str) -> Error {
+    Error::Fatal(format!(
+        "{address} refuses {psync}: {text}. If the command was renamed, give its name in --psync-command. Otherwise \
+         --scan copies the keys with ordinary commands, or import an RDB export"
+    ))
+}
+
 fn closed() -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, "the connection was closed")
 }
@@ -179,6 +205,9 @@ fn closed() -> io::Error {
 /// Shows progress in steps: the RDB reader takes a few bytes at a time.
 struct Shown<'a, R> {
     source: R,
+    copy: &'a mut dyn Write,
+    /// Why the copy could not be written.
+    failure: Option<io::Error>,
     unshown_bytes: u64,
     bar: &'a indicatif::ProgressBar,
 }
@@ -186,6 +215,9 @@ struct Shown<'a, R> {
 impl<R: Read> Read for Shown<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.source.read(buffer)?;
+        if let Err(error) = self.copy.write_all(&buffer[..count]) {
+            return Err(self.failure.insert(error).kind().into());
+        }
         self.unshown_bytes += count as u64;
         if self.unshown_bytes >= 1 << 16 {
             self.bar.inc(std::mem::take(&mut self.unshown_bytes));

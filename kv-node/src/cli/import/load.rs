@@ -5,14 +5,17 @@ use std::io::Read;
 
 use bytes::Bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use kv_store::{Deadline, PAIR_OVERHEAD_BYTES, Space};
+use kv_store::{PAIR_OVERHEAD_BYTES, Space};
 
 use super::error::Error;
+use super::parser::Parser;
 use super::rewrite::{Rewritten, rewrite};
 use super::sorter::Sorter;
 use super::target::Target;
 use super::{now_ms, shown};
 use crate::cli::print_line;
+use crate::command::catalog;
+use crate::rdb::held::Hold;
 use crate::rdb::ops::{Builder, Unfit, pending_bytes};
 use crate::rdb::read::{Item, Part, Payload, read_file};
 
@@ -47,11 +50,15 @@ pub(super) enum OnUnfit {
 pub(super) struct Options {
     pub(super) limits: Limits,
     pub(super) on_unfit: OnUnfit,
-    /// Whether deadlines are [held](crate::rdb::held), because commands will follow.
-    pub(super) holds: bool,
+    pub(super) hold: Hold,
     /// Whether the cluster may have the keys already.
     pub(super) merges: bool,
+    /// Keys with an earlier deadline count as expired. By default, it is the present time.
+    pub(super) began_ms: Option<u64>,
 }
+
+/// Names of keys, each with its database.
+pub(super) type Keys = BTreeSet<(u64, Bytes)>;
 
 /// What was read so far.
 #[derive(Default)]
@@ -67,12 +74,14 @@ pub(super) struct Tally {
 
 #[derive(Default)]
 pub(super) struct Loader {
-    options: Options,
+    pub(super) options: Options,
     /// `None` in a dry run.
     pub(super) target: Option<Target>,
     pub(super) tally: Tally,
     /// The database of the next command.
     pub(super) database: u64,
+    /// The replication id and offset in the last snapshot.
+    pub(super) stream_start: (Option<String>, Option<u64>),
     /// The key that is being read, unless it is skipped.
     key: Option<Builder>,
     /// Its share of [`Tally::memory_bytes`]; `None` if it has expired.
@@ -84,6 +93,11 @@ pub(super) struct Loader {
     listed: BTreeSet<String>,
     /// The strings of a snapshot that the target has not got yet.
     strings: Sorter,
+    parser: Option<Parser>,
+    /// The keys that commands have named, if those are wanted.
+    pub(super) changed: Option<Keys>,
+    /// The keys whose dumps do not fit.
+    pub(super) skipped: Keys,
 }
 
 impl Loader {
@@ -93,7 +107,7 @@ impl Loader {
 
     /// Loads an RDB file, and returns its length.
     pub(super) fn snapshot(&mut self, source: &mut dyn Read) -> Result<u64, Error> {
-        let began_ms = now_ms();
+        let began_ms = self.options.began_ms.unwrap_or_else(now_ms);
         self.strings = Sorter::default();
         let length = read_file(source, &mut |item| match item {
             Item::Key { database, name, deadline_ms } => {
@@ -121,6 +135,14 @@ impl Loader {
                 self.database = str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
                 Ok(())
             }
+            Item::Property { name: b"repl-id", value } => {
+                self.stream_start.0 = str::from_utf8(value).ok().map(str::to_owned);
+                Ok(())
+            }
+            Item::Property { name: b"repl-offset", value } => {
+                self.stream_start.1 = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
+                Ok(())
+            }
             Item::Property { .. } => Ok(()),
             Item::Unsupported(what) => self.unfit(format!("{what} is not supported")),
         })?;
@@ -129,7 +151,7 @@ impl Loader {
 
     /// Loads a command of an AOF or a replication stream. Returns whether it concerns data.
     pub(super) fn command(&mut self, command: Vec<Bytes>) -> Result<bool, Error> {
-        match rewrite(command, now_ms()) {
+        match rewrite(command, now_ms(), self.options.hold) {
             Rewritten::Nothing => return Ok(false),
             Rewritten::Select(database) => {
                 self.database = database;
@@ -137,19 +159,37 @@ impl Loader {
             }
             _ if self.database >= self.options.limits.databases_count => self.unfit_database(self.database)?,
             Rewritten::Commands(commands) => commands.into_iter().try_for_each(|command| self.run(command))?,
-            Rewritten::Restore { key, deadline_ms, payload } => {
-                let corrupt = || Error::Fatal(format!("the RESTORE of key {} has a wrong checksum", shown(&key)));
-                self.begin_key(self.database, &key, deadline_ms, true)?;
-                let read = Payload::new(&payload).ok_or_else(corrupt)?.read(&mut |part| self.part(part));
-                // Reading it again would not help.
-                read.map_err(|error| if let Error::Temporary(text) = error { Error::Fatal(text) } else { error })?;
-                self.build(Builder::finish)?;
-                self.key = None;
-            }
+            Rewritten::Restore { key, deadline_ms, payload } => self.replace(&key, deadline_ms, Some(&payload))?,
             Rewritten::Unfit(what) => self.unfit(what)?,
         }
         self.tally.commands_count += 1;
         Ok(true)
+    }
+
+    /// Gives a key of the selected database the value in a `DUMP` payload, or removes it.
+    pub(super) fn replace(
+        &mut self,
+        key: &[u8],
+        deadline_ms: Option<u64>,
+        payload: Option<&[u8]>,
+    ) -> Result<(), Error> {
+        self.changed.iter_mut().for_each(|changed| _ = changed.insert((self.database, Bytes::copy_from_slice(key))));
+        self.begin_key(self.database, key, deadline_ms, true)?;
+        if let Some(payload) = payload {
+            let corrupt = || Error::Fatal(format!("the dump of key {} has a wrong checksum", shown(key)));
+            let read = Payload::new(payload).ok_or_else(corrupt)?.read(&mut |part| self.part(part));
+            // Reading it again would not help.
+            read.map_err(|error| if let Error::Temporary(text) = error { Error::Fatal(text) } else { error })?;
+            self.build(Builder::finish)?;
+        }
+        if self.key.take().is_none() {
+            self.skipped.insert((self.database, Bytes::copy_from_slice(key)));
+        }
+        Ok(())
+    }
+
+    pub(super) fn target(&mut self) -> &mut Target {
+        self.target.as_mut().expect("this is no dry run")
     }
 
     /// Fails if the keys certainly exceed the memory limit.
@@ -184,10 +224,7 @@ impl Loader {
         self.key = None;
         let number = u32::try_from(database).ok().filter(|_| database < self.options.limits.databases_count);
         let Some(space) = number.map(Space::new) else { return self.unfit_database(database) };
-        self.key = Some(match self.options.holds {
-            true => Builder::holding(space, name, deadline_ms),
-            false => Builder::new(space, name, deadline_ms.map_or(Deadline::None, Deadline::At)),
-        });
+        self.key = Some(Builder::holding(space, name, deadline_ms, self.options.hold));
         if replaces { self.build(Builder::remove) } else { Ok(()) }
     }
 
@@ -256,8 +293,13 @@ impl Loader {
     }
 
     fn run(&mut self, command: Vec<Bytes>) -> Result<(), Error> {
-        if let Some(what) = super::rewrite::why_unfit(&command) {
+        let parser = self.parser.get_or_insert_with(|| Parser::new(self.options.limits.databases_count));
+        if let Some(what) = parser.why_unfit(&command) {
             return self.unfit(what);
+        }
+        if let Some(changed) = &mut self.changed {
+            let keys = catalog().resolve(&command).keys().unwrap_or_default();
+            changed.extend(keys.iter().map(|key| (self.database, Bytes::copy_from_slice(key))));
         }
         // Libraries and scripts come while any database is selected.
         let database = if self.database < self.options.limits.databases_count { self.database } else { 0 };

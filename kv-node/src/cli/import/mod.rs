@@ -1,42 +1,61 @@
 //! `kv-node import`: moves the data of Redis into a running cluster.
 //!
 //! ```text
-//! files: RDB, AOF -----+                   +-> keys as ops ----+
-//!                      +-> load -> rewrite |                   +-> target: batches with a position
-//! follow <- link <- Redis                  +-> commands -------+
+//! files: RDB, AOF ---------+                   +-> keys as ops ----+
+//! follow <- link <- Redis -+-> load -> rewrite |                   +-> target: batches with a position
+//! scan, notices <- Redis --+                   +-> commands -------+
 //! ```
+//!
+//! [`cutover`] ends the last two.
 
 mod batch;
 mod compare;
+mod cutover;
 mod digest;
 mod error;
 mod files;
 mod follow;
+mod input;
 mod link;
 mod load;
-mod position;
+mod notices;
+mod parser;
+mod pause;
 mod rewrite;
+mod scan;
+mod shards;
 mod sorter;
 mod source;
+mod spool;
+mod standby;
 mod target;
+mod users;
+mod verified;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{ArgGroup, Args};
 
-use self::error::Error;
-use self::position::Stage;
+use self::error::{Error, midway};
+use self::follow::Follower;
+use self::scan::Copier;
 use self::source::{Source, SourceArgs};
+use self::standby::Standby;
 use self::target::Target;
+use self::verified::Verified;
 use super::remote::access::Access;
 use super::{print_error, print_line};
+use crate::rdb::position::Stage;
+
+const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("input").required(true).args(["file", "from", "finish"]))]
 pub(super) struct ImportArgs {
-    /// RDB file, AOF file, or AOF directory with a manifest
+    /// RDB file, AOF file, or AOF directory with a manifest. It may be compressed with gzip or
+    /// zstd. - is standard input
     #[arg(value_name = "FILE|DIR")]
     file: Option<PathBuf>,
     /// Client address of any node, for example 127.0.0.1:7001, or a comma-separated list
@@ -62,12 +81,23 @@ pub(super) struct ImportArgs {
     /// Only compare all keys of Redis and the cluster. Exits with 1 if any differ
     #[arg(long, conflicts_with_all = ["file", "finish", "cut_over"])]
     compare: bool,
-    /// Catch up, pause writes on Redis, compare both sides, and end the import
+    /// Compare both sides, pause writes on Redis, apply the last ones, and end the import
     #[arg(long, conflicts_with_all = ["file", "finish"])]
     cut_over: bool,
-    /// Cut over without comparing, which shortens the pause
-    #[arg(long, requires = "cut_over")]
+    /// Cut over without comparing
+    #[arg(long, requires = "cut_over", conflicts_with = "scan")]
     no_compare: bool,
+    /// Copy keys with SCAN and DUMP, and follow keyspace notifications. For servers that refuse
+    /// PSYNC. A cutover then pauses Redis while it compares all keys
+    #[arg(long, requires = "from", conflicts_with_all = ["file", "finish", "spool"])]
+    scan: bool,
+    /// Keep the snapshot of Redis in this directory while it is loaded, so that an interrupted
+    /// load can be resumed
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "finish"])]
+    spool: Option<PathBuf>,
+    /// Import the ACL users, and no keys: those of --from, or of a users.acl or redis.conf
+    #[arg(long, conflicts_with_all = ["flush", "merge", "compare", "cut_over", "scan", "spool", "finish"])]
+    users: bool,
     /// End an unfinished import with the data that it has, for example because Redis is lost
     #[arg(long)]
     finish: bool,
@@ -86,28 +116,70 @@ pub(super) fn run(args: &ImportArgs) -> ExitCode {
 fn import(args: &ImportArgs) -> Result<(), Error> {
     let connect = |address: &String| Target::connect(address, &args.access, args.skip_unsupported);
     let target = args.addr.as_ref().map(connect).transpose()?;
+    if args.users {
+        return users::run(args, target);
+    }
     if let Some(path) = &args.file {
         return files::import(args, path, target);
     }
     match target {
         Some(target) if args.finish => finish(target),
         Some(mut target) if args.compare => compare::run(&Source::new(&args.source)?, &mut target),
-        Some(target) if !args.dry_run => follow::run(args, &Source::new(&args.source)?, target),
+        Some(target) if !args.dry_run => migrate(args, &Source::new(&args.source)?, target),
+        target if args.scan => scan::dry_run(&Source::new(&args.source)?, target),
         target => follow::dry_run(&Source::new(&args.source)?, target),
     }
 }
 
+/// Imports from a live server.
+fn migrate(args: &ImportArgs, source: &Source, target: Target) -> Result<(), Error> {
+    // An importer that is running must not be stopped by a cutover that cannot work.
+    let stopped = match (args.cut_over.then(|| Standby::inspect(source)).transpose()?, args.scan) {
+        (Some(standby), true) => return cutover::run(&mut Copier::new(args, source, target)?, source, standby),
+        (Some(standby), false) => {
+            let mut verified = Verified::new(Follower::new(args, source, target)?, source, !args.no_compare);
+            return cutover::run(&mut verified, source, standby);
+        }
+        (None, true) => Copier::new(args, source, target)?.run().err(),
+        (None, false) => Some(Follower::new(args, source, target)?.run()),
+    };
+    match stopped {
+        Some(Error::TakenOver) => print_line(Error::TakenOver),
+        Some(error) => return Err(Error::Fatal(midway(&error))),
+        None => {}
+    }
+    Ok(())
+}
+
 fn finish(mut target: Target) -> Result<(), Error> {
     target.claim()?;
-    let doubt = match target.stage {
+    let doubt = match &target.stage {
         Stage::None => return Err(Error::fatal("the cluster has no unfinished import")),
-        Stage::Loading => ". It was interrupted while loading, so keys are missing or incomplete",
-        Stage::Failed => ". A command had failed, so keys may differ from those of Redis",
-        Stage::Following { .. } | Stage::Releasing => "",
+        stage if stage.is_loading() => ". It was interrupted while loading, so keys are missing or incomplete",
+        Stage::Failed => ". A command had failed, or slots had moved, so keys may differ from those of Redis",
+        Stage::Copying => ". Keys were copied one by one, so some may be missing or out of date",
+        _ => "",
     };
-    target.finish(true)?;
+    let is_unshifted = matches!(&target.stage, Stage::Replicating(all) if all.clock_ms.is_some());
+    target.finish(!is_unshifted && target.stage != Stage::Copying)?;
     print_line(format_args!("the import has ended, and keys expire again{doubt}"));
     Ok(())
+}
+
+/// Repeats some work for as long as Redis cannot be reached.
+fn reconnecting<T>(mut work: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+    let mut last_cause = String::new();
+    loop {
+        let cause = match work() {
+            Err(Error::Temporary(cause)) => cause,
+            done => return done,
+        };
+        if cause != last_cause {
+            print_error(format_args!("{cause}; reconnecting"));
+        }
+        last_cause = cause;
+        std::thread::sleep(RECONNECT_PAUSE);
+    }
 }
 
 fn now_ms() -> u64 {

@@ -4,12 +4,10 @@
 //! only what has taken effect, so conditions can be left out, also those of newer releases.
 
 use bytes::Bytes;
-use kv_store::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::shown;
-use crate::command::catalog;
-use crate::rdb::held::hold;
-use crate::resp::{BULK_BYTES_MAX, parse_integer};
+use crate::rdb::held::Hold;
+use crate::resp::parse_integer;
 
 /// `HSETEX KEEPTTL`, which is also how Redis 8 replicates `HINCRBYFLOAT`.
 const SET_FIELDS_KEEPING_DEADLINES: &str = "\
@@ -35,28 +33,10 @@ pub(super) enum Rewritten {
 }
 
 /// `now_ms` is the start of a TTL. Only releases before Redis 7 pass these on.
-pub(super) fn rewrite(command: Vec<Bytes>, now_ms: u64) -> Rewritten {
+pub(super) fn rewrite(command: Vec<Bytes>, now_ms: u64, hold: Hold) -> Rewritten {
     let name = command[0].clone();
     let malformed = || Rewritten::Unfit(format!("the command {} has unexpected arguments", shown(&name)));
-    try_rewrite(&name.to_ascii_uppercase(), command, Clock(now_ms)).unwrap_or_else(malformed)
-}
-
-/// Why the cluster would refuse a command, as far as that can be told without it.
-pub(super) fn why_unfit(command: &[Bytes]) -> Option<String> {
-    let name = || shown(&command[0]);
-    let Ok(spec) = catalog().resolve(command).known() else {
-        return Some(format!("the command {} is not supported", name()));
-    };
-    let bytes: usize = command.iter().map(Bytes::len).sum();
-    if bytes > BULK_BYTES_MAX || command.iter().any(|word| word.len() > VALUE_BYTES_MAX) {
-        return Some(format!("the command {} has {bytes} bytes", name()));
-    }
-    // A key that is too long counts as absent for these, and their other keys must go.
-    if bytes <= KEY_BYTES_MAX || is(&command[0], "DEL") || is(&command[0], "UNLINK") {
-        return None;
-    }
-    let (key, _) = spec.keys.of(command).ok()?.into_iter().find(|(key, _)| key.len() > KEY_BYTES_MAX)?;
-    Some(format!("the command {} has the key {} of {} bytes", name(), shown(key), key.len()))
+    try_rewrite(&name.to_ascii_uppercase(), command, Clock { now_ms, hold }).unwrap_or_else(malformed)
 }
 
 fn try_rewrite(name: &[u8], mut command: Vec<Bytes>, clock: Clock) -> Option<Rewritten> {
@@ -113,7 +93,7 @@ fn try_rewrite(name: &[u8], mut command: Vec<Bytes>, clock: Clock) -> Option<Rew
     Some(Rewritten::Commands(vec![command]))
 }
 
-fn is(word: &[u8], keyword: &str) -> bool {
+pub(super) fn is(word: &[u8], keyword: &str) -> bool {
     word.eq_ignore_ascii_case(keyword.as_bytes())
 }
 
@@ -128,18 +108,21 @@ fn unit_of(name: &[u8]) -> &'static [u8] {
 }
 
 #[derive(Clone, Copy)]
-struct Clock(u64);
+struct Clock {
+    now_ms: u64,
+    hold: Hold,
+}
 
 impl Clock {
     fn deadline_ms(self, unit: &[u8], time: &[u8]) -> Option<u64> {
         let time = parse_integer(time)?;
         let ms = if unit.starts_with(b"EX") { time.saturating_mul(1000) } else { time };
-        let start_ms = if unit.ends_with(b"AT") { 0 } else { self.0 };
+        let start_ms = if unit.ends_with(b"AT") { 0 } else { self.now_ms };
         Some(start_ms.saturating_add_signed(ms))
     }
 
     fn held(self, unit: &[u8], time: &[u8]) -> Option<Bytes> {
-        Some(hold(self.deadline_ms(unit, time)?).to_string().into())
+        Some(self.hold.stored(self.deadline_ms(unit, time)?).to_string().into())
     }
 
     /// Of the options of `SET` and its like, the one about the deadline.
@@ -223,15 +206,16 @@ mod tests {
             ("FUNCTION RESTORE dump FLUSH", "FUNCTION RESTORE dump FLUSH"),
             ("RPUSH k EX 1", "RPUSH k EX 1"),
         ] {
-            let expected = expected.replace('@', &hold(3000).to_string()).split("; ").map(words).collect();
-            assert_eq!(rewrite(words(command), 1000), Rewritten::Commands(expected), "{command}");
+            let expected =
+                expected.replace('@', &Hold::Shift.stored(3000).to_string()).split("; ").map(words).collect();
+            assert_eq!(rewrite(words(command), 1000, Hold::Shift), Rewritten::Commands(expected), "{command}");
         }
     }
 
     #[test]
     fn malformed_commands_do_not_fit() {
         for command in ["SET k v PX", "SET k v NEW", "MSETEX 9 k", "HSETEX k FIELDS", "SELECT -1", "XTRIM k MAXLEN"] {
-            assert!(matches!(rewrite(words(command), 0), Rewritten::Unfit(_)), "{command}");
+            assert!(matches!(rewrite(words(command), 0, Hold::None), Rewritten::Unfit(_)), "{command}");
         }
     }
 }

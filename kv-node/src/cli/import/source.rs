@@ -5,19 +5,23 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::error::Error;
+use super::error::{Error, code_of};
+use super::shards::{self, Primary};
 use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::{Access, TlsAccess};
 use crate::resp::Frame;
 use crate::util::hex::parse_byte;
 
+/// The longest string that Redis sends by default.
+const BULK_BYTES_MAX: usize = 512 << 20;
 /// As Redis' `repl-timeout`.
 pub(super) const SILENCE_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub(super) struct SourceArgs {
     /// Follow this Redis as its replica: redis://USER:PASSWORD@HOST:PORT, or rediss:// for TLS.
-    /// Only the host is required. Repeat it for the replicas that may become its primary
+    /// Only the host is required. Repeat it for the replicas that may become its primary. For a
+    /// Redis Cluster, name any of its nodes
     #[arg(long, value_name = "URL")]
     from: Vec<String>,
     /// File with the password of Redis, which keeps it out of the process list
@@ -32,6 +36,9 @@ pub(super) struct SourceArgs {
     /// Private key of --from-tls-cert (PEM)
     #[arg(long, value_name = "FILE", requires = "from_tls_cert")]
     from_tls_key: Option<PathBuf>,
+    /// Name under which Redis offers PSYNC, if it was renamed
+    #[arg(long, value_name = "NAME", default_value = "PSYNC", requires = "from")]
+    psync_command: String,
 }
 
 /// A primary, and the servers that may replace it.
@@ -39,11 +46,12 @@ pub(super) struct Source {
     servers: Vec<Server>,
     access: Access,
     passwords: Vec<Vec<u8>>,
+    pub(super) psync_command: String,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Server {
-    address: String,
+    pub(super) address: String,
     user: Option<String>,
     password: Option<Vec<u8>>,
     encrypts: bool,
@@ -61,7 +69,21 @@ impl Source {
         let tls =
             TlsAccess::new(args.from_tls_authority.clone(), args.from_tls_cert.clone(), args.from_tls_key.clone());
         let passwords = Access::new(TlsAccess::default(), args.from_password_file.clone()).passwords();
-        Ok(Source { servers, access: Access::new(tls, None), passwords: passwords.map_err(Error::fatal)? })
+        let (passwords, psync_command) = (passwords.map_err(Error::fatal)?, args.psync_command.clone());
+        Ok(Source { servers, access: Access::new(tls, None), passwords, psync_command })
+    }
+
+    /// Connects to the server with the data, or to each primary of a Redis Cluster.
+    pub(super) fn primaries(&self) -> Result<Vec<Primary>, Error> {
+        let (server, mut client) = self.find()?;
+        if field(&mut client, "cluster", "cluster_enabled")?.as_deref() != Some("1") {
+            return Ok(vec![Primary { server: server.clone(), client, slots: Default::default() }]);
+        }
+        let connect = |(address, slots)| {
+            let server = server.at(address);
+            Ok(Primary { client: self.connect(&server)?, server, slots })
+        };
+        shards::list(&mut client, server.encrypts)?.into_iter().map(connect).collect()
     }
 
     /// Connects to the first server that is a primary, or else to the first replica that works.
@@ -83,6 +105,7 @@ impl Source {
         let connected = Client::connect_with(&server.address, SILENCE_TIME_MAX, &self.access);
         let mut client =
             connected.and_then(|client| client.log_in(server.user.as_deref(), passwords)).map_err(of_redis)?;
+        client.bulk_bytes_max = BULK_BYTES_MAX;
         client.call(&["PING"]).map_err(of_redis)?;
         // It could be the target itself, which would be flushed.
         if client.call(&["KV.STATUS"]).is_ok() {
@@ -104,6 +127,11 @@ fn of_redis(error: ClientError) -> Error {
 }
 
 impl Server {
+    /// Another server with the same login.
+    pub(super) fn at(&self, address: String) -> Server {
+        Server { address, ..self.clone() }
+    }
+
     fn parse(url: &str) -> Option<Server> {
         let (scheme, rest) = url.split_once("://")?;
         let encrypts = [false, true][["redis", "rediss"].iter().position(|known| *known == scheme)?];
@@ -136,7 +164,7 @@ fn percent_decoded(text: &str) -> Option<Vec<u8>> {
 }
 
 /// The fields of a section of `INFO`.
-fn info(client: &mut Client, section: &str) -> Result<Vec<(String, String)>, Error> {
+pub(super) fn info(client: &mut Client, section: &str) -> Result<Vec<(String, String)>, Error> {
     let Frame::Bulk(text) = client.call(&["INFO", section])? else {
         return Err(client.nonsense("INFO is not a string").into());
     };
@@ -144,14 +172,26 @@ fn info(client: &mut Client, section: &str) -> Result<Vec<(String, String)>, Err
     Ok(text.lines().filter_map(|line| line.split_once(':')).map(|(name, value)| (name.into(), value.into())).collect())
 }
 
+pub(super) fn field(client: &mut Client, section: &str, name: &str) -> Result<Option<String>, Error> {
+    Ok(info(client, section)?.into_iter().find(|(other, _)| other == name).map(|(_, value)| value))
+}
+
 pub(super) fn is_primary(client: &mut Client) -> Result<bool, Error> {
-    Ok(info(client, "replication")?.iter().any(|(name, value)| name == "role" && value == "master"))
+    Ok(field(client, "replication", "role")?.as_deref() == Some("master"))
 }
 
 /// The end of a server's replication stream.
 pub(super) fn replication_offset(client: &mut Client) -> Result<u64, Error> {
-    let field = info(client, "replication")?.into_iter().find(|(name, _)| name == "master_repl_offset");
-    field.and_then(|(_, value)| value.parse().ok()).ok_or_else(|| Error::fatal("following needs Redis 2.8 or later"))
+    let offset = field(client, "replication", "master_repl_offset")?.and_then(|offset| offset.parse().ok());
+    offset.ok_or_else(|| Error::fatal("following needs Redis 2.8 or later"))
+}
+
+/// The reply, or `None` if the server does not have the command or does not permit it.
+pub(super) fn call_if_offered(client: &mut Client, request: &[&str]) -> Result<Option<Frame>, Error> {
+    match client.call(request) {
+        Err(ClientError::Refused { text, .. }) if ["ERR", "NOPERM"].contains(&code_of(&text)) => Ok(None),
+        reply => Ok(Some(reply?)),
+    }
 }
 
 /// The databases of a server that have keys, and how many.

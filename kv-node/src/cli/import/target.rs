@@ -20,13 +20,16 @@ use kv_store::Op;
 use super::batch::{Answer, Batch, Command, Gathered, failure};
 use super::error::Error;
 use super::load::Limits;
-use super::position::Stage;
+use super::now_ms;
 use super::source::{databases_in_use, number_of};
 use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::Access;
 use crate::cli::remote::nodes::discover;
 use crate::cli::{addresses, print_error};
+use crate::command::hold_clock;
+use crate::node::submit::LEVEL_OF_PARTS;
 use crate::rdb::ops::PENDING_BYTES_MAX;
+use crate::rdb::position::{Position, Stage};
 use crate::resp::Frame;
 
 /// Batches grow while they are quick, and shrink before they come near the cluster's write timeout.
@@ -37,12 +40,18 @@ const ITEM_BYTES: usize = 100;
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long the cluster may be unavailable.
 const OUTAGE_TIME_MAX: Duration = Duration::from_secs(300);
+/// An importer without work shows so often that it runs.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Target {
     nodes: Nodes,
     /// Where everything that was added so far leads to. The next batch stores it.
     pub(super) stage: Stage,
+    pub(super) lag_bytes: Option<u64>,
+    /// So many of the next ops and commands are in the cluster already.
+    pub(super) skipped_count: u64,
+    last_sent: Instant,
     /// The position after the last batch that was sent.
     position: Bytes,
     importer: u32,
@@ -69,6 +78,9 @@ impl Target {
         let mut target = Target {
             nodes: Nodes { addresses, access: access.clone(), client: None },
             stage: Stage::None,
+            lag_bytes: None,
+            skipped_count: 0,
+            last_sent: Instant::now(),
             position: Bytes::new(),
             importer: fastrand::u32(..),
             batches_count: 0,
@@ -125,7 +137,7 @@ impl Target {
 
     /// Begins to load from the start. With `flushes`, all keys are removed first.
     pub(super) fn begin(&mut self, flushes: bool) -> Result<(), Error> {
-        (self.gathered, self.stage) = (Gathered::default(), Stage::Loading);
+        (self.gathered, self.stage, self.skipped_count) = (Gathered::default(), Stage::Loading, 0);
         // The position is empty again after the import, so a late copy of the first batch can apply
         // then. It must not remove anything.
         self.commit()?;
@@ -136,22 +148,77 @@ impl Target {
         Ok(())
     }
 
+    /// Stops the clock of the cluster until the import ends, and returns its time. `None` if the
+    /// cluster has a node that cannot do that.
+    pub(super) fn hold_clock(&mut self) -> Result<Option<u64>, Error> {
+        let level = self.retry(|client| {
+            let Frame::Bulk(status) = client.call(&["KV.STATUS"])? else { return Ok(None) };
+            Ok(serde_json::from_slice::<crate::NodeStatus>(&status).ok().and_then(|status| status.store_level))
+        })?;
+        if level < Some(LEVEL_OF_PARTS) {
+            return Ok(None);
+        }
+        self.add_op(hold_clock().encode().expect("it is short"))?;
+        self.commit()?;
+        self.retry(|client| {
+            let Frame::Array(time) = client.call(&["TIME"])? else { return Err(client.nonsense("no time").into()) };
+            match time.iter().map(number_of).collect::<Vec<_>>()[..] {
+                [Some(seconds), Some(micros)] => Ok(Some(seconds * 1000 + micros / 1000)),
+                _ => Err(client.nonsense("no time").into()),
+            }
+        })
+    }
+
     pub(super) fn add_op(&mut self, op: Vec<u8>) -> Result<(), Error> {
+        if self.skips_item() {
+            return Ok(());
+        }
         self.make_room(op.len(), !self.gathered.commands.is_empty())?;
         self.gathered.ops.push(op);
+        self.stage.items_count().into_iter().for_each(|count| *count += 1);
         Ok(())
     }
 
     /// The last op stores so many bytes of pending entries. Half of their limit fills the largest
     /// batch.
     pub(super) fn count_pending(&mut self, bytes: usize) {
-        self.gathered.bytes += bytes.div_ceil(PENDING_BYTES_MAX / 2 / BATCH_BYTES.end());
+        if self.skipped_count == 0 {
+            self.gathered.bytes += bytes.div_ceil(PENDING_BYTES_MAX / 2 / BATCH_BYTES.end());
+        }
     }
 
     pub(super) fn add_command(&mut self, database: u64, command: Vec<Bytes>) -> Result<(), Error> {
+        if self.skips_item() {
+            return Ok(());
+        }
         self.make_room(command.iter().map(Bytes::len).sum(), !self.gathered.ops.is_empty())?;
         self.gathered.commands.push(Command { database, words: command, before: self.stage.clone() });
+        self.stage.items_count().into_iter().for_each(|count| *count += 1);
         Ok(())
+    }
+
+    fn skips_item(&mut self) -> bool {
+        let skips = self.skipped_count > 0;
+        self.skipped_count -= u64::from(skips);
+        skips
+    }
+
+    /// Commits if it has been quiet for long, so that the cluster can tell it from one that is
+    /// gone.
+    pub(super) fn report(&mut self) -> Result<(), Error> {
+        if self.last_sent.elapsed() > REPORT_INTERVAL { self.commit() } else { Ok(()) }
+    }
+
+    /// Whether another importer is known to have changed the position. It asks only once.
+    pub(super) fn is_taken_over(&mut self) -> bool {
+        let stored = self.nodes.client().and_then(|client| ask_position(client, &["KV.IMPORTPOSITION"]));
+        self.sent.is_none() && stored.is_ok_and(|stored| stored != self.position)
+    }
+
+    /// Marks the import as one that must not be resumed.
+    pub(super) fn abandon(&mut self) -> Result<(), Error> {
+        (self.gathered, self.stage) = (Gathered::default(), Stage::Failed);
+        self.commit()
     }
 
     /// Waits until the cluster has the stage, and all that was added.
@@ -160,7 +227,8 @@ impl Target {
         self.settle()
     }
 
-    /// Ends the import. With `releases`, deadlines that it has held are moved back first.
+    /// Ends the import, and its hold on the clock. With `releases`, deadlines that it has shifted
+    /// are moved back first.
     pub(super) fn finish(&mut self, releases: bool) -> Result<(), Error> {
         self.commit()?;
         if releases {
@@ -193,7 +261,7 @@ impl Target {
     }
 
     /// The databases that have keys, and how many.
-    fn databases(&mut self) -> Result<Vec<(u64, u64)>, Error> {
+    pub(super) fn databases(&mut self) -> Result<Vec<(u64, u64)>, Error> {
         // `INFO` shows what its node has applied. The read before it waits until that is all.
         self.retry(|client| {
             client.call(&["KV.IMPORTPOSITION"]).map_err(Error::from).and_then(|_| databases_in_use(client))
@@ -202,8 +270,15 @@ impl Target {
 
     fn learn_position(&mut self, request: &[&str]) -> Result<(), Error> {
         self.position = self.retry(|client| ask_position(client, request))?;
-        self.stage = Stage::of_position(&self.position)?;
+        let unknown = || Error::fatal("another release of kv-node has begun an import: end it with that release");
+        self.stage = Position::decode(&self.position).ok_or_else(unknown)?.stage;
         Ok(())
+    }
+
+    fn position_at(&mut self, stage: Stage) -> Bytes {
+        (self.batches_count, self.last_sent) = (self.batches_count + 1, Instant::now());
+        let (importer, batch, lag_bytes) = (self.importer, self.batches_count, self.lag_bytes);
+        Position { importer, batch, stage, sent_ms: Some(now_ms()), lag_bytes }.encode()
     }
 
     fn make_room(&mut self, bytes: usize, has_other_kind: bool) -> Result<(), Error> {
@@ -215,8 +290,7 @@ impl Target {
     }
 
     fn send(&mut self) -> Result<(), Error> {
-        self.batches_count += 1;
-        let next = self.stage.to_position(self.importer, self.batches_count);
+        let next = self.position_at(self.stage.clone());
         let batch = Batch::new(self.position.clone(), next, mem::take(&mut self.gathered));
         self.settle()?;
         self.post(batch);
@@ -279,8 +353,7 @@ impl Target {
             return self.settle();
         }
         let rest = commands.split_off(commands.len() / 2);
-        self.batches_count += 1;
-        let middle = rest[0].before.to_position(self.importer, self.batches_count);
+        let middle = self.position_at(rest[0].before.clone());
         for (expected, next, commands) in [(expected, middle.clone(), commands), (middle, next, rest)] {
             self.post(Batch::new(expected, next, Gathered { ops: Vec::new(), commands, bytes: bytes / 2 }));
             self.settle()?;
@@ -294,7 +367,7 @@ impl Target {
         if self.skips_failures {
             return Ok(());
         }
-        let failed = Stage::Failed.to_position(self.importer, 0);
+        let failed = self.position_at(Stage::Failed);
         self.post(Batch::new(self.position.clone(), failed, Gathered::default()));
         self.settle()?;
         Err(Error::fatal(

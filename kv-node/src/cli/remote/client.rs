@@ -37,6 +37,8 @@ const DEPTH_MAX: usize = 8;
 pub struct Client {
     address: String,
     stream: BufReader<Stream>,
+    /// Longer strings in replies are refused.
+    pub(crate) bulk_bytes_max: usize,
 }
 
 /// Why a request has no reply.
@@ -109,7 +111,8 @@ impl Client {
                     stream.set_read_timeout(Some(answer_time_max)).map_err(failed)?;
                     stream.set_write_timeout(Some(answer_time_max)).map_err(failed)?;
                     let stream = access.encrypt(address, stream).map_err(failed)?;
-                    let client = Client { address: address.to_owned(), stream: BufReader::new(stream) };
+                    let (stream, bulk_bytes_max) = (BufReader::new(stream), BULK_BYTES_MAX);
+                    let client = Client { address: address.to_owned(), stream, bulk_bytes_max };
                     // With the user, as a node without a password accepts only that.
                     return client.log_in(Some(access.user()), &access.passwords().map_err(failed)?);
                 }
@@ -161,6 +164,10 @@ impl Client {
     /// The next reply, which may be an error reply.
     pub(crate) fn receive(&mut self) -> Result<Frame, ClientError> {
         self.reply(0).map_err(|error| self.failure(error))
+    }
+
+    pub(crate) fn socket(&self) -> &TcpStream {
+        self.stream.get_ref().socket()
     }
 
     /// The connection, for a protocol that is not made of replies.
@@ -215,7 +222,7 @@ impl Client {
 
     fn bulk(&mut self, bytes_count: i64) -> Result<Frame, ReplyError> {
         let Ok(bytes_count) = usize::try_from(bytes_count) else { return Ok(Frame::Null) };
-        if bytes_count > BULK_BYTES_MAX {
+        if bytes_count > self.bulk_bytes_max {
             return Err(ReplyError::Nonsense("bulk string too long"));
         }
         let mut bytes = vec![0; bytes_count + 2];

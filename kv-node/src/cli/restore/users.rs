@@ -24,6 +24,7 @@ pub(in crate::cli) fn fetch(client: &mut Client) -> Result<Vec<u8>, ClientError>
 /// Reads a file of users. Returns them as the store keeps them.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     let file = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let file = kv_wal::text::decode(&file).map_err(|error| format!("{}: {error}", path.display()))?;
     parse(&file).map(|users| users.encode()).map_err(|error| format!("{}: {error}", path.display()))
 }
 

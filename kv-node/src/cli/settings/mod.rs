@@ -6,6 +6,7 @@
 
 mod file;
 pub(super) mod redis_conf;
+pub(super) mod redis_toml;
 pub(super) mod units;
 
 use std::collections::BTreeSet;

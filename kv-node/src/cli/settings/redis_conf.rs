@@ -1,10 +1,9 @@
 //! Explains a `redis.conf`: what takes the place of each directive.
 //!
-//! Values are never repeated, because some are passwords.
-
-use std::collections::BTreeSet;
+//! It repeats no values, because some are passwords.
 
 use self::Advice::{Absent, Needless, Setting};
+use crate::resp::split_words;
 
 #[derive(Clone, Copy)]
 enum Advice {
@@ -48,7 +47,7 @@ const DIRECTIVES: &[(&str, Advice)] = &[
         "slowlog-log-slower-than slowlog-max-len latency-monitor-threshold",
         Advice::Other("CONFIG SET, on each node after each start"),
     ),
-    ("user aclfile", Advice::Other("ACL SETUSER with the same rules, once for the cluster")),
+    ("user aclfile", Advice::Other("kv-node import --users with this file, once for the cluster")),
     ("rename-command", Advice::Other("ACL SETUSER with a rule that forbids the command")),
     ("loglevel", Advice::Other("the environment variable KV_LOG")),
     ("include", Advice::Other("one file, flags and environment variables; check the included file too")),
@@ -96,24 +95,72 @@ const DIRECTIVES: &[(&str, Advice)] = &[
     ("bind-source-addr socket-mark-id hide-user-data-from-log", Absent("it is not configurable")),
 ];
 
-/// A line for each directive; `None` if the text is no `redis.conf`. A repeated directive is
-/// explained once.
-pub(in crate::cli) fn explain(text: &str) -> Option<Vec<String>> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
-    let (mut explained, mut seen, mut has_known) = (Vec::new(), BTreeSet::new(), false);
-    for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
-        let (name, value) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-        if name.contains('=') || value.trim_start().starts_with('=') {
-            return None;
+/// The directives of a `redis.conf`.
+pub(in crate::cli) struct RedisConf {
+    /// In the order of their first lines. Each has the values of its last one.
+    directives: Vec<Directive>,
+}
+
+struct Directive {
+    line: usize,
+    name: String,
+    values: Vec<String>,
+}
+
+impl RedisConf {
+    /// `None` if the text is no `redis.conf`.
+    pub(in crate::cli) fn parse(text: &str) -> Option<RedisConf> {
+        let (lines, mut directives) = (text.lines().map(str::trim).zip(1..), Vec::<Directive>::new());
+        for (text, line) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
+            let (name, value) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
+            if name.contains('=') || value.trim_start().starts_with('=') {
+                return None;
+            }
+            let words = split_words(value.as_bytes()).unwrap_or_default();
+            let values = words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
+            match directives.iter_mut().find(|known| known.name.eq_ignore_ascii_case(name)) {
+                Some(known) => known.values = values,
+                None => directives.push(Directive { line, name: name.to_ascii_lowercase(), values }),
+            }
         }
-        let name = name.to_ascii_lowercase();
-        let advice = advice(&name);
-        has_known |= advice.is_some();
-        if seen.insert(name.clone()) {
-            explained.push(format!("line {number}: {name}: {}", describe(advice)));
-        }
+        directives.iter().any(|directive| advice(&directive.name).is_some()).then_some(RedisConf { directives })
     }
-    has_known.then_some(explained)
+
+    /// The first value of a directive.
+    pub(super) fn value(&self, name: &str) -> Option<&str> {
+        self.directives.iter().find(|directive| directive.name == name)?.values.first().map(String::as_str)
+    }
+
+    pub(super) fn is(&self, name: &str, value: &str) -> bool {
+        self.value(name).is_some_and(|found| found.eq_ignore_ascii_case(value))
+    }
+
+    pub(super) fn tls_port(&self) -> Option<u16> {
+        self.value("tls-port")?.parse().ok().filter(|port| *port > 0)
+    }
+
+    /// Redis asks for them by default.
+    pub(super) fn requires_client_certificates(&self) -> bool {
+        !self.is("tls-auth-clients", "no") && !self.is("tls-auth-clients", "optional")
+    }
+
+    /// A line for each directive.
+    pub(in crate::cli) fn explain(&self) -> impl Iterator<Item = String> {
+        self.directives.iter().map(|Directive { line, name, .. }| {
+            let is_off = ["no", "0", ""].iter().any(|off| self.is(name, off));
+            let advice = match advice(name) {
+                Some(Setting("client-authority", _)) if !self.requires_client_certificates() => Some(Needless(
+                    "leave client-authority unset, because it would require a certificate of every client",
+                )),
+                Some(Setting("protected-mode" | "listen", _)) if name != "tls-port" => advice(name),
+                Some(Setting(..) | Absent(_)) if is_off && name != "tcp-keepalive" => {
+                    Some(Needless("it is turned off"))
+                }
+                advice => advice,
+            };
+            format!("line {line}: {name}: {}", describe(advice))
+        })
+    }
 }
 
 fn advice(name: &str) -> Option<Advice> {

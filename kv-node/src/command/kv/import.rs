@@ -7,8 +7,8 @@
 
 use bytes::Bytes;
 use kv_store::{
-    CollectionOp, Compare, Condition, Deadline, DeadlineCondition, Effect, Failure, GroupOp, HashOp, HashRef, ListOp,
-    Op, Outcome, PairRef, ReadView, Relation, SetOp, SortedSetOp, Space, StreamOp, Target, Version,
+    CLOCK_HOLD_KEY, CollectionOp, Compare, Condition, Deadline, DeadlineCondition, Effect, Failure, GroupOp, HashOp,
+    HashRef, ListOp, Op, Outcome, PairRef, ReadView, Relation, SetOp, SortedSetOp, Space, StreamOp, Target, Version,
 };
 
 use super::admin::OWN;
@@ -18,13 +18,14 @@ use crate::command::table::Command;
 use crate::command::{Action, Derive, Read, catalog, check_rights, integer, not_allowed};
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
+use crate::node::submit::LEVEL_OF_PARTS;
 use crate::rdb::held::release;
 use crate::rdb::ops::{PENDING_BYTES_MAX, pending_bytes};
+use crate::rdb::position::POSITION_KEY;
 use crate::resp::Frame;
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Flags, Handling};
 
-const POSITION_KEY: &[u8] = b"import";
 const OTHER_POSITION: &str = "TRYAGAIN the import is at another position; nothing was written";
 const TOO_MANY_PENDING: &str = "ERR the pending entries of the batch exceed the size limit; nothing was written";
 /// One step of the search for held deadlines ends after so many keys and fields, or bytes of them.
@@ -101,10 +102,16 @@ fn position(state: &ReadView) -> (Bytes, Version) {
 fn set_position(value: &[u8]) -> Op<'_> {
     let (key, condition, deadline) = (POSITION_KEY, Condition::Always, Deadline::None);
     let op = match value {
-        [] => Op::Delete { keys: vec![key] },
+        [] => Op::Delete { keys: vec![key, CLOCK_HOLD_KEY] },
         _ => Op::Put { key, value, condition, deadline, want_previous: false },
     };
     op.in_space(Space::SYSTEM)
+}
+
+/// The op that stops the clock until the position is empty again.
+pub(crate) fn hold_clock() -> Op<'static> {
+    let (key, condition, deadline) = (CLOCK_HOLD_KEY, Condition::Always, Deadline::None);
+    Op::Put { key, value: b"", condition, deadline, want_previous: false }.in_space(Space::SYSTEM)
 }
 
 fn import(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -119,6 +126,9 @@ fn import(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     if then.iter().map(restored_bytes).sum::<usize>() > PENDING_BYTES_MAX {
         return Err(CommandError::ValueLimit(TOO_MANY_PENDING));
     }
+    if next.is_empty() && then.contains(&hold_clock()) {
+        return Err(CommandError::Syntax);
+    }
     then.push(set_position(next));
     // Only versions can be compared in other spaces. If this node lags, the condition fails.
     let mut stored = Default::default();
@@ -129,7 +139,7 @@ fn import(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     let target = Target::VersionIn(Space::SYSTEM, stored.1);
     let conditions = vec![Compare { key: POSITION_KEY, target, relation: Relation::Equal }];
     // An import that has met the memory limit must still be able to end, or to begin anew.
-    let adds_nothing = then.len() == 1 || then[0] == Op::ClearAll && then.len() == 2;
+    let adds_nothing = then.len() == 1 || then.len() == 2 && [Op::ClearAll, hold_clock()].contains(&then[0]);
     let failure = if adds_nothing { Failure::UndoWithoutMemoryLimit } else { Failure::Undo };
     Action::write(&Op::Transaction { conditions, then, otherwise: Vec::new(), failure }, |outcome| match outcome {
         Outcome::Transaction { held: true, .. } => Frame::OK,
@@ -152,6 +162,9 @@ fn guard_transaction(expected: Bytes, next: &[u8]) -> Result<Action, CommandErro
 fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandError> {
     let op = Op::decode(encoded)?;
     let may = |request: &[Bytes]| check_rights(client, catalog().resolve(request));
+    if op == hold_clock() && client.node.look_at_store(|store| store.level() >= LEVEL_OF_PARTS) == Some(true) {
+        return may(&["flushall".into()]).map(|()| op);
+    }
     let mut checked = Ok(());
     op.for_each_effect(&mut |effect| {
         let result = match effect {

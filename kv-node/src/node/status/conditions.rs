@@ -18,6 +18,7 @@ use crate::archive::ArchiveStatus;
 use crate::monitor::certificates::{self, Port};
 use crate::monitor::counters::memory_corruptions;
 use crate::node::status::health::is_disk_full;
+use crate::node::status::import::ImportStatus;
 use crate::node::{Node, halt};
 use crate::util::units::{show_bytes, show_seconds};
 
@@ -57,6 +58,8 @@ const ALL: &[Rule] = &[
     Rule("client_limit", WARNING, client_limit),
     Rule("archive_behind", WARNING, archive_behind),
     Rule("archive_problem", WARNING, archive_problem),
+    Rule("import_running", WARNING, |facts| import(facts, false)),
+    Rule("import_abandoned", CRITICAL, |facts| import(facts, true)),
 ];
 
 /// Something that needs an operator, in [`NodeStatus::conditions`](crate::NodeStatus::conditions).
@@ -102,6 +105,7 @@ struct Facts {
     clients_count_max: u64,
     archive: ArchiveStatus,
     halt: Option<Halt>,
+    import: Option<ImportStatus>,
 }
 
 impl Facts {
@@ -126,9 +130,14 @@ impl Facts {
             clients_count_max: node.options.clients_count_max as u64,
             archive: node.options.archive.as_ref().map(|archive| archive.status()).unwrap_or_default(),
             halt: node.backend.replica().and_then(Replica::halt),
+            import: ImportStatus::of(node),
             status,
         }
     }
+}
+
+fn import(facts: &Facts, is_abandoned: bool) -> Option<String> {
+    facts.import.as_ref().filter(|import| import.is_abandoned() == is_abandoned).map(ImportStatus::message)
 }
 
 fn is_near(used: u64, limit: u64) -> bool {

@@ -4,6 +4,7 @@
 pub(crate) mod conditions;
 pub(crate) mod health;
 pub(crate) mod history;
+pub(crate) mod import;
 pub(crate) mod overview;
 pub(crate) mod usage;
 
@@ -117,6 +118,9 @@ pub struct NodeStatus {
     /// How far the archive of the cluster is; `None` if the node keeps none.
     #[serde(default)]
     pub archive: Option<ArchiveStatus>,
+    /// The unfinished import, if there is one.
+    #[serde(default)]
+    pub import: Option<import::ImportStatus>,
     /// The space that it needs to go on for long: two checkpoints and a log segment. With less, it
     /// may soon refuse writes.
     #[serde(default)]
@@ -200,6 +204,7 @@ impl NodeStatus {
             uptime_s: node.uptime().as_secs(),
             role_reason: status.cause.to_string(),
             problems: problems(node),
+            import: import::ImportStatus::of(node),
             archive: node.options.archive.as_ref().map(|archive| archive.status()),
             disk_free_bytes: status.disk.map(|disk| disk.free_bytes),
             disk_needed_bytes: status.disk.map(|disk| disk.needed_bytes),

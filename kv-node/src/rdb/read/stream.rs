@@ -26,7 +26,20 @@ const PENDING_COUNT_MAX: usize = 1000;
 #[derive(Default)]
 struct Entries {
     count: u64,
+    oldest: Option<Id>,
     newest: Id,
+}
+
+impl Entries {
+    /// How many of them a group has read that is at `position`, if that can be told without
+    /// counting. Dumps before Redis 7 do not say it.
+    fn count_until(&self, position: Id, last: Id) -> Option<u64> {
+        match self.oldest {
+            None => Some(0),
+            Some(_) if position == last => Some(self.count),
+            Some(oldest) => (position <= oldest).then_some((position == oldest).into()),
+        }
+    }
 }
 
 struct Entry<'a> {
@@ -47,7 +60,7 @@ impl<E: From<ReadError>> Reader<'_, E> {
         self.input
             .require(entries.count <= length && entries.newest.max(greatest_removed) <= last, "end of a stream")?;
         self.part(Part::StreamEnd { last, added_count: added_count.max(length), greatest_removed })?;
-        self.repeat(|reader| reader.group(version))?;
+        self.repeat(|reader| reader.group(version, |position| entries.count_until(position, last)))?;
         if version >= 4 { self.skip_producers() } else { Ok(()) }
     }
 
@@ -60,7 +73,8 @@ impl<E: From<ReadError>> Reader<'_, E> {
             let entry = next_entry(&mut node, base, &shared).ok_or_else(|| self.input.corrupt("stream entry"))?;
             if !entry.is_removed {
                 self.input.require(entry.id > entries.newest, "order of stream entries")?;
-                *entries = Entries { count: entries.count + 1, newest: entry.id };
+                *entries =
+                    Entries { count: entries.count + 1, oldest: entries.oldest.or(Some(entry.id)), newest: entry.id };
                 let items: Vec<&[u8]> = entry.items.iter().map(|item| &item[..]).collect();
                 self.part(Part::Entry { id: entry.id, items: &items })?;
             }
@@ -69,9 +83,9 @@ impl<E: From<ReadError>> Reader<'_, E> {
     }
 
     /// Holds the pending entries of the group in memory, because their owners come after them.
-    fn group(&mut self, version: u8) -> Result<(), E> {
+    fn group(&mut self, version: u8, count_until: impl Fn(Id) -> Option<u64>) -> Result<(), E> {
         let (group, last_delivered) = (self.input.string()?, self.id()?);
-        let read_count = if version >= 2 { Some(self.input.length()?) } else { None };
+        let read_count = if version >= 2 { Some(self.input.length()?) } else { count_until(last_delivered) };
         let read_count = read_count.filter(|count| i64::try_from(*count).is_ok());
         self.part(Part::Group { name: &group, last_delivered, read_count })?;
         let mut pending = Vec::new();

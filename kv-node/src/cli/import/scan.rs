@@ -1,0 +1,275 @@
+//! Copies a server that refuses `PSYNC`: its keys by `SCAN` and `DUMP`, and again those that
+//! keyspace notifications name.
+//!
+//! Notifications can be lost, and some writes have none, such as `XACK` and `FLUSHDB`. So the copy
+//! is only close to Redis, and is no state that Redis has had. A cutover compares and repairs all
+//! keys while Redis is paused.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::compare::{Comparer, Difference, Host, Scan, verdict};
+use super::cutover::Migration;
+use super::digest::{Depth, Knows};
+use super::error::Error;
+use super::load::{Keys, Loader, OnUnfit, Options};
+use super::notices::Notices;
+use super::shards::Primary;
+use super::source::{Source, call_if_offered, databases_in_use, field};
+use super::target::Target;
+use super::{ImportArgs, reconnecting};
+use crate::cli::client::encode_request;
+use crate::cli::print_line;
+use crate::rdb::position::Stage;
+use crate::resp::Frame;
+
+/// Few, because Redis holds their dumps until they are read.
+const KEYS_AT_ONCE: usize = 100;
+const IDLE_PAUSE: Duration = Duration::from_millis(20);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) struct Copier<'a> {
+    source: &'a Source,
+    loader: Loader,
+    primaries: Vec<(Primary, Knows)>,
+    notices: Option<Notices>,
+    /// Whether the cluster may have keys of an earlier copy.
+    has_copied: bool,
+    copied_count: u64,
+    /// What [`Copier::count_writes`] has said before the last drain.
+    drained: Vec<Option<String>>,
+    /// Copied again during this comparison.
+    repaired: Option<Keys>,
+}
+
+pub(super) fn dry_run(source: &Source, mut target: Option<Target>) -> Result<(), Error> {
+    let limits = target.as_mut().map(Target::limits).transpose()?.unwrap_or_default();
+    let mut copier = Copier::with(source, Loader::new(Options { limits, ..Options::default() }, None), false);
+    copier.connect()?;
+    copier.copy_all()?;
+    copier.loader.tally.keys_count = copier.copied_count;
+    copier.loader.verdict()
+}
+
+impl<'a> Copier<'a> {
+    /// Takes over from any other importer.
+    pub(super) fn new(args: &ImportArgs, source: &'a Source, mut target: Target) -> Result<Copier<'a>, Error> {
+        let require_room = |target: &mut Target| match target.stage {
+            Stage::Copying => Ok(()),
+            _ if args.flush => Ok(()),
+            _ => target.require_empty("--flush removes them first"),
+        };
+        require_room(&mut target)?;
+        let limits = target.limits()?;
+        for mut primary in source.primaries()? {
+            primary.check_slots()?;
+            primary.client.call(&["SCAN", "0", "COUNT", "1"])?;
+        }
+        target.claim().and_then(|()| require_room(&mut target))?;
+        let has_copied = target.stage == Stage::Copying;
+        if !has_copied {
+            target.begin(true)?;
+            target.stage = Stage::Copying;
+            target.commit()?;
+        }
+        let on_unfit = if args.skip_unsupported { OnUnfit::List } else { OnUnfit::Stop };
+        let loader = Loader::new(Options { limits, on_unfit, ..Options::default() }, Some(target));
+        Ok(Copier::with(source, loader, has_copied))
+    }
+
+    fn with(source: &'a Source, loader: Loader, has_copied: bool) -> Copier<'a> {
+        let (primaries, notices, copied_count, drained, repaired) = Default::default();
+        Copier { source, loader, primaries, notices, has_copied, copied_count, drained, repaired }
+    }
+
+    /// Copies, and follows changes for as long as that is possible.
+    pub(super) fn run(&mut self) -> Result<(), Error> {
+        reconnecting(|| {
+            self.synchronize()?;
+            let mut reported = (Instant::now(), None);
+            while self.notices.is_some() {
+                if reported.1.is_none()
+                    || reported.0.elapsed() > REPORT_INTERVAL && reported.1 != Some(self.copied_count)
+                {
+                    print_line(format_args!("following notifications: {} keys copied", self.copied_count));
+                    reported = (Instant::now(), Some(self.copied_count));
+                }
+                self.keep_up()?;
+                sleep(IDLE_PAUSE);
+            }
+            Ok(())
+        })?;
+        print_line(
+            "later writes are not copied. --cut-over brings the cluster up to date, and --finish ends the import as it is",
+        );
+        Ok(())
+    }
+
+    fn connect(&mut self) -> Result<(), Error> {
+        let probe = |mut primary: Primary| Knows::of(&mut primary.client).map(|knows| (primary, knows));
+        self.primaries = self.source.primaries()?.into_iter().map(probe).collect::<Result<_, _>>()?;
+        Ok(())
+    }
+
+    /// Subscribes, and then copies all that the cluster lacks.
+    fn synchronize(&mut self) -> Result<(), Error> {
+        self.notices = None;
+        self.notices = Notices::subscribe(self.source, &self.source.primaries()?)?;
+        self.connect()?;
+        if std::mem::replace(&mut self.has_copied, true) {
+            print_line("comparing all keys, and copying those that differ");
+            Comparer::new(self.source).search(self)?;
+        } else {
+            print_line("copying all keys");
+            self.copy_all()?;
+        }
+        self.copy_functions()?;
+        self.loader.target().commit()?;
+        print_line(format_args!("copied {} keys", self.copied_count));
+        Ok(())
+    }
+
+    fn copy_all(&mut self) -> Result<(), Error> {
+        let mut reported = Instant::now();
+        for shard in 0..self.primaries.len() {
+            for (database, _) in databases_in_use(&mut self.primaries[shard].0.client)? {
+                let mut scan = Scan::of(database);
+                while !scan.has_ended {
+                    let keys = scan.next(&mut self.primaries[shard].0.client)?;
+                    self.copy(keys.into_iter().map(|key| (database, key)).collect())?;
+                    if reported.elapsed() > REPORT_INTERVAL {
+                        print_line(format_args!("at {} keys", self.copied_count));
+                        reported = Instant::now();
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn copy_functions(&mut self) -> Result<(), Error> {
+        let client = &mut self.primaries[0].0.client;
+        let has_any =
+            matches!(call_if_offered(client, &["FUNCTION", "LIST"])?, Some(Frame::Array(all)) if !all.is_empty());
+        if has_any && let Some(Frame::Bulk(payload)) = call_if_offered(client, &["FUNCTION", "DUMP"])? {
+            self.loader.database = 0;
+            self.loader.command(vec!["FUNCTION".into(), "RESTORE".into(), payload])?;
+        }
+        Ok(())
+    }
+
+    /// Gives these keys the values that Redis has now.
+    fn copy(&mut self, keys: Keys) -> Result<(), Error> {
+        let keys: Vec<_> = keys.into_iter().collect();
+        for chunk in keys.chunk_by(|one, next| one.0 == next.0).flat_map(|same| same.chunks(KEYS_AT_ONCE)) {
+            self.loader.database = chunk[0].0;
+            for (Primary { client, slots, .. }, knows) in &mut self.primaries {
+                let own: Vec<&Bytes> = chunk.iter().map(|(_, key)| key).filter(|key| slots.has(key)).collect();
+                if own.is_empty() {
+                    continue;
+                }
+                client.call(&["SELECT", &self.loader.database.to_string()])?;
+                let mut encoded = Vec::new();
+                for key in &own {
+                    [knows.deadline_command(), "DUMP"]
+                        .iter()
+                        .for_each(|name| encode_request(&[name.as_bytes(), key], &mut encoded));
+                }
+                client.send(&encoded)?;
+                for key in own {
+                    match (client.receive()?, client.receive()?) {
+                        (Frame::Error(text), _) | (_, Frame::Error(text)) => return Err(client.refusal(&text).into()),
+                        (deadline, Frame::Bulk(payload)) => {
+                            let deadline_ms =
+                                Some(knows.deadline_ms(&deadline)).filter(|ms| ![0, u64::MAX].contains(ms));
+                            self.loader.replace(key, deadline_ms, Some(&payload))?;
+                            self.copied_count += 1;
+                        }
+                        _ => self.loader.replace(key, None, None)?,
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Figures that change with each write, as far as Redis shows any.
+    fn count_writes(&mut self) -> Result<Vec<Option<String>>, Error> {
+        let mut counts = vec![self.notices.as_ref().map(|notices| notices.writes_count().to_string())];
+        for (primary, _) in &mut self.primaries {
+            for name in ["rdb_changes_since_last_save", "rdb_last_save_time"] {
+                counts.push(field(&mut primary.client, "persistence", name)?);
+            }
+        }
+        Ok(counts)
+    }
+}
+
+impl Host for Copier<'_> {
+    fn target(&mut self) -> &mut Target {
+        self.loader.target()
+    }
+
+    fn keep_up(&mut self) -> Result<(), Error> {
+        let keys = self.notices.as_ref().map(Notices::take).transpose()?.unwrap_or_default();
+        if keys.is_empty() {
+            return self.loader.target().report();
+        }
+        self.copy(keys).and_then(|()| self.loader.target().commit())
+    }
+
+    fn repair(&mut self, differences: Vec<Difference>) -> Result<Vec<Difference>, Error> {
+        if !differences.is_empty() {
+            let keys: Keys = differences.into_iter().map(|difference| difference.key).collect();
+            self.repaired.iter_mut().for_each(|repaired| repaired.extend(keys.iter().cloned()));
+            self.copy(keys).and_then(|()| self.loader.target().commit())?;
+        }
+        Ok(Vec::new())
+    }
+}
+
+impl Migration for Copier<'_> {
+    /// It compares all keys meanwhile.
+    const PAUSE_TIME_MAX: Duration = Duration::MAX;
+
+    fn target(&mut self) -> &mut Target {
+        self.loader.target()
+    }
+
+    fn prepare(&mut self) -> Result<(), Error> {
+        reconnecting(|| self.synchronize())
+    }
+
+    fn approach(&mut self) -> Result<(), Error> {
+        self.keep_up()
+    }
+
+    fn drain(&mut self) -> Result<bool, Error> {
+        self.keep_up()?;
+        (self.drained, self.repaired) = (self.count_writes()?, Some(Keys::new()));
+        let mut comparer = Comparer::new(self.source);
+        let keys_count = comparer.search(self)?.keys_count;
+        self.copy_functions().and_then(|()| self.loader.target().commit())?;
+        let repaired = self.repaired.take().unwrap_or_default();
+        let mut differences = comparer.different(self, repaired, Depth::Whole)?;
+        if !self.is_drained()? {
+            return Ok(false);
+        }
+        let count = differences.len();
+        differences.retain(|difference| !self.loader.skipped.contains(&difference.key));
+        verdict(&differences)?;
+        let skipped = if count > 0 { format!(", but for {count} that were skipped") } else { String::new() };
+        print_line(format_args!("compared {keys_count} keys: both sides are equal{skipped}"));
+        Ok(true)
+    }
+
+    fn is_drained(&mut self) -> Result<bool, Error> {
+        Ok(self.count_writes()? == self.drained)
+    }
+
+    fn finish(&mut self) -> Result<(), Error> {
+        self.loader.target().finish(false)
+    }
+}

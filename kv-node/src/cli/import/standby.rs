@@ -1,0 +1,148 @@
+//! The replicas of a primary that is about to be paused. None of them may take its place.
+//!
+//! A pause also blocks the messages that Sentinels publish. They then take the primary for dead and
+//! promote a replica, to which their clients would write. They pass over replicas of priority 0.
+
+use std::time::{Duration, Instant};
+
+use super::error::Error;
+use super::shards::Primary;
+use super::source::{Source, call_if_offered, field, info, is_primary, number_of};
+use crate::cli::client::Client;
+use crate::resp::Frame;
+
+const HELLO_CHANNEL: &str = "__sentinel__:hello";
+/// Each Sentinel publishes there every two seconds.
+const HELLO_TIME_MAX: Duration = Duration::from_secs(10);
+/// A Sentinel chooses a replica by what it has learned in the last five seconds.
+const LEARNING_TIME: Duration = Duration::from_secs(6);
+
+/// The primaries, and what they were before a pause.
+pub(super) struct Standby {
+    pub(super) primaries: Vec<Primary>,
+    seen: Vec<Seen>,
+    /// When their Sentinels know that no replica may be promoted; `None` if they have none.
+    pub(super) safe_at: Option<Instant>,
+}
+
+struct Seen {
+    replication_id: Option<String>,
+    replicas: Vec<String>,
+}
+
+impl Standby {
+    /// Fails, with the steps to take, if a pause is not safe.
+    pub(super) fn inspect(source: &Source) -> Result<Standby, Error> {
+        let mut standby = Standby { primaries: source.primaries()?, seen: Vec::new(), safe_at: None };
+        for primary in &mut standby.primaries {
+            if !is_primary(&mut primary.client)? {
+                let address = &primary.server.address;
+                return Err(Error::Fatal(format!("{address} is a replica: a cutover needs the primary")));
+            }
+            let seen = Seen::of(&mut primary.client)?;
+            if has_sentinels(&mut primary.client)? {
+                require_no_failover(source, primary, &seen.replicas)?;
+                standby.safe_at = Some(Instant::now() + LEARNING_TIME);
+            }
+            standby.seen.push(seen);
+        }
+        Ok(standby)
+    }
+
+    /// Fails if another server may have become primary since.
+    pub(super) fn verify(&mut self) -> Result<(), Error> {
+        for (primary, before) in self.primaries.iter_mut().zip(&self.seen) {
+            primary.check_slots()?;
+            let (now, address) = (Seen::of(&mut primary.client)?, &primary.server.address);
+            if !is_primary(&mut primary.client)? || now.replication_id != before.replication_id {
+                return Err(Error::Fatal(format!("{address} is no longer the primary")));
+            }
+            if let Some(replica) = before.replicas.iter().find(|replica| !now.replicas.contains(replica)) {
+                return Err(Error::Fatal(format!(
+                    "the replica {replica} has left {address}, and may have become primary"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Seen {
+    fn of(client: &mut Client) -> Result<Seen, Error> {
+        let fields = info(client, "replication")?;
+        let replication_id = fields.iter().find(|(name, _)| name == "master_replid").map(|(_, id)| id.clone());
+        let address = |(name, value): &(String, String)| {
+            name.strip_prefix("slave")?.parse::<u32>().ok()?;
+            let part = |name: &str| value.split(',').find_map(|part| part.strip_prefix(name));
+            // Importers have no port.
+            Some(address_of(part("ip=")?, part("port=").filter(|port| *port != "0")?))
+        };
+        Ok(Seen { replication_id, replicas: fields.iter().filter_map(address).collect() })
+    }
+}
+
+fn address_of(host: &str, port: &str) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// Whether Sentinels watch a server, or may do so.
+fn has_sentinels(client: &mut Client) -> Result<bool, Error> {
+    if field(client, "stats", "pubsub_channels")?.as_deref() == Some("0") {
+        return Ok(false);
+    }
+    Ok(match call_if_offered(client, &["PUBSUB", "NUMSUB", HELLO_CHANNEL])? {
+        Some(Frame::Array(pair)) => pair.get(1).and_then(number_of) != Some(0),
+        _ => !Seen::of(client)?.replicas.is_empty(),
+    })
+}
+
+/// Fails unless the Sentinels name this primary, and can promote none of its replicas.
+fn require_no_failover(source: &Source, primary: &mut Primary, replicas: &[String]) -> Result<(), Error> {
+    let address = primary.server.address.clone();
+    let refusal = |cause: String, name: &str| {
+        let on_each = |replica: &String| format!("\n  on {replica}: CONFIG SET replica-priority 0");
+        Error::Fatal(format!(
+            "Sentinel may promote a replica while {address} is paused, and writes to it would be lost: {cause}. Redis \
+             was not paused.\nMake every replica unfit for promotion, also those that are down now, and repeat the \
+             cutover:{}\nOr end the monitoring, after which clients can no longer look up the primary:\n  on each \
+             Sentinel: SENTINEL REMOVE {name}",
+            replicas.iter().map(on_each).collect::<String>()
+        ))
+    };
+    let unheard = |error| {
+        refusal(format!("cannot subscribe to {HELLO_CHANNEL}, or nothing is published there ({error})"), "NAME")
+    };
+    let (name, named) = source.connect(&primary.server).and_then(await_hello).map_err(unheard)?;
+    let ask = |address: &String, section, name| {
+        field(&mut source.connect(&primary.server.at(address.clone()))?, section, name)
+    };
+    let unasked = |address: &String, error| refusal(format!("cannot ask {address} ({error})"), &name);
+    if ask(&named, "server", "run_id").map_err(|error| unasked(&named, error))?
+        != field(&mut primary.client, "server", "run_id")?
+    {
+        return Err(Error::Fatal(format!(
+            "Sentinel names {named} as the primary, and not {address}: add it to --from"
+        )));
+    }
+    for replica in replicas {
+        if ask(replica, "replication", "slave_priority").map_err(|error| unasked(replica, error))?.as_deref()
+            != Some("0")
+        {
+            return Err(refusal(format!("{replica} can be promoted"), &name));
+        }
+    }
+    Ok(())
+}
+
+/// The name and the address that a Sentinel has for the primary.
+fn await_hello(mut client: Client) -> Result<(String, String), Error> {
+    client.call(&["SUBSCRIBE", HELLO_CHANNEL])?;
+    client.socket().set_read_timeout(Some(HELLO_TIME_MAX)).map_err(Error::fatal)?;
+    if let Frame::Array(message) = client.receive()?
+        && let Some(Frame::Bulk(hello)) = message.last()
+        && let [_, _, _, _, name, host, port, _] = String::from_utf8_lossy(hello).split(',').collect::<Vec<_>>()[..]
+    {
+        return Ok((name.to_owned(), address_of(host, port)));
+    }
+    Err(client.nonsense("not a message of a Sentinel").into())
+}

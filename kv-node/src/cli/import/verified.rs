@@ -1,0 +1,137 @@
+//! The cutover of a [`Follower`]. It compares all keys while Redis takes writes, then again and
+//! again those that were written meanwhile, until few are left for the pause.
+
+use std::mem;
+use std::time::{Duration, Instant};
+
+use super::compare::{Comparer, Difference, Host, verdict};
+use super::cutover::Migration;
+use super::digest::Depth;
+use super::error::Error;
+use super::follow::Follower;
+use super::load::Keys;
+use super::source::Source;
+use super::target::Target;
+use crate::cli::print_line;
+
+/// Redis is paused when a round of catching up and comparing takes no longer than this, or after so
+/// many rounds.
+const ROUND_TIME_MAX: Duration = Duration::from_millis(250);
+const ROUNDS_COUNT_MAX: u32 = 20;
+
+pub(super) struct Verified<'a> {
+    follower: Follower<'a>,
+    /// `None` with `--no-compare`.
+    comparer: Option<Comparer<'a>>,
+    /// The number of commands at the last drain.
+    drained_count: u64,
+}
+
+impl<'a> Verified<'a> {
+    pub(super) fn new(follower: Follower<'a>, source: &'a Source, compares: bool) -> Verified<'a> {
+        Verified { follower, comparer: compares.then(|| Comparer::new(source)), drained_count: 0 }
+    }
+
+    /// Compares the keys that were written since the last call. Returns those that differ.
+    fn compare_changed(&mut self) -> Result<Vec<Difference>, Error> {
+        let changed = self.follower.loader.changed.as_mut().map(mem::take).unwrap_or_default();
+        let Some(comparer) = &mut self.comparer else { return Ok(Vec::new()) };
+        comparer.different(&mut self.follower, changed, Depth::Bounded)
+    }
+
+    fn compare_again(&mut self, differences: Vec<Difference>) {
+        if let Some(changed) = &mut self.follower.loader.changed {
+            changed.extend(differences.into_iter().map(|difference| difference.key));
+        }
+    }
+
+    /// Fails if keys differ that no write explains. The stream must be applied up to the time of
+    /// their comparison.
+    fn require_explained(&mut self, mut differences: Vec<Difference>) -> Result<(), Error> {
+        differences.retain(|difference| !self.follower.is_changed(&difference.key));
+        verdict(&differences)
+    }
+}
+
+impl Host for Follower<'_> {
+    fn target(&mut self) -> &mut Target {
+        self.loader.target()
+    }
+
+    fn keep_up(&mut self) -> Result<(), Error> {
+        Follower::keep_up(self)
+    }
+
+    fn is_changed(&self, key: &(u64, bytes::Bytes)) -> bool {
+        self.loader.changed.as_ref().is_some_and(|changed| changed.contains(key))
+    }
+}
+
+impl Migration for Verified<'_> {
+    const PAUSE_TIME_MAX: Duration = Duration::from_secs(30);
+
+    fn target(&mut self) -> &mut Target {
+        self.follower.loader.target()
+    }
+
+    fn prepare(&mut self) -> Result<(), Error> {
+        self.follower.catch_up()?;
+        let Some(comparer) = &mut self.comparer else { return Ok(()) };
+        print_line("comparing all keys before Redis is paused");
+        self.follower.loader.changed = Some(Keys::new());
+        // Writes from before that would not be among the changed keys.
+        self.follower.catch_up()?;
+        let search = comparer.search(&mut self.follower)?;
+        self.follower.catch_up()?;
+        if !search.is_complete {
+            return verdict(&search.differences);
+        }
+        // Some writes affect keys that they do not name, such as `MOVE` and `FLUSHDB`.
+        let suspects = search.differences.into_iter().map(|one| one.key).filter(|key| !self.follower.is_changed(key));
+        let suspects: Keys = suspects.collect();
+        let differences = comparer.different(&mut self.follower, suspects, Depth::Whole)?;
+        self.follower.catch_up()?;
+        self.require_explained(differences)?;
+        print_line(format_args!("compared {} keys", search.keys_count));
+        Ok(())
+    }
+
+    fn approach(&mut self) -> Result<(), Error> {
+        for _ in 0..ROUNDS_COUNT_MAX {
+            let began = Instant::now();
+            self.follower.catch_up()?;
+            let differences = self.compare_changed()?;
+            self.follower.catch_up()?;
+            // They are judged during the pause, when nothing is on its way.
+            self.compare_again(differences);
+            if began.elapsed() <= ROUND_TIME_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn drain(&mut self) -> Result<bool, Error> {
+        self.follower.catch_up_once()?;
+        self.drained_count = self.follower.loader.tally.commands_count;
+        let differences = self.compare_changed()?;
+        if !self.is_drained()? {
+            self.compare_again(differences);
+            return Ok(false);
+        }
+        verdict(&differences)?;
+        if let Some(comparer) = &self.comparer {
+            print_line(format_args!("both sides are equal{}", comparer.caveat()));
+        }
+        Ok(true)
+    }
+
+    fn is_drained(&mut self) -> Result<bool, Error> {
+        self.follower.catch_up_once()?;
+        Ok(self.follower.loader.tally.commands_count == self.drained_count)
+    }
+
+    fn finish(&mut self) -> Result<(), Error> {
+        self.follower.finish()
+    }
+}
