@@ -11,7 +11,7 @@ use super::importer::{Importer, Stop, Tap};
 use super::server::Redis;
 use super::{connect, import, one_node};
 use crate::cluster::eventually;
-use crate::cluster::resp::{Connection, read_reply};
+use crate::cluster::resp::{Connection, read_reply, several};
 
 const SHORT_PAUSE: &str = "PAUSE\r\n$4\r\n";
 const LONG_PAUSE: &str = "86400000";
@@ -47,7 +47,7 @@ fn no_increment_through_sentinel_is_lost_wherever_the_importer_is_killed() {
     let (sentinel, url) = (primary.sentinel(), tap.url());
     let cutover = ["--from", &url, "--cut-over", "--flush"];
     primary.await_info("stats", &["pubsub_channels:1"]);
-    let steps = import(&address, &cutover, 1, "Redis was not paused");
+    let steps = import(&address, &cutover, 1, "has not paused Redis");
     assert!(steps.contains(&format!("on 127.0.0.1:{}: CONFIG SET replica-priority 0", replica.port)), "{steps}");
     assert!(steps.contains("SENTINEL REMOVE shop"), "{steps}");
     replica.connect().ask("CONFIG SET replica-priority 0");
@@ -122,15 +122,41 @@ fn an_interrupt_frees_redis_or_lets_the_cutover_end() {
 }
 
 #[test]
-fn a_cutover_fails_if_a_replica_was_promoted() {
-    let ((primary, replica), cluster) = (with_replica(), one_node());
-    let (tap, address) = (Tap::to(primary.port), cluster.address(1));
+fn a_redis_that_cannot_be_paused_must_be_quiet() {
+    let (redis, cluster) = (Redis::start(""), one_node());
+    let (tap, address, mut source) = (Tap::to(redis.port), cluster.address(1), redis.connect());
+    source.ask_all(&several("ACL SETUSER default -client|pause -psync; SET short 1 PX 1500"));
+    connect(&cluster, 1).ask("SET own 1");
+    import(&address, &["--from", &tap.url(), "--cut-over", "--flush"], 1, "refuses PSYNC");
+    assert_eq!(connect(&cluster, 1).ask("DEL own").integer(), Some(1), "nothing was flushed");
+    source.ask("ACL SETUSER default +psync");
+
     let (mut importer, held) =
-        tap.hold_at(LONG_PAUSE, || Importer::start(&address, &["--from", &tap.url(), "--cut-over"]));
-    replica.connect().ask("REPLICAOF NO ONE");
-    primary.await_info("replication", &["connected_slaves:1"]);
+        tap.hold_at(SHORT_PAUSE, || Importer::start(&address, &["--from", &tap.url(), "--cut-over"]));
     drop(held);
-    importer.await_text("may have become primary. Redis takes writes again");
-    assert_eq!(importer.await_end(), Some(1));
-    eventually("a write", || increment(primary.port).ok_or("not yet"));
+    while !importer.has_ended() {
+        increment(redis.port);
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    importer.await_text("a client still writes to Redis");
+    source.ask("SET short 1 PX 1500");
+    import(&address, &["--from", &tap.url(), "--cut-over"], 0, "cannot pause writes");
+}
+
+#[test]
+fn a_cutover_fails_if_a_replica_was_promoted() {
+    for (step, pause) in [("SCAN", "has not paused Redis"), (LONG_PAUSE, "Redis takes writes again")] {
+        let ((primary, replica), cluster) = (with_replica(), one_node());
+        let (tap, address) = (Tap::to(primary.port), cluster.address(1));
+        increment(primary.port);
+        let (mut importer, held) =
+            tap.hold_at(step, || Importer::start(&address, &["--from", &tap.url(), "--cut-over"]));
+        replica.connect().ask("REPLICAOF NO ONE");
+        primary.await_info("replication", &["connected_slaves:1"]);
+        drop(held);
+        importer.await_text("may have become primary");
+        importer.await_text(pause);
+        assert_eq!(importer.await_end(), Some(1));
+        eventually("a write", || increment(primary.port).ok_or("not yet"));
+    }
 }

@@ -88,7 +88,9 @@ pub(super) fn write_randomly(redis: &mut Connection, seed: u64, count: usize) {
     let overflows = |request: &Request| has(request, "lset") && has(request, "9223372036854775807");
     let is_kept = |request: &Request| !has(request, "flushall") && !overflows(request);
     for mut requests in [Requests::new(seed), Requests::with_collections(seed), Requests::with_streams(seed)] {
-        redis.ask_all(&(0..count).map(|_| requests.any()).filter(is_kept).collect::<Vec<_>>());
+        let all: Vec<_> = (0..count).map(|_| requests.any()).filter(is_kept).collect();
+        // Valkey 9.1 does not complete its replies to some of these pipelines.
+        all.chunks(if other_program().is_some() { 1 } else { count }).for_each(|some| drop(redis.ask_all(some)));
     }
     redis.ask("SELECT 0");
 }

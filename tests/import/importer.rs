@@ -35,6 +35,10 @@ impl Importer {
         kill_process(Pid::from_child(&self.child), signal).expect("it runs");
     }
 
+    pub(super) fn has_ended(&mut self) -> bool {
+        self.child.try_wait().expect("a child").is_some()
+    }
+
     /// Waits for its end, and returns its exit code.
     pub(super) fn await_end(&mut self) -> Option<i32> {
         eventually("its end", || self.child.try_wait().expect("a child").ok_or("it runs")).code()
@@ -42,7 +46,7 @@ impl Importer {
 
     pub(super) fn await_text(&mut self, text: &str) {
         eventually(text, || {
-            let has_ended = self.child.try_wait().expect("a child").is_some();
+            let has_ended = self.has_ended();
             let printed = fs::read_to_string(self.log.path()).expect("text");
             assert!(printed.contains(text) || !has_ended, "the import has ended without {text:?}");
             if printed.contains(text) { Ok(()) } else { Err(printed) }

@@ -97,7 +97,7 @@ fn an_import_resumes_after_a_failover_of_redis() {
 
     drop(importer);
     node.ask_all(&several("SET extra 1; HSET hash g other"));
-    let printed = import(&address, &[&from[..], &["--cut-over"]].concat(), 1, "Redis is not paused");
+    let printed = import(&address, &[&from[..], &["--cut-over"]].concat(), 1, "has not paused Redis");
     assert!(printed.contains("\"extra\" in database 5 is only in the cluster"), "{printed}");
     assert!(printed.contains("\"hash\" in database 5 has another value"), "{printed}");
     node.ask("DEL extra");

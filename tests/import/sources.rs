@@ -42,6 +42,7 @@ fn a_server_that_refuses_psync_is_copied_by_scan() {
         await_value(&mut node, "followed", value);
     }
     drop(importer);
+    import(&address, &["--from", &Redis::start("").url(), "--scan"], 1, "The cluster keeps its data");
     // These have no notifications.
     source.ask_all(&several("XACK jobs g 1; SELECT 1; FLUSHDB"));
     import(&address, &["--from", &url, "--scan", "--cut-over"], 0, "both sides are equal");

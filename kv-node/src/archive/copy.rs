@@ -52,7 +52,9 @@ pub(super) async fn freeze(replica: &Replica<Store>, cluster: [u8; 32]) -> Resul
 pub(super) fn try_freeze(replica: &Replica<Store>, cluster: [u8; 32]) -> Option<Frozen> {
     let faults = faults(replica);
     let (backup, state) = ReplicatedStore::from(replica.clone()).backup_for_replay()?;
-    let name = CopyName { last: backup.last_entry(), clock_ms: backup.view().clock_ms(), run: draw() };
+    // During an import, the store's clock does not tell when this state was reached.
+    let clock_ms = if backup.view().is_clock_held() { replica.clock_ms() } else { backup.view().clock_ms() };
+    let name = CopyName { last: backup.last_entry(), clock_ms, run: draw() };
     Some(Frozen { name, cluster, backup, state, faults })
 }
 

@@ -158,7 +158,7 @@ impl Machine {
             let changes = with.changes_since(&without, if_unchanged, 4 * OP_BYTES_MAX).unwrap_or_default();
             let shown = |key: &[u8]| key[..key.len().min(KEY_BYTES_SHOWN_MAX)].escape_ascii().to_string();
             let keys = changes.iter().take(KEYS_SHOWN_MAX).map(|change| shown(&change.key)).collect();
-            let at = Point { index, clock_ms: with.clock_ms() };
+            let at = Point { index, clock_ms: with.now_ms() };
             self.undecided.insert(index, Undecided { at, keys, is_skipped });
         }
         let outcome;

@@ -32,7 +32,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
-use kv_store::{KEY_BYTES_MAX, Op, Outcome, PairRef, Space};
+use kv_store::{KEY_BYTES_MAX, Op, Outcome, PairRef, ReadView, Space};
 
 pub(crate) use self::function::Libraries;
 pub(crate) use self::kv::import::hold_clock;
@@ -312,7 +312,19 @@ pub(crate) fn syntax_error(client: &mut Client, request: Request<'_>) -> Option<
         true => table::handler_of(command)(client, request.args),
         false => Err(CommandError::Arity(command.name)),
     });
-    action.err().map(CommandError::into_frame)
+    // Some commands look at their keys before their options, as in Redis.
+    let (state, node) = (ReadView::of_pairs(0, []), &client.node);
+    let late = match action {
+        Err(error) => return Some(error.into_frame()),
+        Ok(Action::Reply(reply)) => reply,
+        Ok(Action::Read(read)) => read.run(&CountedView::new(&state, node)),
+        Ok(Action::Derive(derive)) => {
+            let derived = (derive.write)(derive.read.run(&CountedView::new(&state, node)));
+            derived.map_or_else(CommandError::into_frame, |(_, reply)| reply)
+        }
+        Ok(_) => return None,
+    };
+    Some(late).filter(|reply| *reply == CommandError::Syntax.into_frame())
 }
 
 /// The same as [`dispatch`], for callers that tell errors apart.

@@ -149,7 +149,8 @@ impl Ledger {
         let holders = &mut *self.holders.lock();
         match holders.by_id.remove(&id) {
             Some(Holder { is_evicted: true, .. }) => {
-                if self.leaving_count.fetch_sub(1, Relaxed) == 1 {
+                let was_last = self.leaving_count.fetch_sub(1, Relaxed) == 1;
+                if was_last {
                     self.left.notify_waiters();
                 }
             }

@@ -34,7 +34,10 @@ pub(crate) enum Stage {
     /// Release 0.1.2 wrote this for a replication with one stream and shifted deadlines.
     Following(Stream),
     /// Keys are copied one by one. Only a comparison tells which of them are current.
-    Copying,
+    Copying {
+        /// For each shard, the ids by which its server is known again.
+        origins: Vec<Vec<String>>,
+    },
     /// All data is there. Shifted deadlines are being moved back.
     Releasing,
     /// The data may differ from that of Redis, for example because a command has failed.

@@ -41,6 +41,12 @@ pub(super) trait Host {
         false
     }
 
+    /// Before Redis 7, the stream has TTLs and not deadlines, so those of the cluster are late by
+    /// the lag. Returns whether it sets this one.
+    fn correct_deadline(&mut self, _key: &(u64, Bytes), _deadline_ms: u64) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Takes keys that differ. Returns those that it has not repaired.
     fn repair(&mut self, differences: Vec<Difference>) -> Result<Vec<Difference>, Error> {
         Ok(differences)
@@ -194,13 +200,28 @@ impl<'a> Comparer<'a> {
                 host.target().retry(|client| digests(client, Knows::ALL, (database, &names), depth, horizon_ms))?;
             let tolerance_ms =
                 if self.primaries.iter().all(|(_, knows)| knows.deadlines) { 0 } else { EXPIRY_MARGIN_MS };
+            let mut has_corrected = false;
             for (key, ours) in chunk.iter().zip(ours) {
                 match ours.as_ref().is_some_and(|ours| ours.is_measured) {
                     true => self.measured.insert(key.clone()),
                     false => self.measured.remove(key),
                 };
-                let how = how_different(theirs.remove(&key.1).flatten(), ours, tolerance_ms);
-                found.extend(how.map(|how| Difference { key: key.clone(), how }));
+                let theirs = theirs.remove(&key.1).flatten();
+                let is_late = |theirs: &&Digest| {
+                    ours.as_ref().is_some_and(|ours| {
+                        ours.value == theirs.value && (theirs.deadline_ms..u64::MAX).contains(&ours.deadline_ms)
+                    })
+                };
+                let earlier_ms =
+                    theirs.as_ref().filter(is_late).filter(|_| tolerance_ms > 0).map(|theirs| theirs.deadline_ms);
+                let Some(how) = how_different(theirs, ours, tolerance_ms) else { continue };
+                match earlier_ms {
+                    Some(deadline_ms) if host.correct_deadline(key, deadline_ms)? => has_corrected = true,
+                    _ => found.push(Difference { key: key.clone(), how }),
+                }
+            }
+            if has_corrected {
+                host.target().commit()?;
             }
             host.keep_up()?;
         }

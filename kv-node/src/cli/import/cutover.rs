@@ -13,12 +13,15 @@ use std::time::{Duration, Instant};
 
 use super::error::{Error, midway};
 use super::pause::{ShortPause, defer_signals, pause_for_long, unpause};
+use super::shards::Primary;
 use super::source::Source;
 use super::standby::Standby;
 use super::target::Target;
 use crate::cli::{print_error, print_line};
 
 const ATTEMPTS_COUNT_MAX: u32 = 5;
+/// A Redis that cannot be paused must take no write for this long.
+const QUIET_TIME: Duration = Duration::from_secs(3);
 
 /// A way to bring the writes of Redis into the cluster.
 pub(super) trait Migration {
@@ -33,36 +36,37 @@ pub(super) trait Migration {
     /// Gets so close to Redis that a drain is quick.
     fn approach(&mut self) -> Result<(), Error>;
 
-    /// Applies the last writes, and verifies them. Returns `false` if Redis has taken more.
-    fn drain(&mut self) -> Result<bool, Error>;
+    /// Applies the last writes of these primaries, and verifies them. Returns `false` if they have
+    /// taken more. Unless they `are_paused`, their keys go on expiring.
+    fn drain(&mut self, primaries: &mut [Primary], are_paused: bool) -> Result<bool, Error>;
 
     /// Whether Redis has taken no write since the drain.
-    fn is_drained(&mut self) -> Result<bool, Error>;
+    fn is_drained(&mut self, primaries: &mut [Primary]) -> Result<bool, Error>;
 
     fn finish(&mut self) -> Result<(), Error>;
 }
 
-/// `standby` is from before the import was taken over.
-pub(super) fn run<M: Migration>(migration: &mut M, source: &Source, standby: Standby) -> Result<(), Error> {
+/// `earlier` is from before the import was taken over.
+pub(super) fn run<M: Migration>(migration: &mut M, source: &Source, mut earlier: Standby) -> Result<(), Error> {
     let unpaused = |error| match error {
         Error::TakenOver => error,
-        _ => Error::Fatal(format!("the cutover has failed, and Redis is not paused: {}", midway(&error))),
+        _ => Error::Fatal(format!("the cutover has failed, and has not paused Redis: {}", midway(&error))),
     };
-    let mut safe_at = standby.safe_at;
-    drop(standby);
     migration.prepare().map_err(unpaused)?;
     for _ in 0..ATTEMPTS_COUNT_MAX {
         let mut standby = Standby::inspect(source).map_err(unpaused)?;
-        safe_at = safe_at.or(standby.safe_at);
+        standby.remember(&earlier);
         migration.approach().map_err(unpaused)?;
-        while safe_at.is_some_and(|safe_at| Instant::now() < safe_at) {
+        while standby.safe_at.is_some_and(|safe_at| Instant::now() < safe_at) {
             std::thread::sleep(Duration::from_millis(100));
             migration.approach().map_err(unpaused)?;
         }
+        standby.reconnect(source).and_then(|()| standby.verify()).map_err(unpaused)?;
         if attempt(migration, source, &mut standby)? {
             return Ok(());
         }
         print_error("Redis has taken writes since the comparison");
+        earlier = standby;
     }
     Err(unpaused(Error::fatal("Redis goes on taking writes: stop its clients, and repeat the cutover")))
 }
@@ -80,18 +84,27 @@ fn attempt<M: Migration>(migration: &mut M, source: &Source, standby: &mut Stand
     if is_paused {
         print_line("writes on Redis are paused");
     }
-    if !migration.drain().map_err(|error| failed(error, true))? {
-        return Ok(false);
+    let is_drained = migration.drain(&mut standby.primaries, is_paused).map_err(|error| failed(error, true))?;
+    let still_written =
+        || failed(Error::fatal("a client still writes to Redis: stop it, and repeat the cutover"), true);
+    match (is_drained, is_paused) {
+        (false, true) => return Ok(false),
+        (false, false) => return Err(still_written()),
+        (true, true) => {}
+        (true, false) => std::thread::sleep(QUIET_TIME),
     }
+    standby.reconnect(source).map_err(|error| failed(error, true))?;
     let signals = defer_signals();
     let extended = if is_paused { pause_for_long(&mut standby.primaries) } else { Ok(()) };
     drop(pause);
-    let checked = extended.and_then(|()| Ok(migration.is_drained()? && standby.verify().map(|()| true)?));
+    let checked =
+        extended.and_then(|()| Ok(migration.is_drained(&mut standby.primaries)? && standby.verify().map(|()| true)?));
     if !matches!(checked, Ok(true)) {
         // A cutover that has taken over may rely on the pause.
         let is_taken_over = matches!(checked, Err(Error::TakenOver)) || migration.target().is_taken_over();
         let is_free = !is_paused || !is_taken_over && unpause(source, &standby.primaries);
         return match checked {
+            Ok(_) if !is_paused => Err(still_written()),
             Ok(_) if is_free => Ok(false),
             Ok(_) => Err(failed(Error::fatal("Redis has taken writes since the comparison"), false)),
             Err(error) => Err(failed(error, is_free)),

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::error::Error;
-use super::link::{Link, Start};
+use super::link::{Idle, Link, Start};
 use super::load::{Loader, OnUnfit, Options, Tally};
 use super::rewrite::is;
 use super::shards::Primary;
@@ -19,13 +19,17 @@ use super::source::{Source, field, replication_offset};
 use super::spool::Spooled;
 use super::target::Target;
 use super::{ImportArgs, reconnecting};
-use crate::cli::print_line;
+use crate::cli::{print_error, print_line};
 use crate::rdb::held::Hold;
 use crate::rdb::position::{Replication, Stage, Stream};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause when none of several shards has sent anything.
 const IDLE_PAUSE: Duration = Duration::from_millis(2);
+/// So often one process begins a load by itself, before it gives up.
+const BEGINS_COUNT_MAX: u32 = 3;
+/// How long the stream may take to reach the end of that of a paused primary.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Before this release, Redis replicates scripts and not their effects. Those may read the clock.
 const REDIS_WITH_EFFECTS: u32 = 5;
 
@@ -35,8 +39,8 @@ pub(super) struct Follower<'a> {
     pub(super) loader: Loader,
     /// In the order of the streams. Empty while it is not connected.
     shards: Vec<Shard>,
-    /// Whether this process has begun the load that is unfinished, so that it may begin it again.
-    has_begun: bool,
+    /// How often this process has begun the load that is unfinished. It may begin its own again.
+    begins_count: u32,
     /// When it has last printed its lag, with that and the number of commands.
     reported: Option<(Instant, (u64, u64))>,
 }
@@ -52,7 +56,11 @@ pub(super) fn dry_run(source: &Source, mut target: Option<Target>) -> Result<(),
     let limits = target.as_mut().map(Target::limits).transpose()?.unwrap_or_default();
     let mut loader = Loader::new(Options { limits, ..Options::default() }, None);
     for primary in source.primaries()? {
-        Link::open(primary.client, &source.psync_command, None)?.0.load_snapshot(&mut loader, &mut sink())?;
+        Link::open(primary.client, &source.psync_command, None)?.0.load_snapshot(
+            &mut loader,
+            &mut sink(),
+            &mut Idle::of([]),
+        )?;
     }
     loader.verdict()
 }
@@ -75,7 +83,7 @@ impl<'a> Follower<'a> {
         target.claim().and_then(|()| require_room(&mut target))?;
         let on_unfit = if args.skip_unsupported { OnUnfit::List } else { OnUnfit::Stop };
         let loader = Loader::new(Options { limits, on_unfit, ..Options::default() }, Some(target));
-        Ok(Follower { args, source, loader, shards: Vec::new(), has_begun: false, reported: None })
+        Ok(Follower { args, source, loader, shards: Vec::new(), begins_count: 0, reported: None })
     }
 
     /// Follows until it fails, or another importer takes over.
@@ -89,11 +97,9 @@ impl<'a> Follower<'a> {
 
     /// Applies what has arrived.
     pub(super) fn keep_up(&mut self) -> Result<(), Error> {
-        self.connected(|this| {
-            let began = Instant::now();
-            while this.step(false)? && began.elapsed() < REPORT_INTERVAL {}
-            Ok(())
-        })
+        let began = Instant::now();
+        while self.connected(|this| this.step(false))? && began.elapsed() < REPORT_INTERVAL {}
+        Ok(())
     }
 
     /// Applies all that Redis has executed so far.
@@ -101,8 +107,30 @@ impl<'a> Follower<'a> {
         self.connected(Follower::catch_up_once)
     }
 
-    /// The same, but it fails if a connection is lost.
-    pub(super) fn catch_up_once(&mut self) -> Result<(), Error> {
+    /// Applies all that these primaries have executed so far. It may be following their replicas.
+    pub(super) fn drain(&mut self, primaries: &mut [Primary]) -> Result<(), Error> {
+        let (began, mut ends) = (Instant::now(), Vec::new());
+        for (primary, stream) in primaries.iter_mut().zip(self.replication().streams.clone()) {
+            ends.push(replication_offset(&mut primary.client)?);
+            if field(&mut primary.client, "replication", "master_replid")?
+                .is_some_and(|id| *id != *stream.replication_id)
+            {
+                return Err(Error::Fatal(format!(
+                    "the import has followed another primary than {}",
+                    primary.server.address
+                )));
+            }
+        }
+        while self.lag_bytes(&ends) > 0 {
+            if began.elapsed() > DRAIN_TIME_MAX {
+                return Err(Error::fatal("the last writes of Redis do not arrive"));
+            }
+            self.step(true)?;
+        }
+        Ok(())
+    }
+
+    fn catch_up_once(&mut self) -> Result<(), Error> {
         let (began, ends) = (Instant::now(), self.ends()?);
         while self.lag_bytes(&ends) > 0 {
             self.step(true)?;
@@ -140,41 +168,40 @@ impl<'a> Follower<'a> {
 
     /// Connects, and loads the snapshots of the shards that cannot go on from the position.
     fn open(&mut self) -> Result<(), Error> {
-        let may_begin = self.args.flush || self.has_begun;
-        match self.resume() {
-            Ok(None) => {}
-            Ok(Some(obstacle)) if !may_begin && matches!(self.loader.target().stage, Stage::Replicating(_)) => {
+        if let Some(obstacle) = self.resume(None)? {
+            let is_replicating = matches!(self.loader.target().stage, Stage::Replicating(_));
+            let may_begin = !is_replicating || self.args.flush || self.begins_count > 0;
+            if !may_begin || self.begins_count == BEGINS_COUNT_MAX {
                 return Err(obstacle);
             }
-            Ok(Some(_)) => {
-                self.begin()?;
-                self.resume()?.map_or(Ok(()), Err)?;
+            if is_replicating {
+                print_error("the import cannot be resumed, and starts over");
             }
-            Err(error) => return Err(error),
+            let first = self.begin()?;
+            self.resume(Some(first))?.map_or(Ok(()), Err)?;
         }
-        self.has_begun = false;
+        self.begins_count = 0;
         Ok(())
     }
 
-    /// Removes all keys.
-    fn begin(&mut self) -> Result<(), Error> {
+    /// Removes all keys, once the first primary has promised a snapshot. Returns the link to it.
+    fn begin(&mut self) -> Result<(Link, Start), Error> {
         let mut primaries = self.source.primaries()?;
-        // Nothing is removed if Redis cannot be followed.
-        let probe = self.source.connect(&primaries[0].server)?;
-        super::link::require_psync(probe, &self.source.psync_command)?;
+        let first = Link::open(self.source.connect(&primaries[0].server)?, &self.source.psync_command, None)?;
         let version = field(&mut primaries[0].client, "server", "redis_version")?.unwrap_or_default();
         let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
-        (self.has_begun, self.loader.tally) = (true, Tally::default());
+        (self.begins_count, self.loader.tally) = (self.begins_count + 1, Tally::default());
         let target = self.loader.target();
         target.begin(true)?;
         let clock_ms = if major >= Some(REDIS_WITH_EFFECTS) { target.hold_clock()? } else { None };
         let (shards_count, streams) = (primaries.len(), Vec::new());
         target.stage = Stage::Replicating(Replication { clock_ms, shards_count, streams, items_count: None });
-        target.commit()
+        target.commit().map(|()| first)
     }
 
-    /// Goes on from the position. Returns why that is impossible, if it is.
-    fn resume(&mut self) -> Result<Option<Error>, Error> {
+    /// Goes on from the position, with this link to the `first` primary if there is one. Returns
+    /// why that is impossible, if it is.
+    fn resume(&mut self, mut first: Option<(Link, Start)>) -> Result<Option<Error>, Error> {
         self.shards.clear();
         let Stage::Replicating(stored) = self.loader.target().stage.clone() else {
             return Ok(Some(Error::fatal("the cluster has no import to resume")));
@@ -195,21 +222,22 @@ impl<'a> Follower<'a> {
             };
             print_line("resuming the load of the snapshot");
             self.loader.target().skipped_count = items_count;
-            self.load(|loader| spooled.load(loader)).and_then(|()| spooled.remove())?;
+            self.load(|loader, _| spooled.load(loader, &mut Idle::of([]))).and_then(|()| spooled.remove())?;
         }
         for primary in primaries {
-            if let Some(obstacle) = self.open_shard(primary)? {
+            if let Some(obstacle) = self.open_shard(primary, first.take())? {
                 return Ok(Some(obstacle));
             }
         }
         self.loader.target().commit().map(|()| None)
     }
 
-    fn open_shard(&mut self, primary: Primary) -> Result<Option<Error>, Error> {
+    fn open_shard(&mut self, primary: Primary, opened: Option<(Link, Start)>) -> Result<Option<Error>, Error> {
         let (number, address) = (self.shards.len(), &primary.server.address);
         let stream = self.replication().streams.get(number).cloned();
         let after = stream.as_ref().map(|stream| (&stream.replication_id[..], stream.offset));
-        let (mut link, start) = Link::open(self.source.connect(&primary.server)?, &self.source.psync_command, after)?;
+        let open = || Link::open(self.source.connect(&primary.server)?, &self.source.psync_command, after);
+        let (mut link, start) = opened.map_or_else(open, Ok)?;
         match (start, stream) {
             (Start::Continue { new_id }, Some(stream)) => {
                 print_line(format_args!("resuming from {address} at offset {}", stream.offset));
@@ -240,21 +268,23 @@ impl<'a> Follower<'a> {
     fn load_snapshot(&mut self, link: &mut Link, stream: Stream) -> Result<(), Error> {
         let spooled = self.args.spool.as_ref().map(|dir| Spooled::of(dir, &stream));
         if let Some(spooled) = &spooled {
-            spooled.write(link, self.loader.options)?;
+            spooled.write(link, self.loader.options, &mut Idle::of(links_of(&mut self.shards)))?;
         }
         let replication = self.replication();
         replication.streams.push(stream);
         replication.items_count = Some(0);
-        match spooled {
-            Some(spooled) => self.load(|loader| spooled.load(loader)).and_then(|()| spooled.remove()),
-            None => self.load(|loader| link.load_snapshot(loader, &mut sink())),
-        }
+        let Some(spooled) = spooled else {
+            return self
+                .load(|loader, earlier| link.load_snapshot(loader, &mut sink(), &mut Idle::of(links_of(earlier))));
+        };
+        self.load(|loader, earlier| spooled.load(loader, &mut Idle::of(links_of(earlier).chain([link]))))?;
+        spooled.remove()
     }
 
-    /// Loads the snapshot of the last stream.
-    fn load(&mut self, read: impl FnOnce(&mut Loader) -> Result<(), Error>) -> Result<(), Error> {
+    /// Loads the snapshot of the last stream. `read` also gets the earlier shards.
+    fn load(&mut self, read: impl FnOnce(&mut Loader, &mut [Shard]) -> Result<(), Error>) -> Result<(), Error> {
         self.loader.database = 0;
-        read(&mut self.loader)?;
+        read(&mut self.loader, &mut self.shards)?;
         print_line(format_args!("loaded {}", self.loader.tally));
         let (database, (id, offset)) = (self.loader.database, std::mem::take(&mut self.loader.stream_start));
         let replication = self.replication();
@@ -295,13 +325,13 @@ impl<'a> Follower<'a> {
         ends.iter().zip(&self.replication().streams).map(|(end, stream)| end.saturating_sub(stream.offset)).sum()
     }
 
-    /// Applies the commands that have arrived, and returns whether there were any. If it `waits`,
+    /// Applies the commands that have arrived, and returns whether more wait. If it `waits`,
     /// it waits a moment for some.
     fn step(&mut self, waits: bool) -> Result<bool, Error> {
-        let (count, mut has_any) = (self.shards.len(), false);
+        let (count, mut has_any, mut has_more) = (self.shards.len(), false, false);
         let is_sharded = !self.replication().streams[0].slots.is_empty();
         for number in 0..count {
-            self.shards[number].link.receive(waits && count == 1)?;
+            has_more |= self.shards[number].link.receive(waits && count == 1)?;
             self.loader.database = self.replication().streams[number].database;
             while let Some((command, bytes)) = self.shards[number].link.next_command()? {
                 if is_sharded {
@@ -320,7 +350,7 @@ impl<'a> Follower<'a> {
         if waits && count > 1 && !has_any {
             sleep(IDLE_PAUSE);
         }
-        Ok(has_any)
+        Ok(has_more)
     }
 
     /// Refuses the commands that would also affect the keys of other shards, or that move slots.
@@ -335,4 +365,8 @@ impl<'a> Follower<'a> {
         }
         Ok(())
     }
+}
+
+fn links_of(shards: &mut [Shard]) -> impl Iterator<Item = &mut Link> {
+    shards.iter_mut().map(|shard| &mut shard.link)
 }

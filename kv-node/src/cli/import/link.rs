@@ -7,8 +7,8 @@
 //! -> REPLCONF ACK offset                                          at least every second
 //! ```
 //!
-//! While Redis prepares a snapshot, it sends empty lines. After a `rename-command`, it takes `PSYNC`
-//! for `SYNC`: it never continues, and leaves out the line `FULLRESYNC`.
+//! While Redis prepares a snapshot, it sends empty lines. After a `rename-command`, it takes
+//! `PSYNC` for `SYNC`: it never continues, and leaves out the line `FULLRESYNC`.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
@@ -79,18 +79,25 @@ impl Link {
     }
 
     /// Loads the snapshot that [`Start::Snapshot`] has announced, and writes a copy of it.
-    pub(super) fn load_snapshot(&mut self, loader: &mut Loader, copy: &mut dyn Write) -> Result<(), Error> {
+    pub(super) fn load_snapshot(
+        &mut self,
+        loader: &mut Loader,
+        copy: &mut dyn Write,
+        idle: &mut Idle<'_>,
+    ) -> Result<(), Error> {
         let line = self.snapshot_line.take().map_or_else(|| self.line(), Ok)?;
         let (mark, bytes) = (line.strip_prefix("$EOF:"), line.strip_prefix('$').and_then(|bytes| bytes.parse().ok()));
         if mark.is_none() && bytes.is_none() {
             return Err(self.unexpected(&line));
         }
         let bar = progress_bar("loading the snapshot", bytes);
-        let source = (&mut self.stream).take(bytes.unwrap_or(u64::MAX));
+        let source = idle.during((&mut self.stream).take(bytes.unwrap_or(u64::MAX)));
         let mut shown = Shown { source, copy, failure: None, unshown_bytes: 0, bar: &bar };
         let loaded = loader.snapshot(&mut shown);
+        let failure = shown.failure.take();
+        drop(shown);
         bar.finish_and_clear();
-        if let Some(error) = shown.failure {
+        if let Some(error) = failure {
             return Err(Error::Fatal(format!("cannot write the snapshot to --spool: {error}")));
         }
         let read_bytes = loaded.map_err(|error| match error {
@@ -106,8 +113,9 @@ impl Link {
         }
     }
 
-    /// Takes what has arrived. If it `waits`, it waits a moment for that.
-    pub(super) fn receive(&mut self, waits: bool) -> Result<(), Error> {
+    /// Takes what has arrived. If it `waits`, it waits a moment for that. Returns whether it has
+    /// left some for the next call.
+    pub(super) fn receive(&mut self, waits: bool) -> Result<bool, Error> {
         let before = self.received.len();
         self.stream.get_ref().socket().set_nonblocking(!waits).map_err(|error| self.lost(&error))?;
         let filled = self.fill(before + RECEIVED_BYTES_MAX);
@@ -115,14 +123,14 @@ impl Link {
         if self.received.len() > before {
             // An error comes again, after these commands.
             self.last_heard = Instant::now();
-            return Ok(());
+            return Ok(filled.is_ok());
         }
         match filled {
             Err(error) if error.kind() != ErrorKind::WouldBlock && error.kind() != ErrorKind::Interrupted => {
                 Err(self.lost(&error))
             }
             _ if self.last_heard.elapsed() > SILENCE_TIME_MAX => Err(self.lost(&ErrorKind::TimedOut.into())),
-            _ => Ok(()),
+            _ => Ok(false),
         }
     }
 
@@ -182,20 +190,53 @@ impl Link {
     }
 }
 
-/// Fails if a server does not offer the command, without making it write a snapshot.
-pub(super) fn require_psync(mut client: Client, psync: &str) -> Result<(), Error> {
-    match client.call(&[psync]) {
-        Err(ClientError::Refused { text, .. }) if text.starts_with("ERR wrong number") => Ok(()),
-        Err(ClientError::Refused { text, address }) => Err(refusal(&address, psync, &text)),
-        reply => reply.map(drop).map_err(Error::from),
-    }
-}
-
 fn refusal(address: &str, psync: &str, text: &str) -> Error {
     Error::Fatal(format!(
         "{address} refuses {psync}: {text}. If the command was renamed, give its name in --psync-command. Otherwise \
          --scan copies the keys with ordinary commands, or import an RDB export"
     ))
+}
+
+/// Links that are not read while a snapshot is loaded. Redis drops a replica that is silent for
+/// long.
+pub(super) struct Idle<'a> {
+    links: Vec<&'a mut Link>,
+    last_sent: Instant,
+}
+
+impl<'a> Idle<'a> {
+    pub(super) fn of(links: impl IntoIterator<Item = &'a mut Link>) -> Idle<'a> {
+        Idle { links: links.into_iter().collect(), last_sent: Instant::now() }
+    }
+
+    /// Sends an empty line on each link now and then, as long as `source` is being read.
+    pub(super) fn during<R: Read>(&mut self, source: R) -> impl Read + use<'_, 'a, R> {
+        KeepingAlive { source, idle: self, unchecked_bytes: 0 }
+    }
+}
+
+struct KeepingAlive<'i, 'a, R> {
+    source: R,
+    idle: &'i mut Idle<'a>,
+    /// What was read since the last look at the clock.
+    unchecked_bytes: usize,
+}
+
+impl<R: Read> Read for KeepingAlive<'_, '_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.source.read(buffer)?;
+        self.unchecked_bytes += count;
+        if self.unchecked_bytes >= 1 << 16 {
+            self.unchecked_bytes = 0;
+            if self.idle.last_sent.elapsed() > Duration::from_secs(1) {
+                self.idle.last_sent = Instant::now();
+                // A link that has failed says so when it is read.
+                let streams = self.idle.links.iter_mut().map(|link| link.stream.get_mut());
+                streams.for_each(|stream| drop(stream.write_all(b"\n").and_then(|()| stream.flush())));
+            }
+        }
+        Ok(count)
+    }
 }
 
 fn closed() -> io::Error {

@@ -9,7 +9,7 @@ use kv_store::{PAIR_OVERHEAD_BYTES, Space};
 
 use super::error::Error;
 use super::parser::Parser;
-use super::rewrite::{Rewritten, rewrite};
+use super::rewrite::{Rewritten, is, rewrite};
 use super::sorter::Sorter;
 use super::target::Target;
 use super::{now_ms, shown};
@@ -67,6 +67,8 @@ pub(super) struct Tally {
     expired_count: u64,
     libraries_count: u64,
     pub(super) commands_count: u64,
+    /// The part of them that Redis may have sent for an expiry or an eviction.
+    pub(super) removals_count: u64,
     pub(super) unfit_count: u64,
     /// A lower bound of what the keys of snapshots count against the memory limit.
     memory_bytes: u64,
@@ -151,6 +153,8 @@ impl Loader {
 
     /// Loads a command of an AOF or a replication stream. Returns whether it concerns data.
     pub(super) fn command(&mut self, command: Vec<Bytes>) -> Result<bool, Error> {
+        let is_removal = ["DEL", "UNLINK", "HDEL"].iter().any(|name| is(&command[0], name));
+        self.tally.removals_count += u64::from(is_removal);
         match rewrite(command, now_ms(), self.options.hold) {
             Rewritten::Nothing => return Ok(false),
             Rewritten::Select(database) => {
@@ -294,7 +298,7 @@ impl Loader {
 
     fn run(&mut self, command: Vec<Bytes>) -> Result<(), Error> {
         let parser = self.parser.get_or_insert_with(|| Parser::new(self.options.limits.databases_count));
-        if let Some(what) = parser.why_unfit(&command) {
+        if let Some(what) = parser.why_unfit(self.database, &command) {
             return self.unfit(what);
         }
         if let Some(changed) = &mut self.changed {

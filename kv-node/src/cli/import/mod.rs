@@ -157,11 +157,11 @@ fn finish(mut target: Target) -> Result<(), Error> {
         Stage::None => return Err(Error::fatal("the cluster has no unfinished import")),
         stage if stage.is_loading() => ". It was interrupted while loading, so keys are missing or incomplete",
         Stage::Failed => ". A command had failed, or slots had moved, so keys may differ from those of Redis",
-        Stage::Copying => ". Keys were copied one by one, so some may be missing or out of date",
+        Stage::Copying { .. } => ". Keys were copied one by one, so some may be missing or out of date",
         _ => "",
     };
     let is_unshifted = matches!(&target.stage, Stage::Replicating(all) if all.clock_ms.is_some());
-    target.finish(!is_unshifted && target.stage != Stage::Copying)?;
+    target.finish(!is_unshifted && !matches!(target.stage, Stage::Copying { .. }))?;
     print_line(format_args!("the import has ended, and keys expire again{doubt}"));
     Ok(())
 }

@@ -1,11 +1,11 @@
 //! Tells whether the cluster would refuse a command, by giving it to the handler that a node has.
-//! A handler only parses: what it returns is never run.
+//! The node has no data, and no write is applied.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_repl::NodeId;
-use kv_store::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use kv_store::{KEY_BYTES_MAX, Space, VALUE_BYTES_MAX};
 use tokio::runtime::{Builder, Runtime};
 
 use super::rewrite::is;
@@ -13,9 +13,9 @@ use super::shown;
 use crate::backend::starting::Starting;
 use crate::command::{catalog, syntax_error};
 use crate::node::client::Client;
+use crate::node::{About, Node, NodeOptions};
 use crate::resp::{BULK_BYTES_MAX, Frame};
 use crate::spec::Group;
-use crate::{About, Node, NodeOptions};
 
 /// A client of a node that has no data and no peers.
 pub(super) struct Parser {
@@ -38,7 +38,8 @@ impl Parser {
     }
 
     /// Why the cluster would refuse a command, whatever its data is.
-    pub(super) fn why_unfit(&mut self, command: &[Bytes]) -> Option<String> {
+    pub(super) fn why_unfit(&mut self, database: u64, command: &[Bytes]) -> Option<String> {
+        self.client.database = u32::try_from(database).map_or(Space::ZERO, Space::new);
         let (name, request) = (|| shown(&command[0]), catalog().resolve(command));
         let Some(spec) = request.known().ok().filter(|spec| spec.may_write() || spec.group == Group::Scripting) else {
             return Some(format!("the command {} is not supported", name()));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::error::Error;
+use super::error::{Error, code_of};
 use super::shards::Primary;
 use super::source::Source;
 use crate::cli::client::{Client, ClientError};
@@ -38,7 +38,7 @@ impl ShortPause {
     ) -> Result<Option<ShortPause>, Error> {
         let mut clients = primaries.iter().map(|one| source.connect(&one.server)).collect::<Result<Vec<_>, _>>()?;
         match pause(&mut clients, SHORT_MS) {
-            Err(refusal @ ClientError::Refused { .. }) => {
+            Err(ClientError::Refused { text: refusal, .. }) if ["ERR", "NOPERM"].contains(&code_of(&refusal)) => {
                 print_error(format_args!("cannot pause writes, so no client may write any more: {refusal}"));
                 return Ok(None);
             }

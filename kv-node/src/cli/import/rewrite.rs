@@ -65,6 +65,7 @@ fn try_rewrite(name: &[u8], mut command: Vec<Bytes>, clock: Clock) -> Option<Rew
         (b"HEXPIRE" | b"HPEXPIRE" | b"HEXPIREAT" | b"HPEXPIREAT", [key, time, rest @ ..]) => {
             [&["HPEXPIREAT".into(), key.clone(), clock.held(unit_of(&name[1..]), time)?], rest].concat()
         }
+        (b"HGETDEL", [key, _, _, fields @ ..]) => [&["HDEL".into(), key.clone()], fields].concat(),
         (b"HSETEX", [key, rest @ ..]) => return set_fields(key, rest, clock).map(Rewritten::Commands),
         (b"RESTORE" | b"RESTORE-ASKING", [key, time, payload, options @ ..]) => {
             let unit: &[u8] = if options.iter().any(|word| is(word, "ABSTTL")) { b"PXAT" } else { b"PX" };

@@ -37,7 +37,10 @@ pub(super) struct Copier<'a> {
     notices: Option<Notices>,
     /// Whether the cluster may have keys of an earlier copy.
     has_copied: bool,
+    may_flush: bool,
     copied_count: u64,
+    /// When the connections were last used.
+    pinged: Instant,
     /// What [`Copier::count_writes`] has said before the last drain.
     drained: Vec<Option<String>>,
     /// Copied again during this comparison.
@@ -57,7 +60,7 @@ impl<'a> Copier<'a> {
     /// Takes over from any other importer.
     pub(super) fn new(args: &ImportArgs, source: &'a Source, mut target: Target) -> Result<Copier<'a>, Error> {
         let require_room = |target: &mut Target| match target.stage {
-            Stage::Copying => Ok(()),
+            Stage::Copying { .. } => Ok(()),
             _ if args.flush => Ok(()),
             _ => target.require_empty("--flush removes them first"),
         };
@@ -68,20 +71,31 @@ impl<'a> Copier<'a> {
             primary.client.call(&["SCAN", "0", "COUNT", "1"])?;
         }
         target.claim().and_then(|()| require_room(&mut target))?;
-        let has_copied = target.stage == Stage::Copying;
+        let has_copied = matches!(target.stage, Stage::Copying { .. });
         if !has_copied {
             target.begin(true)?;
-            target.stage = Stage::Copying;
+            target.stage = Stage::Copying { origins: Vec::new() };
             target.commit()?;
         }
         let on_unfit = if args.skip_unsupported { OnUnfit::List } else { OnUnfit::Stop };
         let loader = Loader::new(Options { limits, on_unfit, ..Options::default() }, Some(target));
-        Ok(Copier::with(source, loader, has_copied))
+        Ok(Copier { may_flush: args.flush, ..Copier::with(source, loader, has_copied) })
     }
 
     fn with(source: &'a Source, loader: Loader, has_copied: bool) -> Copier<'a> {
         let (primaries, notices, copied_count, drained, repaired) = Default::default();
-        Copier { source, loader, primaries, notices, has_copied, copied_count, drained, repaired }
+        Copier {
+            source,
+            loader,
+            primaries,
+            notices,
+            has_copied,
+            may_flush: false,
+            copied_count,
+            pinged: Instant::now(),
+            drained,
+            repaired,
+        }
     }
 
     /// Copies, and follows changes for as long as that is possible.
@@ -118,6 +132,7 @@ impl<'a> Copier<'a> {
         self.notices = None;
         self.notices = Notices::subscribe(self.source, &self.source.primaries()?)?;
         self.connect()?;
+        self.require_same_origin()?;
         if std::mem::replace(&mut self.has_copied, true) {
             print_line("comparing all keys, and copying those that differ");
             Comparer::new(self.source).search(self)?;
@@ -129,6 +144,30 @@ impl<'a> Copier<'a> {
         self.loader.target().commit()?;
         print_line(format_args!("copied {} keys", self.copied_count));
         Ok(())
+    }
+
+    /// Redis may have restarted without its data. Then the cluster has the only copy.
+    fn require_same_origin(&mut self) -> Result<(), Error> {
+        let mut present = Vec::new();
+        for (Primary { client, .. }, _) in &mut self.primaries {
+            let names = [("server", "run_id"), ("replication", "master_replid"), ("replication", "master_replid2")];
+            let ids =
+                names.iter().map(|(section, name)| field(client, section, name)).collect::<Result<Vec<_>, _>>()?;
+            present
+                .push(ids.into_iter().flatten().filter(|id| id.bytes().any(|digit| digit != b'0')).collect::<Vec<_>>());
+        }
+        let target = self.loader.target();
+        let Stage::Copying { origins } = &mut target.stage else { unreachable!("it has begun") };
+        let is_known =
+            |before: &Vec<String>| before.is_empty() || present.iter().flatten().any(|id| before.contains(id));
+        if !self.may_flush && !origins.iter().all(is_known) {
+            return Err(Error::fatal(
+                "Redis has restarted, or is not the server that was copied. The cluster keeps its data. --flush goes on \
+                 with the keys that Redis has now, and --finish ends the import as it is",
+            ));
+        }
+        *origins = present;
+        target.commit()
     }
 
     fn copy_all(&mut self) -> Result<(), Error> {
@@ -196,9 +235,9 @@ impl<'a> Copier<'a> {
     }
 
     /// Figures that change with each write, as far as Redis shows any.
-    fn count_writes(&mut self) -> Result<Vec<Option<String>>, Error> {
+    fn count_writes(&self, primaries: &mut [Primary]) -> Result<Vec<Option<String>>, Error> {
         let mut counts = vec![self.notices.as_ref().map(|notices| notices.writes_count().to_string())];
-        for (primary, _) in &mut self.primaries {
+        for primary in primaries {
             for name in ["rdb_changes_since_last_save", "rdb_last_save_time"] {
                 counts.push(field(&mut primary.client, "persistence", name)?);
             }
@@ -213,6 +252,10 @@ impl Host for Copier<'_> {
     }
 
     fn keep_up(&mut self) -> Result<(), Error> {
+        if self.pinged.elapsed() > REPORT_INTERVAL {
+            self.primaries.iter_mut().try_for_each(|(primary, _)| primary.client.call(&["PING"]).map(drop))?;
+            self.pinged = Instant::now();
+        }
         let keys = self.notices.as_ref().map(Notices::take).transpose()?.unwrap_or_default();
         if keys.is_empty() {
             return self.loader.target().report();
@@ -246,15 +289,16 @@ impl Migration for Copier<'_> {
         self.keep_up()
     }
 
-    fn drain(&mut self) -> Result<bool, Error> {
-        self.keep_up()?;
-        (self.drained, self.repaired) = (self.count_writes()?, Some(Keys::new()));
+    fn drain(&mut self, primaries: &mut [Primary], _are_paused: bool) -> Result<bool, Error> {
+        self.connect().and_then(|()| self.require_same_origin()).and_then(|()| self.keep_up())?;
+        (self.drained, self.repaired) = (self.count_writes(primaries)?, Some(Keys::new()));
         let mut comparer = Comparer::new(self.source);
         let keys_count = comparer.search(self)?.keys_count;
         self.copy_functions().and_then(|()| self.loader.target().commit())?;
         let repaired = self.repaired.take().unwrap_or_default();
         let mut differences = comparer.different(self, repaired, Depth::Whole)?;
-        if !self.is_drained()? {
+        // The given connections have been idle meanwhile.
+        if !self.is_drained(&mut self.source.primaries()?)? {
             return Ok(false);
         }
         let count = differences.len();
@@ -265,8 +309,8 @@ impl Migration for Copier<'_> {
         Ok(true)
     }
 
-    fn is_drained(&mut self) -> Result<bool, Error> {
-        Ok(self.count_writes()? == self.drained)
+    fn is_drained(&mut self, primaries: &mut [Primary]) -> Result<bool, Error> {
+        Ok(self.count_writes(primaries)? == self.drained)
     }
 
     fn finish(&mut self) -> Result<(), Error> {

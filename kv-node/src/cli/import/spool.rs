@@ -6,7 +6,7 @@ use std::io::{self, BufReader, BufWriter};
 use std::path::{Path, PathBuf};
 
 use super::error::Error;
-use super::link::Link;
+use super::link::{Idle, Link};
 use super::load::{Loader, Options, progress_bar};
 use crate::rdb::position::Stream;
 
@@ -26,20 +26,20 @@ impl Spooled {
     }
 
     /// Receives the snapshot. It gets its name when it is complete and durable.
-    pub(super) fn write(&self, link: &mut Link, options: Options) -> Result<(), Error> {
+    pub(super) fn write(&self, link: &mut Link, options: Options, idle: &mut Idle<'_>) -> Result<(), Error> {
         let dir = self.0.parent().expect("it is in a directory");
         let file = fs::create_dir_all(dir).and_then(|()| tempfile::Builder::new().prefix("partial-").tempfile_in(dir));
         let mut file = BufWriter::with_capacity(BUFFER_BYTES, file.map_err(|error| self.failed(&error))?);
-        link.load_snapshot(&mut Loader::new(options, None), &mut file)?;
+        link.load_snapshot(&mut Loader::new(options, None), &mut file, idle)?;
         let file = file.into_inner().map_err(|error| self.failed(error.error()))?;
         file.as_file().sync_all().map_err(|error| self.failed(&error))?;
         file.persist(&self.0).map(drop).map_err(|error| self.failed(&error.error))
     }
 
-    pub(super) fn load(&self, loader: &mut Loader) -> Result<(), Error> {
+    pub(super) fn load(&self, loader: &mut Loader, idle: &mut Idle<'_>) -> Result<(), Error> {
         let file = File::open(&self.0).map_err(|error| self.failed(&error))?;
         let bar = progress_bar("loading the snapshot", file.metadata().ok().map(|about| about.len()));
-        let loaded = loader.snapshot(&mut BufReader::with_capacity(BUFFER_BYTES, bar.wrap_read(file)));
+        let loaded = loader.snapshot(&mut BufReader::with_capacity(BUFFER_BYTES, idle.during(bar.wrap_read(file))));
         bar.finish_and_clear();
         match loaded {
             // Reading it again would not help.

@@ -49,6 +49,22 @@ impl Standby {
         Ok(standby)
     }
 
+    /// Also expects the replicas that the same primaries had `earlier`.
+    pub(super) fn remember(&mut self, earlier: &Standby) {
+        let servers = |standby: &Standby| standby.primaries.iter().map(|one| one.server.clone()).collect::<Vec<_>>();
+        let before: Vec<_> = servers(earlier).into_iter().zip(&earlier.seen).collect();
+        for (server, seen) in servers(self).into_iter().zip(&mut self.seen) {
+            let same = before.iter().filter(|(other, _)| *other == server);
+            seen.replicas.extend(same.flat_map(|(_, seen)| seen.replicas.clone()));
+        }
+        self.safe_at = earlier.safe_at.or(self.safe_at);
+    }
+
+    /// Replaces connections that Redis may have closed as idle.
+    pub(super) fn reconnect(&mut self, source: &Source) -> Result<(), Error> {
+        self.primaries.iter_mut().try_for_each(|one| source.connect(&one.server).map(|client| one.client = client))
+    }
+
     /// Fails if another server may have become primary since.
     pub(super) fn verify(&mut self) -> Result<(), Error> {
         for (primary, before) in self.primaries.iter_mut().zip(&self.seen) {
@@ -102,15 +118,20 @@ fn require_no_failover(source: &Source, primary: &mut Primary, replicas: &[Strin
     let refusal = |cause: String, name: &str| {
         let on_each = |replica: &String| format!("\n  on {replica}: CONFIG SET replica-priority 0");
         Error::Fatal(format!(
-            "Sentinel may promote a replica while {address} is paused, and writes to it would be lost: {cause}. Redis \
-             was not paused.\nMake every replica unfit for promotion, also those that are down now, and repeat the \
+            "Sentinel may promote a replica while {address} is paused, and writes to it would be lost: {cause}. This \
+             cutover has not paused Redis.\nMake every replica unfit for promotion, also those that are down now, and repeat the \
              cutover:{}\nOr end the monitoring, after which clients can no longer look up the primary:\n  on each \
              Sentinel: SENTINEL REMOVE {name}",
             replicas.iter().map(on_each).collect::<String>()
         ))
     };
     let unheard = |error| {
-        refusal(format!("cannot subscribe to {HELLO_CHANNEL}, or nothing is published there ({error})"), "NAME")
+        refusal(
+            format!(
+                "nothing arrives on {HELLO_CHANNEL} ({error}). If an earlier cutover has left Redis paused, run CLIENT UNPAUSE"
+            ),
+            "NAME",
+        )
     };
     let (name, named) = source.connect(&primary.server).and_then(await_hello).map_err(unheard)?;
     let ask = |address: &String, section, name| {

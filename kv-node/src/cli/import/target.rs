@@ -27,6 +27,7 @@ use crate::cli::remote::access::Access;
 use crate::cli::remote::nodes::discover;
 use crate::cli::{addresses, print_error};
 use crate::command::hold_clock;
+use crate::node::status::NodeStatus;
 use crate::node::submit::LEVEL_OF_PARTS;
 use crate::rdb::ops::PENDING_BYTES_MAX;
 use crate::rdb::position::{Position, Stage};
@@ -153,7 +154,7 @@ impl Target {
     pub(super) fn hold_clock(&mut self) -> Result<Option<u64>, Error> {
         let level = self.retry(|client| {
             let Frame::Bulk(status) = client.call(&["KV.STATUS"])? else { return Ok(None) };
-            Ok(serde_json::from_slice::<crate::NodeStatus>(&status).ok().and_then(|status| status.store_level))
+            Ok(serde_json::from_slice::<NodeStatus>(&status).ok().and_then(|status| status.store_level))
         })?;
         if level < Some(LEVEL_OF_PARTS) {
             return Ok(None);

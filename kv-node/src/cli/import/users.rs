@@ -29,7 +29,7 @@ pub(super) fn run(args: &ImportArgs, target: Option<Target>) -> Result<(), Error
     let mut users = parse(&text, &mut unfit).map_err(|error| Error::Fatal(format!("{error}; nothing was written")))?;
     unfit.iter().for_each(|what| print_line(format_args!("does not fit: {what}")));
     if !unfit.is_empty() && !args.skip_unsupported {
-        return Err(Error::fatal("nothing was written. --skip-unsupported leaves out these permissions"));
+        return Err(Error::fatal("nothing was written. --skip-unsupported leaves these out"));
     }
     let Some(mut target) = target.filter(|_| !args.dry_run) else {
         print_line(format_args!("found {} users; nothing was written", users.len()));
@@ -72,13 +72,17 @@ fn parse(text: &[u8], unfit: &mut Vec<String>) -> Result<Vec<Imported>, String> 
         if !first.eq_ignore_ascii_case(b"user") {
             continue;
         }
+        has_any = true;
+        // Without that restriction of Valkey, the user could do more than before.
+        if rules.iter().any(|rule| matches!(bare(rule).1, [b'd', b'b', b'=', ..] | b"resetdbs")) {
+            unfit.push(format!("user {}: users cannot be restricted to some databases", shown(name)));
+            continue;
+        }
         let is_unknown = |rule: &[u8]| User::new().apply(catalog(), rule).is_err();
         let mut kept = Vec::new();
         for rule in rules {
-            // Within a selector, a rule may be next to a parenthesis.
-            let (opening, rest) = rule.split_at(rule.starts_with(b"(").into());
-            let (inner, closing) = rest.split_at(rest.len() - usize::from(rest.ends_with(b")")));
-            if !matches!(inner.first(), Some(b'+' | b'-')) || !is_unknown(inner) {
+            let (opening, inner, closing) = bare(rule);
+            if inner != b"alldbs" && (!matches!(inner.first(), Some(b'+' | b'-')) || !is_unknown(inner)) {
                 kept.push(rule.clone());
                 continue;
             }
@@ -92,7 +96,6 @@ fn parse(text: &[u8], unfit: &mut Vec<String>) -> Result<Vec<Imported>, String> 
         for (rule, place) in rules.iter().zip(1..) {
             user.apply(catalog(), rule).map_err(|error| format!("line {number}, rule {place}: {error}"))?;
         }
-        has_any = true;
         if name == DEFAULT_USER && user.is_on && user.needs_no_password {
             print_error(
                 "the user \"default\" is left as it is: it needs no password in Redis, which would open the cluster",
@@ -105,6 +108,13 @@ fn parse(text: &[u8], unfit: &mut Vec<String>) -> Result<Vec<Imported>, String> 
         }
     }
     if has_any { Ok(users) } else { Err("no line begins with `user NAME`".to_owned()) }
+}
+
+/// A rule between the parentheses of a selector that may be next to it.
+fn bare(rule: &[u8]) -> (&[u8], &[u8], &[u8]) {
+    let (opening, rest) = rule.split_at(rule.starts_with(b"(").into());
+    let (inner, closing) = rest.split_at(rest.len() - usize::from(rest.ends_with(b")")));
+    (opening, inner, closing)
 }
 
 /// `CONFIG REWRITE` and people put quotes around some words of a `redis.conf`.
@@ -127,6 +137,7 @@ mod tests {
         assert_eq!(ada.rules, ["on", ">pw", "+get", "(~a +set )"]);
         assert!(unfit.len() == 2 && unfit[0].contains("+my.get") && unfit[1].contains("+@mine"), "{unfit:?}");
         assert_eq!(parse(b"user a on secret", &mut unfit).unwrap_err().find("secret"), None);
+        assert_eq!(parse(b"user a on db=1 +get\nuser b alldbs", &mut unfit).unwrap().len(), 1);
         assert!(parse(b"REDIS0011", &mut unfit).is_err());
     }
 }

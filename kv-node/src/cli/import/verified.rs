@@ -4,12 +4,15 @@
 use std::mem;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+
 use super::compare::{Comparer, Difference, Host, verdict};
 use super::cutover::Migration;
 use super::digest::Depth;
 use super::error::Error;
 use super::follow::Follower;
 use super::load::Keys;
+use super::shards::Primary;
 use super::source::Source;
 use super::target::Target;
 use crate::cli::print_line;
@@ -23,13 +26,14 @@ pub(super) struct Verified<'a> {
     follower: Follower<'a>,
     /// `None` with `--no-compare`.
     comparer: Option<Comparer<'a>>,
-    /// The number of commands at the last drain.
+    /// Whether Redis was paused at the last drain, and the number of its writes then.
+    is_paused: bool,
     drained_count: u64,
 }
 
 impl<'a> Verified<'a> {
     pub(super) fn new(follower: Follower<'a>, source: &'a Source, compares: bool) -> Verified<'a> {
-        Verified { follower, comparer: compares.then(|| Comparer::new(source)), drained_count: 0 }
+        Verified { follower, comparer: compares.then(|| Comparer::new(source)), is_paused: false, drained_count: 0 }
     }
 
     /// Compares the keys that were written since the last call. Returns those that differ.
@@ -37,6 +41,12 @@ impl<'a> Verified<'a> {
         let changed = self.follower.loader.changed.as_mut().map(mem::take).unwrap_or_default();
         let Some(comparer) = &mut self.comparer else { return Ok(Vec::new()) };
         comparer.different(&mut self.follower, changed, Depth::Bounded)
+    }
+
+    /// An expiry cannot be told from a client's `DEL`.
+    fn writes_count(&self) -> u64 {
+        let tally = &self.follower.loader.tally;
+        tally.commands_count - if self.is_paused { 0 } else { tally.removals_count }
     }
 
     fn compare_again(&mut self, differences: Vec<Difference>) {
@@ -62,7 +72,13 @@ impl Host for Follower<'_> {
         Follower::keep_up(self)
     }
 
-    fn is_changed(&self, key: &(u64, bytes::Bytes)) -> bool {
+    fn correct_deadline(&mut self, (database, key): &(u64, Bytes), deadline_ms: u64) -> Result<bool, Error> {
+        let stored = self.loader.options.hold.stored(deadline_ms).to_string();
+        self.loader.target().add_command(*database, vec!["PEXPIREAT".into(), key.clone(), stored.into()])?;
+        Ok(true)
+    }
+
+    fn is_changed(&self, key: &(u64, Bytes)) -> bool {
         self.loader.changed.as_ref().is_some_and(|changed| changed.contains(key))
     }
 }
@@ -111,24 +127,25 @@ impl Migration for Verified<'_> {
         Ok(())
     }
 
-    fn drain(&mut self) -> Result<bool, Error> {
-        self.follower.catch_up_once()?;
-        self.drained_count = self.follower.loader.tally.commands_count;
+    fn drain(&mut self, primaries: &mut [Primary], are_paused: bool) -> Result<bool, Error> {
+        self.follower.drain(primaries)?;
+        self.is_paused = are_paused;
+        self.drained_count = self.writes_count();
         let differences = self.compare_changed()?;
-        if !self.is_drained()? {
+        if !self.is_drained(primaries)? {
             self.compare_again(differences);
             return Ok(false);
         }
-        verdict(&differences)?;
+        self.require_explained(differences)?;
         if let Some(comparer) = &self.comparer {
             print_line(format_args!("both sides are equal{}", comparer.caveat()));
         }
         Ok(true)
     }
 
-    fn is_drained(&mut self) -> Result<bool, Error> {
-        self.follower.catch_up_once()?;
-        Ok(self.follower.loader.tally.commands_count == self.drained_count)
+    fn is_drained(&mut self, primaries: &mut [Primary]) -> Result<bool, Error> {
+        self.follower.drain(primaries)?;
+        Ok(self.writes_count() == self.drained_count)
     }
 
     fn finish(&mut self) -> Result<(), Error> {

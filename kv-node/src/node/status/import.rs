@@ -34,7 +34,7 @@ impl ImportStatus {
         let Position { stage, sent_ms, lag_bytes, .. } = Position::decode(&stored?).unwrap_or_else(unknown);
         let state = match stage {
             _ if stage.is_loading() => "loading",
-            Stage::Copying => "copying",
+            Stage::Copying { .. } => "copying",
             Stage::Releasing => "finishing",
             Stage::Failed => "failed",
             _ => "following",
