@@ -442,7 +442,7 @@ fn a_slow_job_is_valid_until_something_that_it_has_read_changes() {
     // Another entry has the index that an earlier job of the round would have had.
     let mut earlier = tip.draft(512 << 20);
     write(&mut earlier, &put(b"read", Deadline::None), &["read"]);
-    tip.add(&earlier, Guard::Lock).expect("it fits").last;
+    tip.add(&earlier, Guard::Lock).expect("it fits");
     let mut draft = tip.draft(512 << 20);
     draft.read(Space::ZERO, "read".into());
     assert!(!draft.is_valid_in(&later(Op::Append { key: b"read", value: b"x" }, 1000)));

@@ -172,3 +172,15 @@ fn next_entry<'a>(node: &mut Packed<'a>, base: Id, shared: &[Element<'a>]) -> Op
     }
     node.next().map(|_| Entry { is_removed: flags & IS_REMOVED != 0, id, items })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_of_an_old_dump_has_a_count_only_at_the_ends_of_its_stream() {
+        let entries = Entries { count: 4, oldest: Some((2, 0)), newest: (7, 0) };
+        let counts = [0, 2, 5, 9, 10].map(|ms| entries.count_until((ms, 0), (9, 0)));
+        assert_eq!(counts, [Some(0), Some(1), None, Some(4), None]);
+    }
+}
