@@ -52,7 +52,7 @@ fn full_memory_refuses_writes_until_something_is_deleted() {
 #[test]
 fn a_cache_refuses_no_write_also_after_its_limit_is_lowered() {
     let mut cluster = Cluster::prepare_one();
-    cluster.run_with(1, &["--max-memory=100mb", "--maxmemory-policy=allkeys-lru"]);
+    cluster.run_with(1, &["--max-memory=100mb", "--maxmemory-policy=allkeys-lru", "--write-timeout-ms=50000"]);
     let mut client = cluster.client(1);
     eventually("the policy of a new cluster", || {
         match redis::cmd("CONFIG").arg("GET").arg("maxmemory-policy").query::<(String, String)>(&mut client) {

@@ -59,8 +59,8 @@ pub use self::typed::{TypedStore, TypedWatch};
 use crate::types::{Index, Levels};
 use crate::{
     BackupError, BackupInfo, CallError, Change, ChangesError, Consistency, LevelError, LockError, LogLock,
-    MembershipError, NodeId, NotReady, ReadError, ReplicaCheckpointError, StateMachine, StatusSummary, TransferError,
-    WriteError,
+    MembershipError, NodeId, NotReady, ReadError, ReplicaCheckpointError, Skip, SkipError, StateMachine, StatusSummary,
+    TransferError, WriteError,
 };
 
 /// A [`Replica`](crate::Replica) whose calls block. It dereferences to that, for the calls that do
@@ -199,6 +199,16 @@ impl<S: StateMachine> Replica<S> {
     /// See [`crate::Replica::checkpoint`].
     pub fn checkpoint(&self) -> Result<Index, ReplicaCheckpointError> {
         self.wait(self.replica.checkpoint())
+    }
+
+    /// See [`crate::Replica::plan_skip`].
+    pub fn plan_skip(&self, index: Index) -> Result<Skip, SkipError> {
+        self.wait(self.replica.plan_skip(index))
+    }
+
+    /// See [`crate::Replica::skip_entry`].
+    pub fn skip_entry(&self, index: Index) -> Result<Skip, SkipError> {
+        self.wait(self.replica.skip_entry(index))
     }
 
     /// See [`crate::Replica::backup_to`].

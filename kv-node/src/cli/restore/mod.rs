@@ -171,7 +171,9 @@ fn to_cluster(args: &RestoreArgs, nodes: &str, prefix: &[u8]) -> Result<Option<F
 fn print_restored(summary: &BackupSummary, findings: Option<&Findings>, settings: &[(String, String)], as_json: bool) {
     if as_json {
         let mut json = summary_to_json(summary);
-        json["settings"] = settings.iter().cloned().collect();
+        if !settings.is_empty() {
+            json["settings"] = settings.iter().cloned().collect();
+        }
         if let Some(findings) = findings {
             json["verified"] = findings.is_certain().into();
             json["hash_matches_at"] = findings.matches_at.map(Index::get).into();
