@@ -467,16 +467,21 @@ impl Workload for StoreWorkload {
         Some((put(&key, value.as_bytes(), Deadline::None).encode().expect("short").into(), output))
     }
 
-    /// Scripts of every second object span three entries, which are too long to share a message.
-    /// The first one writes a number that no client may see.
+    /// Scripts of every second object span several entries, which are too long to share a message.
+    /// No client may see the number in the first one, and the value is wrong if a part runs twice.
     fn script_entries(store: &Store, object: u64, command: Bytes) -> Vec<Bytes> {
         if object.is_multiple_of(2) || store.level() < (Op::Part { number: 0, is_last: true, ops: Vec::new() }).level()
         {
             return vec![command];
         }
-        let (key, filling) = (key(object, 0), [b'f'; 1 << 10]);
-        let early = [put(&key, b"-1000000", Deadline::None), put(b"filling", &filling, Deadline::None)];
-        let ops: Vec<Bytes> = early.iter().map(|op| op.encode().expect("short").into()).chain([command]).collect();
+        let Ok(Op::Put { key, value, .. }) = Op::decode(&command) else { unreachable!("a script writes one value") };
+        let ops = [
+            put(key, b"-1000000", Deadline::None),
+            put(b"filling", &[b'f'; 1 << 10], Deadline::None),
+            Op::Append { key: b"staged", value },
+            Op::Copy { from: b"staged", to: key, if_absent: false, remove_source: true },
+        ];
+        let ops = ops.map(|op| op.encode().expect("short"));
         Op::encode_parts(&ops, 1).into_iter().map(Bytes::from).collect()
     }
 
