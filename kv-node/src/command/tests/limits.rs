@@ -196,7 +196,7 @@ async fn a_disk_that_fills_before_exec_discards_the_transaction() {
 #[test]
 fn heavy_a_script_that_is_stopped_discards_its_transaction() {
     let backend = node(Store::LEVEL_MAX);
-    let script = "for i = 1, 20 do redis.call('SETRANGE', 'large:' .. i, 16000000, 'x') end";
+    let script = "for i = 1, 40 do redis.call('SETRANGE', 'large:' .. i, 16000000, 'x') end";
     let sent = format!("MULTI\r\nDEL todo\r\n{}DEL alice\r\nEXEC\r\n", request(["EVAL", script, "0"]));
     let replies = talk_to(Arc::clone(&backend), sent.as_bytes());
     assert!(replies.contains(&format!("{ABORTED}ERR Script killed")), "{replies}");
@@ -208,7 +208,7 @@ fn heavy_a_transaction_is_discarded_before_it_takes_all_memory() {
     let backend = full_node(Store::LEVEL_MAX);
     let commands: Vec<String> = (0..10_000).map(|number| format!("SETRANGE {number} 16000000 x")).collect();
     let reply = send(&backend, Way::MultiWithDbSize, &commands.iter().map(String::as_str).collect::<Vec<_>>());
-    assert!(reply.starts_with(&format!("{ABORTED}ERR its writes exceed")), "{reply}");
+    assert!(reply.starts_with(&format!("{ABORTED}OOM")), "{reply}");
 }
 
 /// Every run of the first script looks up one key.
