@@ -266,10 +266,11 @@ fn the_driver_has_no_circles() {
     }
 }
 
-/// The top-level modules of kv-node, from the bottom up. Each may import only those before it.
-const NODE_LAYERS: [&str; 15] = [
-    "util", "resp", "rdb", "backend", "spec", "auth", "script", "archive", "monitor", "node", "command", "executor",
-    "server", "http", "cli",
+/// The modules in these folders, from the bottom up. Each may import only those before it.
+const LAYERS: [(&str, &str); 3] = [
+    ("kv-store/src", "base storage outcome keyspace types op persist testing"),
+    ("kv-repl/src", "planted types message codec raft transport driver groups store json blocking concurrency testing"),
+    ("kv-node/src", "util resp rdb backend spec auth script archive monitor node command executor server http cli"),
 ];
 
 /// The first names of the paths after each `prefix` in `code`, also of those within braces.
@@ -290,34 +291,43 @@ fn roots_after<'a>(code: &'a str, prefix: &str) -> Vec<&'a str> {
     roots
 }
 
+/// The module from which `root` exports `name` again, or else `name` itself.
+fn origin<'a>(root: &'a str, name: &'a str) -> &'a str {
+    let words = |text: &'a str| text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    let exports = root.split(';').filter_map(|statement| statement.split_once(" use ")).map(|(_, path)| path);
+    let mut exports = exports.filter(|path| words(path.rsplit("::").next().unwrap_or("")).any(|word| word == name));
+    exports.next().and_then(|path| words(path).next()).unwrap_or(name)
+}
+
 #[test]
-fn the_modules_of_the_node_are_layers() {
-    let source = root().join("kv-node/src");
-    let mut files = Vec::new();
-    rust_files(&source, &mut files);
+fn the_modules_of_each_crate_are_layers() {
     let mut upward = Vec::new();
-    for path in files.iter().filter(|path| **path != source.join("lib.rs") && **path != source.join("main.rs")) {
-        let inside = path.strip_prefix(&source).expect("below the sources");
-        let module = inside.iter().next().expect("a file or folder").to_string_lossy();
-        let layer = NODE_LAYERS.iter().position(|name| *name == module.trim_end_matches(".rs"));
-        let layer = layer.unwrap_or_else(|| panic!("add {module} to NODE_LAYERS"));
-        // Tests may use everything.
-        if is_test(path) {
-            continue;
-        }
-        let text = std::fs::read_to_string(path).expect("utf-8 source");
-        let code: String = without_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-        // How this file could name the root without `crate::`.
-        let upwards = "super::".repeat(inside.iter().count() - usize::from(path.ends_with("mod.rs")));
-        for used in roots_after(&code, "crate::").into_iter().chain(roots_after(&code, &upwards)) {
-            // The types that the root exports again would hide their layer.
-            let is_constant = used.chars().all(|c| c.is_ascii_uppercase() || c == '_');
-            if !is_constant && !NODE_LAYERS[..=layer].contains(&used) {
-                upward.push(format!("{}: {used}", inside.display()));
+    for (folder, layers) in LAYERS {
+        let (source, layers) = (root().join(folder), layers.split(' ').collect::<Vec<_>>());
+        let exports = std::fs::read_to_string(source.join("lib.rs")).expect("lib.rs");
+        let mut files = Vec::new();
+        rust_files(&source, &mut files);
+        // Tests may use everything, and so may the parts of the driver that only they run.
+        let is_exempt =
+            |path: &Path| ["lib.rs", "main.rs", "simulated.rs", "test_util.rs"].iter().any(|name| path.ends_with(name));
+        for path in files.iter().filter(|path| !is_exempt(path) && !is_test(path)) {
+            let inside = path.strip_prefix(&source).expect("below the sources");
+            let module = inside.iter().next().expect("a file or folder").to_string_lossy();
+            let layer = layers.iter().position(|name| *name == module.trim_end_matches(".rs"));
+            let layer = layer.unwrap_or_else(|| panic!("add {module} to the layers of {folder}"));
+            let text = std::fs::read_to_string(path).expect("utf-8 source");
+            let code: String =
+                without_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+            // How this file could name the root without `crate::`.
+            let upwards = "super::".repeat(inside.iter().count() - usize::from(path.ends_with("mod.rs")));
+            for used in roots_after(&code, "crate::").into_iter().chain(roots_after(&code, &upwards)) {
+                if layers[layer + 1..].iter().any(|above| [used, origin(&exports, used)].contains(above)) {
+                    upward.push(format!("{}: {used}", path.display()));
+                }
             }
         }
     }
-    assert!(upward.is_empty(), "imports that are not from a lower layer:\n{}", upward.join("\n"));
+    assert!(upward.is_empty(), "imports from a higher layer:\n{}", upward.join("\n"));
 }
 
 /// Dependencies between crates go one way: kv-node -> kv-repl -> (kv-store, kv-wal); kv-store ->
@@ -365,9 +375,9 @@ const STARTED: &[(&str, &str)] = &[
     ("kv-wal/src/pool.rs", "its queue closes, and the next segment is refused"),
     ("kv-wal/src/scrub.rs", "joined by its owner"),
     ("kv-wal/src/wal.rs", "all waiters are told that the log is closed"),
-    ("kv-store/src/durable/background.rs", "it poisons the store"),
-    ("kv-store/src/collection/large.rs", "it only frees memory"),
-    ("kv-store/src/tree/hashing.rs", "joined in the call that starts it"),
+    ("kv-store/src/persist/durable/background.rs", "it poisons the store"),
+    ("kv-store/src/storage/large.rs", "it only frees memory"),
+    ("kv-store/src/storage/tree/hashing.rs", "joined in the call that starts it"),
     ("kv-repl/src/driver/start/boot.rs", "awaited"),
     ("kv-repl/src/driver/host.rs", "reads for a peer, and always answers"),
     ("kv-repl/src/driver/checkpoint/load.rs", "joined after the last piece"),

@@ -200,7 +200,8 @@ pub(crate) fn assert_found(mistake: Mistake, expected: &str, test: impl Fn() + s
     let result = std::panic::catch_unwind(&test);
     PLANTED.set(None);
     let Err(panic) = result else { panic!("{mistake:?} was not found") };
-    let message = crate::driver::threads::message_of(&*panic);
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let message = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default();
     assert!(message.contains(expected), "{mistake:?} was not found by \"{expected}\", but: {message}");
 }
 

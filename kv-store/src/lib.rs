@@ -2,83 +2,76 @@
 #![cfg_attr(not(feature = "durable"), doc = "An ordered in-memory key-value state machine.")]
 #![forbid(unsafe_code)]
 
-mod apply;
-mod audit;
-pub mod backup;
-mod changes;
-pub mod checkpoint;
-mod chunks;
-mod collection;
-mod decimal;
-pub mod diff;
-mod digest;
-#[cfg(feature = "durable")]
-mod durable;
-mod events;
-mod eviction;
-mod expiry;
-mod item;
-mod loading;
-mod message;
-mod mutate;
+mod base;
+mod keyspace;
 mod op;
 mod outcome;
-mod page;
-mod pair;
-#[cfg(feature = "planted")]
-pub mod planted;
-#[cfg(not(feature = "planted"))]
-mod planted;
-mod read_view;
-mod settings;
-mod space;
-mod store;
+mod persist;
+mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
-mod transaction;
-mod tree;
-mod undo;
-mod wire;
-#[cfg(test)]
-mod work;
+mod types;
 
-pub use apply::Parts;
-pub use audit::{AuditedSlice, Corruption};
-pub use backup::{Backup, BackupError, BackupSummary};
-pub use changes::KeyChange;
-pub use checkpoint::{CheckpointError, CheckpointMeta};
-pub use collection::{
-    Aggregate, Claim, CollectionOp, Combination, Consumer, Delivery, End, Group, GroupOp, HashOp, HashRef, Kind,
-    ListOp, ListRef, NewId, ParkOp, Parked, Pending, Prepared, Score, ScoreCondition, Selection, SetOp, SetOperator,
-    SetRef, SortedRange, SortedSetOp, SortedSetRef, StreamEntry, StreamError, StreamId, StreamOp, StreamOutcome,
-    StreamRef, Trim, TrimBy, WrongType, random_ranks, ranks_between,
+pub use base::deadline::{Deadline, DeadlineCondition};
+pub use base::decimal::{DECIMAL_SCALE_MAX, DECIMAL_TEXT_BYTES_MAX, Decimal, DecimalError};
+pub use base::kind::{Kind, WrongType};
+pub use base::limits::{
+    DELETE_RANGE_MAX, KEY_BYTES_MAX, OP_BYTES_MAX, OP_KEYS_MAX, OUTCOME_BYTES_MAX, OpError, SCAN_PAIRS_MAX,
+    TRANSACTION_CONDITIONS_MAX, TRANSACTION_COPIED_BYTES_MAX, TRANSACTION_OPS_MAX, TRANSACTION_RANGES_MAX,
+    TRANSACTION_VALUE_BYTES_MAX, TRANSACTION_WEIGHT_MAX, VALUE_BYTES_MAX,
 };
-pub use decimal::{DECIMAL_SCALE_MAX, DECIMAL_TEXT_BYTES_MAX, Decimal, DecimalError};
-pub use digest::{RangeDigest, Sum};
+pub use base::limits::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
+#[cfg(feature = "planted")]
+pub use base::planted;
+pub use base::ranks::{End, random_ranks, ranks_between};
+pub use base::score::Score;
+pub use base::space::Space;
+pub use base::stream_id::StreamId;
+pub use base::version::{Version, VersionError};
+pub use keyspace::diff;
+pub use keyspace::events::{Event, Events, EventsPosition, Recorded};
+pub use keyspace::eviction::{EVICTION_SETTING, EvictionPolicy};
+pub use keyspace::message::{Message, NOTICES_SETTING};
+pub use keyspace::page::{PAGE_BYTES_MAX, Page};
+pub use keyspace::read_view::{CLOCK_HOLD_KEY, LiveRange, ReadView, end_of_prefix};
+pub use keyspace::results::Prepared;
+pub use keyspace::store::{EXPIRED_REMOVED_MAX, Store};
+pub use kv_wal::{EntryId, Index, Term};
+pub use op::Op;
+pub use op::apply::sequence::Parts;
+pub use op::builder::{Transaction, TransactionOutcome};
+pub use op::changes::KeyChange;
+pub use op::collection::CollectionOp;
+pub use op::condition::{Compare, Failure, Relation, Target};
+pub use op::effects::{Effect, NewDeadline};
+pub use outcome::stream::{Delivery, StreamEntry, StreamError, StreamOutcome};
+pub use outcome::{Outcome, OutcomeError};
+pub use persist::backup::{Backup, BackupError, BackupSummary};
+pub use persist::checkpoint::{CheckpointError, CheckpointMeta};
 #[cfg(feature = "durable")]
-pub use durable::{
+pub use persist::durable::{
     APPLY_MANY_BYTES_MAX, DamagedCheckpoint, DurableError, DurableOptions, DurableStore, Recovered, StoreStatus,
 };
-pub use events::{Event, Events, EventsPosition, Recorded};
-pub use eviction::{EVICTION_SETTING, EvictionPolicy};
-pub use kv_wal::{EntryId, Index, Term};
-pub use message::{Message, NOTICES_SETTING};
-pub use op::{
-    BitField, BitOperator, BitStep, Compare, Condition, DELETE_RANGE_MAX, Deadline, DeadlineCondition, Effect, Failure,
-    FieldChange, FieldOverflow, KEY_BYTES_MAX, NewDeadline, OP_BYTES_MAX, OP_KEYS_MAX, OUTCOME_BYTES_MAX, Op, OpError,
-    PutManyCondition, Relation, SCAN_PAIRS_MAX, TRANSACTION_CONDITIONS_MAX, TRANSACTION_COPIED_BYTES_MAX,
-    TRANSACTION_OPS_MAX, TRANSACTION_RANGES_MAX, TRANSACTION_VALUE_BYTES_MAX, TRANSACTION_WEIGHT_MAX, Target,
-    VALUE_BYTES_MAX,
+pub use persist::{backup, checkpoint};
+pub use storage::corruption::{AuditedSlice, Corruption};
+pub use storage::digest::{RangeDigest, Sum};
+pub use storage::pair::PAIR_OVERHEAD_BYTES;
+pub use storage::pair::{Pair, PairRef};
+pub use storage::stream_records::{Consumer, Group, Pending};
+pub use storage::tree::Range;
+pub use types::hash::HashRef;
+pub use types::hash::op::HashOp;
+pub use types::list::ListRef;
+pub use types::list::op::ListOp;
+pub use types::parking::{ParkOp, Parked};
+pub use types::set::op::SetOp;
+pub use types::set::{SetOperator, SetRef};
+pub use types::sorted_set::{
+    Aggregate, Combination, ScoreCondition, Selection, SortedRange, SortedSetOp, SortedSetRef,
 };
-pub use outcome::{Outcome, OutcomeError};
-pub use page::{PAGE_BYTES_MAX, Page};
-pub use pair::{Pair, PairRef, Version, VersionError};
-pub use read_view::{CLOCK_HOLD_KEY, LiveRange, PAIR_OVERHEAD_BYTES, ReadView, end_of_prefix};
-pub use settings::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
-pub use space::Space;
-pub use store::{EXPIRED_REMOVED_MAX, Store};
-pub use transaction::{Transaction, TransactionOutcome};
-pub use tree::Range;
+pub use types::stream::{Claim, GroupOp, NewId, StreamOp, StreamRef, Trim, TrimBy};
+pub use types::string::bit_field::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
+pub use types::string::put::{Condition, PutManyCondition};
 
 /// The old name of [`StoreStatus`].
 #[cfg(feature = "durable")]

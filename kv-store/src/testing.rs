@@ -5,9 +5,9 @@ use bytes::Bytes;
 use kv_wal::Index;
 
 use crate::checkpoint::{self, CheckpointMeta, reseal};
+use crate::keyspace::store::Store;
 use crate::op::Op;
 use crate::outcome::Outcome;
-use crate::store::Store;
 
 /// Applies entries made of `data`: one byte by which the clock advances, two bytes with the length
 /// of a command, and the command. Checks that each command that decodes has only this encoding,

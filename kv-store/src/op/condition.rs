@@ -2,78 +2,9 @@
 
 use kv_wal::Index;
 
-use crate::digest::Sum;
-use crate::pair::Version;
-use crate::space::Space;
-
-/// When a put happens.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Condition<'a> {
-    /// Whether or not the key is present.
-    #[default]
-    Always,
-    /// Only if the key is absent.
-    IfAbsent,
-    /// Only if the key is present.
-    IfPresent,
-    /// Only if the key is present and has this value.
-    IfValue(&'a [u8]),
-    /// Only if the key has this version. An absent key has version 0.0.
-    IfVersion(Version),
-}
-
-/// What a put does to the deadline of its key. Deadlines are in milliseconds of the replicated
-/// clock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Deadline {
-    /// The pair does not expire.
-    #[default]
-    None,
-    /// Keeps the deadline of the present pair. A key that was absent gets none.
-    Keep,
-    /// The pair expires at this time. If the time has passed already, the key is absent after the
-    /// put.
-    At(u64),
-    /// The pair expires so many milliseconds after the time of the entry, which is the replicated
-    /// clock when the op is applied. With 0, the key is absent after the put. Since
-    /// [level 2](crate::Op#levels).
-    In(u64),
-}
-
-/// When a put of many keys happens.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum PutManyCondition {
-    /// Whether or not keys are present.
-    #[default]
-    Always,
-    /// Only if none of the keys is present.
-    IfNonePresent,
-    /// Only if all of the keys are present. Since [level 4](crate::Op#levels).
-    IfAllPresent,
-}
-
-/// When a deadline is set. The pair must be present in any case. A pair without a deadline counts
-/// as having the latest one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum DeadlineCondition {
-    /// Whether or not the pair has a deadline.
-    #[default]
-    Always,
-    /// Only if it has none.
-    IfNone,
-    /// Only if it has one.
-    IfAny,
-    /// Only if the new one is later.
-    IfLater,
-    /// Only if the new one is earlier.
-    IfEarlier,
-    /// Only if it has one, and the new one is earlier. Since [level 4](crate::Op#levels).
-    IfAnyAndEarlier,
-}
+use crate::base::space::Space;
+use crate::base::version::Version;
+use crate::storage::digest::Sum;
 
 /// A condition of a [`Transaction`](crate::Op::Transaction): compares a part of the pair of `key`
 /// with an operand.

@@ -3,16 +3,20 @@
 use kv_wal::Index;
 
 use super::Op;
-use super::bits::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
-use super::condition::{Compare, Condition, Deadline, DeadlineCondition, Failure, PutManyCondition, Relation, Target};
+use super::collection::CollectionOp;
+use super::condition::{Compare, Failure, Relation, Target};
 use super::format::*;
-use super::limits::{self, OP_BYTES_MAX, OpError};
-use crate::collection::CollectionOp;
-use crate::decimal::Decimal;
-use crate::digest::Sum;
-use crate::pair::Version;
-use crate::space::Space;
-use crate::wire::Reader;
+use super::limits::check_ranges;
+use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::base::decimal::Decimal;
+use crate::base::fields::{read_bytes, read_key, read_many, read_value, some};
+use crate::base::limits::{self, FORMAT_VERSION, OP_BYTES_MAX, OpError};
+use crate::base::space::Space;
+use crate::base::version::Version;
+use crate::base::wire::Reader;
+use crate::storage::digest::Sum;
+use crate::types::string::bit_field::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
+use crate::types::string::put::{Condition, PutManyCondition};
 
 /// An op of this length can name ten thousand keys.
 const SLOW_BYTES_MIN: usize = 64 << 10;
@@ -314,7 +318,7 @@ fn read_transaction<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
         _ => Failure::UndoWithoutMemoryLimit,
     };
     let conditions = read_many(reader, limits::check_condition_count, read_compare)?;
-    limits::check_ranges(&conditions)?;
+    check_ranges(&conditions)?;
     let mut read_op = ops_reader();
     let then = read_many(reader, limits::check_op_count, &mut read_op)?;
     let check_rest = |count: usize| limits::check_op_count(then.len().saturating_add(count));
@@ -383,40 +387,4 @@ fn read_range<'a>(reader: &mut Reader<'a>) -> Result<(&'a [u8], Option<&'a [u8]>
     let has_end = read_flags(reader, 1)? != 0;
     let from = read_key(reader)?;
     Ok((from, if has_end { Some(read_key(reader)?) } else { None }))
-}
-
-pub(crate) fn read_key<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], OpError> {
-    read_bytes(reader, limits::check_key)
-}
-
-pub(crate) fn read_value<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], OpError> {
-    read_bytes(reader, limits::check_value)
-}
-
-fn read_bytes<'a>(reader: &mut Reader<'a>, check: fn(usize) -> Result<(), OpError>) -> Result<&'a [u8], OpError> {
-    let bytes = read_count(reader)?;
-    check(bytes)?;
-    some(reader.bytes(bytes))
-}
-
-/// Reads a count, then that many items, each of at least one byte.
-pub(crate) fn read_many<'a, T>(
-    reader: &mut Reader<'a>,
-    check: impl Fn(usize) -> Result<(), OpError>,
-    mut read: impl FnMut(&mut Reader<'a>) -> Result<T, OpError>,
-) -> Result<Vec<T>, OpError> {
-    let count = read_count(reader)?;
-    check(count)?;
-    if reader.remaining() < count {
-        return Err(OpError::Malformed);
-    }
-    (0..count).map(|_| read(reader)).collect()
-}
-
-fn read_count(reader: &mut Reader<'_>) -> Result<usize, OpError> {
-    Ok(usize::try_from(some(reader.varint())?).unwrap_or(usize::MAX))
-}
-
-fn some<T>(read: Option<T>) -> Result<T, OpError> {
-    read.ok_or(OpError::Malformed)
 }

@@ -2,10 +2,13 @@
 //! not compile until it has an answer to each question.
 
 use super::Op;
-use super::condition::{Condition, Deadline, DeadlineCondition, PutManyCondition};
-use crate::collection::{CollectionOp, GroupOp, HashOp, StreamOp};
+use super::collection::CollectionOp;
+use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::base::space::Space;
 use crate::outcome::Outcome;
-use crate::space::Space;
+use crate::types::hash::op::HashOp;
+use crate::types::stream::{GroupOp, StreamOp};
+use crate::types::string::put::{Condition, PutManyCondition};
 
 /// A write at this offset may have to fill a long gap.
 const SLOW_OFFSET_BYTES_MIN: u64 = 256 << 10;

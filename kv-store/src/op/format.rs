@@ -63,13 +63,13 @@
 use kv_wal::Index;
 
 use super::Op;
-use super::bits::{BitStep, FieldChange};
-use super::condition::{Compare, Condition, Deadline, Target};
-use super::limits::{OP_BYTES_MAX, OP_KEYS_MAX, OpError, TRANSACTION_OPS_MAX};
-use crate::space::Space;
-use crate::wire::{Counter, Sink};
-
-pub(super) const FORMAT_VERSION: u8 = 2;
+use super::condition::{Compare, Target};
+use crate::base::deadline::Deadline;
+use crate::base::limits::{FORMAT_VERSION, OP_BYTES_MAX, OP_KEYS_MAX, OpError, TRANSACTION_OPS_MAX};
+use crate::base::space::Space;
+use crate::base::wire::{Counter, Sink};
+use crate::types::string::bit_field::{BitStep, FieldChange};
+use crate::types::string::put::Condition;
 
 pub(super) const TAG_PUT: u8 = 1;
 pub(super) const TAG_DELETE: u8 = 2;

@@ -9,7 +9,9 @@
 //! | 5 | 0.1.3 | `Part`; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
 
 use super::Op;
-use super::condition::{Deadline, DeadlineCondition, Failure, PutManyCondition, Target};
+use super::condition::{Failure, Target};
+use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::types::string::put::PutManyCondition;
 
 /// Most ops of a transaction below level 4.
 const TRANSACTION_OPS_MAX_BEFORE: usize = 1 << 16;
@@ -69,7 +71,7 @@ impl Op<'_> {
     /// The lowest level at which the op has the effect that it has at the newest one.
     #[cfg(feature = "durable")]
     pub(crate) fn newest_effect_level(&self) -> u16 {
-        if self.has_member_range() { crate::collection::ANY_SCORES_SINCE } else { self.level() }
+        if self.has_member_range() { crate::types::sorted_set::ANY_SCORES_SINCE } else { self.level() }
     }
 
     #[cfg(feature = "durable")]

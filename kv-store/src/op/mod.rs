@@ -4,31 +4,28 @@
 //! and each replica decodes it when it applies the entry. Keys and values are not copied by
 //! decoding: they are slices of the entry.
 
-mod bits;
-mod condition;
+pub(crate) mod apply;
+pub(crate) mod builder;
+pub(crate) mod changes;
+pub(crate) mod collection;
+pub(crate) mod condition;
 pub(crate) mod decode;
-mod effects;
-mod format;
-mod level;
+pub(crate) mod effects;
+pub(crate) mod format;
+pub(crate) mod level;
 pub(crate) mod limits;
-
-pub use bits::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
-pub use condition::{Compare, Condition, Deadline, DeadlineCondition, Failure, PutManyCondition, Relation, Target};
-pub use effects::{Effect, NewDeadline};
-pub use limits::{
-    DELETE_RANGE_MAX, KEY_BYTES_MAX, OP_BYTES_MAX, OP_KEYS_MAX, OUTCOME_BYTES_MAX, OpError, SCAN_PAIRS_MAX,
-    TRANSACTION_CONDITIONS_MAX, TRANSACTION_COPIED_BYTES_MAX, TRANSACTION_OPS_MAX, TRANSACTION_RANGES_MAX,
-    TRANSACTION_VALUE_BYTES_MAX, TRANSACTION_WEIGHT_MAX, VALUE_BYTES_MAX,
-};
-
-use format::FORMAT_VERSION;
-
-use crate::collection::CollectionOp;
+pub(crate) mod prefetch;
+pub(crate) mod prepare;
 
 use kv_wal::Index;
 
-use crate::decimal::Decimal;
-use crate::space::Space;
+use self::collection::CollectionOp;
+use self::condition::{Compare, Failure};
+use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::base::decimal::Decimal;
+use crate::base::space::Space;
+use crate::types::string::bit_field::{BitOperator, BitStep};
+use crate::types::string::put::{Condition, PutManyCondition};
 
 /// A mutation that all replicas apply, or a read at a fixed position in the log. It borrows its
 /// keys and values.

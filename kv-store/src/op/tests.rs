@@ -5,12 +5,21 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
+use super::condition::{Relation, Target};
 use super::format::*;
 use super::*;
-use crate::collection::{HashOp, ListOp, Score, SetOp, SortedRange, SortedSetOp};
-use crate::digest::Sum;
-use crate::pair::Version;
-use crate::settings::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
+use crate::base::limits::{
+    KEY_BYTES_MAX, OP_BYTES_MAX, OP_KEYS_MAX, OpError, SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX,
+    TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, TRANSACTION_RANGES_MAX, VALUE_BYTES_MAX,
+};
+use crate::base::score::Score;
+use crate::base::version::Version;
+use crate::storage::digest::Sum;
+use crate::types::hash::op::HashOp;
+use crate::types::list::op::ListOp;
+use crate::types::set::op::SetOp;
+use crate::types::sorted_set::{SortedRange, SortedSetOp};
+use crate::types::string::bit_field::{BitField, FieldChange, FieldOverflow};
 
 const VERSION: Version = Version { index: Index::new(300), op: 2 };
 

@@ -32,12 +32,15 @@
 use bytes::Bytes;
 use kv_wal::Index;
 
+use super::stream::StreamOutcome;
 use super::{Outcome, OutcomeError};
-use crate::collection::{Kind, Score, StreamOutcome};
-use crate::decimal::Decimal;
-use crate::op::{OP_KEYS_MAX, OUTCOME_BYTES_MAX, TRANSACTION_OPS_MAX};
-use crate::pair::{Pair, PairRef, Version};
-use crate::wire::{Counter, Reader, Sink};
+use crate::base::decimal::Decimal;
+use crate::base::kind::Kind;
+use crate::base::limits::{OP_KEYS_MAX, OUTCOME_BYTES_MAX, TRANSACTION_OPS_MAX};
+use crate::base::score::Score;
+use crate::base::version::Version;
+use crate::base::wire::{Counter, Reader, Sink};
+use crate::storage::pair::{Pair, PairRef};
 
 const TAG_DONE: u8 = 0;
 const TAG_NOT_DONE: u8 = 1;

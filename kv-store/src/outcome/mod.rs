@@ -2,13 +2,16 @@
 //! and sessions keep it for retries.
 
 mod format;
+pub(crate) mod stream;
 
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::collection::{Score, StreamOutcome};
-use crate::decimal::Decimal;
-use crate::pair::Pair;
+use self::stream::StreamOutcome;
+use crate::base::decimal::Decimal;
+use crate::base::kind::WrongType;
+use crate::base::score::Score;
+use crate::storage::pair::Pair;
 
 pub(crate) use format::item_bytes;
 
@@ -144,5 +147,11 @@ impl Outcome {
             | Outcome::Popped { .. }
             | Outcome::Transaction { .. } => false,
         }
+    }
+}
+
+impl From<WrongType> for Outcome {
+    fn from(_: WrongType) -> Outcome {
+        Outcome::WrongType
     }
 }

@@ -6,8 +6,16 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Sum;
-use crate::collection::{Aggregate, Combination, End, HashOp, ListOp, Score, SetOp, SetOperator, SortedSetOp};
-use crate::op::{Compare, Condition, Deadline, DeadlineCondition, Failure, PutManyCondition, Relation, Target};
+use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::base::ranks::End;
+use crate::base::score::Score;
+use crate::op::condition::{Compare, Failure, Relation, Target};
+use crate::types::hash::op::HashOp;
+use crate::types::list::op::ListOp;
+use crate::types::set::SetOperator;
+use crate::types::set::op::SetOp;
+use crate::types::sorted_set::{Aggregate, Combination, SortedSetOp};
+use crate::types::string::put::{Condition, PutManyCondition};
 
 /// Ops of several kinds, some of them on the same keys.
 fn ops() -> Vec<Vec<u8>> {

@@ -1,0 +1,109 @@
+//! The expiry that an op gives a key or a field, and when it does.
+//!
+//! The table says when a deadline is set, if the pair is present. No deadline counts as later than
+//! every deadline:
+//!
+//! | condition | has none | has an earlier one | has the same | has a later one |
+//! |---|---|---|---|---|
+//! | `Always` | yes | yes | yes | yes |
+//! | `IfNone` | yes | no | no | no |
+//! | `IfAny` | no | yes | yes | yes |
+//! | `IfLater` | no | yes | no | no |
+//! | `IfEarlier` | unless the new one is none | no | no | yes |
+//! | `IfAnyAndEarlier` | no | no | no | yes |
+
+use std::cmp::Ordering;
+
+/// What a put does to the deadline of its key. Deadlines are in milliseconds of the replicated
+/// clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Deadline {
+    /// The pair does not expire.
+    #[default]
+    None,
+    /// Keeps the deadline of the present pair. A key that was absent gets none.
+    Keep,
+    /// The pair expires at this time. If the time has passed already, the key is absent after the
+    /// put.
+    At(u64),
+    /// The pair expires so many milliseconds after the time of the entry, which is the replicated
+    /// clock when the op is applied. With 0, the key is absent after the put. Since
+    /// [level 2](crate::Op#levels).
+    In(u64),
+}
+
+/// When a deadline is set. The pair must be present in any case. A pair without a deadline counts
+/// as having the latest one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DeadlineCondition {
+    /// Whether or not the pair has a deadline.
+    #[default]
+    Always,
+    /// Only if it has none.
+    IfNone,
+    /// Only if it has one.
+    IfAny,
+    /// Only if the new one is later.
+    IfLater,
+    /// Only if the new one is earlier.
+    IfEarlier,
+    /// Only if it has one, and the new one is earlier. Since [level 4](crate::Op#levels).
+    IfAnyAndEarlier,
+}
+
+/// The table above.
+pub(crate) fn deadline_condition_holds(condition: DeadlineCondition, before: Option<u64>, new: Option<u64>) -> bool {
+    match condition {
+        DeadlineCondition::Always => true,
+        DeadlineCondition::IfNone => before.is_none(),
+        DeadlineCondition::IfAny => before.is_some(),
+        DeadlineCondition::IfLater => order(new, before).is_gt(),
+        DeadlineCondition::IfEarlier => order(new, before).is_lt(),
+        DeadlineCondition::IfAnyAndEarlier => before.is_some() && order(new, before).is_lt(),
+    }
+}
+
+/// Compares two deadlines. No deadline comes last.
+fn order(a: Option<u64>, b: Option<u64>) -> Ordering {
+    (a.is_none(), a).cmp(&(b.is_none(), b))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_condition_on_every_pair_of_deadlines() {
+        use DeadlineCondition::{Always, IfAny, IfAnyAndEarlier, IfEarlier, IfLater, IfNone};
+        // The columns: the deadline before, and the new one.
+        let deadlines = [
+            (None, None),
+            (None, Some(5)),
+            (Some(5), None),
+            (Some(4), Some(5)),
+            (Some(5), Some(5)),
+            (Some(6), Some(5)),
+        ];
+        let table = [
+            (Always, [true, true, true, true, true, true]),
+            (IfNone, [true, true, false, false, false, false]),
+            (IfAny, [false, false, true, true, true, true]),
+            (IfLater, [false, false, true, true, false, false]),
+            (IfEarlier, [false, true, false, false, false, true]),
+            (IfAnyAndEarlier, [false, false, false, false, false, true]),
+        ];
+        for (condition, expected) in table {
+            assert_eq!(
+                deadlines.map(|(before, new)| deadline_condition_holds(condition, before, new)),
+                expected,
+                "{condition:?}"
+            );
+        }
+        assert!(
+            deadline_condition_holds(IfEarlier, None, Some(u64::MAX)),
+            "every deadline is earlier than no deadline"
+        );
+    }
+}

@@ -1,0 +1,20 @@
+//! Small types, limits and encodings that depend on nothing else in the crate.
+
+pub(crate) mod deadline;
+pub(crate) mod decimal;
+pub(crate) mod fields;
+pub(crate) mod integer;
+pub(crate) mod kind;
+pub(crate) mod limits;
+#[cfg(feature = "planted")]
+pub mod planted;
+#[cfg(not(feature = "planted"))]
+pub(crate) mod planted;
+pub(crate) mod ranks;
+pub(crate) mod score;
+pub(crate) mod space;
+pub(crate) mod stream_id;
+pub(crate) mod version;
+pub(crate) mod wire;
+#[cfg(test)]
+pub(crate) mod work;

@@ -1,0 +1,104 @@
+//! How the ops of collections reach their key: a packed collection is written anew, and a large one
+//! changes in place.
+
+use super::{Applying, Draft, Value, memory};
+use crate::base::kind::Kind;
+use crate::keyspace::editor::{Content, Editor};
+use crate::keyspace::results::Results;
+use crate::outcome::Outcome;
+use crate::storage::elements::Elements;
+use crate::storage::large::Collection;
+use crate::storage::packed;
+use crate::storage::pair::Body;
+
+/// About what an element counts against the memory limit, beside its bytes.
+const ELEMENT_BYTES: usize = 24;
+
+impl Applying<'_> {
+    /// Fails if the memory limit has no room for elements of these sizes in the collection of
+    /// `key`.
+    pub(crate) fn allow_growth(&self, key: &[u8], sizes: impl IntoIterator<Item = usize>) -> Result<(), Outcome> {
+        if self.limits.op_bytes.is_none() {
+            return Ok(());
+        }
+        let bytes: u64 = sizes.into_iter().map(|bytes| (bytes + ELEMENT_BYTES) as u64).sum();
+        let new_pair_bytes = if self.live(key).is_none() { memory::pair_bytes(key, 0) } else { 0 };
+        if bytes == 0 || self.may_grow_by(bytes + new_pair_bytes) { Ok(()) } else { Err(Outcome::OutOfMemory) }
+    }
+
+    /// An empty collection.
+    pub(crate) fn editor(&self, kind: Kind) -> Editor {
+        Editor::new(Content::Packed(packed::empty(kind).to_vec()), self.store.secret().clone())
+    }
+
+    pub(crate) fn editor_of(&self, collection: Collection) -> Editor {
+        Editor::new(Content::Large(collection), self.store.secret().clone())
+    }
+
+    pub(crate) fn level(&self) -> u16 {
+        self.store.level()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.store.memory_bytes()
+    }
+
+    pub(crate) fn results(&mut self) -> &mut Results {
+        &mut self.store.results
+    }
+
+    /// Changes the collection of `key`, which is empty if the key is absent. If it is empty
+    /// afterwards, the key is removed. Fails if the key has another type.
+    pub(crate) fn edit<T>(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        change: impl FnOnce(&mut Editor) -> T,
+    ) -> Result<T, Outcome> {
+        let (present, secret) = (self.live(key), self.store.secret().clone());
+        let deadline_ms = present.and_then(|pair| pair.deadline_ms);
+        if let Elements::Packed(bytes) = Elements::of(present, kind)? {
+            let mut editor = Editor::new(Content::Packed(bytes.to_vec()), secret);
+            let result = change(&mut editor);
+            if editor.is_changed {
+                self.write_collection(key, editor, deadline_ms);
+            }
+            return Ok(result);
+        }
+        let (version, mut changed) = (self.version(), None);
+        self.store.change_collection(key, |collection| {
+            let mut editor = Editor::new(Content::Large(collection), secret);
+            changed = Some((change(&mut editor), editor.is_changed, editor.elements().len()));
+            let Content::Large(collection) = editor.content else { unreachable!("it never becomes packed again") };
+            (collection, editor.is_changed.then_some(version))
+        });
+        let (result, is_changed, len) = changed.expect("the store has called the closure");
+        self.changes += u32::from(is_changed);
+        if len == 0 {
+            self.remove(key);
+        }
+        Ok(result)
+    }
+
+    /// Makes a new collection the value of `key`, without a deadline. Returns its length.
+    pub(crate) fn replace(&mut self, key: &[u8], editor: Editor) -> Result<Outcome, Outcome> {
+        let (len, size_bytes) = (editor.elements().len(), editor.elements().size_bytes());
+        if len > 0 && !self.has_memory_for(key, size_bytes as usize, 0) {
+            return Err(Outcome::OutOfMemory);
+        }
+        self.write_collection(key, editor, None);
+        Ok(Outcome::Length(len))
+    }
+
+    fn write_collection(&mut self, key: &[u8], editor: Editor, deadline_ms: Option<u64>) {
+        if editor.elements().len() == 0 {
+            self.remove(key);
+            return;
+        }
+        let value = match editor.content {
+            Content::Packed(bytes) => Value::Packed(bytes),
+            Content::Large(collection) => Value::Shared(Body::Collection(collection)),
+        };
+        self.write(key, Draft { value, deadline_ms });
+    }
+}

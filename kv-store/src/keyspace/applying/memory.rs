@@ -1,0 +1,92 @@
+//! The memory limit. It counts the stored bytes and pairs, not the memory that the allocator takes,
+//! so that all replicas refuse the same writes.
+//!
+//! Most ops add at most their own bytes, and some overhead for each key or element. These can take
+//! more:
+//!
+//! | op | takes | bound |
+//! |---|---|---|
+//! | `SetRange`, `ChangeBits`, `CombineBits` | a value of up to 16 MiB | the limit, before the value is built |
+//! | `Copy`, `CopyToSpace` | the source, once either key changes | the limit, before the copy |
+//! | `Combine`, `Select` | the members of the sources | the limit, while the result is built |
+//! | `GroupOp::Restore` | its names, for each pending entry | the limit, before the first is added |
+//! | `GroupOp::Read`, `Claim`, `ClaimIdle` | pending entries, and copies in the outcome | the size of an outcome |
+//! | pops, `Scan`, `GetRange`, `Take` | copies in the outcome | the size of an outcome |
+//! | `Append`, `HashOp::Expire`, `Insert`, range removals | a copy of a part of their own key | that key |
+//! | `Get`, then a write to that value | the old value, in the outcome | the budget |
+//! | `Transaction` | the sum of its ops | the budget, after each op; it keeps what it replaces until it ends |
+//! | `Part`, and a transaction without a memory limit | the sum of their ops | none: their author has tried them |
+
+use super::Applying;
+use crate::keyspace::eviction::BUDGET_SINCE;
+use crate::keyspace::store::Store;
+use crate::storage::pair::PAIR_OVERHEAD_BYTES;
+
+/// What the memory limit means for one entry. The default is no limit.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Limits {
+    /// An op that would grow the state beyond this size is refused.
+    pub(crate) op_bytes: Option<u64>,
+    /// A transaction that reaches more is undone.
+    pub(crate) budget_bytes: Option<u64>,
+    /// An entry that ends above this size evicts.
+    pub(crate) evicts_above_bytes: Option<u64>,
+}
+
+impl Limits {
+    pub(crate) fn of(store: &Store) -> Limits {
+        if let limit @ Some(_) = store.trial_limit_bytes {
+            return Limits { op_bytes: limit, budget_bytes: limit, evicts_above_bytes: None };
+        }
+        let ceiling_bytes = store.memory_ceiling_bytes();
+        if ceiling_bytes.is_none() || store.level() < BUDGET_SINCE {
+            return Limits { op_bytes: ceiling_bytes, ..Limits::default() };
+        }
+        let (budget_bytes, evicts_above_bytes) =
+            (store.entry_budget_bytes(), ceiling_bytes.filter(|_| store.writes_evict()));
+        Limits { op_bytes: evicts_above_bytes.and(budget_bytes).or(ceiling_bytes), budget_bytes, evicts_above_bytes }
+    }
+}
+
+impl Applying<'_> {
+    /// Whether the transaction has more than its budget: in the state, and in the large values that
+    /// only its outcomes still have.
+    pub(crate) fn exceeds_budget(&self) -> bool {
+        let kept_bytes = self.shared_bytes.min(self.copied_bytes) as u64;
+        self.limits.budget_bytes.is_some_and(|budget| self.store.memory_bytes() + kept_bytes > budget)
+    }
+
+    /// The limit refuses any value for `key` that is larger than this.
+    pub(crate) fn room_for(&self, key: &[u8]) -> u64 {
+        let free_bytes = |limit: u64| limit.saturating_sub(self.store.memory_bytes());
+        self.limits.op_bytes.map_or(u64::MAX, |limit| free_bytes(limit).saturating_add(self.stored_bytes(key)))
+    }
+
+    /// Whether the state stays within the limit if it grows by this many bytes.
+    pub(crate) fn may_grow_by(&self, more_bytes: u64) -> bool {
+        let grown = self.store.memory_bytes().saturating_add(more_bytes);
+        self.limits.op_bytes.is_none_or(|limit| grown <= limit)
+    }
+
+    /// Whether the limit allows a value of this length for `key`, if `freed_bytes` become free at
+    /// the same time. A write that does not grow the state is always allowed.
+    pub(crate) fn has_memory_for(&self, key: &[u8], value_bytes: usize, freed_bytes: u64) -> bool {
+        if self.limits.op_bytes.is_none() {
+            return true;
+        }
+        let new = pair_bytes(key, value_bytes);
+        // The stored pair is replaced, so its bytes become free, even if it has expired.
+        let old = freed_bytes + self.stored_bytes(key);
+        new <= old || self.may_grow_by(new - old)
+    }
+
+    /// The size of the stored pair of `key` that counts against the limit.
+    pub(crate) fn stored_bytes(&self, key: &[u8]) -> u64 {
+        self.store.state.tree.get(key).map_or(0, |pair| pair_bytes(key, pair.size_bytes() as usize))
+    }
+}
+
+/// The size of a pair that counts against the limit.
+pub(crate) fn pair_bytes(key: &[u8], value_bytes: usize) -> u64 {
+    (key.len() + value_bytes) as u64 + PAIR_OVERHEAD_BYTES
+}

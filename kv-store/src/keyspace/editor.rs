@@ -1,0 +1,283 @@
+//! Changes the elements of a collection, and turns it into the large form when it outgrows the
+//! packed one.
+//!
+//! The order of a large list is that of its *labels*. A push takes the next label at its end, and
+//! an insertion the one halfway between its neighbours. If none is free, more and more neighbours
+//! get new labels, until their range has room again.
+
+use std::ops::Range;
+
+use crate::base::integer::parse_integer;
+use crate::base::kind::Kind;
+use crate::base::score::Score;
+use crate::outcome::Outcome;
+use crate::storage::digest::Secret;
+use crate::storage::elements::Elements;
+use crate::storage::large::{Collection, CollectionBuilder, ELEMENT_OVERHEAD_BYTES, NAME_HASH_BYTES, name_key};
+use crate::storage::packed;
+
+const FIRST_LABEL: u64 = 1 << 63;
+/// The distance between the labels of pushed elements. Tests reach the end of a gap sooner.
+const LABEL_STEP: u64 = if cfg!(test) { 4 } else { 1 << 16 };
+/// Most bytes for the two lengths of a packed element.
+const LENGTHS_BYTES_MAX: usize = 4;
+
+/// Members that count more than this in the large form cannot be packed.
+const ALWAYS_LARGE_BYTES: u64 = 2 * packed::BYTES_MAX as u64 + packed::COUNT_MAX * large_bytes(b"", true);
+
+/// An owned collection.
+pub(crate) enum Content {
+    Packed(Vec<u8>),
+    Large(Collection),
+}
+
+pub(crate) struct Editor {
+    pub(crate) content: Content,
+    pub(crate) is_changed: bool,
+    secret: Secret,
+}
+
+impl Editor {
+    pub(crate) fn new(content: Content, secret: Secret) -> Editor {
+        Editor { content, is_changed: false, secret }
+    }
+
+    pub(crate) fn elements(&self) -> Elements<'_> {
+        match &self.content {
+            Content::Packed(bytes) => Elements::Packed(bytes),
+            Content::Large(collection) => Elements::Large(collection),
+        }
+    }
+
+    /// Fills an empty set or sorted set with distinct members. Only the latter has scores. It stops
+    /// as soon as the result is certain to exceed `room_bytes`.
+    pub(crate) fn filled<'m>(
+        mut self,
+        members: impl Iterator<Item = (&'m [u8], Option<Score>)>,
+        room_bytes: u64,
+    ) -> Result<Editor, Outcome> {
+        let mut left_bytes = room_bytes.max(ALWAYS_LARGE_BYTES);
+        let fitting = members.map(|(member, score)| {
+            left_bytes = left_bytes.checked_sub(large_bytes(member, score.is_some()))?;
+            Some((member, score))
+        });
+        let members: Vec<_> = fitting.collect::<Option<_>>().ok_or(Outcome::OutOfMemory)?;
+        if members.len() as u64 <= packed::COUNT_MAX {
+            for (member, score) in members {
+                match score {
+                    Some(score) => self.put_score(member, None, score),
+                    None => _ = self.put(member, b""),
+                }
+            }
+            return Ok(self);
+        }
+        let key =
+            |(member, score): (_, Option<Score>)| score.map_or_else(|| name_key(member), |score| score.key(member));
+        let mut keys: Vec<_> = members.into_iter().map(key).collect();
+        // The members of each source come in order, and this sort merges such runs.
+        keys.sort();
+        let mut builder = CollectionBuilder::new(self.elements().kind(), &self.secret);
+        assert!(keys.into_iter().all(|key| builder.push(&key, b"", None)), "the members are distinct");
+        let content = Content::Large(builder.finish().expect("the members are distinct"));
+        Ok(Editor { content, is_changed: true, ..self })
+    }
+
+    /// Sets a field, or adds a member of a set. Returns whether it is new.
+    pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
+        let before = self.elements().len();
+        self.make_room(name.len() + value.len(), |elements| elements.find(name).is_none());
+        match &mut self.content {
+            Content::Packed(bytes) => {
+                let ranks = match packed::entries(bytes).position(|entry| entry.0 == name) {
+                    Some(rank) => rank as u64..rank as u64 + 1,
+                    None => rank_among_integers(bytes, name).map_or(before..before, |rank| rank..rank),
+                };
+                packed::splice(bytes, ranks, Some((name, value)));
+            }
+            Content::Large(collection) => collection.insert(&name_key(name), value),
+        }
+        self.elements().len() > before
+    }
+
+    /// Sets the score of a member, which has the score `before` if it is present.
+    pub(crate) fn put_score(&mut self, member: &[u8], before: Option<Score>, score: Score) {
+        match (&mut self.content, before) {
+            (Content::Large(collection), Some(before)) => {
+                self.is_changed = true;
+                return collection.change_score(member, before, score);
+            }
+            (Content::Packed(_), Some(_)) => _ = self.remove(member),
+            (_, None) => {}
+        }
+        let key = score.key(member);
+        self.make_room(key.len(), |_| true);
+        match &mut self.content {
+            Content::Packed(bytes) => {
+                let rank = Elements::Packed(bytes).rank(&key);
+                packed::splice(bytes, rank..rank, Some((&key, b"")));
+            }
+            Content::Large(collection) => collection.insert(&key, b""),
+        }
+    }
+
+    /// Removes a field or member. Returns whether it was present.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        let Some(found) = self.elements().find(name) else { return false };
+        let scored = (self.elements().kind() == Kind::SortedSet).then(|| [found, name].concat());
+        match &mut self.content {
+            Content::Packed(bytes) => {
+                let key = scored.as_deref().unwrap_or(name);
+                let rank = packed::entries(bytes).take_while(|entry| entry.0 != key).count() as u64;
+                packed::splice(bytes, rank..rank + 1, None);
+            }
+            Content::Large(collection) => collection.remove(&scored.unwrap_or_else(|| name_key(name))),
+        }
+        self.is_changed = true;
+        true
+    }
+
+    /// Removes the elements of these ranks, which must exist.
+    pub(crate) fn remove_ranks(&mut self, ranks: Range<u64>) {
+        self.is_changed |= !ranks.is_empty();
+        match &mut self.content {
+            _ if ranks.is_empty() => {}
+            Content::Packed(bytes) => packed::splice(bytes, ranks, None),
+            Content::Large(collection) if ranks.end - ranks.start > collection.elements().total().count / 2 => {
+                *collection = collection.without(ranks, &self.secret);
+            }
+            Content::Large(collection) => {
+                for _ in ranks.clone() {
+                    let key = collection.elements().nth(ranks.start).expect("the rank exists").0.to_vec();
+                    collection.remove(&key);
+                }
+            }
+        }
+    }
+
+    /// Replaces the element of a list at this rank, which must exist.
+    pub(crate) fn replace_at(&mut self, rank: u64, value: &[u8]) {
+        self.make_room(value.len(), |_| false);
+        match &mut self.content {
+            Content::Packed(bytes) => packed::splice(bytes, rank..rank + 1, Some((b"", value))),
+            Content::Large(list) => list.insert(&label(list, rank).expect("the rank exists").to_be_bytes(), value),
+        }
+    }
+
+    /// Inserts into a list, so that `rank` elements are before the new one.
+    pub(crate) fn insert_at(&mut self, rank: u64, value: &[u8]) {
+        self.make_room(value.len(), |_| true);
+        let list = match &mut self.content {
+            Content::Packed(bytes) => return packed::splice(bytes, rank..rank, Some((b"", value))),
+            Content::Large(list) => list,
+        };
+        let free = match (rank.checked_sub(1).and_then(|before| label(list, before)), label(list, rank)) {
+            (None, None) => Some(FIRST_LABEL),
+            (Some(last), None) => last.checked_add(LABEL_STEP),
+            (None, Some(first)) => first.checked_sub(LABEL_STEP),
+            (Some(before), Some(after)) => Some(before.midpoint(after)).filter(|between| *between > before),
+        };
+        match free {
+            Some(free) => list.insert(&free.to_be_bytes(), value),
+            None => insert_with_new_labels(list, rank, value),
+        }
+    }
+
+    /// The large form, for a change that only it can hold.
+    pub(crate) fn large(&mut self) -> &mut Collection {
+        self.make_room(packed::BYTES_MAX, |_| true);
+        let Content::Large(collection) = &mut self.content else { unreachable!("it has outgrown the packed form") };
+        collection
+    }
+
+    /// Begins a change that may add so many bytes, and an element if `adds` says so.
+    fn make_room(&mut self, more_bytes: usize, adds: impl FnOnce(Elements<'_>) -> bool) {
+        self.is_changed = true;
+        let Content::Packed(bytes) = &self.content else { return };
+        let is_full = packed::count(bytes) == packed::COUNT_MAX && adds(Elements::Packed(bytes));
+        if !is_full && bytes.len() + more_bytes + LENGTHS_BYTES_MAX <= packed::BYTES_MAX {
+            return;
+        }
+        let mut large = Collection::new(packed::kind(bytes), &self.secret);
+        for (rank, (key, value)) in (0..).zip(packed::entries(bytes)) {
+            match large.kind() {
+                Kind::List => large.insert(&(FIRST_LABEL + rank * LABEL_STEP).to_be_bytes(), value),
+                Kind::SortedSet | Kind::Stream => large.insert(key, value),
+                Kind::String | Kind::Hash | Kind::Set => large.insert(&name_key(key), value),
+            }
+        }
+        self.content = Content::Large(large);
+    }
+}
+
+/// What a member counts against the memory limit in the large form. One with a score is in two
+/// trees.
+const fn large_bytes(member: &[u8], has_score: bool) -> u64 {
+    let named_bytes = (NAME_HASH_BYTES + member.len()) as u64 + ELEMENT_OVERHEAD_BYTES;
+    let scored_bytes = (2 * Score::BYTES + member.len()) as u64 + ELEMENT_OVERHEAD_BYTES;
+    if has_score { named_bytes + scored_bytes } else { named_bytes }
+}
+
+/// The place of a new member in a packed set, if all are integers.
+fn rank_among_integers(bytes: &[u8], member: &[u8]) -> Option<u64> {
+    let new = parse_integer(member).filter(|_| packed::kind(bytes) == Kind::Set)?;
+    packed::entries(bytes).map(|(other, _)| parse_integer(other).map(|other| u64::from(other < new))).sum()
+}
+
+fn label(list: &Collection, rank: u64) -> Option<u64> {
+    let (key, _) = list.elements().nth(rank)?;
+    Some(u64::from_be_bytes(key.try_into().expect("the key of a list's element is its label")))
+}
+
+fn insert_with_new_labels(list: &mut Collection, rank: u64, value: &[u8]) {
+    let len = list.elements().total().count;
+    // The wider the range, the more room it must have. So the same elements are not moved again
+    // soon.
+    let room = |reach: u64| {
+        let ranks = rank.saturating_sub(reach)..(rank + reach).min(len);
+        let count = ranks.end - ranks.start + 1;
+        let (before, after) = (ranks.start.checked_sub(1).and_then(|at| label(list, at)), label(list, ranks.end));
+        let span = (count + 1).checked_mul(LABEL_STEP)?;
+        let (from, to) = match (before, after) {
+            (Some(before), Some(after)) => (before, after),
+            (Some(before), None) => (before, before.checked_add(span)?),
+            (None, Some(after)) => (after.checked_sub(span)?, after),
+            (None, None) => (FIRST_LABEL - span / 2, FIRST_LABEL + span / 2),
+        };
+        let step = (to - from) / (count + 1);
+        (step >= reach.isqrt().clamp(2, LABEL_STEP)).then_some((ranks, from, step))
+    };
+    let (ranks, from, step) =
+        (0..u64::BITS - 1).find_map(|bit| room(1 << bit)).expect("all labels have room for a list");
+    let moved = list.elements().range_of_ranks(ranks.clone()).map(|(key, pair)| (key.to_vec(), pair.value_bytes()));
+    let (keys, mut values): (Vec<_>, Vec<_>) = moved.unzip();
+    keys.iter().for_each(|key| list.remove(key));
+    values.insert((rank - ranks.start) as usize, value.to_vec().into());
+    (1..).zip(values).for_each(|(place, value)| list.insert(&(from + place * step).to_be_bytes(), &value));
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_list_keeps_its_order_wherever_labels_run_out(
+            first in prop_oneof![Just(0), Just(FIRST_LABEL), Just(u64::MAX - 5)],
+            places in proptest::collection::vec(prop_oneof![Just(0), Just(1), Just(7), Just(u64::MAX), any::<u64>()], 0..200),
+        ) {
+            let secret = Secret::new([1; 32]);
+            let mut list = Collection::new(Kind::List, &secret);
+            list.insert(&first.to_be_bytes(), b"first");
+            let (mut editor, mut twin) = (Editor::new(Content::Large(list), secret), vec![b"first".to_vec()]);
+            for (number, place) in places.into_iter().enumerate() {
+                let len = twin.len() as u64;
+                let rank = if place == u64::MAX { len } else { place % (len + 1) };
+                editor.insert_at(rank, &number.to_be_bytes());
+                twin.insert(rank as usize, number.to_be_bytes().to_vec());
+            }
+            prop_assert!(editor.elements().range(0..u64::MAX).map(|(_, value)| value).eq(twin.iter().map(Vec::as_slice)));
+        }
+    }
+}

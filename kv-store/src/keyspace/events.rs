@@ -1,0 +1,336 @@
+//! Events: what apply has changed, recorded while it happens.
+//!
+//! They are packed into one buffer, so that recording allocates nothing. Only large values are kept
+//! as handles beside it. Events exist only in memory.
+//!
+//! ```text
+//! event := kind:u8  space:u32  [key length:u32  key  side  side]
+//! side  := kind:u8  [index:u64  op:u32  created:u64  deadline:u64  [length:u32  value]]
+//! ```
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_wal::Index;
+
+use super::message::Message;
+use super::read_view::ReadView;
+use crate::base::kind::Kind;
+use crate::base::space::Space;
+use crate::base::version::Version;
+use crate::base::wire::Reader;
+use crate::storage::chunks::CHUNKED_BYTES_MIN;
+use crate::storage::pair::{Pair, PairRef};
+
+const CHANGED: u8 = 0;
+const UNLISTED_REMOVED: u8 = 1;
+const UNLISTED_ADDED: u8 = 2;
+
+const ABSENT: u8 = 0;
+const OMITTED: u8 = 1;
+const INLINE: u8 = 2;
+const HANDLE: u8 = 3;
+/// This plus its kind stands for a collection. Its elements are not recorded.
+const COLLECTION: u8 = 3;
+
+/// A change that apply has made. See [`Events`].
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Event<'a> {
+    /// A key was written or removed, or has expired.
+    Changed {
+        /// Its space.
+        space: Space,
+        /// The key.
+        key: &'a [u8],
+        /// Its pair before the change.
+        old: Recorded<'a>,
+        /// Its pair after the change.
+        new: Recorded<'a>,
+    },
+    /// Any key of this space may have changed: they were too many to list.
+    Unlisted {
+        /// The space.
+        space: Space,
+        /// Whether they were added. Otherwise they were removed, or have expired.
+        are_added: bool,
+    },
+}
+
+/// One side of a change.
+#[derive(Clone, Copy, Debug)]
+pub struct Recorded<'a>(Side<'a>);
+
+#[derive(Clone, Copy, Debug)]
+enum Side<'a> {
+    Absent,
+    Omitted,
+    Inline(PairRef<'a>),
+    Handle(PairRef<'a>, &'a Bytes),
+}
+
+impl Recorded<'_> {
+    /// Whether the key was absent.
+    pub fn is_absent(&self) -> bool {
+        matches!(self.0, Side::Absent)
+    }
+
+    /// The pair; `None` if the key was absent, or if its pair was not kept.
+    pub fn to_pair(&self) -> Option<Pair> {
+        match self.0 {
+            Side::Absent | Side::Omitted => None,
+            Side::Inline(pair) => Some(pair.to_pair()),
+            Side::Handle(pair, value) => Some(Pair { value: value.clone(), ..pair.to_pair() }),
+        }
+    }
+}
+
+/// A list of events, in the order in which they happened. A key may have several in one entry:
+/// then the first has its pair before the entry, and the last that after it. An undone transaction
+/// has none.
+///
+/// ```
+/// use kv_store::{Event, Index, Op, Store};
+///
+/// let mut store = Store::new([7; 32]);
+/// store.record_events(1 << 20, Default::default());
+/// store.apply(Index::new(1), 0, &Op::Append { key: b"k", value: b"v" }.encode()?);
+///
+/// let events = store.events_mut().expect("it records");
+/// let Some(Event::Changed { key, old, new, .. }) = events.iter().next() else { unreachable!() };
+/// assert_eq!((key, old.is_absent()), (&b"k"[..], true));
+/// assert_eq!(new.to_pair().unwrap().value, "v");
+/// events.clear();
+/// # Ok::<(), kv_store::OpError>(())
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct Events {
+    packed: Vec<u8>,
+    /// One for each side with a handle, in their order. `None` once it is forgotten.
+    large: Vec<Option<Bytes>>,
+    large_bytes: usize,
+}
+
+/// A place between two events of a list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EventsPosition {
+    packed: usize,
+    large: usize,
+}
+
+impl Events {
+    /// An empty list with room for this many [`bytes`](Events::bytes).
+    pub fn with_capacity(bytes: usize) -> Events {
+        Events { packed: Vec::with_capacity(bytes), ..Events::default() }
+    }
+
+    /// Whether it has no events.
+    pub fn is_empty(&self) -> bool {
+        self.packed.is_empty()
+    }
+
+    /// Its size, without large values.
+    pub fn bytes(&self) -> usize {
+        self.packed.len() + self.large.len() * size_of::<Bytes>()
+    }
+
+    /// The size of its large values, which it may share with the store.
+    pub fn large_bytes(&self) -> usize {
+        self.large_bytes
+    }
+
+    /// The place after the last event.
+    pub fn end(&self) -> EventsPosition {
+        EventsPosition { packed: self.packed.len(), large: self.large.len() }
+    }
+
+    /// All events.
+    pub fn iter(&self) -> impl Iterator<Item = Event<'_>> {
+        self.between(EventsPosition::default(), self.end())
+    }
+
+    /// The events between two places that [`end`](Events::end) has returned.
+    ///
+    /// # Panics
+    ///
+    /// If they are not places of this list.
+    pub fn between(&self, from: EventsPosition, to: EventsPosition) -> impl Iterator<Item = Event<'_>> {
+        let mut reader = Reader::new(&self.packed[from.packed..to.packed]);
+        let mut large = self.large[from.large..].iter();
+        std::iter::from_fn(move || {
+            let (kind, space) = (reader.u8()?, Space::new(reader.u32()?));
+            if kind != CHANGED {
+                return Some(Event::Unlisted { space, are_added: kind == UNLISTED_ADDED });
+            }
+            let key = read_bytes(&mut reader)?;
+            let (old, new) = (read_side(&mut reader, &mut large)?, read_side(&mut reader, &mut large)?);
+            Some(Event::Changed { space, key, old: Recorded(old), new: Recorded(new) })
+        })
+    }
+
+    /// Moves all events of `other` to the end of this list.
+    pub fn append(&mut self, other: &mut Events) {
+        self.packed.extend_from_slice(&other.packed);
+        self.large.append(&mut other.large);
+        self.large_bytes += other.large_bytes;
+        other.clear();
+    }
+
+    /// Removes all events.
+    pub fn clear(&mut self) {
+        const KEPT_BYTES_MAX: usize = 64 << 10;
+        self.truncate(EventsPosition::default());
+        self.large_bytes = 0;
+        if self.packed.capacity() > KEPT_BYTES_MAX {
+            *self = Events::default();
+        }
+    }
+
+    /// Releases the memory that it does not use.
+    pub fn shrink_to_fit(&mut self) {
+        if self.packed.capacity() > self.packed.len() + self.packed.len() / 8 {
+            self.packed = self.packed.clone();
+        }
+    }
+
+    /// Releases the large values. Their events stay, without these pairs.
+    pub fn forget_large_values(&mut self) {
+        self.large.fill(None);
+        self.large_bytes = 0;
+    }
+
+    fn truncate(&mut self, end: EventsPosition) {
+        self.packed.truncate(end.packed);
+        self.large_bytes -= self.large.drain(end.large..).flatten().map(|value| value.len()).sum::<usize>();
+    }
+
+    fn put_head(&mut self, kind: u8, space: Space) {
+        self.packed.push(kind);
+        self.packed.extend(space.get().to_le_bytes());
+    }
+
+    fn put_bytes(&mut self, bytes: &[u8]) {
+        self.packed.extend((bytes.len() as u32).to_le_bytes());
+        self.packed.extend_from_slice(bytes);
+    }
+
+    fn put_pair(&mut self, pair: &PairRef<'_>) {
+        let is_large = pair.value.len() >= CHUNKED_BYTES_MIN;
+        let mut head = match pair.kind() {
+            Kind::String => [if is_large { HANDLE } else { INLINE }; 29],
+            kind => [COLLECTION + kind as u8; 29],
+        };
+        head[1..9].copy_from_slice(&pair.version.index.get().to_le_bytes());
+        head[9..13].copy_from_slice(&pair.version.op.to_le_bytes());
+        head[13..21].copy_from_slice(&pair.created.get().to_le_bytes());
+        head[21..].copy_from_slice(&pair.deadline_ms.unwrap_or(0).to_le_bytes());
+        self.packed.extend_from_slice(&head);
+        if is_large {
+            self.large.push(Some(pair.value_bytes()));
+            self.large_bytes += pair.value.len();
+        } else {
+            self.put_bytes(pair.value);
+        }
+    }
+}
+
+fn read_bytes<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+    let length = reader.u32()?;
+    reader.bytes(length as usize)
+}
+
+fn read_side<'a>(reader: &mut Reader<'a>, large: &mut impl Iterator<Item = &'a Option<Bytes>>) -> Option<Side<'a>> {
+    let kind = match reader.u8()? {
+        ABSENT => return Some(Side::Absent),
+        OMITTED => return Some(Side::Omitted),
+        kind => kind,
+    };
+    let version = Version { index: Index::new(reader.u64()?), op: reader.u32()? };
+    let (created, deadline_ms) = (Index::new(reader.u64()?), Some(reader.u64()?).filter(|ms| *ms > 0));
+    let pair = |value| PairRef::new(value, version, created, deadline_ms);
+    Some(match kind {
+        INLINE => Side::Inline(pair(read_bytes(reader)?)),
+        HANDLE => large.next()?.as_ref().map_or(Side::Omitted, |value| Side::Handle(pair(b""), value)),
+        _ => Side::Inline(pair(read_bytes(reader)?).with_kind(Kind::of_byte(kind - COLLECTION)?)),
+    })
+}
+
+/// The events of a store, and what it keeps in them.
+#[derive(Debug)]
+pub(crate) struct Recorder {
+    pub(crate) events: Events,
+    pub(crate) messages: Vec<Message>,
+    /// Beyond this size, events have no values, and those of a whole space are not listed.
+    pub(crate) bytes_max: usize,
+    /// The prefixes of the keys whose large values are kept even if that costs a copy.
+    pub(crate) watched: Arc<[(Space, Bytes)]>,
+    /// The watched keys whose large value this entry has kept, each with the start of that event.
+    pending: BTreeMap<(Space, Bytes), usize>,
+    /// The size of the spaces whose keys this entry has listed.
+    pub(crate) listed_bytes: u64,
+}
+
+impl Recorder {
+    pub(crate) fn new(events: Events, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) -> Recorder {
+        Recorder { events, messages: Vec::new(), bytes_max, watched, pending: BTreeMap::new(), listed_bytes: 0 }
+    }
+
+    /// Whether this many more bytes fit.
+    pub(crate) fn has_room(&self, bytes: u64) -> bool {
+        (self.events.bytes() as u64).saturating_add(bytes) <= self.bytes_max as u64
+    }
+
+    pub(crate) fn changed(&mut self, space: Space, key: &[u8], old: Option<PairRef<'_>>, new: Option<PairRef<'_>>) {
+        match old.zip(new) {
+            Some((old, new)) if old.chunks().is_some() && std::ptr::eq(old.value, new.value) => {
+                self.changed_in_place(space, key, || old);
+            }
+            _ => self.put(space, key, [old, new].map(|pair| pair.map_or(Side::Absent, Side::Inline))),
+        }
+    }
+
+    /// A large value is about to change, or gets another deadline. A handle to it would make the
+    /// next write copy it. So there is only one for a watched key, and only once in an entry.
+    pub(crate) fn changed_in_place<'a>(&mut self, space: Space, key: &[u8], old: impl FnOnce() -> PairRef<'a>) {
+        let is_watched = self.watched.iter().any(|watched| watched.0 == space && key.starts_with(&watched.1));
+        if is_watched && let Entry::Vacant(pending) = self.pending.entry((space, Bytes::copy_from_slice(key))) {
+            pending.insert(self.events.packed.len());
+            self.put(space, key, [Side::Inline(old()), Side::Omitted]);
+        } else {
+            self.put(space, key, [Side::Omitted; 2]);
+        }
+    }
+
+    /// Adds the final pairs of the watched keys that the entry has changed in place.
+    pub(crate) fn finish_entry(&mut self, state: &ReadView) {
+        self.listed_bytes = 0;
+        while let Some(((space, key), _)) = self.pending.pop_first() {
+            self.put(space, &key, [Side::Omitted, state.get_in(space, &key).map_or(Side::Absent, Side::Inline)]);
+        }
+    }
+
+    /// Drops the events after `end`.
+    pub(crate) fn undo(&mut self, end: EventsPosition) {
+        self.pending.retain(|_, start| *start < end.packed);
+        self.events.truncate(end);
+    }
+
+    fn put(&mut self, space: Space, key: &[u8], sides: [Side<'_>; 2]) {
+        let has_room = self.has_room(0) && self.events.large_bytes / 2 <= self.bytes_max;
+        self.events.put_head(CHANGED, space);
+        self.events.put_bytes(key);
+        for side in sides {
+            match side {
+                Side::Absent => self.events.packed.push(ABSENT),
+                Side::Inline(pair) if has_room => self.events.put_pair(&pair),
+                _ => self.events.packed.push(OMITTED),
+            }
+        }
+    }
+
+    pub(crate) fn unlisted(&mut self, space: Space, are_added: bool) {
+        self.events.put_head(if are_added { UNLISTED_ADDED } else { UNLISTED_REMOVED }, space);
+    }
+}

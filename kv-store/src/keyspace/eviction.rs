@@ -1,0 +1,202 @@
+//! Eviction: which keys may be removed at the memory limit.
+//!
+//! The store does not see reads, so the program chooses: it samples
+//! [candidates](Store::eviction_candidates), ranks them, and logs its choice as
+//! [`Op::Evict`](crate::Op::Evict). Until then, writes may exceed the limit up to a
+//! [ceiling](Store::memory_ceiling_bytes). Above it, a write [evicts](Store::writes_evict) random
+//! keys by itself.
+
+use super::store::Store;
+use crate::base::ranks::split_mix;
+use crate::base::space::Space;
+use crate::storage::expiry::Expiry;
+use crate::storage::pair::PairRef;
+
+/// The name of the [setting](crate::Op::SetSetting) whose value is the
+/// [name](EvictionPolicy::name) of the policy.
+pub const EVICTION_SETTING: &[u8] = b"maxmemory-policy";
+
+const EVICTION_SINCE: u16 = 4;
+/// Writes may exceed the limit by this share of it, or by these bytes if that is more. Both are
+/// part of the state machine.
+const HEADROOM_DIVISOR: u64 = 8;
+const HEADROOM_BYTES_MIN: u64 = 32 << 20;
+/// Since this level an entry has a budget, and writes evict above the ceiling.
+pub(crate) const BUDGET_SINCE: u16 = 5;
+/// An entry may exceed the ceiling by this share of the limit, or by these bytes if that is more.
+/// Both are part of the state machine.
+const SLACK_DIVISOR: u64 = 4;
+const SLACK_BYTES_MIN: u64 = 64 << 20;
+
+/// Which keys are removed at the memory limit, as in Redis.
+///
+/// ```
+/// use kv_store::{EVICTION_SETTING, EvictionPolicy, Index, Op, Store};
+///
+/// let mut store = Store::new([7; 32]);
+/// store.set_level(Store::LEVEL_MAX);
+/// let policy = Some(EvictionPolicy::AllKeysRandom.name().as_bytes());
+/// store.apply(Index::new(1), 0, &Op::SetSetting { name: EVICTION_SETTING, value: policy, is_rule: false }.encode()?);
+/// store.apply(Index::new(2), 0, &Op::SetMemoryLimit { bytes: Some(1) }.encode()?);
+/// store.apply(Index::new(3), 0, &Op::Append { key: b"k", value: b"v" }.encode()?);
+/// assert!(store.excess_bytes() > 0);
+///
+/// let (space, key, pair) = store.eviction_candidates(1, 99).next().expect("there is a key");
+/// let evict = Op::Evict { keys: vec![(key, pair.version)] }.in_space(space).encode()?;
+/// store.apply(Index::new(4), 0, &evict);
+/// assert_eq!((store.excess_bytes(), store.evicted_count()), (0, 1));
+/// # Ok::<(), kv_store::OpError>(())
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EvictionPolicy {
+    /// None: writes that need more memory are refused.
+    #[default]
+    NoEviction,
+    /// The least recently used keys.
+    AllKeysLru,
+    /// The least frequently used keys.
+    AllKeysLfu,
+    /// Any keys.
+    AllKeysRandom,
+    /// The least recently used keys that have a deadline.
+    VolatileLru,
+    /// The least frequently used keys that have a deadline.
+    VolatileLfu,
+    /// Any keys that have a deadline.
+    VolatileRandom,
+    /// The keys with the earliest deadlines.
+    VolatileTtl,
+}
+
+impl EvictionPolicy {
+    /// All policies, in the order in which Redis lists them.
+    pub const ALL: &[EvictionPolicy] = &[
+        Self::VolatileLru,
+        Self::VolatileLfu,
+        Self::VolatileRandom,
+        Self::VolatileTtl,
+        Self::AllKeysLru,
+        Self::AllKeysLfu,
+        Self::AllKeysRandom,
+        Self::NoEviction,
+    ];
+
+    /// Its name in Redis, such as `allkeys-lru`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NoEviction => "noeviction",
+            Self::AllKeysLru => "allkeys-lru",
+            Self::AllKeysLfu => "allkeys-lfu",
+            Self::AllKeysRandom => "allkeys-random",
+            Self::VolatileLru => "volatile-lru",
+            Self::VolatileLfu => "volatile-lfu",
+            Self::VolatileRandom => "volatile-random",
+            Self::VolatileTtl => "volatile-ttl",
+        }
+    }
+
+    /// The policy with this name, in any letter case.
+    pub fn of_name(name: &[u8]) -> Option<EvictionPolicy> {
+        Self::ALL.iter().copied().find(|policy| policy.name().as_bytes().eq_ignore_ascii_case(name))
+    }
+
+    /// Whether it evicts only keys with a deadline.
+    pub fn is_volatile(self) -> bool {
+        matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
+    }
+
+    pub(crate) fn may_evict(self, pair: &PairRef<'_>) -> bool {
+        self != Self::NoEviction && (!self.is_volatile() || pair.deadline_ms.is_some())
+    }
+}
+
+impl Store {
+    /// The policy in force. Below feature level 4 the setting has no effect.
+    pub fn eviction_policy(&self) -> EvictionPolicy {
+        let name = self.setting(EVICTION_SETTING).filter(|_| self.level() >= EVICTION_SINCE);
+        name.and_then(|name| EvictionPolicy::of_name(name)).unwrap_or_default()
+    }
+
+    /// The size above which writes that need more memory are refused, or
+    /// [evict](Store::writes_evict). It is the memory limit. If the policy has keys to evict, it is
+    /// an eighth more, and at least 32 MiB more.
+    pub fn memory_ceiling_bytes(&self) -> Option<u64> {
+        let limit_bytes = self.memory_limit_bytes()?;
+        let headroom_bytes =
+            if self.can_evict() { (limit_bytes / HEADROOM_DIVISOR).max(HEADROOM_BYTES_MIN) } else { 0 };
+        Some(limit_bytes.saturating_add(headroom_bytes))
+    }
+
+    /// The size that the state may reach while the next entry is applied: the
+    /// [ceiling](Store::memory_ceiling_bytes) or the present size, plus a quarter of the memory
+    /// limit, and at least 64 MiB. Since [level 5](crate::Op#levels), an entry that needs more is
+    /// undone, and its outcome is [`OutOfMemory`](crate::Outcome::OutOfMemory).
+    pub fn entry_budget_bytes(&self) -> Option<u64> {
+        let slack_bytes = (self.memory_limit_bytes()? / SLACK_DIVISOR).max(SLACK_BYTES_MIN);
+        Some(self.memory_ceiling_bytes()?.max(self.memory_bytes()).saturating_add(slack_bytes))
+    }
+
+    /// Whether a write that leaves the state above the [ceiling](Store::memory_ceiling_bytes)
+    /// evicts as much as it has added, instead of being refused. That needs
+    /// [level 5](crate::Op#levels), a memory limit, and a policy that has keys to evict.
+    pub fn writes_evict(&self) -> bool {
+        self.level() >= BUDGET_SINCE && self.memory_limit_bytes().is_some() && self.can_evict()
+    }
+
+    fn can_evict(&self) -> bool {
+        let counts = |space| space != Space::SYSTEM || self.level() < BUDGET_SINCE;
+        match self.eviction_policy() {
+            EvictionPolicy::NoEviction => false,
+            policy if policy.is_volatile() => {
+                self.expiries().any(|(space, expiry)| counts(space) && expiry.count() > 0)
+            }
+            _ => true,
+        }
+    }
+
+    /// By how much the state exceeds the memory limit.
+    pub fn excess_bytes(&self) -> u64 {
+        self.memory_limit_bytes().map_or(0, |limit_bytes| self.memory_bytes().saturating_sub(limit_bytes))
+    }
+
+    /// Draws `count` keys at random from all spaces, and returns those that the policy may evict. A
+    /// key can come more than once. The same state and `seed` give the same keys in every release.
+    pub fn eviction_candidates(
+        &self,
+        count: usize,
+        mut seed: u64,
+    ) -> impl Iterator<Item = (Space, &[u8], PairRef<'_>)> {
+        let policy = self.eviction_policy();
+        let sizes: Vec<(Space, u64)> = match policy.is_volatile() {
+            true => self.expiries().map(|(space, expiry)| (space, expiry.len())).collect(),
+            false => self.spaces().map(|(space, total)| (space, total.count)).collect(),
+        };
+        // Each space with the end of its ranks among those of all.
+        let (mut ends, mut total) = (Vec::new(), 0);
+        for (space, size) in sizes.into_iter().filter(|(space, _)| *space != Space::SYSTEM) {
+            total += size;
+            ends.push((space, total));
+        }
+        (0..count).filter_map(move |_| {
+            let drawn = split_mix(&mut seed).checked_rem(total)?;
+            let (space, end) = ends[ends.partition_point(|(_, end)| *end <= drawn)];
+            let (tree, rank) = (self.tree_of(space)?, end - drawn - 1);
+            let (key, pair) = match policy.is_volatile() {
+                true => self.expiry_of(space)?.nth(rank).and_then(|key| Some((key, tree.get(key)?)))?,
+                false => tree.nth(rank)?,
+            };
+            pair.seen_at(self.clock_ms()).filter(|pair| policy.may_evict(pair)).map(|pair| (space, key, pair))
+        })
+    }
+
+    /// How many keys it has evicted. Each `Store` counts from zero, also if it comes from a
+    /// checkpoint.
+    pub fn evicted_count(&self) -> u64 {
+        self.evicted_count
+    }
+
+    fn expiries(&self) -> impl Iterator<Item = (Space, &Expiry)> {
+        [(self.state.selected, &self.expiry)].into_iter().chain(self.other_expiry.iter())
+    }
+}

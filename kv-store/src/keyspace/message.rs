@@ -1,0 +1,75 @@
+//! Messages: what apply sends to listeners. Like [events](crate::Events), they are recorded on
+//! request, exist only in memory, and are dropped with a transaction that is undone.
+
+use bytes::Bytes;
+
+use super::store::Store;
+use crate::base::space::Space;
+
+/// While a [setting](crate::Op::SetSetting) of this name exists, apply sends a [`Message::Notice`]
+/// for each change. Its value is up to the program.
+pub const NOTICES_SETTING: &[u8] = b"notify-keyspace-events";
+
+/// Something that an entry has sent.
+///
+/// ```
+/// use kv_store::{Index, Message, Op, Store};
+///
+/// let mut store = Store::new([7; 32]);
+/// store.set_level(Store::LEVEL_MAX);
+/// store.record_events(1 << 20, Default::default());
+/// store.apply(Index::new(1), 0, &Op::Publish { channel: b"news", text: b"hello", is_sharded: false }.encode()?);
+///
+/// let sent = Message::Published { channel: "news".into(), text: "hello".into(), is_sharded: false };
+/// assert_eq!(store.take_messages(), [sent]);
+/// # Ok::<(), kv_store::OpError>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Message {
+    /// That of an [`Op::Publish`](crate::Op::Publish), with its fields.
+    Published {
+        /// The channel.
+        channel: Bytes,
+        /// The message.
+        text: Bytes,
+        /// Whether it is a shard channel.
+        is_sharded: bool,
+    },
+    /// What has happened to a key: see [`NOTICES_SETTING`].
+    Notice {
+        /// The key's space.
+        space: Space,
+        /// The key.
+        key: Bytes,
+        /// The name of the event in the keyspace notifications of Redis, such as `lpush`.
+        name: &'static str,
+        /// The value that the setting had then.
+        setting: Bytes,
+    },
+}
+
+impl Store {
+    /// The messages since the last call, in order. There are some only while the store
+    /// [records events](Store::record_events), and they pile up until they are taken.
+    pub fn take_messages(&mut self) -> Vec<Message> {
+        self.recorder.as_mut().map(|recorder| std::mem::take(&mut recorder.messages)).unwrap_or_default()
+    }
+
+    pub(crate) fn send(&mut self, message: Message) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.messages.push(message);
+        }
+    }
+
+    /// The value of [`NOTICES_SETTING`], if notices are recorded.
+    pub(crate) fn notices_setting(&self) -> Option<&Bytes> {
+        self.recorder.as_ref().and_then(|_| self.setting(NOTICES_SETTING))
+    }
+
+    pub(crate) fn send_notice(&mut self, space: Space, key: &[u8], name: &'static str) {
+        if let Some(setting) = self.notices_setting() {
+            self.send(Message::Notice { space, key: Bytes::copy_from_slice(key), name, setting: setting.clone() });
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! The state, its read views, and the few ways in which it changes.
+
+pub(crate) mod applying;
+pub(crate) mod audit;
+pub mod diff;
+pub(crate) mod editor;
+pub(crate) mod events;
+pub(crate) mod eviction;
+pub(crate) mod expiring;
+pub(crate) mod message;
+pub(crate) mod mutate;
+pub(crate) mod page;
+pub(crate) mod read_view;
+pub(crate) mod results;
+pub(crate) mod settings;
+pub(crate) mod store;
+pub(crate) mod undo;

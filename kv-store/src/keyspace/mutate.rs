@@ -1,0 +1,233 @@
+//! The few ways in which pairs change. Each keeps the tree, the deadlines, the events and the undo
+//! log in step.
+//!
+//! All of them work on the selected space. Selecting another one moves its tree out of the map of
+//! spaces, so ops in space 0 never touch that map.
+
+use bytes::Bytes;
+
+use super::read_view::ReadView;
+use super::store::Store;
+use crate::base::kind::Kind;
+use crate::base::space::Space;
+use crate::base::version::Version;
+use crate::storage::chunks::Chunks;
+use crate::storage::elements::Elements;
+use crate::storage::expiry::{Due, Expiry, Subject};
+use crate::storage::large::Collection;
+use crate::storage::pair::{Body, PAIR_OVERHEAD_BYTES, Pair, PairRef};
+use crate::storage::tree::{Observe, Tree};
+
+impl Store {
+    /// Selects a space, and returns the one that was selected.
+    pub(crate) fn select(&mut self, space: Space) -> Space {
+        let before = self.state.selected;
+        if space != before {
+            self.exchange_expiry(space, before);
+            self.state.select(space);
+        }
+        before
+    }
+
+    /// Does to the deadlines what [`ReadView::exchange`] does to the pairs.
+    fn exchange_expiry(&mut self, from: Space, to: Space) {
+        let taken = self.other_expiry.replace(from, None);
+        if taken.is_some() || !self.expiry.is_empty() {
+            let expiry = std::mem::replace(&mut self.expiry, taken.unwrap_or_else(Expiry::new));
+            self.other_expiry.replace(to, (!expiry.is_empty()).then_some(expiry));
+        }
+    }
+
+    pub(crate) fn expiry_of(&self, space: Space) -> Option<&Expiry> {
+        if space == self.state.selected { Some(&self.expiry) } else { self.other_expiry.get(space) }
+    }
+
+    /// Sets the pair of `key`. A key that is present keeps its creation index.
+    pub(crate) fn overwrite(&mut self, key: &[u8], pair: PairRef<'_>) {
+        self.before_change_of(key);
+        let ReadView { selected, clock_ms, .. } = self.state;
+        self.state.is_extended |= selected != Space::ZERO || pair.is_chunked() || pair.kind() != Kind::String;
+        let mut record = self.recorder.as_mut().map(|recorder| {
+            move |old: Option<PairRef<'_>>, new: PairRef<'_>| {
+                recorder.changed(selected, key, old.and_then(|old| old.seen_at(clock_ms)), Some(new));
+            }
+        });
+        let observe = record.as_mut().map(|record| record as Observe<'_>);
+        let replaced = self.state.tree.overwrite(key, pair, clock_ms, observe);
+        let due = replaced.unwrap_or_default();
+        self.expiry.change(key, due, pair.due());
+        self.tell_if_expired(key, due);
+    }
+
+    /// Changes the value of `key`, which must be live and chunked, and gives it this version.
+    pub(crate) fn change_chunks(&mut self, key: &[u8], version: Version, change: impl FnOnce(&mut Chunks)) {
+        self.before_change_of(key);
+        if let Some(recorder) = &mut self.recorder {
+            recorder.changed_in_place(self.state.selected, key, || self.state.get(key).expect("the key is live"));
+        }
+        self.state.tree.change_body(key, |body| {
+            let Body::Chunks(mut chunks) = body else { unreachable!("the value is chunked") };
+            change(&mut chunks);
+            (Body::Chunks(chunks), Some(version))
+        });
+    }
+
+    /// Edits the value of `key`, which must be live and a large collection. `change` returns its
+    /// new version if it has changed anything.
+    pub(crate) fn change_collection(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(Collection) -> (Collection, Option<Version>),
+    ) {
+        self.before_change_of(key);
+        let stored = self.state.tree.get(key).expect("the key is live");
+        let (old, due) = (stored.metadata().with_kind(stored.kind()), stored.due());
+        let mut version = None;
+        self.state.tree.change_body(key, |body| {
+            let Body::Collection(mut collection) = body else { unreachable!("the value is a large collection") };
+            (collection, version) = change(collection);
+            (Body::Collection(collection), version)
+        });
+        let Some(mut version) = version else { return };
+        if old.kind() == Kind::Hash {
+            let stored = self.state.tree.get(key).expect("it is still stored");
+            version = stored.seen_at(self.state.clock_ms).map_or(version, |seen| seen.version);
+            self.expiry.change(key, due, stored.due());
+        }
+        if let Some(recorder) = &mut self.recorder {
+            let mut new = old;
+            new.version = version;
+            recorder.changed(self.state.selected, key, Some(old), Some(new));
+        }
+    }
+
+    /// Removes and returns the pair of `key`, even if it has expired. Also says whether it has not.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(Pair, bool)> {
+        self.before_change_of(key);
+        let stored = self.state.tree.get(key)?;
+        let (due, live) = (stored.due(), stored.seen_at(self.state.clock_ms));
+        if let (Some(recorder), Some(_)) = (&mut self.recorder, live) {
+            recorder.changed(self.state.selected, key, live, None);
+        }
+        let removed = (stored.to_pair(), live.is_some());
+        self.expiry.change(key, due, Due::default());
+        self.tell_if_expired(key, due);
+        self.state.tree.remove_present(key);
+        Some(removed)
+    }
+
+    /// Removes all pairs of the selected space.
+    pub(crate) fn clear(&mut self) {
+        self.before_change_of_all();
+        self.record_all(self.state.selected, Recording::Removed);
+        self.state.tree = Tree::new(self.state.tree.secret().cloned());
+        self.expiry = Expiry::new();
+    }
+
+    /// Exchanges the pairs of two spaces, in O(1) but for the events.
+    pub(crate) fn swap(&mut self, a: Space, b: Space) {
+        self.before_change_of_all();
+        let selected = self.select(a);
+        [a, b].into_iter().for_each(|space| self.record_all(space, Recording::Removed));
+        self.exchange_expiry(b, b);
+        self.state.exchange(b, b);
+        self.state.is_extended = true;
+        [a, b].into_iter().for_each(|space| self.record_all(space, Recording::Added));
+        self.select(selected);
+    }
+
+    /// Records an event for each live pair of a space, or one for all if they are too many.
+    fn record_all(&mut self, space: Space, recording: Recording) {
+        let (Some(recorder), Some(tree)) = (&mut self.recorder, self.state.tree_of(space)) else { return };
+        let total = tree.total();
+        let bytes = total.bytes + total.count * PAIR_OVERHEAD_BYTES;
+        if bytes > 0 && !recorder.has_room(recorder.listed_bytes + bytes) {
+            return recorder.unlisted(space, matches!(recording, Recording::Added));
+        }
+        // Expired pairs take time too, although they have no events.
+        recorder.listed_bytes += total.count;
+        for (key, pair) in tree.range(b"", None).filter(|(_, pair)| !pair.is_expired(self.state.clock_ms)) {
+            match recording {
+                Recording::Removed => recorder.changed(space, key, Some(pair), None),
+                Recording::Added => recorder.changed(space, key, None, Some(pair)),
+            }
+        }
+    }
+
+    /// Records the pairs that expire when the clock advances to `clock_ms`. They count as removed
+    /// then, even if later entries free their memory.
+    pub(crate) fn record_expiry_until(&mut self, clock_ms: u64) {
+        if self.recorder.is_none() || self.next_deadline_ms().is_none_or(|first_ms| first_ms > clock_ms) {
+            return;
+        }
+        let Store { recorder: Some(recorder), state, expiry, other_expiry, .. } = self else { return };
+        let is_due = |first: &Option<(u64, Space)>| first.is_some_and(|(first_ms, _)| first_ms <= clock_ms);
+        for (space, expiry) in [(state.selected, &*expiry)].into_iter().chain(other_expiry.iter_where(is_due)) {
+            for (_, key) in expiry.between(state.clock_ms, clock_ms).filter(|(subject, _)| *subject == Subject::Pair) {
+                if !recorder.has_room(0) {
+                    recorder.unlisted(space, false);
+                    break;
+                }
+                recorder.changed(space, key, state.get_in(space, key), None);
+            }
+        }
+    }
+
+    /// Sends the notices for a pair with these deadlines that is no longer stored, if it had
+    /// expired. Unlike its event, they wait for its removal, which has a budget.
+    fn tell_if_expired(&mut self, key: &[u8], due: Due) {
+        if due.end_ms.is_some_and(|end_ms| end_ms <= self.state.clock_ms) {
+            let by_fields = due.field_ms.is_some_and(|field_ms| Some(field_ms) <= due.end_ms);
+            let names = if by_fields { &["hexpired", "del"][..] } else { &["expired"] };
+            names.iter().for_each(|name| self.send_notice(self.state.selected, key, name));
+        }
+    }
+
+    /// The earliest deadline, and the first space that has it.
+    pub(crate) fn first_deadline(&self) -> Option<(u64, Space)> {
+        let own = self.expiry.first().map(|(deadline_ms, _)| (deadline_ms, self.state.selected));
+        own.into_iter().chain(self.other_expiry.summary()).min()
+    }
+
+    /// Removes up to `most` expired pairs and fields in order of deadline, space and key. Returns
+    /// how many.
+    pub(crate) fn remove_expired(&mut self, most: usize) -> usize {
+        let (selected, mut count) = (self.state.selected, 0);
+        while count < most
+            && let Some((_, space)) = self.first_deadline().filter(|(first_ms, _)| *first_ms <= self.state.clock_ms)
+        {
+            self.select(space);
+            let key = Bytes::copy_from_slice(self.expiry.first().expect("the space has a deadline").1);
+            if self.state.get(&key).is_some() {
+                count += self.remove_expired_fields(&key, most - count);
+            } else {
+                assert!(self.remove(&key).is_some(), "every deadline belongs to a stored pair");
+                self.expired_count += 1;
+                count += 1;
+            }
+        }
+        self.select(selected);
+        count
+    }
+
+    /// Removes up to `most` expired fields of a hash that has others. Returns how many.
+    fn remove_expired_fields(&mut self, key: &[u8], most: usize) -> usize {
+        let stored = self.state.tree.get(key).expect("the key is live");
+        let Some(Elements::Large(hash)) = stored.elements() else { unreachable!("only large hashes have deadlines") };
+        let count = hash.expired_count(self.state.clock_ms).min(most as u64);
+        assert!(count > 0, "a live pair is due only for a field");
+        let version = stored.version.after_expiry_of(count);
+        self.change_collection(key, |mut hash| {
+            hash.remove_earliest(count);
+            (hash, Some(version))
+        });
+        self.send_notice(self.state.selected, key, "hexpired");
+        count as usize
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Recording {
+    Removed,
+    Added,
+}

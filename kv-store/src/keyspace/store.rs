@@ -1,0 +1,321 @@
+//! The state machine: a map that changes only by applying log entries.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_wal::Index;
+
+use super::events::{Events, Recorder};
+use super::read_view::ReadView;
+use super::results::Results;
+use super::settings::Settings;
+use super::undo::UndoLog;
+use crate::base::space::{Space, SpaceMap};
+use crate::storage::chunks::CHUNKED_SINCE;
+use crate::storage::digest::Secret;
+use crate::storage::expiry::Expiry;
+use crate::storage::tree::Tree;
+
+/// Most expired pairs that one entry removes in addition to one for each change that its op makes
+/// (see [`Store::apply`]). The limit keeps an entry fast when many pairs expire at once.
+pub const EXPIRED_REMOVED_MAX: usize = 64;
+
+/// An ordered map from keys to pairs, changed by applying the entries of a log in order. Two stores
+/// that have the same secret and applied the same entries are equal to the last byte; compare them
+/// with [`ReadView::digest`].
+///
+/// A store dereferences to its current [`ReadView`], so all methods of a view are methods of a
+/// store. It does no I/O; use `DurableStore` to keep one on disk.
+///
+/// ```
+/// use kv_store::{Condition, Deadline, Index, Op, Outcome, Store};
+///
+/// let mut store = Store::new([7; 32]);
+/// let put = Op::Put {
+///     key: b"k",
+///     value: b"v",
+///     condition: Condition::Always,
+///     deadline: Deadline::At(1_500),
+///     want_previous: false,
+/// };
+/// assert_eq!(store.apply(Index::new(1), 1_000, &put.encode().unwrap()), Outcome::Done);
+///
+/// let view = store.view();
+/// store.advance_clock(1_500);
+/// assert!(store.get(b"k").is_none());
+/// assert_eq!(view.get(b"k").unwrap().value, b"v");
+/// ```
+#[derive(Debug)]
+pub struct Store {
+    pub(crate) state: ReadView,
+    /// The deadlines of the selected space. Between two entries that is space 0.
+    pub(crate) expiry: Expiry,
+    /// Those of the other spaces that have any.
+    pub(crate) other_expiry: SpaceMap<Expiry>,
+    pub(crate) recorder: Option<Box<Recorder>>,
+    level: u16,
+    /// Whether ops need not name the rules in force.
+    ignores_rules: bool,
+    /// That of the last entry.
+    stamp_ms: u64,
+    /// Replaces the memory limit and its policy.
+    pub(crate) trial_limit_bytes: Option<u64>,
+    /// Whether large values are written as chunks, once the level allows it.
+    may_chunk: bool,
+    pub(crate) expired_count: u64,
+    pub(crate) evicted_count: u64,
+    pub(crate) changes_count: u64,
+    pub(crate) results: Results,
+    /// While a transaction runs that may fail.
+    pub(crate) undo_log: Option<UndoLog>,
+}
+
+impl Store {
+    /// The highest feature level that this release knows.
+    pub const LEVEL_MAX: u16 = 5;
+
+    /// An empty store. `secret` is the key of the state hash (see [`ReadView::digest`]). All
+    /// replicas need the same secret, and clients that choose keys and values must not know it.
+    pub fn new(secret: [u8; 32]) -> Self {
+        Store::of_state(ReadView::new(Tree::new(Some(Secret::new(secret))), 0, None), Expiry::new(), SpaceMap::EMPTY)
+    }
+
+    /// A store with the given state, and the deadlines of space 0 and of the others.
+    pub(crate) fn of_state(state: ReadView, expiry: Expiry, other_expiry: SpaceMap<Expiry>) -> Self {
+        let (recorder, level, ignores_rules, may_chunk) = (None, 1, false, true);
+        Store {
+            state,
+            expiry,
+            other_expiry,
+            recorder,
+            level,
+            ignores_rules,
+            stamp_ms: 0,
+            trial_limit_bytes: None,
+            may_chunk,
+            expired_count: 0,
+            evicted_count: 0,
+            changes_count: 0,
+            results: Results::default(),
+            undo_log: None,
+        }
+    }
+
+    /// The feature level: see [`Store::set_level`].
+    pub fn level(&self) -> u16 {
+        self.level
+    }
+
+    /// Sets the feature level, which decides what ops the store knows ([`Op::level`]). Ops above it
+    /// have the outcome [`Invalid`](crate::Outcome::Invalid), as in releases that do not know them.
+    /// A level can also correct the effect of an op: see [`Op`](crate::Op#levels).
+    ///
+    /// A store begins at level 1, also when it comes from a checkpoint. So replicas of different
+    /// releases agree, and so does a replay of a log that an earlier release has applied. Raise the
+    /// level on all replicas at the same position in the log, once all of them run a release that
+    /// knows it. The level is neither in checkpoints nor in the state hash. `DurableStore` and
+    /// kv-repl set it by themselves.
+    ///
+    /// ```
+    /// use kv_store::{Index, Op, Outcome, Store};
+    ///
+    /// let mut store = Store::new([7; 32]);
+    /// assert_eq!(store.apply(Index::new(1), 500, &Op::Clock.encode()?), Outcome::Invalid);
+    /// store.set_level(Store::LEVEL_MAX);
+    /// assert_eq!(store.apply(Index::new(2), 900, &Op::Clock.encode()?), Outcome::Integer(900));
+    /// # Ok::<(), kv_store::OpError>(())
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// If this release does not know the level.
+    ///
+    /// [`Op::level`]: crate::Op::level
+    pub fn set_level(&mut self, level: u16) {
+        assert!((1..=Store::LEVEL_MAX).contains(&level), "this release does not support feature level {level}");
+        self.level = level;
+    }
+
+    /// Replaces all settings by those of another store, as [`ReadView::settings_bytes`] has given
+    /// them; no bytes remove all. Returns whether they are valid. Replicas must do the same at the
+    /// same position in the log.
+    ///
+    /// ```
+    /// use kv_store::{Index, Op, Store};
+    ///
+    /// let (mut store, mut copy) = (Store::new([7; 32]), Store::new([7; 32]));
+    /// store.set_level(Store::LEVEL_MAX);
+    /// let op = Op::SetSetting { name: b"greeting", value: Some(b"hello"), is_rule: false };
+    /// store.apply(Index::new(1), 0, &op.encode()?);
+    /// assert!(copy.replace_settings(&store.settings_bytes()));
+    /// assert_eq!(copy.setting(b"greeting").unwrap(), "hello");
+    /// # Ok::<(), kv_store::OpError>(())
+    /// ```
+    pub fn replace_settings(&mut self, bytes: &[u8]) -> bool {
+        let settings = if bytes.is_empty() { None } else { Settings::decode(bytes) };
+        let is_valid = bytes.is_empty() || settings.is_some();
+        if is_valid {
+            self.state.settings = settings.map(Arc::new);
+        }
+        is_valid
+    }
+
+    /// From now on, ops need not name the [rules](ReadView::rules) in force. This is for a
+    /// [`fork`](Store::fork) on which ops are tried before they are made.
+    pub fn ignore_rules(&mut self) {
+        self.ignores_rules = true;
+    }
+
+    /// From now on, ops that would grow the state beyond this size are refused, whatever its memory
+    /// limit is, and none evicts. This is for a [`fork`](Store::fork) on which ops are tried that
+    /// will be one entry.
+    pub fn set_trial_limit(&mut self, bytes: u64) {
+        self.trial_limit_bytes = Some(bytes);
+    }
+
+    /// For a log that does not say where its level rises. Its conditions on ranges have the sums of
+    /// values that were not chunked, and must give the same results when it is replayed.
+    #[cfg(feature = "durable")]
+    pub(crate) fn never_chunk(&mut self) {
+        self.may_chunk = false;
+    }
+
+    /// Whether large values are written as chunks.
+    pub(crate) fn writes_chunks(&self) -> bool {
+        self.may_chunk && self.level >= CHUNKED_SINCE
+    }
+
+    /// Whether an op that was checked against these rules may be applied.
+    pub(crate) fn accepts_rules(&self, rules: Index) -> bool {
+        self.ignores_rules || self.state.rules() == rules
+    }
+
+    /// An independent copy, in O(1): the two share memory until one of them changes it. Ops can be
+    /// tried on the copy, which records no events.
+    ///
+    /// ```
+    /// use kv_store::{Index, Op, Outcome, Store};
+    ///
+    /// let mut store = Store::new([7; 32]);
+    /// store.apply(Index::new(1), 0, &Op::Append { key: b"k", value: b"v" }.encode()?);
+    ///
+    /// let mut trial = store.fork();
+    /// assert_eq!(trial.apply(Index::new(2), 0, &Op::Clear.encode()?), Outcome::Done);
+    /// assert_eq!((trial.len(), store.len()), (0, 1));
+    /// # Ok::<(), kv_store::OpError>(())
+    /// ```
+    pub fn fork(&self) -> Store {
+        let (state, expiry, other_expiry) = (self.state.clone(), self.expiry.clone(), self.other_expiry.clone());
+        Store { state, expiry, other_expiry, recorder: None, results: self.results.share(), undo_log: None, ..*self }
+    }
+
+    /// The current state, in O(1). Later changes do not show in the view.
+    pub fn view(&self) -> ReadView {
+        self.state.clone()
+    }
+
+    /// Advances the replicated clock to the timestamp of an entry, unless the clock is later
+    /// already or is [held](crate::CLOCK_HOLD_KEY). Then removes expired pairs in order of
+    /// deadline, space and key, at most [`EXPIRED_REMOVED_MAX`]. Returns how many were removed.
+    ///
+    /// [`Store::apply`] does this first, so only entries without a command need this call. Only the
+    /// replicated clock decides whether a pair has expired, never the machine's clock.
+    pub fn advance_clock(&mut self, stamp_ms: u64) -> usize {
+        if stamp_ms > 0 {
+            self.stamp_ms = stamp_ms;
+        }
+        if stamp_ms > self.state.clock_ms && !self.is_clock_held() {
+            self.record_expiry_until(stamp_ms);
+            self.state.clock_ms = stamp_ms;
+        }
+        self.remove_expired(EXPIRED_REMOVED_MAX)
+    }
+
+    /// The earliest deadline in any space, in milliseconds of the replicated clock. It may have
+    /// passed: expired pairs stay stored until an entry removes them. A
+    /// [held](crate::CLOCK_HOLD_KEY) clock reaches no later one.
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        let first_ms = self.first_deadline().map(|(deadline_ms, _)| deadline_ms);
+        first_ms.filter(|deadline_ms| *deadline_ms <= self.state.clock_ms || !self.is_clock_held())
+    }
+
+    /// The time at which TTLs of keys begin, and that streams note. It is that of the clock, or of
+    /// the last entry while the clock is [held](crate::CLOCK_HOLD_KEY).
+    pub fn now_ms(&self) -> u64 {
+        self.state.clock_ms.max(self.stamp_ms)
+    }
+
+    /// The number of stored pairs of space 0 that have a deadline, including expired ones.
+    pub fn deadlines_count(&self) -> u64 {
+        self.expiry.count()
+    }
+
+    /// The same for any space.
+    pub fn deadlines_count_in(&self, space: Space) -> u64 {
+        self.expiry_of(space).map_or(0, Expiry::count)
+    }
+
+    /// How many changes its ops have made, as a [`Version`](crate::Version) counts them. If an
+    /// entry leaves this number as it is, its op has changed no pair. Each `Store` counts from
+    /// zero.
+    pub fn changes_count(&self) -> u64 {
+        self.changes_count
+    }
+
+    /// Records [`Events`] from now on, which the caller must take after each entry. Calling it
+    /// again changes only what is recorded.
+    ///
+    /// While the events have more than `bytes_max`, further ones lack their pairs. If all keys of a
+    /// space change at once and do not fit, there is one [`Unlisted`](crate::Event::Unlisted)
+    /// event. A small change of a value of 16 KiB or more has its pairs only if the key begins with
+    /// one of the `watched` prefixes, because keeping them costs a copy of the value.
+    pub fn record_events(&mut self, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) {
+        let events = self.recorder.take().map(|recorder| recorder.events).unwrap_or_default();
+        self.recorder = Some(Box::new(Recorder::new(events, bytes_max, watched)));
+    }
+
+    /// Records no more events, and drops those that were not taken.
+    pub fn stop_recording(&mut self) {
+        self.recorder = None;
+    }
+
+    /// The events that were not taken yet; `None` if it records none.
+    pub fn events_mut(&mut self) -> Option<&mut Events> {
+        self.recorder.as_mut().map(|recorder| &mut recorder.events)
+    }
+
+    /// How many pairs it has removed because they had expired. Each `Store` counts from zero, also
+    /// if it comes from a checkpoint.
+    pub fn expired_count(&self) -> u64 {
+        self.expired_count
+    }
+
+    /// The keys that are present now, and will have expired when the clock is at `clock_ms`.
+    pub(crate) fn expiring_until(&self, clock_ms: u64) -> impl Iterator<Item = &[u8]> {
+        self.expiry.between(self.state.clock_ms, clock_ms).map(|(_, key)| key)
+    }
+}
+
+impl Deref for Store {
+    type Target = ReadView;
+
+    fn deref(&self) -> &ReadView {
+        &self.state
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Store {
+    /// Panics if an invariant is violated.
+    pub(crate) fn invariants(&self) {
+        assert_eq!(self.state.selected, Space::ZERO);
+        for (space, tree) in self.state.trees() {
+            tree.invariants();
+            self.expiry_of(space).unwrap_or(&Expiry::new()).check(tree);
+        }
+        self.expiry.check(&self.state.tree);
+        assert!(self.other_expiry.iter().all(|(space, _)| self.state.others.get(space).is_some()));
+        assert_eq!(self.state.audited_digest(), self.state.digest());
+    }
+}

@@ -1,0 +1,176 @@
+//! Undoes changes, with their events and messages.
+//!
+//! A [`Savepoint`] shares the whole state. That takes O(1), but then each write copies its path of
+//! the tree. Most transactions change few keys, so their [`UndoLog`] copies only those pairs.
+
+use bytes::Bytes;
+
+use super::events::EventsPosition;
+use super::read_view::ReadView;
+use super::store::Store;
+use crate::base::space::{Space, SpaceMap};
+use crate::storage::chunks::CHUNKED_BYTES_MIN;
+use crate::storage::elements::Elements;
+use crate::storage::expiry::{Due, Expiry};
+use crate::storage::pair::{Body, PairRef};
+
+/// Most keys of an undo log, which is searched linearly. Unit tests also reach the limit.
+const KEYS_MAX: usize = if cfg!(test) { 4 } else { 32 };
+
+/// The state of a store at one moment.
+pub(crate) struct Savepoint {
+    snapshot: Snapshot,
+    recorded: Recorded,
+}
+
+/// What a transaction has replaced so far.
+#[derive(Debug)]
+pub(crate) struct UndoLog {
+    /// What each key had before its first change.
+    keys: Vec<(Space, Box<[u8]>, Option<Stored>)>,
+    /// The state before the first change that `keys` does not cover.
+    snapshot: Option<Box<Snapshot>>,
+    is_extended: bool,
+    recorded: Recorded,
+}
+
+#[derive(Debug)]
+struct Snapshot {
+    state: ReadView,
+    expiry: Expiry,
+    other_expiry: SpaceMap<Expiry>,
+}
+
+/// The end of the events, and the number of messages.
+type Recorded = (EventsPosition, usize);
+
+/// A pair as it is stored, even if it has expired. A large collection is shared.
+#[derive(Debug)]
+struct Stored {
+    metadata: PairRef<'static>,
+    value: Value,
+}
+
+#[derive(Debug)]
+enum Value {
+    String(Bytes),
+    Packed(Box<[u8]>),
+    Body(Body),
+}
+
+impl Stored {
+    fn new(pair: PairRef<'_>) -> Stored {
+        let value = match (pair.body(), pair.elements()) {
+            (Some(body), _) => Value::Body(body),
+            (None, Some(Elements::Packed(bytes))) => Value::Packed(bytes.into()),
+            (None, _) => Value::String(pair.value_bytes()),
+        };
+        Stored { metadata: pair.metadata(), value }
+    }
+
+    fn pair(&self) -> PairRef<'_> {
+        let PairRef { version, created, deadline_ms, .. } = self.metadata;
+        match &self.value {
+            Value::String(bytes) => PairRef::new(bytes, version, created, deadline_ms),
+            Value::Packed(bytes) => self.metadata.with_packed(bytes),
+            Value::Body(body) => self.metadata.with_body(body),
+        }
+    }
+}
+
+impl Store {
+    pub(crate) fn savepoint(&self) -> Savepoint {
+        Savepoint { snapshot: self.snapshot(), recorded: self.recorded() }
+    }
+
+    /// Undoes all changes since the savepoint.
+    pub(crate) fn restore(&mut self, savepoint: Savepoint) {
+        self.restore_snapshot(savepoint.snapshot);
+        self.forget_after(savepoint.recorded);
+    }
+
+    /// From now on, changes can be rolled back.
+    pub(crate) fn begin_undo_log(&mut self) {
+        let (is_extended, recorded) = (self.state.is_extended, self.recorded());
+        self.undo_log = Some(UndoLog { keys: Vec::new(), snapshot: None, is_extended, recorded });
+    }
+
+    /// Keeps the changes.
+    pub(crate) fn end_undo_log(&mut self) {
+        self.undo_log = None;
+    }
+
+    /// Undoes all changes since the undo log began, and ends it.
+    pub(crate) fn roll_back(&mut self) {
+        let (log, selected) = (self.undo_log.take().expect("it has begun"), self.state.selected);
+        if let Some(snapshot) = log.snapshot {
+            self.restore_snapshot(*snapshot);
+        }
+        for (space, key, stored) in log.keys {
+            self.select(space);
+            self.put_back(&key, stored.as_ref().map(Stored::pair));
+        }
+        self.select(selected);
+        self.state.is_extended = log.is_extended;
+        self.forget_after(log.recorded);
+    }
+
+    /// Must precede each change of a key in the selected space.
+    #[inline]
+    pub(crate) fn before_change_of(&mut self, key: &[u8]) {
+        if self.undo_log.is_some() {
+            self.log_key(key);
+        }
+    }
+
+    /// Must precede each change of a whole space.
+    pub(crate) fn before_change_of_all(&mut self) {
+        if let Some(mut log) = self.undo_log.take() {
+            log.snapshot.get_or_insert_with(|| Box::new(self.snapshot()));
+            self.undo_log = Some(log);
+        }
+    }
+
+    fn log_key(&mut self, key: &[u8]) {
+        let Some(UndoLog { keys, snapshot: None, .. }) = &mut self.undo_log else { return };
+        let selected = self.state.selected;
+        if keys.iter().any(|(space, logged, _)| *space == selected && **logged == *key) {
+            return;
+        }
+        let stored = self.state.tree.get(key);
+        // A large string would be hashed again by a rollback, or copied again after a snapshot.
+        if keys.len() == KEYS_MAX || stored.is_some_and(|pair| pair.value.len() >= CHUNKED_BYTES_MIN) {
+            return self.before_change_of_all();
+        }
+        keys.push((selected, key.into(), stored.map(Stored::new)));
+    }
+
+    fn put_back(&mut self, key: &[u8], pair: Option<PairRef<'_>>) {
+        let present = self.state.tree.get(key).map(|present| present.due());
+        self.expiry.change(key, present.unwrap_or_default(), pair.map_or_else(Due::default, |pair| pair.due()));
+        match pair {
+            Some(pair) => _ = self.state.tree.insert(key, pair),
+            None if present.is_some() => self.state.tree.remove_present(key),
+            None => {}
+        }
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        Snapshot { state: self.state.clone(), expiry: self.expiry.clone(), other_expiry: self.other_expiry.clone() }
+    }
+
+    fn restore_snapshot(&mut self, snapshot: Snapshot) {
+        Snapshot { state: self.state, expiry: self.expiry, other_expiry: self.other_expiry } = snapshot;
+    }
+
+    fn recorded(&self) -> Recorded {
+        self.recorder.as_ref().map(|recorder| (recorder.events.end(), recorder.messages.len())).unwrap_or_default()
+    }
+
+    fn forget_after(&mut self, (events_end, messages_count): Recorded) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.undo(events_end);
+            recorder.messages.truncate(messages_count);
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Applies ops. The outcome and the change depend only on the state, the index, the timestamp and
+//! the op. There is no machine clock, no randomness and no hash map with a random order. So all
+//! replicas agree.
+//!
+//! This folder has the dispatch, and the ops that contain others. The rest is in [`crate::types`].
+
+mod eviction;
+mod notices;
+pub(crate) mod sequence;
+mod settings;
+pub(crate) mod transaction;
+
+use bytes::Bytes;
+use kv_wal::Index;
+
+use crate::base::deadline::Deadline;
+use crate::keyspace::applying::Applying;
+use crate::keyspace::message::Message;
+use crate::keyspace::store::Store;
+use crate::op::Op;
+use crate::op::condition::Failure;
+use crate::outcome::Outcome;
+
+impl Store {
+    /// Applies the op encoded in `command`, as the entry at `index` with this timestamp, and
+    /// returns its outcome. If `command` is not a valid op at the store's
+    /// [level](Store::set_level), only the clock changes and the outcome is [`Outcome::Invalid`].
+    /// This is no error, because the command is in the log and all replicas must agree on its
+    /// effect.
+    ///
+    /// If the store has [rules](crate::ReadView::rules), and the op was checked against others,
+    /// only the clock changes as well, and the outcome is [`Outcome::OtherRules`].
+    ///
+    /// First the clock advances, as in [`Store::advance_clock`]. Then the op runs at that time. At
+    /// the end as many more expired pairs are removed as the op has made changes, so that expired
+    /// pairs do not accumulate.
+    ///
+    /// Each command of a history needs an index of its own, and indexes must rise, because versions
+    /// are made from them.
+    pub fn apply(&mut self, index: Index, stamp_ms: u64, command: &[u8]) -> Outcome {
+        self.apply_entry(index, stamp_ms, command, None)
+    }
+
+    /// As [`Store::apply`], and also returns the weight of the op: how much of the limits of a
+    /// transaction it would use. Consecutive ops that weigh at most
+    /// [`TRANSACTION_WEIGHT_MAX`](crate::TRANSACTION_WEIGHT_MAX) together would not exceed the
+    /// limits on work and outcomes as one transaction either. An op that cannot be part of a
+    /// transaction weighs `u64::MAX`.
+    ///
+    /// ```
+    /// use kv_store::{Index, Op, Store, TRANSACTION_WEIGHT_MAX};
+    ///
+    /// let mut store = Store::new([7; 32]);
+    /// let small = Op::SetRange { key: b"k", offset: 0, value: b"v" }.encode()?;
+    /// let large = Op::SetRange { key: b"k", offset: 8 << 20, value: b"v" }.encode()?;
+    /// assert!(store.apply_and_weigh(Index::new(1), 0, &small).1 < 100);
+    /// assert!(store.apply_and_weigh(Index::new(2), 0, &large).1 > TRANSACTION_WEIGHT_MAX);
+    /// # Ok::<(), kv_store::OpError>(())
+    /// ```
+    pub fn apply_and_weigh(&mut self, index: Index, stamp_ms: u64, command: &[u8]) -> (Outcome, u64) {
+        let mut weight = u64::MAX;
+        (self.apply_entry(index, stamp_ms, command, Some(&mut weight)), weight)
+    }
+
+    fn apply_entry(&mut self, index: Index, stamp_ms: u64, command: &[u8], weight: Option<&mut u64>) -> Outcome {
+        self.advance_clock(stamp_ms);
+        let Ok(op) = Op::decode(command) else { return Outcome::Invalid };
+        if self.level() < Store::LEVEL_MAX && op.level() > self.level() {
+            return Outcome::Invalid;
+        }
+        let (rules, op, weight) = match op {
+            Op::UnderRules { rules, op } => (rules, *op, None),
+            op => (Index::ZERO, op, weight),
+        };
+        if !self.accepts_rules(rules) {
+            return Outcome::OtherRules;
+        }
+        let mut entry = Applying::new(self, index);
+        let outcome = match op {
+            Op::SetSetting { name, value, is_rule } => entry.set_setting(name, value, is_rule),
+            Op::SetMemoryLimit { bytes } => entry.set_memory_limit(bytes),
+            Op::Part { number, is_last: false, .. } => entry.keep_part(number, command),
+            Op::Part { .. } => entry.run_parts(command),
+            Op::Transaction { conditions, then, otherwise, failure } => {
+                let held = entry.all_hold(&conditions);
+                let (ops, may_be_refused) =
+                    (if held { then } else { otherwise }, failure != Failure::UndoWithoutMemoryLimit);
+                entry.making_room(may_be_refused, |entry| entry.transaction(held, &ops, failure))
+            }
+            op => {
+                let outcome = entry.making_room(!only_removes(&op), |entry| entry.run_whole(&op));
+                if let Some(weight) = weight {
+                    *weight = entry.weight(&outcome);
+                }
+                outcome
+            }
+        };
+        let changes = entry.changes;
+        if let Some(recorder) = &mut self.recorder {
+            recorder.finish_entry(&self.state);
+        }
+        self.changes_count += u64::from(changes);
+        self.remove_expired(changes as usize);
+        outcome
+    }
+}
+
+impl Applying<'_> {
+    /// Runs an op of a kind that is allowed in a transaction, and that no other one wraps.
+    fn run_whole(&mut self, op: &Op<'_>) -> Outcome {
+        if self.store.notices_setting().is_some() { self.run_with_notices(op) } else { self.run(op) }
+    }
+
+    fn run(&mut self, op: &Op<'_>) -> Outcome {
+        match op {
+            Op::Put { key, value, condition, deadline, want_previous } => {
+                self.put(key, value, *condition, *deadline, *want_previous)
+            }
+            Op::PutMany { pairs, condition } => self.put_many(pairs, *condition, Deadline::None),
+            Op::PutManyUntil { pairs, condition, deadline } => self.put_many(pairs, *condition, *deadline),
+            Op::Delete { keys } => self.delete(keys),
+            Op::Evict { keys } => self.evict(keys),
+            Op::Take { key } => self.take(key),
+            Op::DeleteRange { from, to } => self.delete_range(from, *to),
+            Op::Clear => self.clear(),
+            Op::ClearAll => self.clear_all(),
+            Op::SwapSpaces { a, b } => self.swap_spaces(*a, *b),
+            Op::InSpace { space, op } => self.in_space(*space, |entry| entry.run(op)),
+            Op::ChangeBits { key, steps } => self.change_bits(key, steps),
+            Op::CombineBits { key, operator, sources } => self.combine_bits(key, *operator, sources),
+            Op::Collection { key, op } => op.apply(self, key),
+            Op::Publish { channel, text, is_sharded } => self.publish(channel, text, *is_sharded),
+            Op::Increment { key, by } => self.increment(key, *by),
+            Op::IncrementDecimal { key, by } => self.increment_decimal(key, *by),
+            Op::Append { key, value } => self.append(key, value),
+            Op::SetRange { key, offset, value } => self.set_range(key, *offset, value),
+            Op::SetDeadline { key, deadline, condition, want_value } => {
+                self.set_deadline(key, *deadline, *condition, *want_value)
+            }
+            Op::ExpireIn { key, after_ms, condition, want_value } => {
+                let deadline_ms = self.store.now_ms().saturating_add_signed(*after_ms);
+                self.set_deadline(key, Some(deadline_ms), *condition, *want_value)
+            }
+            Op::Copy { from, to, if_absent, remove_source } => {
+                self.copy(from, self.store.selected, to, *if_absent, *remove_source)
+            }
+            Op::CopyToSpace { from, space, to, if_absent, remove_source } => {
+                self.copy(from, *space, to, *if_absent, *remove_source)
+            }
+            Op::Get { key } => self.get(key),
+            Op::GetRange { key, first, last } => self.get_range(key, *first, *last),
+            Op::Scan { from, to, limit } => self.scan(from, *to, *limit),
+            Op::Clock => Outcome::Integer(i64::try_from(self.store.clock_ms()).unwrap_or(i64::MAX)),
+            // Decoding refuses these in a transaction, and `apply` handles them outside of one.
+            Op::SetMemoryLimit { .. }
+            | Op::SetSetting { .. }
+            | Op::UnderRules { .. }
+            | Op::Transaction { .. }
+            | Op::Part { .. } => Outcome::Invalid,
+        }
+    }
+
+    /// A message counts as a change: the entry that has it must not be left out.
+    fn publish(&mut self, channel: &[u8], text: &[u8], is_sharded: bool) -> Outcome {
+        let [channel, text] = [channel, text].map(Bytes::copy_from_slice);
+        self.store.send(Message::Published { channel, text, is_sharded });
+        self.changes += 1;
+        Outcome::Done
+    }
+}
+
+fn only_removes(op: &Op<'_>) -> bool {
+    matches!(if let Op::InSpace { op, .. } = op { op } else { op }, Op::Evict { .. } | Op::Delete { .. })
+}
+
+#[cfg(test)]
+mod tests;

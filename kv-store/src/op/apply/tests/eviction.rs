@@ -1,0 +1,104 @@
+//! Eviction removes only what the policy and the limit allow when its op is applied.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::base::version::Version;
+use crate::{EVICTION_SETTING, EvictionPolicy, HashOp, Space};
+
+impl Replica {
+    /// `a`, `b` and `c` have a deadline, and `keep` has none.
+    fn evicting(policy: EvictionPolicy) -> Replica {
+        let mut replica = Replica::new();
+        [b"a", b"b", b"c"].iter().for_each(|key| drop(replica.put_until(*key, b"", Deadline::In(9))));
+        replica.set(b"keep", b"");
+        replica.set_policy(policy);
+        replica.run(Op::SetMemoryLimit { bytes: Some(1) });
+        replica
+    }
+
+    pub(super) fn set_policy(&mut self, policy: EvictionPolicy) {
+        self.run(Op::SetSetting { name: EVICTION_SETTING, value: Some(policy.name().as_bytes()), is_rule: false });
+    }
+
+    fn eviction_of(&self, keys: &[&str]) -> Vec<u8> {
+        let keys = keys.iter().map(|key| (key.as_bytes(), self.store.get(key.as_bytes()).unwrap().version));
+        Op::Evict { keys: keys.collect() }.encode().unwrap()
+    }
+}
+
+#[test]
+fn an_outdated_choice_evicts_nothing_that_must_stay() {
+    type Change = fn(&mut Replica);
+    let changes: [(Change, &[&str]); 5] = [
+        (|_| {}, &[]),
+        (|replica| replica.set(b"b", b"newer"), &["b"]),
+        (|replica| replica.set_policy(EvictionPolicy::VolatileLru), &["keep"]),
+        (|replica| replica.set_policy(EvictionPolicy::NoEviction), &["a", "b", "c", "keep"]),
+        (
+            |replica| drop(replica.run(Op::SetMemoryLimit { bytes: Some(replica.store.memory_bytes() - 1) })),
+            &["a", "c", "keep"],
+        ),
+    ];
+    for (change, left) in changes {
+        let mut replica = Replica::evicting(EvictionPolicy::AllKeysLru);
+        let op = replica.eviction_of(&["b", "keep", "a", "c"]);
+        change(&mut replica);
+        assert_eq!(replica.run_bytes(&op), Outcome::Count(4 - left.len() as u64));
+        assert!(replica.store.iter().map(|(key, _)| key).eq(left.iter().map(|key| key.as_bytes())), "{left:?}");
+    }
+}
+
+#[test]
+fn writes_exceed_the_limit_only_while_there_is_something_to_evict() {
+    let mut replica = Replica::evicting(EvictionPolicy::VolatileTtl);
+    assert_eq!(replica.store.memory_ceiling_bytes(), Some(1 + (32 << 20)));
+    replica.set(b"more", b"");
+    replica.run_bytes(&replica.eviction_of(&["a", "b", "c"]));
+    assert_eq!(replica.put(b"refused", b"", Condition::Always), Outcome::OutOfMemory);
+
+    replica.set_policy(EvictionPolicy::AllKeysRandom);
+    replica.run(Op::SetMemoryLimit { bytes: Some(8 << 30) });
+    assert_eq!(replica.store.memory_ceiling_bytes(), Some(9 << 30));
+    // An earlier release keeps the setting, and knows no eviction.
+    replica.store.set_level(3);
+    assert_eq!(replica.store.memory_ceiling_bytes(), Some(8 << 30));
+}
+
+#[test]
+fn a_hash_whose_fields_expire_has_no_deadline_of_its_own() {
+    let mut replica = Replica::evicting(EvictionPolicy::VolatileLru);
+    replica.run(HashOp::Set { fields: vec![(b"f", b"")], if_absent: false }.on(b"hash"));
+    let (deadline, condition) = (Deadline::In(9), DeadlineCondition::Always);
+    replica.run(HashOp::Expire { fields: vec![b"f"], deadline, condition }.on(b"hash"));
+    assert_eq!(replica.run_bytes(&replica.eviction_of(&["hash", "a"])), Outcome::Count(1));
+}
+
+#[test]
+fn candidates_come_from_all_spaces_but_that_of_the_system() {
+    for (policy, expected) in [
+        (EvictionPolicy::AllKeysLfu, &["0a", "0b", "0c", "0keep", "5k"][..]),
+        (EvictionPolicy::VolatileRandom, &["0a", "0b", "0c"]),
+        (EvictionPolicy::NoEviction, &[]),
+    ] {
+        let mut replica = Replica::evicting(EvictionPolicy::AllKeysLfu);
+        for space in [Space::new(5), Space::SYSTEM] {
+            assert_eq!(replica.run(put(b"k", b"", Condition::Always).in_space(space)), Outcome::Done);
+        }
+        replica.set_policy(policy);
+        let name = |(space, key, _): (Space, &[u8], _)| format!("{}{}", space.get(), key.escape_ascii());
+        let found: BTreeSet<_> = replica.store.eviction_candidates(200, 1).map(name).collect();
+        assert!(found.iter().eq(expected), "{policy:?}: {found:?}");
+
+        let keys = vec![(&b"k"[..], replica.store.get_in(Space::SYSTEM, b"k").unwrap().version)];
+        assert_eq!(replica.run(Op::Evict { keys }.in_space(Space::SYSTEM)), Outcome::Count(0));
+    }
+}
+
+/// If this fails, replicas of different releases apply different histories.
+#[test]
+fn bytes_of_an_eviction() {
+    let op = Op::Evict { keys: vec![(b"k", Version { index: Index::new(300), op: 2 })] };
+    let bytes = b"\x02\x1f\x01\x01k\xac\x02\x02";
+    assert_eq!((op.encode().unwrap(), Op::decode(bytes), Op::level_of(bytes)), (bytes.to_vec(), Ok(op), 4));
+}

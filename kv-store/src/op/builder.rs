@@ -1,0 +1,371 @@
+//! A builder for the usual transactions: conditions, and ops that run if all of them hold.
+//!
+//! It makes an [`Op::Transaction`]. The other branch of that op reads the keys of the conditions,
+//! so that the outcome shows which condition did not hold.
+
+use std::time::Duration;
+
+use super::Op;
+use super::apply::transaction::holds;
+use super::condition::{Compare, Failure, Relation, Target};
+use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::base::version::Version;
+use crate::outcome::Outcome;
+use crate::storage::digest::RangeDigest;
+use crate::storage::pair::Pair;
+use crate::types::string::put::Condition;
+
+/// A transaction: if all conditions hold, its ops run in order, with no other op in between. If an
+/// op fails, none of them has changed anything. [`Op::Transaction`] can do more.
+///
+/// ```
+/// use kv_store::{Index, Store, Transaction, TransactionOutcome, Version};
+///
+/// let mut store = Store::new([7; 32]);
+/// let mut run = |index, transaction: &Transaction<'_>| {
+///     let outcome = store.apply(Index::new(index), 0, &transaction.to_op().encode().expect("within the limits"));
+///     transaction.outcome(outcome).expect("no op has failed")
+/// };
+/// let order = Transaction::new().if_absent(b"order:7").put(b"order:7", b"tea").increment(b"orders", 1);
+/// assert!(run(1, &order).is_done());
+///
+/// let written = Version { index: Index::new(1), op: 0 };
+/// assert_eq!(run(2, &order), TransactionOutcome::Refused { condition: 0, version: written });
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Transaction<'a> {
+    conditions: Vec<Compare<'a>>,
+    ops: Vec<Op<'a>>,
+}
+
+/// The outcome of a [`Transaction`].
+///
+/// ```
+/// use kv_store::{Outcome, Transaction, TransactionOutcome};
+///
+/// let transaction = Transaction::new().if_present(b"open").increment(b"visits", 1);
+/// let outcome = Outcome::Transaction { held: true, outcomes: vec![Outcome::Integer(8)] };
+/// let TransactionOutcome::Done { outcomes } = transaction.outcome(outcome).expect("no op has failed") else {
+///     unreachable!("the condition held")
+/// };
+/// assert_eq!(outcomes, [Outcome::Integer(8)]);
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TransactionOutcome {
+    /// All conditions held, and all ops were executed.
+    Done {
+        /// The outcome of each op.
+        outcomes: Vec<Outcome>,
+    },
+    /// A condition did not hold. Nothing has changed.
+    Refused {
+        /// The position of the first condition that did not hold, from 0. Those on a
+        /// [range](Transaction::if_unchanged) count after all others.
+        condition: usize,
+        /// The version of that condition's key; 0.0 if it was absent, and for a range.
+        version: Version,
+    },
+}
+
+impl TransactionOutcome {
+    /// Whether the ops were executed.
+    pub fn is_done(&self) -> bool {
+        matches!(self, TransactionOutcome::Done { .. })
+    }
+
+    /// The version that the last op read: see [`Transaction::version_of`]. It is 0.0 if the key was
+    /// absent. `None` if a condition did not hold, or if the last op was another one.
+    pub fn last_version(&self) -> Option<Version> {
+        match self {
+            TransactionOutcome::Done { outcomes } => match outcomes.last() {
+                Some(Outcome::Value(pair)) => Some(version(pair.as_ref())),
+                _ => None,
+            },
+            TransactionOutcome::Refused { .. } => None,
+        }
+    }
+}
+
+fn version(pair: Option<&Pair>) -> Version {
+    pair.map_or_else(Version::default, |pair| pair.version)
+}
+
+impl<'a> Transaction<'a> {
+    /// A transaction without conditions and ops.
+    pub fn new() -> Self {
+        Transaction::default()
+    }
+
+    /// Requires that the key has this value.
+    #[must_use]
+    pub fn if_value(self, key: &'a [u8], value: &'a [u8]) -> Self {
+        self.only_if(key, Target::Value(value), Relation::Equal)
+    }
+
+    /// Requires that the key has this version. An absent key has version 0.0.
+    #[must_use]
+    pub fn if_version(self, key: &'a [u8], version: Version) -> Self {
+        self.only_if(key, Target::Version(version), Relation::Equal)
+    }
+
+    /// Requires that the key is present.
+    #[must_use]
+    pub fn if_present(self, key: &'a [u8]) -> Self {
+        self.only_if(key, Target::Present, Relation::Equal)
+    }
+
+    /// Requires that the key is absent.
+    #[must_use]
+    pub fn if_absent(self, key: &'a [u8]) -> Self {
+        self.only_if(key, Target::Present, Relation::NotEqual)
+    }
+
+    /// Requires that all pairs of a key range are as they were when
+    /// [`ReadView::range_digest`](crate::ReadView::range_digest) returned this digest. `to` is the
+    /// first key after the range; `None` means no end. See [`Target::Range`]. Since
+    /// [level 2](Op#levels).
+    #[must_use]
+    pub fn if_unchanged(self, from: &'a [u8], to: Option<&'a [u8]>, digest: RangeDigest) -> Self {
+        self.only_if(from, Target::Range { to, sum: digest.sum }, Relation::Equal)
+    }
+
+    fn only_if(mut self, key: &'a [u8], target: Target<'a>, relation: Relation) -> Self {
+        self.conditions.push(Compare { key, target, relation });
+        self
+    }
+
+    /// Sets a key that never expires, even if its pair had a deadline before. To keep the deadline,
+    /// use [`Transaction::put_keeping_ttl`].
+    #[must_use]
+    pub fn put(self, key: &'a [u8], value: &'a [u8]) -> Self {
+        self.put_with(key, value, Deadline::None)
+    }
+
+    /// Replaces the value of a key, which expires when it would have expired before (Redis: SET
+    /// with KEEPTTL). A key that is absent is set and never expires.
+    ///
+    /// ```
+    /// use kv_store::{Index, Store, Transaction};
+    ///
+    /// let mut store = Store::new([7; 32]);
+    /// let login = Transaction::new().put_until(b"session", b"cart: 1", Some(60_000));
+    /// store.apply(Index::new(1), 0, &login.to_op().encode()?);
+    /// let change = Transaction::new().if_value(b"session", b"cart: 1").put_keeping_ttl(b"session", b"cart: 2");
+    /// store.apply(Index::new(2), 0, &change.to_op().encode()?);
+    /// let session = store.get(b"session").expect("it has not expired");
+    /// assert_eq!((session.value, session.deadline_ms), (&b"cart: 2"[..], Some(60_000)));
+    /// # Ok::<(), kv_store::OpError>(())
+    /// ```
+    #[must_use]
+    pub fn put_keeping_ttl(self, key: &'a [u8], value: &'a [u8]) -> Self {
+        self.put_with(key, value, Deadline::Keep)
+    }
+
+    /// Sets a key that is absent again after this time, which is rounded up to milliseconds.
+    #[must_use]
+    pub fn put_with_ttl(self, key: &'a [u8], value: &'a [u8], ttl: Duration) -> Self {
+        self.put_with(key, value, Deadline::In(whole_ms(ttl)))
+    }
+
+    /// Sets a key with the deadline of another pair, as [`Pair::deadline_ms`] tells it: so both
+    /// expire together. `None`: the key never expires.
+    #[must_use]
+    pub fn put_until(self, key: &'a [u8], value: &'a [u8], deadline_ms: Option<u64>) -> Self {
+        self.put_with(key, value, deadline_ms.map_or(Deadline::None, Deadline::At))
+    }
+
+    /// Lets a key expire after this time, which is rounded up to milliseconds, whatever deadline it
+    /// had. An absent key stays absent.
+    #[must_use]
+    pub fn expire_in(self, key: &'a [u8], ttl: Duration) -> Self {
+        let after_ms = i64::try_from(whole_ms(ttl)).unwrap_or(i64::MAX);
+        self.op(Op::ExpireIn { key, after_ms, condition: DeadlineCondition::Always, want_value: false })
+    }
+
+    fn put_with(self, key: &'a [u8], value: &'a [u8], deadline: Deadline) -> Self {
+        self.op(Op::Put { key, value, condition: Condition::Always, deadline, want_previous: false })
+    }
+
+    /// Removes a key, if it is present.
+    #[must_use]
+    pub fn delete(self, key: &'a [u8]) -> Self {
+        self.op(Op::Delete { keys: vec![key] })
+    }
+
+    /// Adds to a whole number. An absent key counts as 0.
+    #[must_use]
+    pub fn increment(self, key: &'a [u8], by: i64) -> Self {
+        self.op(Op::Increment { key, by })
+    }
+
+    /// Reads the version that a key has after the ops before this one. The outcome is
+    /// [`Outcome::Value`], whose pair has an empty value.
+    #[must_use]
+    pub fn version_of(self, key: &'a [u8]) -> Self {
+        self.op(without_value(key))
+    }
+
+    /// Adds any op that a transaction may have: see [`Op::Transaction`].
+    #[must_use]
+    pub fn op(mut self, op: Op<'a>) -> Self {
+        self.ops.push(op);
+        self
+    }
+
+    /// The op that executes this transaction. [`Transaction::outcome`] reads its outcome.
+    pub fn to_op(&self) -> Op<'a> {
+        let read = |compare: &Compare<'a>| match compare.target {
+            Target::Value(_) => Op::Get { key: compare.key },
+            _ => without_value(compare.key),
+        };
+        Op::Transaction {
+            conditions: self.conditions.clone(),
+            then: self.ops.clone(),
+            otherwise: self.conditions.iter().map(read).collect(),
+            failure: Failure::Undo,
+        }
+    }
+
+    /// Reads the outcome of [`Transaction::to_op`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the outcome if an op failed, or if the transaction exceeds a limit. Nothing has
+    /// changed then.
+    pub fn outcome(&self, outcome: Outcome) -> Result<TransactionOutcome, Outcome> {
+        let Outcome::Transaction { held, outcomes } = outcome else { return Err(outcome) };
+        if held {
+            return Ok(TransactionOutcome::Done { outcomes });
+        }
+        let is_range = |compare: &Compare<'_>| matches!(compare.target, Target::Range { .. });
+        let has_failed = |(compare, read): (&Compare<'_>, &Outcome)| match read {
+            _ if is_range(compare) => None,
+            Outcome::Value(pair) if !holds(compare, pair.as_ref().map(Pair::as_ref)) => Some(version(pair.as_ref())),
+            _ => None,
+        };
+        let versions = self.conditions.iter().zip(&outcomes).map(has_failed);
+        let refused = versions.enumerate().find_map(|(condition, version)| Some((condition, version?)));
+        // No outcome tells whether a range has changed. If all other conditions hold, it has.
+        let range = || Some((self.conditions.iter().position(is_range)?, Version::default()));
+        let refused = refused.or_else(range);
+        let Some((condition, version)) = refused else { return Err(Outcome::Transaction { held, outcomes }) };
+        Ok(TransactionOutcome::Refused { condition, version })
+    }
+}
+
+/// Rounds up, so that a short time is never rounded to nothing.
+fn whole_ms(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
+/// Reads the pair of a key without its value.
+fn without_value(key: &[u8]) -> Op<'_> {
+    Op::GetRange { key, first: 1, last: 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Index, Store};
+
+    fn run(store: &mut Store, index: u64, transaction: &Transaction<'_>) -> Result<TransactionOutcome, Outcome> {
+        let command = transaction.to_op().encode().expect("within the limits");
+        transaction.outcome(store.apply(Index::new(index), 1_000, &command))
+    }
+
+    /// Breaks each condition of a transaction in turn. The first broken one is reported.
+    #[test]
+    fn the_outcome_names_the_first_condition_that_does_not_hold() {
+        let mut store = Store::new([7; 32]);
+        let setup =
+            Transaction::new().put(b"value", b"v").put(b"version", b"").put(b"present", b"long").version_of(b"version");
+        let done = run(&mut store, 1, &setup).expect("no op fails");
+        let version = done.last_version().expect("it was read");
+        assert_eq!(version, Version { index: Index::new(1), op: 1 });
+
+        let all = Transaction::new()
+            .if_value(b"value", b"v")
+            .if_version(b"version", version)
+            .if_present(b"present")
+            .if_absent(b"absent")
+            .put(b"done", b"");
+        let breaking: [(Transaction<'_>, Version); 4] = [
+            (Transaction::new().put(b"value", b"w"), Version { index: Index::new(2), op: 0 }),
+            (Transaction::new().put(b"version", b""), Version { index: Index::new(2), op: 0 }),
+            (Transaction::new().delete(b"present"), Version::default()),
+            (Transaction::new().put(b"absent", b"no more"), Version { index: Index::new(2), op: 0 }),
+        ];
+        for (broken, (change, version)) in breaking.iter().enumerate() {
+            let mut fork = store.fork();
+            assert!(run(&mut fork, 2, change).expect("no op fails").is_done());
+            let refused = TransactionOutcome::Refused { condition: broken, version: *version };
+            assert_eq!(run(&mut fork, 3, &all), Ok(refused));
+            assert!(fork.get(b"done").is_none());
+        }
+        for (change, _) in breaking.iter().rev() {
+            assert!(run(&mut store, 2, change).expect("no op fails").is_done());
+        }
+        let first = run(&mut store, 3, &all).expect("no op fails");
+        assert!(matches!(first, TransactionOutcome::Refused { condition: 0, .. }), "{first:?}");
+    }
+
+    #[test]
+    fn a_failed_op_undoes_the_others() {
+        let mut store = Store::new([7; 32]);
+        let failing = Transaction::new().put(b"k", b"word").increment(b"k", 1);
+        let failed = Outcome::Failed { op: 1, outcome: Box::new(Outcome::NotAnInteger) };
+        assert_eq!(run(&mut store, 1, &failing), Err(failed));
+        assert!(store.get(b"k").is_none());
+    }
+
+    /// A range counts after the other conditions, wherever it stands.
+    #[test]
+    fn a_changed_range_refuses_a_transaction() {
+        let mut store = Store::new([7; 32]);
+        store.set_level(2);
+        let setup = Transaction::new().put(b"a1", b"").put(b"a2", b"").put(b"b", b"");
+        assert!(run(&mut store, 1, &setup).expect("no op fails").is_done());
+        let seen = store.range_digest(b"a", Some(b"b"));
+        let guarded = Transaction::new().if_unchanged(b"a", Some(b"b"), seen).if_present(b"b").increment(b"count", 1);
+        assert!(run(&mut store, 2, &guarded).expect("no op fails").is_done(), "other keys may change");
+
+        assert!(run(&mut store, 3, &Transaction::new().delete(b"a2")).expect("no op fails").is_done());
+        let refused = TransactionOutcome::Refused { condition: 0, version: Version::default() };
+        assert_eq!(run(&mut store, 4, &guarded), Ok(refused));
+        assert!(run(&mut store, 5, &Transaction::new().delete(b"b")).expect("no op fails").is_done());
+        let refused = TransactionOutcome::Refused { condition: 1, version: Version::default() };
+        assert_eq!(run(&mut store, 6, &guarded), Ok(refused));
+        assert_eq!(store.get(b"count").expect("present").value, b"1");
+    }
+
+    #[test]
+    fn each_put_has_its_deadline() {
+        let mut store = Store::new([7; 32]);
+        store.set_level(2);
+        let puts = Transaction::new()
+            .put_until(b"kept", b"1", Some(5_000))
+            .put_keeping_ttl(b"kept", b"2")
+            .put_until(b"lost", b"1", Some(5_000))
+            .put(b"lost", b"2")
+            .put_until(b"lasting", b"1", None)
+            .put_keeping_ttl(b"absent", b"1")
+            .put_until(b"moved", b"1", Some(5_000))
+            .expire_in(b"moved", Duration::from_micros(500))
+            .expire_in(b"nothing", Duration::MAX);
+        assert!(run(&mut store, 1, &puts).expect("no op fails").is_done());
+        let deadline_ms = |key: &str| store.get(key.as_bytes()).expect("present").deadline_ms;
+        let found = ["kept", "lost", "lasting", "absent", "moved"].map(deadline_ms);
+        assert_eq!(found, [Some(5_000), None, None, None, Some(1_001)]);
+        assert_eq!((store.get(b"kept").expect("present").value, store.get(b"nothing").is_none()), (&b"2"[..], true));
+    }
+
+    #[test]
+    fn a_time_to_live_is_never_rounded_to_nothing() {
+        let mut store = Store::new([7; 32]);
+        store.set_level(Store::LEVEL_MAX);
+        let short = Transaction::new().put_with_ttl(b"k", b"v", Duration::from_nanos(1));
+        assert!(run(&mut store, 1, &short).expect("no op fails").is_done());
+        assert_eq!(store.get(b"k").expect("present").deadline_ms, Some(1_001));
+    }
+}

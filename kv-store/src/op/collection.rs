@@ -1,0 +1,196 @@
+//! What the ops of all types of collections have in common.
+//!
+//! ```text
+//! op := kind:u8  op, as the file of its type has it
+//!     | 5  optional(time:varint)  op of a stream
+//!     | 0  op of `parking`
+//! optional(x) := 0 | 1 x
+//! ```
+
+use super::Op;
+use super::effects::{Effect, NewDeadline};
+use crate::base::deadline::Deadline;
+use crate::base::fields::{Fields, Source};
+use crate::base::kind::Kind;
+use crate::base::limits::OpError;
+use crate::base::space::Space;
+use crate::base::wire::{Counter, Reader, Sink};
+use crate::keyspace::applying::Applying;
+use crate::outcome::Outcome;
+use crate::types::hash::op::HashOp;
+use crate::types::list::op::ListOp;
+use crate::types::parking::ParkOp;
+use crate::types::set::op::SetOp;
+use crate::types::shared::{Pace, Reach};
+use crate::types::sorted_set::SortedSetOp;
+use crate::types::stream::{GroupOp, StreamOp};
+
+/// Stands in place of a kind.
+const PARKING: u8 = Kind::String as u8;
+
+/// An op on a collection: see [`Op::Collection`]. `on` of each type makes the whole op.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CollectionOp<'a> {
+    /// On a hash.
+    Hash(HashOp<'a>),
+    /// On a list.
+    List(ListOp<'a>),
+    /// On a set.
+    Set(SetOp<'a>),
+    /// On a sorted set.
+    SortedSet(SortedSetOp<'a>),
+    /// On a stream.
+    Stream {
+        /// The change.
+        op: StreamOp<'a>,
+        /// The time for ids and idle times, in place of the replicated clock: see [`Op::pin`].
+        at_ms: Option<u64>,
+    },
+    /// On a list or sorted set whose elements are parked when they are taken.
+    Park(ParkOp<'a>),
+}
+
+impl<'a> CollectionOp<'a> {
+    pub(super) fn on(self, key: &'a [u8]) -> Op<'a> {
+        Op::Collection { key, op: self }
+    }
+
+    pub(crate) fn write<S: Sink>(&self, out: &mut S) {
+        self.write_fields(&mut Fields::new(out));
+    }
+
+    /// The number of items that it lists, or the limit that it exceeds.
+    pub(crate) fn check(&self) -> Result<usize, OpError> {
+        let mut counter = Counter::default();
+        let mut fields = Fields::new(&mut counter);
+        self.write_fields(&mut fields);
+        fields.checked.map(|()| fields.items_count)
+    }
+
+    fn write_fields<S: Sink>(&self, out: &mut Fields<'_, S>) {
+        match self {
+            CollectionOp::Hash(op) => op.write(out.u8(Kind::Hash as u8)),
+            CollectionOp::List(op) => op.write(out.u8(Kind::List as u8)),
+            CollectionOp::Set(op) => op.write(out.u8(Kind::Set as u8)),
+            CollectionOp::SortedSet(op) => op.write(out.u8(Kind::SortedSet as u8)),
+            CollectionOp::Stream { op, at_ms } => op.write(out.u8(Kind::Stream as u8).optional(*at_ms, Fields::number)),
+            CollectionOp::Park(op) => op.write(out.u8(PARKING)),
+        }
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'a>) -> Result<CollectionOp<'a>, OpError> {
+        let from = &mut Source(reader);
+        let found = from.u8()?;
+        Ok(match Kind::of_byte(found).ok_or(OpError::UnknownFlags { found })? {
+            Kind::Hash => CollectionOp::Hash(HashOp::read(from.u8()?, from)?),
+            Kind::List => CollectionOp::List(ListOp::read(from.u8()?, from)?),
+            Kind::Set => CollectionOp::Set(SetOp::read(from.u8()?, from)?),
+            Kind::SortedSet => CollectionOp::SortedSet(SortedSetOp::read(from.u8()?, from)?),
+            Kind::Stream => {
+                CollectionOp::Stream { at_ms: from.optional(Source::number)?, op: StreamOp::read(from.u8()?, from)? }
+            }
+            Kind::String => CollectionOp::Park(ParkOp::read(from.u8()?, from)?),
+        })
+    }
+
+    fn reach(&self) -> Reach<'_, 'a> {
+        match self {
+            CollectionOp::Hash(_) => Reach::Quick,
+            CollectionOp::List(op) => op.reach(),
+            CollectionOp::Set(op) => op.reach(),
+            CollectionOp::SortedSet(op) => op.reach(),
+            CollectionOp::Stream { op, .. } => op.reach(),
+            CollectionOp::Park(op) => op.reach(),
+        }
+    }
+
+    /// Calls `visit` with each key that it may change, if `key` of `space` is its own.
+    pub(crate) fn for_each_effect(&self, space: Space, key: &'a [u8], visit: &mut dyn FnMut(Effect<'a>)) {
+        let (deadline, others) = match (self, self.reach()) {
+            (CollectionOp::Hash(HashOp::Expire { deadline: Deadline::At(_), .. }), _) => (NewDeadline::Fixed, &[][..]),
+            (_, Reach::Quick | Reach::Slow) => (NewDeadline::Kept, &[][..]),
+            (_, Reach::Also(others, _)) => (NewDeadline::Kept, others),
+            (_, Reach::Replaces) => (NewDeadline::None, &[][..]),
+        };
+        visit(Effect::Key(space, key, deadline));
+        others.iter().for_each(|other| visit(Effect::Key(space, other, NewDeadline::Kept)));
+        if let CollectionOp::Park(ParkOp::Pop { name, .. } | ParkOp::Return { name }) = self {
+            visit(Effect::Key(Space::SYSTEM, name, NewDeadline::None));
+        }
+    }
+
+    /// See [`Op::pin`].
+    pub(crate) fn pin(&mut self, outcome: &Outcome, clock_ms: u64) -> bool {
+        match self {
+            CollectionOp::Hash(op) => op.pin(outcome),
+            CollectionOp::Stream { at_ms: at_ms @ None, .. } => at_ms.replace(clock_ms).is_none(),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn is_slow(&self) -> bool {
+        !matches!(self.reach(), Reach::Quick | Reach::Also(_, Pace::Quick))
+    }
+
+    pub(crate) fn apply(&self, entry: &mut Applying<'_>, key: &[u8]) -> Outcome {
+        let applied = match self {
+            CollectionOp::Hash(op) => op.apply(entry, key),
+            CollectionOp::List(op) => op.apply(entry, key),
+            CollectionOp::Set(op) => op.apply(entry, key),
+            CollectionOp::SortedSet(op) => op.apply(entry, key),
+            CollectionOp::Stream { op, at_ms } => op.apply(entry, key, at_ms.unwrap_or(entry.now_ms())),
+            CollectionOp::Park(op) => op.apply(entry, key),
+        };
+        applied.unwrap_or_else(|failure| failure)
+    }
+}
+
+impl<'a> HashOp<'a> {
+    /// The op for the hash of this key.
+    pub fn on(self, key: &'a [u8]) -> Op<'a> {
+        CollectionOp::Hash(self).on(key)
+    }
+}
+
+impl<'a> ListOp<'a> {
+    /// The op for the list of this key.
+    pub fn on(self, key: &'a [u8]) -> Op<'a> {
+        CollectionOp::List(self).on(key)
+    }
+}
+
+impl<'a> SetOp<'a> {
+    /// The op for the set of this key.
+    pub fn on(self, key: &'a [u8]) -> Op<'a> {
+        CollectionOp::Set(self).on(key)
+    }
+}
+
+impl<'a> SortedSetOp<'a> {
+    /// The op for the sorted set of this key.
+    pub fn on(self, key: &'a [u8]) -> Op<'a> {
+        CollectionOp::SortedSet(self).on(key)
+    }
+}
+
+impl<'a> StreamOp<'a> {
+    /// The op for the stream of this key.
+    pub fn on(self, key: &'a [u8]) -> Op<'a> {
+        CollectionOp::Stream { op: self, at_ms: None }.on(key)
+    }
+}
+
+impl<'a> GroupOp<'a> {
+    /// The op for this group of the stream of this key.
+    pub fn on(self, key: &'a [u8], group: &'a [u8]) -> Op<'a> {
+        StreamOp::Group { name: group, op: self }.on(key)
+    }
+}
+
+impl<'a> ParkOp<'a> {
+    /// The op for the collection of this key.
+    pub fn on(self, key: &'a [u8]) -> Op<'a> {
+        CollectionOp::Park(self).on(key)
+    }
+}

@@ -1,0 +1,127 @@
+//! What the blocks of checkpoints and backups hold: pairs, and the elements of large collections.
+//!
+//! ```text
+//! pair, 36 bytes, key and value
+//!  0           4             8         16     20         28         36
+//!  +-----------+-------------+---------+------+----------+----------+-------+---------+
+//!  | key bytes | value bytes |  index  |  op  |  created | deadline |  key  |  value  |
+//!  +-----------+-------------+---------+------+----------+----------+-------+---------+
+//!       u32          u32         u64     u32      u64        u64
+//!
+//! element, 8 bytes, key and value
+//!  0                   4             8
+//!  +-------------------+-------------+-------+---------+
+//!  | key bytes, bit 31 | value bytes |  key  |  value  |
+//!  +-------------------+-------------+-------+---------+
+//! ```
+//!
+//! A field with a deadline has bit 30 of `key bytes` set, and the deadline as a u64 before its key.
+//! `value bytes` of a pair also has its form, as in the [state hash](crate::storage::digest). A large
+//! collection has no value. Its elements follow it in order, over any number of blocks.
+
+use kv_wal::Index;
+
+use crate::base::kind::Kind;
+use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::score::Score;
+use crate::base::version::Version;
+use crate::base::wire::Reader;
+use crate::storage::chunks::CHUNKED_BYTES_MIN;
+use crate::storage::digest::{IS_CHUNKED, IS_COLLECTION, IS_PACKED, length_and_form};
+use crate::storage::elements::Elements;
+use crate::storage::packed;
+use crate::storage::pair::PairRef;
+
+#[cfg(test)]
+pub(crate) const PAIR_HEADER_BYTES: usize = 36;
+const ELEMENT_HEADER_BYTES: usize = 8;
+const ELEMENT_KEY_BYTES_MAX: usize = Score::BYTES + VALUE_BYTES_MAX;
+
+/// Longest item: a field and its value.
+pub(crate) const ITEM_BYTES_MAX: usize =
+    ELEMENT_HEADER_BYTES + size_of::<u64>() + ELEMENT_KEY_BYTES_MAX + VALUE_BYTES_MAX;
+
+const IS_ELEMENT: u32 = 1 << 31;
+const HAS_DEADLINE: u32 = 1 << 30;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Item<'a> {
+    Pair(&'a [u8], PairRef<'a>),
+    /// The key, the value and the deadline of an element of the last pair.
+    Element(&'a [u8], &'a [u8], Option<u64>),
+}
+
+impl<'a> Item<'a> {
+    /// The items of a pair, without the first `skipped` ones.
+    pub(crate) fn all_of(key: &'a [u8], pair: PairRef<'a>, skipped: u64) -> impl Iterator<Item = Item<'a>> {
+        let elements = match pair.elements() {
+            Some(large @ Elements::Large(collection)) => {
+                Some(collection.elements().range_of_ranks(skipped.saturating_sub(1)..large.len()))
+            }
+            _ => None,
+        };
+        let elements =
+            elements.into_iter().flatten().map(|(key, element)| Item::Element(key, element.value, element.deadline_ms));
+        (skipped == 0).then_some(Item::Pair(key, pair)).into_iter().chain(elements)
+    }
+
+    pub(crate) fn key(&self) -> &'a [u8] {
+        let (Item::Pair(key, _) | Item::Element(key, ..)) = self;
+        key
+    }
+
+    pub(crate) fn write(&self, body: &mut Vec<u8>) {
+        let value = match self {
+            Item::Pair(key, pair) => {
+                body.extend((key.len() as u32).to_le_bytes());
+                body.extend(length_and_form(pair).to_le_bytes());
+                body.extend(pair.version.index.get().to_le_bytes());
+                body.extend(pair.version.op.to_le_bytes());
+                body.extend(pair.created.get().to_le_bytes());
+                body.extend(pair.deadline_ms.unwrap_or(0).to_le_bytes());
+                pair.stored_bytes()
+            }
+            Item::Element(key, value, deadline_ms) => {
+                body.extend((key.len() as u32 | IS_ELEMENT | deadline_ms.map_or(0, |_| HAS_DEADLINE)).to_le_bytes());
+                body.extend((value.len() as u32).to_le_bytes());
+                body.extend(deadline_ms.iter().flat_map(|deadline_ms| deadline_ms.to_le_bytes()));
+                value
+            }
+        };
+        body.extend_from_slice(self.key());
+        body.extend_from_slice(value);
+    }
+
+    /// Decodes an item. Returns `None` if the bytes are too few, a length exceeds its limit, or the
+    /// form needs a file that `is_extended`.
+    pub(crate) fn read(reader: &mut Reader<'a>, is_extended: bool) -> Option<Item<'a>> {
+        let (key_bytes, length) = (reader.u32()?, reader.u32()?);
+        if is_extended && key_bytes & IS_ELEMENT != 0 {
+            let deadline_ms =
+                if key_bytes & HAS_DEADLINE == 0 { None } else { Some(reader.u64().filter(|ms| *ms > 0)?) };
+            let key = read_up_to(reader, key_bytes & !(IS_ELEMENT | HAS_DEADLINE), ELEMENT_KEY_BYTES_MAX)?;
+            return Some(Item::Element(key, read_up_to(reader, length, VALUE_BYTES_MAX)?, deadline_ms));
+        }
+        let version = Version { index: Index::new(reader.u64()?), op: reader.u32()? };
+        let (created, deadline_ms) = (Index::new(reader.u64()?), Some(reader.u64()?).filter(|ms| *ms > 0));
+        let key = read_up_to(reader, key_bytes, KEY_BYTES_MAX)?;
+        let form = if is_extended { length & (IS_CHUNKED | IS_PACKED | IS_COLLECTION) } else { 0 };
+        let pair = |value| PairRef::new(value, version, created, deadline_ms);
+        let mut value = || read_up_to(reader, length & !form, VALUE_BYTES_MAX);
+        let pair = match form {
+            0 => pair(value()?),
+            IS_CHUNKED => pair(value().filter(|value| value.len() >= CHUNKED_BYTES_MIN)?).chunked_in_file(),
+            IS_PACKED => pair(b"").with_packed(value().filter(|value| packed::is_valid(value))?),
+            IS_COLLECTION => {
+                let kind = u8::try_from(length & !form).ok().and_then(Kind::of_byte);
+                pair(b"").with_kind(kind.filter(|kind| *kind != Kind::String)?)
+            }
+            _ => return None,
+        };
+        Some(Item::Pair(key, pair))
+    }
+}
+
+fn read_up_to<'a>(reader: &mut Reader<'a>, length: u32, bytes_max: usize) -> Option<&'a [u8]> {
+    reader.bytes(Some(length as usize).filter(|length| *length <= bytes_max)?)
+}

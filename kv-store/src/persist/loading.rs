@@ -1,0 +1,97 @@
+//! Builds a store from the pairs of a checkpoint or a backup, which come in order of space and key.
+
+use std::mem;
+
+use super::item::Item;
+use crate::base::kind::Kind;
+use crate::base::space::{Space, SpaceMap};
+use crate::keyspace::read_view::ReadView;
+use crate::keyspace::store::Store;
+use crate::storage::expiry::{Deadlines, Expiry};
+use crate::storage::large::CollectionBuilder;
+use crate::storage::pair::{Body, PairRef};
+use crate::storage::tree::Builder;
+
+pub(crate) struct Loading {
+    /// The state so far, without the pairs of the open space.
+    pub(crate) state: ReadView,
+    expiry: SpaceMap<Expiry>,
+    open: Space,
+    builder: Builder,
+    deadlines: Deadlines,
+    /// The large collection whose elements are arriving, with its key and metadata.
+    collection: Option<(Vec<u8>, PairRef<'static>, CollectionBuilder)>,
+}
+
+impl Loading {
+    /// Begins with a state without pairs.
+    pub(crate) fn new(state: ReadView) -> Loading {
+        let builder = Builder::new(Some(state.secret().clone()));
+        Loading {
+            state,
+            expiry: SpaceMap::EMPTY,
+            open: Space::ZERO,
+            builder,
+            deadlines: Deadlines::default(),
+            collection: None,
+        }
+    }
+
+    /// Adds an item. Returns `false` if it cannot follow the previous one.
+    #[must_use]
+    pub(crate) fn push(&mut self, space: Space, item: Item<'_>) -> bool {
+        let (key, pair) = match item {
+            Item::Pair(key, pair) => (key, pair),
+            Item::Element(key, value, deadline_ms) => {
+                return space == self.open
+                    && self.collection.as_mut().is_some_and(|(.., elements)| elements.push(key, value, deadline_ms));
+            }
+        };
+        if !self.close_collection() || space < self.open {
+            return false;
+        }
+        if space > self.open {
+            self.close_space();
+            self.open = space;
+        }
+        if pair.kind() == Kind::String || pair.is_packed() {
+            return self.push_whole(key, &pair);
+        }
+        self.collection =
+            Some((key.to_vec(), pair.metadata(), CollectionBuilder::new(pair.kind(), self.state.secret())));
+        true
+    }
+
+    /// Call this after the last item. Returns `false` if that leaves an invalid collection.
+    #[must_use]
+    pub(crate) fn close_collection(&mut self) -> bool {
+        let Some((key, pair, elements)) = self.collection.take() else { return true };
+        elements
+            .finish()
+            .is_some_and(|collection| self.push_whole(&key, &pair.with_body(&Body::Collection(collection))))
+    }
+
+    fn push_whole(&mut self, key: &[u8], pair: &PairRef<'_>) -> bool {
+        let is_next = self.builder.push(key, pair);
+        if is_next {
+            self.deadlines.add(key, pair);
+        }
+        is_next
+    }
+
+    pub(crate) fn finish(mut self) -> Store {
+        self.close_space();
+        let expiry = self.expiry.replace(Space::ZERO, None).unwrap_or_else(Expiry::new);
+        Store::of_state(self.state, expiry, self.expiry)
+    }
+
+    fn close_space(&mut self) {
+        let tree = mem::replace(&mut self.builder, Builder::new(Some(self.state.secret().clone()))).finish();
+        let expiry = mem::take(&mut self.deadlines).finish();
+        self.expiry.replace(self.open, (!expiry.is_empty()).then_some(expiry));
+        match self.open {
+            Space::ZERO => self.state.tree = tree,
+            space => drop(self.state.others.replace(space, (tree.total().count > 0).then_some(tree))),
+        }
+    }
+}

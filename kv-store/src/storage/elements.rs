@@ -1,0 +1,168 @@
+//! Reads the elements of a collection in either form.
+
+use std::ops::Range;
+
+use super::large::{Collection, NAME_HASH_BYTES, name_hash, name_key};
+use super::pair::PairRef;
+use super::{packed, tree};
+use crate::base::kind::{Kind, WrongType};
+use crate::base::score::Score;
+
+/// Keys and values as the packed form has them: without hashes of names, and without labels.
+pub(crate) type Entry<'a> = (&'a [u8], &'a [u8]);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Elements<'a> {
+    Packed(&'a [u8]),
+    Large(&'a Collection),
+}
+
+impl<'a> Elements<'a> {
+    /// The elements of a pair of this kind. An absent key has none.
+    pub(crate) fn of(pair: Option<PairRef<'a>>, kind: Kind) -> Result<Elements<'a>, WrongType> {
+        match pair {
+            None => Ok(Elements::Packed(packed::empty(kind))),
+            Some(pair) => pair.elements().filter(|elements| elements.kind() == kind).ok_or(WrongType),
+        }
+    }
+
+    pub(crate) fn kind(self) -> Kind {
+        match self {
+            Elements::Packed(bytes) => packed::kind(bytes),
+            Elements::Large(collection) => collection.kind(),
+        }
+    }
+
+    pub(crate) fn len(self) -> u64 {
+        match self {
+            Elements::Packed(bytes) => packed::count(bytes),
+            Elements::Large(collection) => collection.elements().total().count,
+        }
+    }
+
+    /// What it counts against the memory limit.
+    pub(crate) fn size_bytes(self) -> u64 {
+        match self {
+            Elements::Packed(bytes) => bytes.len() as u64,
+            Elements::Large(collection) => collection.size_bytes(),
+        }
+    }
+
+    /// The value of a field or member of a set, or the bytes of a member's score.
+    pub(crate) fn find(self, name: &[u8]) -> Option<&'a [u8]> {
+        match self {
+            Elements::Packed(bytes) => named_entries(bytes).find(|entry| entry.0 == name).map(|(_, value)| value),
+            Elements::Large(collection) => collection.by_name().get(&name_key(name)).map(|pair| pair.value),
+        }
+    }
+
+    /// The number of elements before this key of a sorted set.
+    pub(crate) fn rank(self, key: &[u8]) -> u64 {
+        match self {
+            Elements::Packed(bytes) => packed::entries(bytes).take_while(|entry| entry.0 < key).count() as u64,
+            Elements::Large(collection) => collection.elements().rank(key),
+        }
+    }
+
+    pub(crate) fn nth(self, rank: u64) -> Option<Entry<'a>> {
+        match self {
+            Elements::Packed(bytes) => packed::entries(bytes).nth(usize::try_from(rank).ok()?),
+            Elements::Large(collection) => {
+                collection.elements().nth(rank).map(|(key, pair)| (&key[prefix_bytes(self.kind())..], pair.value))
+            }
+        }
+    }
+
+    /// Those of these ranks that exist.
+    pub(crate) fn range(self, ranks: Range<u64>) -> Entries<'a> {
+        let end = ranks.end.min(self.len());
+        let start = ranks.start.min(end);
+        match self {
+            // As in a pop. It needs no iterator.
+            _ if end - start == 1 => Entries::One(self.nth(start).into_iter()),
+            Elements::Packed(bytes) => {
+                let entries: Vec<_> = packed::entries(bytes).take(end as usize).skip(start as usize).collect();
+                Entries::Packed(entries.into_iter())
+            }
+            Elements::Large(collection) => {
+                Entries::Large(collection.elements().range_of_ranks(start..end), prefix_bytes(self.kind()))
+            }
+        }
+    }
+
+    /// About `count` names with what [`find`](Elements::find) returns for them, and the cursor at
+    /// which the scan continues; 0 at its end. A packed collection is returned whole.
+    pub(crate) fn scan(self, cursor: u32, count: usize) -> (Vec<Entry<'a>>, u32) {
+        let collection = match self {
+            Elements::Packed(bytes) => return (named_entries(bytes).collect(), 0),
+            Elements::Large(collection) => collection,
+        };
+        let mut found: Vec<Entry<'a>> = Vec::new();
+        for (key, pair) in collection.by_name().range(&cursor.to_be_bytes(), None) {
+            let name = &key[NAME_HASH_BYTES..];
+            // No cursor lies between names with the same hash.
+            if found.len() >= count && found.last().is_some_and(|last| name_hash(last.0) != name_hash(name)) {
+                return (found, name_hash(name));
+            }
+            found.push((name, pair.value));
+        }
+        (found, 0)
+    }
+}
+
+fn named_entries(bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+    let has_scores = packed::kind(bytes) == Kind::SortedSet;
+    packed::entries(bytes).map(move |(key, value)| match has_scores {
+        true => (&key[Score::BYTES..], &key[..Score::BYTES]),
+        false => (key, value),
+    })
+}
+
+/// What the keys of the large form have before those of the packed one.
+fn prefix_bytes(kind: Kind) -> usize {
+    match kind {
+        Kind::Hash | Kind::Set => NAME_HASH_BYTES,
+        Kind::List => size_of::<u64>(),
+        Kind::String | Kind::SortedSet | Kind::Stream => 0,
+    }
+}
+
+pub(crate) enum Entries<'a> {
+    One(std::option::IntoIter<Entry<'a>>),
+    Packed(std::vec::IntoIter<Entry<'a>>),
+    Large(tree::Range<'a>, usize),
+}
+
+impl<'a> Iterator for Entries<'a> {
+    type Item = Entry<'a>;
+
+    fn next(&mut self) -> Option<Entry<'a>> {
+        match self {
+            Entries::One(entry) => entry.next(),
+            Entries::Packed(entries) => entries.next(),
+            Entries::Large(range, prefix_bytes) => range.next().map(|(key, pair)| (&key[*prefix_bytes..], pair.value)),
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        match self {
+            Entries::One(entry) => entry.size_hint(),
+            Entries::Packed(entries) => entries.size_hint(),
+            Entries::Large(range, _) => range.size_hint(),
+        }
+    }
+}
+
+impl<'a> DoubleEndedIterator for Entries<'a> {
+    fn next_back(&mut self) -> Option<Entry<'a>> {
+        match self {
+            Entries::One(entry) => entry.next_back(),
+            Entries::Packed(entries) => entries.next_back(),
+            Entries::Large(range, prefix_bytes) => {
+                range.next_back().map(|(key, pair)| (&key[*prefix_bytes..], pair.value))
+            }
+        }
+    }
+}
+
+impl ExactSizeIterator for Entries<'_> {}

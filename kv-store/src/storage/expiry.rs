@@ -1,0 +1,172 @@
+//! The deadlines of all pairs, in the order in which they expire.
+//!
+//! This is a second tree beside the tree of pairs. Its keys are a deadline, big-endian, followed by
+//! a [`Subject`] and the key of the pair. Their order is that in which expired pairs and fields are
+//! removed. The tree is as cheap to clone as the other one, which forks and savepoints need.
+//!
+//! It holds no information that the pairs do not hold. So it is in no hash and no checkpoint, and
+//! is rebuilt from the pairs when a checkpoint is read.
+
+use kv_wal::Index;
+
+use super::pair::PairRef;
+use super::tree::{Builder, Tree};
+use crate::base::space::{Space, Summarized};
+use crate::base::version::Version;
+
+const DEADLINE_BYTES: usize = size_of::<u64>();
+
+/// The tree needs only keys, so all of its pairs are empty.
+const NOTHING: PairRef<'_> = PairRef::new(b"", Version { index: Index::ZERO, op: 0 }, Index::ZERO, None);
+
+/// What expires at a deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Pair,
+    /// The first field of a hash.
+    Field,
+}
+
+/// The deadlines of one stored pair.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Due {
+    /// Its own, or that of its last field if that is earlier.
+    pub(crate) end_ms: Option<u64>,
+    /// That of its first field.
+    pub(crate) field_ms: Option<u64>,
+}
+
+impl Due {
+    pub(crate) fn at(end_ms: Option<u64>) -> Due {
+        Due { end_ms, field_ms: None }
+    }
+
+    fn entries(self, key: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+        let deadlines = [(self.end_ms, Subject::Pair), (self.field_ms, Subject::Field)].into_iter();
+        deadlines.filter_map(move |(ms, subject)| Some([&ms?.to_be_bytes()[..], &[subject as u8], key].concat()))
+    }
+}
+
+/// The deadlines of all pairs that have one.
+#[derive(Clone, Debug)]
+pub(crate) struct Expiry {
+    deadlines: Tree,
+    /// How many of them are of fields.
+    fields_count: u64,
+}
+
+impl Expiry {
+    /// The deadlines of an empty store.
+    pub(crate) fn new() -> Self {
+        Expiry { deadlines: Tree::new(None), fields_count: 0 }
+    }
+
+    /// The deadlines of the pairs in `tree`.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn of(tree: &Tree) -> Self {
+        let mut deadlines = Deadlines::default();
+        tree.range(b"", None).for_each(|(key, pair)| deadlines.add(key, &pair));
+        deadlines.finish()
+    }
+
+    /// Updates the deadlines of `key` from `before` to `after`.
+    pub(crate) fn change(&mut self, key: &[u8], before: Due, after: Due) {
+        if before == after {
+            return;
+        }
+        before.entries(key).for_each(|entry| self.deadlines.remove_present(&entry));
+        after.entries(key).for_each(|entry| _ = self.deadlines.insert(&entry, NOTHING));
+        self.fields_count += u64::from(after.field_ms.is_some());
+        self.fields_count -= u64::from(before.field_ms.is_some());
+    }
+
+    /// The keys with a deadline after `from_ms`, and at or before `to_ms`.
+    pub(crate) fn between(&self, from_ms: u64, to_ms: u64) -> impl Iterator<Item = (Subject, &[u8])> {
+        let [from, to] = [from_ms, to_ms].map(|ms| ms.checked_add(1).map(u64::to_be_bytes));
+        let to = to.as_ref().map(|to| &to[..]);
+        // No deadline is after the end of time.
+        let range = from.filter(|_| from_ms < to_ms).map(|from| self.deadlines.range(&from, to));
+        range.into_iter().flatten().map(|(entry, _)| split(entry)).map(|(_, subject, key)| (subject, key))
+    }
+
+    /// Whether `key` has these deadlines.
+    pub(crate) fn has(&self, due: Due, key: &[u8]) -> bool {
+        due.entries(key).all(|entry| self.deadlines.get(&entry).is_some())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.deadlines.total().count == 0
+    }
+
+    /// The number of pairs that will expire.
+    pub(crate) fn count(&self) -> u64 {
+        self.deadlines.total().count - self.fields_count
+    }
+
+    /// The number of deadlines, of pairs and of fields.
+    pub(crate) fn len(&self) -> u64 {
+        self.deadlines.total().count
+    }
+
+    /// The key of the deadline with `rank` earlier ones.
+    pub(crate) fn nth(&self, rank: u64) -> Option<&[u8]> {
+        Some(split(self.deadlines.nth(rank)?.0).2)
+    }
+
+    /// The earliest deadline, and the first key that has it.
+    pub(crate) fn first(&self) -> Option<(u64, &[u8])> {
+        let (deadline_ms, _, key) = split(self.deadlines.nth(0)?.0);
+        Some((deadline_ms, key))
+    }
+}
+
+impl Summarized for Expiry {
+    /// The earliest deadline, and the first space that has it.
+    type Summary = Option<(u64, Space)>;
+
+    fn summary(&self, space: Space) -> Self::Summary {
+        self.first().map(|(deadline_ms, _)| (deadline_ms, space))
+    }
+
+    fn combine(a: Self::Summary, b: Self::Summary) -> Self::Summary {
+        a.into_iter().chain(b).min()
+    }
+}
+
+/// Collects the deadlines of pairs in any order.
+#[derive(Debug, Default)]
+pub(crate) struct Deadlines(Vec<Vec<u8>>);
+
+impl Deadlines {
+    /// Adds the deadline of a pair, if it has one.
+    pub(crate) fn add(&mut self, key: &[u8], pair: &PairRef<'_>) {
+        self.0.extend(pair.due().entries(key));
+    }
+
+    /// Builds the ordered set. The keys must be distinct.
+    pub(crate) fn finish(mut self) -> Expiry {
+        self.0.sort_unstable();
+        let mut builder = Builder::new(None);
+        let rise = self.0.iter().all(|entry| builder.push(entry, &NOTHING));
+        assert!(rise, "keys are distinct");
+        let fields_count = self.0.iter().filter(|entry| split(entry).1 == Subject::Field).count() as u64;
+        Expiry { deadlines: builder.finish(), fields_count }
+    }
+}
+
+fn split(entry: &[u8]) -> (u64, Subject, &[u8]) {
+    let (deadline, rest) = entry.split_first_chunk::<DEADLINE_BYTES>().expect("every entry begins with a deadline");
+    let subject = if rest[0] == Subject::Pair as u8 { Subject::Pair } else { Subject::Field };
+    (u64::from_be_bytes(*deadline), subject, &rest[1..])
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Expiry {
+    /// Panics unless this is the set of deadlines of the pairs in `tree`.
+    pub(crate) fn check(&self, tree: &Tree) {
+        self.deadlines.invariants();
+        let keys = |expiry: &Expiry| expiry.deadlines.range(b"", None).map(|(key, _)| key.to_vec()).collect::<Vec<_>>();
+        let rebuilt = Expiry::of(tree);
+        assert_eq!((keys(self), self.fields_count), (keys(&rebuilt), rebuilt.fields_count));
+    }
+}

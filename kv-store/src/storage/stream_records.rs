@@ -1,0 +1,203 @@
+//! The records of a stream, as elements of one tree. Its entries come first, so their ranks are
+//! those in the stream. Its head keeps a stream without entries present.
+//!
+//! | record | key | value |
+//! |---|---|---|
+//! | entry | id, whose first byte is at most 8 | `bytes(field) bytes(value)`, once or more |
+//! | head | 16 | `last:id  added:varint  greatest removed:id` |
+//! | group | 17, group | `last delivered:id  optional(entries read:varint)` |
+//! | consumer | 18, `name(group)`, consumer | `seen:varint  optional(active:varint)` |
+//! | pending entry | 19, `name(group)`, id | `bytes(consumer)  delivered:varint  deliveries:varint` |
+//!
+//! `name(x)` is the length as a big-endian u32, and `x`. The index has a key `name(group)`,
+//! `name(consumer)`, id for each pending entry.
+
+use super::tree::Tree;
+use crate::base::fields::{Fields, Source};
+use crate::base::limits::OpError;
+use crate::base::stream_id::StreamId;
+use crate::base::wire::Reader;
+
+pub(crate) const HEAD: u8 = 16;
+pub(crate) const GROUP: u8 = 17;
+const CONSUMER: u8 = 18;
+const PENDING: u8 = 19;
+
+/// A consumer group. See [`GroupOp`](crate::GroupOp).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Group<'a> {
+    /// Its name.
+    pub name: &'a [u8],
+    /// It gets the entries after this id.
+    pub last_delivered: StreamId,
+    /// How many entries were added up to that id, if that is known.
+    pub read_count: Option<u64>,
+}
+
+/// A consumer of a group. See [`GroupOp`](crate::GroupOp).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Consumer<'a> {
+    /// Its name.
+    pub name: &'a [u8],
+    /// When it last asked for entries, by the replicated clock.
+    pub seen_ms: u64,
+    /// When it last got one.
+    pub active_ms: Option<u64>,
+}
+
+/// An entry that a consumer has got, and not acknowledged. See [`GroupOp`](crate::GroupOp).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pending<'a> {
+    /// The id of the entry, which may have been removed since.
+    pub id: StreamId,
+    /// The name of the consumer.
+    pub consumer: &'a [u8],
+    /// When it was last delivered, by the replicated clock.
+    pub delivered_ms: u64,
+    /// How often it was delivered.
+    pub deliveries_count: u64,
+}
+
+/// What a stream remembers of entries that may be gone.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Head {
+    pub(crate) last: StreamId,
+    pub(crate) added_count: u64,
+    pub(crate) greatest_removed: StreamId,
+}
+
+fn with_name(mut prefix: Vec<u8>, name: &[u8]) -> Vec<u8> {
+    prefix.extend((name.len() as u32).to_be_bytes());
+    prefix.extend_from_slice(name);
+    prefix
+}
+
+/// The name at the start of these bytes, and the rest.
+fn split_name(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u32::from_be_bytes(*length) as usize)
+}
+
+pub(crate) fn entry_key(id: StreamId) -> Vec<u8> {
+    id.key_after(Vec::new())
+}
+
+pub(crate) fn group_key(group: &[u8]) -> Vec<u8> {
+    [&[GROUP], group].concat()
+}
+
+pub(crate) fn consumers_prefix(group: &[u8]) -> Vec<u8> {
+    with_name(vec![CONSUMER], group)
+}
+
+pub(crate) fn consumer_key(group: &[u8], consumer: &[u8]) -> Vec<u8> {
+    [&consumers_prefix(group), consumer].concat()
+}
+
+pub(crate) fn pending_prefix(group: &[u8]) -> Vec<u8> {
+    with_name(vec![PENDING], group)
+}
+
+/// What the keys in the index begin with that belong to one consumer.
+pub(crate) fn owned_prefix(group: &[u8], consumer: &[u8]) -> Vec<u8> {
+    with_name(with_name(Vec::new(), group), consumer)
+}
+
+pub(crate) fn is_pending(key: &[u8]) -> bool {
+    key.first() == Some(&PENDING)
+}
+
+/// The key in the index of a record, if it is a pending entry.
+pub(crate) fn owned_key_of(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    let (group, id) = split_name(key.strip_prefix(&[PENDING])?)?;
+    let pending = Pending::decode(StreamId::of_key(id)?, value)?;
+    Some(pending.id.key_after(owned_prefix(group, pending.consumer)))
+}
+
+pub(crate) fn has_head(records: &Tree) -> bool {
+    records.get(&[HEAD]).is_some()
+}
+
+/// Whether bytes from a file are a record.
+pub(crate) fn is_valid(key: &[u8], value: &[u8]) -> bool {
+    match key {
+        [HEAD] => Head::decode(value).is_some(),
+        [GROUP, name @ ..] => Group::decode(name, value).is_some(),
+        [CONSUMER, rest @ ..] => split_name(rest).and_then(|(_, name)| Consumer::decode(name, value)).is_some(),
+        [PENDING, ..] => owned_key_of(key, value).is_some(),
+        _ => StreamId::of_key(key).is_some() && are_fields(value),
+    }
+}
+
+pub(crate) fn are_fields(value: &[u8]) -> bool {
+    let mut reader = Reader::new(value);
+    while reader.remaining() > 0 {
+        if read_field(&mut reader).is_none() {
+            return false;
+        }
+    }
+    true
+}
+
+pub(crate) fn read_field<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    let mut from = Source(reader);
+    from.value().ok().zip(from.value().ok())
+}
+
+pub(crate) fn encode(
+    write: impl for<'f, 'o> FnOnce(&'f mut Fields<'o, Vec<u8>>) -> &'f mut Fields<'o, Vec<u8>>,
+) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(32);
+    write(&mut Fields::new(&mut bytes));
+    bytes
+}
+
+fn decode<'a, T>(value: &'a [u8], read: impl FnOnce(&mut Source<'_, 'a>) -> Result<T, OpError>) -> Option<T> {
+    let mut reader = Reader::new(value);
+    read(&mut Source(&mut reader)).ok().filter(|_| reader.remaining() == 0)
+}
+
+impl Head {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        encode(|out| out.id(self.last).number(self.added_count).id(self.greatest_removed))
+    }
+
+    pub(crate) fn decode(value: &[u8]) -> Option<Head> {
+        decode(value, |from| Ok(Head { last: from.id()?, added_count: from.number()?, greatest_removed: from.id()? }))
+    }
+}
+
+impl<'a> Group<'a> {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        encode(|out| out.id(self.last_delivered).optional(self.read_count, Fields::number))
+    }
+
+    pub(crate) fn decode(name: &'a [u8], value: &[u8]) -> Option<Group<'a>> {
+        decode(value, |from| Ok(Group { name, last_delivered: from.id()?, read_count: from.optional(Source::number)? }))
+    }
+}
+
+impl<'a> Consumer<'a> {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        encode(|out| out.number(self.seen_ms).optional(self.active_ms, Fields::number))
+    }
+
+    pub(crate) fn decode(name: &'a [u8], value: &[u8]) -> Option<Consumer<'a>> {
+        decode(value, |from| Ok(Consumer { name, seen_ms: from.number()?, active_ms: from.optional(Source::number)? }))
+    }
+}
+
+impl<'a> Pending<'a> {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        encode(|out| out.key(self.consumer).number(self.delivered_ms).number(self.deliveries_count))
+    }
+
+    pub(crate) fn decode(id: StreamId, value: &'a [u8]) -> Option<Pending<'a>> {
+        decode(value, |from| {
+            Ok(Pending { id, consumer: from.key()?, delivered_ms: from.number()?, deliveries_count: from.number()? })
+        })
+    }
+}

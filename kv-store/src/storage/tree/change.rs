@@ -1,0 +1,39 @@
+//! Changes a value outside its record in place, in one descent.
+
+use triomphe::Arc;
+
+use super::{Node, Subtree, Tree};
+use crate::base::version::Version;
+use crate::storage::digest::{RangeDigest, Secret};
+use crate::storage::pair::Body;
+
+/// Returns the changed value, and its version unless it is the same as before.
+pub(crate) trait Change: FnOnce(Body) -> (Body, Option<Version>) {}
+
+impl<F: FnOnce(Body) -> (Body, Option<Version>)> Change for F {}
+
+impl Tree {
+    /// Changes the value of `key`, which must be present and outside its record.
+    pub(crate) fn change_body(&mut self, key: &[u8], change: impl Change) {
+        self.root.change(key, self.secret.as_ref(), change);
+    }
+}
+
+impl Subtree {
+    /// Returns the digests of the pair before and after the change.
+    fn change(&mut self, key: &[u8], secret: Option<&Secret>, change: impl Change) -> (RangeDigest, RangeDigest) {
+        let (removed, added) = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(leaf) => {
+                let at = leaf.find(key).expect("the key is present");
+                (leaf.digest_at(at, secret), leaf.change_body(at, key, secret, change))
+            }
+            Node::Inner(children) => {
+                let at = children.child_of(key);
+                children.at_mut(at).change(key, secret, change)
+            }
+        };
+        self.digest += added;
+        self.digest -= removed;
+        (removed, added)
+    }
+}

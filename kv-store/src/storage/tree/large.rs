@@ -1,0 +1,66 @@
+//! A large record in an allocation of its own, which copies of its leaf share.
+//!
+//! With values of about a kilobyte there are many of these, so the allocation has no spare byte:
+//! the pointer is thin, the length is stored with the bytes, and there is no count of weak
+//! references.
+
+use std::ops::Deref;
+
+use triomphe::{Arc, ThinArc};
+
+use crate::storage::chunks::Chunks;
+use crate::storage::pair::Body;
+
+/// The bytes of a record, and its value if that is outside of them.
+#[derive(Clone, Debug)]
+pub(crate) struct Large(ThinArc<Option<Body>, u8>);
+
+const _: () = assert!(size_of::<Large>() == 8);
+
+impl Large {
+    /// Allocates a record of this many bytes, and fills it with `write`.
+    pub(super) fn of(bytes: usize, body: Option<Body>, write: impl FnOnce(&mut [u8])) -> Large {
+        let mut record = vec![0; bytes];
+        write(&mut record);
+        Large(ThinArc::from_header_and_slice(body, &record))
+    }
+
+    pub(crate) fn body(&self) -> Option<&Body> {
+        self.0.header.header.as_ref()
+    }
+
+    /// Changes the chunked value, if there is one. The record must not be shared.
+    pub(super) fn change_chunks(&mut self, change: impl FnOnce(&mut Chunks)) {
+        self.0.with_arc_mut(|shared| {
+            if let Some(Body::Chunks(chunks)) = Arc::get_mut(shared).expect("it is not shared").header_mut() {
+                change(chunks);
+            }
+        });
+    }
+
+    /// Changes the bytes in place if they are not shared. Returns whether it did.
+    pub(super) fn change(&mut self, change: impl FnOnce(&mut [u8])) -> bool {
+        self.0.with_arc_mut(|shared| match Arc::get_mut(shared) {
+            Some(own) => {
+                change(own.slice_mut());
+                true
+            }
+            None => false,
+        })
+    }
+}
+
+impl Deref for Large {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0.slice
+    }
+}
+
+/// Lets `Bytes` own the record.
+impl AsRef<[u8]> for Large {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}

@@ -1,0 +1,51 @@
+//! Copies and renames.
+//!
+//! The rows are checked in this order:
+//!
+//! | source | same key | target | if absent | outcome | |
+//! |---|---|---|---|---|---|
+//! | absent | | | | `NoSource` | |
+//! | present | | present | yes | `NotDone` | if both keys are the same, the target is present |
+//! | present | yes | | no | `Done` | nothing changes |
+//! | present | no | | | `Done` | the target is written, and the source removed if requested |
+
+use crate::base::space::Space;
+use crate::keyspace::applying::Applying;
+use crate::outcome::Outcome;
+
+impl Applying<'_> {
+    pub(crate) fn copy(
+        &mut self,
+        from: &[u8],
+        space: Space,
+        to: &[u8],
+        if_absent: bool,
+        remove_source: bool,
+    ) -> Outcome {
+        let Some(length) = self.live(from).map(|source| source.size_bytes() as usize) else { return Outcome::NoSource };
+        if if_absent && self.store.get_in(space, to).is_some() {
+            return Outcome::NotDone;
+        }
+        if from == to && space == self.store.selected {
+            return Outcome::Done;
+        }
+        // The source is removed at the same time, so a rename to a key that is not longer always
+        // fits.
+        let freed = if remove_source { self.stored_bytes(from) } else { 0 };
+        if !self.in_space(space, |entry| entry.has_memory_for(to, length, freed)) {
+            return Outcome::OutOfMemory;
+        }
+        let source = self.live(from).expect("it was found above");
+        let (draft, is_shared) = (self.same_value(&source, source.deadline_ms), self.shared_value(&source).is_some());
+        if remove_source {
+            self.count_lent(from);
+            self.remove(from);
+        } else if is_shared {
+            // The next write to either key has to copy the value.
+            self.copied_bytes += length;
+            self.lent_bytes += length;
+        }
+        self.in_space(space, |entry| entry.write(to, draft));
+        Outcome::Done
+    }
+}

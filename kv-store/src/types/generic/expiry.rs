@@ -1,0 +1,36 @@
+//! Deadlines of present pairs.
+
+use crate::base::deadline::{DeadlineCondition, deadline_condition_holds};
+use crate::keyspace::applying::{Applying, is_collection};
+use crate::outcome::Outcome;
+
+impl Applying<'_> {
+    pub(crate) fn set_deadline(
+        &mut self,
+        key: &[u8],
+        deadline: Option<u64>,
+        condition: DeadlineCondition,
+        want_value: bool,
+    ) -> Outcome {
+        self.count_lent(key);
+        let present = self.live(key);
+        if want_value && is_collection(present) {
+            return Outcome::WrongType;
+        }
+        let done = present.is_some_and(|pair| deadline_condition_holds(condition, pair.deadline_ms, deadline));
+        let outcome = match (want_value, done) {
+            (true, done) => Outcome::Previous { value: present.map(|pair| pair.value_bytes()), done },
+            (false, true) => Outcome::Done,
+            (false, false) => Outcome::NotDone,
+        };
+        match present.filter(|_| done) {
+            // A short op must not copy a large value only to drop it.
+            Some(_) if self.has_passed(deadline) => {
+                self.remove(key);
+                outcome
+            }
+            Some(pair) => self.write_if_allowed(key, self.same_value(&pair, deadline), outcome),
+            None => outcome,
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Ops on keys of any type, and on whole spaces.
+
+mod copy;
+mod expiry;
+mod reads;
+mod remove;
+mod spaces;

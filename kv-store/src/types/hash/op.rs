@@ -1,0 +1,254 @@
+//! The ops of hashes.
+//!
+//! ```text
+//! Set              := 0  if absent:u8  many(bytes(field)  bytes(value))
+//! Remove           := 1  many(bytes(field))
+//! Increment        := 2  bytes(field)  by:signed
+//! IncrementDecimal := 3  bytes(field)  mantissa:signed  scale:u8
+//! Expire           := 4  condition:u8  deadline  many(bytes(field))
+//! deadline         := 0 (none) | 1 (keep) | 2 at:varint | 3 in:varint
+//! ```
+
+use super::HashRef;
+use crate::base::deadline::{Deadline, DeadlineCondition, deadline_condition_holds};
+use crate::base::decimal::Decimal;
+use crate::base::fields::{Fields, Source};
+use crate::base::kind::Kind;
+use crate::base::limits::OpError;
+use crate::base::wire::Sink;
+use crate::keyspace::applying::Applying;
+use crate::keyspace::editor::Editor;
+use crate::outcome::Outcome;
+use crate::storage::large::name_key;
+use crate::types::string::numbers::{add_decimal, add_integer};
+
+/// The conditions in the order of their bytes.
+const CONDITIONS: [DeadlineCondition; 6] = {
+    use DeadlineCondition::{Always, IfAny, IfAnyAndEarlier, IfEarlier, IfLater, IfNone};
+    [Always, IfNone, IfAny, IfLater, IfEarlier, IfAnyAndEarlier]
+};
+
+/// A change of a hash. See [`HashRef`] for an example.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HashOp<'a> {
+    /// Sets fields, without deadlines (Redis: HSET, HSETNX). Outcome `Count`: the number of new
+    /// ones.
+    Set {
+        /// The fields with their values.
+        fields: Vec<(&'a [u8], &'a [u8])>,
+        /// Whether present fields keep their values.
+        if_absent: bool,
+    },
+    /// Removes fields (Redis: HDEL). Outcome `Count`: the number that were present.
+    Remove {
+        /// The fields.
+        fields: Vec<&'a [u8]>,
+    },
+    /// Like [`Op::Increment`], for a field (Redis: HINCRBY).
+    Increment {
+        /// The field.
+        field: &'a [u8],
+        /// The number to add.
+        by: i64,
+    },
+    /// Like [`Op::IncrementDecimal`], for a field (Redis: HINCRBYFLOAT).
+    IncrementDecimal {
+        /// The field.
+        field: &'a [u8],
+        /// The number to add.
+        by: Decimal,
+    },
+    /// Sets or removes the deadlines of fields (Redis: HEXPIRE, HPERSIST). Outcome `Integers`, with
+    /// a code for each field: -2 if it is absent, 0 if the condition does not hold, 1 if it has the
+    /// deadline now, and 2 if it was removed because that has passed.
+    Expire {
+        /// The fields.
+        fields: Vec<&'a [u8]>,
+        /// Their deadline.
+        deadline: Deadline,
+        /// What the present deadline of a field must be like.
+        condition: DeadlineCondition,
+    },
+}
+
+impl<'a> HashOp<'a> {
+    pub(crate) fn write<S: Sink>(&self, out: &mut Fields<'_, S>) {
+        match self {
+            HashOp::Set { fields, if_absent } => {
+                out.u8(0).u8((*if_absent).into()).many(fields, |out, (field, value)| out.value(field).value(value))
+            }
+            HashOp::Remove { fields } => out.u8(1).many(fields, |out, field| out.value(field)),
+            HashOp::Increment { field, by } => out.u8(2).value(field).signed(*by),
+            HashOp::IncrementDecimal { field, by } => out.u8(3).value(field).raw(|out| by.write(out)),
+            HashOp::Expire { fields, deadline, condition } => {
+                out.u8(4).u8(*condition as u8);
+                match *deadline {
+                    Deadline::None => out.u8(0),
+                    Deadline::Keep => out.u8(1),
+                    Deadline::At(at_ms) => out.u8(2).number(at_ms),
+                    Deadline::In(after_ms) => out.u8(3).number(after_ms),
+                };
+                out.many(fields, |out, field| out.value(field))
+            }
+        };
+    }
+
+    pub(crate) fn read(tag: u8, from: &mut Source<'_, 'a>) -> Result<Self, OpError> {
+        Ok(match tag {
+            0 => HashOp::Set { if_absent: from.flag()?, fields: from.many(|from| Ok((from.value()?, from.value()?)))? },
+            1 => HashOp::Remove { fields: from.many(|from| from.value())? },
+            2 => HashOp::Increment { field: from.value()?, by: from.signed()? },
+            3 => {
+                HashOp::IncrementDecimal { field: from.value()?, by: Decimal::read(from.0).ok_or(OpError::Malformed)? }
+            }
+            4 => HashOp::Expire {
+                condition: from.one_of(&CONDITIONS)?,
+                deadline: match from.u8()? {
+                    0 => Deadline::None,
+                    1 => Deadline::Keep,
+                    2 => Deadline::At(from.number()?),
+                    3 => Deadline::In(from.number()?),
+                    found => return Err(OpError::UnknownFlags { found }),
+                },
+                fields: from.many(|from| from.value())?,
+            },
+            found => return Err(OpError::UnknownTag { found }),
+        })
+    }
+
+    /// Keeps only the fields whose condition has held, and drops it. See [`Op::pin`].
+    pub(crate) fn pin(&mut self, outcome: &Outcome) -> bool {
+        let (HashOp::Expire { fields, condition, .. }, Outcome::Integers(codes)) = (self, outcome) else {
+            return false;
+        };
+        let mut codes = codes.iter();
+        fields.retain(|_| matches!(codes.next(), Some(Some(1 | 2))));
+        *condition = DeadlineCondition::Always;
+        true
+    }
+
+    pub(crate) fn apply(&self, entry: &mut Applying<'_>, key: &[u8]) -> Result<Outcome, Outcome> {
+        let (field, number, outcome) = match self {
+            HashOp::Set { fields, if_absent } => {
+                let sizes = fields.iter().map(|(field, value)| field.len() + value.len());
+                entry.allow_growth(key, sizes).or_else(|full| {
+                    let hash = HashRef::of(entry.live(key))?;
+                    let fits =
+                        |(field, new): &(&[u8], &[u8])| hash.get(field).is_some_and(|old| new.len() <= old.len());
+                    if fields.iter().all(fits) { Ok(()) } else { Err(full) }
+                })?;
+                return entry.edit_hash(key, |hash| {
+                    let is_new = |(field, value): &&(&[u8], &[u8])| hash.set(field, value, *if_absent);
+                    Outcome::Count(fields.iter().filter(is_new).count() as u64)
+                });
+            }
+            HashOp::Remove { fields } => {
+                return entry.edit_hash(key, |hash| {
+                    Outcome::Count(fields.iter().filter(|field| hash.remove(field)).count() as u64)
+                });
+            }
+            HashOp::Expire { fields, deadline, condition } => {
+                return entry.edit_hash(key, |hash| {
+                    Outcome::Integers(
+                        fields.iter().map(|field| Some(hash.expire(field, *deadline, *condition))).collect(),
+                    )
+                });
+            }
+            HashOp::Increment { field, by } => {
+                let sum = add_integer(HashRef::of(entry.live(key))?.get(field), *by)?;
+                (field, sum.to_string(), Outcome::Integer(sum))
+            }
+            HashOp::IncrementDecimal { field, by } => {
+                let sum = add_decimal(HashRef::of(entry.live(key))?.get(field), *by)?;
+                (field, sum.to_string(), Outcome::Decimal(sum))
+            }
+        };
+        let before =
+            HashRef::of(entry.live(key))?.get_with_deadline(field).map(|(old, deadline_ms)| (old.len(), deadline_ms));
+        if before.is_none_or(|(old_bytes, _)| number.len() > old_bytes) {
+            entry.allow_growth(key, [field.len() + number.len()])?;
+        }
+        entry.edit_hash(key, |hash| {
+            hash.put(field, number.as_bytes(), before.and_then(|(_, deadline_ms)| deadline_ms))
+        })?;
+        Ok(outcome)
+    }
+}
+
+/// Changes a hash as it is seen at one time.
+struct HashEditor<'e> {
+    stored: &'e mut Editor,
+    clock_ms: u64,
+    /// The size of the values that it has stored again, with another deadline.
+    copied_bytes: usize,
+}
+
+impl HashEditor<'_> {
+    fn seen(&self) -> HashRef<'_> {
+        HashRef { elements: self.stored.elements(), clock_ms: self.clock_ms }
+    }
+
+    fn put(&mut self, field: &[u8], value: &[u8], deadline_ms: Option<u64>) {
+        match deadline_ms {
+            None => _ = self.stored.put(field, value),
+            Some(_) => self.stored.large().insert_until(&name_key(field), value, deadline_ms),
+        }
+    }
+
+    /// Returns whether the field is new.
+    fn set(&mut self, field: &[u8], value: &[u8], if_absent: bool) -> bool {
+        let len = self.seen().len();
+        if !(if_absent && self.seen().get(field).is_some()) {
+            self.put(field, value, None);
+        }
+        self.seen().len() > len
+    }
+
+    /// Returns whether the field was present.
+    fn remove(&mut self, field: &[u8]) -> bool {
+        self.seen().get(field).is_some() && self.stored.remove(field)
+    }
+
+    /// Returns the code of [`HashOp::Expire`].
+    fn expire(&mut self, field: &[u8], deadline: Deadline, condition: DeadlineCondition) -> i64 {
+        let Some((value, before)) = self.seen().get_with_deadline(field) else { return -2 };
+        let deadline_ms = match deadline {
+            Deadline::None => None,
+            Deadline::Keep => before,
+            Deadline::At(at_ms) => Some(at_ms),
+            Deadline::In(after_ms) => Some(self.clock_ms.saturating_add(after_ms)),
+        };
+        if !deadline_condition_holds(condition, before, deadline_ms) {
+            0
+        } else if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.clock_ms) {
+            self.stored.remove(field);
+            2
+        } else if before == deadline_ms {
+            self.stored.is_changed = true;
+            1
+        } else {
+            let value = Vec::from(value);
+            self.copied_bytes += value.len();
+            self.put(field, &value, deadline_ms);
+            1
+        }
+    }
+}
+
+impl Applying<'_> {
+    fn edit_hash<T>(&mut self, key: &[u8], change: impl FnOnce(&mut HashEditor<'_>) -> T) -> Result<T, Outcome> {
+        let clock_ms = self.clock_ms();
+        let (result, copied_bytes) = self.edit(key, Kind::Hash, |stored| {
+            let mut hash = HashEditor { stored, clock_ms, copied_bytes: 0 };
+            let result = change(&mut hash);
+            // If only expired fields are left, the key goes with them.
+            if hash.seen().is_empty() {
+                hash.stored.remove_ranks(0..hash.stored.elements().len());
+            }
+            (result, hash.copied_bytes)
+        })?;
+        self.copied_bytes += copied_bytes;
+        Ok(result)
+    }
+}

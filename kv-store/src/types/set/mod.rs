@@ -1,0 +1,115 @@
+//! Sets, and how they are read and combined.
+
+pub(crate) mod op;
+
+use std::collections::BTreeSet;
+
+use crate::base::fields::Source;
+use crate::base::kind::{Kind, WrongType};
+use crate::base::limits::OpError;
+use crate::base::ranks::random_ranks;
+use crate::base::score::Score;
+use crate::storage::elements::Elements;
+use crate::storage::pair::PairRef;
+
+/// The members of a set, borrowed from a store or a view. A small set of integers has them in
+/// ascending order.
+///
+/// ```
+/// use kv_store::{Index, SetOp, SetRef, Store};
+///
+/// let mut store = Store::new([7; 32]);
+/// store.set_level(Store::LEVEL_MAX);
+/// store.apply(Index::new(1), 0, &SetOp::Add { members: vec![b"red", b"green"] }.on(b"tags").encode()?);
+/// assert!(SetRef::of(store.get(b"tags"))?.contains(b"red"));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct SetRef<'a>(Elements<'a>);
+
+impl<'a> SetRef<'a> {
+    /// The set of a pair. An absent key is an empty set.
+    ///
+    /// # Errors
+    ///
+    /// The pair has another type.
+    pub fn of(pair: Option<PairRef<'a>>) -> Result<SetRef<'a>, WrongType> {
+        Elements::of(pair, Kind::Set).map(SetRef)
+    }
+
+    /// The number of members.
+    pub fn len(self) -> u64 {
+        self.0.len()
+    }
+
+    /// Whether the key is absent.
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    /// Whether it has this member.
+    pub fn contains(self, member: &[u8]) -> bool {
+        self.0.find(member).is_some()
+    }
+
+    /// The member with `rank` members before it, in O(log n).
+    pub fn nth(self, rank: u64) -> Option<&'a [u8]> {
+        self.0.nth(rank).map(|(member, _)| member)
+    }
+
+    /// All members.
+    pub fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> {
+        self.0.range(0..u64::MAX).map(|(member, _)| member)
+    }
+
+    /// Up to `count` distinct members, which [`random_ranks`] chooses.
+    pub fn sample(self, count: u64, seed: u64) -> impl Iterator<Item = &'a [u8]> {
+        random_ranks(count, self.len(), seed).filter_map(move |rank| self.nth(rank))
+    }
+
+    /// Like [`HashRef::scan`](crate::HashRef::scan).
+    pub fn scan(self, cursor: u32, count: usize) -> (Vec<&'a [u8]>, u32) {
+        let (found, next) = self.0.scan(cursor, count);
+        (found.into_iter().map(|(member, _)| member).collect(), next)
+    }
+}
+
+/// How sets are combined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SetOperator {
+    /// The members of any set.
+    Union,
+    /// The members of all sets.
+    Intersection,
+    /// The members of the first set that no other one has.
+    Difference,
+}
+
+impl SetOperator {
+    /// The members of the result, each once.
+    pub fn combine<'s, 'a: 's>(self, sets: &'s [SetRef<'a>]) -> impl Iterator<Item = &'a [u8]> + 's {
+        self.members(sets.iter().map(|set| set.0).collect())
+    }
+
+    /// The same for sets and sorted sets.
+    pub(super) fn members(self, mut sources: Vec<Elements<'_>>) -> impl Iterator<Item = &[u8]> {
+        if self == SetOperator::Intersection {
+            sources.sort_by_key(|source| source.len());
+        }
+        let others = sources.split_off(if self == SetOperator::Union { sources.len() } else { sources.len().min(1) });
+        let names = sources.into_iter().flat_map(|source| {
+            let skipped = if source.kind() == Kind::SortedSet { Score::BYTES } else { 0 };
+            source.range(0..u64::MAX).map(move |(key, _)| &key[skipped..])
+        });
+        let mut seen = BTreeSet::new();
+        names.filter(move |member| match self {
+            SetOperator::Union => seen.insert(*member),
+            SetOperator::Intersection => others.iter().all(|other| other.find(member).is_some()),
+            SetOperator::Difference => others.iter().all(|other| other.find(member).is_none()),
+        })
+    }
+
+    pub(super) fn read(from: &mut Source<'_, '_>) -> Result<SetOperator, OpError> {
+        from.one_of(&[SetOperator::Union, SetOperator::Intersection, SetOperator::Difference])
+    }
+}

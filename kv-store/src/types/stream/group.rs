@@ -1,0 +1,514 @@
+//! Ops on the consumer groups of a stream.
+//!
+//! ```text
+//! Create         := 0  optional(id)  optional(read:varint)  creates stream:u8
+//! Seek           := 1  optional(id)  optional(read:varint)
+//! Destroy        := 2
+//! AddConsumer    := 3  bytes(consumer)
+//! RemoveConsumer := 4  bytes(consumer)
+//! Read           := 5  bytes(consumer)  count:varint  is acknowledged:u8  many(bytes(other key))  many(optional(id))
+//! Acknowledge    := 6  many(id)
+//! Claim          := 7  claim  many(id)  optional(delivered:signed)  optional(deliveries:varint)  force:u8  last:id
+//! ClaimIdle      := 8  claim  id  count:varint
+//! Restore        := 9  bytes(consumer)  seen:varint  optional(active:varint)  many(pending)
+//! pending        := id  delivered:varint  deliveries:varint
+//! claim          := bytes(consumer)  idle:varint  ids only:u8
+//! ```
+
+use bytes::Bytes;
+
+use super::StreamRef;
+use super::op::require;
+use crate::base::fields::{Fields, Source};
+use crate::base::kind::Kind;
+use crate::base::limits::{OUTCOME_BYTES_MAX, OpError};
+use crate::base::stream_id::StreamId;
+use crate::base::wire::Sink;
+use crate::keyspace::applying::Applying;
+use crate::keyspace::editor::Editor;
+use crate::keyspace::read_view::end_of_prefix;
+use crate::outcome::Outcome;
+use crate::outcome::stream::{Delivery, StreamError, StreamOutcome};
+use crate::storage::stream_records::{self, Consumer, Group, Pending};
+use crate::types::shared::{Pace, Reach};
+
+/// Most bytes of a delivery in an outcome, beside its fields. It also keeps their number below the
+/// limit of a list.
+const DELIVERY_BYTES_MAX: usize = 32;
+/// What the deliveries of one op may have together. The rest of the outcome is for other things.
+const DELIVERED_BYTES_MAX: usize = OUTCOME_BYTES_MAX / 4 * 3;
+/// Longest name of a group or consumer. Each pending entry stores both names twice.
+const NAME_BYTES_MAX: usize = 1024;
+/// [`GroupOp::ClaimIdle`] looks at so many pending entries for each one that it may claim.
+const LOOKS_PER_CLAIM: u64 = 10;
+
+/// A change of a consumer group, which hands each entry of a stream to one of its consumers. The
+/// entry is then *pending* until it is acknowledged. Ops that deliver work at the memory limit, and
+/// stop early if an outcome has no room for more.
+///
+/// ```
+/// use kv_store::{GroupOp, Index, NewId, Store, StreamOp, StreamRef};
+///
+/// let mut store = Store::new([7; 32]);
+/// store.set_level(Store::LEVEL_MAX);
+/// let ops = [
+///     GroupOp::Create { after: None, read_count: None, creates_stream: true }.on(b"jobs", b"workers"),
+///     StreamOp::Add { id: NewId::Auto, fields: vec![(b"job", b"mail")], if_present: false, trim: None }.on(b"jobs"),
+///     GroupOp::Read { consumer: b"first", count: 10, is_acknowledged: false, others: vec![], after: vec![None] }
+///         .on(b"jobs", b"workers"),
+/// ];
+/// for (index, op) in (1..).zip(ops) {
+///     store.apply(Index::new(index), 1000, &op.encode()?);
+/// }
+/// assert_eq!(StreamRef::of(store.get(b"jobs"))?.pending_count(b"workers", Some(b"first")), 1);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum GroupOp<'a> {
+    /// Creates the group (Redis: XGROUP CREATE). Outcome `Done`.
+    Create {
+        /// It gets the entries after this id; `None` means the last one.
+        after: Option<StreamId>,
+        /// See [`Group::read_count`].
+        read_count: Option<u64>,
+        /// Whether an absent key becomes an empty stream.
+        creates_stream: bool,
+    },
+    /// Sets what the group gets next (Redis: XGROUP SETID). Outcome `Done`.
+    Seek {
+        /// As for `Create`.
+        after: Option<StreamId>,
+        /// See [`Group::read_count`].
+        read_count: Option<u64>,
+    },
+    /// Removes the group (Redis: XGROUP DESTROY). Outcome `Count`: 1 if it was present.
+    Destroy,
+    /// Adds a consumer (Redis: XGROUP CREATECONSUMER). Outcome `Count`: 1 if it is new.
+    AddConsumer {
+        /// Its name.
+        consumer: &'a [u8],
+    },
+    /// Removes a consumer (Redis: XGROUP DELCONSUMER). Outcome `Count`: its pending entries.
+    RemoveConsumer {
+        /// Its name.
+        consumer: &'a [u8],
+    },
+    /// Delivers entries of one or more streams (Redis: XREADGROUP). Outcome `Delivered`.
+    Read {
+        /// Who gets them. It is added if it is new.
+        consumer: &'a [u8],
+        /// Most entries of each stream.
+        count: u64,
+        /// Whether new entries do not become pending.
+        is_acknowledged: bool,
+        /// The keys of further streams that have a group of this name.
+        others: Vec<&'a [u8]>,
+        /// For each stream: with an id, the consumer gets its pending entries after it again.
+        /// Otherwise it gets new ones.
+        after: Vec<Option<StreamId>>,
+    },
+    /// Ends the pending state of entries (Redis: XACK). Outcome `Count`.
+    Acknowledge {
+        /// Their ids.
+        ids: Vec<StreamId>,
+    },
+    /// Gives pending entries to another consumer (Redis: XCLAIM). Outcome `Delivered`.
+    Claim {
+        /// Who gets which.
+        claim: Claim<'a>,
+        /// Their ids.
+        ids: Vec<StreamId>,
+        /// When they count as delivered, if not now: a time, or if negative so long ago.
+        delivered_ms: Option<i64>,
+        /// How often they count as delivered afterwards.
+        deliveries_count: Option<u64>,
+        /// Whether it also claims entries that are not pending.
+        force: bool,
+        /// The group gets no new entry up to this id.
+        last_delivered: StreamId,
+    },
+    /// The same for the first pending entries from an id on (Redis: XAUTOCLAIM).
+    ClaimIdle {
+        /// Who gets which.
+        claim: Claim<'a>,
+        /// The first id.
+        from: StreamId,
+        /// Most entries to claim. It looks at ten times as many.
+        count: u64,
+    },
+    /// Sets a consumer, and gives it pending entries, as a snapshot has them (Redis: RESTORE). The
+    /// entries may have been removed from the stream. Outcome `Done`.
+    Restore {
+        /// Its name. It is added if it is new.
+        consumer: &'a [u8],
+        /// See [`Consumer::seen_ms`].
+        seen_ms: u64,
+        /// See [`Consumer::active_ms`].
+        active_ms: Option<u64>,
+        /// The id of each entry, when it was last delivered, and how often.
+        pending: Vec<(StreamId, u64, u64)>,
+    },
+}
+
+/// What both ways to claim entries have in common. An entry that was removed from the stream is
+/// delivered without fields, and is no longer pending. See [`GroupOp::Claim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim<'a> {
+    /// Who gets the entries. It is added if it is new.
+    pub consumer: &'a [u8],
+    /// Only entries that were delivered at least so long ago are claimed.
+    pub idle_ms: u64,
+    /// Whether the entries come with no field, and do not count as delivered once more.
+    pub ids_only: bool,
+}
+
+impl<'a> GroupOp<'a> {
+    pub(super) fn write<S: Sink>(&self, out: &mut Fields<'_, S>) {
+        match *self {
+            GroupOp::Create { after, read_count, creates_stream } => {
+                out.u8(0).optional(after, Fields::id).optional(read_count, Fields::number).u8(creates_stream.into())
+            }
+            GroupOp::Seek { after, read_count } => {
+                out.u8(1).optional(after, Fields::id).optional(read_count, Fields::number)
+            }
+            GroupOp::Destroy => out.u8(2),
+            GroupOp::AddConsumer { consumer } => out.u8(3).key(consumer),
+            GroupOp::RemoveConsumer { consumer } => out.u8(4).key(consumer),
+            GroupOp::Read { consumer, count, is_acknowledged, ref others, ref after } => {
+                out.u8(5).key(consumer).number(count).u8(is_acknowledged.into());
+                out.many(others, |out, key| out.key(key)).many(after, |out, id| out.optional(*id, Fields::id))
+            }
+            GroupOp::Acknowledge { ref ids } => out.u8(6).many(ids, |out, id| out.id(*id)),
+            GroupOp::Claim { claim, ref ids, delivered_ms, deliveries_count, force, last_delivered } => {
+                out.u8(7).claim(claim).many(ids, |out, id| out.id(*id)).optional(delivered_ms, Fields::signed);
+                out.optional(deliveries_count, Fields::number).u8(force.into()).id(last_delivered)
+            }
+            GroupOp::ClaimIdle { claim, from, count } => out.u8(8).claim(claim).id(from).number(count),
+            GroupOp::Restore { consumer, seen_ms, active_ms, ref pending } => {
+                out.u8(9).key(consumer).number(seen_ms).optional(active_ms, Fields::number);
+                out.many(pending, |out, (id, delivered_ms, count)| out.id(*id).number(*delivered_ms).number(*count))
+            }
+        };
+    }
+
+    pub(super) fn read(tag: u8, from: &mut Source<'_, 'a>) -> Result<Self, OpError> {
+        Ok(match tag {
+            0 => GroupOp::Create {
+                after: from.optional(Source::id)?,
+                read_count: from.optional(Source::number)?,
+                creates_stream: from.flag()?,
+            },
+            1 => GroupOp::Seek { after: from.optional(Source::id)?, read_count: from.optional(Source::number)? },
+            2 => GroupOp::Destroy,
+            3 => GroupOp::AddConsumer { consumer: from.key()? },
+            4 => GroupOp::RemoveConsumer { consumer: from.key()? },
+            5 => GroupOp::Read {
+                consumer: from.key()?,
+                count: from.number()?,
+                is_acknowledged: from.flag()?,
+                others: from.many(|from| from.key())?,
+                after: from.many(|from| from.optional(Source::id))?,
+            },
+            6 => GroupOp::Acknowledge { ids: from.many(|from| from.id())? },
+            7 => GroupOp::Claim {
+                claim: from.claim()?,
+                ids: from.many(|from| from.id())?,
+                delivered_ms: from.optional(Source::signed)?,
+                deliveries_count: from.optional(Source::number)?,
+                force: from.flag()?,
+                last_delivered: from.id()?,
+            },
+            8 => GroupOp::ClaimIdle { claim: from.claim()?, from: from.id()?, count: from.number()? },
+            9 => GroupOp::Restore {
+                consumer: from.key()?,
+                seen_ms: from.number()?,
+                active_ms: from.optional(Source::number)?,
+                pending: from.many(|from| Ok((from.id()?, from.number()?, from.number()?)))?,
+            },
+            found => return Err(OpError::UnknownTag { found }),
+        })
+    }
+
+    fn consumer(&self) -> &[u8] {
+        match self {
+            GroupOp::AddConsumer { consumer } | GroupOp::Read { consumer, .. } => consumer,
+            GroupOp::Restore { consumer, .. } => consumer,
+            GroupOp::Claim { claim, .. } | GroupOp::ClaimIdle { claim, .. } => claim.consumer,
+            _ => b"",
+        }
+    }
+
+    pub(super) fn reach(&self) -> Reach<'_, 'a> {
+        match self {
+            GroupOp::Read { count, others, .. } => Reach::Also(others, Pace::of_count(*count)),
+            GroupOp::ClaimIdle { count, .. } => Reach::Also(&[], Pace::of_count(*count)),
+            GroupOp::Destroy | GroupOp::RemoveConsumer { .. } => Reach::Slow,
+            GroupOp::Create { .. } | GroupOp::Seek { .. } | GroupOp::AddConsumer { .. } => Reach::Quick,
+            GroupOp::Acknowledge { .. } | GroupOp::Claim { .. } | GroupOp::Restore { .. } => Reach::Quick,
+        }
+    }
+
+    pub(super) fn apply(
+        &self,
+        entry: &mut Applying<'_>,
+        key: &[u8],
+        name: &[u8],
+        now_ms: u64,
+    ) -> Result<Outcome, Outcome> {
+        require(name.len().max(self.consumer().len()) <= NAME_BYTES_MAX, StreamError::NameTooLong)?;
+        let stream = StreamRef::of(entry.live(key))?;
+        let (exists, group) = (stream.exists(), stream.group(name));
+        let group = match (self, group) {
+            (GroupOp::Create { .. }, Some(_)) => return Err(StreamError::GroupExists.into()),
+            (GroupOp::Create { creates_stream, .. }, None) => {
+                require(exists || *creates_stream, StreamError::NoStream)?;
+                entry.allow_growth(key, [name.len()])?;
+                Group { name, last_delivered: StreamId::ZERO, read_count: None }
+            }
+            (GroupOp::AddConsumer { consumer }, Some(group)) => {
+                entry.allow_growth(key, [name.len() + consumer.len()]).map(|()| group)?
+            }
+            (GroupOp::Restore { consumer, pending, .. }, Some(group)) => {
+                let sizes = std::iter::repeat_n(2 * (name.len() + consumer.len()), 1 + pending.len());
+                entry.allow_growth(key, sizes).map(|()| group)?
+            }
+            (_, Some(group)) => group,
+            (GroupOp::Acknowledge { .. }, None) => return Ok(Outcome::Count(0)),
+            (GroupOp::Destroy, None) if exists => return Ok(Outcome::Count(0)),
+            (_, None) => return Err(if exists { StreamError::NoGroup } else { StreamError::NoStream }.into()),
+        };
+        let each_bytes = DELIVERY_BYTES_MAX + 2 * (name.len() + self.consumer().len());
+        let mut room = Room { left_bytes: DELIVERED_BYTES_MAX, each_bytes };
+        let mut apply_to = |entry: &mut Applying<'_>, key, position| {
+            entry.edit(key, Kind::Stream, |stream| {
+                let group = stream.stream().group(name).unwrap_or(group);
+                GroupEditor { stream, group, now_ms, room: &mut room }.apply(self, position)
+            })
+        };
+        let GroupOp::Read { others, .. } = self else { return apply_to(entry, key, 0) };
+        for (key, other) in (1..).zip(others) {
+            if StreamRef::of(entry.live(other))?.group(name).is_none() {
+                return Err(Outcome::Stream(StreamOutcome::Refused { key, error: StreamError::NoGroup }));
+            }
+        }
+        let mut all = Vec::with_capacity(1 + others.len());
+        for (position, key) in [key].into_iter().chain(others.iter().copied()).enumerate() {
+            if let Outcome::Stream(StreamOutcome::Delivered { streams, .. }) = apply_to(entry, key, position)? {
+                all.extend(streams);
+            }
+        }
+        Ok(Outcome::Stream(StreamOutcome::Delivered { streams: all.into(), next: StreamId::ZERO }))
+    }
+}
+
+impl<S: Sink> Fields<'_, S> {
+    fn claim(&mut self, claim: Claim<'_>) -> &mut Self {
+        self.key(claim.consumer).number(claim.idle_ms).u8(claim.ids_only.into())
+    }
+}
+
+impl<'a> Source<'_, 'a> {
+    fn claim(&mut self) -> Result<Claim<'a>, OpError> {
+        Ok(Claim { consumer: self.key()?, idle_ms: self.number()?, ids_only: self.flag()? })
+    }
+}
+
+/// Bounds both the outcome of an op, and the pending entries that it adds.
+struct Room {
+    left_bytes: usize,
+    /// What a delivery counts beside its fields.
+    each_bytes: usize,
+}
+
+impl Room {
+    /// `None` if there is no room for it.
+    fn take(&mut self, id: StreamId, encoded: Option<&[u8]>) -> Option<Delivery> {
+        self.left_bytes = self.left_bytes.checked_sub(self.each_bytes + encoded.map_or(0, <[u8]>::len))?;
+        Some(Delivery { id, encoded: encoded.map(Bytes::copy_from_slice) })
+    }
+}
+
+/// Changes one group of one stream.
+struct GroupEditor<'e> {
+    stream: &'e mut Editor,
+    group: Group<'e>,
+    now_ms: u64,
+    room: &'e mut Room,
+}
+
+impl GroupEditor<'_> {
+    /// `position` is that of the stream among those of the op.
+    fn apply(mut self, op: &GroupOp<'_>, position: usize) -> Outcome {
+        let name = self.group.name;
+        match *op {
+            GroupOp::Create { after, read_count, .. } | GroupOp::Seek { after, read_count } => {
+                let head = self.stream.stream().head();
+                self.stream.set_head(head);
+                self.save(Group { name, last_delivered: after.unwrap_or(head.last), read_count });
+                Outcome::Done
+            }
+            GroupOp::Destroy => {
+                [stream_records::pending_prefix(name), stream_records::consumers_prefix(name)]
+                    .iter()
+                    .for_each(|prefix| self.remove_all(prefix));
+                Outcome::Count(self.stream.remove_record(&stream_records::group_key(name)).into())
+            }
+            GroupOp::AddConsumer { consumer } => {
+                let is_new = self.stream.stream().consumer(name, consumer).is_none();
+                if is_new {
+                    self.see(consumer, false);
+                }
+                Outcome::Count(is_new.into())
+            }
+            GroupOp::RemoveConsumer { consumer } => {
+                self.stream.remove_record(&stream_records::consumer_key(name, consumer));
+                let owned = self.stream.stream().pending_of(name, consumer, StreamId::ZERO..=StreamId::MAX);
+                let ids: Vec<_> = owned.map(|pending| pending.id).collect();
+                self.acknowledge(&ids)
+            }
+            GroupOp::Acknowledge { ref ids } => self.acknowledge(ids),
+            GroupOp::Read { consumer, count, is_acknowledged, ref after, .. } => {
+                let count = usize::try_from(count).unwrap_or(usize::MAX);
+                let entries = match after.get(position).copied().flatten() {
+                    None => self.read_new(consumer, count, is_acknowledged),
+                    Some(after) => self.read_again(consumer, count, after),
+                };
+                delivered(entries, StreamId::ZERO)
+            }
+            GroupOp::Claim { claim, ref ids, delivered_ms, deliveries_count, force, last_delivered } => {
+                if last_delivered > self.group.last_delivered {
+                    self.save(Group { last_delivered, ..self.group });
+                }
+                let time = |ms: i64| if ms < 0 { self.now_ms.checked_add_signed(ms) } else { Some(ms.unsigned_abs()) };
+                let delivered_ms = delivered_ms.and_then(time).map_or(self.now_ms, |ms| ms.min(self.now_ms));
+                let taken = ids.iter().map_while(|id| self.claim(*id, claim, delivered_ms, deliveries_count, force));
+                let entries: Vec<_> = taken.flatten().collect();
+                self.see(claim.consumer, entries.iter().any(|one| one.encoded.is_some()));
+                delivered(entries, StreamId::ZERO)
+            }
+            GroupOp::ClaimIdle { claim, from, count } => self.claim_idle(claim, from, count),
+            GroupOp::Restore { consumer, seen_ms, active_ms, ref pending } => {
+                let record = Consumer { name: consumer, seen_ms, active_ms }.encode();
+                self.stream.large().insert(&stream_records::consumer_key(name, consumer), &record);
+                for &(id, delivered_ms, deliveries_count) in pending {
+                    self.set_pending(Pending { id, consumer, delivered_ms, deliveries_count });
+                }
+                Outcome::Done
+            }
+        }
+    }
+
+    fn save(&mut self, group: Group<'_>) {
+        self.stream.large().insert(&stream_records::group_key(group.name), &group.encode());
+    }
+
+    /// Notes that a consumer has asked for entries, and whether it got any.
+    fn see(&mut self, name: &[u8], is_active: bool) {
+        let before = self.stream.stream().consumer(self.group.name, name).and_then(|before| before.active_ms);
+        let consumer = Consumer { name, seen_ms: self.now_ms, active_ms: is_active.then_some(self.now_ms).or(before) };
+        self.stream.large().insert(&stream_records::consumer_key(self.group.name, name), &consumer.encode());
+    }
+
+    fn pending_key(&self, id: StreamId) -> Vec<u8> {
+        id.key_after(stream_records::pending_prefix(self.group.name))
+    }
+
+    fn set_pending(&mut self, pending: Pending<'_>) {
+        let key = self.pending_key(pending.id);
+        self.stream.large().insert(&key, &pending.encode());
+    }
+
+    fn acknowledge(&mut self, ids: &[StreamId]) -> Outcome {
+        Outcome::Count(ids.iter().filter(|id| self.stream.remove_record(&self.pending_key(**id))).count() as u64)
+    }
+
+    fn remove_all(&mut self, prefix: &[u8]) {
+        let end = end_of_prefix(prefix).expect("it begins with a small byte");
+        let records = self.stream.elements();
+        self.stream.remove_ranks(records.rank(prefix)..records.rank(&end));
+    }
+
+    fn read_new(&mut self, consumer: &[u8], count: usize, is_acknowledged: bool) -> Vec<Delivery> {
+        let (stream, mut group) = (self.stream.stream(), self.group);
+        let new = group.last_delivered.next().into_iter().flat_map(|first| stream.range(first..=StreamId::MAX));
+        let entries: Vec<_> = new.take(count).map_while(|one| self.room.take(one.id, Some(one.encoded))).collect();
+        let first = stream.first_id();
+        for one in &entries {
+            let is_exact = group.last_delivered >= first && !stream.has_gap_from(group.last_delivered);
+            let counted = group.read_count.filter(|_| is_exact).map(|count| count.saturating_add(1));
+            (group.read_count, group.last_delivered) = (counted.or_else(|| stream.added_until(one.id)), one.id);
+        }
+        if !entries.is_empty() {
+            self.save(group);
+        }
+        for one in entries.iter().filter(|_| !is_acknowledged) {
+            self.set_pending(Pending { id: one.id, consumer, delivered_ms: self.now_ms, deliveries_count: 1 });
+        }
+        self.see(consumer, !entries.is_empty() && !is_acknowledged);
+        entries
+    }
+
+    fn read_again(&mut self, consumer: &[u8], count: usize, after: StreamId) -> Vec<Delivery> {
+        let (stream, name) = (self.stream.stream(), self.group.name);
+        let owned = after.next().into_iter().flat_map(|first| stream.pending_of(name, consumer, first..=StreamId::MAX));
+        let again = owned.take(count).map_while(|pending| {
+            let delivery = self.room.take(pending.id, stream.get(pending.id).map(|one| one.encoded))?;
+            Some((delivery, pending.deliveries_count.saturating_add(1)))
+        });
+        let (entries, counts): (Vec<_>, Vec<_>) = again.unzip();
+        for (one, deliveries_count) in entries.iter().zip(counts).filter(|(one, _)| one.encoded.is_some()) {
+            self.set_pending(Pending { id: one.id, consumer, delivered_ms: self.now_ms, deliveries_count });
+        }
+        self.see(consumer, false);
+        entries
+    }
+
+    /// Claims one entry if it may. The outer `None` means that the outcome has no room.
+    fn claim(
+        &mut self,
+        id: StreamId,
+        claim: Claim<'_>,
+        delivered_ms: u64,
+        deliveries_count: Option<u64>,
+        force: bool,
+    ) -> Option<Option<Delivery>> {
+        let stream = self.stream.stream();
+        let (entry, pending) = (stream.get(id), stream.pending_entry(self.group.name, id));
+        let before_count = match (entry, pending) {
+            (None, Some(_)) => {
+                let gone = self.room.take(id, None)?;
+                self.acknowledge(&[id]);
+                return Some(Some(gone));
+            }
+            (Some(_), Some(old)) if self.now_ms.saturating_sub(old.delivered_ms) >= claim.idle_ms => {
+                old.deliveries_count
+            }
+            (Some(_), None) if force => 1,
+            _ => return Some(None),
+        };
+        let delivery = self.room.take(id, entry.map(|entry| if claim.ids_only { &[] } else { entry.encoded }))?;
+        let deliveries_count = deliveries_count.unwrap_or(before_count.saturating_add((!claim.ids_only).into()));
+        self.set_pending(Pending { id, consumer: claim.consumer, delivered_ms, deliveries_count });
+        Some(Some(delivery))
+    }
+
+    fn claim_idle(&mut self, claim: Claim<'_>, from: StreamId, count: u64) -> Outcome {
+        let first_from = |editor: &Self, from: StreamId| {
+            editor.stream.stream().pending(editor.group.name, from..=StreamId::MAX).next().map(|pending| pending.id)
+        };
+        let (mut entries, mut next) = (Vec::new(), first_from(self, from));
+        for _ in 0..count.saturating_mul(LOOKS_PER_CLAIM) {
+            let Some(id) = next.filter(|_| (entries.len() as u64) < count) else { break };
+            let Some(claimed) = self.claim(id, claim, self.now_ms, None, false) else { break };
+            entries.extend(claimed);
+            next = id.next().and_then(|from| first_from(self, from));
+        }
+        self.see(claim.consumer, entries.iter().any(|one| one.encoded.is_some()));
+        delivered(entries, next.unwrap_or_default())
+    }
+}
+
+fn delivered(entries: Vec<Delivery>, next: StreamId) -> Outcome {
+    Outcome::Stream(StreamOutcome::Delivered { streams: Box::new([entries]), next })
+}

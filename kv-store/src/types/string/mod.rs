@@ -1,0 +1,7 @@
+//! Strings. Their ops are variants of [`Op`](crate::Op) itself.
+
+pub(crate) mod bit_field;
+mod bits;
+pub(crate) mod numbers;
+mod parts;
+pub(crate) mod put;

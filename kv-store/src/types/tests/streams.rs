@@ -1,0 +1,243 @@
+use std::collections::{BTreeMap, BTreeSet};
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::base::kind::Kind;
+use crate::base::ranks::End;
+use crate::base::stream_id::StreamId;
+use crate::outcome::stream::{Delivery, StreamError, StreamOutcome};
+use crate::storage::elements::Elements;
+use crate::types::hash::op::HashOp;
+use crate::types::parking::ParkOp;
+use crate::types::stream::{Claim, GroupOp, NewId, StreamOp, StreamRef, Trim, TrimBy};
+use crate::{Message, Space};
+
+const ALL: std::ops::RangeInclusive<StreamId> = StreamId::ZERO..=StreamId::MAX;
+
+fn id(ms: u64) -> StreamId {
+    StreamId { ms, sequence: 0 }
+}
+
+fn add(id: NewId, trim: Option<Trim>) -> Op<'static> {
+    StreamOp::Add { id, fields: vec![(b"f", b"v")], if_present: false, trim }.on(b"k")
+}
+
+fn read(consumer: &[u8], count: u64) -> GroupOp<'_> {
+    GroupOp::Read { consumer, count, is_acknowledged: false, others: vec![], after: vec![None] }
+}
+
+fn with_group() -> Replica {
+    let mut replica = Replica::new();
+    replica.run(&GroupOp::Create { after: None, read_count: None, creates_stream: true }.on(b"k", b"g"));
+    replica
+}
+
+fn delivered(outcome: Outcome) -> Vec<u64> {
+    let Outcome::Stream(StreamOutcome::Delivered { streams, .. }) = outcome else { panic!("{outcome:?}") };
+    streams[0].iter().filter_map(Delivery::entry).map(|entry| entry.id.ms).collect()
+}
+
+#[test]
+fn ids_never_go_back_and_a_pinned_op_repeats_its_id() {
+    let mut replica = Replica::new();
+    let mut op = add(NewId::Auto, None);
+    replica.clock_ms = 9;
+    op.pin(&Outcome::Done, 7);
+    let ops = [op.clone(), add(NewId::Auto, None), StreamOp::Remove { ids: vec![id(9)] }.on(b"k"), op];
+    let added = |ms, sequence| Outcome::Stream(StreamOutcome::Added(StreamId { ms, sequence }));
+    assert_eq!(ops.map(|op| replica.run(&op)), [added(7, 0), added(9, 0), Outcome::Count(1), added(9, 1)]);
+}
+
+#[test]
+fn a_full_store_still_delivers_and_trims() {
+    let mut replica = with_group();
+    replica.run(&add(NewId::Exact(id(1)), None));
+    replica.run(&Op::SetMemoryLimit { bytes: Some(1) });
+    assert_eq!(replica.run(&add(NewId::Auto, None)), Outcome::OutOfMemory);
+    assert_eq!(delivered(replica.run(&read(b"c", 9).on(b"k", b"g"))), [1]);
+    assert_eq!(replica.run(&StreamOp::Trim(Trim { by: TrimBy::Length(0), limit: 9 }).on(b"k")), Outcome::Count(1));
+}
+
+#[test]
+fn large_entries_are_delivered_in_several_outcomes() {
+    let (mut replica, value) = (with_group(), vec![0; VALUE_BYTES_MAX]);
+    let add = |bytes| {
+        StreamOp::Add { id: NewId::Auto, fields: vec![(b"", &value[..bytes])], if_present: false, trim: None }.on(b"k")
+    };
+    assert_eq!(replica.run(&add(VALUE_BYTES_MAX)), Outcome::TooLarge);
+    (0..2).for_each(|_| drop(replica.run(&add(13 << 20))));
+    assert_eq!([(); 3].map(|()| delivered(replica.run(&read(b"c", 9).on(b"k", b"g"))).len()), [1, 1, 0]);
+}
+
+#[test]
+fn heavy_long_names_cannot_fill_the_memory() {
+    let (mut replica, name) = (with_group(), [7; 1025]);
+    (0..20_000).for_each(|_| drop(replica.run(&add(NewId::Auto, None))));
+    assert_eq!(replica.run(&read(&name, 1).on(b"k", b"g")), StreamError::NameTooLong.into());
+    assert!(delivered(replica.run(&read(&name[1..], u64::MAX).on(b"k", b"g"))).len() < 15_000);
+}
+
+#[test]
+fn a_rollback_restores_entries_and_deliveries() {
+    let mut replica = with_group();
+    replica.run_and_undo(vec![add(NewId::Auto, None), read(b"c", 10).on(b"k", b"g"), GroupOp::Destroy.on(b"k", b"g")]);
+    replica.run_and_undo(vec![Op::Delete { keys: vec![b"k"] }, add(NewId::Auto, None)]);
+}
+
+#[test]
+fn an_undone_transaction_sends_no_message() {
+    let mut replica = Replica::new();
+    replica.store.record_events(1 << 20, Default::default());
+    let publish = |text| Op::Publish { channel: b"c", text, is_sharded: true };
+    for then in [vec![publish(b"kept")], vec![publish(b"undone"), GroupOp::Destroy.on(b"k", b"g")]] {
+        replica.run(&Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo });
+    }
+    assert_eq!(
+        replica.store.take_messages(),
+        [Message::Published { channel: "c".into(), text: "kept".into(), is_sharded: true }]
+    );
+}
+
+#[test]
+fn parked_elements_return_once_in_their_order() {
+    for (kind, end) in [(Kind::List, End::Front), (Kind::List, End::Back), (Kind::SortedSet, End::Back)] {
+        let mut replica = Replica::with(kind, 5);
+        let elements = |store: &Store| store.get(b"k").unwrap().stored_bytes().to_vec();
+        let before = elements(&replica.store);
+        replica.run(&Op::SetMemoryLimit { bytes: Some(1) });
+        let pop = ParkOp::Pop { name: b"n", kind, end, count: 3, others: vec![b"k"] }.on(b"absent");
+        assert!(matches!(replica.run(&pop), Outcome::Popped { key: 1, .. }));
+        assert_eq!(replica.run(&pop), Outcome::Invalid);
+        check_copies(&replica.store);
+        let returns = [&b"other"[..], b"k", b"k"].map(|key| replica.run(&ParkOp::Return { name: b"n" }.on(key)));
+        assert_eq!(returns, [Outcome::NotDone, Outcome::Done, Outcome::NotDone]);
+        assert_eq!((elements(&replica.store), replica.store.get_in(Space::SYSTEM, b"n")), (before, None));
+    }
+}
+
+/// If this fails, replicas of different releases apply different histories.
+#[test]
+fn bytes_of_ops_and_records() {
+    let claim = Claim { consumer: b"c", idle_ms: 3, ids_only: true };
+    let trim = Trim { by: TrimBy::Id(id(2)), limit: 3 };
+    let (ids, last_delivered) = (vec![id(1)], id(2));
+    let of_group = |op: GroupOp<'static>| op.on(b"k", b"g");
+    let cases: [(Op<'_>, &[u8]); _] = [
+        (add(NewId::At(7), Some(trim)), b"\x05\0\0\x01\x07\0\x01\x01\x02\0\x03\x01\x01f\x01v"),
+        (StreamOp::Trim(Trim { by: TrimBy::Length(5), ..trim }).on(b"k"), b"\x05\0\x01\0\x05\x03"),
+        (StreamOp::Remove { ids: ids.clone() }.on(b"k"), b"\x05\0\x02\x01\x01\0"),
+        (
+            StreamOp::SetLast { last: id(1), added_count: Some(2), greatest_removed: None }.on(b"k"),
+            b"\x05\0\x03\x01\0\x01\x02\0",
+        ),
+        (
+            of_group(GroupOp::Create { after: None, read_count: Some(1), creates_stream: true }),
+            b"\x05\0\x04\x01g\0\0\x01\x01\x01",
+        ),
+        (of_group(GroupOp::Seek { after: Some(id(1)), read_count: None }), b"\x05\0\x04\x01g\x01\x01\x01\0\0"),
+        (of_group(GroupOp::Destroy), b"\x05\0\x04\x01g\x02"),
+        (of_group(GroupOp::AddConsumer { consumer: b"c" }), b"\x05\0\x04\x01g\x03\x01c"),
+        (of_group(GroupOp::RemoveConsumer { consumer: b"c" }), b"\x05\0\x04\x01g\x04\x01c"),
+        (of_group(read(b"c", 2)), b"\x05\0\x04\x01g\x05\x01c\x02\0\0\x01\0"),
+        (of_group(GroupOp::Acknowledge { ids: ids.clone() }), b"\x05\0\x04\x01g\x06\x01\x01\0"),
+        (
+            of_group(GroupOp::Claim {
+                claim,
+                ids,
+                delivered_ms: Some(-1),
+                deliveries_count: None,
+                force: true,
+                last_delivered,
+            }),
+            b"\x05\0\x04\x01g\x07\x01c\x03\x01\x01\x01\0\x01\x01\0\x01\x02\0",
+        ),
+        (of_group(GroupOp::ClaimIdle { claim, from: id(1), count: 2 }), b"\x05\0\x04\x01g\x08\x01c\x03\x01\x01\0\x02"),
+        (
+            of_group(GroupOp::Restore { consumer: b"c", seen_ms: 3, active_ms: Some(2), pending: vec![(id(1), 4, 5)] }),
+            b"\x05\0\x04\x01g\x09\x01c\x03\x01\x02\x01\x01\0\x04\x05",
+        ),
+        (
+            ParkOp::Pop { name: b"n", kind: Kind::SortedSet, end: End::Back, count: 2, others: vec![] }.on(b"k"),
+            b"\0\0\x01n\x01\x01\x02\0",
+        ),
+        (ParkOp::Return { name: b"n" }.on(b"k"), b"\0\x01\x01n"),
+        (
+            HashOp::Expire { fields: vec![b"f"], deadline: Deadline::In(9), condition: DeadlineCondition::IfLater }
+                .on(b"k"),
+            b"\x01\x04\x03\x03\x09\x01\x01f",
+        ),
+    ];
+    for (op, body) in cases {
+        let bytes = [b"\x02\x1d\x01k", body].concat();
+        assert_eq!((op.encode().unwrap(), Op::decode(&bytes).as_ref()), (bytes.clone(), Ok(&op)));
+        assert!((0..bytes.len()).all(|end| Op::decode(&bytes[..end]).is_err()), "{op:?}");
+    }
+    assert_eq!(
+        Op::Publish { channel: b"c", text: b"t", is_sharded: true }.encode().unwrap(),
+        b"\x02\x1e\x01\x01c\x01t"
+    );
+
+    let mut replica = with_group();
+    replica.clock_ms = 5;
+    [add(NewId::Auto, None), of_group(read(b"c", 1))].iter().for_each(|op| drop(replica.run(op)));
+    let Some(Elements::Large(stream)) = replica.store.get(b"k").unwrap().elements() else { panic!("it is large") };
+    let records: Vec<_> =
+        stream.elements().range(b"", None).map(|(key, record)| [key, b"=", record.value].concat()).collect();
+    let expected: [&[u8]; _] = [
+        b"\x01\x05\0=\x01f\x01v",
+        b"\x10=\x05\0\x01\0\0",
+        b"\x11g=\x05\0\x01\x01",
+        b"\x12\0\0\0\x01gc=\x05\x01\x05",
+        b"\x13\0\0\0\x01g\x01\x05\0=\x01c\x05\x01",
+    ];
+    assert_eq!(records, expected);
+}
+
+proptest! {
+    #[test]
+    fn a_group_hands_out_entries_as_maps_do(steps in proptest::collection::vec((0..9u8, 0..3u8, 0..12u64), 0..120)) {
+        let (mut replica, mut entries, mut owners) = (with_group(), BTreeSet::new(), BTreeMap::new());
+        let (mut last, mut last_delivered) = (0u64, 0);
+        for (kind, name, number) in steps {
+            let (consumer, recent) = (&[name][..], last.saturating_sub(number));
+            let mut run = |op: GroupOp<'_>| replica.run(&op.on(b"k", b"g"));
+            match kind {
+                0..3 => {
+                    last += 1;
+                    entries.insert(last);
+                    replica.run(&add(NewId::Exact(id(last)), None));
+                }
+                3 => {
+                    let new: Vec<u64> = entries.range(last_delivered + 1..).take(number as usize).copied().collect();
+                    owners.extend(new.iter().map(|ms| (*ms, name)));
+                    last_delivered = new.last().copied().unwrap_or(last_delivered);
+                    prop_assert_eq!(delivered(run(read(consumer, number))), new);
+                }
+                4 => prop_assert_eq!(run(GroupOp::Acknowledge { ids: vec![id(recent)] }), Outcome::Count(owners.remove(&recent).is_some().into())),
+                5 => {
+                    owners.retain(|ms, _| *ms < recent || entries.contains(ms));
+                    owners.range_mut(recent..).for_each(|(_, owner)| *owner = name);
+                    let claim = GroupOp::ClaimIdle { claim: Claim { consumer, idle_ms: 0, ids_only: false }, from: id(recent), count: 99 };
+                    prop_assert_eq!(delivered(run(claim)), owners.range(recent..).map(|(ms, _)| *ms).collect::<Vec<_>>());
+                }
+                6 => {
+                    let count = owners.extract_if(.., |_, owner| *owner == name).count();
+                    prop_assert_eq!(run(GroupOp::RemoveConsumer { consumer }), Outcome::Count(count as u64));
+                }
+                7 => prop_assert_eq!(replica.run(&StreamOp::Remove { ids: vec![id(recent)] }.on(b"k")), Outcome::Count(entries.remove(&recent).into())),
+                _ => {
+                    entries = entries.split_off(&recent);
+                    replica.run(&StreamOp::Trim(Trim { by: TrimBy::Id(id(recent)), limit: u64::MAX }).on(b"k"));
+                }
+            }
+            let stream = StreamRef::of(replica.store.get(b"k")).unwrap();
+            prop_assert!(stream.range(ALL).map(|entry| entry.id.ms).eq(entries.iter().copied()) && stream.len() == entries.len() as u64);
+            prop_assert!(stream.pending(b"g", ALL).map(|one| (one.id.ms, one.consumer[0])).eq(owners.clone()));
+            let owned: Vec<u64> = owners.iter().filter(|(_, owner)| **owner == name).map(|(ms, _)| *ms).collect();
+            prop_assert_eq!(stream.pending_count(b"g", Some(consumer)), owned.len() as u64);
+            prop_assert!(stream.pending_of(b"g", consumer, ALL).map(|one| one.id.ms).eq(owned));
+        }
+        check_copies(&replica.store);
+    }
+}
