@@ -65,7 +65,9 @@ pub use kv_store::{
 pub use message::CALL_BYTES_MAX;
 pub use raft::Role;
 #[cfg(feature = "store")]
-pub use store::{Applied, Feed, FeedItem, KeyTracker, ReplicatedStore, StoreError, Tail, TailError, Update, Watch};
+pub use store::{
+    Applied, Feed, FeedCause, FeedItem, KeyTracker, ReplicatedStore, StoreError, Tail, TailError, Update, Watch,
+};
 pub use types::NodeId;
 pub(crate) use types::{configuration, entries, levels};
 

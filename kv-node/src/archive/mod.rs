@@ -37,7 +37,7 @@ mod target;
 mod turns;
 mod upkeep;
 pub(crate) mod witness;
-mod writer;
+pub(crate) mod writer;
 mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -53,6 +53,10 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use crate::backend::Backend;
+use turns::{Answer, Position, REPORT_PAUSE};
+use writer::WriteError;
+
 pub(crate) use catalog::{History, Point, Span};
 pub(crate) use names::HistoryId;
 pub(crate) use place::{Address, Place, PlaceError};
@@ -61,12 +65,8 @@ pub(crate) use reader::{ReadError, Reader, Restored, Seen, Verified};
 pub(crate) use replay::Findings;
 pub(crate) use shutdown::Archiving;
 pub(crate) use target::Target;
-use turns::{Answer, Position, REPORT_PAUSE};
 pub(crate) use turns::{Report, Turns};
-use writer::WriteError;
 pub(crate) use writes::{Write, WriteKind};
-
-use crate::backend::Backend;
 
 /// A turn ends if the leader has not confirmed it for this long.
 const TURN_TIME_MAX: Duration = Duration::from_secs(10);

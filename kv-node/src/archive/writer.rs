@@ -48,7 +48,7 @@ const COPY_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Why the archive could not be written.
 #[derive(Debug, Error)]
-pub(super) enum WriteError {
+pub(crate) enum WriteError {
     #[error("{0}")]
     Place(#[from] PlaceError),
     #[error("{}", reason(.0))]

@@ -1,4 +1,4 @@
-//! What the server needs from replication, as one small trait.
+//! What the server needs from replication.
 //!
 //! The replica implements it. The tests of the commands use a replica too, with faults around it.
 
@@ -21,6 +21,12 @@ use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
 pub trait Backend: Send + Sync + 'static {
     /// Replicates ops in this order, and returns one result for each.
     fn submit(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<Outcome, WriteError>>>;
+
+    /// The same, and also returns the index of each op's entry; [`Index::ZERO`] if it is unknown.
+    fn submit_with_indexes(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<(Outcome, Index), WriteError>>> {
+        let with_index = |result: Result<Outcome, WriteError>| result.map(|outcome| (outcome, Index::ZERO));
+        Box::pin(async move { self.submit(ops).await.into_iter().map(with_index).collect() })
+    }
 
     /// Returns when [`Backend::read`] sees every write that was confirmed, anywhere, before this
     /// call.
@@ -240,6 +246,10 @@ pub enum Membership {
 impl Backend for Replica<Store> {
     fn submit(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<Outcome, WriteError>>> {
         Box::pin(self.write_all(ops))
+    }
+
+    fn submit_with_indexes(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<(Outcome, Index), WriteError>>> {
+        Box::pin(self.write_all_with_indexes(ops))
     }
 
     fn barrier(&self) -> BoxFuture<'_, Result<Index, ReadError>> {

@@ -17,6 +17,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::connections::{Connection, UNBLOCKED, Unblocked};
 use crate::node::errors::{WAIT_CUT_SHORT, read_error};
+use crate::node::tracking::{Cache, OwnWrites};
 use crate::node::waiters::{Place, Wanted};
 use crate::resp::Frame;
 use crate::spec::CommandError;
@@ -45,6 +46,8 @@ pub(super) struct Blocked {
     pub(super) connection: Arc<Connection>,
     /// Has the user and the permissions of the connection.
     client: Client,
+    /// That of the connection, if it has `NOLOOP`.
+    cache: Option<Arc<Cache>>,
 }
 
 /// Why a wait has ended.
@@ -57,8 +60,10 @@ pub(super) enum Woken<T> {
 impl Blocked {
     pub(super) fn new(client: &Client, request: &[Bytes], until: Option<Instant>) -> Blocked {
         let connection = Arc::clone(&client.connection);
+        let cache =
+            client.tracking.as_ref().filter(|tracking| tracking.is_noloop).map(|tracking| Arc::clone(&tracking.cache));
         let client = Client::in_name_of(client.login.clone(), Arc::clone(&client.users), Arc::clone(&client.node));
-        Blocked { until, request: copies(request), connection, client }
+        Blocked { until, request: copies(request), connection, client, cache }
     }
 
     pub(super) fn node(&self) -> Arc<Node> {
@@ -164,7 +169,11 @@ impl Blocked {
     async fn submit(&mut self, op: &Bytes) -> Result<Option<Outcome>, Frame> {
         let node = self.node();
         loop {
-            match node.submit(vec![op.clone()], self.client.users.version).await.remove(0)? {
+            let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node, cache));
+            let entries = own.as_mut().map(|own| &mut own.entries);
+            let outcome = node.submit_noting(vec![op.clone()], self.client.users.version, entries).await.remove(0);
+            drop(own);
+            match outcome? {
                 Outcome::OtherRules => node.learn_users().await,
                 Outcome::NotDone => break,
                 Outcome::Stream(StreamOutcome::Delivered { streams, .. }) if streams.iter().all(Vec::is_empty) => break,

@@ -90,7 +90,7 @@ const SUBCOMMANDS: &[Command] = &[
         summary: "Returns the only shard, with the role and health of each node.",
         run: |client, _| {
             let node = Arc::clone(&client.node);
-            Action::later(async move { Ok(shards(&members(&node), &node.backend.status())) })
+            Action::report(move || Ok(shards(&members(&node), &node.backend.status())))
         },
         ..CLUSTER
     },

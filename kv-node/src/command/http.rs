@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use super::Action;
+use super::action::SessionAction;
 use crate::node::client::Client;
 
 /// Least time between two warnings, so that a web page cannot fill the log.
@@ -30,7 +31,7 @@ pub(super) fn refuse(client: &Client) -> Action {
              cross-protocol attack from a web page in a user's browser"
         );
     }
-    Action::Abort
+    Action::Session(SessionAction::Abort)
 }
 
 fn is_due(warned: &mut Option<Instant>, now: Instant) -> bool {

@@ -1,9 +1,10 @@
 //! The commands that clients can send, with one file per family.
 //!
-//! A handler checks the arguments and returns an [`Action`]. It never waits, and never touches the
+//! A handler checks the arguments and returns an [`Action`]. It never waits, and never changes the
 //! replica's state itself, so the session can run many actions as one: consecutive writes become
 //! one batch in the log, and consecutive reads share one barrier.
 
+mod action;
 mod args;
 mod blocked;
 mod cluster;
@@ -30,154 +31,30 @@ mod transaction;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use futures::channel::oneshot;
-use futures::future::BoxFuture;
-use kv_store::{KEY_BYTES_MAX, Op, Outcome, PairRef, ReadView, Space};
+use kv_store::{ReadView, Space};
 
-pub(crate) use self::function::Libraries;
-pub(crate) use self::kv::import::hold_clock;
-pub(crate) use self::kv::watch::{next_message, permitted_message};
-pub(crate) use self::pubsub::{ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen};
-pub(crate) use self::read::{CountedView, LONG, LoggedRead, Read};
-pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
-pub(crate) use self::server::info::process_memory_bytes;
-pub(crate) use self::table::catalog;
-pub(crate) use self::transaction::not_allowed;
 use crate::auth::users::Context;
 use crate::node::client::Client;
 use crate::node::connections::connection_line;
 use crate::node::errors;
-use crate::node::jobs::Work;
 use crate::node::pause::Paused;
 use crate::resp::{Frame, parse_integer};
 use crate::script::Digest;
 use crate::spec::{CommandError, Flags, Group, Handling, Request, Spec};
 
+pub(crate) use self::action::{Action, Derive, Reply, Report, Scope, SessionAction, Write};
+pub(crate) use self::function::Libraries;
+pub(crate) use self::kv::import::hold_clock;
+pub(crate) use self::kv::watch::{next_message, permitted_message};
+pub(crate) use self::pubsub::{ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen};
+pub(crate) use self::read::{CountedView, LONG, LoggedRead, QUICK_COST_MAX, Read, Sharing};
+pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
+pub(crate) use self::server::info::process_memory_bytes;
+pub(crate) use self::table::catalog;
+pub(crate) use self::transaction::not_allowed;
+
 /// The longest value of Redis. A command that asks for more is a mistake of the client.
 const REDIS_VALUE_BYTES_MAX: usize = 512 << 20;
-
-/// What the session has to do for a command.
-pub(crate) enum Action {
-    /// Reply at once.
-    Reply(Frame),
-    /// Replicate an op, and reply with its outcome.
-    Write {
-        /// The encoded op.
-        op: Bytes,
-        /// Turns the outcome into the reply.
-        reply: Reply,
-    },
-    /// Read the state.
-    Read(Read),
-    /// Let the leader read the state, and replicate the ops that follow from it.
-    Derive(Box<Derive>),
-    /// Let the leader run scripts, or requests that have no op in this cluster.
-    Execute(Box<Work>),
-    /// Remember the versions of the keys of this request, for the next transaction.
-    Watch,
-    /// Reply when this future is done. It is started after all requests before it are done, so it
-    /// sees the writes that the client sent before it. A transaction or script polls it once.
-    Later(BoxFuture<'static, Frame>),
-    /// Reply. If the node has a password, the client has to give it again.
-    Reset(Frame),
-    /// Reply, then close the connection.
-    Close(Frame),
-    /// Close the connection at once, without a reply.
-    Abort,
-}
-
-/// A write that no op can compute.
-pub(crate) struct Derive {
-    pub(crate) read: Read,
-    /// Turns the result of the read into encoded ops, and the reply.
-    pub(crate) write: Box<dyn FnOnce(Frame) -> Derived + Send>,
-}
-
-type Derived = Result<(Vec<Bytes>, Frame), CommandError>;
-
-/// Turns the outcome of an op into the reply.
-pub(crate) type Reply = Box<dyn FnOnce(Outcome) -> Frame + Send>;
-
-impl Action {
-    fn write(op: &Op<'_>, reply: impl FnOnce(Outcome) -> Frame + Send + 'static) -> Result<Action, CommandError> {
-        Ok(Action::Write { op: op.encode()?.into(), reply: Box::new(reply) })
-    }
-
-    /// Replicates an op that changes only a key that is present. A key above the limit cannot be:
-    /// then the reply is that to `absent`.
-    fn write_present(
-        op: &Op<'_>,
-        key: &[u8],
-        absent: Outcome,
-        reply: impl FnOnce(Outcome) -> Frame + Send + 'static,
-    ) -> Result<Action, CommandError> {
-        if key.len() > KEY_BYTES_MAX { Ok(Action::Reply(reply(absent))) } else { Action::write(op, reply) }
-    }
-
-    /// Lets the leader compute ops and the reply from the keys of `space`: those that the request
-    /// names, or else all.
-    fn derive(space: Space, compute: impl FnOnce(&CountedView<'_>) -> Derived + Send + 'static) -> Action {
-        let (sender, mut result) = oneshot::channel();
-        let mut read = Read::new(1, move |view| {
-            drop(sender.send(compute(view)));
-            Frame::Null
-        });
-        read.space = space;
-        let write = move |_| match result.try_recv().ok().flatten().expect("the read runs first") {
-            // Unlike a limit, a mistake does not discard the transaction.
-            Err(mistake) if !mistake.is_limit() => Ok((Vec::new(), mistake.into_frame())),
-            derived => derived,
-        };
-        Action::Derive(Box::new(Derive { read, write: Box::new(write) }))
-    }
-
-    /// The ops of a [`Derive`] on the keys of `space`.
-    fn encode_all<'a>(space: Space, ops: impl IntoIterator<Item = Op<'a>>) -> Result<Vec<Bytes>, CommandError> {
-        ops.into_iter().map(|op| Ok(op.in_space(space).encode()?.into())).collect()
-    }
-
-    fn later(
-        answer: impl Future<Output = Result<Frame, CommandError>> + Send + 'static,
-    ) -> Result<Action, CommandError> {
-        Ok(Action::Later(Box::pin(async move { answer.await.unwrap_or_else(CommandError::into_frame) })))
-    }
-
-    /// For a reply that waits for another task. In a transaction or script, it would be a race
-    /// whether the reply is ready, so the request is refused there before it has any effect.
-    fn outside_transactions(
-        client: &Client,
-        answer: impl Future<Output = Result<Frame, CommandError>> + Send + 'static,
-    ) -> Result<Action, CommandError> {
-        if client.is_executing { Ok(Action::Reply(not_allowed())) } else { Action::later(answer) }
-    }
-
-    /// The same action on the keys of another database than 0.
-    fn in_database(self, space: Space) -> Action {
-        match self {
-            Action::Write { op, reply } => Action::Write { op: Op::encode_in(space, &op).into(), reply },
-            Action::Read(mut read) => {
-                read.space = space;
-                Action::Read(read)
-            }
-            Action::Derive(mut derive) if derive.read.space != Space::SYSTEM => {
-                derive.read.space = space;
-                Action::Derive(derive)
-            }
-            other => other,
-        }
-    }
-
-    /// Reads the string of a key.
-    fn read_string(key: &Bytes, run: impl FnOnce(Option<PairRef<'_>>) -> Frame + Send + 'static) -> Action {
-        let key = key.clone();
-        Action::Read(Read::typed(1, move |view| view.string(&key).map(run)))
-    }
-
-    /// Reads up to so many keys.
-    fn read(keys_count: usize, run: impl FnOnce(&CountedView<'_>) -> Frame + Send + 'static) -> Action {
-        Action::Read(Read::new(keys_count, run))
-    }
-}
 
 type Handler = fn(&mut Client, &[Bytes]) -> Result<Action, CommandError>;
 
@@ -193,13 +70,7 @@ pub(crate) fn receive(client: &mut Client, request: Request<'_>) -> Action {
             client.transaction.iter_mut().for_each(|transaction| transaction.is_refused = true);
             Action::Reply(error.into_frame())
         }
-        _ => match dispatch(client, request) {
-            Action::Write { op, .. } if client.node.must_lower(&op) && !request.has_handling(Handling::RUNS_QUEUED) => {
-                Action::Execute(Box::new(Work::one(client.database, request.args.to_vec())))
-            }
-            Action::Derive(_) => Action::Execute(Box::new(Work::one(client.database, request.args.to_vec()))),
-            action => action,
-        },
+        _ => dispatch(client, request),
     }
 }
 
@@ -357,13 +228,12 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
             if client.node.uses.are_wanted() {
                 note_use(client, command, request);
             }
-            let mut action = table::handler_of(command)(client, request.args);
+            let action = table::handler_of(command)(client, request.args);
             // A client without an id repeats a request that was shown already.
             if client.node.monitors.has_any() && client.id() != 0 {
                 client.node.show_to_monitors(client.database, &client.connection.endpoints.client, request);
             }
             if client.tracking.is_some() {
-                action = action.map(|action| connection::tracking::without_loop(client, action));
                 connection::tracking::end_exception(client, command);
             }
             // Last, because `EXEC` runs other commands.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use kv_store::{Index, Op, Outcome};
 
+use super::action::SessionAction;
 use super::table::{Command, help, misused_subcommand};
 use super::{Action, catalog, may_send};
 use crate::node::client::Client;
@@ -261,7 +262,7 @@ fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Actio
 
 fn unsubscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
     if !may_listen(client) {
-        return Ok(Action::Abort);
+        return Ok(Action::Session(SessionAction::Abort));
     }
     let names: Vec<Bytes> = match &request[1..] {
         [] => client.subscriptions.names(kind).cloned().collect(),

@@ -2,8 +2,8 @@
 //!
 //! Most reads run on the state of this node, after a barrier. A read between two writes of a
 //! pipeline, or in a transaction, must see the first write and not the second one. It becomes ops
-//! in the log ([`LoggedRead`]). Their outcomes are the pairs of the keys it needs, and it then runs
-//! on a view that has only these.
+//! in the log ([`LoggedRead`]). Their outcomes are the values of the keys it needs, and it then runs
+//! on a view that has only these. Large strings and collections are shared with the store.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,11 +15,16 @@ use kv_store::{Failure, Kind, Op, Outcome, PairRef, ReadView, Space, WrongType};
 use crate::monitor::counters::Lookups;
 use crate::node::Node;
 use crate::node::errors::reply_to_write;
+use crate::node::levels::Feature;
 use crate::resp::Frame;
 use crate::spec::Request;
+use crate::util::blocking::block;
 
 /// The number of keys of a read that looks at all of them, or takes long for another reason.
 pub(crate) const LONG: usize = 1 << 20;
+
+/// Reads of up to this cost do not delay other tasks or apply.
+pub(crate) const QUICK_COST_MAX: usize = 256;
 
 /// The replicated clock may be so old when a reply tells the time.
 const CLOCK_AGE_MAX_MS: u64 = 5;
@@ -97,9 +102,7 @@ impl Drop for CountedView<'_> {
 
 /// A read of the state.
 pub(crate) struct Read {
-    /// How many keys it may read. Long reads use a view of their own, so that they do not delay
-    /// apply.
-    pub(crate) keys_count: usize,
+    pub(super) cost: Cost,
     /// Whether the reply depends on the time, as that of `TTL` does.
     pub(crate) tells_time: bool,
     /// The database of its keys.
@@ -110,6 +113,37 @@ pub(crate) struct Read {
     run: Box<dyn FnOnce(&CountedView<'_>) -> Frame + Send>,
 }
 
+/// How long a read takes, counted in keys. Long reads use a view of their own, so that they do not
+/// delay apply.
+pub(super) enum Cost {
+    Fixed(usize),
+    /// It depends on the size of collections in this database of the state.
+    Measured(Box<dyn Fn(&ReadView, Space) -> usize + Send>),
+}
+
+impl From<usize> for Cost {
+    fn from(keys_count: usize) -> Cost {
+        Cost::Fixed(keys_count)
+    }
+}
+
+impl Cost {
+    pub(super) fn measured(measure: impl Fn(&ReadView, Space) -> usize + Send + 'static) -> Cost {
+        Cost::Measured(Box::new(measure))
+    }
+
+    pub(super) fn of(&self, state: &ReadView, space: Space) -> usize {
+        match self {
+            Cost::Fixed(keys_count) => *keys_count,
+            Cost::Measured(measure) => measure(state, space),
+        }
+    }
+
+    pub(super) fn map(self, change: impl Fn(usize) -> usize + Send + 'static) -> Cost {
+        Cost::measured(move |state, space| change(self.of(state, space)))
+    }
+}
+
 /// What a read needs of the keys that its request names.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Extent {
@@ -117,24 +151,24 @@ enum Extent {
     /// These bytes of the values, as in `GETRANGE`. An op that reads them holds no large value,
     /// which the next write would have to copy.
     Part(i64, i64),
-    /// The elements of collections, which no outcome has.
+    /// The elements of collections.
     Elements,
     /// It needs more than these keys.
     State,
 }
 
 impl Read {
-    pub(super) fn new(keys_count: usize, run: impl FnOnce(&CountedView<'_>) -> Frame + Send + 'static) -> Read {
+    pub(super) fn new(cost: impl Into<Cost>, run: impl FnOnce(&CountedView<'_>) -> Frame + Send + 'static) -> Read {
         let (space, extent) = (Space::ZERO, Extent::Values);
-        Read { keys_count, tells_time: false, space, preparation: None, extent, run: Box::new(run) }
+        Read { cost: cost.into(), tells_time: false, space, preparation: None, extent, run: Box::new(run) }
     }
 
     /// A read that fails if a key has the wrong type.
     pub(super) fn typed(
-        keys_count: usize,
+        cost: impl Into<Cost>,
         run: impl FnOnce(&CountedView<'_>) -> Result<Frame, WrongType> + Send + 'static,
     ) -> Read {
-        Read::new(keys_count, move |view| run(view).unwrap_or_else(|error| reply_to_write(error.into())))
+        Read::new(cost, move |view| run(view).unwrap_or_else(|error| reply_to_write(error.into())))
     }
 
     /// A read of the bytes from `first` to `last` of one value.
@@ -159,9 +193,32 @@ impl Read {
         Read { extent: Extent::Elements, ..self }
     }
 
-    /// Whether it can be a [`LoggedRead`], if its request names its keys.
-    pub(crate) fn can_be_logged(&self) -> bool {
+    pub(crate) fn cost_in(&self, state: &ReadView) -> usize {
+        self.cost.of(state, self.space)
+    }
+
+    /// Its cost, if that does not depend on the state.
+    pub(crate) fn fixed_cost(&self) -> Option<usize> {
+        if let Cost::Fixed(keys_count) = self.cost { Some(keys_count) } else { None }
+    }
+
+    /// Its cost in the present state of this node.
+    pub(crate) fn estimate(&self, node: &Node) -> usize {
+        self.fixed_cost().unwrap_or_else(|| {
+            let mut cost = 0;
+            node.backend.read(&mut |state| cost = self.cost_in(state));
+            cost
+        })
+    }
+
+    /// Whether it needs no more than strings, so that its reply shares its memory with the store.
+    pub(crate) fn is_on_strings(&self) -> bool {
         matches!(self.extent, Extent::Values | Extent::Part(..))
+    }
+
+    /// Whether it can be a [`LoggedRead`], if its request names its keys.
+    pub(crate) fn can_be_logged(&self, node: &Node) -> bool {
+        self.is_on_strings() || self.extent == Extent::Elements && node.has(Feature::LoggedElements)
     }
 
     /// A read of more than the keys that its request names.
@@ -208,7 +265,8 @@ impl LoggedRead {
     pub(crate) fn ops(&self) -> impl Iterator<Item = Op<'_>> {
         let get = |key| match self.read.extent {
             Extent::Part(first, last) => Op::GetRange { key, first, last },
-            Extent::Values | Extent::Elements | Extent::State => Op::Get { key },
+            Extent::Values => Op::Get { key },
+            Extent::Elements | Extent::State => Op::GetElements { key },
         };
         let clock = self.read.tells_time.then_some(Op::Clock);
         self.keys.iter().map(move |key| get(key).in_space(self.read.space)).chain(clock)
@@ -227,14 +285,20 @@ impl LoggedRead {
     /// The reply, from the outcome of [`op`](LoggedRead::op).
     pub(crate) fn reply(self, outcome: Outcome, node: &Node) -> Frame {
         match outcome {
-            Outcome::Transaction { outcomes, .. } => self.reply_from(&mut outcomes.into_iter(), node),
-            Outcome::Value(_) | Outcome::Integer(_) => self.reply_from(&mut std::iter::once(outcome), node),
+            Outcome::Transaction { outcomes, .. } => self.reply_from(&mut outcomes.into_iter(), node, 0),
+            Outcome::Value(_) | Outcome::Integer(_) => self.reply_from(&mut std::iter::once(outcome), node, 0),
             refused => reply_to_write(refused),
         }
     }
 
-    /// The reply, from the outcomes of [`ops`](LoggedRead::ops).
-    pub(crate) fn reply_from(self, outcomes: &mut impl Iterator<Item = Outcome>, node: &Node) -> Frame {
+    /// The reply, from the outcomes of [`ops`](LoggedRead::ops). Earlier replies of its
+    /// transaction take `copied_bytes`.
+    pub(crate) fn reply_from(
+        self,
+        outcomes: &mut impl Iterator<Item = Outcome>,
+        node: &Node,
+        copied_bytes: usize,
+    ) -> Frame {
         let mut pairs = Vec::with_capacity(self.keys.len());
         for key in &self.keys {
             match outcomes.next() {
@@ -248,10 +312,59 @@ impl LoggedRead {
             Some(Some(Outcome::Integer(clock_ms))) => clock_ms.unsigned_abs(),
             Some(refused) => return reply_to_write(refused.unwrap_or(Outcome::Invalid)),
         };
+        if copied_bytes > node.options.request_bytes_max && !self.read.is_on_strings() {
+            return Frame::error(TOO_MANY_ELEMENTS);
+        }
         let state = ReadView::of_pairs(clock_ms, pairs);
         let mut view = CountedView::new(&state, node);
         view.has_parts = true;
-        (self.read.run)(&view)
+        // The estimate may have been low, because the writes before the read had not happened yet.
+        let is_long = self.read.cost.of(&state, Space::ZERO) > QUICK_COST_MAX && !self.read.is_on_strings();
+        let run = || (self.read.run)(&view);
+        if is_long { block(run) } else { run() }
+    }
+}
+
+/// Bounds the memory that logged reads of collections keep until their replies are made. While a
+/// collection is shared, each write copies the parts of it that it changes.
+#[derive(Default)]
+pub(crate) struct Sharing {
+    /// About how many leaves of trees may be copied.
+    copies_count: u64,
+}
+
+impl Sharing {
+    /// About 64 MiB.
+    const COPIES_COUNT_MAX: u64 = 1 << 15;
+    /// What a write copies on its way to an element.
+    const PATH_COUNT: u64 = 8;
+    const LEAF_BYTES: usize = 2048;
+
+    pub(crate) fn add_read(&mut self, read: &Read, keys_count: usize) {
+        if !read.is_on_strings() {
+            self.copies_count += Sharing::PATH_COUNT * keys_count as u64;
+        }
+    }
+
+    /// An op that may rewrite a whole collection takes a quarter of the limit. Each costs at most one
+    /// copy of that collection.
+    pub(crate) fn add_write(&mut self, op: &[u8]) {
+        if self.copies_count > 0 {
+            let scattered_count = Op::decode(op).map_or(0, |op| op.scattered_count());
+            self.copies_count +=
+                scattered_count.min(Sharing::COPIES_COUNT_MAX / 4) + (op.len() / Sharing::LEAF_BYTES) as u64;
+        }
+    }
+
+    /// A write with logged reads of its own counts like them.
+    pub(crate) fn add_transaction(&mut self, op: &[u8]) {
+        // Its length stands for the number of its reads.
+        self.copies_count += Sharing::PATH_COUNT.max(op.len() as u64).min(Sharing::COPIES_COUNT_MAX);
+        self.add_write(op);
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.copies_count > Sharing::COPIES_COUNT_MAX
     }
 }
 

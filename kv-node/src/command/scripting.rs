@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
 use kv_store::{Condition, Deadline, Op, Outcome, ReadView, Space, VALUE_BYTES_MAX, end_of_prefix};
 
 use super::table::{Command, help};
@@ -17,7 +16,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
 use crate::node::jobs::{Work, keys_count};
-use crate::node::submit::LEVEL_OF_DATABASES;
+use crate::node::levels::Feature;
 use crate::resp::Frame;
 use crate::script::{Digest, Texts};
 use crate::spec::keys::{self, Keys};
@@ -121,10 +120,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
                 flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
                 summary: "Aborts the running script, and discards its writes.",
-                run: |client, _| {
-                    let node = Arc::clone(&client.node);
-                    Action::later(async move { Ok(node.kill_script().await) })
-                },
+                run: kill,
                 ..SCRIPTING
             },
             Command {
@@ -165,7 +161,7 @@ fn eval_known(client: &mut Client, request: &[Bytes], name: &'static str) -> Res
     let digest = Digest::parse(&request[1]).ok_or(CommandError::other(NO_SCRIPT))?;
     let request = match known_text(&client.node, digest) {
         Some(text) => with_text(request, name, text),
-        None if client.node.has_level(LEVEL_OF_DATABASES) => request.to_vec(),
+        None if client.node.has(Feature::Databases) => request.to_vec(),
         None => return Err(CommandError::other(NO_SCRIPT)),
     };
     Ok(Action::Execute(Box::new(Work::one(client.database, request))))
@@ -177,7 +173,7 @@ fn eval_known(client: &mut Client, request: &[Bytes], name: &'static str) -> Res
 /// then they cannot change, so this node's copy is current.
 fn known_text(node: &Node, digest: Digest) -> Option<Bytes> {
     let mut text = node.scripts.get(digest);
-    if text.is_none() && !node.has_level(LEVEL_OF_DATABASES) {
+    if text.is_none() && !node.has(Feature::Databases) {
         let key = key_of(digest);
         node.backend.read(&mut |state| text = state.get_in(Space::SYSTEM, &key).map(|pair| pair.value_bytes()));
     }
@@ -228,9 +224,9 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
             .is_some_and(|limit| state.memory_bytes() + text.len() as u64 + ROOM_BYTES > limit);
     });
     is_full &= node.eviction_policy() == kv_store::EvictionPolicy::NoEviction;
-    let stays_here = is_full || text.len() > VALUE_BYTES_MAX || !node.has_level(LEVEL_OF_DATABASES);
+    let stays_here = is_full || text.len() > VALUE_BYTES_MAX || !node.has(Feature::Databases);
     // The rest of a transaction is handled before the op is applied.
-    if stays_here || client.is_executing {
+    if stays_here || client.in_transaction_or_script {
         node.scripts.insert(digest, &text);
     }
     if stays_here {
@@ -253,7 +249,7 @@ fn exists(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     let digests = request[2..].iter().map(|name| Digest::parse(name));
     let is_cached = |digest: Option<Digest>| digest.is_some_and(|digest| known_text(&client.node, digest).is_some());
     let scripts: Vec<(Option<Digest>, bool)> = digests.map(|digest| (digest, is_cached(digest))).collect();
-    let is_certain = !client.node.has_level(LEVEL_OF_DATABASES) || scripts.iter().all(|(_, is_cached)| *is_cached);
+    let is_certain = !client.node.has(Feature::Databases) || scripts.iter().all(|(_, is_cached)| *is_cached);
     let count = scripts.len();
     let reply = move |state: &ReadView| {
         let is_loaded = |digest| state.get_in(Space::SYSTEM, &key_of(digest)).is_some();
@@ -261,7 +257,7 @@ fn exists(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
         Frame::Array(scripts.iter().map(|script| Frame::Integer(exists(script).into())).collect())
     };
     // Within a transaction the leader would answer, which has another cache.
-    if is_certain || client.is_executing {
+    if is_certain || client.in_transaction_or_script {
         let mut frame = Frame::Null;
         client.node.backend.read(&mut |state| frame = reply(state));
         return Ok(Action::Reply(frame));
@@ -276,7 +272,7 @@ fn flush(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
         _ => return Err(CommandError::other("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
     }
     client.node.scripts.clear();
-    if !client.node.has_level(LEVEL_OF_DATABASES) {
+    if !client.node.has(Feature::Databases) {
         return Ok(Action::Reply(Frame::OK));
     }
     let end = end_of_prefix(KEY_PREFIX.as_bytes());
@@ -292,5 +288,13 @@ fn debug(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         b"no" => Ok(Action::Reply(Frame::OK)),
         b"yes" | b"sync" => Err(CommandError::other("ERR script debugging is not supported")),
         _ => Err(CommandError::other("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
+    }
+}
+
+pub(super) fn kill(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    let node = Arc::clone(&client.node);
+    match client.in_transaction_or_script {
+        true => Action::report(move || Ok(node.kill_local_script())),
+        false => Action::wait(async move { Ok(node.kill_script().await) }),
     }
 }

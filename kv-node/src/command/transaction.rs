@@ -2,8 +2,8 @@
 //!
 //! Requests between `MULTI` and `EXEC` are checked and kept. `EXEC` makes one op of them, which all
 //! replicas apply at once: the watched versions are its conditions, and reads are ops like writes.
-//! If a command has no op, or a watched key was absent, the [executor](crate::executor) runs the
-//! transaction instead. A transaction that only reads is a read.
+//! A transaction that only reads is a read. The [executor](crate::executor) runs one that has a
+//! command without an op, that watches an absent key, or whose reads could take much memory.
 //!
 //! As in Redis, a command with a mistake fails alone. A limit of the server discards the whole
 //! transaction.
@@ -11,22 +11,24 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use kv_store::{Op, Outcome, Space};
 
-use super::read::{CountedView, LoggedRead, Read};
+use super::action::SessionAction;
+use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, Sharing};
 use super::table::Command;
 use super::{Action, Reply, catalog, earlier, try_dispatch};
+use crate::command::read::Cost;
+use crate::command::{Report, Scope, Write};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::errors::{self, reply_to_write};
 use crate::node::jobs::{Item, Work};
-use crate::node::submit::{LEVEL_OF_DATABASES, can_lower};
+use crate::node::levels::Feature;
 use crate::node::transaction::{Executed, Transaction};
 use crate::node::watched::{Tracked, Watches, unchanged};
 use crate::resp::{Frame, Protocol};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
 
 const TRANSACTION: Command = Command {
     group: Group::Transactions,
@@ -103,7 +105,7 @@ fn watch(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     if client.transaction.is_some() {
         return Err(CommandError::other("ERR WATCH inside MULTI is not allowed"));
     }
-    Ok(Action::Watch)
+    Ok(Action::Session(SessionAction::Watch))
 }
 
 fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
@@ -120,50 +122,89 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
         Ok(parts) => parts,
         Err(limit) => return Ok(Action::Reply(errors::aborted(limit.into_frame()))),
     };
-    let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(..)));
-    let absent_until = absent_until.filter(|_| client.node.has_level(LEVEL_OF_DATABASES));
-    let reads = || parts.iter().filter_map(|(_, part)| if let Part::Read(read, _) = part { Some(read) } else { None });
-    let needs_leader =
-        has_ops && (absent_until.is_some() || !reads().all(Read::can_be_logged) || may_be_split(&client.node));
-    if needs_leader || parts.iter().any(|(_, part)| matches!(part, Part::Work(_))) {
-        if is_too_new(&client.node, &parts, &transaction) {
-            client.node.require_upgrade()?;
+    let node = &client.node;
+    let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(_)));
+    let absent_until = absent_until.filter(|_| node.has(Feature::WholeTransactions));
+    let elements = if has_ops { measure_elements(&parts, node) } else { Ok(None) };
+    let needs_leader = has_ops && (absent_until.is_some() || may_be_split(node));
+    let Some(elements_cost) =
+        elements.ok().filter(|_| !needs_leader && !parts.iter().any(|(_, part)| matches!(part, Part::Work(_))))
+    else {
+        if is_too_new(node, &parts, &transaction) {
+            return Err(node.too_new());
         }
         let items = items(parts, &transaction.requests, client.protocol);
         let watched = watched.iter().cloned().collect();
-        return Ok(Action::Execute(Box::new(Work { items, watched, absent_until, is_transaction: true })));
-    }
-    let keys_count = watched.iter().len() + reads().map(|read| read.keys_count).sum::<usize>();
+        return Ok(Action::Execute(Box::new(Work {
+            items,
+            watched,
+            absent_until,
+            is_transaction: true,
+            ..Work::default()
+        })));
+    };
     client.executed = Some(Box::new(Executed { transaction, watched: watched.clone() }));
     let parts: Vec<Part> = parts.into_iter().map(|(_, part)| part).collect();
-    if has_ops { write(parts, &watched, Arc::clone(&client.node)) } else { Ok(read(parts, watched, keys_count)) }
+    if has_ops { write(parts, &watched, elements_cost, Arc::clone(&client.node)) } else { Ok(read(parts, watched)) }
+}
+
+/// The reads of a transaction cannot be logged.
+struct NotLoggable;
+
+/// The cost of the reads of collections, if there are any.
+///
+/// The replies to logged reads are made after the commit, too late to discard the transaction for
+/// their size. So they must be far below the limit, as far as this node's state tells.
+fn measure_elements(parts: &[(Space, Part)], node: &Node) -> Result<Option<usize>, NotLoggable> {
+    const MARGIN: u64 = 8;
+    let (mut sharing, mut total_cost, mut reply_bytes) = (Sharing::default(), None, 0u64);
+    for (_, part) in parts {
+        match part {
+            Part::Write(write) => sharing.add_write(&write.op),
+            Part::Read(read, _) if !read.can_be_logged(node) => return Err(NotLoggable),
+            Part::Read(read, keys) if !read.is_on_strings() => {
+                sharing.add_read(read, keys.len());
+                node.backend.read(&mut |state| {
+                    let cost = read.cost_in(state);
+                    total_cost = Some(total_cost.unwrap_or(0usize).saturating_add(cost));
+                    for pair in keys.iter().filter_map(|key| state.get_in(read.space, key)) {
+                        let each_bytes = pair.size_bytes().div_ceil(pair.elements_count().max(1));
+                        // A fixed cost counts elements that are named, maybe many times.
+                        let most_bytes = if read.fixed_cost().is_some() { u64::MAX } else { pair.size_bytes() };
+                        reply_bytes =
+                            reply_bytes.saturating_add(each_bytes.saturating_mul(cost as u64).min(most_bytes));
+                    }
+                });
+            }
+            Part::Read(..) | Part::Ready(_) | Part::Report(_) | Part::Work(_) => {}
+        }
+    }
+    let fits = !sharing.is_full() && reply_bytes <= node.options.request_bytes_max as u64 / MARGIN;
+    if fits { Ok(total_cost) } else { Err(NotLoggable) }
 }
 
 /// Handles the requests. Returns each with its database, or the limit that discards all of them.
 fn parts(client: &mut Client, transaction: &Transaction) -> Result<Vec<(Space, Part)>, CommandError> {
-    client.is_executing = true;
+    client.in_transaction_or_script = true;
     let part = |request: &Vec<Bytes>| match (client.database, Part::of(client, catalog().resolve(request))) {
         (space, Err(error)) if !error.is_limit() || !transaction.writes => Ok((space, Part::Ready(error.into_frame()))),
         (space, part) => Ok((space, part?)),
     };
     let parts = transaction.requests.iter().map(part).collect();
-    client.is_executing = false;
+    client.in_transaction_or_script = false;
     parts
 }
 
 /// Whether the leader may be of an earlier release that cannot run one of the parts. It would run
 /// the others without it.
 fn is_too_new(node: &Node, parts: &[(Space, Part)], transaction: &Transaction) -> bool {
-    if !transaction.writes || node.has_level(LEVEL_OF_DATABASES) {
-        return false;
-    }
-    parts.iter().zip(&transaction.requests).any(|((_, part), request)| match part {
-        Part::Ready(_) => false,
-        Part::Write(op, _) if !node.has_level(Op::level_of(op)) && !Op::decode(op).is_ok_and(|op| can_lower(&op)) => {
-            true
-        }
-        _ => catalog().resolve(request).command.is_some_and(|command| !earlier::has_command(command.name)),
-    })
+    let is_older = |command: &Spec| !node.has(Feature::NewerCommands) && !earlier::has_command(command.name);
+    transaction.writes
+        && parts.iter().zip(&transaction.requests).any(|((_, part), request)| match part {
+            Part::Ready(_) | Part::Report(_) => false,
+            Part::Write(write) if !node.knows(&write.op) => true,
+            _ => catalog().resolve(request).command.is_some_and(is_older),
+        })
 }
 
 /// What the executor gets.
@@ -175,6 +216,7 @@ fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol)
         }
         items.push(match part {
             Part::Ready(frame) => Item::Reply(frame.to_bytes(protocol)),
+            Part::Report(report) => Item::Reply(report().to_bytes(protocol)),
             Part::Work(item) => item,
             Part::Write(..) | Part::Read(..) => Item::Request(request.clone()),
         });
@@ -182,9 +224,19 @@ fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol)
     items
 }
 
-fn read(parts: Vec<Part>, watched: Watches, keys_count: usize) -> Action {
+fn read(mut parts: Vec<Part>, watched: Watches) -> Action {
+    let costs = parts.iter_mut().map(|part| match part {
+        Part::Read(read, _) => (std::mem::replace(&mut read.cost, Cost::Fixed(0)), read.space),
+        // It looks at the state, which must not be locked meanwhile.
+        Part::Report(_) => (Cost::Fixed(QUICK_COST_MAX + 1), Space::ZERO),
+        _ => (Cost::Fixed(0), Space::ZERO),
+    });
+    let (costs, watched_count): (Vec<_>, _) = (costs.collect(), watched.iter().len());
+    let cost = Cost::measured(move |state, _| {
+        costs.iter().map(|(cost, space)| cost.of(state, *space)).fold(watched_count, usize::saturating_add)
+    });
     let tells_time = parts.iter().any(|part| matches!(part, Part::Read(read, _) if read.tells_time));
-    let read = Read::new(keys_count, move |view| {
+    let read = Read::new(cost, move |view| {
         if watched.tracked() == Tracked::Written || !watched.iter().all(|one| one.has_version_in(view.state())) {
             return Frame::NullArray;
         }
@@ -197,7 +249,7 @@ fn read(parts: Vec<Part>, watched: Watches, keys_count: usize) -> Action {
 /// cluster is not upgraded yet. The executor decides for all of them at every level.
 fn may_be_split(node: &Node) -> bool {
     let mut has_limit = false;
-    if !node.has_level(LEVEL_OF_DATABASES) {
+    if !node.has(Feature::WholeTransactions) {
         node.backend.read(&mut |view| has_limit = view.memory_limit_bytes().is_some());
     }
     has_limit
@@ -207,7 +259,8 @@ fn may_be_split(node: &Node) -> bool {
 enum Part {
     /// Its reply is known already.
     Ready(Frame),
-    Write(Bytes, Reply),
+    Report(Report),
+    Write(Write),
     Read(Read, Vec<Bytes>),
     /// It has no op, and the executor runs it.
     Work(Item),
@@ -216,25 +269,53 @@ enum Part {
 impl Part {
     /// Handles a request.
     fn of(client: &mut Client, request: Request<'_>) -> Result<Part, CommandError> {
-        let work = || Part::Work(Item::Request(request.args.to_vec()));
-        Ok(match try_dispatch(client, request)? {
-            Action::Reply(frame) => Part::Ready(frame),
-            Action::Write { op, .. } if client.node.must_lower(&op) => work(),
-            Action::Derive(_) => work(),
-            Action::Write { op, reply } => Part::Write(op, reply),
-            Action::Read(read) => read.keys(request).map_or_else(work, |keys| Part::Read(read, keys)),
-            Action::Later(answer) => Part::Ready(answer.now_or_never().unwrap_or_else(not_allowed)),
-            Action::Execute(mut work) => work.items.pop().map_or(Part::Ready(Frame::Null), Part::Work),
-            Action::Watch | Action::Reset(_) | Action::Close(_) | Action::Abort => Part::Ready(not_allowed()),
-        })
+        try_dispatch(client, request)?.run(&mut Queued(request), client, request)
     }
 
     fn read(self, view: &CountedView<'_>) -> Frame {
         match self {
             Part::Ready(frame) => frame,
+            Part::Report(report) => report(),
             Part::Read(read, _) => read.run(view),
             Part::Write(..) | Part::Work(_) => unreachable!("a transaction that only reads"),
         }
+    }
+}
+
+/// The scope of a request in a transaction.
+struct Queued<'a>(Request<'a>);
+
+impl Scope for Queued<'_> {
+    type Output = Result<Part, CommandError>;
+
+    fn reply(&mut self, reply: Frame) -> Self::Output {
+        Ok(Part::Ready(reply))
+    }
+
+    fn report(&mut self, report: Report) -> Self::Output {
+        Ok(Part::Report(report))
+    }
+
+    fn write(&mut self, write: Write) -> Self::Output {
+        Ok(Part::Write(write))
+    }
+
+    fn read(&mut self, read: Read) -> Self::Output {
+        Ok(read
+            .keys(self.0)
+            .map_or_else(|| Part::Work(Item::Request(self.0.args.to_vec())), |keys| Part::Read(read, keys)))
+    }
+
+    fn execute(&mut self, mut work: Work) -> Self::Output {
+        Ok(work.items.pop().map_or(Part::Ready(Frame::Null), Part::Work))
+    }
+
+    fn session(&mut self, _: SessionAction) -> Self::Output {
+        self.reply(not_allowed())
+    }
+
+    fn refuse(&mut self, error: CommandError) -> Self::Output {
+        Err(error)
     }
 }
 
@@ -246,19 +327,26 @@ pub(crate) fn not_allowed() -> Frame {
 /// A command with its place in the outcomes of the transaction.
 enum Expected {
     Ready(Frame),
+    Report(Report),
     Write(Reply),
     Read(LoggedRead),
 }
 
-fn write(parts: Vec<Part>, watched: &Watches, node: Arc<Node>) -> Result<Action, CommandError> {
+fn write(
+    parts: Vec<Part>,
+    watched: &Watches,
+    elements_cost: Option<usize>,
+    node: Arc<Node>,
+) -> Result<Action, CommandError> {
     let conditions = watched.iter().map(|watched| unchanged(watched.space, &watched.key, watched.version)).collect();
     let mut written = Vec::new();
     let mut expected = Vec::with_capacity(parts.len());
     for part in parts {
-        written.push(if let Part::Write(op, _) = &part { op.clone() } else { Bytes::new() });
+        written.push(if let Part::Write(write) = &part { write.op.clone() } else { Bytes::new() });
         expected.push(match part {
             Part::Ready(frame) => Expected::Ready(frame),
-            Part::Write(_, reply) => Expected::Write(reply),
+            Part::Report(report) => Expected::Report(report),
+            Part::Write(write) => Expected::Write(write.reply),
             Part::Read(read, keys) => Expected::Read(LoggedRead::new(read, keys)),
             Part::Work(_) => unreachable!("the executor runs such a transaction"),
         });
@@ -266,14 +354,14 @@ fn write(parts: Vec<Part>, watched: &Watches, node: Arc<Node>) -> Result<Action,
     let mut ops = Vec::new();
     for (part, op) in expected.iter().zip(&written) {
         match part {
-            Expected::Ready(_) => {}
+            Expected::Ready(_) | Expected::Report(_) => {}
             Expected::Write(_) => ops.push(Op::decode(op)?),
             Expected::Read(read) => ops.extend(read.ops()),
         }
     }
     let failure = node.transaction_failure();
     let op = Op::Transaction { conditions, then: ops, otherwise: Vec::new(), failure }.encode()?.into();
-    Ok(Action::Write { op, reply: Box::new(move |outcome| replies(expected, outcome, &node)) })
+    Ok(Action::Write(Write { op, reply: Box::new(move |outcome| replies(expected, outcome, &node)), elements_cost }))
 }
 
 fn replies(expected: Vec<Expected>, outcome: Outcome, node: &Node) -> Frame {
@@ -284,10 +372,16 @@ fn replies(expected: Vec<Expected>, outcome: Outcome, node: &Node) -> Frame {
         refused => return reply_to_write(refused),
     };
     let mut outcomes = outcomes.into_iter();
+    let mut copied_bytes = 0;
     let reply = |part| match part {
         Expected::Ready(frame) => frame,
+        Expected::Report(report) => report(),
         Expected::Write(reply) => reply(outcomes.next().unwrap_or(Outcome::Invalid)),
-        Expected::Read(read) => read.reply_from(&mut outcomes, node),
+        Expected::Read(read) => {
+            let reply = read.reply_from(&mut outcomes, node, copied_bytes);
+            copied_bytes += reply.owned_bytes();
+            reply
+        }
     };
     Frame::Array(expected.into_iter().map(reply).collect())
 }

@@ -6,13 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{
-    Compare, Effect, Index, Kind, NewDeadline, Op, OpError, Outcome, ReadView, Relation, Space, Store,
+    Compare, Effect, Index, Mutation, Op, OpError, Outcome, ReadView, Relation, Space, Store,
     TRANSACTION_CONDITIONS_MAX, TRANSACTION_OPS_MAX, TRANSACTION_WEIGHT_MAX, Target,
 };
 
-use super::writes::Writes;
+use super::final_values::final_values;
+use super::writes::{Writes, is_expiry};
 use crate::archive::witness::Witness;
-use crate::node::submit::{LEVEL_OF_DATABASES, LEVEL_OF_PARTS, can_lower};
+use crate::node::jobs::trace::ReadKeys;
+use crate::node::levels::{Feature, can_lower};
 use crate::node::watched::{unchanged, version_of};
 
 /// Most bytes of the ops of a job. The leader appends them in one step, between two heartbeats.
@@ -41,14 +43,15 @@ pub(super) struct Draft {
     /// The spaces in which it has looked at keys that it did not name.
     read_spaces: BTreeSet<Space>,
     writes: Writes,
-    /// The ops that have changed something, as long as the log can take all of them.
-    ops: Vec<Bytes>,
+    /// The ops that have changed something; `None` once the log cannot take all of them.
+    ops: Option<Vec<Bytes>>,
     ops_bytes: usize,
     /// Their total [weight](Store::apply_and_weigh).
     weight: u64,
-    changes_count: usize,
-    /// The earliest fixed deadline that it has set.
-    first_fixed_ms: u64,
+    has_written: bool,
+    /// Whether the keys of reads are added to `traced_reads`.
+    pub(super) traces_reads: bool,
+    pub(super) traced_reads: ReadKeys,
     /// Whether it may leave the state above the memory limit.
     is_exempt: bool,
     /// What the job holds beside the state.
@@ -68,7 +71,8 @@ pub(super) enum Excess {
 
 impl Draft {
     /// Begins with a copy of a state whose last op has `index`.
-    pub(super) fn new(state: Store, applied: Index, index: Index, bytes_max: usize) -> Draft {
+    pub(super) fn new(mut state: Store, applied: Index, index: Index, bytes_max: usize) -> Draft {
+        state.record_mutations(true);
         // The entry of the job will evict what it adds to a cache.
         let limits = |(ceiling, budget)| (if state.writes_evict() { budget } else { ceiling }, budget);
         Draft {
@@ -82,11 +86,12 @@ impl Draft {
             read_bytes: 0,
             read_spaces: BTreeSet::new(),
             writes: Writes::default(),
-            ops: Vec::new(),
+            ops: Some(Vec::new()),
             ops_bytes: 0,
             weight: 0,
-            changes_count: 0,
-            first_fixed_ms: u64::MAX,
+            has_written: false,
+            traces_reads: false,
+            traced_reads: ReadKeys::default(),
             is_exempt: false,
             held_bytes: 0,
             waited: Duration::ZERO,
@@ -103,7 +108,11 @@ impl Draft {
     }
 
     pub(super) fn has_written(&self) -> bool {
-        self.changes_count > 0
+        self.has_written
+    }
+
+    pub(super) fn applied(&self) -> Index {
+        self.applied
     }
 
     pub(super) fn writes(&self) -> &Writes {
@@ -152,7 +161,7 @@ impl Draft {
 
     /// Lets the job exceed the memory limit. Returns whether its entry can say so.
     pub(super) fn exempt(&mut self) -> bool {
-        self.is_exempt = self.state.level() >= LEVEL_OF_DATABASES;
+        self.is_exempt = Feature::WholeTransactions.exists_at(self.state.level());
         self.is_exempt
     }
 
@@ -187,48 +196,65 @@ impl Draft {
             });
         }
         let (level, changes_count) = (self.state.level(), self.state.changes_count());
-        // The entry will have the values that result.
-        let is_lowered = level < LEVEL_OF_DATABASES && op.level() == LEVEL_OF_DATABASES && can_lower(&op);
+        let is_lowered = level < Store::LEVEL_MAX && op.level() > level && can_lower(&op, level);
         self.index = self.index.next();
-        self.state.set_level(if is_lowered { LEVEL_OF_DATABASES } else { level });
+        self.state.set_level(if is_lowered { op.level() } else { level });
         let (outcome, weight) = self.state.apply_and_weigh(self.index, 0, &encoded);
         self.state.set_level(level);
+        let mutations = self.state.take_mutations();
         if self.state.changes_count() == changes_count {
             return outcome;
         }
-        if matches!(op, Op::Publish { .. }) {
-            self.hold(encoded.len() + KEY_NOTE_BYTES);
-        }
-        let states = [&*self.state, &self.before];
-        self.writes.add(&op, &encoded, |space, key| states.iter().all(|state| state.get_in(space, key).is_none()));
-        op.for_each_effect(&mut |effect| {
-            if let Effect::Key(space, key, NewDeadline::Fixed) = effect
-                && let Some(deadline_ms) = self.state.get_in(space, key).and_then(|pair| pair.next_expiry_ms())
-            {
-                self.first_fixed_ms = self.first_fixed_ms.min(deadline_ms);
-            }
-        });
-        self.changes_count += 1;
-        self.ops_bytes += encoded.len();
-        self.weight = self.weight.saturating_add(if outcome.is_failure() { u64::MAX } else { weight });
-        if is_lowered || self.ops.len() + 1 < self.changes_count || !(self.fits_one_entry() || self.fits_parts()) {
-            self.ops = Vec::new();
+        self.has_written = true;
+        self.weight = self.weight.saturating_add(if outcome.is_failure() || is_lowered { u64::MAX } else { weight });
+        if is_lowered {
+            self.keep_result(&mutations);
         } else {
             // It must do the same on the replicas, although its entry may have a later time or
             // longer TTLs.
             let changed = op.pin(&outcome, self.state.now_ms()).then(|| op.encode().expect("it was encoded before"));
-            self.ops.push(changed.map_or_else(|| encoded.clone(), Bytes::from));
+            self.keep(changed.map_or_else(|| encoded.clone(), Bytes::from));
+        }
+        for mutation in mutations {
+            self.held_bytes += if let Mutation::Published { .. } = mutation { mutation.bytes() } else { 0 };
+            self.writes.add(mutation);
         }
         outcome
     }
 
+    fn keep(&mut self, op: Bytes) {
+        self.ops_bytes += op.len();
+        self.ops.iter_mut().for_each(|ops| ops.push(op.clone()));
+        if !self.fits_one_entry() && !self.fits_parts() {
+            self.ops = None;
+        }
+    }
+
+    /// Keeps ops that describe the result of one that the cluster does not know yet.
+    fn keep_result(&mut self, mutations: &[Mutation]) {
+        // At earlier levels, only final values can.
+        self.ops.take_if(|_| !Feature::NewerCommands.exists_at(self.state.level()));
+        let now_ms = self.state.now_ms();
+        for mutation in mutations.iter().filter(|mutation| !is_expiry(mutation)) {
+            if mutation.for_each_op(now_ms, &mut |op| op.encode().map(|op| self.keep(op.into()))).is_err() {
+                self.ops = None;
+            }
+        }
+    }
+
+    fn ops_count(&self) -> usize {
+        self.ops.as_ref().map_or(0, Vec::len)
+    }
+
     fn fits_one_entry(&self) -> bool {
-        self.ops_bytes <= COMMAND_BYTES_MAX && self.changes_count <= TRANSACTION_OPS_MAX
+        self.ops_bytes <= COMMAND_BYTES_MAX && self.ops_count() <= TRANSACTION_OPS_MAX
     }
 
     fn fits_parts(&self) -> bool {
-        let held_bytes = self.ops_bytes + self.changes_count * OP_NOTE_BYTES;
-        self.state.level() >= LEVEL_OF_PARTS && self.ops_bytes <= OPS_BYTES_MAX && held_bytes <= self.bytes_max / 2
+        let held_bytes = self.ops_bytes + self.ops_count() * OP_NOTE_BYTES;
+        Feature::Parts.exists_at(self.state.level())
+            && self.ops_bytes <= OPS_BYTES_MAX
+            && held_bytes <= self.bytes_max / 2
     }
 
     /// Whether the job has seen a key or field as expired that is live in `stored`, the same state
@@ -293,24 +319,25 @@ impl Draft {
     /// deadline may have passed by then, and a second op would create the key anew. Such ops are
     /// not returned either.
     pub(super) fn ops(&self, latest_ms: Option<u64>) -> Option<&[Bytes]> {
-        let may_differ = self.changes_count > 1 && latest_ms.is_some_and(|latest_ms| self.first_fixed_ms <= latest_ms);
-        (self.ops.len() == self.changes_count && !may_differ).then_some(&self.ops)
+        let may_differ = self.ops_count() > 1
+            && self.writes.first_fixed_ms().zip(latest_ms).is_some_and(|(first, latest)| first <= latest);
+        self.ops.as_deref().filter(|_| !may_differ)
     }
 
-    /// The same, if they are the best form for a single entry.
+    /// The same, if they fit into one entry.
     pub(super) fn ops_of_one_entry(&self, latest_ms: Option<u64>) -> Option<&[Bytes]> {
-        // For strings, final values are exact at any time.
-        let has_times = self.writes.has_fixed_deadline() && self.changes_count > 1 && latest_ms.is_some();
-        self.ops(latest_ms).filter(|_| self.fits_one_entry() && (!has_times || self.has_written_collection()))
+        self.ops(latest_ms).filter(|_| self.fits_one_entry())
     }
 
-    /// Whether a written key holds a collection. Only its ops can replicate that.
-    pub(super) fn has_written_collection(&self) -> bool {
-        self.writes.any(|space, key| self.state.get_in(space, key).is_some_and(|pair| pair.kind() != Kind::String))
+    /// Whether its ops would have another effect in a much later entry.
+    pub(super) fn depends_on_time(&self) -> bool {
+        self.ops_count() > 1 && self.writes.first_fixed_ms().is_some()
     }
 
-    /// Ops that give each changed key its final value, if all of them are strings.
-    pub(super) fn final_values(&self) -> Result<Vec<Op<'_>>, OpError> {
-        self.writes.final_values(&self.before, &self.state, |place| self.read_keys.contains(place))
+    /// Encoded ops that give each changed key its final value, at any time. They fail if they are too
+    /// long for one entry, or for parts.
+    pub(super) fn final_values(&self, may_span_entries: bool) -> Result<Vec<Bytes>, OpError> {
+        let bytes_max = if may_span_entries { OPS_BYTES_MAX.min(self.bytes_max / 2) } else { COMMAND_BYTES_MAX };
+        final_values(&self.writes, &self.before, &self.state, |key| self.read_keys.contains(key), bytes_max)
     }
 }

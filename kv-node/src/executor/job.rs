@@ -6,17 +6,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::FutureExt;
 use kv_store::{Outcome, Space};
 use tokio::runtime::Handle;
 
 use super::draft::{Draft, Excess};
 use super::unit::Unit;
 use crate::auth::users::Users;
-use crate::command::{self, Action, CountedView, Libraries, Read};
+use crate::command::{self, CountedView, Derive, Libraries, Read, Report, Scope, SessionAction, Write};
 use crate::node::access::login::Login;
 use crate::node::client::Client;
+use crate::node::jobs::trace::Trace;
 use crate::node::jobs::{Item, Job, Work, keys_count, script_of};
+use crate::node::levels::TOO_NEW;
 use crate::node::{Node, errors};
 use crate::resp::Frame;
 use crate::script::{Call, Engine, Host};
@@ -48,6 +49,7 @@ impl Runner {
         mut draft: Draft,
         job: &Job,
     ) -> Result<(Draft, Frame), Discarded> {
+        draft.traces_reads = job.work.trace == Trace::ReadsAndWrites;
         let watched = &job.work.watched;
         watched.iter().for_each(|one| draft.read(one.space, one.key.clone()));
         if !watched.iter().all(|one| one.has_version_in(draft.state())) {
@@ -116,7 +118,11 @@ impl Runner {
             return self.run_function(running, request);
         }
         let Running { client, unit, .. } = &mut *running.borrow_mut();
-        match call(client, &mut unit.draft, request) {
+        // The client's node has seen this request, and tracks its keys itself.
+        let traces_reads = std::mem::take(&mut unit.draft.traces_reads);
+        let result = call(client, &mut unit.draft, request);
+        unit.draft.traces_reads = traces_reads;
+        match result {
             Ok(reply) => Ok(reply.unwrap_or_else(command::not_allowed)),
             Err(Limit(error)) => unit.meet_limit(error),
         }
@@ -214,47 +220,91 @@ struct Limit(Frame);
 /// Runs a request on the copy of the state. `None` if it cannot be run there.
 fn call(client: &mut Client, draft: &mut Draft, request: Request<'_>) -> Result<Option<Frame>, Limit> {
     let space = client.database;
-    Ok(match command::try_dispatch(client, request) {
-        Err(error) if error.is_limit() => return Err(Limit(error.into_frame())),
-        Err(error) => Some(error.into_frame()),
-        Ok(Action::Reply(frame)) => Some(frame),
-        Ok(Action::Write { op, reply }) => Some(reply(write(draft, op, space, request)?)),
-        Ok(Action::Read(one)) => Some(read(client, draft, one, request)),
-        Ok(Action::Derive(derive)) => {
-            let (ops, reply) =
-                (derive.write)(read(client, draft, derive.read, request)).map_err(|error| Limit(error.into_frame()))?;
-            for op in ops {
-                write(draft, op, space, request)?;
-                // Small ops can store a lot. The caller sees the excess and discards the job.
-                if draft.excess().is_some() {
-                    break;
-                }
+    let action = command::try_dispatch(client, request);
+    let scope = &mut OnDraft { node: &client.node, draft, space, request };
+    match action {
+        Ok(action) => action.run(scope, client, request),
+        Err(error) => scope.refuse(error),
+    }
+}
+
+/// The scope of a request in a job.
+struct OnDraft<'a> {
+    node: &'a Node,
+    draft: &'a mut Draft,
+    space: Space,
+    request: Request<'a>,
+}
+
+impl Scope for OnDraft<'_> {
+    type Output = Result<Option<Frame>, Limit>;
+
+    const IS_JOB: bool = true;
+
+    fn reply(&mut self, reply: Frame) -> Self::Output {
+        Ok(Some(reply))
+    }
+
+    fn report(&mut self, report: Report) -> Self::Output {
+        self.reply(report())
+    }
+
+    fn write(&mut self, write: Write) -> Self::Output {
+        self.apply(write.op).map(write.reply).map(Some)
+    }
+
+    fn read(&mut self, read: Read) -> Self::Output {
+        if self.draft.traces_reads && self.request.has_flag(Flags::READONLY) {
+            self.request.keys().iter().flatten().for_each(|key| self.draft.traced_reads.add(key));
+        }
+        Ok(Some(self.look(read)))
+    }
+
+    fn derive(&mut self, derive: Derive, _: impl FnOnce() -> Work) -> Self::Output {
+        let (ops, reply) = (derive.write)(self.look(derive.read)).map_err(|error| Limit(error.into_frame()))?;
+        for op in ops {
+            self.apply(op)?;
+            // Small ops can store a lot. The caller sees the excess and discards the job.
+            if self.draft.excess().is_some() {
+                break;
             }
-            Some(reply)
         }
-        Ok(Action::Later(answer)) => answer.now_or_never(),
-        Ok(Action::Execute(_) | Action::Watch | Action::Reset(_) | Action::Close(_) | Action::Abort) => None,
-    })
+        Ok(Some(reply))
+    }
+
+    fn execute(&mut self, _: Work) -> Self::Output {
+        Ok(None)
+    }
+
+    fn session(&mut self, _: SessionAction) -> Self::Output {
+        Ok(None)
+    }
+
+    fn refuse(&mut self, error: CommandError) -> Self::Output {
+        if error.is_limit() { Err(Limit(error.into_frame())) } else { self.reply(error.into_frame()) }
+    }
 }
 
-fn write(draft: &mut Draft, op: Bytes, space: Space, request: Request<'_>) -> Result<Outcome, Limit> {
-    match draft.apply(op, space, || request.keys()) {
-        limit @ (Outcome::OutOfMemory | Outcome::TooLarge | Outcome::Invalid) => {
-            Err(Limit(errors::reply_to_write(limit)))
+impl OnDraft<'_> {
+    fn apply(&mut self, op: Bytes) -> Result<Outcome, Limit> {
+        match self.draft.apply(op, self.space, || self.request.keys()) {
+            Outcome::Invalid => Err(Limit(Frame::error(TOO_NEW))),
+            limit @ (Outcome::OutOfMemory | Outcome::TooLarge) => Err(Limit(errors::reply_to_write(limit))),
+            outcome => Ok(outcome),
         }
-        outcome => Ok(outcome),
     }
-}
 
-fn read(client: &Client, draft: &mut Draft, mut read: Read, request: Request<'_>) -> Frame {
-    match read.keys(request) {
-        Some(keys) => keys.into_iter().for_each(|key| draft.read(read.space, key)),
-        None => draft.read_all(read.space),
+    fn look(&mut self, mut read: Read) -> Frame {
+        let (draft, request) = (&mut *self.draft, self.request);
+        match read.keys(request) {
+            Some(keys) => keys.into_iter().for_each(|key| draft.read(read.space, key)),
+            None => draft.read_all(read.space),
+        }
+        if let Some(preparation) = read.preparation.take().filter(|_| draft.waited < WAIT_TIME_MAX) {
+            let started = Instant::now();
+            Handle::current().block_on(preparation);
+            draft.waited += started.elapsed();
+        }
+        read.run(&CountedView::new(draft.state(), self.node))
     }
-    if let Some(preparation) = read.preparation.take().filter(|_| draft.waited < WAIT_TIME_MAX) {
-        let started = Instant::now();
-        Handle::current().block_on(preparation);
-        draft.waited += started.elapsed();
-    }
-    read.run(&CountedView::new(draft.state(), &client.node))
 }

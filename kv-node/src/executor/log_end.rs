@@ -19,6 +19,7 @@ use super::returning::Returning;
 use super::task::{Answer, Kept, Queues, Task};
 use super::tip::{Commands, Guard, Tip, refusal};
 use crate::auth::users::Users;
+use crate::node::jobs::trace::{JobTrace, ReadKeys, Trace};
 use crate::node::jobs::{REPLIES_BYTES_MAX, Rest, wire};
 use crate::node::{Node, errors};
 use crate::resp::Frame;
@@ -93,7 +94,7 @@ pub(super) fn run_round(
             task.end(Rest::NotExecuted);
             continue;
         }
-        let ran = round.run_task(runner, &mut task, tasks.is_empty());
+        let ran = round.run_task(runner, &lock, &mut task, tasks.is_empty());
         tasks.push((task, ran));
     }
     if tasks.is_empty() {
@@ -159,7 +160,7 @@ impl<'a> Round<'a> {
     }
 
     /// Runs the jobs of a task that have no reply, as far as the round has room.
-    fn run_task(&mut self, runner: &mut Runner, task: &mut Task, is_first: bool) -> Vec<Ran> {
+    fn run_task(&mut self, runner: &mut Runner, lock: &LogLock<Store>, task: &mut Task, is_first: bool) -> Vec<Ran> {
         let (mut ran, mut receipted_count, mut held_bytes) =
             (Vec::<Ran>::new(), task.receipted_count, task.replies_bytes);
         for number in task.replies.len()..task.jobs().len() {
@@ -171,18 +172,27 @@ impl<'a> Round<'a> {
                 break;
             }
             let before = ran.last().map(|ran| &ran.reply).or(task.replies.last());
-            let (reply, commands) = match before.filter(|reply| errors::is_retryable_refusal(reply)) {
+            let mut reads = ReadKeys::default();
+            let (mut reply, commands) = match before.filter(|reply| errors::is_retryable_refusal(reply)) {
                 Some(refusal) => (refusal.clone(), None),
-                None => self.run_job(runner, task, number, held_bytes),
+                None => self.run_job(runner, task, number, held_bytes, &mut reads),
             };
             task.tried_count = task.tried_count.max(number + 1);
             held_bytes += reply.size_bytes();
             let has_command = commands.is_some();
+            let (job, receipts) = (&task.jobs()[number], task.receipts().filter(|_| has_command));
+            let seen = (job.work.trace != Trace::None).then(|| lock.index_after(&self.commands));
             if let Some(Commands { earlier, last }) = commands {
                 earlier.into_iter().chain([last]).for_each(|command| self.add_command(command));
+                // Its note has the reply, which may have to name the entry.
+                self.commands.last_mut().expect("it was added").receipt = receipts.map(|id| (id, Bytes::new()));
+            }
+            if let Some(seen) = seen {
+                let written_at = has_command.then(|| lock.index_after(&self.commands));
+                reply = JobTrace { seen, written_at, reads }.append_to(reply, job.protocol);
             }
             ran.push(Ran { reply, has_command, command: self.commands.len().saturating_sub(1) });
-            if let Some(id) = task.receipts().filter(|_| has_command) {
+            if let Some(id) = receipts {
                 let replies = task.replies.iter().chain(ran.iter().map(|ran| &ran.reply));
                 let note = wire::encode_replies(replies.zip(task.jobs()).skip(receipted_count), RECEIPT_BYTES_MAX);
                 self.commands_bytes += note.len();
@@ -210,6 +220,7 @@ impl<'a> Round<'a> {
         task: &mut Task,
         number: usize,
         held_bytes: usize,
+        reads: &mut ReadKeys,
     ) -> (Frame, Option<Commands>) {
         let started = Instant::now();
         let (draft, reply, took_before, guard) = match task.kept.remove(&number) {
@@ -227,6 +238,7 @@ impl<'a> Round<'a> {
                 }
             }
         };
+        reads.clone_from(&draft.traced_reads);
         self.needs_time |= self.tip.needs_time(&draft);
         let commands = match draft.has_written().then(|| self.tip.add(&draft, guard)).transpose() {
             Ok(commands) => commands,

@@ -16,9 +16,11 @@
 //! | `returning` | the short wait before such a round, for the clients of the last one |
 //! | `own_state` | the rounds of any other node: for read-only scripts, or if no leader can be called |
 //! | `job`, `unit` | runs one job, whole or not at all |
-//! | `draft`, `writes`, `tip` | what a job has read and written, and the entry for that |
+//! | `draft`, `writes` | what a job has read and written |
+//! | `tip`, `final_values` | the entries for that |
 
 mod draft;
+mod final_values;
 mod job;
 mod log_end;
 mod own_state;
@@ -41,13 +43,12 @@ use self::returning::Returning;
 use self::task::Queues;
 use crate::node::Node;
 use crate::node::jobs::Order;
+use crate::node::levels::Feature;
 use crate::script::{Engine, KillSwitch, Limits};
 
 /// Scripts may call functions within functions, 200 deep, and each may take some kilobytes.
 const STACK_BYTES: usize = 64 << 20;
-/// The feature level of the store at which all commands work that jobs may have.
-const LEVEL_OF_JOBS: u16 = 2;
-/// How long the first job waits for that level.
+/// How long the first job waits for the level of [`Feature::Jobs`].
 const LEVEL_TIME_MAX: Duration = Duration::from_secs(2);
 const LEVEL_PAUSE: Duration = Duration::from_millis(5);
 
@@ -84,7 +85,9 @@ fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Rece
 /// its state would refuse commands such as `EXPIRE`.
 fn wait_for_level(node: &Node) {
     let until = Instant::now() + LEVEL_TIME_MAX;
-    while node.backend.fork().is_some_and(|(state, _)| state.level() < LEVEL_OF_JOBS) && Instant::now() < until {
+    while node.backend.fork().is_some_and(|(state, _)| !Feature::Jobs.exists_at(state.level()))
+        && Instant::now() < until
+    {
         std::thread::sleep(LEVEL_PAUSE);
     }
 }

@@ -18,14 +18,15 @@ use super::task::Task;
 use super::tip::{Guard, Tip, refusal};
 use crate::auth::users::Users;
 use crate::node::jobs::Rest;
+use crate::node::jobs::trace::{JobTrace, Trace};
 use crate::node::{Node, errors};
 use crate::resp::Frame;
 
 /// A round starts no more jobs after this time.
 const RUN_TIME_MAX: Duration = Duration::from_millis(20);
 
-/// What a job has come to.
-enum Step {
+/// The result of a job.
+enum JobResult {
     /// It has this reply, and the state is as before.
     Read(Frame),
     /// It has this reply, and the state may have changed.
@@ -48,14 +49,14 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
     let now_ms = if waiting[0].failed_rounds > 0 { 0 } else { node.backend.clock_ms() };
     let (users, mut tip, started) = (node.users_of(&state), Tip::new(state, applied, now_ms), Instant::now());
     while let Some(mut task) = waiting.pop_front() {
-        let step = run_job(&task, runner, &mut tip, &users, node, runtime);
-        let goes_on = matches!(step, Step::Read(_)) && started.elapsed() < RUN_TIME_MAX;
-        task.failed_rounds = u32::from(matches!(step, Step::AdvancedClock));
-        match step {
-            Step::Read(reply) | Step::Wrote(reply) => task.add_reply(reply),
-            Step::AdvancedClock => {}
-            Step::Conflict => return task.end(Rest::NotExecuted),
-            Step::Unknown => return task.end(Rest::Unknown),
+        let result = run_job(&task, runner, &mut tip, &users, node, runtime);
+        let goes_on = matches!(result, JobResult::Read(_)) && started.elapsed() < RUN_TIME_MAX;
+        task.failed_rounds = u32::from(matches!(result, JobResult::AdvancedClock));
+        match result {
+            JobResult::Read(reply) | JobResult::Wrote(reply) => task.add_reply(reply),
+            JobResult::AdvancedClock => {}
+            JobResult::Conflict => return task.end(Rest::NotExecuted),
+            JobResult::Unknown => return task.end(Rest::Unknown),
         }
         if task.next_job().is_some() {
             waiting.push_front(task);
@@ -83,32 +84,37 @@ fn run_job(
     users: &Arc<Users>,
     node: &Arc<Node>,
     runtime: &Handle,
-) -> Step {
+) -> JobResult {
     let job = task.next_job().expect("a waiting task has a job");
     if tip.breaks_watch(node, &job.work) {
-        return Step::Read(Frame::NullArray);
+        return JobResult::Read(Frame::NullArray);
     }
     let mut draft = tip.draft(node.options.request_bytes_max);
     draft.hold(task.replies_bytes);
     let (draft, reply) = match runner.run(node, users, draft, job) {
         Ok(ran) => ran,
-        Err(Discarded(reply)) => return Step::Read(reply),
+        Err(Discarded(reply)) => return JobResult::Read(reply),
+    };
+    let reply = match job.work.trace {
+        Trace::None => reply,
+        _ => JobTrace { seen: draft.applied(), written_at: None, reads: draft.traced_reads.clone() }
+            .append_to(reply, job.protocol),
     };
     if !draft.has_written() {
         return match tip.needs_time(&draft).then(|| runtime.block_on(node.advance_clock(users.version))) {
-            None => Step::Read(reply),
-            Some(Ok(())) => Step::AdvancedClock,
-            Some(Err(refusal)) => Step::Wrote(refusal),
+            None => JobResult::Read(reply),
+            Some(Ok(())) => JobResult::AdvancedClock,
+            Some(Err(refusal)) => JobResult::Wrote(refusal),
         };
     }
     let command = match tip.add(&draft, Guard::Conditions) {
         Ok(commands) => commands.last,
-        Err(refusal) => return Step::Read(refusal),
+        Err(refusal) => return JobResult::Read(refusal),
     };
     match runtime.block_on(node.submit(vec![command], users.version)).remove(0) {
-        Ok(Outcome::Transaction { held: false, .. } | Outcome::OtherRules) => Step::Conflict,
-        Ok(outcome) => Step::Wrote(refusal(outcome).unwrap_or(reply)),
-        Err(refusal) if refusal.is_unknown() => Step::Unknown,
-        Err(refusal) => Step::Wrote(refusal),
+        Ok(Outcome::Transaction { held: false, .. } | Outcome::OtherRules) => JobResult::Conflict,
+        Ok(outcome) => JobResult::Wrote(refusal(outcome).unwrap_or(reply)),
+        Err(refusal) if refusal.is_unknown() => JobResult::Unknown,
+        Err(refusal) => JobResult::Wrote(refusal),
     }
 }

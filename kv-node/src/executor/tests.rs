@@ -476,7 +476,8 @@ fn final_values_follow_keys_through_swaps_and_flushes() {
         for (_, op) in ops.iter().enumerate().filter(|(at, _)| chosen >> at & 1 == 1) {
             draft.apply(op.encode().expect("short").into(), Space::ZERO, || None);
         }
-        let then = draft.final_values().expect("they fit");
+        let values = draft.final_values(false).expect("they fit");
+        let then = values.iter().map(|op| Op::decode(op).expect("it is valid")).collect();
         let op = Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure: Default::default() };
         store.apply(Index::new(2), 1000, &op.encode().expect("short"));
         assert_eq!(contents(&store), contents(draft.state()), "{chosen:b}");

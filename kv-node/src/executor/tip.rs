@@ -1,10 +1,11 @@
 //! The state after the jobs of a round so far, and the command that each job becomes.
 //!
 //! A command has the job's ops. If they do not fit into an entry, or into the limits of a
-//! transaction, it has the final values of the keys instead. If that fails too, the ops span
-//! several entries, as [parts](Op::Part). The next job gets the state that results from the encoded
+//! transaction, it has the final values of the keys instead. If that fails too, the one or
+//! the other span several entries, as [parts](Op::Part). The next job gets the state that results from the encoded
 //! command, so it sees what the replicas will have.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use super::draft::{Draft, OPS_BYTES_MAX};
 use crate::node::Node;
 use crate::node::errors::reply_to_write;
 use crate::node::jobs::Work;
-use crate::node::submit::{LEVEL_OF_DATABASES, LEVEL_OF_PARTS};
+use crate::node::levels::Feature;
 use crate::resp::Frame;
 
 /// What [`Op::encode_under`] adds to a command at most.
@@ -28,10 +29,6 @@ const PART_BYTES: usize = 512 << 10;
 /// lock on the end of the log.
 const LOCKED_DELAY_MAX_MS: u64 = 1_000;
 const UNLOCKED_DELAY_MAX_MS: u64 = 60_000;
-
-const TOO_LATE: &str = "TRYAGAIN it has changed a collection, and set an expiry time that may pass before \
-                        it is committed; nothing was written";
-const TOO_MANY_OPS: &str = "ERR its writes exceed the size limit; nothing was written";
 
 const NO_CONDITION: &str = "ERR only the leader can write after reading all keys of a database other than 0, and this \
      request cannot be sent to it; nothing was written";
@@ -86,6 +83,10 @@ impl Tip {
         &self.state
     }
 
+    fn has(&self, feature: Feature) -> bool {
+        feature.exists_at(self.state.level())
+    }
+
     pub(super) fn draft(&self, bytes_max: usize) -> Draft {
         Draft::new(self.state.fork(), self.applied, self.index, bytes_max)
     }
@@ -110,7 +111,7 @@ impl Tip {
     /// Whether replicas will have this state, so that another job may build on it. Below level 4
     /// the memory limit could still refuse a command.
     pub(super) fn is_exact(&self) -> bool {
-        !self.is_spoiled && (self.state.memory_limit_bytes().is_none() || self.state.level() >= LEVEL_OF_DATABASES)
+        !self.is_spoiled && (self.state.memory_limit_bytes().is_none() || self.has(Feature::WholeTransactions))
     }
 
     /// Adds the writes of a job. Returns its commands, or the reply if the log cannot take them.
@@ -125,7 +126,7 @@ impl Tip {
         let (evicts, evicted_count) = (self.state.writes_evict(), self.state.evicted_count());
         let (commands, after_bytes) = match self.add_as_one_entry(draft, guard, latest_ms) {
             Ok(last) => (Commands { earlier: Vec::new(), last }, self.state.memory_bytes()),
-            Err(refusal) if guard == Guard::Conditions || self.state.level() < LEVEL_OF_PARTS => return Err(refusal),
+            Err(refusal) if guard == Guard::Conditions || !self.has(Feature::Parts) => return Err(refusal),
             // Parts are not applied here, which would take as long as the job.
             Err(_) => {
                 let parts = parts(draft, latest_ms)?;
@@ -154,14 +155,15 @@ impl Tip {
             (self.state, self.index) = (draft.state().fork(), draft.index());
             return Ok(command);
         }
-        match ops.and_then(decode_all).map(|ops| self.apply(draft, Ok(ops), guard)) {
-            Some(Ok(command)) => Ok(command),
-            Some(Err(refusal)) if draft.has_written_collection() => Err(refusal),
-            None if draft.has_written_collection() => {
-                Err(Frame::error(if draft.ops_of_one_entry(None).is_some() { TOO_LATE } else { TOO_MANY_OPS }))
-            }
-            _ => self.apply(draft, draft.final_values(), guard),
+        // Final values are exact at any time.
+        let prefers_ops = latest_ms.is_none() || !draft.depends_on_time();
+        if let Some(Ok(command)) = ops.filter(|_| prefers_ops).map(|ops| self.apply(draft, ops, guard)) {
+            return Ok(command);
         }
+        let applied =
+            draft.final_values(false).map_err(refusal_of).and_then(|values| self.apply(draft, &values, guard));
+        applied
+            .or_else(|refusal| ops.filter(|_| !prefers_ops).map_or(Err(refusal), |ops| self.apply(draft, ops, guard)))
     }
 
     /// A command that is certain to have the draft's result, so that it need not be applied.
@@ -169,16 +171,16 @@ impl Tip {
         if let [op] = ops {
             return fits(op.len()).then(|| op.clone());
         }
-        if !draft.is_light() || self.state.level() < LEVEL_OF_DATABASES {
+        if !draft.is_light() || !self.has(Feature::WholeTransactions) {
             return None;
         }
-        let command = self.encode(draft, Ok(decode_all(ops)?), Guard::Lock).ok()?;
+        let command = self.encode(draft, ops, Guard::Lock).ok()?;
         debug_assert_eq!(refusal(self.state.fork().apply(self.index.next(), 0, &command)), None);
         Some(command)
     }
 
     /// Encodes a transaction with these ops, and applies it. After an error the state is as before.
-    fn apply(&mut self, draft: &Draft, ops: Result<Vec<Op<'_>>, OpError>, guard: Guard) -> Result<Bytes, Frame> {
+    fn apply(&mut self, draft: &Draft, ops: &[Bytes], guard: Guard) -> Result<Bytes, Frame> {
         let command = self.encode(draft, ops, guard)?;
         // Its conditions need a higher level. It waits for that when it is submitted.
         if guard == Guard::Conditions && Op::level_of(&command) > self.state.level() {
@@ -188,34 +190,41 @@ impl Tip {
         refusal(self.state.apply(self.index, 0, &command)).map_or(Ok(command), Err)
     }
 
-    fn encode(&self, draft: &Draft, ops: Result<Vec<Op<'_>>, OpError>, guard: Guard) -> Result<Bytes, Frame> {
+    fn encode(&self, draft: &Draft, ops: &[Bytes], guard: Guard) -> Result<Bytes, Frame> {
         let conditions = if guard == Guard::Conditions { draft.conditions() } else { Some(Default::default()) };
         let (conditions, witness) = conditions.ok_or(Frame::error(NO_CONDITION))?;
         let otherwise = witness.iter().map(|key| Op::Get { key }).collect();
         let failure = match (self.state.memory_limit_bytes(), guard) {
-            _ if self.state.level() < LEVEL_OF_DATABASES => Failure::Undo,
+            _ if !self.has(Feature::WholeTransactions) => Failure::Undo,
             (Some(_), Guard::Conditions) if !draft.is_exempt() => Failure::GoOnWithinLimits,
             // The job was checked against the limit when it ran.
             _ => Failure::UndoWithoutMemoryLimit,
         };
-        match ops.and_then(|then| Op::Transaction { conditions, then, otherwise, failure }.encode()) {
+        match ops
+            .iter()
+            .map(|op| Op::decode(op))
+            .collect::<Result<_, _>>()
+            .and_then(|then| Op::Transaction { conditions, then, otherwise, failure }.encode())
+        {
             Ok(command) if fits(command.len()) => Ok(command.into()),
             Ok(command) => Err(too_long(command.len())),
-            Err(OpError::TooLong { bytes }) => Err(too_long(bytes)),
-            Err(error) => Err(Frame::error(format!("ERR {error}"))),
+            Err(error) => Err(refusal_of(error)),
         }
     }
 }
 
 fn parts(draft: &Draft, latest_ms: Option<u64>) -> Result<Commands, Frame> {
-    let ops = draft.ops(latest_ms).ok_or_else(|| match draft.ops(None) {
-        Some(_) => Frame::error(TOO_LATE),
-        None => Frame::error(format!(
+    let too_large = |_| {
+        Frame::error(format!(
             "ERR its writes exceed the size limit: {} MiB, and half of --max-request-memory; nothing was written",
             OPS_BYTES_MAX >> 20
-        )),
-    })?;
-    let mut earlier: Vec<Bytes> = Op::encode_parts(ops, PART_BYTES).into_iter().map(Bytes::from).collect();
+        ))
+    };
+    let ops = match draft.ops(latest_ms) {
+        Some(ops) => Cow::Borrowed(ops),
+        None => Cow::Owned(draft.final_values(true).map_err(too_large)?),
+    };
+    let mut earlier: Vec<Bytes> = Op::encode_parts(&ops, PART_BYTES).into_iter().map(Bytes::from).collect();
     if let Some(long) = earlier.iter().find(|part| !fits(part.len())) {
         return Err(too_long(long.len()));
     }
@@ -223,8 +232,8 @@ fn parts(draft: &Draft, latest_ms: Option<u64>) -> Result<Commands, Frame> {
     Ok(Commands { earlier, last })
 }
 
-fn decode_all(ops: &[Bytes]) -> Option<Vec<Op<'_>>> {
-    ops.iter().map(|op| Op::decode(op).ok()).collect()
+fn refusal_of(error: OpError) -> Frame {
+    if let OpError::TooLong { bytes } = error { too_long(bytes) } else { Frame::error(format!("ERR {error}")) }
 }
 
 fn fits(command_bytes: usize) -> bool {
@@ -233,7 +242,7 @@ fn fits(command_bytes: usize) -> bool {
 
 fn too_long(bytes: usize) -> Frame {
     Frame::error(format!(
-        "ERR the changes have {bytes} bytes, and at most {COMMAND_BYTES_MAX} can be replicated at once"
+        "ERR the changes have {bytes} bytes or more, and at most {COMMAND_BYTES_MAX} can be replicated at once"
     ))
 }
 

@@ -1,194 +1,177 @@
-//! What a job has written, and the ops that say so if its own cannot be logged: because they are
-//! too many, or the cluster does not know them yet.
+//! What a job has written, summed up from the [mutations](Mutation) of its ops. A key, field or member
+//! that it writes many times is noted once.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
-use kv_store::{
-    Condition, Deadline, Effect, NewDeadline, Op, OpError, PairRef, PutManyCondition, ReadView, Space, Store,
-};
+use kv_store::{Edit, ExpirySource, Kind, ListEdit, Mutation, Space};
 
-use crate::node::submit::LEVEL_OF_DATABASES;
-
-/// Most bytes that an op needs for a pair, beside key and value.
-const PAIR_BYTES_MAX: usize = 32;
-/// Of a shorter value, all is logged even if only a part has changed.
-const PATCHED_BYTES_MIN: usize = 256;
+/// Most memory for the elements of all keys. More would not fit into an entry, so beyond that each key
+/// counts as replaced.
+const ELEMENTS_BYTES_MAX: usize = 2 * COMMAND_BYTES_MAX;
+/// About what a noted name takes, beside its bytes.
+const NAME_BYTES: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Writes {
-    /// The encoded ops on ranges and whole spaces, in order.
-    wide_ops: Vec<Bytes>,
-    /// Those that send messages.
-    messages: Vec<Bytes>,
-    /// The keys that were written since, each with whether its deadline was given as a TTL.
-    keys: HashMap<(Space, Bytes), bool>,
-    has_fixed_deadline: bool,
+    /// The mutations of whole spaces, in order.
+    pub(super) wide: Vec<Mutation>,
+    pub(super) messages: Vec<Mutation>,
+    /// The keys that were written, where they are after the wide mutations.
+    pub(super) keys: HashMap<(Space, Bytes), Written>,
+    elements_bytes: usize,
+    first_fixed_ms: Option<u64>,
     /// Whether keys were written that are not among `keys`.
     has_other_keys: bool,
 }
 
+/// What a job has done to one key.
+#[derive(Default)]
+pub(super) struct Written {
+    pub(super) elements: Elements,
+    /// About how much memory these take.
+    pub(super) elements_bytes: usize,
+    /// How its expiry time was last given, if it was.
+    pub(super) expiry: Option<ExpirySource>,
+    /// The fields whose expiry time was last given as a TTL.
+    pub(super) fields_with_ttl: BTreeSet<Bytes>,
+}
+
+/// The elements of a key that have changed.
+#[derive(Default)]
+pub(super) enum Elements {
+    #[default]
+    None,
+    /// These fields or members.
+    Named(BTreeSet<Bytes>),
+    /// Those of a list or stream, by these edits.
+    Edited(Vec<Edit>),
+    All,
+}
+
+/// Whether the store has made a mutation by itself. Every replica does so too.
+pub(super) fn is_expiry(mutation: &Mutation) -> bool {
+    matches!(mutation, Mutation::Key { edit: Edit::Expired | Edit::FieldsExpired(_), .. })
+}
+
 impl Writes {
-    /// Notes an op that has changed something. `was_absent` says whether a key is absent now, and
-    /// was so when the job began.
-    pub(super) fn add(&mut self, op: &Op<'_>, encoded: &Bytes, was_absent: impl Fn(Space, &[u8]) -> bool) {
-        op.for_each_effect(&mut |effect| {
-            let keys_count = self.keys.len();
-            match effect {
-                // As one of several keys of `DEL`.
-                Effect::Key(space, key, _) if self.wide_ops.is_empty() && !op.is_blind() && was_absent(space, key) => {
-                    return;
-                }
-                Effect::Key(space, key, deadline) => return self.add_key(space, key, deadline),
-                Effect::Message => return self.messages.push(encoded.clone()),
-                Effect::Range(space, from, to) => {
-                    self.keys.retain(|(at, key), _| *at != space || **key < *from || to.is_some_and(|to| **key >= *to));
-                }
-                Effect::AllSpaces => self.keys.retain(|(space, _), _| *space == Space::SYSTEM),
-                Effect::Swap(a, b) => {
-                    let swapped = |space| {
-                        if space == a {
-                            b
-                        } else if space == b {
-                            a
-                        } else {
-                            space
-                        }
-                    };
-                    self.keys = self.keys.drain().map(|((space, key), ttl)| ((swapped(space), key), ttl)).collect();
-                }
+    pub(super) fn add(&mut self, mutation: Mutation) {
+        let keys_count = self.keys.len();
+        match mutation {
+            _ if is_expiry(&mutation) => return,
+            Mutation::Key { space, key, edit } => return self.add_edit(space, key, edit),
+            Mutation::Published { .. } => return self.messages.push(mutation),
+            Mutation::Cleared(cleared) => self.keys.retain(|(space, _), _| *space != cleared),
+            Mutation::ClearedAll => self.keys.retain(|(space, _), _| *space == Space::SYSTEM),
+            Mutation::Swapped(a, b) => {
+                let swapped =
+                    |space| [(a, b), (b, a)].into_iter().find(|(from, _)| *from == space).map_or(space, |(_, to)| to);
+                self.keys = self.keys.drain().map(|((space, key), written)| ((swapped(space), key), written)).collect();
+                self.has_other_keys = true;
             }
-            self.has_other_keys |= self.keys.len() < keys_count || matches!(effect, Effect::Swap(..));
-            self.wide_ops.push(encoded.clone());
-        });
+        }
+        self.has_other_keys |= self.keys.len() < keys_count;
+        self.wide.push(mutation);
     }
 
-    fn add_key(&mut self, space: Space, key: &[u8], deadline: NewDeadline<'_>) {
-        self.has_fixed_deadline |= deadline == NewDeadline::Fixed;
-        let is_ttl = match deadline {
-            NewDeadline::Kept => None,
-            NewDeadline::None | NewDeadline::Fixed => Some(false),
-            NewDeadline::Relative => Some(true),
-            NewDeadline::Copied(space, from) => {
-                Some(self.keys.get(&(space, Bytes::copy_from_slice(from))) == Some(&true))
+    fn add_edit(&mut self, space: Space, key: Bytes, edit: Edit) {
+        let fixed_ms = match &edit {
+            Edit::Expiry(at_ms, ExpirySource::Fixed) | Edit::FieldExpiry(_, at_ms, ExpirySource::Fixed) => *at_ms,
+            Edit::Replaced(pair, source) if *source == ExpirySource::Fixed || pair.kind == Kind::Hash => {
+                pair.as_ref().next_expiry_ms()
             }
+            _ => None,
         };
-        // A copy, because a slice would keep the value in memory.
-        let noted = self.keys.entry((space, Bytes::copy_from_slice(key))).or_default();
-        *noted = is_ttl.unwrap_or(*noted);
+        self.first_fixed_ms = self.first_fixed_ms.into_iter().chain(fixed_ms).min();
+        let mut copied = None;
+        if let Edit::Copied { space, key, removes_source } = &edit {
+            let source = self.keys.get(&(*space, key.clone()));
+            copied =
+                Some(source.map_or_else(Default::default, |source| (source.expiry, source.fields_with_ttl.clone())));
+            removes_source.then(|| self.add_edit(*space, key.clone(), Edit::Removed));
+        }
+        let written = self.keys.entry((space, key)).or_default();
+        self.elements_bytes -= written.elements_bytes;
+        written.add(edit);
+        if let Some(copied) = copied {
+            (written.expiry, written.fields_with_ttl) = copied;
+        }
+        self.elements_bytes += written.elements_bytes;
+        if self.elements_bytes > ELEMENTS_BYTES_MAX {
+            self.keys.values_mut().filter(|written| written.elements_bytes > 0).for_each(Written::replace);
+            self.elements_bytes = 0;
+        }
     }
 
     pub(super) fn keys_count(&self) -> usize {
-        self.keys.len() + self.wide_ops.len()
+        self.keys.len() + self.wide.len()
     }
 
-    /// Whether an op has set a deadline that does not count from the time of its entry.
-    pub(super) fn has_fixed_deadline(&self) -> bool {
-        self.has_fixed_deadline
-    }
-
-    /// Whether `holds` is true of a key that was written after the last wide op that removed it.
-    pub(super) fn any(&self, holds: impl Fn(Space, &[u8]) -> bool) -> bool {
-        self.keys.keys().any(|(space, key)| holds(*space, key))
+    /// The earliest expiry time that was given as such, and not as a TTL.
+    pub(super) fn first_fixed_ms(&self) -> Option<u64> {
+        self.first_fixed_ms
     }
 
     /// The written keys; `None` if not all of them are known.
     pub(super) fn keys(&self) -> Option<impl Iterator<Item = &(Space, Bytes)>> {
         (!self.has_other_keys).then(|| self.keys.keys())
     }
+}
 
-    /// Ops that turn `before` into `after`. They must also do so in any state that differs from
-    /// `before` only in keys that were not read.
-    pub(super) fn final_values<'a>(
-        &'a self,
-        before: &ReadView,
-        after: &'a Store,
-        is_read: impl Fn(&(Space, Bytes)) -> bool,
-    ) -> Result<Vec<Op<'a>>, OpError> {
-        let mut written: Vec<_> = self.keys.iter().collect();
-        written.sort_unstable();
-        let (mut spaces, mut bytes) = (BTreeMap::<Space, FinalValues<'a>>::new(), 0);
-        for (place @ (space, key), is_ttl) in written {
-            let (old, new) = (before.get_in(*space, key), after.get_in(*space, key));
-            let is_known = self.wide_ops.is_empty() && is_read(place);
-            if is_known && old.map(|pair| pair.version) == new.map(|pair| pair.version) {
-                continue;
+impl Written {
+    fn add(&mut self, edit: Edit) {
+        match edit {
+            Edit::Replaced(_, ExpirySource::Kept) | Edit::Bytes(..) | Edit::RanksRemoved(_) | Edit::Copied { .. } => {
+                self.replace()
             }
-            let values = spaces.entry(*space).or_default();
-            bytes += key.len() + PAIR_BYTES_MAX;
-            if let Some((offset, value)) =
-                old.zip(new).filter(|_| is_known).and_then(|(old, new)| changed_part(old, new))
-            {
-                bytes += value.len();
-                values.others.push(Op::SetRange { key, offset, value });
-                continue;
+            Edit::Replaced(_, source) => {
+                *self = Written { elements: Elements::All, expiry: Some(source), ..Written::default() }
             }
-            // A key that was absent in between counts as created anew.
-            if new.is_none_or(|new| old.is_some_and(|old| old.created != new.created)) {
-                values.removed.push(key);
+            Edit::Removed => *self = Written { elements: Elements::All, ..Written::default() },
+            Edit::Expiry(_, source) => self.expiry = Some(source),
+            Edit::Fields(fields) => self.add_names(fields.into_iter().map(|(name, _)| name)),
+            Edit::FieldExpiry(name, _, source) => {
+                match source {
+                    ExpirySource::Relative => _ = self.fields_with_ttl.insert(name.clone()),
+                    ExpirySource::Fixed => _ = self.fields_with_ttl.remove(&name),
+                    ExpirySource::Kept => {}
+                }
+                self.add_names([name]);
             }
-            if let Some(new) = new {
-                bytes += new.value.len();
-                values.put(key, new, is_ttl.then(|| after.now_ms()));
-            }
+            Edit::Members(names) | Edit::NamesRemoved(_, names) => self.add_names(names),
+            Edit::Scores(members) => self.add_names(members.into_iter().map(|(name, _)| name)),
+            Edit::List(_) | Edit::Stream(_) => self.add_in_order(edit),
+            Edit::Expired | Edit::FieldsExpired(_) => {}
         }
-        if bytes > COMMAND_BYTES_MAX {
-            return Err(OpError::TooLong { bytes });
-        }
-        // Below that level only a restored state has other spaces. It has to wait for the upgrade.
-        let lowers = after.level() < LEVEL_OF_DATABASES && before.spaces().all(|(space, _)| space == Space::ZERO);
-        let wide = self
-            .wide_ops
-            .iter()
-            .map(|op| Op::decode(op).map(|op| if lowers && op == Op::ClearAll { Op::Clear } else { op }));
-        wide.chain(spaces.into_iter().flat_map(|(space, values)| values.into_ops(space)).map(Ok))
-            .chain(self.messages.iter().map(|op| Op::decode(op)))
-            .collect()
     }
-}
 
-/// The ops for one space.
-#[derive(Default)]
-struct FinalValues<'a> {
-    removed: Vec<&'a [u8]>,
-    without_deadline: Vec<(&'a [u8], &'a [u8])>,
-    others: Vec<Op<'a>>,
-}
+    fn replace(&mut self) {
+        (self.elements, self.elements_bytes) = (Elements::All, 0);
+    }
 
-impl<'a> FinalValues<'a> {
-    /// With `now_ms`, the deadline becomes a TTL.
-    fn put(&mut self, key: &'a [u8], pair: PairRef<'a>, now_ms: Option<u64>) {
-        let deadline = match (pair.deadline_ms, now_ms) {
-            (None, _) => return self.without_deadline.push((key, pair.value)),
-            (Some(deadline_ms), Some(now_ms)) => Deadline::In(deadline_ms.saturating_sub(now_ms)),
-            (Some(deadline_ms), None) => Deadline::At(deadline_ms),
+    fn add_names(&mut self, names: impl IntoIterator<Item = Bytes>) {
+        if let Elements::None = self.elements {
+            self.elements = Elements::Named(BTreeSet::new());
+        }
+        let Elements::Named(all) = &mut self.elements else { return self.replace() };
+        for name in names {
+            let bytes = NAME_BYTES + name.len();
+            self.elements_bytes += if all.insert(name) { bytes } else { 0 };
+        }
+    }
+
+    fn add_in_order(&mut self, edit: Edit) {
+        if let Elements::None = self.elements {
+            self.elements = Elements::Edited(Vec::new());
+        }
+        let Elements::Edited(edits) = &mut self.elements else { return self.replace() };
+        let is_overwritten = |last: &mut Edit| match (last, &edit) {
+            (Edit::List(ListEdit::Replaced(before, _)), Edit::List(ListEdit::Replaced(rank, _))) => before == rank,
+            _ => false,
         };
-        self.others.push(Op::Put {
-            key,
-            value: pair.value,
-            condition: Condition::Always,
-            deadline,
-            want_previous: false,
-        });
+        self.elements_bytes -= edits.pop_if(is_overwritten).map_or(0, |last| last.bytes());
+        self.elements_bytes += edit.bytes();
+        edits.push(edit);
     }
-
-    fn into_ops(self, space: Space) -> impl Iterator<Item = Op<'a>> {
-        let FinalValues { removed: keys, without_deadline: pairs, others } = self;
-        let delete = (!keys.is_empty()).then_some(Op::Delete { keys });
-        let put = (!pairs.is_empty()).then_some(Op::PutMany { pairs, condition: PutManyCondition::Always });
-        delete.into_iter().chain(put).chain(others).map(move |op| op.in_space(space))
-    }
-}
-
-/// The offset and the bytes that turn one value into the other, if nothing else of the pair
-/// differs.
-fn changed_part<'a>(old: PairRef<'_>, new: PairRef<'a>) -> Option<(u64, &'a [u8])> {
-    let is_same_pair = (old.created, old.deadline_ms) == (new.created, new.deadline_ms);
-    if !is_same_pair || !(PATCHED_BYTES_MIN..=new.value.len()).contains(&old.value.len()) {
-        return None;
-    }
-    let mut changed = (0..new.value.len()).filter(|at| old.value.get(*at) != Some(&new.value[*at]));
-    let first = changed.next()?;
-    Some((first as u64, &new.value[first..=changed.next_back().unwrap_or(first)]))
 }

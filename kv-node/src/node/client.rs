@@ -8,8 +8,6 @@ use kv_repl::Watch;
 use kv_store::{Index, Space};
 use tokio::time::Interval;
 
-use crate::node::watched::Watches;
-
 use crate::auth::users::Users;
 use crate::node::Node;
 use crate::node::access::login::Login;
@@ -20,6 +18,7 @@ use crate::node::staleness::Staleness;
 use crate::node::subscriptions::Subscriptions;
 use crate::node::tracking::Tracking;
 use crate::node::transaction::{Executed, Transaction};
+use crate::node::watched::Watches;
 use crate::resp::Protocol;
 
 /// The memory of a subscription, beside its name.
@@ -61,7 +60,7 @@ pub(crate) struct Client {
     /// The transaction that `EXEC` has just begun, in case that it has to be checked again.
     pub(crate) executed: Option<Box<Executed>>,
     /// Whether its requests run together with others, so that none can wait.
-    pub(crate) is_executing: bool,
+    pub(crate) in_transaction_or_script: bool,
     /// The changed keys that it is told of.
     pub(crate) key_watch: Option<KeyWatch>,
     /// The request that has begun it.
@@ -120,7 +119,7 @@ impl Client {
             watched: Watches::default(),
             database: Space::ZERO,
             executed: None,
-            is_executing: false,
+            in_transaction_or_script: false,
             key_watch: None,
             watch_request: Vec::new(),
             monitor: None,

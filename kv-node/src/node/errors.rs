@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use kv_repl::{NodeId, Obstacle, ReadError, ReplicaStatus, WriteError};
-use kv_store::Outcome;
+use kv_store::{HyperLogLogError, Outcome};
 
 use crate::node::Node;
 use crate::resp::{Frame, Protocol};
@@ -146,6 +146,10 @@ pub(crate) fn reply_to_write(outcome: Outcome) -> Frame {
         Outcome::NotAnInteger => Frame::error("ERR value is not an integer or out of range"),
         Outcome::NotANumber => Frame::error("ERR value is not a valid float"),
         Outcome::WrongType => Frame::error("WRONGTYPE Operation against a key holding the wrong kind of value"),
+        Outcome::NotHyperLogLog(HyperLogLogError::OtherString) => {
+            Frame::error("WRONGTYPE Key is not a valid HyperLogLog string value.")
+        }
+        Outcome::NotHyperLogLog(HyperLogLogError::Corrupt) => Frame::error("INVALIDOBJ Corrupted HLL object detected"),
         Outcome::NoSource => Frame::error("ERR no such key"),
         Outcome::OutOfMemory => Frame::error("OOM command not allowed when used memory > 'maxmemory'."),
         Outcome::Overflow => Frame::error("ERR increment or decrement would overflow"),

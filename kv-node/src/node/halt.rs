@@ -1,8 +1,9 @@
 //! Describes log entries in the words of Redis, for an operator whose nodes have
 //! [halted](kv_repl::Replica::halt) at one.
 
-use kv_store::{CollectionOp, Effect, End, GroupOp, HashOp, ListOp, Op, ParkOp, SetOp, SetOperator};
-use kv_store::{Failure, SortedSetOp, StreamOp};
+use kv_store::{
+    CollectionOp, Effect, End, Failure, GroupOp, HashOp, ListOp, Op, ParkOp, SetOp, SetOperator, SortedSetOp, StreamOp,
+};
 
 use crate::spec::quote;
 
@@ -68,7 +69,8 @@ fn name_of(op: &Op<'_>) -> &'static str {
         Op::Copy { remove_source: true, .. } => "RENAME",
         Op::CopyToSpace { remove_source: true, .. } => "MOVE",
         Op::Copy { .. } | Op::CopyToSpace { .. } => "COPY",
-        Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => "a read",
+        Op::Rebuild { .. } => "RESTORE",
+        Op::Get { .. } | Op::GetElements { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => "a read",
         Op::Clear => "FLUSHDB",
         Op::ClearAll => "FLUSHALL",
         Op::SwapSpaces { .. } => "SWAPDB",
@@ -119,6 +121,7 @@ fn name_on_collection(op: &CollectionOp<'_>) -> &'static str {
             GroupOp::Claim { .. } | GroupOp::ClaimIdle { .. } => "XCLAIM",
             _ => "XGROUP",
         },
+        CollectionOp::HyperLogLog(_) => "PFADD",
         CollectionOp::Park(ParkOp::Pop { .. }) => "a blocking pop",
         _ => "another write",
     }

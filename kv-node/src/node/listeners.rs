@@ -11,19 +11,18 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_repl::{Feed, FeedItem};
+use kv_repl::{Feed, FeedCause, FeedItem};
 use kv_store::{Message, Space};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::Node;
 use super::connections::Connection;
 use super::mailbox::{Gate, Letter, MAILBOX_BYTES_MAX};
-use super::notifications;
 use super::subscriptions::{Kind, Published, Source, Subscribers};
 use super::tracking::Caches;
+use super::{Node, notifications};
 use crate::util::blocking::block;
 
 /// How often a node with listeners makes sure that it still follows a leader.
@@ -119,13 +118,13 @@ impl Node {
         // as new as the items. Reading them can wait for a slow command, and must not hold the
         // registry meanwhile: other tasks wait for that lock without yielding their thread.
         let _turn = self.listeners.turn.try_lock().unwrap_or_else(|| block(|| self.listeners.turn.lock()));
-        let items = self.listeners.feed.get().map(Feed::take_with_indexes).unwrap_or_default();
+        let items = self.listeners.feed.get().map(Feed::take_with_causes).unwrap_or_default();
         if items.is_empty() {
             return;
         }
         self.renew_users();
         let registry = &mut *self.listeners.lock();
-        for (index, item) in items {
+        for (index, item, cause) in items {
             let deliver = |kind, channel: &Bytes, text: &Bytes| {
                 registry.of_log.deliver(self, &Published { index, kind, channel, text }, registry.current_at);
             };
@@ -140,7 +139,9 @@ impl Node {
                     }
                 }
                 FeedItem::Changed(Space::SYSTEM, _) | FeedItem::AnyChanged(Space::SYSTEM) => {}
-                FeedItem::Changed(_, key) => registry.caches.invalidate(self, &key),
+                FeedItem::Changed(_, key) => {
+                    registry.caches.invalidate(self, &key, (cause == FeedCause::Op).then_some(index))
+                }
                 FeedItem::AnyChanged(_) => registry.caches.invalidate_all(self),
                 FeedItem::Gap => self.disconnect_listeners(registry, "this node may have missed messages"),
                 _ => {}

@@ -14,6 +14,7 @@ pub(crate) mod export;
 pub(crate) mod followers;
 pub(crate) mod halt;
 pub(crate) mod jobs;
+pub(crate) mod levels;
 pub(crate) mod listeners;
 pub(crate) mod mailbox;
 pub(crate) mod monitors;

@@ -56,8 +56,9 @@ fn class_of(name: &str) -> u8 {
         "new" => b'n',
         "expired" => b'x',
         "evicted" => b'e',
-        "set" | "setrange" | "setbit" | "incrby" | "incrbyfloat" | "append" => b'$',
-        "rpush" | "rpop" => b'l',
+        "set" | "setrange" | "setbit" | "incrby" | "incrbyfloat" | "append" | "pfadd" => b'$',
+        "rpush" | "rpop" | "sortstore" => b'l',
+        "geosearchstore" | "georadiusstore" => b'z',
         _ => match name.as_bytes()[0] {
             first @ (b'l' | b's' | b'h' | b'z') => first,
             b'x' => b't',

@@ -3,16 +3,22 @@
 //! A key is noted before it is read, and its invalidation is sent between batches. So a change
 //! after the read is never missed, and never overtakes the reply. As in Redis, the keys of all
 //! databases count as one set.
+//!
+//! The keys that a script reads are known only from its [trace](super::jobs::trace). They are noted
+//! before its reply is sent, and the history of events says which have changed since.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use kv_store::{Event, Index, Space};
 
 use super::Node;
 use super::connections::{Connection, is_subscriber};
+use super::jobs::trace::{JobTrace, Trace};
 use super::mailbox::Letter;
+use crate::node::levels::Feature;
 use crate::resp::Frame;
 
 /// Most bytes that the table takes. Beyond that, keys are invalidated although they are unchanged.
@@ -21,66 +27,52 @@ const TABLE_BYTES_MAX: usize = 128 << 20;
 const KEY_BYTES: usize = 256;
 const CLIENT_BYTES: usize = 32;
 
+/// Most invalidations that wait for [`OwnWrites`]. Further ones are sent at once.
+const HELD_COUNT_MAX: usize = 1 << 16;
+
 /// Where the invalidations of one connection go. They end when it is dropped.
 pub(crate) struct Cache {
     pub(crate) connection: Arc<Connection>,
     /// If there are any, it is told of all keys that begin with one, whatever it has read.
     pub(crate) prefixes: parking_lot::Mutex<Vec<Bytes>>,
-    /// The keys of its [`OwnWrite`]s.
-    pub(crate) written: parking_lot::Mutex<HashMap<Bytes, Written>>,
+    /// While it has [`OwnWrites`]: the keys that ops have changed, each with its entry.
+    pub(crate) held: parking_lot::Mutex<Option<Vec<(Index, Bytes)>>>,
 }
 
-#[derive(Default)]
-pub(crate) struct Written {
-    /// How many writes are under way.
-    writes_count: usize,
-    /// The changes since the first of them, less those that were certainly its own.
-    changes_count: usize,
-}
-
-/// A write of a client with `NOLOOP`. The feed does not say who has changed a key. So changes are
-/// counted until the write is done, and told only if they are more than it has certainly made.
-pub(crate) struct OwnWrite {
+/// Writes of a client with `NOLOOP` that are under way. Its invalidations wait until their entries
+/// are known, and then only those of other entries are sent.
+pub(crate) struct OwnWrites {
     node: Arc<Node>,
     cache: Arc<Cache>,
-    /// Those of its keys that the client would be told of.
-    pub(crate) keys: Vec<Bytes>,
-    has_changed: bool,
+    pub(crate) entries: Vec<Index>,
 }
 
-impl OwnWrite {
-    pub(crate) fn begin(node: &Arc<Node>, cache: &Arc<Cache>, keys: Vec<Bytes>, mode: Mode) -> OwnWrite {
-        // A key that is not tracked would not be counted.
-        let caches = &mut node.listeners.lock().caches;
-        let is_tracked = |key: &Bytes| match mode {
-            Mode::Broadcast => cache.prefixes.lock().iter().any(|prefix| key.starts_with(prefix)),
-            _ => caches.has(cache, key),
-        };
-        let keys: Vec<_> = keys.into_iter().filter(is_tracked).collect();
-        keys.iter().for_each(|key| cache.written.lock().entry(key.clone()).or_default().writes_count += 1);
-        OwnWrite { node: Arc::clone(node), cache: Arc::clone(cache), keys, has_changed: false }
+impl OwnWrites {
+    pub(crate) fn begin(node: &Arc<Node>, cache: &Arc<Cache>) -> OwnWrites {
+        *cache.held.lock() = Some(Vec::new());
+        OwnWrites { node: Arc::clone(node), cache: Arc::clone(cache), entries: Vec::new() }
     }
 
-    /// This node has applied it, and it has changed each of its keys once.
-    pub(crate) fn confirm(mut self) {
+    /// Sends the invalidations of other entries. Returns the keys that only its own have changed.
+    fn release(&mut self) -> Vec<Bytes> {
         self.node.catch_up_with_messages();
-        self.has_changed = true;
+        let caches = &mut self.node.listeners.lock().caches;
+        let (held, mut told) = (self.cache.held.lock().take().unwrap_or_default(), HashSet::new());
+        let (own, others): (Vec<_>, Vec<_>) =
+            held.into_iter().partition(|(index, _)| self.entries.binary_search(index).is_ok());
+        for (_, key) in others {
+            if told.insert(key.clone()) {
+                caches.tell_and_forget(&self.node, &self.cache, &key);
+            }
+        }
+        own.into_iter().map(|(_, key)| key).filter(|key| !told.contains(key)).collect()
     }
 }
 
-impl Drop for OwnWrite {
+impl Drop for OwnWrites {
     fn drop(&mut self) {
-        for key in &self.keys {
-            let caches = &mut self.node.listeners.lock().caches;
-            let mut all = self.cache.written.lock();
-            let written = all.get_mut(key).expect("it has counted its keys");
-            written.writes_count -= 1;
-            written.changes_count = written.changes_count.saturating_sub(self.has_changed.into());
-            if written.writes_count == 0 && all.remove(key).is_some_and(|last| last.changes_count > 0) {
-                let tracked = caches.by_key.get_mut(key).and_then(|readers| readers.remove(&self.cache.connection.id));
-                caches.bytes -= tracked.map_or(0, |_| CLIENT_BYTES);
-                self.cache.tell(&self.node, Some(key));
-            }
+        if self.cache.held.lock().is_some() {
+            self.release();
         }
     }
 }
@@ -94,12 +86,96 @@ pub(crate) struct Tracking {
     pub(crate) has_exception: bool,
     /// The keys whose replies are not sent yet, if another connection gets the invalidations.
     pub(crate) unanswered: Vec<Bytes>,
+    /// Whether all keys were invalidated before such a reply.
+    pub(crate) must_repeat_all: bool,
 }
 
 impl Tracking {
+    /// Whether the keys that the next request reads are tracked.
+    pub(crate) fn tracks_reads(&self) -> bool {
+        match self.mode {
+            Mode::Read => true,
+            Mode::OptIn => self.has_exception,
+            Mode::OptOut => !self.has_exception,
+            Mode::Broadcast => false,
+        }
+    }
+
+    /// What it needs to know if the next request is a job.
+    pub(crate) fn trace(&self, node: &Node) -> Trace {
+        match (self.tracks_reads(), self.is_noloop) {
+            _ if !node.has(Feature::TracedJobs) => Trace::None,
+            (true, _) => Trace::ReadsAndWrites,
+            (false, true) => Trace::Writes,
+            (false, false) => Trace::None,
+        }
+    }
+
+    /// Tracks keys whose values the client is about to get.
+    pub(crate) fn note_reads(&mut self, node: &Node, keys: Vec<Bytes>) {
+        let caches = &mut node.listeners.lock().caches;
+        keys.iter().for_each(|key| caches.note(node, &self.cache, key));
+        self.expect_replies(keys);
+    }
+
+    fn expect_replies(&mut self, keys: Vec<Bytes>) {
+        if self.mode != Mode::Broadcast && self.cache.connection.activity.redirect.load(Relaxed) > 0 {
+            self.unanswered.extend(keys);
+        }
+    }
+
+    /// Tracks the keys that these consecutive jobs have read, and invalidates those that have changed
+    /// since. This node must have applied the jobs.
+    pub(crate) fn note_script_reads(&mut self, node: &Node, traces: Vec<JobTrace>) {
+        node.catch_up_with_messages();
+        let (mut seen_by_key, mut is_complete) = (HashMap::new(), true);
+        for trace in &traces {
+            is_complete &= trace.reads.listed().is_some();
+            trace
+                .reads
+                .listed()
+                .into_iter()
+                .flatten()
+                .for_each(|key| _ = seen_by_key.entry(&key[..]).or_insert(trace.seen));
+        }
+        self.note_reads(node, seen_by_key.keys().map(|key| Bytes::copy_from_slice(key)).collect());
+        let (mut changed, mut has_unlisted) = (HashSet::new(), false);
+        let is_own = |index| self.is_noloop && traces.iter().any(|trace| trace.written_at == Some(index));
+        let visit = |index, event: Event<'_>| match event {
+            Event::Changed { space: Space::SYSTEM, .. } | Event::Unlisted { space: Space::SYSTEM, .. } => {}
+            Event::Changed { key, new, .. } => {
+                let is_news = |seen: &Index| index > *seen && (new.is_automatic() || !is_own(index));
+                changed.extend(seen_by_key.get(key).is_some_and(is_news).then(|| Bytes::copy_from_slice(key)));
+            }
+            _ => has_unlisted = true,
+        };
+        if let Some(earliest) = seen_by_key.values().min() {
+            is_complete &= node.store().is_some_and(|store| store.for_each_event_after(*earliest, visit));
+        }
+        let caches = &mut node.listeners.lock().caches;
+        changed.iter().for_each(|key| caches.tell_and_forget(node, &self.cache, key));
+        if !is_complete || has_unlisted {
+            self.cache.tell(node, None);
+            self.must_repeat_all = self.cache.connection.activity.redirect.load(Relaxed) > 0;
+        }
+    }
+
+    /// With `NOLOOP`, holds the invalidations of writes back.
+    pub(crate) fn begin_writes(&self, node: &Arc<Node>) -> Option<OwnWrites> {
+        self.is_noloop.then(|| OwnWrites::begin(node, &self.cache))
+    }
+
+    /// The client may cache what it has written, so these keys stay tracked.
+    pub(crate) fn end_writes(&mut self, mut own: OwnWrites) {
+        self.expect_replies(own.release());
+    }
+
     /// The replies have been sent. An invalidation on another connection may have come before its
     /// reply, and so has not removed that from the cache: it is sent again.
     pub(crate) fn repeat_invalidations(&mut self, node: &Node) {
+        if std::mem::take(&mut self.must_repeat_all) {
+            self.cache.tell(node, None);
+        }
         for key in self.unanswered.drain(..) {
             let caches = &node.listeners.lock().caches;
             if !caches.has(&self.cache, &key) {
@@ -168,10 +244,10 @@ impl Caches {
         }
     }
 
-    /// A key has changed.
-    pub(super) fn invalidate(&mut self, node: &Node, key: &Bytes) {
+    /// A key has changed: by the op of this entry, or else by expiry or eviction.
+    pub(super) fn invalidate(&mut self, node: &Node, key: &Bytes, entry: Option<Index>) {
         for cache in self.forget(key) {
-            if cache.count_change(key) {
+            if cache.hold(entry, key) {
                 // It may keep what it has written, so it must hear of the next change.
                 self.note(node, &cache, key);
             } else {
@@ -180,10 +256,16 @@ impl Caches {
         }
         let caches = self.broadcast.iter().filter_map(Weak::upgrade);
         for cache in caches.filter(|cache| cache.prefixes.lock().iter().any(|prefix| key.starts_with(prefix))) {
-            if !cache.count_change(key) {
+            if !cache.hold(entry, key) {
                 cache.tell(node, Some(key));
             }
         }
+    }
+
+    fn tell_and_forget(&mut self, node: &Node, cache: &Cache, key: &Bytes) {
+        let tracked = self.by_key.get_mut(key).and_then(|readers| readers.remove(&cache.connection.id));
+        self.bytes -= tracked.map_or(0, |_| CLIENT_BYTES);
+        cache.tell(node, Some(key));
     }
 
     /// Returns the caches that may have the key.
@@ -201,9 +283,11 @@ impl Caches {
 }
 
 impl Cache {
-    /// Returns whether the change may be its own.
-    fn count_change(&self, key: &[u8]) -> bool {
-        self.written.lock().get_mut(key).map(|written| written.changes_count += 1).is_some()
+    /// Holds an invalidation back if its entry may be one of the client's own. Returns whether it has.
+    fn hold(&self, entry: Option<Index>, key: &Bytes) -> bool {
+        let mut held = self.held.lock();
+        let held = held.as_mut().filter(|held| held.len() < HELD_COUNT_MAX);
+        held.zip(entry).map(|(held, index)| held.push((index, key.clone()))).is_some()
     }
 
     /// Invalidates a key, or all.

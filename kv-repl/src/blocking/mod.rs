@@ -50,18 +50,19 @@ use bytes::Bytes;
 use futures::{FutureExt, Stream};
 use tokio::task::{JoinError, spawn_blocking};
 
-pub use self::groups::Groups;
 use self::runtime::Runtime;
-#[cfg(feature = "store")]
-pub use self::store::{ReplicatedStore, Watch};
-#[cfg(all(feature = "store", feature = "serde"))]
-pub use self::typed::{TypedStore, TypedWatch};
 use crate::types::{Index, Levels};
 use crate::{
     BackupError, BackupInfo, CallError, Change, ChangesError, Consistency, LevelError, LockError, LogLock,
     MembershipError, NodeId, NotReady, ReadError, ReplicaCheckpointError, Skip, SkipError, StateMachine, StatusSummary,
     TransferError, WriteError,
 };
+
+pub use self::groups::Groups;
+#[cfg(feature = "store")]
+pub use self::store::{ReplicatedStore, Watch};
+#[cfg(all(feature = "store", feature = "serde"))]
+pub use self::typed::{TypedStore, TypedWatch};
 
 /// A [`Replica`](crate::Replica) whose calls block. It dereferences to that, for the calls that do
 /// not wait, such as `status` and `local`.
@@ -124,6 +125,14 @@ impl<S: StateMachine> Replica<S> {
     /// See [`crate::Replica::write_all`].
     pub fn write_all(&self, commands: impl IntoIterator<Item = S::Command>) -> Vec<Result<S::Outcome, WriteError>> {
         self.wait(self.replica.write_all(commands))
+    }
+
+    /// See [`crate::Replica::write_all_with_indexes`].
+    pub fn write_all_with_indexes(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+    ) -> Vec<Result<(S::Outcome, Index), WriteError>> {
+        self.wait(self.replica.write_all_with_indexes(commands))
     }
 
     /// See [`crate::Replica::read`].

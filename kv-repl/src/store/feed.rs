@@ -30,6 +30,15 @@ pub enum FeedItem {
     Gap,
 }
 
+/// What has caused a [`FeedItem`]: see [`Feed::take_with_causes`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FeedCause {
+    /// The op of the entry. Messages and gaps always have this cause.
+    Op,
+    /// Expiry or eviction.
+    Automatic,
+}
+
 /// The messages of all entries that this node applies. A change of leader leaves no gap. The
 /// applier never waits for a feed.
 ///
@@ -57,7 +66,7 @@ struct Queue {
 
 #[derive(Default)]
 struct Waiting {
-    items: Vec<(Index, FeedItem)>,
+    items: Vec<(Index, FeedItem, FeedCause)>,
     bytes: usize,
     wants_changes: bool,
 }
@@ -77,6 +86,11 @@ impl Feed {
 
     /// The same, each with the index of its entry. A gap has the index 0.
     pub fn take_with_indexes(&self) -> Vec<(Index, FeedItem)> {
+        self.take_with_causes().into_iter().map(|(index, item, _)| (index, item)).collect()
+    }
+
+    /// The same, each also with its cause.
+    pub fn take_with_causes(&self) -> Vec<(Index, FeedItem, FeedCause)> {
         let mut waiting = self.0.waiting.lock();
         waiting.bytes = 0;
         std::mem::take(&mut waiting.items)
@@ -119,14 +133,15 @@ impl Feeding {
         let was_empty = waiting.items.is_empty();
         if waiting.wants_changes {
             events.iter().for_each(|event| match event {
-                Event::Changed { space, key, .. } => {
-                    waiting.push(index, FeedItem::Changed(space, Bytes::copy_from_slice(key)))
+                Event::Changed { space, key, new, .. } => {
+                    let cause = if new.is_automatic() { FeedCause::Automatic } else { FeedCause::Op };
+                    waiting.push(index, FeedItem::Changed(space, Bytes::copy_from_slice(key)), cause)
                 }
-                Event::Unlisted { space, .. } => waiting.push(index, FeedItem::AnyChanged(space)),
+                Event::Unlisted { space, .. } => waiting.push(index, FeedItem::AnyChanged(space), FeedCause::Op),
                 _ => {}
             });
         }
-        messages.iter().for_each(|message| waiting.push(index, FeedItem::Message(message.clone())));
+        messages.iter().for_each(|message| waiting.push(index, FeedItem::Message(message.clone()), FeedCause::Op));
         if was_empty && !waiting.items.is_empty() {
             queue.news.notify_one();
         }
@@ -135,24 +150,24 @@ impl Feeding {
 
     pub(super) fn add_gap(&self) {
         if let Some(queue) = self.0.upgrade() {
-            queue.waiting.lock().push(Index::ZERO, FeedItem::Gap);
+            queue.waiting.lock().push(Index::ZERO, FeedItem::Gap, FeedCause::Op);
             queue.news.notify_one();
         }
     }
 }
 
 impl Waiting {
-    fn push(&mut self, index: Index, item: FeedItem) {
-        self.bytes += size_of::<(Index, FeedItem)>()
+    fn push(&mut self, index: Index, item: FeedItem, cause: FeedCause) {
+        self.bytes += size_of::<(Index, FeedItem, FeedCause)>()
             + match &item {
                 FeedItem::Message(Message::Published { channel, text, .. }) => channel.len() + text.len(),
                 FeedItem::Message(Message::Notice { key, .. }) | FeedItem::Changed(_, key) => key.len(),
                 _ => 0,
             };
         if self.bytes > BYTES_MAX {
-            (self.items, self.bytes) = (vec![(Index::ZERO, FeedItem::Gap)], 0);
+            (self.items, self.bytes) = (vec![(Index::ZERO, FeedItem::Gap, FeedCause::Op)], 0);
         } else {
-            self.items.push((index, item));
+            self.items.push((index, item, cause));
         }
     }
 }

@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use kv_store::{Event, KeyChange, Outcome, Recorded, Space, Store};
@@ -56,6 +56,8 @@ pub struct Update {
 /// The newest changes of a node.
 pub(super) struct History {
     kept: Mutex<Kept>,
+    /// Whether a tail may need mutations. It changes only while the state is locked.
+    wants_mutations: AtomicBool,
     bytes_max: usize,
 }
 
@@ -152,7 +154,7 @@ impl History {
             is_permanent: false,
             is_wrong: false,
         };
-        History { kept: Mutex::new(kept), bytes_max }
+        History { kept: Mutex::new(kept), wants_mutations: false.into(), bytes_max }
     }
 
     /// Runs `work` on the history of a node, which begins now if it has none. No entry is applied
@@ -190,6 +192,7 @@ impl History {
         if kept.is_wrong {
             tail.end()
         } else {
+            self.wants_mutations.fetch_or(tail.wants_mutations(), Ordering::Relaxed);
             kept.tails.push(tail)
         }
         kept.is_permanent = true;
@@ -208,6 +211,15 @@ impl History {
             news: news.clone(),
         });
         Subscription { history: self.clone(), id, news }
+    }
+
+    pub(super) fn for_each_event_from(&self, from: Index, mut visit: impl FnMut(Index, Event<'_>)) -> bool {
+        let kept = self.kept.lock();
+        let is_kept = kept.check(from).is_ok();
+        for (index, _, events) in kept.recent.entries_from(from).take_while(|_| is_kept) {
+            events.for_each(|event| visit(index, event));
+        }
+        is_kept
     }
 
     /// Whether an entry from `from` on has written one of these keys, or that is unknown.
@@ -309,10 +321,16 @@ fn changes<'a>(events: impl Iterator<Item = Event<'a>>, selection: &Selection) -
 impl Observer<Store> for History {
     fn apply(&self, state: &mut Replicated<Store>, entry: &Entry) -> Effect<Outcome> {
         let parts = command_in(entry).and_then(|command| state.machine.parts_of(command));
+        let wants_mutations = self.wants_mutations.load(Ordering::Relaxed);
+        state.machine.record_mutations(wants_mutations);
         let effect = state.apply(entry);
         let (index, stamp_ms, kept) = (entry.index(), state.stamp_ms(), &mut *self.kept.lock());
         kept.next = Some(index.next());
-        kept.tails.retain(|tail| tail.add(entry, parts.as_ref(), &effect, &mut state.machine));
+        let mutations = if wants_mutations { state.machine.take_mutations() } else { Vec::new() };
+        kept.tails.retain(|tail| tail.add(entry, parts.as_ref(), &effect, &mutations, &mut state.machine));
+        if wants_mutations && !kept.tails.iter().any(Tailing::wants_mutations) {
+            self.wants_mutations.store(false, Ordering::Relaxed);
+        }
         let messages = state.machine.take_messages();
         if let Some(events) = state.machine.events_mut().filter(|_| !kept.is_wrong) {
             kept.feeds.retain(|feed| feed.add(index, events, &messages));

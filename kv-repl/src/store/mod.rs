@@ -18,15 +18,16 @@ use futures::future::BoxFuture;
 use kv_store::{Backup, Store};
 use sha2::{Digest, Sha256};
 
+use crate::driver::handle::replica::Replica;
+use crate::driver::machines::Machines;
+use crate::transport::any::AnyTransport;
+
 pub use self::error::StoreError;
-pub use self::feed::{Feed, FeedItem};
+pub use self::feed::{Feed, FeedCause, FeedItem};
 pub use self::history::Update;
 pub use self::tail::{Applied, Tail, TailError};
 pub use self::tracker::KeyTracker;
 pub use self::watch::Watch;
-use crate::driver::handle::replica::Replica;
-use crate::driver::machines::Machines;
-use crate::transport::any::AnyTransport;
 
 /// A node of a cluster that replicates a key-value store. Clones are handles to the same node.
 ///

@@ -1,10 +1,10 @@
-//! Every op that this node applies, once and in the order of the log.
+//! Every op or mutation that this node applies, once and in the order of the log.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kv_store::{Condition, Event, Op, Outcome, Parts, Space, Store};
+use kv_store::{Condition, Event, Mutation, Op, Outcome, Parts, Space, Store};
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::Notify;
@@ -48,6 +48,8 @@ pub struct Applied {
     /// The keys that it has removed, by an op or otherwise. It may lack those that expired, and
     /// those of a space that changed as a whole.
     pub removed: Vec<(Space, Bytes)>,
+    /// What it has changed, if the tail is [one of mutations](ReplicatedStore::tail_of_mutations).
+    pub mutations: Vec<Mutation>,
     /// Empty if it had no effect.
     command: Bytes,
     /// Whether the conditions of a transaction held.
@@ -73,6 +75,7 @@ pub enum TailError {
 struct Queue {
     waiting: Mutex<Result<Waiting, TailError>>,
     bytes_max: usize,
+    wants_mutations: bool,
     news: Notify,
 }
 
@@ -107,10 +110,14 @@ impl Applied {
         ops
     }
 
-    fn of(entry: &Entry, parts: Option<&Parts>, effect: &Effect<Outcome>, store: &mut Store) -> Applied {
+    fn of_mutations(entry: &Entry, mutations: Vec<Mutation>, store: &Store) -> Applied {
         let (index, clock_ms, level) = (entry.index(), store.clock_ms(), store.level());
         let (removed, command, effective) = Default::default();
-        let mut applied = Applied { index, clock_ms, level, removed, command, held: true, effective, parts: None };
+        Applied { index, clock_ms, level, removed, mutations, command, held: true, effective, parts: None }
+    }
+
+    fn of_ops(entry: &Entry, parts: Option<&Parts>, effect: &Effect<Outcome>, store: &mut Store) -> Applied {
+        let mut applied = Applied::of_mutations(entry, Vec::new(), store);
         if let Effect::Outcome { outcome, .. } = effect
             && may_have_effect(outcome)
         {
@@ -138,6 +145,7 @@ impl Applied {
             + self.command.len()
             + self.effective.len()
             + removed_bytes
+            + self.mutations.iter().map(Mutation::bytes).sum::<usize>()
             + self.parts.as_ref().map_or(0, Parts::bytes)
     }
 }
@@ -197,7 +205,22 @@ impl ReplicatedStore {
     /// A tail that begins with the next entry, and ends when more than `bytes_max` of entries wait.
     /// It [keeps the history](Self::keep_history) too.
     pub fn tail(&self, bytes_max: usize) -> Tail {
-        let queue = Arc::new(Queue { waiting: Mutex::new(Ok(Waiting::default())), bytes_max, news: Notify::new() });
+        self.begin_tail(bytes_max, false)
+    }
+
+    /// The same, but its entries have their [mutations](Applied::mutations), and neither ops nor
+    /// removed keys. A copy that repeats these needs no state of its own to know their results.
+    pub fn tail_of_mutations(&self, bytes_max: usize) -> Tail {
+        self.begin_tail(bytes_max, true)
+    }
+
+    fn begin_tail(&self, bytes_max: usize, wants_mutations: bool) -> Tail {
+        let queue = Arc::new(Queue {
+            waiting: Mutex::new(Ok(Waiting::default())),
+            bytes_max,
+            wants_mutations,
+            news: Notify::new(),
+        });
         self.with_history(|history| history.add_tail(Tailing(Arc::downgrade(&queue))));
         Tail { store: self.clone(), queue }
     }
@@ -207,6 +230,10 @@ impl ReplicatedStore {
 pub(super) struct Tailing(Weak<Queue>);
 
 impl Tailing {
+    pub(super) fn wants_mutations(&self) -> bool {
+        self.0.upgrade().is_some_and(|queue| queue.wants_mutations)
+    }
+
     /// Adds the entry that `store` has just applied, with the parts that it could run. Returns
     /// whether the tail goes on.
     pub(super) fn add(
@@ -214,10 +241,14 @@ impl Tailing {
         entry: &Entry,
         parts: Option<&Parts>,
         effect: &Effect<Outcome>,
+        mutations: &[Mutation],
         store: &mut Store,
     ) -> bool {
         let Some(queue) = self.0.upgrade() else { return false };
-        let applied = Applied::of(entry, parts, effect, store);
+        let applied = match queue.wants_mutations {
+            true => Applied::of_mutations(entry, mutations.to_vec(), store),
+            false => Applied::of_ops(entry, parts, effect, store),
+        };
         let state = &mut *queue.waiting.lock();
         let Ok(waiting) = state else { return false };
         waiting.bytes += applied.bytes();

@@ -70,11 +70,25 @@ impl<'a, S: Sink> Fields<'a, S> {
 }
 
 /// The undecoded fields of an op.
-pub(crate) struct Source<'r, 'a>(pub(crate) &'r mut Reader<'a>);
+pub(crate) struct Source<'r, 'a> {
+    pub(crate) reader: &'r mut Reader<'a>,
+    /// Set if only the head of the op is read: the length of its first list, once that is known.
+    pub(crate) skipped_count: Option<u64>,
+}
 
-impl<'a> Source<'_, 'a> {
+impl<'r, 'a> Source<'r, 'a> {
+    pub(crate) fn new(reader: &'r mut Reader<'a>) -> Self {
+        Source { reader, skipped_count: None }
+    }
+
+    /// A source that reads only the head of an op, in O(1) and without an allocation. Lists come out
+    /// empty, and the fields after the first one have no meaning.
+    pub(crate) fn of_head(reader: &'r mut Reader<'a>) -> Self {
+        Source { reader, skipped_count: Some(0) }
+    }
+
     pub(crate) fn u8(&mut self) -> Result<u8, OpError> {
-        self.0.u8().ok_or(OpError::Malformed)
+        self.reader.u8().ok_or(OpError::Malformed)
     }
 
     /// One of these, by its position.
@@ -95,30 +109,34 @@ impl<'a> Source<'_, 'a> {
     }
 
     pub(crate) fn number(&mut self) -> Result<u64, OpError> {
-        self.0.varint().ok_or(OpError::Malformed)
+        self.reader.varint().ok_or(OpError::Malformed)
     }
 
     pub(crate) fn signed(&mut self) -> Result<i64, OpError> {
-        self.0.signed().ok_or(OpError::Malformed)
+        self.reader.signed().ok_or(OpError::Malformed)
     }
 
     pub(crate) fn score(&mut self) -> Result<Score, OpError> {
-        self.0.array().and_then(Score::from_bytes).ok_or(OpError::Malformed)
+        self.reader.array().and_then(Score::from_bytes).ok_or(OpError::Malformed)
     }
 
     pub(crate) fn key(&mut self) -> Result<&'a [u8], OpError> {
-        read_key(self.0)
+        read_key(self.reader)
     }
 
     pub(crate) fn value(&mut self) -> Result<&'a [u8], OpError> {
-        read_value(self.0)
+        read_value(self.reader)
     }
 
     pub(crate) fn many<T>(
         &mut self,
         read: impl Fn(&mut Source<'_, 'a>) -> Result<T, OpError>,
     ) -> Result<Vec<T>, OpError> {
-        read_many(self.0, limits::check_key_count, |reader| read(&mut Source(reader)))
+        if let Some(count) = self.skipped_count {
+            self.skipped_count = Some(if count == 0 { self.number()? } else { count });
+            return Ok(Vec::new());
+        }
+        read_many(self.reader, limits::check_key_count, |reader| read(&mut Source::new(reader)))
     }
 }
 

@@ -7,6 +7,8 @@
 
 use std::ops::Range;
 
+use super::applying::report::Notices;
+use super::journal::mutation::{Edit, owned};
 use crate::base::integer::parse_integer;
 use crate::base::kind::Kind;
 use crate::base::score::Score;
@@ -34,12 +36,49 @@ pub(crate) enum Content {
 pub(crate) struct Editor {
     pub(crate) content: Content,
     pub(crate) is_changed: bool,
+    /// The names of the change, which an op may correct when it knows its result.
+    pub(crate) notices: Notices,
+    /// `None` if nothing listens.
+    edits: Option<Vec<Edit>>,
+    /// Whether a change has no edit. Then the whole collection is reported.
+    is_unreported: bool,
     secret: Secret,
 }
 
 impl Editor {
     pub(crate) fn new(content: Content, secret: Secret) -> Editor {
-        Editor { content, is_changed: false, secret }
+        Editor { content, is_changed: false, notices: &[], edits: None, is_unreported: false, secret }
+    }
+
+    pub(crate) fn reporting(self, notices: Notices, wants_edits: bool) -> Editor {
+        Editor { notices, edits: wants_edits.then(Vec::new), ..self }
+    }
+
+    /// Describes the changes since the last call for the journal. The edit is built only if anything
+    /// listens.
+    pub(crate) fn note(&mut self, edit: impl FnOnce() -> Edit) {
+        self.is_unreported = false;
+        if let Some(edits) = &mut self.edits {
+            Edit::append(edits, edit());
+        }
+    }
+
+    /// Reports the whole collection, for a change that no edit describes.
+    pub(crate) fn note_whole(&mut self) {
+        self.edits = None;
+    }
+
+    pub(crate) fn wants_edits(&self) -> bool {
+        self.edits.is_some()
+    }
+
+    /// The edits; none if they do not describe all changes.
+    pub(crate) fn take_edits(&mut self) -> Vec<Edit> {
+        self.edits.take().filter(|_| !self.is_unreported).unwrap_or_default()
+    }
+
+    pub(crate) fn mark_changed(&mut self) {
+        (self.is_changed, self.is_unreported) = (true, true);
     }
 
     pub(crate) fn elements(&self) -> Elements<'_> {
@@ -101,12 +140,17 @@ impl Editor {
 
     /// Sets the score of a member, which has the score `before` if it is present.
     pub(crate) fn put_score(&mut self, member: &[u8], before: Option<Score>, score: Score) {
+        self.store_score(member, before, score);
+        self.note(|| Edit::Scores(vec![(owned(member), score)]));
+    }
+
+    fn store_score(&mut self, member: &[u8], before: Option<Score>, score: Score) {
         match (&mut self.content, before) {
             (Content::Large(collection), Some(before)) => {
                 self.is_changed = true;
                 return collection.change_score(member, before, score);
             }
-            (Content::Packed(_), Some(_)) => _ = self.remove(member),
+            (Content::Packed(_), Some(_)) => _ = self.erase(member),
             (_, None) => {}
         }
         let key = score.key(member);
@@ -122,6 +166,14 @@ impl Editor {
 
     /// Removes a field or member. Returns whether it was present.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        let (kind, was_present) = (self.elements().kind(), self.erase(name));
+        if was_present {
+            self.note(|| Edit::NamesRemoved(kind, vec![owned(name)]));
+        }
+        was_present
+    }
+
+    fn erase(&mut self, name: &[u8]) -> bool {
         let Some(found) = self.elements().find(name) else { return false };
         let scored = (self.elements().kind() == Kind::SortedSet).then(|| [found, name].concat());
         match &mut self.content {
@@ -138,7 +190,9 @@ impl Editor {
 
     /// Removes the elements of these ranks, which must exist.
     pub(crate) fn remove_ranks(&mut self, ranks: Range<u64>) {
-        self.is_changed |= !ranks.is_empty();
+        if !ranks.is_empty() {
+            self.mark_changed();
+        }
         match &mut self.content {
             _ if ranks.is_empty() => {}
             Content::Packed(bytes) => packed::splice(bytes, ranks, None),
@@ -191,7 +245,7 @@ impl Editor {
 
     /// Begins a change that may add so many bytes, and an element if `adds` says so.
     fn make_room(&mut self, more_bytes: usize, adds: impl FnOnce(Elements<'_>) -> bool) {
-        self.is_changed = true;
+        self.mark_changed();
         let Content::Packed(bytes) = &self.content else { return };
         let is_full = packed::count(bytes) == packed::COUNT_MAX && adds(Elements::Packed(bytes));
         if !is_full && bytes.len() + more_bytes + LENGTHS_BYTES_MAX <= packed::BYTES_MAX {

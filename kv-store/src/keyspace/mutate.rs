@@ -1,4 +1,4 @@
-//! The few ways in which pairs change. Each keeps the tree, the deadlines, the events and the undo
+//! The few ways in which pairs change. Each keeps the tree, the deadlines, the journal and the undo
 //! log in step.
 //!
 //! All of them work on the selected space. Selecting another one moves its tree out of the map of
@@ -6,6 +6,8 @@
 
 use bytes::Bytes;
 
+use super::journal::Journal;
+use super::journal::mutation::{Edit, Mutation, owned};
 use super::read_view::ReadView;
 use super::store::Store;
 use crate::base::kind::Kind;
@@ -14,7 +16,7 @@ use crate::base::version::Version;
 use crate::storage::chunks::Chunks;
 use crate::storage::elements::Elements;
 use crate::storage::expiry::{Due, Expiry, Subject};
-use crate::storage::large::Collection;
+use crate::storage::large::{Collection, NAME_HASH_BYTES};
 use crate::storage::pair::{Body, PAIR_OVERHEAD_BYTES, Pair, PairRef};
 use crate::storage::tree::{Observe, Tree};
 
@@ -42,12 +44,13 @@ impl Store {
         if space == self.state.selected { Some(&self.expiry) } else { self.other_expiry.get(space) }
     }
 
-    /// Sets the pair of `key`. A key that is present keeps its creation index.
-    pub(crate) fn overwrite(&mut self, key: &[u8], pair: PairRef<'_>) {
+    /// Sets the pair of `key`. A key that is present keeps its creation index. Returns whether the
+    /// key is new.
+    pub(crate) fn overwrite(&mut self, key: &[u8], pair: PairRef<'_>) -> bool {
         self.before_change_of(key);
         let ReadView { selected, clock_ms, .. } = self.state;
         self.state.is_extended |= selected != Space::ZERO || pair.is_chunked() || pair.kind() != Kind::String;
-        let mut record = self.recorder.as_mut().map(|recorder| {
+        let mut record = self.journal.recorder.as_mut().map(|recorder| {
             move |old: Option<PairRef<'_>>, new: PairRef<'_>| {
                 recorder.changed(selected, key, old.and_then(|old| old.seen_at(clock_ms)), Some(new));
             }
@@ -56,13 +59,13 @@ impl Store {
         let replaced = self.state.tree.overwrite(key, pair, clock_ms, observe);
         let due = replaced.unwrap_or_default();
         self.expiry.change(key, due, pair.due());
-        self.tell_if_expired(key, due);
+        self.report_if_expired(key, due) || replaced.is_none()
     }
 
     /// Changes the value of `key`, which must be live and chunked, and gives it this version.
     pub(crate) fn change_chunks(&mut self, key: &[u8], version: Version, change: impl FnOnce(&mut Chunks)) {
         self.before_change_of(key);
-        if let Some(recorder) = &mut self.recorder {
+        if let Some(recorder) = &mut self.journal.recorder {
             recorder.changed_in_place(self.state.selected, key, || self.state.get(key).expect("the key is live"));
         }
         self.state.tree.change_body(key, |body| {
@@ -94,7 +97,7 @@ impl Store {
             version = stored.seen_at(self.state.clock_ms).map_or(version, |seen| seen.version);
             self.expiry.change(key, due, stored.due());
         }
-        if let Some(recorder) = &mut self.recorder {
+        if let Some(recorder) = &mut self.journal.recorder {
             let mut new = old;
             new.version = version;
             recorder.changed(self.state.selected, key, Some(old), Some(new));
@@ -106,12 +109,12 @@ impl Store {
         self.before_change_of(key);
         let stored = self.state.tree.get(key)?;
         let (due, live) = (stored.due(), stored.seen_at(self.state.clock_ms));
-        if let (Some(recorder), Some(_)) = (&mut self.recorder, live) {
+        if let (Some(recorder), Some(_)) = (&mut self.journal.recorder, live) {
             recorder.changed(self.state.selected, key, live, None);
         }
         let removed = (stored.to_pair(), live.is_some());
         self.expiry.change(key, due, Due::default());
-        self.tell_if_expired(key, due);
+        self.report_if_expired(key, due);
         self.state.tree.remove_present(key);
         Some(removed)
     }
@@ -138,7 +141,7 @@ impl Store {
 
     /// Records an event for each live pair of a space, or one for all if they are too many.
     fn record_all(&mut self, space: Space, recording: Recording) {
-        let (Some(recorder), Some(tree)) = (&mut self.recorder, self.state.tree_of(space)) else { return };
+        let (Some(recorder), Some(tree)) = (&mut self.journal.recorder, self.state.tree_of(space)) else { return };
         let total = tree.total();
         let bytes = total.bytes + total.count * PAIR_OVERHEAD_BYTES;
         if bytes > 0 && !recorder.has_room(recorder.listed_bytes + bytes) {
@@ -157,10 +160,13 @@ impl Store {
     /// Records the pairs that expire when the clock advances to `clock_ms`. They count as removed
     /// then, even if later entries free their memory.
     pub(crate) fn record_expiry_until(&mut self, clock_ms: u64) {
-        if self.recorder.is_none() || self.next_deadline_ms().is_none_or(|first_ms| first_ms > clock_ms) {
+        if self.journal.recorder.is_none() || self.next_deadline_ms().is_none_or(|first_ms| first_ms > clock_ms) {
             return;
         }
-        let Store { recorder: Some(recorder), state, expiry, other_expiry, .. } = self else { return };
+        let Store { journal: Journal { recorder: Some(recorder), .. }, state, expiry, other_expiry, .. } = self else {
+            return;
+        };
+        recorder.is_automatic = true;
         let is_due = |first: &Option<(u64, Space)>| first.is_some_and(|(first_ms, _)| first_ms <= clock_ms);
         for (space, expiry) in [(state.selected, &*expiry)].into_iter().chain(other_expiry.iter_where(is_due)) {
             for (_, key) in expiry.between(state.clock_ms, clock_ms).filter(|(subject, _)| *subject == Subject::Pair) {
@@ -171,16 +177,25 @@ impl Store {
                 recorder.changed(space, key, state.get_in(space, key), None);
             }
         }
+        recorder.is_automatic = false;
     }
 
-    /// Sends the notices for a pair with these deadlines that is no longer stored, if it had
-    /// expired. Unlike its event, they wait for its removal, which has a budget.
-    fn tell_if_expired(&mut self, key: &[u8], due: Due) {
-        if due.end_ms.is_some_and(|end_ms| end_ms <= self.state.clock_ms) {
+    /// Reports a key with these expiry times that is no longer stored, if it had expired. Returns
+    /// whether it had. Unlike its event, this waits for its removal, which has a budget.
+    fn report_if_expired(&mut self, key: &[u8], due: Due) -> bool {
+        let has_expired = due.end_ms.is_some_and(|end_ms| end_ms <= self.state.clock_ms);
+        if has_expired {
             let by_fields = due.field_ms.is_some_and(|field_ms| Some(field_ms) <= due.end_ms);
             let names = if by_fields { &["hexpired", "del"][..] } else { &["expired"] };
             names.iter().for_each(|name| self.send_notice(self.state.selected, key, name));
+            self.record_edit(key, Edit::Expired);
         }
+        has_expired
+    }
+
+    /// Adds an edit of a key in the selected space to the journal.
+    pub(crate) fn record_edit(&mut self, key: &[u8], edit: Edit) {
+        self.journal.record(|| Mutation::Key { space: self.state.selected, key: owned(key), edit });
     }
 
     /// The earliest deadline, and the first space that has it.
@@ -217,10 +232,16 @@ impl Store {
         let count = hash.expired_count(self.state.clock_ms).min(most as u64);
         assert!(count > 0, "a live pair is due only for a field");
         let version = stored.version.after_expiry_of(count);
+        let fields =
+            (0..count).filter_map(|rank| hash.nth_deadline(rank)).map(|(_, field)| owned(&field[NAME_HASH_BYTES..]));
+        let edit = self.journal.mutations.is_some().then(|| Edit::FieldsExpired(fields.collect()));
+        let was_automatic = self.journal.set_automatic(true);
         self.change_collection(key, |mut hash| {
             hash.remove_earliest(count);
             (hash, Some(version))
         });
+        self.journal.set_automatic(was_automatic);
+        edit.into_iter().for_each(|edit| self.record_edit(key, edit));
         self.send_notice(self.state.selected, key, "hexpired");
         count as usize
     }

@@ -71,7 +71,8 @@ impl ReadView {
     /// A view of these pairs and no others, at this time of the replicated clock. With it, code
     /// that reads a view also works on the outcomes of [`Op::Get`](crate::Op::Get) and
     /// [`Op::Scan`](crate::Op::Scan). If a key comes twice, the later pair counts. A collection
-    /// has its kind, but no elements.
+    /// has its elements only if it comes from [`Op::GetElements`](crate::Op::GetElements); the view
+    /// is then not older than that read.
     ///
     /// It has no secret. So all sums in its digests are zero, and it cannot become a checkpoint.
     ///
@@ -87,11 +88,13 @@ impl ReadView {
     /// assert_eq!(view.get(b"k"), store.get(b"k"));
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
-    pub fn of_pairs(clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, Pair)>) -> ReadView {
+    pub fn of_pairs(mut clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, Pair)>) -> ReadView {
         let mut tree = Tree::new(None);
         for (key, pair) in pairs {
             let (kind, pair) = (pair.kind, pair.as_ref());
-            tree.insert(&key, if kind == Kind::String { pair } else { pair.with_packed(packed::empty(kind)) });
+            let is_whole = kind == Kind::String || pair.elements().is_some();
+            clock_ms = clock_ms.max(pair.seen_ms());
+            tree.insert(&key, if is_whole { pair } else { pair.with_packed(packed::empty(kind)) });
         }
         ReadView::new(tree, clock_ms, None)
     }

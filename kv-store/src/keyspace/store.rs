@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_wal::Index;
 
-use super::events::{Events, Recorder};
+use super::journal::Journal;
+use super::journal::events::{Events, Recorder};
 use super::read_view::ReadView;
 use super::results::Results;
 use super::settings::Settings;
@@ -53,7 +54,7 @@ pub struct Store {
     pub(crate) expiry: Expiry,
     /// Those of the other spaces that have any.
     pub(crate) other_expiry: SpaceMap<Expiry>,
-    pub(crate) recorder: Option<Box<Recorder>>,
+    pub(crate) journal: Journal,
     level: u16,
     /// Whether ops need not name the rules in force.
     ignores_rules: bool,
@@ -83,12 +84,12 @@ impl Store {
 
     /// A store with the given state, and the deadlines of space 0 and of the others.
     pub(crate) fn of_state(state: ReadView, expiry: Expiry, other_expiry: SpaceMap<Expiry>) -> Self {
-        let (recorder, level, ignores_rules, may_chunk) = (None, 1, false, true);
+        let (level, ignores_rules, may_chunk) = (1, false, true);
         Store {
             state,
             expiry,
             other_expiry,
-            recorder,
+            journal: Journal::default(),
             level,
             ignores_rules,
             stamp_ms: 0,
@@ -207,7 +208,15 @@ impl Store {
     /// ```
     pub fn fork(&self) -> Store {
         let (state, expiry, other_expiry) = (self.state.clone(), self.expiry.clone(), self.other_expiry.clone());
-        Store { state, expiry, other_expiry, recorder: None, results: self.results.share(), undo_log: None, ..*self }
+        Store {
+            state,
+            expiry,
+            other_expiry,
+            journal: Journal::default(),
+            results: self.results.share(),
+            undo_log: None,
+            ..*self
+        }
     }
 
     /// The current state, in O(1). Later changes do not show in the view.
@@ -271,18 +280,18 @@ impl Store {
     /// event. A small change of a value of 16 KiB or more has its pairs only if the key begins with
     /// one of the `watched` prefixes, because keeping them costs a copy of the value.
     pub fn record_events(&mut self, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) {
-        let events = self.recorder.take().map(|recorder| recorder.events).unwrap_or_default();
-        self.recorder = Some(Box::new(Recorder::new(events, bytes_max, watched)));
+        let events = self.journal.recorder.take().map(|recorder| recorder.events).unwrap_or_default();
+        self.journal.recorder = Some(Box::new(Recorder::new(events, bytes_max, watched)));
     }
 
     /// Records no more events, and drops those that were not taken.
     pub fn stop_recording(&mut self) {
-        self.recorder = None;
+        self.journal.recorder = None;
     }
 
     /// The events that were not taken yet; `None` if it records none.
     pub fn events_mut(&mut self) -> Option<&mut Events> {
-        self.recorder.as_mut().map(|recorder| &mut recorder.events)
+        self.journal.recorder.as_mut().map(|recorder| &mut recorder.events)
     }
 
     /// How many pairs it has removed because they had expired. Each `Store` counts from zero, also

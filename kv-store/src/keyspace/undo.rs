@@ -1,11 +1,11 @@
-//! Undoes changes, with their events and messages.
+//! Undoes changes, and what they have added to the journal.
 //!
 //! A [`Savepoint`] shares the whole state. That takes O(1), but then each write copies its path of
 //! the tree. Most transactions change few keys, so their [`UndoLog`] copies only those pairs.
 
 use bytes::Bytes;
 
-use super::events::EventsPosition;
+use super::journal::JournalPosition;
 use super::read_view::ReadView;
 use super::store::Store;
 use crate::base::space::{Space, SpaceMap};
@@ -20,7 +20,7 @@ const KEYS_MAX: usize = if cfg!(test) { 4 } else { 32 };
 /// The state of a store at one moment.
 pub(crate) struct Savepoint {
     snapshot: Snapshot,
-    recorded: Recorded,
+    recorded: JournalPosition,
 }
 
 /// What a transaction has replaced so far.
@@ -31,7 +31,7 @@ pub(crate) struct UndoLog {
     /// The state before the first change that `keys` does not cover.
     snapshot: Option<Box<Snapshot>>,
     is_extended: bool,
-    recorded: Recorded,
+    recorded: JournalPosition,
 }
 
 #[derive(Debug)]
@@ -40,9 +40,6 @@ struct Snapshot {
     expiry: Expiry,
     other_expiry: SpaceMap<Expiry>,
 }
-
-/// The end of the events, and the number of messages.
-type Recorded = (EventsPosition, usize);
 
 /// A pair as it is stored, even if it has expired. A large collection is shared.
 #[derive(Debug)]
@@ -80,18 +77,18 @@ impl Stored {
 
 impl Store {
     pub(crate) fn savepoint(&self) -> Savepoint {
-        Savepoint { snapshot: self.snapshot(), recorded: self.recorded() }
+        Savepoint { snapshot: self.snapshot(), recorded: self.journal.end() }
     }
 
     /// Undoes all changes since the savepoint.
     pub(crate) fn restore(&mut self, savepoint: Savepoint) {
         self.restore_snapshot(savepoint.snapshot);
-        self.forget_after(savepoint.recorded);
+        self.journal.truncate(savepoint.recorded);
     }
 
     /// From now on, changes can be rolled back.
     pub(crate) fn begin_undo_log(&mut self) {
-        let (is_extended, recorded) = (self.state.is_extended, self.recorded());
+        let (is_extended, recorded) = (self.state.is_extended, self.journal.end());
         self.undo_log = Some(UndoLog { keys: Vec::new(), snapshot: None, is_extended, recorded });
     }
 
@@ -112,7 +109,7 @@ impl Store {
         }
         self.select(selected);
         self.state.is_extended = log.is_extended;
-        self.forget_after(log.recorded);
+        self.journal.truncate(log.recorded);
     }
 
     /// Must precede each change of a key in the selected space.
@@ -161,16 +158,5 @@ impl Store {
 
     fn restore_snapshot(&mut self, snapshot: Snapshot) {
         Snapshot { state: self.state, expiry: self.expiry, other_expiry: self.other_expiry } = snapshot;
-    }
-
-    fn recorded(&self) -> Recorded {
-        self.recorder.as_ref().map(|recorder| (recorder.events.end(), recorder.messages.len())).unwrap_or_default()
-    }
-
-    fn forget_after(&mut self, (events_end, messages_count): Recorded) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.undo(events_end);
-            recorder.messages.truncate(messages_count);
-        }
     }
 }

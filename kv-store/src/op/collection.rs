@@ -4,29 +4,31 @@
 //! op := kind:u8  op, as the file of its type has it
 //!     | 5  optional(time:varint)  op of a stream
 //!     | 0  op of `parking`
+//!     | 6  op of a HyperLogLog
 //! optional(x) := 0 | 1 x
 //! ```
 
 use super::Op;
 use super::effects::{Effect, NewDeadline};
-use crate::base::deadline::Deadline;
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
 use crate::base::limits::OpError;
 use crate::base::space::Space;
-use crate::base::wire::{Counter, Reader, Sink};
+use crate::base::wire::{Counter, Sink};
 use crate::keyspace::applying::Applying;
 use crate::outcome::Outcome;
 use crate::types::hash::op::HashOp;
+use crate::types::hyperloglog::op::HyperLogLogOp;
 use crate::types::list::op::ListOp;
 use crate::types::parking::ParkOp;
 use crate::types::set::op::SetOp;
-use crate::types::shared::{Pace, Reach};
+use crate::types::shared::{QUICK_COUNT_MAX, Reach};
 use crate::types::sorted_set::SortedSetOp;
 use crate::types::stream::{GroupOp, StreamOp};
 
-/// Stands in place of a kind.
+/// These stand in place of a kind.
 const PARKING: u8 = Kind::String as u8;
+const HYPERLOGLOG: u8 = 6;
 
 /// An op on a collection: see [`Op::Collection`]. `on` of each type makes the whole op.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +51,8 @@ pub enum CollectionOp<'a> {
     },
     /// On a list or sorted set whose elements are parked when they are taken.
     Park(ParkOp<'a>),
+    /// On a string that is a HyperLogLog.
+    HyperLogLog(HyperLogLogOp<'a>),
 }
 
 impl<'a> CollectionOp<'a> {
@@ -76,12 +80,15 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::SortedSet(op) => op.write(out.u8(Kind::SortedSet as u8)),
             CollectionOp::Stream { op, at_ms } => op.write(out.u8(Kind::Stream as u8).optional(*at_ms, Fields::number)),
             CollectionOp::Park(op) => op.write(out.u8(PARKING)),
+            CollectionOp::HyperLogLog(op) => op.write(out.u8(HYPERLOGLOG)),
         }
     }
 
-    pub(crate) fn read(reader: &mut Reader<'a>) -> Result<CollectionOp<'a>, OpError> {
-        let from = &mut Source(reader);
+    pub(crate) fn read(from: &mut Source<'_, 'a>) -> Result<CollectionOp<'a>, OpError> {
         let found = from.u8()?;
+        if found == HYPERLOGLOG {
+            return Ok(CollectionOp::HyperLogLog(HyperLogLogOp::read(from.u8()?, from)?));
+        }
         Ok(match Kind::of_byte(found).ok_or(OpError::UnknownFlags { found })? {
             Kind::Hash => CollectionOp::Hash(HashOp::read(from.u8()?, from)?),
             Kind::List => CollectionOp::List(ListOp::read(from.u8()?, from)?),
@@ -94,24 +101,37 @@ impl<'a> CollectionOp<'a> {
         })
     }
 
-    fn reach(&self) -> Reach<'_, 'a> {
+    pub(crate) fn level(&self) -> u16 {
         match self {
-            CollectionOp::Hash(_) => Reach::Quick,
+            CollectionOp::Hash(op) => op.level(),
+            CollectionOp::List(op) => op.level(),
+            CollectionOp::Set(op) => op.level(),
+            CollectionOp::SortedSet(op) => op.level(),
+            CollectionOp::Stream { op, .. } => op.level(),
+            CollectionOp::Park(op) => op.level(),
+            CollectionOp::HyperLogLog(op) => op.level(),
+        }
+    }
+
+    pub(crate) fn reach(&self) -> Reach<'_, 'a> {
+        match self {
+            CollectionOp::Hash(_) => Reach::QUICK,
             CollectionOp::List(op) => op.reach(),
             CollectionOp::Set(op) => op.reach(),
             CollectionOp::SortedSet(op) => op.reach(),
             CollectionOp::Stream { op, .. } => op.reach(),
             CollectionOp::Park(op) => op.reach(),
+            CollectionOp::HyperLogLog(op) => op.reach(),
         }
     }
 
     /// Calls `visit` with each key that it may change, if `key` of `space` is its own.
     pub(crate) fn for_each_effect(&self, space: Space, key: &'a [u8], visit: &mut dyn FnMut(Effect<'a>)) {
-        let (deadline, others) = match (self, self.reach()) {
-            (CollectionOp::Hash(HashOp::Expire { deadline: Deadline::At(_), .. }), _) => (NewDeadline::Fixed, &[][..]),
-            (_, Reach::Quick | Reach::Slow) => (NewDeadline::Kept, &[][..]),
-            (_, Reach::Also(others, _)) => (NewDeadline::Kept, others),
-            (_, Reach::Replaces) => (NewDeadline::None, &[][..]),
+        let Reach { others, replaces, .. } = self.reach();
+        let deadline = match self {
+            CollectionOp::Hash(op) if op.has_fixed_expiry() => NewDeadline::Fixed,
+            _ if replaces => NewDeadline::None,
+            _ => NewDeadline::Kept,
         };
         visit(Effect::Key(space, key, deadline));
         others.iter().for_each(|other| visit(Effect::Key(space, other, NewDeadline::Kept)));
@@ -129,8 +149,10 @@ impl<'a> CollectionOp<'a> {
         }
     }
 
-    pub(crate) fn is_slow(&self) -> bool {
-        !matches!(self.reach(), Reach::Quick | Reach::Also(_, Pace::Quick))
+    /// Whether it can take long, if it lists so many items. Each element of a sparse HyperLogLog
+    /// costs a scan of it.
+    pub(crate) fn is_slow(&self, listed_count: u64) -> bool {
+        self.reach().is_slow || matches!(self, CollectionOp::HyperLogLog(_)) && listed_count > QUICK_COUNT_MAX
     }
 
     pub(crate) fn apply(&self, entry: &mut Applying<'_>, key: &[u8]) -> Outcome {
@@ -141,6 +163,7 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::SortedSet(op) => op.apply(entry, key),
             CollectionOp::Stream { op, at_ms } => op.apply(entry, key, at_ms.unwrap_or(entry.now_ms())),
             CollectionOp::Park(op) => op.apply(entry, key),
+            CollectionOp::HyperLogLog(op) => op.apply(entry, key),
         };
         applied.unwrap_or_else(|failure| failure)
     }
@@ -192,5 +215,12 @@ impl<'a> ParkOp<'a> {
     /// The op for the collection of this key.
     pub fn on(self, key: &'a [u8]) -> Op<'a> {
         CollectionOp::Park(self).on(key)
+    }
+}
+
+impl<'a> HyperLogLogOp<'a> {
+    /// The op for the HyperLogLog of this key.
+    pub fn on(self, key: &'a [u8]) -> Op<'a> {
+        CollectionOp::HyperLogLog(self).on(key)
     }
 }

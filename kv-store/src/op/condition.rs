@@ -108,3 +108,17 @@ pub enum Failure {
     /// a fork, like those of a script. Since [level 4](crate::Op#levels).
     UndoWithoutMemoryLimit,
 }
+
+/// Where the value of an [`Op::Rebuild`](crate::Op::Rebuild) comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Origin {
+    /// A serialized value (Redis: RESTORE).
+    Restore,
+    /// The result of SORT.
+    Sort,
+    /// The result of GEOSEARCHSTORE.
+    GeoSearch,
+    /// The result of GEORADIUS.
+    GeoRadius,
+}

@@ -1,15 +1,15 @@
-//! Decodes ops, as `format.rs` describes them, and answers questions about encoded ones.
+//! Decodes ops, as `format.rs` describes them.
 
 use kv_wal::Index;
 
 use super::Op;
 use super::collection::CollectionOp;
-use super::condition::{Compare, Failure, Relation, Target};
+use super::condition::{Compare, Failure, Origin, Relation, Target};
 use super::format::*;
 use super::limits::check_ranges;
 use crate::base::deadline::{Deadline, DeadlineCondition};
 use crate::base::decimal::Decimal;
-use crate::base::fields::{read_bytes, read_key, read_many, read_value, some};
+use crate::base::fields::{Source, read_bytes, read_key, read_many, read_value, some};
 use crate::base::limits::{self, FORMAT_VERSION, OP_BYTES_MAX, OpError};
 use crate::base::space::Space;
 use crate::base::version::Version;
@@ -17,9 +17,6 @@ use crate::base::wire::Reader;
 use crate::storage::digest::Sum;
 use crate::types::string::bit_field::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
 use crate::types::string::put::{Condition, PutManyCondition};
-
-/// An op of this length can name ten thousand keys.
-const SLOW_BYTES_MIN: usize = 64 << 10;
 
 impl<'a> Op<'a> {
     /// Decodes an op. It borrows its keys and values from `bytes`.
@@ -48,84 +45,6 @@ impl<'a> Op<'a> {
             bytes => Err(OpError::Trailing { bytes }),
         }
     }
-
-    /// Like [`Op::level`], but for the bytes that [`Op::encode`] returned. It does not decode the
-    /// most frequent ops. For any other bytes, the result has no meaning.
-    pub fn level_of(encoded: &[u8]) -> u16 {
-        match encoded {
-            [_, TAG_PUT, flags, ..] => 1 + u16::from(flags & DEADLINE_BITS == DEADLINE_IN),
-            [_, TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET, ..] | [_, TAG_PUT_MANY, 0 | 1, ..] => 1,
-            [_, TAG_IN_SPACE | TAG_COLLECTION | TAG_PUBLISH, ..] => 4,
-            _ => Op::decode(encoded).map_or(1, |op| op.level()),
-        }
-    }
-
-    /// Whether the op in the bytes that [`Op::encode`] returned can take long whatever its keys
-    /// are: it is long itself, or works on a range or on many values.
-    pub fn may_be_slow(encoded: &[u8]) -> bool {
-        match unwrapped(encoded) {
-            _ if encoded.len() >= SLOW_BYTES_MIN => true,
-            Some((_, TAG_PUT | TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET | TAG_PUT_MANY, _)) => false,
-            _ => Op::decode(encoded).is_ok_and(|op| op.is_slow()),
-        }
-    }
-
-    /// Whether an encoded op may combine collections, and so be worth
-    /// [preparing](crate::Store::prepare). It decodes only the beginning.
-    pub fn may_combine(encoded: &[u8]) -> bool {
-        match unwrapped(encoded) {
-            Some((_, TAG_COLLECTION, mut reader)) => {
-                read_key(&mut reader).is_ok() && reader.array().is_some_and(CollectionOp::is_combination)
-            }
-            other => matches!(other, Some((_, TAG_TRANSACTION, _))),
-        }
-    }
-
-    /// The first key in the bytes that [`Op::encode`] returned, for
-    /// [`ReadView::prefetch`](crate::ReadView::prefetch). It decodes nothing after the key. Ranges,
-    /// transactions and ops in other spaces than 0 have `None`. For any other bytes, the result has
-    /// no meaning.
-    pub fn first_key_of(encoded: &[u8]) -> Option<&[u8]> {
-        let (Space::ZERO, tag, mut reader) = unwrapped(encoded)? else { return None };
-        // Flags are below 128, so they read as numbers.
-        let numbers_before = match tag {
-            TAG_GET | TAG_GET_RANGE | TAG_TAKE | TAG_APPEND | TAG_SET_RANGE => 0,
-            TAG_INCREMENT | TAG_INCREMENT_DECIMAL | TAG_CHANGE_BITS | TAG_COLLECTION => 0,
-            TAG_PUT | TAG_DELETE | TAG_SET_DEADLINE | TAG_EXPIRE_IN | TAG_COPY | TAG_COPY_TO_SPACE
-            | TAG_COMBINE_BITS => 1,
-            TAG_PUT_MANY | TAG_PUT_MANY_UNTIL => 2,
-            _ => return None,
-        };
-        for _ in 0..numbers_before {
-            reader.varint()?;
-        }
-        read_key(&mut reader).ok()
-    }
-
-    /// The number of an encoded [`Op::Part`] that ends its sequence.
-    pub(crate) fn last_part_number_of(encoded: &[u8]) -> Option<u32> {
-        let (_, TAG_PART, mut reader) = unwrapped(encoded)? else { return None };
-        reader.u8().filter(|is_last| *is_last == 1).and_then(|_| reader.varint_u32())
-    }
-
-    /// The key of an encoded [`Op::Collection`] in space 0, and the bytes that follow it.
-    pub(crate) fn collection_key_of(encoded: &[u8]) -> Option<(&[u8], Reader<'_>)> {
-        let (Space::ZERO, TAG_COLLECTION, mut reader) = unwrapped(encoded)? else { return None };
-        Some((read_key(&mut reader).ok()?, reader))
-    }
-}
-
-/// The space, the tag and the fields of the op within `UnderRules` and `InSpace`.
-fn unwrapped(encoded: &[u8]) -> Option<(Space, u8, Reader<'_>)> {
-    let mut reader = Reader::new(encoded.get(1..)?);
-    let (mut space, mut tag) = (Space::ZERO, reader.u8()?);
-    if tag == TAG_UNDER_RULES {
-        tag = reader.varint().and_then(|_| reader.u8())?;
-    }
-    if tag == TAG_IN_SPACE {
-        (space, tag) = (read_space(&mut reader).ok()?, reader.u8()?);
-    }
-    Some((space, tag, reader))
 }
 
 /// Reads the fields of any op but `UnderRules`.
@@ -172,13 +91,15 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
             Op::ChangeBits { key: read_key(reader)?, steps: read_many(reader, limits::check_key_count, read_step)? }
         }
         TAG_COMBINE_BITS => read_combine_bits(reader)?,
-        TAG_COLLECTION => Op::Collection { key: read_key(reader)?, op: CollectionOp::read(reader)? },
+        TAG_COLLECTION => Op::Collection { key: read_key(reader)?, op: CollectionOp::read(&mut Source::new(reader))? },
         TAG_PUBLISH => {
             let is_sharded = read_flags(reader, 1)? != 0;
             Op::Publish { channel: read_key(reader)?, text: read_value(reader)?, is_sharded }
         }
         TAG_SET_DEADLINE => read_set_deadline(reader)?,
         TAG_COPY | TAG_COPY_TO_SPACE => read_copy(reader, tag)?,
+        TAG_GET_ELEMENTS => Op::GetElements { key: read_key(reader)? },
+        TAG_REBUILD => read_rebuild(reader)?,
         TAG_GET => Op::Get { key: read_key(reader)? },
         TAG_GET_RANGE => {
             Op::GetRange { key: read_key(reader)?, first: some(reader.signed())?, last: some(reader.signed())? }
@@ -274,7 +195,7 @@ fn read_copy<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> {
     })
 }
 
-fn read_space(reader: &mut Reader<'_>) -> Result<Space, OpError> {
+pub(crate) fn read_space(reader: &mut Reader<'_>) -> Result<Space, OpError> {
     some(reader.varint_u32()).map(Space::new)
 }
 
@@ -329,6 +250,22 @@ fn read_transaction<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
 fn read_part<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
     let (is_last, number) = (read_flags(reader, 1)? != 0, some(reader.varint_u32())?);
     Ok(Op::Part { number, is_last, ops: read_many(reader, limits::check_op_count, ops_reader())? })
+}
+
+fn read_rebuild<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
+    let (flags, key) = (read_flags(reader, 0b111)?, read_key(reader)?);
+    let mut keys_count = 0;
+    let ops = read_many(reader, limits::check_op_count, |reader| {
+        // The tag is checked first, so that ops cannot nest.
+        let op = match some(reader.u8())? {
+            tag @ (TAG_PUT | TAG_SET_DEADLINE | TAG_EXPIRE_IN | TAG_COLLECTION) => read_simple(reader, tag)?,
+            tag => return Err(OpError::NotInTransaction { tag }),
+        };
+        keys_count += op.listed_keys();
+        limits::check_key_count(keys_count).and(op.check_builds(key)).map(|()| op)
+    })?;
+    let origin = [Origin::Restore, Origin::Sort, Origin::GeoSearch, Origin::GeoRadius][usize::from(flags & 0b11)];
+    Ok(Op::Rebuild { key, origin, if_absent: flags >> 2 != 0, ops })
 }
 
 /// Reads ops that share the limit on keys.

@@ -6,8 +6,7 @@ use super::collection::CollectionOp;
 use crate::base::deadline::{Deadline, DeadlineCondition};
 use crate::base::space::Space;
 use crate::outcome::Outcome;
-use crate::types::hash::op::HashOp;
-use crate::types::stream::{GroupOp, StreamOp};
+use crate::types::stream::StreamOp;
 use crate::types::string::put::{Condition, PutManyCondition};
 
 /// A write at this offset may have to fill a long gap.
@@ -94,6 +93,10 @@ impl<'a> Op<'a> {
             | Op::SetRange { key, .. }
             | Op::ChangeBits { key, .. } => write(key, NewDeadline::Kept),
             Op::Collection { key, op } => op.for_each_effect(here, key, visit),
+            Op::Rebuild { key, ops, .. } => {
+                write(key, NewDeadline::None);
+                ops.iter().for_each(|op| op.effects_in(here, visit));
+            }
             Op::Publish { .. } => visit(Effect::Message),
             Op::SetDeadline { key, .. } => write(key, NewDeadline::Fixed),
             Op::ExpireIn { key, .. } => write(key, NewDeadline::Relative),
@@ -114,7 +117,12 @@ impl<'a> Op<'a> {
                 then.iter().chain(otherwise).for_each(|op| op.effects_in(here, visit));
             }
             Op::Part { is_last: true, ops, .. } => ops.iter().for_each(|op| op.effects_in(here, visit)),
-            Op::Part { .. } | Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => {}
+            Op::Part { .. }
+            | Op::Get { .. }
+            | Op::GetElements { .. }
+            | Op::GetRange { .. }
+            | Op::Scan { .. }
+            | Op::Clock => {}
             Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => {}
         }
     }
@@ -133,10 +141,16 @@ impl<'a> Op<'a> {
             Op::Clear | Op::ClearAll | Op::Publish { .. } => true,
             Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_blind(),
             Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } | Op::SwapSpaces { .. } => false,
+            Op::Rebuild { .. } => false,
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
             Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
             Op::SetDeadline { .. } | Op::ExpireIn { .. } | Op::Transaction { .. } | Op::Collection { .. } => false,
-            Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock | Op::Part { .. } => false,
+            Op::Get { .. }
+            | Op::GetElements { .. }
+            | Op::GetRange { .. }
+            | Op::Scan { .. }
+            | Op::Clock
+            | Op::Part { .. } => false,
             Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::Evict { .. } => false,
         }
     }
@@ -152,15 +166,36 @@ impl<'a> Op<'a> {
                 steps.iter().any(|step| step.field.bytes().end as u64 >= SLOW_OFFSET_BYTES_MIN)
             }
             Op::Copy { remove_source, .. } | Op::CopyToSpace { remove_source, .. } => !remove_source,
-            Op::Collection { op, .. } => op.is_slow(),
+            Op::Collection { op, .. } => {
+                op.is_slow(if let CollectionOp::HyperLogLog(_) = op { self.listed_keys() as u64 } else { 0 })
+            }
+            Op::Rebuild { ops, .. } => ops.iter().any(Op::is_slow),
             Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_slow(),
             Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::is_slow),
             Op::Put { .. } | Op::PutMany { .. } | Op::PutManyUntil { .. } | Op::Delete { .. } | Op::Take { .. } => {
                 false
             }
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::Publish { .. } => false,
-            Op::SetDeadline { .. } | Op::ExpireIn { .. } | Op::Get { .. } | Op::GetRange { .. } | Op::Clock => false,
+            Op::SetDeadline { .. }
+            | Op::ExpireIn { .. }
+            | Op::Get { .. }
+            | Op::GetElements { .. }
+            | Op::GetRange { .. }
+            | Op::Clock => false,
             Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::Evict { .. } => false,
+        }
+    }
+
+    /// At most how many separate places of large collections the op changes. While a collection is
+    /// [shared](Op::GetElements), each of them costs a copy of a few kilobytes.
+    pub fn scattered_count(&self) -> u64 {
+        match self {
+            Op::Collection { op, .. } => op.reach().scattered_count.saturating_add(self.listed_keys() as u64),
+            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.scattered_count(),
+            Op::Transaction { then, otherwise, .. } => {
+                then.iter().chain(otherwise).map(Op::scattered_count).fold(0, u64::saturating_add)
+            }
+            _ => 0,
         }
     }
 
@@ -186,16 +221,10 @@ impl<'a> Op<'a> {
     pub fn postpone_deliveries(&mut self, clock_ms: u64, delay: &mut dyn FnMut() -> u64) -> bool {
         match self {
             Op::Collection { op: CollectionOp::Stream { op: StreamOp::Group { op, .. }, at_ms }, .. } => {
-                let threshold_ms = match op {
-                    GroupOp::Read { .. } => &mut 0,
-                    GroupOp::Claim { claim, delivered_ms: None, .. } | GroupOp::ClaimIdle { claim, .. } => {
-                        &mut claim.idle_ms
-                    }
-                    _ => return false,
-                };
+                let Some(threshold_ms) = op.idle_threshold_mut() else { return false };
                 let delay_ms = delay();
                 *at_ms = Some(at_ms.unwrap_or(clock_ms).saturating_add(delay_ms));
-                if *threshold_ms > 0 {
+                if let Some(threshold_ms @ 1..) = threshold_ms {
                     *threshold_ms = threshold_ms.saturating_add(delay_ms);
                 }
                 true
@@ -230,20 +259,22 @@ impl<'a> Op<'a> {
     fn change_times(&mut self, change: &mut dyn FnMut(Time<'_>) -> bool) -> bool {
         match self {
             Op::Put { deadline, .. } | Op::PutManyUntil { deadline, .. } => change(Time::Deadline(deadline)),
-            Op::Collection { op: CollectionOp::Hash(HashOp::Expire { deadline, .. }), .. } => {
-                change(Time::Deadline(deadline))
+            Op::Collection { op: CollectionOp::Hash(op), .. } => {
+                op.expiry_mut().is_some_and(|expiry| change(Time::Deadline(expiry)))
             }
             Op::ExpireIn { after_ms, .. } => change(Time::Expiry(after_ms)),
             Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.change_times(change),
             Op::Transaction { then, otherwise, .. } => {
                 then.iter_mut().chain(otherwise).fold(false, |has_any, op| op.change_times(change) | has_any)
             }
-            Op::Part { ops, .. } => ops.iter_mut().fold(false, |has_any, op| op.change_times(change) | has_any),
+            Op::Part { ops, .. } | Op::Rebuild { ops, .. } => {
+                ops.iter_mut().fold(false, |has_any, op| op.change_times(change) | has_any)
+            }
             Op::PutMany { .. } | Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } => false,
             Op::Collection { .. } | Op::SetDeadline { .. } | Op::Publish { .. } | Op::Evict { .. } => false,
             Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
             Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
-            Op::Get { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,
+            Op::Get { .. } | Op::GetElements { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,
             Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => {
                 false
             }

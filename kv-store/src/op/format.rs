@@ -38,10 +38,13 @@
 //!                       flags: bits 0-1 condition, as for PutMany    bits 3-4 deadline, as for Put
 //! ChangeBits       := tag 27  bytes(key)  many(step)
 //! CombineBits      := tag 28  operator:u8 (And, Or, Xor, Nor)  bytes(key)  many(bytes(source))
-//! Collection       := tag 29  bytes(key)  kind:u8  op, as the file of its type in `collection` has it
+//! Collection       := tag 29  bytes(key)  kind:u8  op, as `collection.rs` has it
 //! Publish          := tag 30  is sharded:u8  bytes(channel)  bytes(text)
 //! Evict            := tag 31  count:varint  count x (bytes(key)  version)
 //! Part             := tag 32  is last:u8  number:varint  many(body)
+//! GetElements      := tag 33  bytes(key)
+//! Rebuild          := tag 34  flags:u8  bytes(key)  many(body)
+//!                       flags: bits 0-1 origin: Restore, Sort, GeoSearch, GeoRadius    bit 2 if absent
 //!
 //! step             := flags:u8  bits:u8  offset:varint  [number:signed]
 //!                       flags: bits 0-1 change: None, Set, Add    bits 2-3 overflow: Wrap, Saturate, Fail
@@ -103,6 +106,8 @@ pub(super) const TAG_COLLECTION: u8 = 29;
 pub(super) const TAG_PUBLISH: u8 = 30;
 pub(super) const TAG_EVICT: u8 = 31;
 pub(super) const TAG_PART: u8 = 32;
+pub(super) const TAG_GET_ELEMENTS: u8 = 33;
+pub(super) const TAG_REBUILD: u8 = 34;
 
 /// The bits of `Put` that say what it does to the deadline, and their value for `Deadline::In`.
 pub(super) const DEADLINE_BITS: u8 = 0b11 << 3;
@@ -213,6 +218,8 @@ impl Op<'_> {
             Op::Publish { .. } => TAG_PUBLISH,
             Op::Evict { .. } => TAG_EVICT,
             Op::Part { .. } => TAG_PART,
+            Op::GetElements { .. } => TAG_GET_ELEMENTS,
+            Op::Rebuild { .. } => TAG_REBUILD,
         }
     }
 
@@ -225,7 +232,10 @@ impl Op<'_> {
             }
             Op::Delete { keys } => out.many(keys, |out, key| out.bytes(key)),
             Op::Evict { keys } => out.many(keys, |out, (key, version)| version.write(out.key(key))),
-            Op::Take { key } | Op::Get { key } => out.bytes(key),
+            Op::Take { key } | Op::Get { key } | Op::GetElements { key } => out.bytes(key),
+            Op::Rebuild { key, origin, if_absent, ops } => {
+                out.flags(*origin as u8 | flag(2, *if_absent)).key(key).many(ops, |out, op| op.write(out))
+            }
             Op::DeleteRange { from, to } => write_range(out, from, *to),
             Op::Increment { key, by } => out.key(key).signed(*by),
             Op::IncrementDecimal { key, by } => by.write(out.key(key)),

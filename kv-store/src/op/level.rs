@@ -6,7 +6,7 @@
 //! | 2 | 0.1.1 | `ExpireIn`, `Clock`, `Deadline::In`, `Target::Range` |
 //! | 3 | 0.1.1 | `SetSetting`, `UnderRules` |
 //! | 4 | 0.1.2 | spaces; collections; `Publish`; eviction; chunked values; ops on bits; `PutManyUntil`; two `Failure`s; two conditions; transactions of more than 65,536 ops |
-//! | 5 | 0.1.3 | `Part`; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
+//! | 5 | 0.1.3 | `Part`; `GetElements`; `Rebuild`; HyperLogLogs; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
 
 use super::Op;
 use super::condition::{Failure, Target};
@@ -29,25 +29,31 @@ impl Op<'_> {
     /// ```
     pub fn level(&self) -> u16 {
         match self {
-            Op::Part { .. } => 5,
-            Op::Transaction { failure: Failure::GoOnWithinLimits | Failure::UndoWithoutMemoryLimit, .. } => 4,
-            Op::Transaction { then, otherwise, .. } if then.len() + otherwise.len() > TRANSACTION_OPS_MAX_BEFORE => 4,
-            Op::InSpace { .. } | Op::ClearAll | Op::SwapSpaces { .. } | Op::CopyToSpace { .. } => 4,
+            Op::Part { .. } | Op::GetElements { .. } | Op::Rebuild { .. } => 5,
+            Op::Collection { op, .. } => op.level(),
+            Op::InSpace { op, .. } => op.level().max(4),
+            Op::ClearAll | Op::SwapSpaces { .. } | Op::CopyToSpace { .. } => 4,
             Op::Publish { .. } | Op::Evict { .. } => 4,
-            Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::PutManyUntil { .. } | Op::Collection { .. } => 4,
+            Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::PutManyUntil { .. } => 4,
             Op::PutMany { condition: PutManyCondition::IfAllPresent, .. }
             | Op::ExpireIn { condition: DeadlineCondition::IfAnyAndEarlier, .. }
             | Op::SetDeadline { condition: DeadlineCondition::IfAnyAndEarlier, .. } => 4,
             Op::UnderRules { op, .. } => op.level().max(3),
             Op::SetSetting { .. } => 3,
             Op::ExpireIn { .. } | Op::Clock | Op::Put { deadline: Deadline::In(_), .. } => 2,
-            Op::Transaction { conditions, then, otherwise, .. } => {
+            Op::Transaction { conditions, then, otherwise, failure } => {
+                let is_long = then.len() + otherwise.len() > TRANSACTION_OPS_MAX_BEFORE;
+                let own = if is_long || matches!(failure, Failure::GoOnWithinLimits | Failure::UndoWithoutMemoryLimit) {
+                    4
+                } else {
+                    1
+                };
                 let of_conditions = conditions.iter().map(|compare| match compare.target {
                     Target::Value(_) | Target::Version(_) | Target::Created(_) | Target::Present => 1,
                     Target::Range { .. } => 2,
                     Target::VersionIn(..) => 4,
                 });
-                then.iter().chain(otherwise).map(Op::level).chain(of_conditions).max().unwrap_or(1)
+                then.iter().chain(otherwise).map(Op::level).chain(of_conditions).fold(own, u16::max)
             }
             Op::Put { .. }
             | Op::Delete { .. }

@@ -1,6 +1,7 @@
 //! Checks an op against the [limits](crate::base::limits) before it is encoded.
 
 use super::Op;
+use super::collection::CollectionOp;
 use super::condition::{Compare, Target};
 use crate::base::limits::*;
 use crate::types::string::put::Condition;
@@ -51,6 +52,7 @@ impl Op<'_> {
             | Op::SetDeadline { key, .. }
             | Op::ExpireIn { key, .. }
             | Op::Get { key }
+            | Op::GetElements { key }
             | Op::GetRange { key, .. } => check_key(key.len()),
             Op::DeleteRange { from, to } | Op::Scan { from, to, .. } => {
                 check_key(from.len())?;
@@ -68,6 +70,11 @@ impl Op<'_> {
                 Op::UnderRules { .. } => Err(OpError::NotInTransaction { tag: op.tag() }),
                 _ => op.check_limits(),
             },
+            Op::Rebuild { key, ops, .. } => {
+                check_key(key.len()).and(check_op_count(ops.len()))?;
+                ops.iter().try_for_each(|op| op.check_builds(key).and_then(|()| op.check_limits()))?;
+                check_key_count(self.listed_keys())
+            }
             Op::Part { ops, .. } => {
                 check_op_count(ops.len())?;
                 check_key_count(ops.iter().map(Op::listed_keys).sum())?;
@@ -93,11 +100,23 @@ impl Op<'_> {
             Op::ChangeBits { steps, .. } => steps.len(),
             Op::Collection { op, .. } => op.check().unwrap_or(0),
             Op::InSpace { op, .. } => op.listed_keys(),
+            Op::Rebuild { ops, .. } => ops.iter().map(Op::listed_keys).sum(),
             _ => 0,
         }
     }
 
-    /// Recursion stops soon, because an op in a transaction contains at most one other op.
+    /// Checks that the op may be part of an [`Op::Rebuild`] of this key.
+    pub(super) fn check_builds(&self, built: &[u8]) -> Result<(), OpError> {
+        let is_allowed = match self {
+            Op::Put { key, .. } | Op::SetDeadline { key, .. } | Op::ExpireIn { key, .. } => *key == built,
+            Op::Collection { op: CollectionOp::Park(_), .. } => false,
+            Op::Collection { key, op } => *key == built && op.reach().others.is_empty() && !op.reach().is_slow,
+            _ => false,
+        };
+        if is_allowed { Ok(()) } else { Err(OpError::NotInTransaction { tag: self.tag() }) }
+    }
+
+    /// Recursion stops soon, because ops in a transaction nest at most three deep.
     fn check_limits_in_transaction(&self) -> Result<(), OpError> {
         match self {
             Op::Transaction { .. }

@@ -14,13 +14,15 @@ pub(crate) mod effects;
 pub(crate) mod format;
 pub(crate) mod level;
 pub(crate) mod limits;
+mod peek;
 pub(crate) mod prefetch;
 pub(crate) mod prepare;
+mod replay;
 
 use kv_wal::Index;
 
 use self::collection::CollectionOp;
-use self::condition::{Compare, Failure};
+use self::condition::{Compare, Failure, Origin};
 use crate::base::deadline::{Deadline, DeadlineCondition};
 use crate::base::decimal::Decimal;
 use crate::base::space::Space;
@@ -257,6 +259,26 @@ pub enum Op<'a> {
     Get {
         /// The key.
         key: &'a [u8],
+    },
+    /// Like `Get`, but a collection comes [with its elements](crate::PairRef::to_pair_with_elements).
+    /// The encoded outcome does not have them. Since [level 5](Op#levels).
+    GetElements {
+        /// The key.
+        key: &'a [u8],
+    },
+    /// Replaces a key, whatever its type, by the value that several ops build (Redis: RESTORE, and
+    /// the commands that store a result). They take effect together or not at all, and are reported
+    /// as one change. Outcome `Done`, `NotDone` if the key is present but must be absent, or that of
+    /// the first op that fails. Since [level 5](Op#levels).
+    Rebuild {
+        /// The key.
+        key: &'a [u8],
+        /// Where the value comes from, which names its [notice](crate::Message::Notice).
+        origin: Origin,
+        /// Whether it happens only if the key is absent.
+        if_absent: bool,
+        /// `Put`, `SetDeadline`, `ExpireIn`, and quick ops on a collection, all on this key alone.
+        ops: Vec<Op<'a>>,
     },
     /// Reads a part of a value at this position in the log (Redis: GETRANGE). Outcome `Value`: the
     /// pair with only that part of its value, as [`PairRef::part`](crate::PairRef::part) returns

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::Op;
 use super::collection::CollectionOp;
+use crate::base::fields::Source;
 use crate::base::kind::Kind;
 use crate::base::ranks::End;
 use crate::base::score::Score;
@@ -54,16 +55,15 @@ impl ReadView {
             if matches!(kind, Kind::List | Kind::Stream) || elements.fits_in_cache() {
                 return None;
             }
-            let (name, score) = match CollectionOp::read(&mut rest).ok()? {
-                CollectionOp::Hash(HashOp::Set { fields, .. }) => (fields.first()?.0, None),
-                CollectionOp::SortedSet(SortedSetOp::Add { members, .. }) => {
-                    members.first().map(|(member, score)| (*member, Some(*score)))?
-                }
+            let mut from = Source::of_head(&mut rest);
+            // After the head comes the first item of the op's list.
+            let (name, score) = match CollectionOp::read(&mut from).ok()? {
+                CollectionOp::SortedSet(SortedSetOp::Add { .. }) => (from.value().ok()?, Some(from.score().ok()?)),
                 CollectionOp::Hash(HashOp::Increment { field: name, .. })
                 | CollectionOp::SortedSet(SortedSetOp::Increment { member: name, .. }) => (name, None),
-                CollectionOp::Hash(HashOp::Remove { fields: names })
-                | CollectionOp::Set(SetOp::Add { members: names } | SetOp::Remove { members: names })
-                | CollectionOp::SortedSet(SortedSetOp::Remove { members: names }) => (*names.first()?, None),
+                CollectionOp::Hash(_)
+                | CollectionOp::Set(SetOp::Add { .. } | SetOp::Remove { .. })
+                | CollectionOp::SortedSet(SortedSetOp::Remove { .. }) => (from.value().ok()?, None),
                 CollectionOp::SortedSet(SortedSetOp::Pop { end, count, .. }) => {
                     let taken = pops.entry((key, end as u8)).or_default();
                     let left = elements.total().count.checked_sub(*taken)?;

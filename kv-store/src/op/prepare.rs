@@ -7,7 +7,6 @@ use kv_wal::Index;
 
 use super::Op;
 use super::collection::CollectionOp;
-use crate::base::kind::Kind;
 use crate::base::space::Space;
 use crate::keyspace::results::Prepared;
 use crate::keyspace::store::Store;
@@ -18,11 +17,6 @@ use crate::types::set::op::SetOp;
 use crate::types::sorted_set::{SortedSetOp, SortedSetRef};
 
 impl<'a> CollectionOp<'a> {
-    /// Whether an op that begins with this kind and tag has sources.
-    pub(crate) fn is_combination([kind, tag]: [u8; 2]) -> bool {
-        matches!((Kind::of_byte(kind), tag), (Some(Kind::Set), 4) | (Some(Kind::SortedSet), 5 | 6))
-    }
-
     /// The keys from which it builds a new collection.
     fn sources(&self) -> Vec<&'a [u8]> {
         match self {

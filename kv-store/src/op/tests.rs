@@ -16,6 +16,7 @@ use crate::base::score::Score;
 use crate::base::version::Version;
 use crate::storage::digest::Sum;
 use crate::types::hash::op::HashOp;
+use crate::types::hyperloglog::op::HyperLogLogOp;
 use crate::types::list::op::ListOp;
 use crate::types::set::op::SetOp;
 use crate::types::sorted_set::{SortedRange, SortedSetOp};
@@ -300,6 +301,40 @@ fn golden_bytes_of_spaces_and_bits() {
     assert_eq!(Op::decode(&deep), Err(OpError::NotInTransaction { tag: TAG_IN_SPACE }));
 }
 
+#[test]
+fn golden_bytes_of_logged_reads_rebuilds_and_hyperloglogs() {
+    let rebuild = |ops| Op::Rebuild { key: b"k", origin: Origin::GeoSearch, if_absent: true, ops };
+    let add = |key| SetOp::Add { members: vec![b"m"] }.on(key);
+    let get = Op::GetElements { key: b"k" };
+    check_golden(
+        5,
+        &[
+            (get.clone(), b"\x21\x01k"),
+            (get.clone().in_space(Space::new(1)), b"\x16\x01\x21\x01k"),
+            (
+                Op::Transaction {
+                    conditions: vec![],
+                    then: vec![get],
+                    otherwise: vec![],
+                    failure: Failure::GoOnWithinLimits,
+                },
+                b"\x10\x02\x00\x01\x21\x01k\x00",
+            ),
+            (rebuild(vec![add(b"k")]), b"\x22\x06\x01k\x01\x1d\x01k\x03\x00\x01\x01m"),
+            (HyperLogLogOp::Add { hashes: vec![258] }.on(b"k"), b"\x1d\x01k\x06\x00\x01\x02\x01\0\0\0\0\0\0"),
+            (
+                HyperLogLogOp::Merge { sources: vec![b"s"] }.on(b"k").in_space(Space::new(1)),
+                b"\x16\x01\x1d\x01k\x06\x01\x01\x01s",
+            ),
+        ],
+    );
+    for other in [add(b"other"), SetOp::Move { target: b"t", member: b"m" }.on(b"k"), Op::Clear, rebuild(vec![])] {
+        let bytes = [b"\x02\x22\x00\x01k\x01", &other.encode().unwrap()[1..]].concat();
+        let refusal = OpError::NotInTransaction { tag: other.tag() };
+        assert_eq!((Op::decode(&bytes), rebuild(vec![other]).encode()), (Err(refusal), Err(refusal)));
+    }
+}
+
 fn transaction<'a>(conditions: Vec<Compare<'a>>, then: Vec<Op<'a>>) -> Op<'a> {
     Op::Transaction { conditions, then, otherwise: vec![], failure: Failure::Undo }
 }
@@ -438,7 +473,7 @@ fn material() -> impl Strategy<Value = Material> {
 fn check_round_trip(op: &Op<'_>) {
     let bytes = op.encode().unwrap();
     assert_eq!(Op::decode(&bytes).unwrap(), *op);
-    assert_eq!(Op::level_of(&bytes), op.level());
+    assert_eq!((Op::level_of(&bytes), Op::may_be_slow(&bytes)), (op.level(), op.is_slow()));
     assert_eq!(Op::first_key_of(&bytes), first_key(op));
     for cut in 0..bytes.len() {
         assert!(Op::decode(&bytes[..cut]).is_err());
@@ -456,7 +491,8 @@ fn first_key<'a>(op: &Op<'a>) -> Option<&'a [u8]> {
         Op::PutMany { pairs, .. } | Op::PutManyUntil { pairs, .. } => pairs.first().map(|(key, _)| *key),
         Op::UnderRules { op, .. } | Op::InSpace { space: Space::ZERO, op } => first_key(op),
         Op::ChangeBits { key, .. } | Op::CombineBits { key, .. } | Op::CopyToSpace { from: key, .. } => Some(key),
-        Op::Collection { key, .. } => Some(key),
+        Op::Collection { key, .. } | Op::GetElements { key } => Some(key),
+        Op::Rebuild { .. } => None,
         Op::InSpace { .. } | Op::ClearAll | Op::SwapSpaces { .. } | Op::Publish { .. } => None,
         Op::DeleteRange { .. } | Op::Scan { .. } | Op::Clear | Op::Clock | Op::Transaction { .. } => None,
         Op::SetMemoryLimit { .. } | Op::SetSetting { .. } | Op::Evict { .. } | Op::Part { .. } => None,

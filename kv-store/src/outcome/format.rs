@@ -16,7 +16,8 @@
 //! Pairs       := tag 15  count:varint  count x (bytes(key)  pair)
 //! Score       := tag 21  score:8
 //! Popped      := tag 22  key:varint  count:varint  count x bytes(element)  count:varint  count x score:8
-//! Stream      := tag 23  as `collection/stream/outcome.rs` has it
+//! Stream      := tag 23  as `stream.rs` has it
+//! NotHyperLogLog := tag 24  error:u8 (OtherString, Corrupt)
 //!
 //! Transaction := tag 16  held:u8 (0|1)  count:varint  count x one
 //! Failed      := tag 17  op:varint  one
@@ -33,7 +34,7 @@ use bytes::Bytes;
 use kv_wal::Index;
 
 use super::stream::StreamOutcome;
-use super::{Outcome, OutcomeError};
+use super::{HyperLogLogError, Outcome, OutcomeError};
 use crate::base::decimal::Decimal;
 use crate::base::kind::Kind;
 use crate::base::limits::{OP_KEYS_MAX, OUTCOME_BYTES_MAX, TRANSACTION_OPS_MAX};
@@ -66,6 +67,7 @@ const TAG_WRONG_TYPE: u8 = 20;
 const TAG_SCORE: u8 = 21;
 const TAG_POPPED: u8 = 22;
 const TAG_STREAM: u8 = 23;
+const TAG_NOT_HYPERLOGLOG: u8 = 24;
 
 impl Outcome {
     /// Appends the encoded outcome to `out`.
@@ -106,6 +108,7 @@ impl Outcome {
             Outcome::NoSource => out.u8(TAG_NO_SOURCE),
             Outcome::OutOfMemory => out.u8(TAG_OUT_OF_MEMORY),
             Outcome::WrongType => out.u8(TAG_WRONG_TYPE),
+            Outcome::NotHyperLogLog(error) => out.put(&[TAG_NOT_HYPERLOGLOG, *error as u8]),
             Outcome::Score(score) => {
                 out.u8(TAG_SCORE);
                 out.put(&score.to_bytes());
@@ -231,6 +234,9 @@ impl Source<'_> {
             TAG_NO_SOURCE => Outcome::NoSource,
             TAG_OUT_OF_MEMORY => Outcome::OutOfMemory,
             TAG_WRONG_TYPE => Outcome::WrongType,
+            TAG_NOT_HYPERLOGLOG => {
+                [HyperLogLogError::OtherString, HyperLogLogError::Corrupt][usize::from(self.flags(1)?)].into()
+            }
             TAG_SCORE => Outcome::Score(self.score()?),
             TAG_POPPED => Outcome::Popped {
                 key: self.reader.varint_u32()?,
@@ -266,7 +272,7 @@ impl Source<'_> {
         let created = Index::new(self.reader.varint()?);
         let deadline_ms = if has_deadline { Some(self.reader.varint()?) } else { None };
         let value = self.slice().filter(|value| kind == Kind::String || value.is_empty())?;
-        Some(Pair { value, version, created, deadline_ms, kind, chunks: None })
+        Some(Pair { value, version, created, deadline_ms, kind, held: None })
     }
 
     fn score(&mut self) -> Option<Score> {

@@ -97,6 +97,8 @@ pub enum Outcome {
     TooLarge,
     /// A key holds a value of another type than the op needs. Nothing changed.
     WrongType,
+    /// A string is not a valid HyperLogLog. Nothing changed.
+    NotHyperLogLog(HyperLogLogError),
     /// The key to copy is absent. Nothing changed.
     NoSource,
     /// The state would grow above its memory limit. Nothing changed.
@@ -128,6 +130,7 @@ impl Outcome {
             | Outcome::Overflow
             | Outcome::TooLarge
             | Outcome::WrongType
+            | Outcome::NotHyperLogLog(_)
             | Outcome::NoSource
             | Outcome::OutOfMemory
             | Outcome::OtherRules
@@ -153,5 +156,22 @@ impl Outcome {
 impl From<WrongType> for Outcome {
     fn from(_: WrongType) -> Outcome {
         Outcome::WrongType
+    }
+}
+
+/// Why a string is not a HyperLogLog. See [`HyperLogLogOp`](crate::HyperLogLogOp).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum HyperLogLogError {
+    /// It lacks the header, or has the wrong length.
+    #[error("the string is not a HyperLogLog")]
+    OtherString,
+    /// It has the header, but its registers are invalid.
+    #[error("the HyperLogLog is corrupt")]
+    Corrupt,
+}
+
+impl From<HyperLogLogError> for Outcome {
+    fn from(error: HyperLogLogError) -> Outcome {
+        Outcome::NotHyperLogLog(error)
     }
 }

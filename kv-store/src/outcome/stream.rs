@@ -121,7 +121,7 @@ impl StreamOutcome {
 
     /// `reader` reads `bytes`, whose memory the entries share.
     pub(crate) fn read(reader: &mut Reader<'_>, bytes: &Bytes) -> Option<StreamOutcome> {
-        let from = &mut Source(reader);
+        let from = &mut Source::new(reader);
         let delivery = |from: &mut Source<'_, '_>| {
             let (id, encoded) = (from.id()?, from.optional(Source::value)?);
             let is_valid = encoded.is_none_or(stream_records::are_fields);
@@ -135,7 +135,7 @@ impl StreamOutcome {
                 streams: from.many(|from| from.many(delivery)).ok()?.into(),
                 next: from.id().ok()?,
             },
-            2 => StreamOutcome::Refused { key: from.0.varint_u32()?, error: from.one_of(&ERRORS).ok()? },
+            2 => StreamOutcome::Refused { key: from.reader.varint_u32()?, error: from.one_of(&ERRORS).ok()? },
             _ => return None,
         })
     }

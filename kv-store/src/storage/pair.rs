@@ -9,6 +9,7 @@ use super::chunks::Chunks;
 use super::elements::Elements;
 use super::expiry::Due;
 use super::large::Collection;
+use super::packed;
 use super::tree::Large;
 use crate::base::kind::Kind;
 use crate::base::version::Version;
@@ -107,6 +108,11 @@ impl<'a> PairRef<'a> {
     /// The size of the value, as the memory limit counts it.
     pub fn size_bytes(&self) -> u64 {
         self.elements().map_or(self.value.len() as u64, Elements::size_bytes)
+    }
+
+    /// The number of stored elements of a collection; 0 for a string.
+    pub fn elements_count(&self) -> u64 {
+        self.elements().map_or(0, Elements::len)
     }
 
     /// Whether it is a small collection, whose elements are stored together.
@@ -241,8 +247,19 @@ impl<'a> PairRef<'a> {
             created,
             deadline_ms,
             kind: self.kind(),
-            chunks: self.chunks().cloned(),
+            held: self.chunks().cloned().map(|chunks| Box::new(Held::Body(Body::Chunks(chunks), 0))),
         }
+    }
+
+    /// The same with the elements of a collection. A large one is shared with the store in O(1), so
+    /// later writes copy the parts of it that they change.
+    pub fn to_pair_with_elements(&self) -> Pair {
+        let held = match self.holder {
+            Holder::Packed(bytes) => Held::Packed(bytes.into()),
+            Holder::Collection(collection, seen_ms) => Held::Body(Body::Collection(collection.clone()), seen_ms),
+            _ => return self.to_pair(),
+        };
+        Pair { held: Some(Box::new(held)), ..self.to_pair() }
     }
 
     fn fields(&self) -> (&[u8], Version, Index, Option<u64>, Kind) {
@@ -278,8 +295,15 @@ pub struct Pair {
     pub deadline_ms: Option<u64>,
     /// The type of the value.
     pub kind: Kind,
-    /// The handle to a large value, so that a view of this pair needs no copy.
-    pub(crate) chunks: Option<Chunks>,
+    pub(crate) held: Option<Box<Held>>,
+}
+
+/// The stored form of a [`Pair`]'s value.
+#[derive(Clone)]
+pub(crate) enum Held {
+    Packed(Box<[u8]>),
+    /// With the time at which it was read, which hides the fields that had expired.
+    Body(Body, u64),
 }
 
 impl PartialEq for Pair {
@@ -302,7 +326,7 @@ impl Pair {
     /// A pair that never expires. For models and tests: a [`Store`](crate::Store) makes its own
     /// pairs.
     pub fn new(value: Bytes, version: Version, created: Index) -> Pair {
-        Pair { value, version, created, deadline_ms: None, kind: Kind::String, chunks: None }
+        Pair { value, version, created, deadline_ms: None, kind: Kind::String, held: None }
     }
 
     /// Whether the pair has expired at this time of the replicated clock, and so is absent.
@@ -313,8 +337,15 @@ impl Pair {
     /// Borrows the pair.
     pub fn as_ref(&self) -> PairRef<'_> {
         let pair = PairRef::new(&self.value, self.version, self.created, self.deadline_ms);
-        match &self.chunks {
-            Some(chunks) if std::ptr::eq(chunks.as_ref(), pair.value) => pair.with_chunks(chunks),
+        // The public fields may have been changed.
+        match self.held.as_deref() {
+            Some(Held::Body(Body::Chunks(chunks), _)) if std::ptr::eq(chunks.as_ref(), pair.value) => {
+                pair.with_chunks(chunks)
+            }
+            Some(Held::Body(Body::Collection(collection), seen_ms)) if collection.kind() == self.kind => {
+                PairRef { value: b"", holder: Holder::Collection(collection, *seen_ms), ..pair }
+            }
+            Some(Held::Packed(bytes)) if packed::kind(bytes) == self.kind => pair.with_packed(bytes),
             _ => pair.with_kind(self.kind),
         }
     }

@@ -143,7 +143,7 @@ pub(crate) fn are_fields(value: &[u8]) -> bool {
 }
 
 pub(crate) fn read_field<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], &'a [u8])> {
-    let mut from = Source(reader);
+    let mut from = Source::new(reader);
     from.value().ok().zip(from.value().ok())
 }
 
@@ -157,7 +157,7 @@ pub(crate) fn encode(
 
 fn decode<'a, T>(value: &'a [u8], read: impl FnOnce(&mut Source<'_, 'a>) -> Result<T, OpError>) -> Option<T> {
     let mut reader = Reader::new(value);
-    read(&mut Source(&mut reader)).ok().filter(|_| reader.remaining() == 0)
+    read(&mut Source::new(&mut reader)).ok().filter(|_| reader.remaining() == 0)
 }
 
 impl Head {

@@ -2,6 +2,7 @@
 
 pub(crate) mod generic;
 pub(crate) mod hash;
+pub(crate) mod hyperloglog;
 pub(crate) mod list;
 pub(crate) mod parking;
 pub(crate) mod set;

@@ -9,7 +9,7 @@
 //! The taken elements follow, and in a sorted set each is followed by its score.
 
 use super::list::ListRef;
-use super::shared::{Pace, Reach};
+use super::shared::Reach;
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
 use crate::base::limits::OpError;
@@ -84,7 +84,7 @@ impl<'a> Parked<'a> {
     pub fn of(pair: PairRef<'a>) -> Option<Parked<'a>> {
         let mut head = Reader::new(ListRef::of(Some(pair)).ok()?.get(0)?);
         let (space, is_sorted) = (Space::new(head.u32()?), head.u8()? == Kind::SortedSet as u8);
-        let end = End::read(&mut Source(&mut head)).ok()?;
+        let end = End::read(&mut Source::new(&mut head)).ok()?;
         Some(Parked { space, is_sorted, end, key: head.bytes(head.remaining())? })
     }
 }
@@ -116,8 +116,15 @@ impl<'a> ParkOp<'a> {
 
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
-            ParkOp::Pop { count, others, .. } => Reach::Also(others, Pace::of_count(*count)),
-            ParkOp::Return { .. } => Reach::Slow,
+            ParkOp::Pop { count, others, .. } => Reach::taking(*count, others),
+            ParkOp::Return { .. } => Reach::SLOW,
+        }
+    }
+
+    /// The [feature level](crate::Op#levels) that has brought the op.
+    pub(crate) fn level(&self) -> u16 {
+        match self {
+            ParkOp::Pop { .. } | ParkOp::Return { .. } => 4,
         }
     }
 
@@ -138,7 +145,7 @@ impl<'a> ParkOp<'a> {
                         scores.get(at).inspect(|score| copy.push(End::Back, &score.to_bytes()));
                     }
                 };
-                entry.in_space(Space::SYSTEM, |entry| entry.edit(name, Kind::List, park))?;
+                entry.in_space(Space::SYSTEM, |entry| entry.edit(name, Kind::List, &[], park))?;
                 Ok(outcome)
             }
             ParkOp::Return { name } => Ok(entry.return_parked(key, name).map_or(Outcome::NotDone, |()| Outcome::Done)),
@@ -154,13 +161,15 @@ impl Applying<'_> {
             let Parked { is_sorted, end, .. } =
                 Parked::of(copy).filter(|from| (from.space, from.key) == (space, key))?;
             let elements: Vec<Vec<u8>> = ListRef::of(Some(copy)).ok()?.range(1..u64::MAX).map(Vec::from).collect();
-            entry.remove(name);
+            entry.remove(name, &[]);
             Some((is_sorted, end, elements))
         })?;
         // An error means that the key has another type.
         let _ = match is_sorted {
-            false => self.edit(key, Kind::List, |list| elements.iter().rev().for_each(|value| list.push(end, value))),
-            true => self.edit(key, Kind::SortedSet, |set| {
+            false => {
+                self.edit(key, Kind::List, &[], |list| elements.iter().rev().for_each(|value| list.push(end, value)))
+            }
+            true => self.edit(key, Kind::SortedSet, &[], |set| {
                 for [member, score] in elements.as_chunks().0 {
                     let score = Score::split_key(score).filter(|_| set.elements().find(member).is_none());
                     score.inspect(|(_, score)| set.put_score(member, None, *score));

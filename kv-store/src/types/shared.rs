@@ -9,35 +9,36 @@ use crate::base::limits::OUTCOME_BYTES_MAX;
 use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::keyspace::applying::Applying;
+use crate::keyspace::applying::report::Notices;
 use crate::keyspace::editor::{Content, Editor};
 use crate::keyspace::results::Fingerprint;
 use crate::outcome::Outcome;
 use crate::storage::elements::Elements;
 
 /// An op that takes more elements than this may be slow.
-pub(super) const QUICK_COUNT_MAX: u64 = 1000;
+pub(crate) const QUICK_COUNT_MAX: u64 = 1000;
 
-/// What an op does beside changing the elements of its key.
-pub(crate) enum Reach<'o, 'a> {
-    /// Nothing, and it is quick.
-    Quick,
-    /// Nothing, but it may look at many elements.
-    Slow,
-    /// It may change these keys too.
-    Also(&'o [&'a [u8]], Pace),
-    /// It replaces the key by what it computes from other keys.
-    Replaces,
+/// What can be said of an op on a collection without applying it.
+#[derive(Clone, Copy)]
+pub(crate) struct Reach<'o, 'a> {
+    /// The keys that it may change beside its own.
+    pub(crate) others: &'o [&'a [u8]],
+    /// Whether it replaces its key by what it computes from other keys.
+    pub(crate) replaces: bool,
+    /// Whether it may look at many elements that it does not list.
+    pub(crate) is_slow: bool,
+    /// How many elements it may change that it does not list, and that are not next to each other.
+    pub(crate) scattered_count: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pace {
-    Quick,
-    Slow,
-}
+impl<'o, 'a> Reach<'o, 'a> {
+    pub(crate) const QUICK: Self = Reach { others: &[], replaces: false, is_slow: false, scattered_count: 0 };
+    pub(crate) const SLOW: Self = Reach { is_slow: true, ..Reach::QUICK };
+    pub(crate) const REPLACES: Self = Reach { replaces: true, scattered_count: u64::MAX, ..Reach::SLOW };
 
-impl Pace {
-    pub(super) fn of_count(count: u64) -> Pace {
-        if count > QUICK_COUNT_MAX { Pace::Slow } else { Pace::Quick }
+    /// An op that takes up to `count` consecutive elements of its key, or of `others`.
+    pub(crate) fn taking(count: u64, others: &'o [&'a [u8]]) -> Self {
+        Reach { others, is_slow: count > QUICK_COUNT_MAX, ..Reach::QUICK }
     }
 }
 
@@ -65,7 +66,13 @@ impl Applying<'_> {
     ) -> Result<Outcome, Outcome> {
         let mut keys = (0..).zip([first].into_iter().chain(others.iter().copied()));
         let Some((position, key)) = keys.find(|(_, key)| self.live(key).is_some()) else { return Ok(Outcome::NotDone) };
-        self.edit(key, kind, |editor| {
+        let notices: Notices = match (kind, end) {
+            (Kind::List, End::Front) => &["lpop"],
+            (Kind::List, End::Back) => &["rpop"],
+            (_, End::Front) => &["zpopmin"],
+            (_, End::Back) => &["zpopmax"],
+        };
+        self.edit(key, kind, notices, |editor| {
             let ranks = end.ranks(count, editor.elements().len());
             let mut scores = Vec::new();
             let elements = editor.elements().range(ranks.clone()).map(|(key, value)| {
@@ -78,14 +85,26 @@ impl Applying<'_> {
                 elements.reverse();
                 scores.reverse();
             }
-            editor.remove_ranks(ranks);
+            if kind == Kind::List {
+                editor.pop(end, count)
+            } else {
+                editor.remove_members(ranks)
+            }
             Outcome::Popped { key: position, elements, scores }
         })
     }
 
     /// Removes members, and counts those that were present.
-    pub(super) fn remove_names(&mut self, key: &[u8], kind: Kind, names: &[&[u8]]) -> Result<Outcome, Outcome> {
-        self.edit(key, kind, |editor| Outcome::Count(names.iter().filter(|name| editor.remove(name)).count() as u64))
+    pub(super) fn remove_names(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        notices: Notices,
+        names: &[&[u8]],
+    ) -> Result<Outcome, Outcome> {
+        self.edit(key, kind, notices, |editor| {
+            Outcome::Count(names.iter().filter(|name| editor.remove(name)).count() as u64)
+        })
     }
 
     /// Makes the result of an op on these sources the value of `key`: a prepared one, or that of
@@ -94,6 +113,7 @@ impl Applying<'_> {
         &mut self,
         key: &[u8],
         (kind, sources): (Kind, &[&[u8]]),
+        notices: Notices,
         write: impl FnOnce(&mut Fields<'_, Vec<u8>>),
         build: impl FnOnce(&Self) -> Result<Editor, Outcome>,
     ) -> Result<Outcome, Outcome> {
@@ -106,7 +126,7 @@ impl Applying<'_> {
             let state_bytes = self.memory_bytes();
             self.results().keep(fingerprint, collection, state_bytes);
         }
-        self.replace(key, result)
+        self.replace(key, notices, result)
     }
 
     /// `None` if no source is large, or one is a string.

@@ -33,7 +33,7 @@ impl Parser {
         let mut client = Client::new(0, Node::with_options(Arc::new(Starting::new(NodeId::new(1))), about, options));
         client.node.assume_newest_level();
         // As within the `MULTI` of a batch.
-        client.is_executing = true;
+        client.in_transaction_or_script = true;
         Parser { client, runtime }
     }
 

@@ -27,8 +27,8 @@ use crate::cli::remote::access::Access;
 use crate::cli::remote::nodes::discover;
 use crate::cli::{addresses, print_error};
 use crate::command::hold_clock;
+use crate::node::levels::Feature;
 use crate::node::status::NodeStatus;
-use crate::node::submit::LEVEL_OF_PARTS;
 use crate::rdb::ops::PENDING_BYTES_MAX;
 use crate::rdb::position::{Position, Stage};
 use crate::resp::Frame;
@@ -156,7 +156,7 @@ impl Target {
             let Frame::Bulk(status) = client.call(&["KV.STATUS"])? else { return Ok(None) };
             Ok(serde_json::from_slice::<NodeStatus>(&status).ok().and_then(|status| status.store_level))
         })?;
-        if level < Some(LEVEL_OF_PARTS) {
+        if !level.is_some_and(|level| Feature::HeldClock.exists_at(level)) {
             return Ok(None);
         }
         self.add_op(hold_clock().encode().expect("it is short"))?;

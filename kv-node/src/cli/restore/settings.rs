@@ -4,7 +4,7 @@ use kv_repl::{BoxError, SavedState};
 use kv_store::{Op, Outcome, ReadView, Store};
 use sha2::{Digest, Sha256};
 
-use crate::node::access::in_force::SETTINGS_SINCE;
+use crate::node::levels::Feature;
 use crate::node::settings::KEPT;
 
 /// The names and values of the settings that a restore keeps.
@@ -16,11 +16,11 @@ pub(super) fn kept_of(state: &ReadView) -> Vec<(String, String)> {
 /// A rule has to come last.
 pub(super) fn add(saved: &mut SavedState<Store>, name: &[u8], value: &[u8], is_rule: bool) -> Result<(), BoxError> {
     let (state, op) = (&mut saved.state, Op::SetSetting { name, value: Some(value), is_rule });
-    state.machine.set_level(SETTINGS_SINCE);
+    state.machine.set_level(Feature::Settings.level());
     if state.machine.apply(state.last.index, state.clock_ms, &op.encode()?) != Outcome::Done {
         return Err("the users and settings exceed their total size limit".into());
     }
-    saved.level = Some(SETTINGS_SINCE);
+    saved.level = Some(Feature::Settings.level());
     // Nodes that were restored with different values must not form one cluster.
     saved.fingerprint = saved.fingerprint.map(|data| Sha256::digest([&data[..], value].concat()).into());
     Ok(())

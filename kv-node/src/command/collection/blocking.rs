@@ -14,10 +14,9 @@ use crate::node::client::Client;
 use crate::node::parking::Lease;
 use crate::node::waiters::Wanted;
 use crate::resp::Frame;
-use crate::spec::Flags;
 use crate::spec::flags::{REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Flags};
 
 const BLOCKING: Flags = Flags::WRITE.union(Flags::BLOCKING);
 const TIMEOUT: Argument = Argument::double("timeout");
@@ -153,7 +152,7 @@ fn wait(
     let seconds = parse_score(timeout).ok_or(CommandError::other("ERR timeout is not a float or out of range"))?;
     let until = deadline((seconds.get() * 1000.0).ceil() as i64)?;
     // An element that is moved stays stored anyway.
-    let lease = (moving.is_none() && !client.is_executing).then(|| client.node.lease());
+    let lease = (moving.is_none() && !client.in_transaction_or_script).then(|| client.node.lease());
     let op = match (moving, &lease) {
         (Some(op), _) => op,
         (None, None) => pop_op(pop, kind),
@@ -162,13 +161,13 @@ fn wait(
             ParkOp::Pop { name, kind, end: pop.end, count: pop.count, others }.on(&pop.keys[0])
         }
     };
-    if client.is_executing {
+    if client.in_transaction_or_script {
         return Action::write(&op, reply);
     }
     let op = op.in_space(client.database).encode()?.into();
     let wanted = Wanted { space: client.database, keys: copies(pop.keys), kind, group: Bytes::new(), count: pop.count };
     let mut blocked = Blocked::new(client, request, until);
-    Action::later(async move {
+    Action::wait(async move {
         let taken = blocked.take(&wanted, &op).await;
         match (&taken, lease) {
             (Ok(Outcome::Popped { .. }), lease) => *blocked.connection.lease.lock() = lease,

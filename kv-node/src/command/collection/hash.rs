@@ -169,7 +169,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: LINEAR,
         summary: "Returns all fields.",
         arguments: &[KEY],
-        run: |client, request| list(client, request, |field, _| bulk(field)),
+        run: |_, request| list(request, |field, _| bulk(field)),
         ..HASH
     },
     Command {
@@ -181,7 +181,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: LINEAR,
         summary: "Returns all values.",
         arguments: &[KEY],
-        run: |client, request| list(client, request, |_, value| bulk(value)),
+        run: |_, request| list(request, |_, value| bulk(value)),
         ..HASH
     },
     Command {
@@ -261,21 +261,21 @@ fn get_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
     })
 }
 
-fn get_all(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    read(&request[1], cost_of(client, &request[1..]), |pair| {
+fn get_all(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    read(&request[1], cost_of(&request[1..]), |pair| {
         Ok(Frame::Map(HashRef::of(pair)?.iter().map(|(field, value)| (bulk(field), bulk(value))).collect()))
     })
 }
 
-fn list(client: &Client, request: &[Bytes], item: fn(&[u8], &[u8]) -> Frame) -> Result<Action, CommandError> {
-    read(&request[1], cost_of(client, &request[1..]), move |pair| {
+fn list(request: &[Bytes], item: fn(&[u8], &[u8]) -> Frame) -> Result<Action, CommandError> {
+    read(&request[1], cost_of(&request[1..]), move |pair| {
         Ok(Frame::Array(HashRef::of(pair)?.iter().map(|(field, value)| item(field, value)).collect()))
     })
 }
 
 fn random_fields(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let sample = Sample::read(client, &request[2..], "WITHVALUES")?;
-    read(&request[1], Sample::cost(sample, || cost_of(client, &request[1..2])), move |pair| {
+    read(&request[1], Sample::cost(sample, &request[1]), move |pair| {
         let hash = HashRef::of(pair)?;
         let by_rank = hash.by_rank();
         Ok(Sample::reply(sample, hash.len(), |rank| by_rank(rank).map(|(field, value)| (bulk(field), bulk(value)))))

@@ -307,8 +307,8 @@ fn get(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn range(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (first, last) = (integer(&request[2])?, integer(&request[3])?);
-    let needs_frames = client.is_executing;
-    read(&request[1], cost_of_up_to(client, &request[1], span(first, last)), move |pair| {
+    let needs_frames = client.in_transaction_or_script;
+    read(&request[1], cost_of_up_to(&request[1], span(first, last)), move |pair| {
         let list = ListRef::of(pair)?;
         let elements = list.range(ranks_between(first, last, list.len()));
         Ok(if needs_frames {
@@ -322,7 +322,7 @@ fn range(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
 const RANK_IS_ZERO: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
                             negative to start from the end of the list";
 
-fn positions(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn positions(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (mut rank, mut count, mut visited) = (1, None, 0);
     let mut options = Arguments::new(&request[3..]);
     while let Some(option) = options.keyword() {
@@ -338,7 +338,7 @@ fn positions(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
     }
     let unless_zero = |count: u64| usize::try_from(count).ok().filter(|count| *count > 0).unwrap_or(usize::MAX);
     let (wanted, visited) = (request[2].clone(), unless_zero(visited));
-    read(&request[1], cost_of_up_to(client, &request[1], visited as u64), move |pair| {
+    read(&request[1], cost_of_up_to(&request[1], visited as u64), move |pair| {
         let elements = ListRef::of(pair)?.ranked_from(if rank < 0 { End::Back } else { End::Front }).take(visited);
         let equal = elements.filter(|(_, element)| *element == wanted).map(|(index, _)| Frame::count(index));
         let mut found = equal.skip(unless_zero(rank.unsigned_abs()) - 1);

@@ -18,7 +18,7 @@ use super::args::Arguments;
 use super::blocked::copies;
 use super::table::Command;
 use super::{Action, CountedView, Read, integer};
-use crate::node::client::Client;
+use crate::command::read::Cost;
 use crate::node::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::script::number;
@@ -54,10 +54,10 @@ const BYTES_PER_KEY: u64 = 64;
 /// A reply, unless a key has the wrong type.
 pub(super) type Typed = Result<Frame, WrongType>;
 
-/// Reads the collection of one key. `cost` is in keys.
+/// Reads the collection of one key.
 pub(super) fn read(
     key: &Bytes,
-    cost: usize,
+    cost: impl Into<Cost>,
     run: impl FnOnce(Option<PairRef<'_>>) -> Typed + Send + 'static,
 ) -> Result<Action, CommandError> {
     let key = key.clone();
@@ -65,24 +65,30 @@ pub(super) fn read(
 }
 
 pub(super) fn read_many(
-    cost: usize,
+    cost: impl Into<Cost>,
     run: impl FnOnce(&CountedView<'_>) -> Typed + Send + 'static,
 ) -> Result<Action, CommandError> {
     Ok(Action::Read(Read::typed(cost, run).of_elements()))
 }
 
-/// An estimate of what it costs to read all elements of these keys.
-pub(super) fn cost_of(client: &Client, keys: &[Bytes]) -> usize {
-    let mut bytes = 0;
-    client.node.backend.read(&mut |state| {
-        bytes = keys.iter().filter_map(|key| state.get_in(client.database, key)).map(|pair| pair.size_bytes()).sum();
-    });
-    keys.len() + (bytes / BYTES_PER_KEY) as usize
+/// What it costs to read all elements of these keys.
+pub(super) fn cost_of(keys: &[Bytes]) -> Cost {
+    let keys = keys.to_vec();
+    Cost::measured(move |state, space| keys.iter().map(|key| cost_of_all(state.get_in(space, key))).sum())
+}
+
+fn cost_of_all(pair: Option<PairRef<'_>>) -> usize {
+    1 + pair.map_or(0, |pair| pair.size_bytes() / BYTES_PER_KEY) as usize
 }
 
 /// The same for at most `count` elements of one key.
-pub(super) fn cost_of_up_to(client: &Client, key: &Bytes, count: u64) -> usize {
-    cost_of(client, std::slice::from_ref(key)).min(usize::try_from(count).unwrap_or(usize::MAX)).max(1)
+pub(super) fn cost_of_up_to(key: &Bytes, count: u64) -> Cost {
+    let key = key.clone();
+    Cost::measured(move |state, space| cost_of_some(state.get_in(space, &key), count))
+}
+
+fn cost_of_some(pair: Option<PairRef<'_>>, count: u64) -> usize {
+    cost_of_all(pair).min(usize::try_from(count).unwrap_or(usize::MAX)).max(1)
 }
 
 /// The most elements that two indexes can span.

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use kv_store::random_ranks;
 
-use super::signed_count;
+use super::{cost_of_up_to, signed_count};
 use crate::command::args::Arguments;
-use crate::command::read::TOO_MANY_ELEMENTS;
+use crate::command::read::{Cost, TOO_MANY_ELEMENTS};
 use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::CommandError;
@@ -35,10 +35,13 @@ impl Sample {
         Ok(Some(Sample { count: count.unsigned_abs(), may_repeat: count < 0, with_values, bytes_max }))
     }
 
-    /// What the read costs, in keys, if all elements cost `all`.
-    pub(super) fn cost(sample: Option<Sample>, all: impl FnOnce() -> usize) -> usize {
-        let count = |sample: Sample| usize::try_from(sample.count).unwrap_or(usize::MAX).min(u32::MAX as usize);
-        sample.map_or(1, |sample| if sample.may_repeat { count(sample) } else { count(sample).min(all()) })
+    /// What it costs to read the sample from this key.
+    pub(super) fn cost(sample: Option<Sample>, key: &Bytes) -> Cost {
+        match sample {
+            None => Cost::Fixed(1),
+            Some(Sample { count, may_repeat: true, .. }) => Cost::Fixed(count.min(u32::MAX.into()) as usize),
+            Some(Sample { count, .. }) => cost_of_up_to(key, count),
+        }
     }
 
     /// The reply. `nth` returns the name and the value of each of the `len` elements.

@@ -143,7 +143,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_SOURCE,
         summary: "Returns the union of sets.",
         arguments: &[KEY.multiple()],
-        run: |client, request| combine(client, request, SetOperator::Union),
+        run: |_, request| combine(request, SetOperator::Union),
         ..SET
     },
     Command {
@@ -155,7 +155,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_SOURCE,
         summary: "Returns the intersection of sets.",
         arguments: &[KEY.multiple()],
-        run: |client, request| combine(client, request, SetOperator::Intersection),
+        run: |_, request| combine(request, SetOperator::Intersection),
         ..SET
     },
     Command {
@@ -167,7 +167,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_SOURCE,
         summary: "Returns the members of the first set that the others lack.",
         arguments: &[KEY.multiple()],
-        run: |client, request| combine(client, request, SetOperator::Difference),
+        run: |_, request| combine(request, SetOperator::Difference),
         ..SET
     },
     Command {
@@ -240,10 +240,8 @@ fn are_members(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     })
 }
 
-fn members(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    read(&request[1], cost_of(client, &request[1..]), |pair| {
-        Ok(Frame::Set(SetRef::of(pair)?.iter().map(bulk).collect()))
-    })
+fn members(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    read(&request[1], cost_of(&request[1..]), |pair| Ok(Frame::Set(SetRef::of(pair)?.iter().map(bulk).collect())))
 }
 
 fn random_members(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -251,7 +249,7 @@ fn random_members(client: &mut Client, request: &[Bytes]) -> Result<Action, Comm
         return Err(CommandError::Syntax);
     }
     let sample = Sample::read(client, &request[2..], "")?;
-    read(&request[1], Sample::cost(sample, || cost_of(client, &request[1..2])), move |pair| {
+    read(&request[1], Sample::cost(sample, &request[1]), move |pair| {
         let set = SetRef::of(pair)?;
         Ok(Sample::reply(sample, set.len(), |rank| set.nth(rank).map(|member| (bulk(member), Frame::Null))))
     })
@@ -261,18 +259,16 @@ fn sets<'a>(view: &'a CountedView<'_>, keys: &[Bytes]) -> Result<Vec<SetRef<'a>>
     keys.iter().map(|key| SetRef::of(view.get(key))).collect()
 }
 
-fn combine(client: &Client, request: &[Bytes], operator: SetOperator) -> Result<Action, CommandError> {
+fn combine(request: &[Bytes], operator: SetOperator) -> Result<Action, CommandError> {
     let keys = request[1..].to_vec();
-    read_many(cost_of(client, &keys), move |view| {
-        Ok(Frame::Set(operator.combine(&sets(view, &keys)?).map(bulk).collect()))
-    })
+    read_many(cost_of(&keys), move |view| Ok(Frame::Set(operator.combine(&sets(view, &keys)?).map(bulk).collect())))
 }
 
 fn store(request: &[Bytes], operator: SetOperator) -> Result<Action, CommandError> {
     Action::write(&SetOp::Combine { operator, sources: slices(&request[2..]) }.on(&request[1]), reply_to_write)
 }
 
-fn count_common(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn count_common(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let keys_count = at_least(1, &request[1], "ERR numkeys should be greater than 0")?;
     let split = usize::try_from(keys_count).ok().and_then(|count| request[2..].split_at_checked(count));
     let (keys, options) =
@@ -282,7 +278,7 @@ fn count_common(client: &mut Client, request: &[Bytes]) -> Result<Action, Comman
         most = limit(options.value()?)?;
     }
     options.end()?;
-    read_many(cost_of(client, &keys), move |view| {
+    read_many(cost_of(&keys), move |view| {
         Ok(Frame::count(SetOperator::Intersection.combine(&sets(view, &keys)?).take(most).count()))
     })
 }

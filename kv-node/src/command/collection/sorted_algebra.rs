@@ -10,7 +10,6 @@ use super::{
 use crate::command::args::{Arguments, Keyword};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
-use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ, WRITE};
@@ -33,7 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_SOURCE,
         summary: "Returns the union of sorted sets.",
         arguments: &[KEYS_COUNT, KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES],
-        run: |client, request| combine(client, request, "zunion", SetOperator::Union, Use::Return),
+        run: |_, request| combine(request, "zunion", SetOperator::Union, Use::Return),
         ..SORTED_SET
     },
     Command {
@@ -45,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_SOURCE,
         summary: "Returns the intersection of sorted sets.",
         arguments: &[KEYS_COUNT, KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES],
-        run: |client, request| combine(client, request, "zinter", SetOperator::Intersection, Use::Return),
+        run: |_, request| combine(request, "zinter", SetOperator::Intersection, Use::Return),
         ..SORTED_SET
     },
     Command {
@@ -57,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_SOURCE,
         summary: "Returns the members of the first sorted set that the others lack.",
         arguments: &[KEYS_COUNT, KEY.multiple(), WITH_SCORES],
-        run: |client, request| combine(client, request, "zdiff", SetOperator::Difference, Use::Return),
+        run: |_, request| combine(request, "zdiff", SetOperator::Difference, Use::Return),
         ..SORTED_SET
     },
     Command {
@@ -69,7 +68,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_SOURCE,
         summary: "Returns the size of the intersection of sorted sets.",
         arguments: &[KEYS_COUNT, KEY.multiple(), LIMIT],
-        run: |client, request| combine(client, request, "zintercard", SetOperator::Intersection, Use::Count),
+        run: |_, request| combine(request, "zintercard", SetOperator::Intersection, Use::Count),
         ..SORTED_SET
     },
     Command {
@@ -81,7 +80,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_SOURCE,
         summary: "Stores the union of sorted sets.",
         arguments: &[DESTINATION, KEYS_COUNT, SOURCES, WEIGHTS, AGGREGATE],
-        run: |client, request| combine(client, request, "zunionstore", SetOperator::Union, Use::Store),
+        run: |_, request| combine(request, "zunionstore", SetOperator::Union, Use::Store),
         ..SORTED_SET
     },
     Command {
@@ -93,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_SOURCE,
         summary: "Stores the intersection of sorted sets.",
         arguments: &[DESTINATION, KEYS_COUNT, SOURCES, WEIGHTS, AGGREGATE],
-        run: |client, request| combine(client, request, "zinterstore", SetOperator::Intersection, Use::Store),
+        run: |_, request| combine(request, "zinterstore", SetOperator::Intersection, Use::Store),
         ..SORTED_SET
     },
     Command {
@@ -105,7 +104,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_SOURCE,
         summary: "Stores the members of the first sorted set that the others lack.",
         arguments: &[DESTINATION, KEYS_COUNT, SOURCES],
-        run: |client, request| combine(client, request, "zdiffstore", SetOperator::Difference, Use::Store),
+        run: |_, request| combine(request, "zdiffstore", SetOperator::Difference, Use::Store),
         ..SORTED_SET
     },
 ];
@@ -160,13 +159,7 @@ impl Query {
     }
 }
 
-fn combine(
-    client: &Client,
-    request: &[Bytes],
-    name: &str,
-    operator: SetOperator,
-    used: Use,
-) -> Result<Action, CommandError> {
+fn combine(request: &[Bytes], name: &str, operator: SetOperator, used: Use) -> Result<Action, CommandError> {
     let arguments = &request[1 + usize::from(used == Use::Store)..];
     let keys_count = integer(&arguments[0])?;
     if keys_count < 1 {
@@ -180,7 +173,7 @@ fn combine(
     if checked.is_ok() && used == Use::Store {
         return Action::write(&SortedSetOp::Combine(query.combination()).on(&request[1]), reply_to_write);
     }
-    read_many(cost_of(client, keys), move |view| {
+    read_many(cost_of(keys), move |view| {
         // As in Redis, the keys are looked at before the options.
         let members = query.combination().members(|key| view.get(key))?;
         Ok(match checked {

@@ -5,8 +5,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use kv_store::{Score, Selection, SortedRange, SortedSetOp, SortedSetRef};
 
-use super::{KEY, PER_ELEMENT, PER_RANGE, SORTED_SET, START, STOP, WITH_SCORES, cost_of_up_to, read, scored, span};
+use super::{KEY, PER_ELEMENT, PER_RANGE, SORTED_SET, START, STOP, WITH_SCORES, cost_of_some, read, scored, span};
 use crate::command::args::Arguments;
+use crate::command::read::Cost;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
@@ -33,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Returns a range of members.",
         arguments: &[KEY, Argument::string("start"), Argument::string("stop"), BY, REV, LIMIT, WITH_SCORES],
-        run: |client, request| range(client, request, None),
+        run: |_, request| range(request, None),
         ..SORTED_SET
     },
     Command {
@@ -44,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Returns members by index, from the highest score.",
         arguments: &[KEY, START, STOP, WITH_SCORES],
-        run: |client, request| range(client, request, Some((By::Index, true))),
+        run: |_, request| range(request, Some((By::Index, true))),
         ..SORTED_SET
     },
     Command {
@@ -55,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Returns the members between two scores.",
         arguments: &[KEY, MIN, MAX, WITH_SCORES, LIMIT],
-        run: |client, request| range(client, request, Some((By::Score, false))),
+        run: |_, request| range(request, Some((By::Score, false))),
         ..SORTED_SET
     },
     Command {
@@ -66,7 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Returns the members between two scores, from the highest.",
         arguments: &[KEY, MAX, MIN, WITH_SCORES, LIMIT],
-        run: |client, request| range(client, request, Some((By::Score, true))),
+        run: |_, request| range(request, Some((By::Score, true))),
         ..SORTED_SET
     },
     Command {
@@ -77,7 +78,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Returns the members between two names.",
         arguments: &[KEY, MIN, MAX, LIMIT],
-        run: |client, request| range(client, request, Some((By::Member, false))),
+        run: |_, request| range(request, Some((By::Member, false))),
         ..SORTED_SET
     },
     Command {
@@ -88,7 +89,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: PER_RANGE,
         summary: "Returns the members between two names, from the last.",
         arguments: &[KEY, MAX, MIN, LIMIT],
-        run: |client, request| range(client, request, Some((By::Member, true))),
+        run: |_, request| range(request, Some((By::Member, true))),
         ..SORTED_SET
     },
     Command {
@@ -110,7 +111,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Counts the members between two scores.",
         arguments: &[KEY, MIN, MAX],
-        run: |client, request| count(client, request, By::Score),
+        run: |_, request| count(request, By::Score),
         ..SORTED_SET
     },
     Command {
@@ -120,7 +121,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.8.9",
         summary: "Counts the members between two names.",
         arguments: &[KEY, MIN, MAX],
-        run: |client, request| count(client, request, By::Member),
+        run: |_, request| count(request, By::Member),
         ..SORTED_SET
     },
     Command {
@@ -266,15 +267,11 @@ impl Query {
     }
 }
 
-fn range(client: &Client, request: &[Bytes], fixed: Option<(By, bool)>) -> Result<Action, CommandError> {
+fn range(request: &[Bytes], fixed: Option<(By, bool)>) -> Result<Action, CommandError> {
     let query = Query::read(&request[2..], fixed, true)?;
-    let most = match query.ends {
-        Ends::Indexes(first, last) => span(first, last),
-        _ if !is_walked(client, &request[1], &query.ends) => query.count,
-        _ if query.is_reversed => u64::MAX,
-        _ => query.offset.saturating_add(query.count),
-    };
-    read(&request[1], cost_of_up_to(client, &request[1], most), move |pair| {
+    let returned_count = if let Ends::Indexes(first, last) = query.ends { span(first, last) } else { query.count };
+    let walked_count = if query.is_reversed { u64::MAX } else { query.offset.saturating_add(query.count) };
+    read(&request[1], cost_of_range(&request[1], &query.ends, returned_count, walked_count), move |pair| {
         let set = SortedSetRef::of(pair)?;
         let members = set.range(set.select(&query.selection()));
         Ok(if query.is_reversed {
@@ -285,15 +282,14 @@ fn range(client: &Client, request: &[Bytes], fixed: Option<(By, bool)>) -> Resul
     })
 }
 
-/// Whether the members of a range are checked one by one.
-fn is_walked(client: &Client, key: &[u8], ends: &Ends) -> bool {
-    let mut is_walked = false;
-    if matches!(ends.range(), SortedRange::Members(..)) {
-        client.node.backend.read(&mut |state| {
-            is_walked = SortedSetRef::of(state.get_in(client.database, key)).is_ok_and(|set| !set.has_equal_scores());
-        });
-    }
-    is_walked
+/// A range of members in a set with several scores is walked: its members are checked one by one.
+fn cost_of_range(key: &Bytes, ends: &Ends, returned_count: u64, walked_count: u64) -> Cost {
+    let (key, is_of_members) = (key.clone(), matches!(ends.range(), SortedRange::Members(..)));
+    Cost::measured(move |state, space| {
+        let pair = state.get_in(space, &key);
+        let is_walked = is_of_members && SortedSetRef::of(pair).is_ok_and(|set| !set.has_equal_scores());
+        cost_of_some(pair, if is_walked { walked_count } else { returned_count })
+    })
 }
 
 fn store(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -302,9 +298,9 @@ fn store(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     Action::write(&op.on(&request[1]), reply_to_write)
 }
 
-fn count(client: &Client, request: &[Bytes], by: By) -> Result<Action, CommandError> {
+fn count(request: &[Bytes], by: By) -> Result<Action, CommandError> {
     let ends = Ends::read(by, &request[2], &request[3])?;
-    let cost = if is_walked(client, &request[1], &ends) { cost_of_up_to(client, &request[1], u64::MAX) } else { 1 };
+    let cost = cost_of_range(&request[1], &ends, 1, u64::MAX);
     read(&request[1], cost, move |pair| {
         let ranks = SortedSetRef::of(pair)?.ranks(ends.range());
         Ok(Frame::count(ranks.end - ranks.start))

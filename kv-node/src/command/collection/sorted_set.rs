@@ -6,7 +6,7 @@ use kv_store::{End, Kind, Op, Outcome, Score, ScoreCondition, SortedSetOp, Sorte
 use super::random::{self, Sample};
 use super::{
     COUNT, KEY, KEYS_COUNT, MEMBER, MultiPop, PER_ELEMENT, PER_RANGE, Popped, RANDOM, SORTED_SET, WITH_SCORES, bulk,
-    cost_of, count, double, parse_score, read, reply_to_pop, scan, slices,
+    count, double, parse_score, read, reply_to_pop, scan, slices,
 };
 use crate::command::Action;
 use crate::command::args::Arguments;
@@ -281,7 +281,7 @@ fn rank(request: &[Bytes], name: &'static str, from: End) -> Result<Action, Comm
 
 fn random_members(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let sample = Sample::read(client, &request[2..], "WITHSCORES")?;
-    read(&request[1], Sample::cost(sample, || cost_of(client, &request[1..2])), move |pair| {
+    read(&request[1], Sample::cost(sample, &request[1]), move |pair| {
         let set = SortedSetRef::of(pair)?;
         Ok(Sample::reply(sample, set.len(), |rank| set.nth(rank).map(|(member, score)| (bulk(member), double(score)))))
     })

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::tracking;
 use crate::auth::users::Users;
+use crate::command::action::SessionAction;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, integer};
@@ -289,11 +290,11 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         _ => return Err(CommandError::Syntax),
     };
     let lines: String = listed.iter().map(|connection| connection_line(catalog(), connection)).collect();
-    if request.len() > 2 || !client.node.options.lists_all_clients || client.is_executing {
+    if request.len() > 2 || !client.node.options.lists_all_clients || client.in_transaction_or_script {
         return Ok(Action::Reply(Frame::verbatim(lines)));
     }
     let node = Arc::clone(&client.node);
-    Action::later(async move { Ok(Frame::verbatim(lines + &node.lines_of_other_nodes().await)) })
+    Action::wait(async move { Ok(Frame::verbatim(lines + &node.lines_of_other_nodes().await)) })
 }
 
 fn id_of(id: &[u8]) -> Option<u64> {
@@ -377,7 +378,7 @@ fn kill(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         (true, _) => Frame::OK,
         (false, count) => Frame::count(count),
     };
-    Ok(if kills_caller { Action::Close(reply) } else { Action::Reply(reply) })
+    Ok(if kills_caller { Action::Session(SessionAction::Close(reply)) } else { Action::Reply(reply) })
 }
 
 fn reply(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -11,6 +11,7 @@ use super::connection::client::set_name;
 use super::generic::keyspace::database;
 use super::table::Command;
 use crate::auth::users::DEFAULT_USER;
+use crate::command::action::SessionAction;
 use crate::command::args::Arguments;
 use crate::node::client::{Client, Replies};
 use crate::node::staleness::Staleness;
@@ -59,7 +60,7 @@ pub(super) const COMMANDS: &[Command] = &[
         handling: Handling::AT_ONCE.union(Handling::WHILE_SUBSCRIBED),
         arity: -1,
         summary: "Replies OK and disconnects.",
-        run: |_, _| Ok(Action::Close(Frame::OK)),
+        run: |_, _| Ok(Action::Session(SessionAction::Close(Frame::OK))),
         ..SESSION
     },
     Command {
@@ -108,7 +109,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn ping(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let is_health_check = !client.is_executing && !client.connection.is_sentinel();
+    let is_health_check = !client.in_transaction_or_script && !client.connection.is_sentinel();
     if let Some(refusal) = crate::node::status::health::ping_refusal(&client.node).filter(|_| is_health_check) {
         return Ok(Action::Reply(Frame::error(refusal)));
     }
@@ -237,5 +238,5 @@ fn reset(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     client.set_staleness(Staleness::None);
     client.connection.reset();
     client.log_out();
-    Ok(Action::Reset(Frame::Simple("RESET".into())))
+    Ok(Action::Reply(Frame::Simple("RESET".into())))
 }

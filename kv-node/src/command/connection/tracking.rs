@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use kv_store::{CollectionOp, HashOp, Op, Outcome};
 
 use super::client::is_on;
 use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::blocked::copies;
 use crate::node::client::Client;
-use crate::node::tracking::{Cache, Mode, OwnWrite, Tracking};
+use crate::node::levels::Feature;
+use crate::node::tracking::{Cache, Mode, Tracking};
 use crate::resp::Frame;
 use crate::spec::{Argument, CommandError, Flags, Group, Request, Spec};
 
@@ -120,7 +120,7 @@ pub(super) fn switch(client: &mut Client, request: &[Bytes]) -> Result<Action, C
         let cache = Arc::new(Cache {
             connection: Arc::clone(&client.connection),
             prefixes: Default::default(),
-            written: Default::default(),
+            held: Default::default(),
         });
         client.node.listeners.lock().caches.add(&cache, mode);
         client.node.listeners.follow_caches();
@@ -128,7 +128,14 @@ pub(super) fn switch(client: &mut Client, request: &[Bytes]) -> Result<Action, C
     });
     *cache.prefixes.lock() = prefixes;
     client.connection.activity.redirect.store(options.redirect.unwrap_or(0) as i64, Relaxed);
-    client.tracking = Some(Tracking { cache, mode, is_noloop: options.noloop, has_exception: false, unanswered });
+    client.tracking = Some(Tracking {
+        cache,
+        mode,
+        is_noloop: options.noloop,
+        has_exception: false,
+        unanswered,
+        must_repeat_all: false,
+    });
     client.publish();
     Ok(Action::Reply(Frame::OK))
 }
@@ -179,53 +186,20 @@ pub(super) fn info(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandEr
 
 /// Tracks the keys that a request is about to read.
 pub(in crate::command) fn note_request(client: &mut Client, command: &Spec, request: Request<'_>) {
-    let Some(tracking) = &mut client.tracking else { return };
-    let is_tracked = match tracking.mode {
-        Mode::Read => true,
-        Mode::OptIn => tracking.has_exception,
-        Mode::OptOut => !tracking.has_exception,
-        Mode::Broadcast => false,
+    let Some(tracking) = client.tracking.as_mut().filter(|tracking| tracking.tracks_reads()) else { return };
+    // Without a trace, the keys that a script declares stand for those that it reads.
+    let is_tracked = match command.group {
+        Group::Scripting => !client.node.has(Feature::TracedJobs),
+        _ => command.flags.contains(Flags::READONLY),
     };
-    if is_tracked && (command.flags.contains(Flags::READONLY) || command.group == Group::Scripting) {
-        let (keys, caches) = (request.keys().unwrap_or_default(), &mut client.node.listeners.lock().caches);
-        keys.iter().for_each(|key| caches.note(&client.node, &tracking.cache, key));
-        if client.connection.activity.redirect.load(Relaxed) > 0 {
-            tracking.unanswered.extend(keys);
-        }
+    if is_tracked {
+        tracking.note_reads(&client.node, request.keys().unwrap_or_default());
     }
-}
-
-/// With `NOLOOP`, a client is not told of a write whose outcome shows that it has changed its keys.
-pub(in crate::command) fn without_loop(client: &mut Client, action: Action) -> Action {
-    let Some(tracking) = client.tracking.as_mut().filter(|tracking| tracking.is_noloop && !client.is_executing) else {
-        return action;
-    };
-    let Action::Write { op, reply } = action else { return action };
-    let keys = match Op::decode(&op) {
-        // An expiry time that has passed may change nothing.
-        Ok(Op::Put { deadline: kv_store::Deadline::At(_), .. }) => Vec::new(),
-        Ok(Op::Put { key, .. } | Op::Increment { key, .. }) => vec![key],
-        Ok(Op::Collection { key, op: CollectionOp::Hash(HashOp::Set { if_absent: false, .. }) }) => vec![key],
-        Ok(Op::PutMany { pairs, .. }) => pairs.into_iter().map(|(key, _)| key).collect(),
-        _ => Vec::new(),
-    };
-    let keys = keys.into_iter().map(Bytes::copy_from_slice).collect();
-    let own = OwnWrite::begin(&client.node, &tracking.cache, keys, tracking.mode);
-    if tracking.mode != Mode::Broadcast && client.connection.activity.redirect.load(Relaxed) > 0 {
-        tracking.unanswered.extend(own.keys.iter().cloned());
-    }
-    let reply = move |outcome| {
-        if let Outcome::Done | Outcome::Previous { done: true, .. } | Outcome::Integer(_) | Outcome::Count(_) = outcome
-        {
-            own.confirm();
-        }
-        reply(outcome)
-    };
-    Action::Write { op, reply: Box::new(reply) }
 }
 
 /// A request has been handled. An exception holds for one, or for a whole transaction.
 pub(in crate::command) fn end_exception(client: &mut Client, command: &Spec) {
-    let goes_on = client.is_executing || client.transaction.is_some() || command.name.starts_with("client|");
+    let goes_on =
+        client.in_transaction_or_script || client.transaction.is_some() || command.name.starts_with("client|");
     client.tracking.iter_mut().for_each(|tracking| tracking.has_exception &= goes_on);
 }

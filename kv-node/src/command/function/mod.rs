@@ -12,21 +12,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_store::Space;
 
-pub(crate) use self::stored::Libraries;
 use self::stored::Policy;
 use super::args::Arguments;
 use super::collection::bulk;
 use super::read::LONG;
 use super::table::{Command, help, misused_subcommand};
-use super::{Action, Derived, Read};
+use super::{Action, Read};
+use crate::command::action::Derived;
 use crate::node::client::Client;
 use crate::node::jobs::Work;
+use crate::node::levels::Feature;
 use crate::resp::Frame;
 use crate::script::{Declaration, Library, Limits, LoadError};
 use crate::spec::flags::{ANY_TIME, WRITE};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 use crate::util::glob;
+
+pub(crate) use self::stored::Libraries;
 
 const FUNCTION: Command =
     Command { arity: 2, flags: Flags::NOSCRIPT, group: Group::Scripting, since: "7.0.0", ..Command::DEFAULT };
@@ -135,10 +138,7 @@ const SUBCOMMANDS: &[Command] = &[
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
         summary: "Aborts the running function, and discards its writes.",
         differs: "The same as `SCRIPT KILL`: both abort a function or a script, even after it has written.",
-        run: |client, _| {
-            let node = Arc::clone(&client.node);
-            Action::later(async move { Ok(node.kill_script().await) })
-        },
+        run: crate::command::scripting::kill,
         ..FUNCTION
     },
     Command {
@@ -175,7 +175,7 @@ const SUBCOMMANDS: &[Command] = &[
 ];
 
 fn call(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    client.node.require_upgrade()?;
+    client.node.require(Feature::NewerCommands)?;
     Ok(Action::Execute(Box::new(Work::one(client.database, request.to_vec()))))
 }
 
@@ -190,7 +190,6 @@ fn change(
     client: &Client,
     run: impl FnOnce(&Libraries, Limits) -> Derived + Send + 'static,
 ) -> Result<Action, CommandError> {
-    client.node.require_upgrade()?;
     let limits = Limits::of(client.node.options.script_time_max);
     Ok(Action::derive(Space::SYSTEM, move |view| run(&Libraries::of(view.state()), limits)))
 }

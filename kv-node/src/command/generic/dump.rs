@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use kv_store::PairRef;
 
-use crate::command::Action;
-use crate::command::REDIS_VALUE_BYTES_MAX;
-use crate::command::read::{LONG, Read};
+use crate::command::collection::cost_of;
+use crate::command::read::Read;
 use crate::command::string::KEY;
 use crate::command::table::Command;
+use crate::command::{Action, REDIS_VALUE_BYTES_MAX};
 use crate::node::client::Client;
 use crate::rdb::write::{Dialect, payload};
 use crate::resp::Frame;
@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
 
 fn dump(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = request[1].clone();
-    let read = Read::new(LONG, move |view| match view.get(&key) {
+    let read = Read::new(cost_of(&request[1..]), move |view| match view.get(&key) {
         Some(pair) => serialize(pair).map_or_else(CommandError::into_frame, Frame::Bulk),
         None => Frame::Null,
     });

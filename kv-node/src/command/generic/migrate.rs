@@ -140,7 +140,7 @@ fn migrate(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         replaces,
         login: login.to_vec(),
     };
-    Action::outside_transactions(client, async move { Ok(migration.run().await.unwrap_or_else(|error| error)) })
+    Action::wait(async move { Ok(migration.run().await.unwrap_or_else(|error| error)) })
 }
 
 impl Migration {

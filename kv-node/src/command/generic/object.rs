@@ -166,7 +166,7 @@ fn usage(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
-    Action::later(async move {
+    Action::report(move || {
         let (mut keys_count, mut bytes) = (0, 0);
         node.backend.read(&mut |view| (keys_count, bytes) = (view.total_len_and_bytes().0, view.memory_bytes()));
         Ok(Frame::map([
@@ -179,7 +179,7 @@ fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 
 fn doctor(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
-    Action::later(async move {
+    Action::report(move || {
         let (mut bytes, mut limit_bytes, policy) = (0, None, node.eviction_policy());
         node.backend.read(&mut |view| (bytes, limit_bytes) = (view.memory_bytes(), view.memory_limit_bytes()));
         Ok(Frame::text(match limit_bytes {

@@ -1,15 +1,16 @@
 //! `RESTORE`: sets a key from a value in the format of Redis' snapshot files.
 //!
-//! A string is one op. A collection is several, which the leader derives as one entry.
+//! The client's node turns the payload into one op. If it expands too much to be kept with a
+//! pipeline of others, the leader derives the ops instead.
 
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
-use kv_store::{Condition, Deadline, Op, OpError, Outcome, Space, VALUE_BYTES_MAX};
+use kv_store::{Condition, Deadline, Op, OpError, Origin, Outcome, Space, VALUE_BYTES_MAX};
 
 use crate::command::args::Arguments;
 use crate::command::string::KEY;
 use crate::command::table::Command;
-use crate::command::{Action, Derive, Read, integer};
+use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
 use crate::rdb::ops::{Builder, Unfit};
@@ -18,12 +19,17 @@ use crate::resp::Frame;
 use crate::spec::flags::WRITE;
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, Category, CommandError, Handling};
+use crate::util::blocking::block;
 
 const BAD_FORMAT: &str = "ERR Bad data format";
 const TOO_LARGE: &str = "ERR the value is too large to be replicated at once: use kv-node import";
 const BAD_CHECKSUM: &str = "ERR DUMP payload version or checksum are wrong";
-/// Packed elements can take more room than their ops.
-const EXPANDED_BYTES_MAX: u64 = 3 * COMMAND_BYTES_MAX as u64;
+/// Packed elements can take so many times the room of their ops.
+const PACKED_FACTOR_MAX: u64 = 3;
+
+/// A payload becomes an op at once if that is at most so many times as long, plus so many bytes.
+const EXPANSION_MAX: usize = 4;
+const SMALL_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "restore",
@@ -45,7 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
         Argument::integer("frequency").after("FREQ").optional(),
     ],
     differs: "It accepts payloads of Redis 2.6 to 8 and Valkey 9 that expand to at most 17 MiB. `IDLETIME` and `FREQ` \
-              have no effect. Keyspace notifications are those of `SET`, `HSET` and the like, not `restore`.",
+              have no effect.",
     run: restore,
     ..Command::DEFAULT
 }];
@@ -77,34 +83,49 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
     });
     match parsed {
         Ok((deadline, Some(value))) => {
-            let condition = if replaces { Condition::Always } else { Condition::IfAbsent };
-            let op = Op::Put { key: &key, value: &value, condition, deadline, want_previous: false };
-            Action::write(&op, |outcome| if outcome == Outcome::NotDone { busy() } else { reply_to_write(outcome) })
+            let put =
+                Op::Put { key: &key, value: &value, condition: Condition::Always, deadline, want_previous: false };
+            rebuild(&key, vec![put], replaces)
         }
         Ok((deadline, None)) => {
-            client.node.require_upgrade()?;
-            Ok(restore_collection(client.database, key, deadline, payload, replaces))
+            let bytes_max = (EXPANSION_MAX * payload.len() + SMALL_BYTES_MAX).min(VALUE_BYTES_MAX);
+            let parse = || collection(&key, deadline, &payload, bytes_max);
+            match if payload.len() > SMALL_BYTES_MAX { block(parse) } else { parse() } {
+                Err(limit) if limit.is_limit() => Ok(derive(client.database, key, deadline, payload, replaces)),
+                Err(error) => refuse(key, error, replaces),
+                Ok(ops) => rebuild(&key, decode_all(&ops)?, replaces)
+                    .or_else(|_| Ok(derive(client.database, key.clone(), deadline, payload, replaces))),
+            }
         }
-        Err(error) if replaces => Err(error),
-        // As in Redis, a key that is present is the more important error.
-        Err(error) => Ok(Action::read(1, move |view| view.get(&key).map_or_else(|| error.into_frame(), |_| busy()))),
+        Err(error) => refuse(key, error, replaces),
     }
 }
 
-fn restore_collection(space: Space, key: Bytes, deadline: Deadline, payload: Bytes, replaces: bool) -> Action {
-    let builder = Builder::new(space, &key, deadline);
-    let read = Read::new(1, move |view| if !replaces && view.get(&key).is_some() { busy() } else { Frame::OK });
-    let write = move |reply: Frame| {
-        if reply != Frame::OK {
-            return Ok((Vec::new(), reply));
+fn rebuild(key: &[u8], ops: Vec<Op<'_>>, replaces: bool) -> Result<Action, CommandError> {
+    let op = Op::Rebuild { key, origin: Origin::Restore, if_absent: !replaces, ops };
+    Action::write(&op, |outcome| if outcome == Outcome::NotDone { busy() } else { reply_to_write(outcome) })
+}
+
+/// As in Redis, a key that is present is the more important error.
+fn refuse(key: Bytes, error: CommandError, replaces: bool) -> Result<Action, CommandError> {
+    if replaces {
+        return Err(error);
+    }
+    Ok(Action::read(1, move |view| view.get(&key).map_or_else(|| error.into_frame(), |_| busy())))
+}
+
+fn derive(space: Space, key: Bytes, deadline: Deadline, payload: Bytes, replaces: bool) -> Action {
+    Action::derive(space, move |view| {
+        if !replaces && view.get(&key).is_some() {
+            return Ok((Vec::new(), busy()));
         }
-        match collection(builder, &payload) {
-            Ok(ops) => Ok((ops, reply)),
-            Err(limit) if limit.is_limit() => Err(limit),
-            Err(mistake) => Ok((Vec::new(), mistake.into_frame())),
-        }
-    };
-    Action::Derive(Box::new(Derive { read, write: Box::new(write) }))
+        let ops = collection(&key, deadline, &payload, COMMAND_BYTES_MAX)?;
+        Ok((Action::encode_rebuild(space, &key, Origin::Restore, decode_all(&ops)?)?, Frame::OK))
+    })
+}
+
+fn decode_all(ops: &[Bytes]) -> Result<Vec<Op<'_>>, OpError> {
+    ops.iter().map(|op| Op::decode(op)).collect()
 }
 
 fn busy() -> Frame {
@@ -133,20 +154,23 @@ fn string(payload: Payload<'_>) -> Result<Vec<u8>, CommandError> {
     read.map(|()| value).map_err(|_| CommandError::other(BAD_FORMAT))
 }
 
-/// The ops that replace the key by the collection in a payload.
-fn collection(mut builder: Builder, payload: &[u8]) -> Result<Vec<Bytes>, CommandError> {
+/// The ops that build the collection in a payload under an absent key.
+fn collection(key: &[u8], deadline: Deadline, payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, CommandError> {
+    let mut builder = Builder::new(Space::ZERO, key, deadline);
     let (mut ops, mut bytes, mut is_empty) = (Vec::new(), 0, true);
     let mut take_ops = |builder: &mut Builder| {
         ops.extend(builder.take_ops().inspect(|op| bytes += op.len()).map(Bytes::from));
         // A payload may expand a hundredfold, so this cannot wait for its end.
-        if bytes > COMMAND_BYTES_MAX { Err(CommandError::ValueLimit(TOO_LARGE)) } else { Ok(()) }
+        if bytes > bytes_max { Err(CommandError::ValueLimit(TOO_LARGE)) } else { Ok(()) }
     };
-    builder.remove()?;
-    Payload::new(payload).ok_or(CommandError::other(BAD_CHECKSUM))?.read_within(EXPANDED_BYTES_MAX, &mut |part| {
-        is_empty = false;
-        builder.add(part)?;
-        take_ops(&mut builder)
-    })?;
+    Payload::new(payload).ok_or(CommandError::other(BAD_CHECKSUM))?.read_within(
+        PACKED_FACTOR_MAX * bytes_max as u64,
+        &mut |part| {
+            is_empty = false;
+            builder.add(part)?;
+            take_ops(&mut builder)
+        },
+    )?;
     builder.finish()?;
     take_ops(&mut builder)?;
     if is_empty { Err(CommandError::other(BAD_FORMAT)) } else { Ok(ops) }

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use kv_store::{End, HashRef, Kind, ListOp, ListRef, OP_KEYS_MAX, Op, Score, SetRef, SortedSetRef, WrongType};
+use kv_store::{End, HashRef, Kind, ListOp, ListRef, OP_KEYS_MAX, Origin, Score, SetRef, SortedSetRef, WrongType};
 
 use crate::command::args::Arguments;
 use crate::command::collection::{KEY, bulk, cost_of, parse_score};
@@ -80,20 +80,19 @@ enum Weight<'a> {
 fn sort(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let sort = Sort::read(request)?;
     let (has_patterns, target) = (sort.has_patterns(), sort.store_at.map(|at| request[at].clone()));
-    let cost = cost_of(client, &request[1..2]).saturating_mul(1 + sort.get.len());
+    let lookups_count = 1 + sort.get.len();
+    let cost = cost_of(&request[1..2]).map(move |cost| cost.saturating_mul(lookups_count));
     let read = Read::typed(cost, move |view| sort.run(view)).of_elements();
     let read = if has_patterns { read.of_state() } else { read };
     let (Some(target), space) = (target, client.database) else { return Ok(Action::Read(read)) };
-    client.node.require_upgrade()?;
     let write = move |sorted: Frame| {
         let Frame::Array(items) = sorted else { return Ok((Vec::new(), sorted)) };
         let values: Vec<&[u8]> =
             items.iter().map(|item| if let Frame::Bulk(value) = item { &value[..] } else { b"" }).collect();
         let push =
             |values: &[_]| ListOp::Push { end: End::Back, values: values.to_vec(), if_present: false }.on(&target);
-        let ops = [Op::Delete { keys: vec![&target] }].into_iter().chain(values.chunks(OP_KEYS_MAX).map(push));
-        let ops: Result<_, CommandError> = ops.map(|op| Ok(op.in_space(space).encode()?.into())).collect();
-        Ok((ops?, Frame::count(items.len())))
+        let ops = Action::encode_rebuild(space, &target, Origin::Sort, values.chunks(OP_KEYS_MAX).map(push).collect())?;
+        Ok((ops, Frame::count(items.len())))
     };
     Ok(Action::Derive(Box::new(Derive { read, write: Box::new(write) })))
 }

@@ -4,7 +4,7 @@
 //! the order of Redis.
 
 use bytes::Bytes;
-use kv_store::{OP_KEYS_MAX, Op, Score, ScoreCondition, SortedSetOp, SortedSetRef};
+use kv_store::{OP_KEYS_MAX, Origin, Score, ScoreCondition, SortedSetOp, SortedSetRef};
 
 use super::area::{Area, Found, Shape};
 use super::cell::Point;
@@ -12,6 +12,7 @@ use super::{GEO, LATITUDE, LONGITUDE, MEMBER, UNIT, coordinates, distance, numbe
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::collection::{COUNT, KEY, bulk, read};
+use crate::command::read::Cost;
 use crate::command::table::Command;
 use crate::node::client::Client;
 use crate::resp::Frame;
@@ -167,13 +168,13 @@ fn search(client: &mut Client, request: &[Bytes], form: Form) -> Result<Action, 
     };
     let (request, space) = (request.to_vec(), client.database);
     let Some(target_at) = target_at else {
-        return read(&source, cost(client, &source, &request, form), move |pair| {
+        return read(&source, cost(source.clone(), request.clone(), form), move |pair| {
             let set = SortedSetRef::of(pair)?;
             let found = parse(&request, form, set).map(|(area, options)| options.reply(area, set));
             Ok(found.unwrap_or_else(CommandError::into_frame))
         });
     };
-    client.node.require_upgrade()?;
+    let origin = if let Form::SearchAndStore = form { Origin::GeoSearch } else { Origin::GeoRadius };
     Ok(Action::derive(space, move |view| {
         let (set, target) = (SortedSetRef::of(view.get(&source))?, &request[target_at]);
         let (area, options) = parse(&request, form, set)?;
@@ -181,8 +182,8 @@ fn search(client: &mut Client, request: &[Bytes], form: Form) -> Result<Action, 
         let add = |members: &[_]| {
             SortedSetOp::Add { members: members.to_vec(), condition: ScoreCondition::default() }.on(target)
         };
-        let ops = [Op::Delete { keys: vec![target] }].into_iter().chain(members.chunks(OP_KEYS_MAX).map(add));
-        Ok((Action::encode_all(space, ops)?, Frame::count(members.len())))
+        let ops = Action::encode_rebuild(space, target, origin, members.chunks(OP_KEYS_MAX).map(add).collect())?;
+        Ok((ops, Frame::count(members.len())))
     }))
 }
 
@@ -201,15 +202,11 @@ fn target_at(request: &[Bytes], from: usize, words: &[&str]) -> Option<usize> {
 }
 
 /// About how many members a search will look at.
-fn cost(client: &Client, key: &[u8], request: &[Bytes], form: Form) -> usize {
-    let mut count = 0;
-    client.node.backend.read(&mut |state| {
-        if let Ok(set) = SortedSetRef::of(state.get_in(client.database, key)) {
-            // The center may be a member that is not applied yet.
-            count = parse(request, form, set).map_or(set.len(), |(area, _)| area.candidates_count(set));
-        }
-    });
-    1 + count as usize
+fn cost(key: Bytes, request: Vec<Bytes>, form: Form) -> Cost {
+    Cost::measured(move |state, space| {
+        let candidates_count = |set| parse(&request, form, set).map_or(0, |(area, _)| area.candidates_count(set));
+        1 + SortedSetRef::of(state.get_in(space, &key)).map_or(0, candidates_count) as usize
+    })
 }
 
 fn parse(request: &[Bytes], form: Form, set: SortedSetRef<'_>) -> Result<(Area, Options), CommandError> {

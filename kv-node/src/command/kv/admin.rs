@@ -97,7 +97,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 fn status(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
-    Action::later(async move {
+    Action::report(move || {
         let json = serde_json::to_string(&NodeStatus::of(&node));
         json.map(Frame::text).map_err(|error| CommandError::other(format!("ERR {error}")))
     })
@@ -105,7 +105,7 @@ fn status(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 
 fn mark(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
-    Action::outside_transactions(client, async move {
+    Action::wait(async move {
         let index = node.backend.mark().await;
         Ok(index.map_or_else(|error| errors::write_error(&node, error), |index| Frame::count(index.get())))
     })
@@ -113,7 +113,7 @@ fn mark(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 
 fn unmark(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
-    Action::outside_transactions(client, async move {
+    Action::wait(async move {
         Ok(node.backend.unmark(index).await.map_or_else(|error| errors::write_error(&node, error), |()| Frame::OK))
     })
 }
@@ -146,11 +146,13 @@ fn hash(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         _ => return Err(CommandError::Syntax),
     };
     let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
-    Action::later(async move {
+    if !audit {
+        return Action::report(move || {
+            Ok(marked(&node, index)?.map_or(Frame::Null, |mark| Frame::Map(hash_fields(&mark))))
+        });
+    }
+    Action::wait(async move {
         let Some(mark) = marked(&node, index)? else { return Ok(Frame::Null) };
-        if !audit {
-            return Ok(Frame::Map(hash_fields(&mark)));
-        }
         // Reads every stored byte, which takes seconds for a large state, so it must not run on the
         // runtime's own threads.
         let audited = tokio::task::spawn_blocking(move || {
@@ -193,7 +195,7 @@ fn in_range(
     let mut place = request[1].splitn(2, |byte| *byte == b'/');
     let (node, index) = (Arc::clone(&client.node), log_index(place.next().unwrap_or_default())?);
     let space = u32::try_from(place.next().map_or(Ok(0), integer)?).map_err(|_| CommandError::NotAnInteger)?;
-    Action::later(async move {
+    Action::report(move || {
         let mark = marked(&node, index)?;
         Ok(mark.map_or(Frame::Null, |mark| answer(&mut mark.view.space(Space::new(space)), &range)))
     })

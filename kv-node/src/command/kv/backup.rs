@@ -15,7 +15,7 @@ use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::node::backups::{BACKUPS_COUNT_MAX, Failure, OpenBackup};
 use crate::node::client::Client;
-use crate::node::submit::LEVEL_OF_PARTS;
+use crate::node::levels::Feature;
 use crate::node::{Node, errors, settings};
 use crate::rdb::write::Dialect;
 use crate::resp::Frame;
@@ -55,10 +55,13 @@ fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
     options.end()?;
     let (node, open) = (Arc::clone(&client.node), Arc::new(OpenBackup::default()));
     client.backup = Some(Arc::clone(&open));
-    Action::later(async move {
-        let ready = if may_be_stale { has_data(&node) } else { node.backend.barrier().await.map(drop) };
-        Ok(ready.map_or_else(|error| errors::read_error(&node, error), |()| start(&node, &open, rdb)))
-    })
+    let begin = move |node: &Arc<Node>, ready: Result<(), _>| {
+        ready.map_or_else(|error| errors::read_error(node, error), |()| start(node, &open, rdb))
+    };
+    if may_be_stale {
+        return Action::report(move || Ok(begin(&node, has_data(&node))));
+    }
+    Action::wait(async move { Ok(begin(&node, node.backend.barrier().await.map(drop))) })
 }
 
 /// Whether the node has a state that is worth a backup, be it an old one.
@@ -77,7 +80,7 @@ fn start(node: &Node, open: &Arc<OpenBackup>, rdb: Option<Dialect>) -> Frame {
         return errors::read_error(node, ReadError::NoLeader);
     };
     // An earlier release that may still be a member could not restore such a file.
-    let backup = if node.has_level(LEVEL_OF_PARTS) { backup.with_settings(&settings::KEPT) } else { backup };
+    let backup = if node.has(Feature::BackupSettings) { backup.with_settings(&settings::KEPT) } else { backup };
     let (last, (keys, bytes)) = (backup.last_entry(), backup.view().total_len_and_bytes());
     let fields = [("index", last.index.get()), ("term", last.term.get()), ("keys", keys), ("bytes", bytes)];
     if !open.begin(backup, rdb, Arc::clone(&node.backup_permits)) {
@@ -95,7 +98,7 @@ fn next(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     };
     let open = client.backup.clone().ok_or_else(ended)?;
     let node = Arc::clone(&client.node);
-    Action::outside_transactions(client, async move {
+    Action::wait(async move {
         // Copies and hashes up to a few megabytes, which must not delay other clients.
         let piece = tokio::task::spawn_blocking(move || open.next_piece());
         let piece = piece.await.map_err(|error| CommandError::other(format!("ERR the backup failed: {error}")))?;

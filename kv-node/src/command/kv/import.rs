@@ -18,7 +18,7 @@ use crate::command::table::Command;
 use crate::command::{Action, Derive, Read, catalog, check_rights, integer, not_allowed};
 use crate::node::client::Client;
 use crate::node::errors::reply_to_write;
-use crate::node::submit::LEVEL_OF_PARTS;
+use crate::node::levels::Feature;
 use crate::rdb::held::release;
 use crate::rdb::ops::{PENDING_BYTES_MAX, pending_bytes};
 use crate::rdb::position::POSITION_KEY;
@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arguments: &[Argument::word("claim", "CLAIM").optional()],
         run: |client, request| match &request[1..] {
             [] => Ok(Action::Read(read_position())),
-            [_] if client.is_executing => Ok(Action::Reply(not_allowed())),
+            [_] if client.in_transaction_or_script => Ok(Action::Reply(not_allowed())),
             [word] if word.eq_ignore_ascii_case(b"claim") => claim(),
             _ => Err(CommandError::Syntax),
         },
@@ -116,7 +116,7 @@ pub(crate) fn hold_clock() -> Op<'static> {
 
 fn import(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (expected, next, ops) = (&request[1], &request[2], &request[3..]);
-    if client.is_executing {
+    if client.in_transaction_or_script {
         return match ops {
             [] => guard_transaction(expected.clone(), next),
             _ => Err(CommandError::other("ERR KV.IMPORT takes no ops inside a transaction")),
@@ -162,7 +162,9 @@ fn guard_transaction(expected: Bytes, next: &[u8]) -> Result<Action, CommandErro
 fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandError> {
     let op = Op::decode(encoded)?;
     let may = |request: &[Bytes]| check_rights(client, catalog().resolve(request));
-    if op == hold_clock() && client.node.look_at_store(|store| store.level() >= LEVEL_OF_PARTS) == Some(true) {
+    if op == hold_clock()
+        && client.node.look_at_store(|store| Feature::HeldClock.exists_at(store.level())) == Some(true)
+    {
         return may(&["flushall".into()]).map(|()| op);
     }
     let mut checked = Ok(());

@@ -19,6 +19,7 @@ use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::access::login::Login;
 use crate::node::client::Client;
+use crate::node::levels::Feature;
 use crate::node::{Node, split_address};
 use crate::resp::Frame;
 use crate::spec::{Argument, CommandError, Handling};
@@ -89,7 +90,7 @@ fn transfer(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
         _ => return Err(CommandError::Syntax),
     };
     let node = Arc::clone(&client.node);
-    Action::outside_transactions(client, async move {
+    Action::wait(async move {
         let status = node.backend.status();
         if status.role != Role::Leader {
             return Err(refused(&node, MembershipError::NotLeader { leader: status.leader }));
@@ -141,7 +142,7 @@ async fn not_transferred(node: &Node, error: TransferError, committed: Index) ->
 
 fn upgrade(client: &mut Client, _request: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
-    Action::outside_transactions(client, async move {
+    Action::wait(async move {
         match timeout(DONE_WITHIN, node.backend.upgrade()).await {
             Ok(Ok(levels)) => Ok(Frame::Integer(i64::from(levels.replication))),
             Ok(Err(error @ LevelError::NotLeader { .. })) => Err(CommandError::other(format!("NOTLEADER {error}"))),
@@ -156,7 +157,7 @@ fn upgrade(client: &mut Client, _request: &[Bytes]) -> Result<Action, CommandErr
 fn change(client: &Client, request: &[Bytes], to: Membership) -> Result<Action, CommandError> {
     let id = node_id(&request[1])?;
     let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
-    Action::outside_transactions(client, async move {
+    Action::wait(async move {
         check_now(&node, &login, &request).await?;
         let pending = if to == Membership::Removed {
             format!(
@@ -177,7 +178,7 @@ fn change(client: &Client, request: &[Bytes], to: Membership) -> Result<Action, 
 /// An error unless it is certain that the client may still do this. A node that was cut off would
 /// pass the request on as soon as it can, under rights that may have been taken away meanwhile.
 async fn check_now(node: &Node, login: &Login, request: &[Bytes]) -> Result<(), CommandError> {
-    if !node.may_have_settings() {
+    if !node.has(Feature::Settings) {
         return Ok(());
     }
     if node.backend.barrier().await.is_err() {

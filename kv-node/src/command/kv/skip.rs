@@ -36,7 +36,7 @@ fn skip(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let is_dry_run = options.accept("DRYRUN");
     options.end()?;
     let (node, address) = (Arc::clone(&client.node), client.connection.endpoints.client.clone());
-    Action::outside_transactions(client, async move {
+    Action::wait(async move {
         let replica = node.backend.replica().ok_or(CommandError::other("ERR this node has no log"))?;
         let skip = if is_dry_run { replica.plan_skip(index).await } else { replica.skip_entry(index).await };
         let skip = skip.map_err(|error| CommandError::other(format!("ERR {error}")))?;

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use crate::auth::users::{DEFAULT_USER, Refused, Selector, User, Users, has_spaces, merge_selectors};
 use crate::backend::wall_clock_ms;
 use crate::command::table::{Command, help};
-use crate::command::{Action, catalog, earlier, integer, not_allowed};
+use crate::command::{Action, catalog, earlier, integer};
 use crate::node::Node;
 use crate::node::access::change::{self, Changed};
 use crate::node::client::Client;
-use crate::node::submit::LEVEL_OF_DATABASES;
+use crate::node::levels::Feature;
 use crate::resp::Frame;
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Spec, quote};
@@ -160,12 +160,12 @@ fn with_users(
     reply: impl FnOnce(&Node, &Users) -> Changed + Send + 'static,
 ) -> Result<Action, CommandError> {
     let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
-    if client.is_executing || node.backend.is_loading() {
+    if client.in_transaction_or_script || node.backend.is_loading() {
         let users = node.renew_users();
         login.check(&node, &users, &request)?;
         return reply(&node, &users).map(Action::Reply);
     }
-    Action::later(async move {
+    Action::wait(async move {
         let users = node.learn_users().await;
         login.check(&node, &users, &request)?;
         reply(&node, &users)
@@ -217,15 +217,12 @@ fn change(
     new_rule: Option<String>,
     change: impl Fn(&mut Users) -> Changed + Send + Sync + 'static,
 ) -> Result<Action, CommandError> {
-    if client.is_executing {
-        return Ok(Action::Reply(not_allowed()));
-    }
     let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
-    Action::later(async move {
+    Action::wait(async move {
         if let Some(rule) = new_rule {
-            match node.level_for(LEVEL_OF_DATABASES).await {
-                Ok(LEVEL_OF_DATABASES..) => {}
-                Ok(_) => {
+            match node.has_for_certain(Feature::NewerCommands).await {
+                Ok(true) => {}
+                Ok(false) => {
                     return Err(CommandError::other(format!(
                         "ERR the rule '{rule}' is not available until the rolling upgrade is complete; nothing was changed"
                     )));

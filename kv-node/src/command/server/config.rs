@@ -17,9 +17,9 @@ use crate::node::access::protection::{self, yes_or_no};
 use crate::node::client::Client;
 use crate::node::connections::PROBE_AFTER;
 use crate::node::errors::reply_to_write;
+use crate::node::levels::Feature;
 use crate::node::notifications::Classes;
 use crate::node::settings::{SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
-use crate::node::submit::LEVEL_OF_DATABASES;
 use crate::node::{Node, split_address};
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
@@ -173,11 +173,11 @@ fn fixed(node: &Node) -> [(&'static str, String); 16] {
 fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
     let replicated = [MAX_MEMORY, POLICY, NOTIFICATIONS, SCRIPT_TIMEOUT, protection::SETTING];
-    if client.is_executing || !replicated.iter().any(|name| is_wanted(&patterns, name)) {
+    if client.in_transaction_or_script || !replicated.iter().any(|name| is_wanted(&patterns, name)) {
         return Ok(Action::Reply(settings(&client.node, &patterns)));
     }
     let node = Arc::clone(&client.node);
-    Action::later(async move {
+    Action::wait(async move {
         // A client may have changed it through another node. Without a leader, the last
         // known one is better than an error.
         let _ = timeout(NEWEST_WITHIN, node.backend.barrier()).await;
@@ -204,7 +204,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (mut live, mut ops) = (Vec::with_capacity(pairs.len()), Vec::new());
     let has_protected_mode = pairs.iter().any(|[name, _]| name.eq_ignore_ascii_case(protection::SETTING.as_bytes()));
     // The op cannot stand there, but naming the present policy is no error.
-    let allows_no_policy = client.is_executing || has_protected_mode;
+    let allows_no_policy = client.in_transaction_or_script || has_protected_mode;
     for (position, [name, value]) in pairs.iter().enumerate() {
         if pairs[..position].iter().any(|[other, _]| other.eq_ignore_ascii_case(name)) {
             return Err(refused(name, "duplicate parameter"));
@@ -247,8 +247,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     match ops.len() {
         0 => Ok(Action::Reply(finish(&node, Outcome::Done))),
         1 => Action::write(&Op::decode(&ops[0])?, move |outcome| finish(&node, outcome)),
-        _ if client.is_executing => Err(CommandError::other("ERR Command not allowed inside a transaction")),
-        _ => Action::later(async move {
+        _ => Action::wait(async move {
             let outcomes = node.submit(ops.into_iter().map(Bytes::from).collect(), users).await;
             let failure = outcomes.into_iter().find(|outcome| *outcome != Ok(Outcome::Done));
             Ok(match failure.unwrap_or(Ok(Outcome::Done)) {
@@ -270,8 +269,8 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError
         let names: Vec<_> = EvictionPolicy::ALL.iter().map(|policy| policy.name()).collect();
         let invalid = || refused(name, &format!("argument(s) must be one of the following: {}", names.join(", ")));
         return match EvictionPolicy::of_name(value).ok_or_else(invalid)? {
-            EvictionPolicy::NoEviction if !node.has_level(LEVEL_OF_DATABASES) => Ok(Change::None),
-            policy => node.require_upgrade().map(|()| Change::Policy(policy)),
+            EvictionPolicy::NoEviction if !node.has(Feature::Eviction) => Ok(Change::None),
+            policy => node.require(Feature::Eviction).map(|()| Change::Policy(policy)),
         };
     }
     if name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()) {
@@ -288,7 +287,7 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError
             _ => return Err(refused(name, "argument must be 'yes' or 'no'")),
         };
         // A store that has no settings yet cannot have another one than this node knows.
-        let is_so = !node.may_have_settings() && node.protected_mode() == Some(is_on);
+        let is_so = !node.has(Feature::Settings) && node.protected_mode() == Some(is_on);
         return Ok(if is_so { Change::None } else { Change::ProtectedMode(is_on) });
     }
     if let Some(live) = LIVE.iter().find(|live| live.name.as_bytes().eq_ignore_ascii_case(name)) {

@@ -11,8 +11,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use kv_repl::{NodeId, ReplicaStatus, Role, Stats};
-use kv_store::Index;
-use kv_store::Space;
+use kv_store::{Index, Space};
 
 use super::saving::last_save_s;
 use crate::command::table::Command;
@@ -86,7 +85,7 @@ const LONG: [&str; 2] = ["Commandstats", "Latencystats"];
 fn info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (node, is_sentinel) = (Arc::clone(&client.node), client.connection.is_sentinel());
     let asked: Vec<Vec<u8>> = request[1..].iter().map(|section| section.to_ascii_lowercase()).collect();
-    Action::later(async move {
+    Action::report(move || {
         let (status, stats) = (node.backend.status(), node.backend.stats());
         Ok(Frame::verbatim(report(&Facts { node: &node, is_sentinel, status, stats }, &asked)))
     })

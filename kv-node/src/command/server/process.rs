@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tracing::info;
 
+use crate::command::action::SessionAction;
 use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::command::{Action, not_allowed};
@@ -61,7 +62,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 fn monitor(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
-    if client.is_executing {
+    if client.in_transaction_or_script {
         return Err(CommandError::other("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
     client.monitor.get_or_insert_with(|| Monitor::begin(&client.node, &client.connection));
@@ -69,7 +70,7 @@ fn monitor(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 }
 
 fn shut_down(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    if client.is_executing {
+    if client.in_transaction_or_script {
         return Ok(Action::Reply(not_allowed()));
     }
     let (mut options, mut flags) = (Arguments::new(&request[1..]), [false; 5]);
@@ -87,5 +88,5 @@ fn shut_down(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
     info!(client = client.connection.endpoints.client, "a client has sent SHUTDOWN");
     shutdown.cancel();
     // Clients take a connection that closes without a reply for success.
-    Ok(Action::Close(Frame::Several(Vec::new())))
+    Ok(Action::Session(SessionAction::Close(Frame::Several(Vec::new()))))
 }

@@ -110,11 +110,11 @@ fn wait(
     until: Option<Instant>,
     reply: fn(Copies) -> Frame,
 ) -> Result<Action, CommandError> {
-    if client.is_executing {
+    if client.in_transaction_or_script {
         return Ok(Action::Reply(reply(Copies::of_applied(&client.node.backend.status()))));
     }
     let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
-    Action::later(async move {
+    Action::wait(async move {
         let mut unblocked = connection.block();
         let last = node.backend.status().applied;
         let mut copies = Copies { is_here: false, followers_count: 0 };
@@ -143,7 +143,7 @@ fn wait(
 fn wait_for_redis(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (wanted, until) = (at_least_zero(integer(&request[1])?), timeout(&request[2])?);
     let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
-    Action::outside_transactions(client, async move {
+    Action::wait(async move {
         let last = match node.backend.barrier().await {
             Ok(last) => last,
             Err(error) => return Ok(errors::read_error(&node, error)),
@@ -184,7 +184,7 @@ fn role(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
         let masters = Frame::Array(vec![Frame::text(&node.options.sentinel_name)]);
         return Ok(Action::Reply(Frame::Array(vec![Frame::text("sentinel"), masters])));
     }
-    Action::later(async move { Ok(describe(&node)) })
+    Action::report(move || Ok(describe(&node)))
 }
 
 fn describe(node: &Node) -> Frame {

@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         differs: "Does not block other clients.",
         run: |client, _| {
             let node = Arc::clone(&client.node);
-            Action::outside_transactions(client, async move { save(node).await.map(|()| Frame::OK) })
+            Action::wait(async move { save(node).await.map(|()| Frame::OK) })
         },
         ..SAVING
     },

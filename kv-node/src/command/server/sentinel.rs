@@ -160,7 +160,7 @@ fn describe(client: &Client, request: &[Bytes], reply: fn(&Seen) -> Frame) -> Re
     check_name(client, request)?;
     let (node, is_on_sentinel_port) = (Arc::clone(&client.node), client.connection.is_sentinel());
     node.begin_probing();
-    Action::outside_transactions(client, async move {
+    Action::wait(async move {
         // A node that is cut off would send clients to a leader that has been replaced.
         let is_current =
             !node.availability.is_down() && matches!(timeout(LEADER_TIME_MAX, node.backend.barrier()).await, Ok(Ok(_)));
@@ -175,9 +175,7 @@ fn describe(client: &Client, request: &[Bytes], reply: fn(&Seen) -> Frame) -> Re
 fn fail_over(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     check_name(client, request)?;
     let node = Arc::clone(&client.node);
-    Action::outside_transactions(client, async move {
-        node.fail_over().await.map(|()| Frame::OK).map_err(CommandError::other)
-    })
+    Action::wait(async move { node.fail_over().await.map(|()| Frame::OK).map_err(CommandError::other) })
 }
 
 impl Seen {

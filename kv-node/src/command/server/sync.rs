@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use crate::command::action::SessionAction;
 use crate::command::table::Command;
 use crate::command::{Action, integer, not_allowed};
 use crate::node::client::Client;
@@ -47,7 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 fn sync(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    if client.is_executing {
+    if client.in_transaction_or_script {
         return Ok(Action::Reply(not_allowed()));
     }
     if let [_, _, offset, options @ ..] = request {
@@ -57,7 +58,7 @@ fn sync(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         }
     }
     client.handshake.request = Some(request.to_vec());
-    Ok(Action::Close(Frame::Several(Vec::new())))
+    Ok(Action::Session(SessionAction::Close(Frame::Several(Vec::new()))))
 }
 
 fn configure(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -75,7 +76,9 @@ fn configure(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
             b"version" => handshake.dialect = Dialect::Valkey,
             b"ip-address" | b"rdb-no-compress" | b"rdb-no-checksum" => {}
             // They never get a reply, but each request of a transaction must have one.
-            b"ack" | b"getack" if !client.is_executing => return Ok(Action::Reply(Frame::Several(Vec::new()))),
+            b"ack" | b"getack" if !client.in_transaction_or_script => {
+                return Ok(Action::Reply(Frame::Several(Vec::new())));
+            }
             _ => return Err(CommandError::other(format!("ERR Unrecognized REPLCONF option: {}", quote(option, 128)))),
         }
     }

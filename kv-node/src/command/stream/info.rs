@@ -98,25 +98,14 @@ const XINFO: &[Command] = &[
 ];
 
 /// Reads a stream, and about `count` of its records. `run` also gets the replicated clock.
-fn read(
-    client: &Client,
-    key: &Bytes,
-    count: usize,
-    run: impl FnOnce(StreamRef<'_>, u64) -> Frame + Send + 'static,
-) -> Read {
-    let (cost, key) = (cost_of_up_to(client, key, count as u64), key.clone());
+fn read(key: &Bytes, count: usize, run: impl FnOnce(StreamRef<'_>, u64) -> Frame + Send + 'static) -> Read {
+    let (cost, key) = (cost_of_up_to(key, count as u64), key.clone());
     Read::typed(cost, move |view| Ok(run(StreamRef::of(view.get(&key))?, view.state().clock_ms()))).of_elements()
 }
 
 /// The same for `XINFO`, which needs the key to be present.
-fn read_present(
-    client: &Client,
-    key: &Bytes,
-    count: usize,
-    run: impl FnOnce(StreamRef<'_>, u64) -> Frame + Send + 'static,
-) -> Read {
+fn read_present(key: &Bytes, count: usize, run: impl FnOnce(StreamRef<'_>, u64) -> Frame + Send + 'static) -> Read {
     read(
-        client,
         key,
         count,
         |stream, now_ms| if stream.exists() { run(stream, now_ms) } else { Frame::error("ERR no such key") },
@@ -131,10 +120,10 @@ fn known(count: Option<u64>) -> Frame {
     count.map_or(Frame::Null, Frame::count)
 }
 
-fn pending(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn pending(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (missing, group) = (no_key_or_group(&request[1], &request[2]), request[2].clone());
     if request.len() == 3 {
-        return Ok(Action::Read(read(client, &request[1], usize::MAX, move |stream, _| {
+        return Ok(Action::Read(read(&request[1], usize::MAX, move |stream, _| {
             stream.group(&group).map_or_else(|| Frame::error(missing), |_| summary(stream, &group))
         })));
     }
@@ -146,7 +135,7 @@ fn pending(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
     };
     let count = usize::try_from(integer(count)?).unwrap_or(0);
     let (ids, consumer) = (start(first)?..=end(last)?, rest.first().cloned());
-    let read = read(client, &request[1], if idle_ms > 0 { usize::MAX } else { count }, move |stream, now_ms| {
+    let read = read(&request[1], if idle_ms > 0 { usize::MAX } else { count }, move |stream, now_ms| {
         let all: Box<dyn Iterator<Item = Pending<'_>>> = match (stream.group(&group), &consumer) {
             (None, _) => return Frame::error(missing),
             (_, None) => Box::new(stream.pending(&group, ids)),
@@ -176,8 +165,8 @@ fn summary(stream: StreamRef<'_>, group: &[u8]) -> Frame {
     Frame::Array(vec![Frame::count(count), first, last, if count > 0 { owners } else { Frame::NullArray }])
 }
 
-fn groups(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    Ok(Action::Read(read_present(client, &request[2], usize::MAX, |stream, _| {
+fn groups(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    Ok(Action::Read(read_present(&request[2], usize::MAX, |stream, _| {
         array(stream.groups(), |group| {
             Frame::map([
                 ("name", bulk(group.name)),
@@ -191,9 +180,9 @@ fn groups(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     })))
 }
 
-fn consumers(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn consumers(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (missing, group) = (no_group(&request[2], &request[3]), request[3].clone());
-    let read = read_present(client, &request[2], usize::MAX, move |stream, now_ms| {
+    let read = read_present(&request[2], usize::MAX, move |stream, now_ms| {
         let since = |ms: u64| Frame::count(now_ms.saturating_sub(ms));
         let describe = |consumer: Consumer<'_>| {
             Frame::map([
@@ -208,7 +197,7 @@ fn consumers(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
     Ok(Action::Read(read.timed()))
 }
 
-fn describe(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn describe(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     const DEFAULT_COUNT: usize = 10;
     let mut options = Arguments::new(&request[3..]);
     let mut count = options.accept("FULL").then_some(DEFAULT_COUNT);
@@ -221,7 +210,7 @@ fn describe(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
     if !options.rest().is_empty() {
         return Err(misused_subcommand(request));
     }
-    Ok(Action::Read(read_present(client, &request[2], count.map_or(1, |_| usize::MAX), move |stream, _| {
+    Ok(Action::Read(read_present(&request[2], count.map_or(1, |_| usize::MAX), move |stream, _| {
         let mut fields = vec![
             ("length", Frame::count(stream.len())),
             ("radix-tree-keys", Frame::Integer(0)),

@@ -84,8 +84,8 @@ fn range(client: &Client, request: &[Bytes], is_reversed: bool) -> Result<Action
         count = usize::try_from(options.integer()?).unwrap_or(0);
     }
     options.end()?;
-    let needs_frames = client.is_executing;
-    read(&request[1], cost_of_up_to(client, &request[1], count as u64), move |pair| {
+    let needs_frames = client.in_transaction_or_script;
+    read(&request[1], cost_of_up_to(&request[1], count as u64), move |pair| {
         let stream = StreamRef::of(pair)?;
         let entries: Vec<_> = match (count, is_reversed) {
             (0, _) if stream.exists() => return Ok(Frame::NullArray),
@@ -130,7 +130,7 @@ impl<'a> Options<'a> {
                     let until = deadline(
                         timeout_ms.ok_or(CommandError::other("ERR timeout is not an integer or out of range"))?,
                     )?;
-                    options.block = Some(until).filter(|_| !client.is_executing);
+                    options.block = Some(until).filter(|_| !client.in_transaction_or_script);
                 }
                 (b"COUNT", _) => {
                     options.count =
@@ -264,12 +264,12 @@ fn read_streams(client: &mut Client, request: &[Bytes]) -> Result<Action, Comman
     let reading = Reading { streams, count: options.count, bytes_max: client.node.options.request_bytes_max };
     let Some(until) = options.block else {
         let most = usize::try_from(options.count).unwrap_or(usize::MAX).saturating_mul(options.keys.len());
-        return read_many(cost_of(client, options.keys).min(most), move |view| {
+        return read_many(cost_of(options.keys).map(move |cost| cost.min(most)), move |view| {
             Ok(reading.entries(|key| StreamRef::of(view.get(key)))?.unwrap_or(Frame::NullArray))
         });
     };
     let waiting = reading.wait(Blocked::new(client, request, until), client.database);
-    Action::later(async move { Ok(waiting.await.unwrap_or_else(|refusal| refusal)) })
+    Action::wait(async move { Ok(waiting.await.unwrap_or_else(|refusal| refusal)) })
 }
 
 fn read_as_consumer(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -304,7 +304,7 @@ fn read_as_consumer(client: &mut Client, request: &[Bytes]) -> Result<Action, Co
         return Action::write(&op, move |outcome| delivered(outcome, &wanted, &after));
     };
     let (op, mut blocked) = (op.in_space(client.database).encode()?.into(), Blocked::new(client, request, until));
-    Action::later(async move {
+    Action::wait(async move {
         Ok(blocked
             .take(&wanted, &op)
             .await

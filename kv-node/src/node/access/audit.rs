@@ -82,7 +82,7 @@ pub(crate) fn reply_to_flush(client: &Client, command: &'static str) -> impl FnO
         user: client.login.user.clone(),
         connection: Arc::clone(&client.connection),
         database: client.database,
-        is_tentative: client.is_executing,
+        is_tentative: client.in_transaction_or_script,
         unanswered: Some((Arc::clone(&client.node), client.users.version)),
     };
     move |outcome| flush.reply(outcome)

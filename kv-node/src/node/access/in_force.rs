@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,12 +17,11 @@ use tracing::error;
 
 use crate::auth::users::{SETTING, Users};
 use crate::node::Node;
+use crate::node::levels::Feature;
 use crate::spec::Catalog;
 
 /// Time between two looks at the store.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// The feature level of the store since which it has settings, and so users.
-pub(crate) const SETTINGS_SINCE: u16 = 3;
 /// How long a refusal waits until it is certain that the node knows the newest users.
 const NEWEST_WITHIN: Duration = Duration::from_secs(1);
 
@@ -98,19 +97,11 @@ impl Node {
         }
     }
 
-    /// Whether all nodes know settings, and so users: some may have been defined.
-    pub(crate) fn may_have_settings(&self) -> bool {
-        if self.level.load(Relaxed) < SETTINGS_SINCE {
-            self.level.fetch_max(self.backend.level(), Relaxed);
-        }
-        self.level.load(Relaxed) >= SETTINGS_SINCE
-    }
-
     /// Reads the users that are in force now, anywhere, if that is known within a moment. A refusal
     /// waits for this: a node that lags may not know yet that the user may do it.
     pub(crate) async fn learn_users(&self) -> Arc<Users> {
         // In a new cluster, it may not even know that the feature level has risen.
-        if self.may_have_settings() || self.may_be_new() {
+        if self.has(Feature::Settings) || self.may_be_new() {
             // Without a leader, what this node knows has to do.
             let _ = timeout(NEWEST_WITHIN, self.backend.barrier()).await;
         }

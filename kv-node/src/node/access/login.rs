@@ -166,7 +166,7 @@ impl Client {
     pub(crate) fn in_name_of(login: Login, users: Arc<Users>, node: Arc<Node>) -> Client {
         let mut client = Client::new(0, node);
         client.is_locked = !login.is_valid(&client.node, &users);
-        (client.login, client.users, client.is_executing) = (login, users, true);
+        (client.login, client.users, client.in_transaction_or_script) = (login, users, true);
         client
     }
 }

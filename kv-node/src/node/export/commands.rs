@@ -38,28 +38,18 @@ impl Commands {
         std::mem::take(&mut self.bytes).freeze()
     }
 
-    /// Adds a command on this database. One on the system space is left out.
+    /// Adds a command on this database.
     pub(super) fn add(&mut self, space: Space, words: &[&[u8]]) {
         self.add_with(space, words, &[] as &[&[u8]]);
     }
 
     /// The same for a command that ends with a list.
     pub(super) fn add_with(&mut self, space: Space, words: &[&[u8]], list: &[impl AsRef<[u8]>]) {
-        if space == Space::SYSTEM {
-            return;
-        }
         if self.selected.replace(space) != Some(space) {
             self.encode(2, [&b"SELECT"[..], &text(space)]);
         }
         self.encode(words.len() + list.len(), words.iter().copied().chain(list.iter().map(AsRef::as_ref)));
         self.count += 1;
-    }
-
-    /// The same, unless the list is empty.
-    pub(super) fn add_if_any(&mut self, space: Space, words: &[&[u8]], list: &[impl AsRef<[u8]>]) {
-        if !list.is_empty() {
-            self.add_with(space, words, list);
-        }
     }
 
     /// Adds a command that belongs to no database.

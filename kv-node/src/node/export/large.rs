@@ -4,17 +4,13 @@ use std::ops::{Deref, DerefMut};
 
 use crate::util::blocking::block;
 
-/// Holds a fork of the state, which may be the last owner of millions of keys. Other tasks do not
+/// Holds a value that may be the last owner of millions of elements. Other tasks do not
 /// wait while it is dropped, whether its own task fails or is cancelled.
 pub(crate) struct Large<T>(Option<T>);
 
 impl<T> Large<T> {
     pub(crate) fn new(value: T) -> Large<T> {
         Large(Some(value))
-    }
-
-    pub(crate) fn into_inner(mut self) -> T {
-        self.0.take().expect("present until the end")
     }
 }
 

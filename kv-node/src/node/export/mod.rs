@@ -1,21 +1,17 @@
 //! Sends the data to Redis: as an RDB file, and then as the commands that keep it up to date.
 //!
 //! ```text
-//! fork of the state ---> pieces of an RDB file -------------> session of the replica
-//!        |                                                        ^
-//!        +-> mirror <--- tail <--- apply                          |
-//!              +-------> commands of Redis -----------------------+
+//! view of the state ---> pieces of an RDB file ------------------> session of the replica
+//! apply ---> mutations ---> tail ---> translator ---> commands ------^
 //! ```
 //!
 //! This file has the list of the attached replicas, and how far each is.
 
-mod collections;
 mod commands;
+mod edits;
 pub(crate) mod large;
-pub(crate) mod mirror;
 pub(crate) mod pieces;
-mod streams;
-mod translate;
+pub(crate) mod translator;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

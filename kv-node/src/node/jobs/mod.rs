@@ -5,17 +5,20 @@
 
 mod queue;
 mod route;
+pub(crate) mod trace;
 pub(crate) mod wire;
 
 use bytes::Bytes;
 use kv_store::{Index, Space};
 
-pub(crate) use self::queue::{Done, JobQueue, Order, Place, Rest, StartExecutor};
-pub(crate) use self::route::Unanswered;
+use self::trace::Trace;
 use crate::node::watched::Watched;
 use crate::resp::{Protocol, parse_integer};
 use crate::script::Call;
 use crate::spec::CommandError;
+
+pub(crate) use self::queue::{Done, JobQueue, Order, Place, Rest, StartExecutor};
+pub(crate) use self::route::Unanswered;
 
 /// Once the replies to a client's jobs take this much memory, they are sent before more jobs run.
 pub(crate) const REPLIES_BYTES_MAX: usize = 4 << 20;
@@ -61,6 +64,7 @@ pub(crate) struct Work {
     pub(crate) absent_until: Option<Index>,
     /// Whether the reply is an array with one item for each request.
     pub(crate) is_transaction: bool,
+    pub(crate) trace: Trace,
 }
 
 /// A part of a [`Work`].

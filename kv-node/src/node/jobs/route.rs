@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Done, Job, Place, REPLIES_BYTES_MAX, Rest, wire};
 use crate::backend::CallRefused;
-use crate::node::submit::{LEVEL_OF_DATABASES, TOO_NEW};
+use crate::node::levels::{Feature, TOO_NEW};
 use crate::node::{Node, calls, errors};
 use crate::resp::Frame;
 
@@ -84,8 +84,8 @@ impl Node {
     async fn attempt(&self, jobs: &Arc<[Job]>, replies: &[Frame]) -> Done {
         let left = &jobs[replies.len()..];
         if let Some(first) = left.iter().position(Job::uses_databases) {
-            let refusal = match self.level_for(LEVEL_OF_DATABASES).await {
-                Ok(level) => (level < LEVEL_OF_DATABASES).then(|| Frame::error(TOO_NEW)),
+            let refusal = match self.has_for_certain(Feature::Databases).await {
+                Ok(has_them) => (!has_them).then(|| Frame::error(TOO_NEW)),
                 Err(refusal) => Some(refusal),
             };
             match (refusal, first) {
@@ -213,7 +213,12 @@ impl Node {
                     return Frame::error("UNKNOWN the leader did not answer in time: the script may still run");
                 }
             };
-        if is_killed { Frame::OK } else { Frame::error("NOTBUSY No scripts in execution right now.") }
+        reply_to_kill(is_killed)
+    }
+
+    /// The same without asking the leader, for a transaction.
+    pub(crate) fn kill_local_script(&self) -> Frame {
+        reply_to_kill(self.executor().switch.kill())
     }
 
     #[cfg(test)]
@@ -292,4 +297,8 @@ async fn quorum_lost(replica: &Replica<Store>) {
 
 fn not_understood(jobs: &[Job]) -> Done {
     Done { replies: vec![Frame::error(NOT_UNDERSTOOD); jobs.len()], rest: Rest::NotExecuted }
+}
+
+fn reply_to_kill(is_killed: bool) -> Frame {
+    if is_killed { Frame::OK } else { Frame::error("NOTBUSY No scripts in execution right now.") }
 }

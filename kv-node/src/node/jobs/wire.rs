@@ -14,6 +14,7 @@
 //!          | kind:u8 (2)  space:u32     the database of the next requests
 //!          | kind:u8 (3)  space:u32  watched      a watched key of another database than 0
 //!          | kind:u8 (4)  index:u64     until when the absent watched keys were unchanged
+//!          | kind:u8 (5)  reads:u8      the reply is to have a trace, with the keys of reads or without
 //! watched := bytes  index:u64  op:u32
 //! replies := many(bytes), each as the client gets it
 //! many(x) := count:u32  count x x
@@ -21,13 +22,14 @@
 //! ```
 //!
 //! Numbers are little-endian. A cluster in which a node knows no version 2 has no other users.
-//! Kinds from 2 on need store level 4.
+//! Kinds 2 to 4 need store level 4, and kind 5 needs level 5.
 //! Version 4 needs replication level 5. Without jobs, it cancels the work with that receipt id.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use kv_repl::{CALL_BYTES_MAX, ReceiptId};
 use kv_store::{Index, Space, Version};
 
+use super::trace::Trace;
 use super::{Done, Job, Rest};
 use crate::auth::users::DEFAULT_USER;
 use crate::node::jobs::{Item, Work};
@@ -42,6 +44,7 @@ const REPLY: u8 = 1;
 const DATABASE: u8 = 2;
 const WATCHED: u8 = 3;
 const ABSENT_UNTIL: u8 = 4;
+const TRACE: u8 = 5;
 
 /// Takes the place of a reply that does not fit into an answer or a receipt.
 const TOO_LARGE: &[u8] = b"-UNKNOWN the command has run, but its reply is too large to be forwarded by the leader\r\n";
@@ -100,7 +103,10 @@ fn put_work(out: &mut BytesMut, work: &Work) {
     let (in_zero, elsewhere): (Vec<_>, Vec<_>) = work.watched.iter().partition(|one| one.space == Space::ZERO);
     out.put_u8(work.is_transaction.into());
     put_many(out, &in_zero, |out, watched| put_watched(out, watched));
-    out.put_u32_le((elsewhere.len() + work.absent_until.iter().len() + work.items.len()) as u32);
+    let is_traced = work.trace != Trace::None;
+    out.put_u32_le(
+        (usize::from(is_traced) + elsewhere.len() + work.absent_until.iter().len() + work.items.len()) as u32,
+    );
     for watched in elsewhere {
         out.put_u8(WATCHED);
         out.put_u32_le(watched.space.get());
@@ -109,6 +115,9 @@ fn put_work(out: &mut BytesMut, work: &Work) {
     if let Some(index) = work.absent_until {
         out.put_u8(ABSENT_UNTIL);
         out.put_u64_le(index.get());
+    }
+    if is_traced {
+        out.put_slice(&[TRACE, (work.trace == Trace::ReadsAndWrites).into()]);
     }
     for item in &work.items {
         match item {
@@ -137,6 +146,7 @@ fn take_work(from: &mut Bytes) -> Result<Work, TryGetError> {
             REPLY => work.items.push(Item::Reply(take_bytes(from)?)),
             DATABASE => work.items.push(Item::Database(Space::new(from.try_get_u32_le()?))),
             WATCHED => work.watched.push(take_watched(Space::new(from.try_get_u32_le()?), from)?),
+            TRACE => work.trace = if from.try_get_u8()? == 0 { Trace::Writes } else { Trace::ReadsAndWrites },
             ABSENT_UNTIL => work.absent_until = Some(Index::new(from.try_get_u64_le()?)),
             _ => work.items.push(Item::Request(take_many(from, take_bytes)?)),
         }
@@ -225,6 +235,7 @@ mod tests {
         let words = |words: &[&'static str]| words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect();
         let version = Version { index: Index::new(7), op: 3 };
         let work = Work {
+            trace: Trace::ReadsAndWrites,
             items: vec![
                 Item::Database(Space::new(3)),
                 Item::Request(words(&["GET", ""])),

@@ -12,12 +12,12 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use kv_repl::{Tail, TailError};
-use kv_store::{Index, Store};
+use kv_store::Index;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
@@ -30,8 +30,8 @@ use super::Requests;
 use crate::command;
 use crate::node::client::Client;
 use crate::node::export::large::Large;
-use crate::node::export::mirror::{Mirror, MirrorError};
 use crate::node::export::pieces::Pieces;
+use crate::node::export::translator::{TranslationError, Translator};
 use crate::node::export::{Attached, BACKLOG_BYTES_MAX, Handshake, REPLICAS_COUNT_MAX};
 use crate::node::{Node, errors, split_address};
 use crate::rdb::write::Snapshot;
@@ -48,8 +48,6 @@ const WRITE_BYTES_MAX: usize = 1 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A replica that is behind is asked for its offset this often. By itself, it tells it each second.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
-/// The mirror gets a new fork when its fork is so old.
-const FORK_AGE_MAX: Duration = Duration::from_secs(1);
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 const ASK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
@@ -68,7 +66,7 @@ enum Lost {
     #[error(transparent)]
     Tail(#[from] TailError),
     #[error(transparent)]
-    Mirror(#[from] MirrorError),
+    Translation(#[from] TranslationError),
     #[error(transparent)]
     Task(#[from] JoinError),
 }
@@ -148,15 +146,14 @@ impl<'a> Link<'a> {
             Frame::error(format!("ERR this node already has {REPLICAS_COUNT_MAX} Redis replicas: use another node"))
         })?;
         let acknowledges = request[0].eq_ignore_ascii_case(b"psync");
-        let (tail, loaded, current) = (store.tail(BACKLOG_BYTES_MAX), Notify::new(), Notify::new());
+        let (tail, loaded, current) = (store.tail_of_mutations(BACKLOG_BYTES_MAX), Notify::new(), Notify::new());
         Ok(Link { node, handshake, acknowledges, tail, attached, loaded, current })
     }
 
     async fn send(&self, output: &mut (impl AsyncWrite + Unpin)) -> Result<(), Lost> {
         let Handshake { dialect, is_functions_only, is_rdb_only, knows_end_mark, .. } = self.handshake;
-        let (_, state, index) = self.tail.take_with_state()?;
-        let state = Large::new(state);
-        let snapshot = Snapshot { view: state.view(), dialect, has_keys: !is_functions_only };
+        let (view, index) = self.tail.take_with_state().map(|(_, state, index)| (state.view(), index))?;
+        let snapshot = Snapshot { view, dialect, has_keys: !is_functions_only };
         self.attached.expect(0, index);
         if self.acknowledges {
             self.write(output, format!("+FULLRESYNC {} 0\r\n", random_id()).as_bytes()).await?;
@@ -169,7 +166,7 @@ impl<'a> Link<'a> {
         if knows_end_mark {
             self.loaded.notified().await;
         }
-        self.send_changes(output, state, index).await
+        self.send_changes(output, index).await
     }
 
     async fn send_file(&self, output: &mut (impl AsyncWrite + Unpin), snapshot: Snapshot) -> Result<(), Lost> {
@@ -190,26 +187,19 @@ impl<'a> Link<'a> {
         Ok(())
     }
 
-    async fn send_changes(
-        &self,
-        output: &mut (impl AsyncWrite + Unpin),
-        state: Large<Store>,
-        index: Index,
-    ) -> Result<(), Lost> {
-        let dialect = self.handshake.dialect;
-        let mut mirror =
-            spawn_blocking(move || Mirror::new(state.into_inner(), index, dialect).map(Large::new)).await??;
-        let (mut offset, mut forked, mut ask) = (0, Instant::now(), interval(ASK_INTERVAL));
+    async fn send_changes(&self, output: &mut (impl AsyncWrite + Unpin), index: Index) -> Result<(), Lost> {
+        let mut translator = Large::new(Translator::new(index, self.handshake.dialect));
+        let (mut offset, mut ask) = (0, interval(ASK_INTERVAL));
         ask.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let bytes = tokio::select! {
-                () = self.tail.ready(), if mirror.is_idle() => {
-                    self.feed(&mut mirror, &mut forked)?;
+                () = self.tail.ready(), if translator.is_idle() => {
+                    translator.feed(self.tail.take()?);
                     continue;
                 }
-                () = std::future::ready(()), if !mirror.is_idle() => {
+                () = std::future::ready(()), if !translator.is_idle() => {
                     let part;
-                    (part, mirror) = spawn_blocking(move || (mirror.next_part(), mirror)).await?;
+                    (part, translator) = spawn_blocking(move || (translator.next_part(), translator)).await?;
                     let (commands, index) = part?;
                     self.attached.expect(offset + commands.len() as u64, index);
                     commands
@@ -220,17 +210,6 @@ impl<'a> Link<'a> {
             offset += bytes.len() as u64;
             self.write(output, &bytes).await?;
         }
-    }
-
-    fn feed(&self, mirror: &mut Mirror, forked: &mut Instant) -> Result<(), TailError> {
-        if forked.elapsed() < FORK_AGE_MAX {
-            mirror.feed(self.tail.take()?, None);
-        } else {
-            let (entries, state, _) = self.tail.take_with_state()?;
-            mirror.feed(entries, Some(state));
-            *forked = Instant::now();
-        }
-        Ok(())
     }
 
     async fn write(&self, output: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), Lost> {

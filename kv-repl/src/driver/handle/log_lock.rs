@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use kv_store::Index;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -111,6 +112,13 @@ impl<S: StateMachine> LogLock<S> {
         self.grant.stamp_ms
     }
 
+    /// The index of the last entry once these commands are appended. That is the entry of the last
+    /// command, because a receipt precedes its command.
+    pub fn index_after(&self, commands: &[DerivedCommand]) -> Index {
+        let receipts_count = commands.iter().filter(|command| command.receipt.is_some()).count();
+        Index::new(self.grant.last.index.get() + (commands.len() + receipts_count) as u64)
+    }
+
     /// When the lock was granted. Leave later requests for the next lock: their TTLs would count
     /// from a time before they arrived.
     pub fn granted_at(&self) -> Instant {
@@ -142,7 +150,7 @@ impl<S: StateMachine> LogLock<S> {
 
 fn derived_of<O>(answer: Answer<O>) -> Derived<O> {
     match answer {
-        Answer::Outcome(outcome) => Derived::Executed(outcome),
+        Answer::Outcome(outcome, _) => Derived::Executed(outcome),
         Answer::Skipped => Derived::Dropped,
         Answer::Marked(_) | Answer::Lost => Derived::Unknown,
     }

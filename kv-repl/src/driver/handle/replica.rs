@@ -201,6 +201,22 @@ impl<S: StateMachine> Replica<S> {
         &self,
         commands: impl IntoIterator<Item = S::Command>,
     ) -> Vec<Result<S::Outcome, WriteError>> {
+        self.write_and_map(commands, |outcome, _| outcome).await
+    }
+
+    /// Like [`write_all`](Replica::write_all), and also returns the index of each command's entry.
+    pub async fn write_all_with_indexes(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+    ) -> Vec<Result<(S::Outcome, Index), WriteError>> {
+        self.write_and_map(commands, |outcome, index| (outcome, index)).await
+    }
+
+    async fn write_and_map<T>(
+        &self,
+        commands: impl IntoIterator<Item = S::Command>,
+        map: impl Fn(S::Outcome, Index) -> T,
+    ) -> Vec<Result<T, WriteError>> {
         let mut commands: Vec<(Kind, Bytes)> = commands.into_iter().map(|one| (kind::COMMAND, one.into())).collect();
         let (count, fits) = (commands.len(), |(_, command): &(Kind, Bytes)| command.len() <= COMMAND_BYTES_MAX);
         let too_large: Vec<usize> = (0..count).filter(|at| !fits(&commands[*at])).collect();
@@ -211,7 +227,7 @@ impl<S: StateMachine> Replica<S> {
         let mut next = || match &mut answers {
             Err(error) => Err(*error),
             Ok(answers) => match answers.next() {
-                Some(Answer::Outcome(outcome)) => Ok(outcome),
+                Some(Answer::Outcome(outcome, index)) => Ok(map(outcome, index)),
                 _ => Err(WriteError::Unknown),
             },
         };

@@ -15,7 +15,8 @@ pub(crate) const LARGE_OUTCOME_BYTES: u64 = 16 << 10;
 /// The answer to a command of this node.
 #[derive(Debug)]
 pub(crate) enum Answer<O> {
-    Outcome(O),
+    /// With the index of its entry.
+    Outcome(O, Index),
     Marked(Index),
     /// The command was not executed, and never will be.
     Skipped,
@@ -58,7 +59,7 @@ impl<S: StateMachine> Shared<S> {
             pending.left_out += sequence.saturating_sub(pending.next);
             pending.skip_to(sequence);
             if pending.next == sequence {
-                let bytes = if let Answer::Outcome(outcome) = &answer { S::outcome_bytes(outcome) } else { 0 };
+                let bytes = if let Answer::Outcome(outcome, _) = &answer { S::outcome_bytes(outcome) } else { 0 };
                 let is_kept = bytes < LARGE_OUTCOME_BYTES || pending.make_room(bytes, bytes_max);
                 pending.push(if is_kept { answer } else { Answer::Lost });
             }

@@ -101,7 +101,7 @@ impl<O> PendingWrite<O> {
     pub(crate) fn poll(&mut self) -> Option<WriteResult<O>> {
         match self.answers.try_recv() {
             Ok(mut answers) => Some(match answers.pop() {
-                Some(Answer::Outcome(outcome)) => WriteResult::Done(outcome),
+                Some(Answer::Outcome(outcome, _)) => WriteResult::Done(outcome),
                 _ => WriteResult::Unknown,
             }),
             Err(oneshot::error::TryRecvError::Empty) => None,

@@ -350,7 +350,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
         let bytes_max = self.outcome_bytes_max.saturating_add(self.state_bytes_peak);
         let answers = effects.drain(..).filter_map(|(index, effect)| match effect {
             Effect::Outcome { session, sequence, outcome } if Some(session) == self.session => {
-                Some((sequence, if is_wrong { Answer::Lost } else { Answer::Outcome(outcome) }))
+                Some((sequence, if is_wrong { Answer::Lost } else { Answer::Outcome(outcome, index) }))
             }
             Effect::Mark { waiting: Some((session, sequence)), .. } if Some(session) == self.session => {
                 Some((sequence, Answer::Marked(index)))

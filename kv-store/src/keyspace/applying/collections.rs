@@ -1,9 +1,11 @@
 //! How the ops of collections reach their key: a packed collection is written anew, and a large one
 //! changes in place.
 
+use super::report::{DEL, Notices, Report};
 use super::{Applying, Draft, Value, memory};
 use crate::base::kind::Kind;
 use crate::keyspace::editor::{Content, Editor};
+use crate::keyspace::journal::mutation::ExpirySource;
 use crate::keyspace::results::Results;
 use crate::outcome::Outcome;
 use crate::storage::elements::Elements;
@@ -48,57 +50,70 @@ impl Applying<'_> {
     }
 
     /// Changes the collection of `key`, which is empty if the key is absent. If it is empty
-    /// afterwards, the key is removed. Fails if the key has another type.
+    /// afterwards, the key is removed. Fails if the key has another type. The notices are sent only
+    /// if something has changed.
     pub(crate) fn edit<T>(
         &mut self,
         key: &[u8],
         kind: Kind,
+        notices: Notices,
         change: impl FnOnce(&mut Editor) -> T,
     ) -> Result<T, Outcome> {
-        let (present, secret) = (self.live(key), self.store.secret().clone());
+        let (present, secret, wants_edits) = (self.live(key), self.store.secret().clone(), self.wants_edits());
         let deadline_ms = present.and_then(|pair| pair.deadline_ms);
+        let editor_of = |content| Editor::new(content, secret).reporting(notices, wants_edits);
         if let Elements::Packed(bytes) = Elements::of(present, kind)? {
-            let mut editor = Editor::new(Content::Packed(bytes.to_vec()), secret);
+            let mut editor = editor_of(Content::Packed(bytes.to_vec()));
             let result = change(&mut editor);
-            if editor.is_changed {
-                self.write_collection(key, editor, deadline_ms);
+            if editor.is_changed && editor.elements().len() == 0 {
+                self.notify(key, editor.notices);
+                self.remove(key, DEL);
+            } else if editor.is_changed {
+                let report = Report::of_edits(editor.notices, editor.take_edits());
+                self.write(key, Draft { value: value_of(editor), deadline_ms }, report);
             }
             return Ok(result);
         }
         let (version, mut changed) = (self.version(), None);
         self.store.change_collection(key, |collection| {
-            let mut editor = Editor::new(Content::Large(collection), secret);
-            changed = Some((change(&mut editor), editor.is_changed, editor.elements().len()));
+            let mut editor = editor_of(Content::Large(collection));
+            let result = change(&mut editor);
+            changed = Some((result, editor.is_changed, editor.elements().len(), editor.notices, editor.take_edits()));
             let Content::Large(collection) = editor.content else { unreachable!("it never becomes packed again") };
             (collection, editor.is_changed.then_some(version))
         });
-        let (result, is_changed, len) = changed.expect("the store has called the closure");
+        let (result, is_changed, len, notices, edits) = changed.expect("the store has called the closure");
         self.changes += u32::from(is_changed);
         if len == 0 {
-            self.remove(key);
+            self.notify(key, notices);
+            self.remove(key, DEL);
+        } else if is_changed {
+            self.report(key, false, Report::of_edits(notices, edits));
         }
         Ok(result)
     }
 
     /// Makes a new collection the value of `key`, without a deadline. Returns its length.
-    pub(crate) fn replace(&mut self, key: &[u8], editor: Editor) -> Result<Outcome, Outcome> {
+    pub(crate) fn replace(&mut self, key: &[u8], notices: Notices, editor: Editor) -> Result<Outcome, Outcome> {
         let (len, size_bytes) = (editor.elements().len(), editor.elements().size_bytes());
         if len > 0 && !self.has_memory_for(key, size_bytes as usize, 0) {
             return Err(Outcome::OutOfMemory);
         }
-        self.write_collection(key, editor, None);
+        match len {
+            0 => drop(self.remove(key, DEL)),
+            _ => self.write(
+                key,
+                Draft { value: value_of(editor), deadline_ms: None },
+                Report::whole(notices, ExpirySource::Fixed),
+            ),
+        }
         Ok(Outcome::Length(len))
     }
+}
 
-    fn write_collection(&mut self, key: &[u8], editor: Editor, deadline_ms: Option<u64>) {
-        if editor.elements().len() == 0 {
-            self.remove(key);
-            return;
-        }
-        let value = match editor.content {
-            Content::Packed(bytes) => Value::Packed(bytes),
-            Content::Large(collection) => Value::Shared(Body::Collection(collection)),
-        };
-        self.write(key, Draft { value, deadline_ms });
+fn value_of(editor: Editor) -> Value<'static> {
+    match editor.content {
+        Content::Packed(bytes) => Value::Packed(bytes),
+        Content::Large(collection) => Value::Shared(Body::Collection(collection)),
     }
 }

@@ -5,12 +5,14 @@
 
 pub(crate) mod collections;
 pub(crate) mod memory;
+pub(crate) mod report;
 
 use std::borrow::Cow;
 
 use kv_wal::Index;
 
 use self::memory::Limits;
+use self::report::{DEL, Notices, Report};
 use crate::base::kind::{Kind, WrongType};
 use crate::base::space::Space;
 use crate::base::version::Version;
@@ -47,6 +49,8 @@ pub(crate) struct Applying<'a> {
     /// How many bytes of large values it may have copied.
     pub(crate) copied_bytes: usize,
     pub(crate) limits: Limits,
+    /// Whether writes send no notices and record no mutations, because their op reports them as one.
+    pub(crate) is_muted: bool,
 }
 
 /// A new value for a key, before it has a version.
@@ -102,6 +106,7 @@ impl<'a> Applying<'a> {
             shared_bytes: 0,
             lent_bytes: 0,
             copied_bytes: 0,
+            is_muted: false,
         }
     }
 
@@ -140,21 +145,27 @@ impl<'a> Applying<'a> {
     /// Writes `key` and returns `outcome`, unless the memory limit refuses the write. Ops that
     /// build a large value must check the limit before they build it: a refused op should cost no
     /// more than its own bytes.
-    pub(crate) fn write_if_allowed(&mut self, key: &[u8], draft: Draft<'_>, outcome: Outcome) -> Outcome {
+    pub(crate) fn write_if_allowed(
+        &mut self,
+        key: &[u8],
+        draft: Draft<'_>,
+        report: Report,
+        outcome: Outcome,
+    ) -> Outcome {
         if !self.has_passed(draft.deadline_ms) && !self.has_memory_for(key, draft.value_bytes(), 0) {
             return Outcome::OutOfMemory;
         }
-        self.write(key, draft);
+        self.write(key, draft, report);
         outcome
     }
 
-    /// Writes `key`, which the memory limit must allow. If the deadline has passed, the key is
+    /// Writes `key`, which the memory limit must allow. If the expiry time has passed, the key is
     /// absent afterwards.
-    pub(crate) fn write(&mut self, key: &[u8], draft: Draft<'_>) {
+    pub(crate) fn write(&mut self, key: &[u8], draft: Draft<'_>, report: Report) {
         let (version, length) = (self.next_version(), draft.value_bytes());
         if self.has_passed(draft.deadline_ms) {
-            self.store.remove(key);
-            return;
+            let was_live = self.store.remove(key).is_some_and(|(_, was_live)| was_live);
+            return self.report_removal(key, if was_live { DEL } else { &[] });
         }
         let pair = PairRef::new(b"", version, self.index, draft.deadline_ms);
         match draft.value {
@@ -162,17 +173,18 @@ impl<'a> Applying<'a> {
             Value::Shared(Body::Chunks(_)) => self.count_written(length, 0),
             Value::Packed(_) | Value::Shared(Body::Collection(_)) => {}
         }
-        match draft.value {
+        let is_new = match draft.value {
             Value::Packed(bytes) => self.store.overwrite(key, pair.with_packed(&bytes)),
             Value::Shared(body) => self.store.overwrite(key, pair.with_body(&body)),
             Value::Bytes(bytes) if length >= CHUNKED_BYTES_MIN && self.store.writes_chunks() => {
                 let chunks = Chunks::new(bytes.into_owned(), Some(self.store.secret()));
-                self.store.overwrite(key, pair.with_chunks(&chunks));
+                self.store.overwrite(key, pair.with_chunks(&chunks))
             }
             Value::Bytes(bytes) => {
                 self.store.overwrite(key, PairRef::new(&bytes, version, self.index, pair.deadline_ms))
             }
-        }
+        };
+        self.report(key, is_new, report);
     }
 
     /// The version of the next change.
@@ -219,11 +231,20 @@ impl<'a> Applying<'a> {
         deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.store.state.clock_ms)
     }
 
-    /// Removes `key`. Returns its pair unless it had expired.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Pair> {
+    /// Removes `key`, with these notices. Returns its pair unless it had expired.
+    pub(crate) fn remove(&mut self, key: &[u8], notices: Notices) -> Option<Pair> {
         let (removed, _) = self.store.remove(key).filter(|(_, was_live)| *was_live)?;
         self.changes += 1;
+        self.report_removal(key, notices);
         Some(removed)
+    }
+
+    /// Runs `work` without notices and mutations. The caller reports its result.
+    pub(crate) fn muted<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let was_muted = std::mem::replace(&mut self.is_muted, true);
+        let result = work(self);
+        self.is_muted = was_muted;
+        result
     }
 }
 

@@ -27,7 +27,7 @@ impl Applying<'_> {
                 break;
             }
             if self.live(key).is_some_and(|pair| pair.version == *version && policy.may_evict(&pair)) {
-                self.remove(key);
+                self.remove(key, &["evicted"]);
                 count += 1;
             }
         }
@@ -43,7 +43,9 @@ impl Applying<'_> {
         let (before_bytes, evicted_count) = (self.store.memory_bytes(), self.store.evicted_count);
         let savepoint = (may_be_refused && before_bytes > ceiling_bytes).then(|| self.store.savepoint());
         let outcome = run(self);
+        self.store.journal.set_automatic(true);
         let has_room = self.evict_down_to(ceiling_bytes.max(before_bytes));
+        self.store.journal.set_automatic(false);
         let Some(savepoint) = savepoint.filter(|_| !has_room) else { return outcome };
         self.store.restore(savepoint);
         (self.changes, self.store.evicted_count) = (0, evicted_count);
@@ -67,7 +69,7 @@ impl Applying<'_> {
             }
             for (space, key, version) in drawn {
                 if self.store.memory_bytes() > target_bytes {
-                    self.run_whole(&Op::Evict { keys: vec![(&key, version)] }.in_space(space));
+                    self.run(&Op::Evict { keys: vec![(&key, version)] }.in_space(space));
                 }
             }
         }

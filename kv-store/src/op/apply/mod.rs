@@ -5,7 +5,7 @@
 //! This folder has the dispatch, and the ops that contain others. The rest is in [`crate::types`].
 
 mod eviction;
-mod notices;
+mod rebuild;
 pub(crate) mod sequence;
 mod settings;
 pub(crate) mod transaction;
@@ -15,7 +15,8 @@ use kv_wal::Index;
 
 use crate::base::deadline::Deadline;
 use crate::keyspace::applying::Applying;
-use crate::keyspace::message::Message;
+use crate::keyspace::journal::message::Message;
+use crate::keyspace::journal::mutation::{ExpirySource, Mutation};
 use crate::keyspace::store::Store;
 use crate::op::Op;
 use crate::op::condition::Failure;
@@ -88,7 +89,7 @@ impl Store {
                 entry.making_room(may_be_refused, |entry| entry.transaction(held, &ops, failure))
             }
             op => {
-                let outcome = entry.making_room(!only_removes(&op), |entry| entry.run_whole(&op));
+                let outcome = entry.making_room(!only_removes(&op), |entry| entry.run(&op));
                 if let Some(weight) = weight {
                     *weight = entry.weight(&outcome);
                 }
@@ -96,7 +97,7 @@ impl Store {
             }
         };
         let changes = entry.changes;
-        if let Some(recorder) = &mut self.recorder {
+        if let Some(recorder) = &mut self.journal.recorder {
             recorder.finish_entry(&self.state);
         }
         self.changes_count += u64::from(changes);
@@ -106,11 +107,7 @@ impl Store {
 }
 
 impl Applying<'_> {
-    /// Runs an op of a kind that is allowed in a transaction, and that no other one wraps.
-    fn run_whole(&mut self, op: &Op<'_>) -> Outcome {
-        if self.store.notices_setting().is_some() { self.run_with_notices(op) } else { self.run(op) }
-    }
-
+    /// Runs an op of a kind that is allowed in a transaction.
     fn run(&mut self, op: &Op<'_>) -> Outcome {
         match op {
             Op::Put { key, value, condition, deadline, want_previous } => {
@@ -135,19 +132,19 @@ impl Applying<'_> {
             Op::Append { key, value } => self.append(key, value),
             Op::SetRange { key, offset, value } => self.set_range(key, *offset, value),
             Op::SetDeadline { key, deadline, condition, want_value } => {
-                self.set_deadline(key, *deadline, *condition, *want_value)
+                self.set_deadline(key, (*deadline, ExpirySource::Fixed), *condition, *want_value)
             }
             Op::ExpireIn { key, after_ms, condition, want_value } => {
                 let deadline_ms = self.store.now_ms().saturating_add_signed(*after_ms);
-                self.set_deadline(key, Some(deadline_ms), *condition, *want_value)
+                self.set_deadline(key, (Some(deadline_ms), ExpirySource::Relative), *condition, *want_value)
             }
-            Op::Copy { from, to, if_absent, remove_source } => {
-                self.copy(from, self.store.selected, to, *if_absent, *remove_source)
-            }
+            Op::Copy { from, to, if_absent, remove_source } => self.copy(from, (None, to), *if_absent, *remove_source),
             Op::CopyToSpace { from, space, to, if_absent, remove_source } => {
-                self.copy(from, *space, to, *if_absent, *remove_source)
+                self.copy(from, (Some(*space), to), *if_absent, *remove_source)
             }
             Op::Get { key } => self.get(key),
+            Op::GetElements { key } => self.get_elements(key),
+            Op::Rebuild { key, origin, if_absent, ops } => self.rebuild(key, *origin, *if_absent, ops),
             Op::GetRange { key, first, last } => self.get_range(key, *first, *last),
             Op::Scan { from, to, limit } => self.scan(from, *to, *limit),
             Op::Clock => Outcome::Integer(i64::try_from(self.store.clock_ms()).unwrap_or(i64::MAX)),
@@ -163,6 +160,7 @@ impl Applying<'_> {
     /// A message counts as a change: the entry that has it must not be left out.
     fn publish(&mut self, channel: &[u8], text: &[u8], is_sharded: bool) -> Outcome {
         let [channel, text] = [channel, text].map(Bytes::copy_from_slice);
+        self.store.journal.record(|| Mutation::Published { channel: channel.clone(), text: text.clone(), is_sharded });
         self.store.send(Message::Published { channel, text, is_sharded });
         self.changes += 1;
         Outcome::Done

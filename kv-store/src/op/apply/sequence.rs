@@ -15,7 +15,9 @@ use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::planted::{self, Mistake};
 use crate::base::space::Space;
 use crate::keyspace::applying::memory::Limits;
+use crate::keyspace::applying::report::Report;
 use crate::keyspace::applying::{Applying, Draft};
+use crate::keyspace::journal::mutation::ExpirySource;
 use crate::keyspace::store::Store;
 use crate::op::Op;
 use crate::outcome::Outcome;
@@ -95,7 +97,8 @@ impl Applying<'_> {
         let deadline_ms = Some(self.clock_ms().saturating_add(KEPT_MS));
         self.in_space(Space::SYSTEM, |entry| {
             for (piece, bytes) in (0..).zip(command.chunks(VALUE_BYTES_MAX)) {
-                entry.write(&key_of(number, piece), Draft::new(bytes, deadline_ms));
+                let (draft, report) = (Draft::new(bytes, deadline_ms), Report::whole(&[], ExpirySource::Fixed));
+                entry.muted(|entry| entry.write(&key_of(number, piece), draft, report));
             }
         });
         Outcome::NotDone
@@ -112,6 +115,6 @@ impl Applying<'_> {
 
     fn run_unlimited(&mut self, op: &Op<'_>) {
         (self.limits, self.ranged_pairs, self.scanned_pairs, self.scanned_bytes) = (Limits::default(), 0, 0, 0);
-        self.run_whole(op);
+        self.run(op);
     }
 }

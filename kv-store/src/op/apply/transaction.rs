@@ -75,7 +75,7 @@ impl Applying<'_> {
         let mut outcomes = Vec::with_capacity(ops.len());
         let mut bytes = OUTCOME_HEADER_BYTES_MAX;
         for (number, op) in (0..).zip(ops) {
-            let outcome = self.run_whole(op);
+            let outcome = self.run(op);
             bytes += outcome.encoded_bytes();
             let has_written_too_much =
                 self.value_bytes > TRANSACTION_VALUE_BYTES_MAX || self.copied_bytes > TRANSACTION_COPIED_BYTES_MAX;
@@ -103,7 +103,7 @@ impl Applying<'_> {
         for ops in ops.chunks(PREFETCHED_PAIRS) {
             self.store
                 .prefetch(ops.iter().filter_map(|op| if let Op::Put { key, .. } = op { Some(*key) } else { None }));
-            outcomes.extend(ops.iter().map(|op| self.run_whole(op)));
+            outcomes.extend(ops.iter().map(|op| self.run(op)));
         }
         outcomes
     }

@@ -11,17 +11,24 @@
 
 use crate::base::space::Space;
 use crate::keyspace::applying::Applying;
+use crate::keyspace::applying::report::{Notices, Report};
+use crate::keyspace::journal::mutation::{Edit, ExpirySource, owned};
 use crate::outcome::Outcome;
 
 impl Applying<'_> {
     pub(crate) fn copy(
         &mut self,
         from: &[u8],
-        space: Space,
-        to: &[u8],
+        (space, to): (Option<Space>, &[u8]),
         if_absent: bool,
         remove_source: bool,
     ) -> Outcome {
+        let [of_source, of_target]: [Notices; 2] = match (remove_source, space) {
+            (false, _) => [&[], &["copy_to"]],
+            (true, None) => [&["rename_from"], &["rename_to"]],
+            (true, Some(_)) => [&["move_from"], &["move_to"]],
+        };
+        let (here, space) = (self.space(), space.unwrap_or(self.space()));
         let Some(length) = self.live(from).map(|source| source.size_bytes() as usize) else { return Outcome::NoSource };
         if if_absent && self.store.get_in(space, to).is_some() {
             return Outcome::NotDone;
@@ -39,13 +46,20 @@ impl Applying<'_> {
         let (draft, is_shared) = (self.same_value(&source, source.deadline_ms), self.shared_value(&source).is_some());
         if remove_source {
             self.count_lent(from);
-            self.remove(from);
+            self.muted(|entry| entry.remove(from, &[]));
         } else if is_shared {
             // The next write to either key has to copy the value.
             self.copied_bytes += length;
             self.lent_bytes += length;
         }
-        self.in_space(space, |entry| entry.write(to, draft));
+        self.in_space(space, |entry| {
+            entry.muted(|entry| entry.write(to, draft, Report::whole(&[], ExpirySource::Kept)));
+            // As in Redis, the target is new even if it replaces a key.
+            let copied = || [Edit::Copied { space: here, key: owned(from), removes_source: remove_source }];
+            entry.report(to, true, entry.edited(&[], copied));
+        });
+        self.notify(from, of_source);
+        self.in_space(space, |entry| entry.notify(to, of_target));
         Outcome::Done
     }
 }

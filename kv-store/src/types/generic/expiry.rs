@@ -1,14 +1,16 @@
 //! Deadlines of present pairs.
 
 use crate::base::deadline::{DeadlineCondition, deadline_condition_holds};
+use crate::keyspace::applying::report::{DEL, Notices};
 use crate::keyspace::applying::{Applying, is_collection};
+use crate::keyspace::journal::mutation::{Edit, ExpirySource};
 use crate::outcome::Outcome;
 
 impl Applying<'_> {
     pub(crate) fn set_deadline(
         &mut self,
         key: &[u8],
-        deadline: Option<u64>,
+        (deadline, source): (Option<u64>, ExpirySource),
         condition: DeadlineCondition,
         want_value: bool,
     ) -> Outcome {
@@ -26,10 +28,14 @@ impl Applying<'_> {
         match present.filter(|_| done) {
             // A short op must not copy a large value only to drop it.
             Some(_) if self.has_passed(deadline) => {
-                self.remove(key);
+                self.remove(key, DEL);
                 outcome
             }
-            Some(pair) => self.write_if_allowed(key, self.same_value(&pair, deadline), outcome),
+            Some(pair) => {
+                let notices: Notices = if deadline.is_some() { &["expire"] } else { &["persist"] };
+                let report = self.edited(notices, || [Edit::Expiry(deadline, source)]);
+                self.write_if_allowed(key, self.same_value(&pair, deadline), report, outcome)
+            }
             None => outcome,
         }
     }

@@ -20,6 +20,14 @@ impl Applying<'_> {
         Outcome::Value(pair)
     }
 
+    /// A packed collection is copied, and counts like the result of a scan.
+    pub(crate) fn get_elements(&mut self, key: &[u8]) -> Outcome {
+        let Some(pair) = self.live(key).filter(|pair| pair.elements().is_some()) else { return self.get(key) };
+        let (copied_bytes, pair) = (pair.stored_bytes().len(), pair.to_pair_with_elements());
+        self.scanned_bytes += copied_bytes;
+        if self.scanned_bytes > OUTCOME_BYTES_MAX { Outcome::TooLarge } else { Outcome::Value(Some(pair)) }
+    }
+
     pub(crate) fn get_range(&self, key: &[u8], first: i64, last: i64) -> Outcome {
         Outcome::Value(self.live(key).map(|pair| pair.part(first, last).to_pair()))
     }

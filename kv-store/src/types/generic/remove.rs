@@ -2,17 +2,19 @@
 
 use crate::base::limits::DELETE_RANGE_MAX;
 use crate::keyspace::applying::Applying;
+use crate::keyspace::applying::report::DEL;
+use crate::keyspace::journal::mutation::Mutation;
 use crate::outcome::Outcome;
 
 impl Applying<'_> {
     pub(crate) fn delete(&mut self, keys: &[&[u8]]) -> Outcome {
-        let removed = keys.iter().filter(|key| self.remove(key).is_some()).count();
+        let removed = keys.iter().filter(|key| self.remove(key, DEL).is_some()).count();
         Outcome::Count(removed as u64)
     }
 
     pub(crate) fn take(&mut self, key: &[u8]) -> Outcome {
         let Ok(_) = self.string(key) else { return Outcome::WrongType };
-        let value = self.remove(key).map(|pair| pair.value);
+        let value = self.remove(key, DEL).map(|pair| pair.value);
         Outcome::Previous { done: value.is_some(), value }
     }
 
@@ -24,12 +26,13 @@ impl Applying<'_> {
         }
         self.ranged_pairs += stored;
         let keys: Vec<Vec<u8>> = self.store.stored_range(from, to).map(|(key, _)| key.to_vec()).collect();
-        let removed = keys.iter().filter(|key| self.remove(key).is_some()).count();
+        let removed = keys.iter().filter(|key| self.remove(key, DEL).is_some()).count();
         Outcome::Count(removed as u64)
     }
 
     pub(crate) fn clear(&mut self) -> Outcome {
         self.store.clear();
+        self.store.journal.record(|| Mutation::Cleared(self.store.state.selected));
         self.changes += 1;
         Outcome::Done
     }

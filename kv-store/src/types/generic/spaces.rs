@@ -2,6 +2,7 @@
 
 use crate::base::space::Space;
 use crate::keyspace::applying::Applying;
+use crate::keyspace::journal::mutation::Mutation;
 use crate::outcome::Outcome;
 
 impl Applying<'_> {
@@ -10,6 +11,7 @@ impl Applying<'_> {
         for space in spaces.into_iter().filter(|space| *space != Space::SYSTEM) {
             self.in_space(space, |entry| entry.store.clear());
         }
+        self.store.journal.record(|| Mutation::ClearedAll);
         self.changes += 1;
         Outcome::Done
     }
@@ -17,6 +19,7 @@ impl Applying<'_> {
     pub(crate) fn swap_spaces(&mut self, a: Space, b: Space) -> Outcome {
         if a != b {
             self.store.swap(a, b);
+            self.store.journal.record(|| Mutation::Swapped(a, b));
             self.changes += 1;
         }
         Outcome::Done

@@ -3,6 +3,7 @@
 //! A field that has expired is absent at once. It stays stored until the store removes it, like an
 //! expired pair, or an op sets it.
 
+mod editor;
 pub(crate) mod op;
 
 use crate::base::kind::{Kind, WrongType};

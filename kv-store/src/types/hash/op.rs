@@ -10,16 +10,14 @@
 //! ```
 
 use super::HashRef;
-use crate::base::deadline::{Deadline, DeadlineCondition, deadline_condition_holds};
+use crate::base::deadline::{Deadline, DeadlineCondition};
 use crate::base::decimal::Decimal;
 use crate::base::fields::{Fields, Source};
-use crate::base::kind::Kind;
 use crate::base::limits::OpError;
 use crate::base::wire::Sink;
 use crate::keyspace::applying::Applying;
-use crate::keyspace::editor::Editor;
+use crate::keyspace::applying::report::Notices;
 use crate::outcome::Outcome;
-use crate::storage::large::name_key;
 use crate::types::string::numbers::{add_decimal, add_integer};
 
 /// The conditions in the order of their bytes.
@@ -99,9 +97,10 @@ impl<'a> HashOp<'a> {
             0 => HashOp::Set { if_absent: from.flag()?, fields: from.many(|from| Ok((from.value()?, from.value()?)))? },
             1 => HashOp::Remove { fields: from.many(|from| from.value())? },
             2 => HashOp::Increment { field: from.value()?, by: from.signed()? },
-            3 => {
-                HashOp::IncrementDecimal { field: from.value()?, by: Decimal::read(from.0).ok_or(OpError::Malformed)? }
-            }
+            3 => HashOp::IncrementDecimal {
+                field: from.value()?,
+                by: Decimal::read(from.reader).ok_or(OpError::Malformed)?,
+            },
             4 => HashOp::Expire {
                 condition: from.one_of(&CONDITIONS)?,
                 deadline: match from.u8()? {
@@ -117,6 +116,20 @@ impl<'a> HashOp<'a> {
         })
     }
 
+    /// The expiry that the op gives to fields, if it gives any.
+    pub(crate) fn expiry_mut(&mut self) -> Option<&mut Deadline> {
+        match self {
+            HashOp::Expire { deadline, .. } => Some(deadline),
+            HashOp::Set { .. } | HashOp::Remove { .. } | HashOp::Increment { .. } | HashOp::IncrementDecimal { .. } => {
+                None
+            }
+        }
+    }
+
+    pub(crate) fn has_fixed_expiry(&self) -> bool {
+        matches!(self, HashOp::Expire { deadline: Deadline::At(_), .. })
+    }
+
     /// Keeps only the fields whose condition has held, and drops it. See [`Op::pin`].
     pub(crate) fn pin(&mut self, outcome: &Outcome) -> bool {
         let (HashOp::Expire { fields, condition, .. }, Outcome::Integers(codes)) = (self, outcome) else {
@@ -128,8 +141,19 @@ impl<'a> HashOp<'a> {
         true
     }
 
+    /// The [feature level](crate::Op#levels) that has brought the op.
+    pub(crate) fn level(&self) -> u16 {
+        match self {
+            HashOp::Set { .. }
+            | HashOp::Remove { .. }
+            | HashOp::Increment { .. }
+            | HashOp::IncrementDecimal { .. }
+            | HashOp::Expire { .. } => 4,
+        }
+    }
+
     pub(crate) fn apply(&self, entry: &mut Applying<'_>, key: &[u8]) -> Result<Outcome, Outcome> {
-        let (field, number, outcome) = match self {
+        let (field, number, notices, outcome): (_, _, Notices, _) = match self {
             HashOp::Set { fields, if_absent } => {
                 let sizes = fields.iter().map(|(field, value)| field.len() + value.len());
                 entry.allow_growth(key, sizes).or_else(|full| {
@@ -138,18 +162,19 @@ impl<'a> HashOp<'a> {
                         |(field, new): &(&[u8], &[u8])| hash.get(field).is_some_and(|old| new.len() <= old.len());
                     if fields.iter().all(fits) { Ok(()) } else { Err(full) }
                 })?;
-                return entry.edit_hash(key, |hash| {
+                return entry.edit_hash(key, &["hset"], |hash| {
                     let is_new = |(field, value): &&(&[u8], &[u8])| hash.set(field, value, *if_absent);
                     Outcome::Count(fields.iter().filter(is_new).count() as u64)
                 });
             }
             HashOp::Remove { fields } => {
-                return entry.edit_hash(key, |hash| {
+                return entry.edit_hash(key, &["hdel"], |hash| {
                     Outcome::Count(fields.iter().filter(|field| hash.remove(field)).count() as u64)
                 });
             }
             HashOp::Expire { fields, deadline, condition } => {
-                return entry.edit_hash(key, |hash| {
+                let notices: Notices = if *deadline == Deadline::None { &["hpersist"] } else { &["hexpire"] };
+                return entry.edit_hash(key, notices, |hash| {
                     Outcome::Integers(
                         fields.iter().map(|field| Some(hash.expire(field, *deadline, *condition))).collect(),
                     )
@@ -157,11 +182,11 @@ impl<'a> HashOp<'a> {
             }
             HashOp::Increment { field, by } => {
                 let sum = add_integer(HashRef::of(entry.live(key))?.get(field), *by)?;
-                (field, sum.to_string(), Outcome::Integer(sum))
+                (field, sum.to_string(), &["hincrby"], Outcome::Integer(sum))
             }
             HashOp::IncrementDecimal { field, by } => {
                 let sum = add_decimal(HashRef::of(entry.live(key))?.get(field), *by)?;
-                (field, sum.to_string(), Outcome::Decimal(sum))
+                (field, sum.to_string(), &["hincrbyfloat"], Outcome::Decimal(sum))
             }
         };
         let before =
@@ -169,86 +194,9 @@ impl<'a> HashOp<'a> {
         if before.is_none_or(|(old_bytes, _)| number.len() > old_bytes) {
             entry.allow_growth(key, [field.len() + number.len()])?;
         }
-        entry.edit_hash(key, |hash| {
+        entry.edit_hash(key, notices, |hash| {
             hash.put(field, number.as_bytes(), before.and_then(|(_, deadline_ms)| deadline_ms))
         })?;
         Ok(outcome)
-    }
-}
-
-/// Changes a hash as it is seen at one time.
-struct HashEditor<'e> {
-    stored: &'e mut Editor,
-    clock_ms: u64,
-    /// The size of the values that it has stored again, with another deadline.
-    copied_bytes: usize,
-}
-
-impl HashEditor<'_> {
-    fn seen(&self) -> HashRef<'_> {
-        HashRef { elements: self.stored.elements(), clock_ms: self.clock_ms }
-    }
-
-    fn put(&mut self, field: &[u8], value: &[u8], deadline_ms: Option<u64>) {
-        match deadline_ms {
-            None => _ = self.stored.put(field, value),
-            Some(_) => self.stored.large().insert_until(&name_key(field), value, deadline_ms),
-        }
-    }
-
-    /// Returns whether the field is new.
-    fn set(&mut self, field: &[u8], value: &[u8], if_absent: bool) -> bool {
-        let len = self.seen().len();
-        if !(if_absent && self.seen().get(field).is_some()) {
-            self.put(field, value, None);
-        }
-        self.seen().len() > len
-    }
-
-    /// Returns whether the field was present.
-    fn remove(&mut self, field: &[u8]) -> bool {
-        self.seen().get(field).is_some() && self.stored.remove(field)
-    }
-
-    /// Returns the code of [`HashOp::Expire`].
-    fn expire(&mut self, field: &[u8], deadline: Deadline, condition: DeadlineCondition) -> i64 {
-        let Some((value, before)) = self.seen().get_with_deadline(field) else { return -2 };
-        let deadline_ms = match deadline {
-            Deadline::None => None,
-            Deadline::Keep => before,
-            Deadline::At(at_ms) => Some(at_ms),
-            Deadline::In(after_ms) => Some(self.clock_ms.saturating_add(after_ms)),
-        };
-        if !deadline_condition_holds(condition, before, deadline_ms) {
-            0
-        } else if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.clock_ms) {
-            self.stored.remove(field);
-            2
-        } else if before == deadline_ms {
-            self.stored.is_changed = true;
-            1
-        } else {
-            let value = Vec::from(value);
-            self.copied_bytes += value.len();
-            self.put(field, &value, deadline_ms);
-            1
-        }
-    }
-}
-
-impl Applying<'_> {
-    fn edit_hash<T>(&mut self, key: &[u8], change: impl FnOnce(&mut HashEditor<'_>) -> T) -> Result<T, Outcome> {
-        let clock_ms = self.clock_ms();
-        let (result, copied_bytes) = self.edit(key, Kind::Hash, |stored| {
-            let mut hash = HashEditor { stored, clock_ms, copied_bytes: 0 };
-            let result = change(&mut hash);
-            // If only expired fields are left, the key goes with them.
-            if hash.seen().is_empty() {
-                hash.stored.remove_ranks(0..hash.stored.elements().len());
-            }
-            (result, hash.copied_bytes)
-        })?;
-        self.copied_bytes += copied_bytes;
-        Ok(result)
     }
 }

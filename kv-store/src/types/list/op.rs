@@ -20,9 +20,11 @@ use crate::base::limits::OpError;
 use crate::base::ranks::{End, ranks_between};
 use crate::base::wire::Sink;
 use crate::keyspace::applying::Applying;
+use crate::keyspace::applying::report::Notices;
 use crate::keyspace::editor::Editor;
+use crate::keyspace::journal::mutation::{Edit, ListEdit, owned};
 use crate::outcome::Outcome;
-use crate::types::shared::{Pace, Reach};
+use crate::types::shared::Reach;
 
 /// A change of a list. See [`ListRef`] for an example.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,10 +131,24 @@ impl<'a> ListOp<'a> {
 
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
-            ListOp::Push { .. } | ListOp::Replace { .. } => Reach::Quick,
-            ListOp::Pop { count, others, .. } => Reach::Also(others, Pace::of_count(*count)),
-            ListOp::Move { target, .. } => Reach::Also(std::slice::from_ref(target), Pace::Quick),
-            ListOp::Insert { .. } | ListOp::Remove { .. } | ListOp::Trim { .. } => Reach::Slow,
+            ListOp::Push { .. } | ListOp::Replace { .. } => Reach::QUICK,
+            ListOp::Pop { count, others, .. } => Reach::taking(*count, others),
+            ListOp::Move { target, .. } => Reach::taking(1, std::slice::from_ref(target)),
+            ListOp::Remove { count, .. } => Reach { scattered_count: *count, ..Reach::SLOW },
+            ListOp::Insert { .. } | ListOp::Trim { .. } => Reach::SLOW,
+        }
+    }
+
+    /// The [feature level](crate::Op#levels) that has brought the op.
+    pub(crate) fn level(&self) -> u16 {
+        match self {
+            ListOp::Push { .. }
+            | ListOp::Pop { .. }
+            | ListOp::Move { .. }
+            | ListOp::Replace { .. }
+            | ListOp::Insert { .. }
+            | ListOp::Remove { .. }
+            | ListOp::Trim { .. } => 4,
         }
     }
 
@@ -141,7 +157,7 @@ impl<'a> ListOp<'a> {
             ListOp::Push { if_present: true, .. } if ListRef::of(entry.live(key))?.is_empty() => Ok(Outcome::Length(0)),
             ListOp::Push { end, ref values, .. } => {
                 entry.allow_growth(key, values.iter().map(|value| value.len()))?;
-                entry.edit(key, Kind::List, |list| {
+                entry.edit(key, Kind::List, pushed(end), |list| {
                     values.iter().for_each(|value| list.push(end, value));
                     Outcome::Length(list.elements().len())
                 })
@@ -154,8 +170,10 @@ impl<'a> ListOp<'a> {
                 let value = Bytes::copy_from_slice(value);
                 // First, so that a list of one element that is moved to itself keeps its deadline.
                 // From an end to the same end, the pop then takes the copy.
-                entry.edit(target, Kind::List, |list| list.push(to, &value))?;
-                entry.edit(key, Kind::List, |list| list.remove_ranks(from.ranks(1, list.elements().len())))?;
+                entry.edit(target, Kind::List, pushed(to), |list| list.push(to, &value))?;
+                entry.edit(key, Kind::List, if from == End::Front { &["lpop"] } else { &["rpop"] }, |list| {
+                    list.pop(from, 1)
+                })?;
                 Ok(Outcome::Popped { key: 0, elements: vec![value], scores: Vec::new() })
             }
             ListOp::Replace { index, value } => {
@@ -164,7 +182,11 @@ impl<'a> ListOp<'a> {
                     return if list.is_empty() { Err(Outcome::NoSource) } else { Ok(Outcome::NotDone) };
                 };
                 entry.allow_growth(key, [value.len()])?;
-                entry.edit(key, Kind::List, |list| list.replace_at(rank, value)).map(|()| Outcome::Done)
+                entry.edit(key, Kind::List, &["lset"], |list| {
+                    list.replace_at(rank, value);
+                    list.note(|| Edit::List(ListEdit::Replaced(rank, owned(value))));
+                    Outcome::Done
+                })
             }
             ListOp::Insert { side, pivot, value } => {
                 let list = ListRef::of(entry.live(key))?;
@@ -173,31 +195,48 @@ impl<'a> ListOp<'a> {
                 };
                 let length = Outcome::Length(list.len() + 1);
                 entry.allow_growth(key, [value.len()])?;
-                entry
-                    .edit(key, Kind::List, |list| list.insert_at(rank + u64::from(side == End::Back), value))
-                    .map(|()| length)
+                entry.edit(key, Kind::List, &["linsert"], |list| {
+                    list.insert_at(rank + u64::from(side == End::Back), value);
+                    list.note(|| Edit::List(ListEdit::Inserted { side, pivot: owned(pivot), value: owned(value) }));
+                    length
+                })
             }
-            ListOp::Remove { from, count, value } => entry.edit(key, Kind::List, |list| {
+            ListOp::Remove { from, count, value } => entry.edit(key, Kind::List, &["lrem"], |list| {
                 let equal = ListRef(list.elements()).ranked_from(from).filter(|(_, other)| *other == value);
                 let mut ranks: Vec<u64> =
                     equal.map(|(rank, _)| rank).take(usize::try_from(count).unwrap_or(usize::MAX)).collect();
                 ranks.sort_unstable();
                 ranks.iter().rev().for_each(|rank| list.remove_ranks(*rank..rank + 1));
+                list.note(|| Edit::List(ListEdit::EqualRemoved(from, ranks.len() as u64, owned(value))));
                 Outcome::Count(ranks.len() as u64)
             }),
-            ListOp::Trim { first, last } => entry.edit(key, Kind::List, |list| {
+            ListOp::Trim { first, last } => entry.edit(key, Kind::List, &["ltrim"], |list| {
                 let len = list.elements().len();
                 let kept = Some(ranks_between(first, last, len)).filter(|kept| !kept.is_empty()).unwrap_or(0..0);
-                list.remove_ranks(kept.end..len);
-                list.remove_ranks(0..kept.start);
+                list.pop(End::Back, len - kept.end);
+                list.pop(End::Front, kept.start);
                 Outcome::Done
             }),
         }
     }
 }
 
+fn pushed(end: End) -> Notices {
+    if end == End::Front { &["lpush"] } else { &["rpush"] }
+}
+
 impl Editor {
     pub(crate) fn push(&mut self, end: End, value: &[u8]) {
         self.insert_at(if end == End::Front { 0 } else { self.elements().len() }, value);
+        self.note(|| Edit::List(ListEdit::Pushed(end, vec![owned(value)])));
+    }
+
+    /// Removes up to `count` elements from an end of a list.
+    pub(crate) fn pop(&mut self, end: End, count: u64) {
+        let ranks = end.ranks(count, self.elements().len());
+        if !ranks.is_empty() {
+            self.remove_ranks(ranks.clone());
+            self.note(|| Edit::List(ListEdit::Popped(end, ranks.end - ranks.start)));
+        }
     }
 }

@@ -14,10 +14,12 @@ use crate::base::kind::Kind;
 use crate::base::limits::OpError;
 use crate::base::wire::Sink;
 use crate::keyspace::applying::Applying;
+use crate::keyspace::applying::report::Notices;
 use crate::keyspace::editor::Editor;
+use crate::keyspace::journal::mutation::{Edit, owned};
 use crate::outcome::Outcome;
 use crate::storage::elements::Elements;
-use crate::types::shared::{Pace, Reach, copies_for_outcome};
+use crate::types::shared::{Reach, copies_for_outcome};
 
 /// A change of a set. See [`SetRef`] for an example.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,10 +86,21 @@ impl<'a> SetOp<'a> {
 
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
-            SetOp::Add { .. } | SetOp::Remove { .. } => Reach::Quick,
-            SetOp::Pop { count, .. } => Reach::Also(&[], Pace::of_count(*count)),
-            SetOp::Move { target, .. } => Reach::Also(std::slice::from_ref(target), Pace::Quick),
-            SetOp::Combine { .. } => Reach::Replaces,
+            SetOp::Add { .. } | SetOp::Remove { .. } => Reach::QUICK,
+            SetOp::Pop { count, .. } => Reach { scattered_count: *count, ..Reach::taking(*count, &[]) },
+            SetOp::Move { target, .. } => Reach::taking(1, std::slice::from_ref(target)),
+            SetOp::Combine { .. } => Reach::REPLACES,
+        }
+    }
+
+    /// The [feature level](crate::Op#levels) that has brought the op.
+    pub(crate) fn level(&self) -> u16 {
+        match self {
+            SetOp::Add { .. }
+            | SetOp::Remove { .. }
+            | SetOp::Pop { .. }
+            | SetOp::Move { .. }
+            | SetOp::Combine { .. } => 4,
         }
     }
 
@@ -95,12 +108,12 @@ impl<'a> SetOp<'a> {
         match *self {
             SetOp::Add { ref members } => {
                 entry.allow_growth(key, members.iter().map(|member| member.len()))?;
-                entry.edit(key, Kind::Set, |set| {
+                entry.edit(key, Kind::Set, &["sadd"], |set| {
                     Outcome::Count(members.iter().filter(|member| set.add(member)).count() as u64)
                 })
             }
-            SetOp::Remove { ref members } => entry.remove_names(key, Kind::Set, members),
-            SetOp::Pop { count, seed } => entry.edit(key, Kind::Set, |set| {
+            SetOp::Remove { ref members } => entry.remove_names(key, Kind::Set, &["srem"], members),
+            SetOp::Pop { count, seed } => entry.edit(key, Kind::Set, &["spop"], |set| {
                 let members = SetRef(set.elements());
                 let Some(elements) = copies_for_outcome(members.sample(count, seed)) else { return Outcome::TooLarge };
                 elements.iter().for_each(|member| _ = set.remove(member));
@@ -113,17 +126,25 @@ impl<'a> SetOp<'a> {
                     return Ok(Outcome::NotDone);
                 }
                 if key != target {
-                    entry.remove_names(key, Kind::Set, &[member])?;
-                    entry.edit(target, Kind::Set, |set| set.add(member))?;
+                    entry.remove_names(key, Kind::Set, &["srem"], &[member])?;
+                    entry.edit(target, Kind::Set, &["sadd"], |set| set.add(member))?;
                 }
                 Ok(Outcome::Done)
             }
-            SetOp::Combine { operator, ref sources } => entry.store_result(
-                key,
-                (Kind::Set, sources),
-                |out| self.write(out),
-                |entry| combine(entry, operator, sources, entry.room_for(key)),
-            ),
+            SetOp::Combine { operator, ref sources } => {
+                let notices: Notices = match operator {
+                    SetOperator::Union => &["sunionstore"],
+                    SetOperator::Intersection => &["sinterstore"],
+                    SetOperator::Difference => &["sdiffstore"],
+                };
+                entry.store_result(
+                    key,
+                    (Kind::Set, sources),
+                    notices,
+                    |out| self.write(out),
+                    |entry| combine(entry, operator, sources, entry.room_for(key)),
+                )
+            }
         }
     }
 }
@@ -148,6 +169,10 @@ fn combine(entry: &Applying<'_>, operator: SetOperator, sources: &[&[u8]], room_
 impl Editor {
     /// Returns whether the member is new. Otherwise the set does not count as changed.
     fn add(&mut self, member: &[u8]) -> bool {
-        self.elements().find(member).is_none() && self.put(member, b"")
+        let is_new = self.elements().find(member).is_none() && self.put(member, b"");
+        if is_new {
+            self.note(|| Edit::Members(vec![owned(member)]));
+        }
+        is_new
     }
 }

@@ -15,7 +15,7 @@
 //! score       := 8 bytes that sort like the number
 //! ```
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use super::{Aggregate, Combination, Selection, SortedRange, SortedSetRef};
 use crate::base::fields::{Fields, Source};
@@ -25,10 +25,13 @@ use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::base::wire::Sink;
 use crate::keyspace::applying::Applying;
+use crate::keyspace::applying::report::Notices;
+use crate::keyspace::editor::Editor;
+use crate::keyspace::journal::mutation::{Edit, owned};
 use crate::outcome::Outcome;
 use crate::storage::large::ELEMENT_OVERHEAD_BYTES;
 use crate::types::set::SetOperator;
-use crate::types::shared::{Pace, Reach};
+use crate::types::shared::{QUICK_COUNT_MAX, Reach};
 
 /// Which scores an op leaves as they are. The default sets all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -180,10 +183,23 @@ impl<'a> SortedSetOp<'a> {
 
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
-            SortedSetOp::Add { .. } | SortedSetOp::Increment { .. } | SortedSetOp::Remove { .. } => Reach::Quick,
-            SortedSetOp::RemoveRange(_) => Reach::Slow,
-            SortedSetOp::Pop { count, others, .. } => Reach::Also(others, Pace::of_count(*count)),
-            SortedSetOp::Combine(_) | SortedSetOp::Select { .. } => Reach::Replaces,
+            SortedSetOp::Add { .. } | SortedSetOp::Increment { .. } | SortedSetOp::Remove { .. } => Reach::QUICK,
+            SortedSetOp::RemoveRange(_) => Reach::SLOW,
+            SortedSetOp::Pop { count, others, .. } => Reach::taking(*count, others),
+            SortedSetOp::Combine(_) | SortedSetOp::Select { .. } => Reach::REPLACES,
+        }
+    }
+
+    /// The [feature level](crate::Op#levels) that has brought the op.
+    pub(crate) fn level(&self) -> u16 {
+        match self {
+            SortedSetOp::Add { .. }
+            | SortedSetOp::Increment { .. }
+            | SortedSetOp::Remove { .. }
+            | SortedSetOp::RemoveRange(_)
+            | SortedSetOp::Pop { .. }
+            | SortedSetOp::Combine(_)
+            | SortedSetOp::Select { .. } => 4,
         }
     }
 
@@ -194,7 +210,7 @@ impl<'a> SortedSetOp<'a> {
                     let set = SortedSetRef::of(entry.live(key))?;
                     if members.iter().all(|(member, _)| set.score(member).is_some()) { Ok(()) } else { Err(full) }
                 })?;
-                entry.edit(key, Kind::SortedSet, |set| {
+                entry.edit(key, Kind::SortedSet, &["zadd"], |set| {
                     let mut counts = [0, 0];
                     for &(member, score) in members {
                         let before = SortedSetRef(set.elements()).score(member);
@@ -217,16 +233,16 @@ impl<'a> SortedSetOp<'a> {
                 }
                 if before != Some(score) {
                     entry.allow_growth(key, before.is_none().then_some(member_bytes(member)))?;
-                    entry.edit(key, Kind::SortedSet, |set| set.put_score(member, before, score))?;
+                    entry.edit(key, Kind::SortedSet, &["zincr"], |set| set.put_score(member, before, score))?;
                 }
                 Ok(Outcome::Score(score))
             }
-            SortedSetOp::Remove { ref members } => entry.remove_names(key, Kind::SortedSet, members),
+            SortedSetOp::Remove { ref members } => entry.remove_names(key, Kind::SortedSet, &["zrem"], members),
             SortedSetOp::RemoveRange(range) => {
                 let level = entry.level();
-                entry.edit(key, Kind::SortedSet, |set| {
+                entry.edit(key, Kind::SortedSet, notices_of_removal(range), |set| {
                     let ranks = SortedSetRef(set.elements()).ranks_at(level, range);
-                    set.remove_ranks(ranks.clone());
+                    set.remove_members(ranks.clone());
                     Outcome::Count(ranks.end - ranks.start)
                 })
             }
@@ -236,6 +252,7 @@ impl<'a> SortedSetOp<'a> {
                 entry.store_result(
                     key,
                     (Kind::SortedSet, &sources),
+                    notices_of_combination(combination.operator),
                     |out| self.write(out),
                     |entry| {
                         let members = combination.members(|key| entry.live(key))?;
@@ -248,6 +265,7 @@ impl<'a> SortedSetOp<'a> {
             SortedSetOp::Select { source, ref selection } => entry.store_result(
                 key,
                 (Kind::SortedSet, &[source]),
+                &["zrangestore"],
                 |out| self.write(out),
                 |entry| {
                     let source = SortedSetRef::of(entry.live(source))?;
@@ -258,6 +276,33 @@ impl<'a> SortedSetOp<'a> {
                 },
             ),
         }
+    }
+}
+
+fn notices_of_removal(range: SortedRange<'_>) -> Notices {
+    match range {
+        SortedRange::Indexes(..) => &["zremrangebyrank"],
+        SortedRange::Scores(..) => &["zremrangebyscore"],
+        SortedRange::Members(..) => &["zremrangebylex"],
+    }
+}
+
+fn notices_of_combination(operator: SetOperator) -> Notices {
+    match operator {
+        SetOperator::Union => &["zunionstore"],
+        SetOperator::Intersection => &["zinterstore"],
+        SetOperator::Difference => &["zdiffstore"],
+    }
+}
+
+impl Editor {
+    /// Removes the members of these ranks from a sorted set.
+    pub(crate) fn remove_members(&mut self, ranks: Range<u64>) {
+        let is_named = self.wants_edits() && ranks.end - ranks.start <= QUICK_COUNT_MAX;
+        let names =
+            is_named.then(|| SortedSetRef(self.elements()).range(ranks.clone()).map(|(name, _)| owned(name)).collect());
+        self.remove_ranks(ranks.clone());
+        self.note(|| names.map_or(Edit::RanksRemoved(ranks), |names| Edit::NamesRemoved(Kind::SortedSet, names)));
     }
 }
 

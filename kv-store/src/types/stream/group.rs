@@ -15,9 +15,8 @@
 //! claim          := bytes(consumer)  idle:varint  ids only:u8
 //! ```
 
-use bytes::Bytes;
-
 use super::StreamRef;
+use super::group_editor::{GroupEditor, Room};
 use super::op::require;
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
@@ -25,12 +24,11 @@ use crate::base::limits::{OUTCOME_BYTES_MAX, OpError};
 use crate::base::stream_id::StreamId;
 use crate::base::wire::Sink;
 use crate::keyspace::applying::Applying;
-use crate::keyspace::editor::Editor;
-use crate::keyspace::read_view::end_of_prefix;
+use crate::keyspace::applying::report::Notices;
 use crate::outcome::Outcome;
-use crate::outcome::stream::{Delivery, StreamError, StreamOutcome};
-use crate::storage::stream_records::{self, Consumer, Group, Pending};
-use crate::types::shared::{Pace, Reach};
+use crate::outcome::stream::{StreamError, StreamOutcome};
+use crate::storage::stream_records::Group;
+use crate::types::shared::Reach;
 
 /// Most bytes of a delivery in an outcome, beside its fields. It also keeps their number below the
 /// limit of a list.
@@ -39,8 +37,6 @@ const DELIVERY_BYTES_MAX: usize = 32;
 const DELIVERED_BYTES_MAX: usize = OUTCOME_BYTES_MAX / 4 * 3;
 /// Longest name of a group or consumer. Each pending entry stores both names twice.
 const NAME_BYTES_MAX: usize = 1024;
-/// [`GroupOp::ClaimIdle`] looks at so many pending entries for each one that it may claim.
-const LOOKS_PER_CLAIM: u64 = 10;
 
 /// A change of a consumer group, which hands each entry of a stream to one of its consumers. The
 /// entry is then *pending* until it is acknowledged. Ops that deliver work at the memory limit, and
@@ -230,6 +226,30 @@ impl<'a> GroupOp<'a> {
         })
     }
 
+    /// A new consumer adds a notice of its own.
+    fn notices(&self) -> Notices {
+        match self {
+            GroupOp::Create { .. } => &["xgroup-create"],
+            GroupOp::Seek { .. } => &["xgroup-setid"],
+            GroupOp::Destroy => &["xgroup-destroy"],
+            GroupOp::RemoveConsumer { .. } => &["xgroup-delconsumer"],
+            GroupOp::AddConsumer { .. } | GroupOp::Read { .. } | GroupOp::Acknowledge { .. } => &[],
+            GroupOp::Claim { .. } | GroupOp::ClaimIdle { .. } | GroupOp::Restore { .. } => &[],
+        }
+    }
+
+    /// If the op starts idle times at the time of its entry: how long an entry must have been idle
+    /// for the op to take it, if it claims any.
+    pub(crate) fn idle_threshold_mut(&mut self) -> Option<Option<&mut u64>> {
+        match self {
+            GroupOp::Read { .. } => Some(None),
+            GroupOp::Claim { claim, delivered_ms: None, .. } | GroupOp::ClaimIdle { claim, .. } => {
+                Some(Some(&mut claim.idle_ms))
+            }
+            _ => None,
+        }
+    }
+
     fn consumer(&self) -> &[u8] {
         match self {
             GroupOp::AddConsumer { consumer } | GroupOp::Read { consumer, .. } => consumer,
@@ -241,11 +261,27 @@ impl<'a> GroupOp<'a> {
 
     pub(super) fn reach(&self) -> Reach<'_, 'a> {
         match self {
-            GroupOp::Read { count, others, .. } => Reach::Also(others, Pace::of_count(*count)),
-            GroupOp::ClaimIdle { count, .. } => Reach::Also(&[], Pace::of_count(*count)),
-            GroupOp::Destroy | GroupOp::RemoveConsumer { .. } => Reach::Slow,
-            GroupOp::Create { .. } | GroupOp::Seek { .. } | GroupOp::AddConsumer { .. } => Reach::Quick,
-            GroupOp::Acknowledge { .. } | GroupOp::Claim { .. } | GroupOp::Restore { .. } => Reach::Quick,
+            GroupOp::Read { count, others, .. } => Reach::taking(*count, others),
+            GroupOp::ClaimIdle { count, .. } => Reach { scattered_count: *count, ..Reach::taking(*count, &[]) },
+            GroupOp::Destroy | GroupOp::RemoveConsumer { .. } => Reach::SLOW,
+            GroupOp::Create { .. } | GroupOp::Seek { .. } | GroupOp::AddConsumer { .. } => Reach::QUICK,
+            GroupOp::Acknowledge { .. } | GroupOp::Claim { .. } | GroupOp::Restore { .. } => Reach::QUICK,
+        }
+    }
+
+    /// The [feature level](crate::Op#levels) that has brought the op.
+    pub(crate) fn level(&self) -> u16 {
+        match self {
+            GroupOp::Create { .. }
+            | GroupOp::Seek { .. }
+            | GroupOp::Destroy
+            | GroupOp::AddConsumer { .. }
+            | GroupOp::RemoveConsumer { .. }
+            | GroupOp::Read { .. }
+            | GroupOp::Acknowledge { .. }
+            | GroupOp::Claim { .. }
+            | GroupOp::ClaimIdle { .. }
+            | GroupOp::Restore { .. } => 4,
         }
     }
 
@@ -281,7 +317,7 @@ impl<'a> GroupOp<'a> {
         let each_bytes = DELIVERY_BYTES_MAX + 2 * (name.len() + self.consumer().len());
         let mut room = Room { left_bytes: DELIVERED_BYTES_MAX, each_bytes };
         let mut apply_to = |entry: &mut Applying<'_>, key, position| {
-            entry.edit(key, Kind::Stream, |stream| {
+            entry.edit(key, Kind::Stream, self.notices(), |stream| {
                 let group = stream.stream().group(name).unwrap_or(group);
                 GroupEditor { stream, group, now_ms, room: &mut room }.apply(self, position)
             })
@@ -312,203 +348,4 @@ impl<'a> Source<'_, 'a> {
     fn claim(&mut self) -> Result<Claim<'a>, OpError> {
         Ok(Claim { consumer: self.key()?, idle_ms: self.number()?, ids_only: self.flag()? })
     }
-}
-
-/// Bounds both the outcome of an op, and the pending entries that it adds.
-struct Room {
-    left_bytes: usize,
-    /// What a delivery counts beside its fields.
-    each_bytes: usize,
-}
-
-impl Room {
-    /// `None` if there is no room for it.
-    fn take(&mut self, id: StreamId, encoded: Option<&[u8]>) -> Option<Delivery> {
-        self.left_bytes = self.left_bytes.checked_sub(self.each_bytes + encoded.map_or(0, <[u8]>::len))?;
-        Some(Delivery { id, encoded: encoded.map(Bytes::copy_from_slice) })
-    }
-}
-
-/// Changes one group of one stream.
-struct GroupEditor<'e> {
-    stream: &'e mut Editor,
-    group: Group<'e>,
-    now_ms: u64,
-    room: &'e mut Room,
-}
-
-impl GroupEditor<'_> {
-    /// `position` is that of the stream among those of the op.
-    fn apply(mut self, op: &GroupOp<'_>, position: usize) -> Outcome {
-        let name = self.group.name;
-        match *op {
-            GroupOp::Create { after, read_count, .. } | GroupOp::Seek { after, read_count } => {
-                let head = self.stream.stream().head();
-                self.stream.set_head(head);
-                self.save(Group { name, last_delivered: after.unwrap_or(head.last), read_count });
-                Outcome::Done
-            }
-            GroupOp::Destroy => {
-                [stream_records::pending_prefix(name), stream_records::consumers_prefix(name)]
-                    .iter()
-                    .for_each(|prefix| self.remove_all(prefix));
-                Outcome::Count(self.stream.remove_record(&stream_records::group_key(name)).into())
-            }
-            GroupOp::AddConsumer { consumer } => {
-                let is_new = self.stream.stream().consumer(name, consumer).is_none();
-                if is_new {
-                    self.see(consumer, false);
-                }
-                Outcome::Count(is_new.into())
-            }
-            GroupOp::RemoveConsumer { consumer } => {
-                self.stream.remove_record(&stream_records::consumer_key(name, consumer));
-                let owned = self.stream.stream().pending_of(name, consumer, StreamId::ZERO..=StreamId::MAX);
-                let ids: Vec<_> = owned.map(|pending| pending.id).collect();
-                self.acknowledge(&ids)
-            }
-            GroupOp::Acknowledge { ref ids } => self.acknowledge(ids),
-            GroupOp::Read { consumer, count, is_acknowledged, ref after, .. } => {
-                let count = usize::try_from(count).unwrap_or(usize::MAX);
-                let entries = match after.get(position).copied().flatten() {
-                    None => self.read_new(consumer, count, is_acknowledged),
-                    Some(after) => self.read_again(consumer, count, after),
-                };
-                delivered(entries, StreamId::ZERO)
-            }
-            GroupOp::Claim { claim, ref ids, delivered_ms, deliveries_count, force, last_delivered } => {
-                if last_delivered > self.group.last_delivered {
-                    self.save(Group { last_delivered, ..self.group });
-                }
-                let time = |ms: i64| if ms < 0 { self.now_ms.checked_add_signed(ms) } else { Some(ms.unsigned_abs()) };
-                let delivered_ms = delivered_ms.and_then(time).map_or(self.now_ms, |ms| ms.min(self.now_ms));
-                let taken = ids.iter().map_while(|id| self.claim(*id, claim, delivered_ms, deliveries_count, force));
-                let entries: Vec<_> = taken.flatten().collect();
-                self.see(claim.consumer, entries.iter().any(|one| one.encoded.is_some()));
-                delivered(entries, StreamId::ZERO)
-            }
-            GroupOp::ClaimIdle { claim, from, count } => self.claim_idle(claim, from, count),
-            GroupOp::Restore { consumer, seen_ms, active_ms, ref pending } => {
-                let record = Consumer { name: consumer, seen_ms, active_ms }.encode();
-                self.stream.large().insert(&stream_records::consumer_key(name, consumer), &record);
-                for &(id, delivered_ms, deliveries_count) in pending {
-                    self.set_pending(Pending { id, consumer, delivered_ms, deliveries_count });
-                }
-                Outcome::Done
-            }
-        }
-    }
-
-    fn save(&mut self, group: Group<'_>) {
-        self.stream.large().insert(&stream_records::group_key(group.name), &group.encode());
-    }
-
-    /// Notes that a consumer has asked for entries, and whether it got any.
-    fn see(&mut self, name: &[u8], is_active: bool) {
-        let before = self.stream.stream().consumer(self.group.name, name).and_then(|before| before.active_ms);
-        let consumer = Consumer { name, seen_ms: self.now_ms, active_ms: is_active.then_some(self.now_ms).or(before) };
-        self.stream.large().insert(&stream_records::consumer_key(self.group.name, name), &consumer.encode());
-    }
-
-    fn pending_key(&self, id: StreamId) -> Vec<u8> {
-        id.key_after(stream_records::pending_prefix(self.group.name))
-    }
-
-    fn set_pending(&mut self, pending: Pending<'_>) {
-        let key = self.pending_key(pending.id);
-        self.stream.large().insert(&key, &pending.encode());
-    }
-
-    fn acknowledge(&mut self, ids: &[StreamId]) -> Outcome {
-        Outcome::Count(ids.iter().filter(|id| self.stream.remove_record(&self.pending_key(**id))).count() as u64)
-    }
-
-    fn remove_all(&mut self, prefix: &[u8]) {
-        let end = end_of_prefix(prefix).expect("it begins with a small byte");
-        let records = self.stream.elements();
-        self.stream.remove_ranks(records.rank(prefix)..records.rank(&end));
-    }
-
-    fn read_new(&mut self, consumer: &[u8], count: usize, is_acknowledged: bool) -> Vec<Delivery> {
-        let (stream, mut group) = (self.stream.stream(), self.group);
-        let new = group.last_delivered.next().into_iter().flat_map(|first| stream.range(first..=StreamId::MAX));
-        let entries: Vec<_> = new.take(count).map_while(|one| self.room.take(one.id, Some(one.encoded))).collect();
-        let first = stream.first_id();
-        for one in &entries {
-            let is_exact = group.last_delivered >= first && !stream.has_gap_from(group.last_delivered);
-            let counted = group.read_count.filter(|_| is_exact).map(|count| count.saturating_add(1));
-            (group.read_count, group.last_delivered) = (counted.or_else(|| stream.added_until(one.id)), one.id);
-        }
-        if !entries.is_empty() {
-            self.save(group);
-        }
-        for one in entries.iter().filter(|_| !is_acknowledged) {
-            self.set_pending(Pending { id: one.id, consumer, delivered_ms: self.now_ms, deliveries_count: 1 });
-        }
-        self.see(consumer, !entries.is_empty() && !is_acknowledged);
-        entries
-    }
-
-    fn read_again(&mut self, consumer: &[u8], count: usize, after: StreamId) -> Vec<Delivery> {
-        let (stream, name) = (self.stream.stream(), self.group.name);
-        let owned = after.next().into_iter().flat_map(|first| stream.pending_of(name, consumer, first..=StreamId::MAX));
-        let again = owned.take(count).map_while(|pending| {
-            let delivery = self.room.take(pending.id, stream.get(pending.id).map(|one| one.encoded))?;
-            Some((delivery, pending.deliveries_count.saturating_add(1)))
-        });
-        let (entries, counts): (Vec<_>, Vec<_>) = again.unzip();
-        for (one, deliveries_count) in entries.iter().zip(counts).filter(|(one, _)| one.encoded.is_some()) {
-            self.set_pending(Pending { id: one.id, consumer, delivered_ms: self.now_ms, deliveries_count });
-        }
-        self.see(consumer, false);
-        entries
-    }
-
-    /// Claims one entry if it may. The outer `None` means that the outcome has no room.
-    fn claim(
-        &mut self,
-        id: StreamId,
-        claim: Claim<'_>,
-        delivered_ms: u64,
-        deliveries_count: Option<u64>,
-        force: bool,
-    ) -> Option<Option<Delivery>> {
-        let stream = self.stream.stream();
-        let (entry, pending) = (stream.get(id), stream.pending_entry(self.group.name, id));
-        let before_count = match (entry, pending) {
-            (None, Some(_)) => {
-                let gone = self.room.take(id, None)?;
-                self.acknowledge(&[id]);
-                return Some(Some(gone));
-            }
-            (Some(_), Some(old)) if self.now_ms.saturating_sub(old.delivered_ms) >= claim.idle_ms => {
-                old.deliveries_count
-            }
-            (Some(_), None) if force => 1,
-            _ => return Some(None),
-        };
-        let delivery = self.room.take(id, entry.map(|entry| if claim.ids_only { &[] } else { entry.encoded }))?;
-        let deliveries_count = deliveries_count.unwrap_or(before_count.saturating_add((!claim.ids_only).into()));
-        self.set_pending(Pending { id, consumer: claim.consumer, delivered_ms, deliveries_count });
-        Some(Some(delivery))
-    }
-
-    fn claim_idle(&mut self, claim: Claim<'_>, from: StreamId, count: u64) -> Outcome {
-        let first_from = |editor: &Self, from: StreamId| {
-            editor.stream.stream().pending(editor.group.name, from..=StreamId::MAX).next().map(|pending| pending.id)
-        };
-        let (mut entries, mut next) = (Vec::new(), first_from(self, from));
-        for _ in 0..count.saturating_mul(LOOKS_PER_CLAIM) {
-            let Some(id) = next.filter(|_| (entries.len() as u64) < count) else { break };
-            let Some(claimed) = self.claim(id, claim, self.now_ms, None, false) else { break };
-            entries.extend(claimed);
-            next = id.next().and_then(|from| first_from(self, from));
-        }
-        self.see(claim.consumer, entries.iter().any(|one| one.encoded.is_some()));
-        delivered(entries, next.unwrap_or_default())
-    }
-}
-
-fn delivered(entries: Vec<Delivery>, next: StreamId) -> Outcome {
-    Outcome::Stream(StreamOutcome::Delivered { streams: Box::new([entries]), next })
 }

@@ -1,6 +1,7 @@
 //! Streams, and how they are read.
 
 mod group;
+mod group_editor;
 mod op;
 
 use std::ops::RangeInclusive;

@@ -18,6 +18,7 @@ use crate::base::stream_id::StreamId;
 use crate::base::wire::Sink;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::editor::Editor;
+use crate::keyspace::journal::mutation::{Edit, StreamEdit, owned};
 use crate::outcome::Outcome;
 use crate::outcome::stream::{StreamError, StreamOutcome};
 use crate::storage::stream_records::{self, Head};
@@ -148,12 +149,20 @@ impl<'a> StreamOp<'a> {
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
             StreamOp::Add { trim: Some(trim), .. } | StreamOp::Trim(trim) if trim.limit > QUICK_LIMIT_MAX => {
-                Reach::Slow
+                Reach::SLOW
             }
             StreamOp::Add { .. } | StreamOp::Trim(_) | StreamOp::Remove { .. } | StreamOp::SetLast { .. } => {
-                Reach::Quick
+                Reach::QUICK
             }
             StreamOp::Group { op, .. } => op.reach(),
+        }
+    }
+
+    /// The [feature level](crate::Op#levels) that has brought the op.
+    pub(crate) fn level(&self) -> u16 {
+        match self {
+            StreamOp::Add { .. } | StreamOp::Trim(_) | StreamOp::Remove { .. } | StreamOp::SetLast { .. } => 4,
+            StreamOp::Group { op, .. } => op.level(),
         }
     }
 
@@ -171,20 +180,32 @@ impl<'a> StreamOp<'a> {
                     return Err(Outcome::TooLarge);
                 }
                 entry.allow_growth(key, [encoded.len()])?;
-                entry.edit(key, Kind::Stream, |stream| {
+                entry.edit(key, Kind::Stream, &["xadd"], |stream| {
                     stream.large().insert(&stream_records::entry_key(id), &encoded);
                     stream.set_head(Head { last: id, added_count: head.added_count.saturating_add(1), ..head });
-                    trim.inspect(|trim| _ = stream.trim(*trim));
+                    stream.note_stream(|| {
+                        StreamEdit::Added(id, fields.iter().map(|(name, value)| (owned(name), owned(value))).collect())
+                    });
+                    if trim.is_some_and(|trim| stream.trim(trim) > 0) {
+                        stream.notices = &["xadd", "xtrim"];
+                    }
+                    // An empty stream is restored so, but Redis has no entries without fields.
+                    if fields.is_empty() {
+                        stream.note_whole();
+                    }
                     Outcome::Stream(StreamOutcome::Added(id))
                 })
             }
-            StreamOp::Trim(trim) => entry.edit(key, Kind::Stream, |stream| Outcome::Count(stream.trim(trim))),
-            StreamOp::Remove { ref ids } => entry.edit(key, Kind::Stream, |stream| {
+            StreamOp::Trim(trim) => {
+                entry.edit(key, Kind::Stream, &["xtrim"], |stream| Outcome::Count(stream.trim(trim)))
+            }
+            StreamOp::Remove { ref ids } => entry.edit(key, Kind::Stream, &["xdel"], |stream| {
                 let removed: Vec<_> =
                     ids.iter().copied().filter(|id| stream.remove_record(&stream_records::entry_key(*id))).collect();
                 if let Some(greatest) = removed.iter().max() {
                     let head = stream.stream().head();
                     stream.set_head(Head { greatest_removed: head.greatest_removed.max(*greatest), ..head });
+                    stream.note_stream(|| StreamEdit::Removed(removed.clone()));
                 }
                 Outcome::Count(removed.len() as u64)
             }),
@@ -200,7 +221,11 @@ impl<'a> StreamOp<'a> {
                     added_count: added_count.unwrap_or(head.added_count),
                     greatest_removed: greatest_removed.unwrap_or(head.greatest_removed),
                 };
-                entry.edit(key, Kind::Stream, |stream| stream.set_head(head)).map(|()| Outcome::Done)
+                entry.edit(key, Kind::Stream, &["xsetid"], |stream| {
+                    stream.set_head(head);
+                    stream.note_stream(|| StreamEdit::Last { last, added_count: head.added_count, greatest_removed });
+                    Outcome::Done
+                })
             }
             StreamOp::Group { name, ref op } => op.apply(entry, key, name, now_ms),
         }
@@ -249,6 +274,10 @@ impl Editor {
         self.large().insert(&[stream_records::HEAD], &head.encode());
     }
 
+    pub(super) fn note_stream(&mut self, edit: impl FnOnce() -> StreamEdit) {
+        self.note(|| Edit::Stream(Box::new(edit())));
+    }
+
     /// Returns whether the record was present.
     pub(super) fn remove_record(&mut self, key: &[u8]) -> bool {
         let is_present = self.stream().record(key).is_some();
@@ -265,8 +294,11 @@ impl Editor {
             TrimBy::Length(len) => len,
             TrimBy::Id(first) => first.previous().map_or(u64::MAX, |before| stream.count_after(before)),
         };
-        let count = stream.len().saturating_sub(kept).min(trim.limit);
-        self.remove_ranks(0..count);
+        let (len, count) = (stream.len(), stream.len().saturating_sub(kept).min(trim.limit));
+        if count > 0 {
+            self.remove_ranks(0..count);
+            self.note_stream(|| StreamEdit::Trimmed(len - count));
+        }
         count
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::bit_field::{BitOperator, BitStep, FieldChange};
+use crate::keyspace::applying::report::{DEL, Report};
 use crate::keyspace::applying::{Applying, Draft};
+use crate::keyspace::journal::mutation::ExpirySource;
 use crate::outcome::Outcome;
 use crate::storage::chunks::CHUNK_BYTES;
 
@@ -34,7 +36,7 @@ impl Applying<'_> {
                 _ => parts.push((at, vec![byte])),
             }
         }
-        match (!parts.is_empty()).then(|| self.write_parts(key, &parts)) {
+        match (!parts.is_empty()).then(|| self.write_parts(key, &["setbit"], &parts)) {
             Some(failure) if failure.is_failure() => failure,
             _ => Outcome::Integers(numbers),
         }
@@ -50,7 +52,7 @@ impl Applying<'_> {
         let value = |source| self.live(source).map_or(&b""[..], |pair| pair.value);
         let length = counts.keys().map(|source| value(source).len()).max().unwrap_or(0);
         if length == 0 {
-            self.remove(key);
+            self.remove(key, DEL);
             return Outcome::Length(0);
         }
         if !self.has_memory_for(key, length, 0) {
@@ -73,7 +75,7 @@ impl Applying<'_> {
         if operator == BitOperator::Nor {
             result.iter_mut().for_each(|byte| *byte = !*byte);
         }
-        self.write(key, Draft::new(result, None));
+        self.write(key, Draft::new(result, None), Report::whole(&["set"], ExpirySource::Fixed));
         Outcome::Length(length as u64)
     }
 }

@@ -2,27 +2,35 @@
 
 use crate::base::decimal::{Decimal, DecimalError};
 use crate::base::integer::parse_integer;
+use crate::keyspace::applying::report::{Notices, Report};
 use crate::keyspace::applying::{Applying, Draft};
+use crate::keyspace::journal::mutation::ExpirySource;
 use crate::outcome::Outcome;
 
 impl Applying<'_> {
     pub(crate) fn increment(&mut self, key: &[u8], by: i64) -> Outcome {
-        self.write_number(key, |text| add_integer(text, by), Outcome::Integer)
+        self.write_number(key, &["incrby"], |text| add_integer(text, by), Outcome::Integer)
     }
 
     pub(crate) fn increment_decimal(&mut self, key: &[u8], by: Decimal) -> Outcome {
-        self.write_number(key, |text| add_decimal(text, by), Outcome::Decimal)
+        self.write_number(key, &["incrbyfloat"], |text| add_decimal(text, by), Outcome::Decimal)
     }
 
     fn write_number<N: ToString>(
         &mut self,
         key: &[u8],
+        notices: Notices,
         add: impl FnOnce(Option<&[u8]>) -> Result<N, Outcome>,
         outcome: fn(N) -> Outcome,
     ) -> Outcome {
         let Ok(present) = self.string(key) else { return Outcome::WrongType };
         match add(present.map(|pair| pair.value)) {
-            Ok(sum) => self.write_if_allowed(key, Draft::over(present, sum.to_string().into_bytes()), outcome(sum)),
+            Ok(sum) => self.write_if_allowed(
+                key,
+                Draft::over(present, sum.to_string().into_bytes()),
+                Report::whole(notices, ExpirySource::Kept),
+                outcome(sum),
+            ),
             Err(failure) => failure,
         }
     }

@@ -3,12 +3,14 @@
 //! again and again without writing them.
 
 use crate::base::limits::VALUE_BYTES_MAX;
+use crate::keyspace::applying::report::Notices;
 use crate::keyspace::applying::{Applying, Draft};
+use crate::keyspace::journal::mutation::{Edit, owned};
 use crate::outcome::Outcome;
 
 impl Applying<'_> {
     pub(crate) fn append(&mut self, key: &[u8], more: &[u8]) -> Outcome {
-        self.write_parts(key, &[(self.live(key).map_or(0, |pair| pair.value.len()), more)])
+        self.write_parts(key, &["append"], &[(self.live(key).map_or(0, |pair| pair.value.len()), more)])
     }
 
     pub(crate) fn set_range(&mut self, key: &[u8], offset: u64, part: &[u8]) -> Outcome {
@@ -17,11 +19,11 @@ impl Applying<'_> {
             return Outcome::Length(present.map_or(0, |pair| pair.value.len() as u64));
         }
         // An offset that does not fit into a `usize` is above the limit on every machine.
-        self.write_parts(key, &[(usize::try_from(offset).unwrap_or(usize::MAX), part)])
+        self.write_parts(key, &["setrange"], &[(usize::try_from(offset).unwrap_or(usize::MAX), part)])
     }
 
     /// Writes each part at its offset. Zeros fill gaps. Returns the new length, or a failure.
-    pub(super) fn write_parts(&mut self, key: &[u8], parts: &[(usize, impl AsRef<[u8]>)]) -> Outcome {
+    pub(super) fn write_parts(&mut self, key: &[u8], notices: Notices, parts: &[(usize, impl AsRef<[u8]>)]) -> Outcome {
         let parts = || parts.iter().map(|(offset, part)| (*offset, part.as_ref()));
         let Ok(present) = self.string(key) else { return Outcome::WrongType };
         let before = present.map_or(&b""[..], |pair| pair.value);
@@ -32,6 +34,9 @@ impl Applying<'_> {
         if !self.has_memory_for(key, length, 0) {
             return Outcome::OutOfMemory;
         }
+        // No bytes would not create the key.
+        let edits = || parts().filter(|_| length > 0).map(|(offset, part)| Edit::Bytes(offset as u64, owned(part)));
+        let report = self.edited(notices, edits);
         if present.is_some_and(|pair| self.shared_value(&pair).is_some()) {
             let written_bytes = parts().map(|(_, part)| part.len()).sum::<usize>().max(length - before.len());
             let before_bytes = before.len();
@@ -44,12 +49,13 @@ impl Applying<'_> {
             self.store.change_chunks(key, version, |chunks| {
                 parts().for_each(|(offset, part)| chunks.write(offset, part, &secret));
             });
+            self.report(key, false, report);
         } else {
             let mut value = Vec::with_capacity(length);
             value.extend_from_slice(before);
             value.resize(length, 0);
             parts().for_each(|(offset, part)| value[offset..][..part.len()].copy_from_slice(part));
-            self.write(key, Draft::over(present, value));
+            self.write(key, Draft::over(present, value), report);
         }
         Outcome::Length(length as u64)
     }

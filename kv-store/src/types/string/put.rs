@@ -13,6 +13,7 @@
 use crate::base::deadline::Deadline;
 use crate::base::planted::{self, Mistake};
 use crate::base::version::Version;
+use crate::keyspace::applying::report::Report;
 use crate::keyspace::applying::{Applying, Draft, is_collection, memory};
 use crate::outcome::Outcome;
 use crate::storage::pair::PairRef;
@@ -75,7 +76,12 @@ impl Applying<'_> {
         if !done {
             return outcome;
         }
-        self.write_if_allowed(key, Draft::new(value, self.deadline_ms(deadline, || present)), outcome)
+        self.write_if_allowed(
+            key,
+            Draft::new(value, self.deadline_ms(deadline, || present)),
+            report_of(deadline),
+            outcome,
+        )
     }
 
     /// The deadline that a put gives a key.
@@ -134,10 +140,15 @@ impl Applying<'_> {
         for chunk in pairs.chunks(PREFETCHED_PAIRS) {
             self.store.prefetch(chunk.iter().map(|(key, _)| *key));
             for (key, value) in chunk {
-                self.write(key, Draft::new(*value, self.deadline_ms(deadline, || self.live(key))));
+                self.write(key, Draft::new(*value, self.deadline_ms(deadline, || self.live(key))), report_of(deadline));
             }
         }
     }
+}
+
+fn report_of(deadline: Deadline) -> Report {
+    let has_expiry = matches!(deadline, Deadline::At(_) | Deadline::In(_));
+    Report::whole(if has_expiry { &["set", "expire"] } else { &["set"] }, deadline.into())
 }
 
 /// The table above.

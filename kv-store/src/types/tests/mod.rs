@@ -1,6 +1,7 @@
 mod field_expiry;
 mod files;
 mod golden;
+mod journal;
 mod member_ranges;
 mod model;
 mod random;

@@ -164,7 +164,7 @@ fn op_of_any_type() -> BoxedStrategy<Op<'static>> {
     .boxed()
 }
 
-fn op() -> impl Strategy<Value = Op<'static>> {
+pub(super) fn op() -> impl Strategy<Value = Op<'static>> {
     prop_oneof![2 => hash_op(), 4 => list_op(), 3 => set_op(), 4 => sorted_set_op(), 2 => op_of_any_type()]
 }
 

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use kv_store::Space;
 
-use super::{Batch, Outdated, Step, step};
-use crate::command::receive;
+use super::plan::{Planned, plan};
+use super::{Batch, Outdated, Step};
 use crate::node::client::Client;
-use crate::node::jobs::Work;
 use crate::node::staleness::Staleness;
 use crate::resp::{Frame, Protocol};
 use crate::spec::{CommandError, Request};
@@ -22,18 +21,19 @@ impl Batch<'_> {
         if client.users.version == before && outdated.is_empty() && !client.is_locked {
             return;
         }
-        let mut steps: Vec<(usize, Result<Work, Outdated>)> =
+        let mut steps: Vec<(usize, Result<Step<'_>, Outdated>)> =
             outdated.into_iter().map(|one| (one.slot, Err(one))).collect();
         steps.extend(self.steps.drain(..).map(|(slot, step)| match step {
-            Step::Execute(work) => (slot, Ok(work)),
+            Step::Execute(_) | Step::Answer { .. } => (slot, Ok(step)),
             Step::Write { again, .. } => (slot, Err(Outdated { slot, again, staleness: Staleness::None })),
             Step::Read { again, staleness, .. } => (slot, Err(Outdated { slot, again, staleness })),
         }));
+        steps.sort_by_key(|(slot, _)| *slot);
         for (slot, waiting) in steps {
             let handled = match waiting {
-                Ok(_) if client.is_locked => Err(CommandError::NoPassword.into_frame()),
-                // It is checked where it runs.
-                Ok(work) => Ok(Step::Execute(work)),
+                Ok(Step::Execute(_)) if client.is_locked => Err(CommandError::NoPassword.into_frame()),
+                // A job is checked where it runs.
+                Ok(step) => Ok(step),
                 Err(outdated) => {
                     let next_change = self.deselected.iter().find(|(at, _)| *at >= slot);
                     let database = next_change.map_or(client.database, |(_, before)| *before);
@@ -58,11 +58,14 @@ fn once_more<'a>(
 ) -> Result<Step<'a>, Frame> {
     let (login, users) = (client.login.clone(), Arc::clone(&client.users));
     let mut then = Client::in_name_of(login, users, Arc::clone(&client.node));
-    (then.protocol, then.database, then.is_executing) = (protocol, database, false);
+    (then.protocol, then.database, then.in_transaction_or_script) = (protocol, database, false);
     then.set_staleness(outdated.staleness);
     if let Some(executed) = outdated.again {
         (then.transaction, then.watched) = (Some(executed.transaction), executed.watched);
     }
-    let action = receive(&mut then, request);
-    step(action, request, outdated.staleness, then.executed.take())
+    match plan(&mut then, request) {
+        Planned::Reply(frame) => Err(frame),
+        Planned::Step(step) => Ok(step),
+        Planned::Session(_) => unreachable!("it was a write or a read"),
+    }
 }

@@ -18,6 +18,7 @@
 //! once more.
 
 mod again;
+mod plan;
 mod reads;
 mod writes;
 
@@ -30,15 +31,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_repl::Role;
-use kv_store::Space;
+use kv_store::{Outcome, Space};
 use tokio::sync::OwnedSemaphorePermit;
 
+use self::plan::{Planned, plan};
 use super::fence::{self, Fence};
 use super::outbox::Reply;
 use super::waiting::{admit, is_pop, later, watch};
 use super::{HANGUP_TIME, order};
-use crate::command::{self, Action, Read, receive};
+use crate::command::{self, Read, SessionAction, Write};
 use crate::monitor::slow::Kind;
 use crate::node::Node;
 use crate::node::buffers::{Buffer, Share};
@@ -65,9 +66,24 @@ pub(super) enum Next {
 
 /// The work for a request.
 enum Step<'a> {
-    Write { op: Bytes, reply: command::Reply, again: Again },
-    Read { read: Read, request: Request<'a>, staleness: Staleness, again: Again },
+    Write {
+        write: Write,
+        again: Again,
+    },
+    Read {
+        read: Read,
+        request: Request<'a>,
+        staleness: Staleness,
+        again: Again,
+    },
     Execute(Work),
+    /// The op has been applied, and its outcome shares collections with the store. The reply is made
+    /// when there is room for it.
+    Answer {
+        reply: command::Reply,
+        outcome: Outcome,
+        cost: usize,
+    },
 }
 
 /// What a batch that has stopped waits for.
@@ -108,20 +124,10 @@ pub(super) struct Batch<'a> {
     counted: usize,
     began: Instant,
     pub(super) fence: Fence,
-    /// What has changed keys since the last replies were taken.
-    written: Written,
+    /// Whether it may have changed keys since the last replies were taken.
+    has_written: bool,
     /// Whether the subscriptions have all messages from before the next request.
     has_messages: bool,
-}
-
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Written {
-    #[default]
-    Nothing,
-    /// Ops, which this node has applied.
-    Here,
-    /// Jobs, which only the leader may have applied.
-    OnLeader,
 }
 
 impl<'a> Batch<'a> {
@@ -144,7 +150,7 @@ impl<'a> Batch<'a> {
             counted: 0,
             began,
             fence,
-            written: Written::Nothing,
+            has_written: false,
             has_messages: false,
         }
     }
@@ -161,9 +167,8 @@ impl<'a> Batch<'a> {
     /// Runs the requests up to the next one that waits. Returns the new replies too.
     pub(super) async fn run(&mut self, client: &mut Client) -> (Next, Vec<Reply>) {
         let mut next = self.answer(client).await;
-        let written = mem::take(&mut self.written);
-        if written != Written::Nothing && client.tracking.is_some() {
-            Box::pin(post_own_invalidations(client, written)).await;
+        if mem::take(&mut self.has_written) && client.tracking.is_some() {
+            Box::pin(post_own_invalidations(client)).await;
         }
         let end = match (&self.wait, self.steps.front()) {
             (Some(Wait::Room), Some((slot, _))) => *slot,
@@ -199,7 +204,6 @@ impl<'a> Batch<'a> {
     }
 
     async fn answer(&mut self, client: &mut Client) -> Next {
-        let node = Arc::clone(&client.node);
         if let Some(wait) = self.wait.take() {
             self.end_wait(client, wait).await;
         }
@@ -224,40 +228,8 @@ impl<'a> Batch<'a> {
                     return Next::Close;
                 }
             }
-            let database = client.database;
-            let action = receive(client, request);
-            let slot = self.add_reply(client, request);
-            match action {
-                Action::Later(answer) => {
-                    self.finish(client, slot).await;
-                    self.wait = Some(Wait::Reply(answer));
-                    return Next::Wait;
-                }
-                Action::Watch => {
-                    self.finish(client, slot).await;
-                    let started = Instant::now();
-                    self.replies[slot].frame = watch(client, request).await;
-                    self.see_refusals(&node, slot..slot + 1);
-                    self.count(&node, slot + 1, started.elapsed());
-                }
-                Action::Close(frame) => {
-                    self.replies[slot].frame = frame;
-                    self.finish(client, slot).await;
-                    return Next::Close;
-                }
-                // The pending requests of this batch do not run either: they came from the same web
-                // page.
-                Action::Abort => return Next::Abort,
-                action => {
-                    let (staleness, again) = (client.staleness(), client.executed.take());
-                    match step(action, request, staleness, again) {
-                        Ok(step) => self.steps.push_back((slot, step)),
-                        Err(frame) => self.reply_at_once(client, slot, frame),
-                    }
-                    if client.database != database && !self.deselect(client, slot, database).await {
-                        return Next::Close;
-                    }
-                }
+            if let Some(next) = self.handle(client, request).await {
+                return next;
             }
         }
         // Tracking expects the reply to a read to leave with those of the requests behind it.
@@ -270,6 +242,44 @@ impl<'a> Batch<'a> {
         if client.is_removed() { Next::Close } else { Next::Requests }
     }
 
+    /// Handles the next request. Returns what happens to the connection if the batch stops there.
+    async fn handle(&mut self, client: &mut Client, request: Request<'a>) -> Option<Next> {
+        let database = client.database;
+        let planned = plan(client, request);
+        let slot = self.add_reply(client, request);
+        match planned {
+            Planned::Step(step) => self.steps.push_back((slot, step)),
+            Planned::Reply(frame) => self.reply_at_once(client, slot, frame),
+            Planned::Session(action) => return Box::pin(self.serve_session(client, slot, action)).await,
+        }
+        (client.database != database && !self.deselect(client, slot, database).await).then_some(Next::Close)
+    }
+
+    async fn serve_session(&mut self, client: &mut Client, slot: usize, action: SessionAction) -> Option<Next> {
+        match action {
+            SessionAction::Wait(answer) => {
+                self.finish(client, slot).await;
+                self.wait = Some(Wait::Reply(answer));
+                Some(Next::Wait)
+            }
+            SessionAction::Watch => {
+                self.finish(client, slot).await;
+                let started = Instant::now();
+                self.replies[slot].frame = watch(client, self.requests[slot]).await;
+                self.see_refusals(&client.node, slot..slot + 1);
+                self.count(&client.node, slot + 1, started.elapsed());
+                None
+            }
+            SessionAction::Close(frame) => {
+                self.replies[slot].frame = frame;
+                self.finish(client, slot).await;
+                Some(Next::Close)
+            }
+            // The pending requests of this batch do not run either: they came from the same web page.
+            SessionAction::Abort => Some(Next::Abort),
+        }
+    }
+
     async fn end_wait(&mut self, client: &mut Client, wait: Wait) {
         match wait {
             Wait::Pause => {
@@ -280,7 +290,8 @@ impl<'a> Batch<'a> {
             Wait::Reply(answer) => self.await_reply(client, answer).await,
             // A pause may have begun since the writes were handled.
             Wait::Room => {
-                let has_writes = self.steps.iter().any(|(_, step)| !matches!(step, Step::Read { .. }));
+                let has_writes =
+                    self.steps.iter().any(|(_, step)| matches!(step, Step::Write { .. } | Step::Execute(_)));
                 while has_writes && client.node.pause.paused().is_some() {
                     client.node.pause.changed().await;
                 }
@@ -297,7 +308,7 @@ impl<'a> Batch<'a> {
             None => later(client, self.requests[slot], answer).await,
         };
         if may_write {
-            self.written = self.written.max(Written::Here);
+            self.has_written = true;
         }
         client.is_unsettled |= self.replies[slot].frame.is_unknown();
         self.see_refusals(&client.node, slot..slot + 1);
@@ -328,6 +339,9 @@ impl<'a> Batch<'a> {
     fn drop_fenced_steps(&mut self) {
         if !self.fence.is_open() {
             self.steps.retain(|(slot, step)| {
+                if let Step::Answer { .. } = step {
+                    return true;
+                }
                 let refusal = self.fence.refusal_of(*slot, !matches!(step, Step::Read { .. }));
                 refusal.map(|refusal| self.replies[*slot].frame = refusal).is_none()
             });
@@ -420,7 +434,7 @@ impl<'a> Batch<'a> {
             self.permit = None;
             let (first, started) = (*first, Instant::now());
             let is_stale_read = matches!(step, Step::Read { staleness, .. } if *staleness != Staleness::None);
-            if client.is_unsettled && !is_stale_read {
+            if client.is_unsettled && !is_stale_read && !matches!(step, Step::Answer { .. }) {
                 match Box::pin(order::settle(client)).await {
                     Ok(()) => client.is_unsettled = false,
                     Err(refusal) => {
@@ -438,12 +452,16 @@ impl<'a> Batch<'a> {
                 }
                 Step::Write { .. } => {
                     self.write(client).await;
-                    self.written = self.written.max(Written::Here);
+                    self.has_written = true;
                     Kind::Write
+                }
+                Step::Answer { .. } => {
+                    self.make_answers(client).await;
+                    Kind::Read
                 }
                 Step::Execute(_) => {
                     self.execute(client).await;
-                    (self.written, self.has_messages) = (Written::OnLeader, false);
+                    (self.has_written, self.has_messages) = (true, false);
                     Kind::Update
                 }
             };
@@ -470,10 +488,7 @@ impl<'a> Batch<'a> {
 
 /// Puts the invalidations for a client's own writes into its mailbox. They leave with the replies,
 /// so its cache never has a value from before its write.
-async fn post_own_invalidations(client: &mut Client, written: Written) {
-    if written == Written::OnLeader && client.node.backend.role() != Role::Leader {
-        client.node.catch_up_with_cluster().await;
-    }
+async fn post_own_invalidations(client: &mut Client) {
     client.node.catch_up_with_messages();
     client.connection.mailbox.open_gates().await;
     if client.connection.activity.redirect.load(Relaxed) > 0 {
@@ -502,17 +517,4 @@ struct Outdated {
     slot: usize,
     again: Again,
     staleness: Staleness,
-}
-
-/// The work for a request that was handled, or its reply.
-fn step(action: Action, request: Request<'_>, staleness: Staleness, again: Again) -> Result<Step<'_>, Frame> {
-    match action {
-        Action::Reply(frame) | Action::Reset(frame) | Action::Close(frame) => Err(frame),
-        Action::Write { op, reply } => Ok(Step::Write { op, reply, again }),
-        Action::Read(read) => Ok(Step::Read { read, request, staleness, again }),
-        Action::Execute(work) => Ok(Step::Execute(*work)),
-        Action::Derive(_) | Action::Watch | Action::Later(_) | Action::Abort => {
-            unreachable!("neither a write nor a read")
-        }
-    }
 }

@@ -6,17 +6,13 @@ use std::vec::IntoIter;
 use kv_store::{ReadView, Space};
 
 use super::{Again, Batch, Outdated, Step};
-use crate::command::{CountedView, LONG, Read};
+use crate::command::{CountedView, LONG, QUICK_COST_MAX, Read};
 use crate::node::client::Client;
 use crate::node::errors;
 use crate::node::jobs::REPLIES_BYTES_MAX;
 use crate::node::staleness::Staleness;
 use crate::spec::Request;
 use crate::util::blocking::block;
-
-/// Reads of up to this many keys run on the live state. Longer ones run on a view of it, so that
-/// they do not delay apply.
-const READ_IN_PLACE_KEYS_MAX: usize = 256;
 
 impl<'a> Batch<'a> {
     /// Runs all reads up to the next work of another kind. All accept the same staleness.
@@ -45,10 +41,10 @@ impl<'a> Batch<'a> {
         }
         // Reads that accept an old state need no entry: they use this node's clock.
         let is_late = needs_time && accepted != Staleness::None;
-        let keys_count = reads.iter().fold(0usize, |count, one| count.saturating_add(one.read.keys_count));
-        let is_long = is_late || keys_count > READ_IN_PLACE_KEYS_MAX;
-        self.permit = match is_long && !reads.iter().all(|one| one.read.can_be_logged()) {
-            true => Some(node.buffers.admit_read(keys_count >= LONG).await),
+        let cost = reads.iter().fold(0usize, |count, one| count.saturating_add(one.read.estimate(&node)));
+        let is_long = is_late || cost > QUICK_COST_MAX;
+        self.permit = match is_long && !reads.iter().all(|one| one.read.is_on_strings()) {
+            true => Some(node.buffers.admit_read(cost >= LONG).await),
             false => None,
         };
         let mut reads = reads.into_iter();
@@ -75,7 +71,7 @@ impl<'a> Batch<'a> {
             if !is_current {
                 return;
             }
-            view.prefetch(reads.as_slice().iter().flat_map(Reading::likely_keys).take(READ_IN_PLACE_KEYS_MAX));
+            view.prefetch(reads.as_slice().iter().flat_map(Reading::likely_keys).take(QUICK_COST_MAX));
             let view = CountedView::new(view, node).after(self.copied_bytes);
             for one in reads.by_ref() {
                 self.replies[one.slot].frame = one.read.run(&view);
@@ -111,7 +107,7 @@ impl Reading<'_> {
     /// The keys of nearly all reads are their first arguments.
     fn likely_keys(&self) -> impl Iterator<Item = &[u8]> {
         let count = match self.read.space {
-            Space::ZERO if self.read.can_be_logged() => self.read.keys_count,
+            Space::ZERO if self.read.is_on_strings() => self.read.fixed_cost().unwrap_or(1),
             Space::ZERO => 1,
             _ => 0,
         };

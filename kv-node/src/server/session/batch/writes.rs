@@ -2,19 +2,27 @@
 
 use std::sync::Arc;
 
+use kv_repl::Role;
 use kv_store::Outcome;
 
-use super::{Again, Batch, Outdated, Step};
-use crate::command::{self, LoggedRead};
+use super::{Batch, Outdated, Step};
+use crate::command::{LONG, LoggedRead, Read, Sharing, Write};
 use crate::node::client::Client;
-use crate::node::jobs::Job;
+use crate::node::jobs::trace::{JobTrace, Trace};
+use crate::node::jobs::{Job, REPLIES_BYTES_MAX};
+use crate::node::levels::Feature;
 use crate::node::staleness::Staleness;
 use crate::node::{Node, errors};
 use crate::resp::Frame;
+use crate::spec::Request;
 
-/// Most keys that are read by ops in the log between two writes. More are cheaper with a barrier
-/// and a sync of their own.
+/// Most keys that are read by ops in the log between two writes, and most cost of these reads. More
+/// are cheaper with a barrier and a sync of their own.
 const LOGGED_KEYS_MAX: usize = 64;
+const LOGGED_COST_MAX: usize = 4096;
+
+const REPLY_LOST: &str =
+    "UNKNOWN the command has run, but the replies before it exceed the size limit (--max-request-memory)";
 
 const TOO_MANY_REPLIES: &str =
     "ERR the replies before this one exceed the size limit (--max-request-memory); nothing was written";
@@ -23,58 +31,87 @@ impl<'a> Batch<'a> {
     /// Submits all writes up to the next work of another kind. Reads between them become ops.
     pub(super) async fn write(&mut self, client: &mut Client) {
         await_eviction(&client.node).await;
-        let count = self.writes_count(client);
-        let mut ops = Vec::with_capacity(count);
-        let mut replies: Vec<(usize, command::Reply, Again)> = Vec::with_capacity(count);
+        let count = self.writes_count(&client.node);
+        let (mut ops, mut replies) = (Vec::with_capacity(count), Vec::with_capacity(count));
         for (slot, step) in self.steps.drain(..count) {
-            match step {
-                Step::Write { op, reply, again } => {
-                    ops.push(op);
-                    replies.push((slot, reply, again));
-                }
-                Step::Read { read, request, again, .. } => {
-                    let read = LoggedRead::new(read, request.keys().unwrap_or_default());
-                    ops.push(read.op(client.node.transaction_failure()));
-                    let node = Arc::clone(&client.node);
-                    let reply = move |outcome: Outcome| read.reply(outcome, &node);
-                    replies.push((slot, Box::new(reply), again));
-                }
-                Step::Execute(_) => unreachable!("not among the writes"),
-            }
+            let (Write { op, reply, elements_cost }, again) = match step {
+                Step::Write { write, again } => (write, again),
+                Step::Read { read, request, again, .. } => (logged(read, request, &client.node), again),
+                Step::Execute(_) | Step::Answer { .. } => unreachable!("not among the writes"),
+            };
+            ops.push(op);
+            replies.push((slot, reply, elements_cost, again));
         }
-        let outcomes = client.node.submit(ops, client.users.version).await;
+        let mut own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node));
+        let outcomes =
+            client.node.submit_noting(ops, client.users.version, own.as_mut().map(|own| &mut own.entries)).await;
+        if let Some((own, tracking)) = own.zip(client.tracking.as_mut()) {
+            tracking.end_writes(own);
+        }
         assert_eq!(outcomes.len(), replies.len(), "one outcome for each op");
-        let mut outdated = Vec::new();
-        for ((slot, reply, again), outcome) in replies.into_iter().zip(outcomes) {
+        let (mut outdated, mut answers) = (Vec::new(), Vec::new());
+        for ((slot, reply, elements_cost, again), outcome) in replies.into_iter().zip(outcomes) {
             match outcome {
                 Ok(Outcome::OtherRules) => outdated.push(Outdated { slot, again, staleness: Staleness::None }),
                 Ok(outcome) => {
                     client.confirm_login();
-                    self.replies[slot].frame = reply(outcome);
+                    match elements_cost {
+                        Some(cost) => answers.push((slot, Step::Answer { reply, outcome, cost })),
+                        None => self.replies[slot].frame = reply(outcome),
+                    }
                 }
                 Err(refusal) => self.replies[slot].frame = refusal,
             }
         }
+        answers.into_iter().rev().for_each(|answer| self.steps.push_front(answer));
+        self.make_answers(client).await;
         if !outdated.is_empty() {
             self.handle_again(client, outdated);
         }
     }
 
+    /// Makes the replies to logged reads of collections, until they have grown large.
+    pub(super) async fn make_answers(&mut self, client: &Client) {
+        let (node, bytes_max) = (&client.node, self.copied_bytes + REPLIES_BYTES_MAX);
+        let is_answer = |(_, step): &mut (usize, Step<'a>)| matches!(step, Step::Answer { .. });
+        while self.copied_bytes <= bytes_max
+            && let Some((slot, Step::Answer { reply, outcome, cost })) = self.steps.pop_front_if(is_answer)
+        {
+            if cost > LOGGED_COST_MAX && self.permit.is_none() {
+                self.permit = Some(node.buffers.admit_read(cost >= LONG).await);
+            }
+            let has_room = self.copied_bytes <= node.options.request_bytes_max;
+            self.replies[slot].frame = if has_room { reply(outcome) } else { Frame::error(REPLY_LOST) };
+            self.copied_bytes += self.replies[slot].frame.owned_bytes();
+        }
+    }
+
     /// How many steps from the first one, which is a write, can be submitted together.
-    fn writes_count(&self, client: &Client) -> usize {
-        let (mut count, mut read_keys) = (0, 0);
+    fn writes_count(&self, node: &Node) -> usize {
+        let (mut count, mut read_keys, mut read_cost, mut sharing) = (0, 0, 0usize, Sharing::default());
         for (position, (_, step)) in self.steps.iter().enumerate() {
             match step {
-                Step::Write { op, .. } if position > 0 && client.node.is_worth_preparing(op) => return count,
-                Step::Write { .. } => (count, read_keys) = (position + 1, 0),
-                // Only a read between two writes has to be an op.
-                Step::Read { read, request, .. } if read_keys + read.keys_count <= LOGGED_KEYS_MAX => {
-                    if !read.can_be_logged() || read.keys(*request).is_none() {
+                Step::Write { write, .. } => {
+                    if write.elements_cost.is_some() {
+                        sharing.add_transaction(&write.op)
+                    } else {
+                        sharing.add_write(&write.op)
+                    }
+                    if position > 0 && (sharing.is_full() || node.is_worth_preparing(&write.op)) {
                         return count;
                     }
-                    read_keys += read.keys_count;
+                    (count, read_keys, read_cost) = (position + 1, 0, 0);
                 }
-                _ => return count,
+                // Only a read between two writes has to be an op.
+                Step::Read { read, request, .. } => {
+                    let Some(keys) = read.keys(*request).filter(|_| read.can_be_logged(node)) else { return count };
+                    (read_keys, read_cost) = (read_keys + keys.len(), read_cost.saturating_add(read.estimate(node)));
+                    sharing.add_read(read, keys.len());
+                    if read_keys > LOGGED_KEYS_MAX || read_cost > LOGGED_COST_MAX {
+                        return count;
+                    }
+                }
+                Step::Execute(_) | Step::Answer { .. } => return count,
             }
         }
         count
@@ -85,7 +122,7 @@ impl<'a> Batch<'a> {
         let is_work = |(_, step): &(usize, Step<'a>)| matches!(step, Step::Execute(_));
         let count = self.steps.iter().take_while(|step| is_work(step)).count();
         // The leader knows the rights of the user, but not how this connection has logged in.
-        if !client.login.is_certain() && client.node.may_have_settings() {
+        if !client.login.is_certain() && client.node.has(Feature::Settings) {
             if let Err(error) = client.node.backend.barrier().await {
                 let refusal = errors::write_error(&client.node, errors::for_write(error));
                 self.steps.drain(..count).for_each(|(slot, _)| self.replies[slot].frame = refusal.clone());
@@ -107,10 +144,22 @@ impl<'a> Batch<'a> {
             }
         }
         let jobs: Arc<[Job]> = jobs.into();
-        let frames = match self.copied_bytes > client.node.options.request_bytes_max {
+        let mut own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node));
+        let mut frames = match self.copied_bytes > client.node.options.request_bytes_max {
             true => vec![Frame::error(TOO_MANY_REPLIES); count],
             false => client.node.execute_some(&jobs).await,
         };
+        if let Some(tracking) = &mut client.tracking {
+            // The invalidations for its own writes must leave with the replies.
+            if client.node.backend.role() != Role::Leader {
+                client.node.catch_up_with_cluster().await;
+            }
+            let traced = frames.iter_mut().zip(&*jobs).filter(|(_, job)| job.work.trace != Trace::None);
+            let traces: Vec<_> = traced.filter_map(|(reply, _)| JobTrace::split_off(reply)).collect();
+            own.iter_mut().for_each(|own| own.entries.extend(traces.iter().filter_map(|trace| trace.written_at)));
+            tracking.note_script_reads(&client.node, traces);
+            own.into_iter().for_each(|own| tracking.end_writes(own));
+        }
         for (slot, job) in slots.iter().zip(&*jobs).skip(frames.len()).rev() {
             self.steps.push_front((*slot, Step::Execute(job.work.clone())));
         }
@@ -124,5 +173,16 @@ impl<'a> Batch<'a> {
 async fn await_eviction(node: &Node) {
     if node.is_eviction_behind() {
         Box::pin(node.await_eviction()).await;
+    }
+}
+
+/// A read as an op.
+fn logged(read: Read, request: Request<'_>, node: &Arc<Node>) -> Write {
+    let elements_cost = (!read.is_on_strings()).then_some(0);
+    let (read, node) = (LoggedRead::new(read, request.keys().unwrap_or_default()), Arc::clone(node));
+    Write {
+        op: read.op(node.transaction_failure()),
+        reply: Box::new(move |outcome| read.reply(outcome, &node)),
+        elements_cost,
     }
 }

@@ -16,6 +16,7 @@ use crate::base::deadline::{Deadline, DeadlineCondition};
 use crate::base::decimal::Decimal;
 use crate::base::limits::{DELETE_RANGE_MAX, OUTCOME_BYTES_MAX, SCAN_PAIRS_MAX, VALUE_BYTES_MAX};
 use crate::keyspace::applying::Draft;
+use crate::keyspace::applying::report::Report;
 use crate::types::string::put::{Condition, PutManyCondition};
 
 const MAX: &[u8] = b"9223372036854775807";
@@ -177,7 +178,7 @@ fn a_range_above_the_limit_is_not_removed_in_part() {
     let mut store = Store::new([1; 32]);
     let mut entry = Applying::new(&mut store, Index::new(1));
     for number in 0..100u8 {
-        entry.write(&[number], Draft::new(&b""[..], None));
+        entry.write(&[number], Draft::new(&b""[..], None), Report::of_edits(&[], Vec::new()));
     }
     entry.ranged_pairs = DELETE_RANGE_MAX - 60;
     assert_eq!(entry.delete_range(b"", None), Outcome::TooLarge);
@@ -365,7 +366,7 @@ fn the_scans_of_one_entry_share_a_limit_on_pairs() {
     let mut entry = Applying::new(&mut store, Index::new(1));
     for number in 0..100u8 {
         let deadline_ms = (number < 50).then_some(5);
-        entry.write(&[number], Draft::new(&b""[..], deadline_ms));
+        entry.write(&[number], Draft::new(&b""[..], deadline_ms), Report::of_edits(&[], Vec::new()));
     }
     entry.store.state.clock_ms = 5;
     let count = |outcome| match outcome {

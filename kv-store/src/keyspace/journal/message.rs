@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 
-use super::store::Store;
 use crate::base::space::Space;
+use crate::keyspace::store::Store;
 
 /// While a [setting](crate::Op::SetSetting) of this name exists, apply sends a [`Message::Notice`]
 /// for each change. Its value is up to the program.
@@ -53,18 +53,18 @@ impl Store {
     /// The messages since the last call, in order. There are some only while the store
     /// [records events](Store::record_events), and they pile up until they are taken.
     pub fn take_messages(&mut self) -> Vec<Message> {
-        self.recorder.as_mut().map(|recorder| std::mem::take(&mut recorder.messages)).unwrap_or_default()
+        self.journal.recorder.as_mut().map(|recorder| std::mem::take(&mut recorder.messages)).unwrap_or_default()
     }
 
     pub(crate) fn send(&mut self, message: Message) {
-        if let Some(recorder) = &mut self.recorder {
+        if let Some(recorder) = &mut self.journal.recorder {
             recorder.messages.push(message);
         }
     }
 
     /// The value of [`NOTICES_SETTING`], if notices are recorded.
     pub(crate) fn notices_setting(&self) -> Option<&Bytes> {
-        self.recorder.as_ref().and_then(|_| self.setting(NOTICES_SETTING))
+        self.journal.recorder.as_ref().and_then(|_| self.setting(NOTICES_SETTING))
     }
 
     pub(crate) fn send_notice(&mut self, space: Space, key: &[u8], name: &'static str) {

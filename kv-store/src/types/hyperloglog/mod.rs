@@ -1,4 +1,4 @@
-//! A HyperLogLog in the bytes of Redis.
+//! HyperLogLogs: strings in the format of Redis.
 //!
 //! ```text
 //! "HYLL" | encoding: 0 dense, 1 sparse | 3 unused bytes | cached count (8 bytes) | registers
@@ -7,8 +7,11 @@
 //! The count has its lowest byte first, and is outdated if its highest bit is set. Dense registers
 //! have six bits each, lowest bit first. [`sparse`] has the other encoding.
 
-use super::sparse::{self, Run};
-use crate::spec::CommandError;
+pub(crate) mod op;
+mod sparse;
+
+use self::sparse::Run;
+use crate::outcome::HyperLogLogError;
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS_COUNT: usize = 1 << INDEX_BITS;
@@ -23,58 +26,75 @@ const ENCODING_AT: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 
-pub(super) struct Sketch {
+/// Estimates the number of distinct elements in the union of these HyperLogLogs (Redis: PFCOUNT).
+/// See [`HyperLogLogOp`](crate::HyperLogLogOp) for an example.
+///
+/// # Errors
+///
+/// A value is not a HyperLogLog.
+pub fn estimate_cardinality(values: &[&[u8]]) -> Result<i64, HyperLogLogError> {
+    let mut union = Union::new();
+    for value in values {
+        let sketch = Sketch::parse(value)?;
+        if let Some(count) = sketch.cached_count().filter(|_| values.len() == 1) {
+            return Ok(count);
+        }
+        union.add(&sketch);
+    }
+    Ok(union.count())
+}
+
+struct Sketch {
     header: [u8; HEADER_BYTES],
     registers: Vec<u8>,
 }
 
 /// The greatest value of each register among some sketches.
-pub(super) struct Union {
+struct Union {
     values: Vec<u8>,
     has_dense: bool,
 }
 
 impl Sketch {
-    pub(super) fn new() -> Sketch {
+    fn new() -> Sketch {
         let mut sketch = Sketch { header: *b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80", registers: Vec::new() };
         Run { value: 0, count: REGISTERS_COUNT }.write(&mut sketch.registers);
         sketch
     }
 
-    pub(super) fn parse(value: &[u8]) -> Result<Sketch, CommandError> {
-        let other = || CommandError::other("WRONGTYPE Key is not a valid HyperLogLog string value.");
-        let (header, registers) = value.split_first_chunk().filter(|_| value.starts_with(b"HYLL")).ok_or_else(other)?;
+    fn parse(value: &[u8]) -> Result<Sketch, HyperLogLogError> {
+        let other = HyperLogLogError::OtherString;
+        let (header, registers) = value.split_first_chunk().filter(|_| value.starts_with(b"HYLL")).ok_or(other)?;
         match header[ENCODING_AT] {
             DENSE if registers.len() == DENSE_BYTES => {}
             SPARSE => {
                 let runs = sparse::runs(registers).take(REGISTERS_COUNT);
                 let covered = runs.fold((0, 0), |(count, bytes), (run, size)| (count + run.count, bytes + size));
                 if covered != (REGISTERS_COUNT, registers.len()) {
-                    return Err(CommandError::other("INVALIDOBJ Corrupted HLL object detected"));
+                    return Err(HyperLogLogError::Corrupt);
                 }
             }
-            _ => return Err(other()),
+            _ => return Err(other),
         }
         Ok(Sketch { header: *header, registers: registers.to_vec() })
     }
 
-    pub(super) fn to_bytes(&self) -> Vec<u8> {
+    fn to_bytes(&self) -> Vec<u8> {
         [&self.header[..], &self.registers].concat()
     }
 
     /// The count that Redis has left in it, if that is up to date.
-    pub(super) fn cached_count(&self) -> Option<i64> {
+    fn cached_count(&self) -> Option<i64> {
         self.header.last_chunk().map(|count| i64::from_le_bytes(*count)).filter(|count| *count >= 0)
     }
 
     /// Returns whether a register has changed.
-    pub(super) fn add(&mut self, element: &[u8]) -> bool {
-        let hash = murmur_hash_64a(element);
+    fn add(&mut self, hash: u64) -> bool {
         let zeros = (hash >> INDEX_BITS | 1 << VALUE_BITS).trailing_zeros();
         self.raise(hash as usize % REGISTERS_COUNT, zeros as u8 + 1)
     }
 
-    pub(super) fn merge(&mut self, union: &Union) {
+    fn merge(&mut self, union: &Union) {
         if union.has_dense {
             self.make_dense();
         }
@@ -130,11 +150,11 @@ fn raise_dense(bytes: &mut [u8], register: usize, value: u8) -> bool {
 }
 
 impl Union {
-    pub(super) fn new() -> Union {
+    fn new() -> Union {
         Union { values: vec![0; REGISTERS_COUNT], has_dense: false }
     }
 
-    pub(super) fn add(&mut self, sketch: &Sketch) {
+    fn add(&mut self, sketch: &Sketch) {
         if sketch.is_dense() {
             self.has_dense = true;
             for (values, group) in self.values.as_chunks_mut::<4>().0.iter_mut().zip(sketch.registers.as_chunks().0) {
@@ -151,7 +171,7 @@ impl Union {
 
     /// The estimator of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
     /// sketches" (arXiv 1702.01284), which Redis uses too.
-    pub(super) fn count(&self) -> i64 {
+    fn count(&self) -> i64 {
         const ALPHA: f64 = 0.721_347_520_444_481_7;
         let mut histogram = [0u32; 64];
         self.values.iter().for_each(|value| histogram[usize::from(*value)] += 1);

@@ -16,17 +16,18 @@ use bytes::Bytes;
 use kv_wal::Index;
 
 use super::message::Message;
-use super::read_view::ReadView;
 use crate::base::kind::Kind;
 use crate::base::space::Space;
 use crate::base::version::Version;
 use crate::base::wire::Reader;
+use crate::keyspace::read_view::ReadView;
 use crate::storage::chunks::CHUNKED_BYTES_MIN;
 use crate::storage::pair::{Pair, PairRef};
 
 const CHANGED: u8 = 0;
 const UNLISTED_REMOVED: u8 = 1;
 const UNLISTED_ADDED: u8 = 2;
+const CHANGED_AUTOMATICALLY: u8 = 3;
 
 const ABSENT: u8 = 0;
 const OMITTED: u8 = 1;
@@ -61,7 +62,10 @@ pub enum Event<'a> {
 
 /// One side of a change.
 #[derive(Clone, Copy, Debug)]
-pub struct Recorded<'a>(Side<'a>);
+pub struct Recorded<'a> {
+    side: Side<'a>,
+    is_automatic: bool,
+}
 
 #[derive(Clone, Copy, Debug)]
 enum Side<'a> {
@@ -74,12 +78,17 @@ enum Side<'a> {
 impl Recorded<'_> {
     /// Whether the key was absent.
     pub fn is_absent(&self) -> bool {
-        matches!(self.0, Side::Absent)
+        matches!(self.side, Side::Absent)
+    }
+
+    /// Whether expiry or eviction has caused the change, and not the op of the entry.
+    pub fn is_automatic(&self) -> bool {
+        self.is_automatic
     }
 
     /// The pair; `None` if the key was absent, or if its pair was not kept.
     pub fn to_pair(&self) -> Option<Pair> {
-        match self.0 {
+        match self.side {
             Side::Absent | Side::Omitted => None,
             Side::Inline(pair) => Some(pair.to_pair()),
             Side::Handle(pair, value) => Some(Pair { value: value.clone(), ..pair.to_pair() }),
@@ -161,12 +170,13 @@ impl Events {
         let mut large = self.large[from.large..].iter();
         std::iter::from_fn(move || {
             let (kind, space) = (reader.u8()?, Space::new(reader.u32()?));
-            if kind != CHANGED {
+            if let UNLISTED_ADDED | UNLISTED_REMOVED = kind {
                 return Some(Event::Unlisted { space, are_added: kind == UNLISTED_ADDED });
             }
             let key = read_bytes(&mut reader)?;
             let (old, new) = (read_side(&mut reader, &mut large)?, read_side(&mut reader, &mut large)?);
-            Some(Event::Changed { space, key, old: Recorded(old), new: Recorded(new) })
+            let [old, new] = [old, new].map(|side| Recorded { side, is_automatic: kind == CHANGED_AUTOMATICALLY });
+            Some(Event::Changed { space, key, old, new })
         })
     }
 
@@ -270,11 +280,21 @@ pub(crate) struct Recorder {
     pending: BTreeMap<(Space, Bytes), usize>,
     /// The size of the spaces whose keys this entry has listed.
     pub(crate) listed_bytes: u64,
+    /// Whether expiry or eviction causes the present changes.
+    pub(crate) is_automatic: bool,
 }
 
 impl Recorder {
     pub(crate) fn new(events: Events, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) -> Recorder {
-        Recorder { events, messages: Vec::new(), bytes_max, watched, pending: BTreeMap::new(), listed_bytes: 0 }
+        Recorder {
+            events,
+            messages: Vec::new(),
+            bytes_max,
+            watched,
+            pending: BTreeMap::new(),
+            listed_bytes: 0,
+            is_automatic: false,
+        }
     }
 
     /// Whether this many more bytes fit.
@@ -319,7 +339,7 @@ impl Recorder {
 
     fn put(&mut self, space: Space, key: &[u8], sides: [Side<'_>; 2]) {
         let has_room = self.has_room(0) && self.events.large_bytes / 2 <= self.bytes_max;
-        self.events.put_head(CHANGED, space);
+        self.events.put_head(if self.is_automatic { CHANGED_AUTOMATICALLY } else { CHANGED }, space);
         self.events.put_bytes(key);
         for side in sides {
             match side {

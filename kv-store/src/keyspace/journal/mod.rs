@@ -1,0 +1,62 @@
+//! The change journal. Each write reports here as it happens, so nothing has to work out afterwards
+//! what an op has done.
+//!
+//! | part | says | read by |
+//! |---|---|---|
+//! | [`events`] | which key has changed, with its value before and after | watches, client-side caching |
+//! | [`message`] | the name of the change; what was published | keyspace notifications, Pub/Sub |
+//! | [`mutation`] | which bytes or elements have changed | Redis replicas, the final values of scripts |
+//!
+//! A part is recorded only on request. The journal exists only in memory, and a rollback drops what
+//! it has undone.
+
+pub(crate) mod events;
+pub(crate) mod message;
+pub(crate) mod mutation;
+
+use self::events::{EventsPosition, Recorder};
+use self::mutation::Mutation;
+
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    /// Records events and messages.
+    pub(crate) recorder: Option<Box<Recorder>>,
+    pub(crate) mutations: Option<Vec<Mutation>>,
+}
+
+/// The end of each part of the journal at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct JournalPosition {
+    events: EventsPosition,
+    messages_count: usize,
+    mutations_count: usize,
+}
+
+impl Journal {
+    pub(crate) fn end(&self) -> JournalPosition {
+        let ends = self.recorder.as_ref().map(|recorder| (recorder.events.end(), recorder.messages.len()));
+        let (events, messages_count) = ends.unwrap_or_default();
+        JournalPosition { events, messages_count, mutations_count: self.mutations.as_ref().map_or(0, Vec::len) }
+    }
+
+    /// Drops everything after `end`.
+    pub(crate) fn truncate(&mut self, end: JournalPosition) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.undo(end.events);
+            recorder.messages.truncate(end.messages_count);
+        }
+        self.mutations.iter_mut().for_each(|mutations| mutations.truncate(end.mutations_count));
+    }
+
+    /// Records a mutation, which is built only if anything listens.
+    pub(crate) fn record(&mut self, mutation: impl FnOnce() -> Mutation) {
+        if let Some(mutations) = &mut self.mutations {
+            mutations.push(mutation());
+        }
+    }
+
+    /// Sets whether the next events are caused by expiry or eviction. Returns the previous setting.
+    pub(crate) fn set_automatic(&mut self, is_automatic: bool) -> bool {
+        self.recorder.as_mut().is_some_and(|recorder| std::mem::replace(&mut recorder.is_automatic, is_automatic))
+    }
+}

@@ -1,0 +1,104 @@
+//! Changes the fields of a hash, and reports each change.
+
+use super::HashRef;
+use crate::base::deadline::{Deadline, DeadlineCondition, deadline_condition_holds};
+use crate::base::kind::Kind;
+use crate::keyspace::applying::Applying;
+use crate::keyspace::applying::report::Notices;
+use crate::keyspace::editor::Editor;
+use crate::keyspace::journal::mutation::{Edit, ExpirySource, owned};
+use crate::outcome::Outcome;
+use crate::storage::large::name_key;
+
+/// Changes a hash as it is seen at one time.
+pub(super) struct HashEditor<'e> {
+    stored: &'e mut Editor,
+    clock_ms: u64,
+    /// The size of the values that it has stored again, with another deadline.
+    copied_bytes: usize,
+}
+
+impl HashEditor<'_> {
+    pub(super) fn seen(&self) -> HashRef<'_> {
+        HashRef { elements: self.stored.elements(), clock_ms: self.clock_ms }
+    }
+
+    /// Sets a field, which has this expiry time already, or none afterwards.
+    pub(super) fn put(&mut self, field: &[u8], value: &[u8], deadline_ms: Option<u64>) {
+        self.store(field, value, deadline_ms);
+        self.stored.note(|| Edit::Fields(vec![(owned(field), owned(value))]));
+        if deadline_ms.is_some() {
+            self.stored.note(|| Edit::FieldExpiry(owned(field), deadline_ms, ExpirySource::Kept));
+        }
+    }
+
+    fn store(&mut self, field: &[u8], value: &[u8], deadline_ms: Option<u64>) {
+        match deadline_ms {
+            None => _ = self.stored.put(field, value),
+            Some(_) => self.stored.large().insert_until(&name_key(field), value, deadline_ms),
+        }
+    }
+
+    /// Returns whether the field is new.
+    pub(super) fn set(&mut self, field: &[u8], value: &[u8], if_absent: bool) -> bool {
+        let len = self.seen().len();
+        if !(if_absent && self.seen().get(field).is_some()) {
+            self.put(field, value, None);
+        }
+        self.seen().len() > len
+    }
+
+    /// Returns whether the field was present.
+    pub(super) fn remove(&mut self, field: &[u8]) -> bool {
+        self.seen().get(field).is_some() && self.stored.remove(field)
+    }
+
+    /// Returns the code of [`HashOp::Expire`].
+    pub(super) fn expire(&mut self, field: &[u8], deadline: Deadline, condition: DeadlineCondition) -> i64 {
+        let Some((value, before)) = self.seen().get_with_deadline(field) else { return -2 };
+        let deadline_ms = match deadline {
+            Deadline::None => None,
+            Deadline::Keep => before,
+            Deadline::At(at_ms) => Some(at_ms),
+            Deadline::In(after_ms) => Some(self.clock_ms.saturating_add(after_ms)),
+        };
+        if !deadline_condition_holds(condition, before, deadline_ms) {
+            return 0;
+        }
+        if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.clock_ms) {
+            self.stored.remove(field);
+            self.stored.notices = &["hdel"];
+            return 2;
+        }
+        if before != deadline_ms {
+            let value = Vec::from(value);
+            self.copied_bytes += value.len();
+            self.store(field, &value, deadline_ms);
+        }
+        self.stored.mark_changed();
+        self.stored.note(|| Edit::FieldExpiry(owned(field), deadline_ms, deadline.into()));
+        1
+    }
+}
+
+impl Applying<'_> {
+    pub(super) fn edit_hash<T>(
+        &mut self,
+        key: &[u8],
+        notices: Notices,
+        change: impl FnOnce(&mut HashEditor<'_>) -> T,
+    ) -> Result<T, Outcome> {
+        let clock_ms = self.clock_ms();
+        let (result, copied_bytes) = self.edit(key, Kind::Hash, notices, |stored| {
+            let mut hash = HashEditor { stored, clock_ms, copied_bytes: 0 };
+            let result = change(&mut hash);
+            // If only expired fields are left, the key goes with them.
+            if hash.seen().is_empty() {
+                hash.stored.remove_ranks(0..hash.stored.elements().len());
+            }
+            (result, hash.copied_bytes)
+        })?;
+        self.copied_bytes += copied_bytes;
+        Ok(result)
+    }
+}
