@@ -266,11 +266,17 @@ fn the_driver_has_no_circles() {
     }
 }
 
-/// The modules in these folders, from the bottom up. Each may import only those before it.
-const LAYERS: [(&str, &str); 3] = [
+/// The modules in these folders, from the bottom up. Each may import only those before it. So the
+/// services of a node, which come before `Node`, get what they need and not the whole node.
+const LAYERS: [(&str, &str); 4] = [
     ("kv-store/src", "base storage outcome keyspace types op persist testing"),
     ("kv-repl/src", "planted types message codec raft transport driver groups store json blocking concurrency testing"),
     ("kv-node/src", "util resp rdb backend spec auth script archive monitor node command executor server http cli"),
+    (
+        "kv-node/src/node",
+        "options calls process replication clients access jobs pubsub blocking eviction sentinel export Node client \
+         status",
+    ),
 ];
 
 /// The first names of the paths after each `prefix` in `code`, also of those within braces.
@@ -304,12 +310,17 @@ fn the_modules_of_each_crate_are_layers() {
     let mut upward = Vec::new();
     for (folder, layers) in LAYERS {
         let (source, layers) = (root().join(folder), layers.split(' ').collect::<Vec<_>>());
-        let exports = std::fs::read_to_string(source.join("lib.rs")).expect("lib.rs");
+        let (_, inner) = folder.split_once("/src").expect("a folder of sources");
+        let (prefix, top) =
+            (format!("crate{}::", inner.replace('/', "::")), if inner.is_empty() { "lib.rs" } else { "mod.rs" });
+        let exports = std::fs::read_to_string(source.join(top)).expect("the root of the modules");
         let mut files = Vec::new();
         rust_files(&source, &mut files);
         // Tests may use everything, and so may the parts of the driver that only they run.
-        let is_exempt =
-            |path: &Path| ["lib.rs", "main.rs", "simulated.rs", "test_util.rs"].iter().any(|name| path.ends_with(name));
+        let is_exempt = |path: &Path| {
+            path == source.join(top)
+                || ["main.rs", "simulated.rs", "test_util.rs"].iter().any(|name| path.ends_with(name))
+        };
         for path in files.iter().filter(|path| !is_exempt(path) && !is_test(path)) {
             let inside = path.strip_prefix(&source).expect("below the sources");
             let module = inside.iter().next().expect("a file or folder").to_string_lossy();
@@ -320,7 +331,7 @@ fn the_modules_of_each_crate_are_layers() {
                 without_tests(&text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
             // How this file could name the root without `crate::`.
             let upwards = "super::".repeat(inside.iter().count() - usize::from(path.ends_with("mod.rs")));
-            for used in roots_after(&code, "crate::").into_iter().chain(roots_after(&code, &upwards)) {
+            for used in roots_after(&code, &prefix).into_iter().chain(roots_after(&code, &upwards)) {
                 if layers[layer + 1..].iter().any(|above| [used, origin(&exports, used)].contains(above)) {
                     upward.push(format!("{}: {used}", path.display()));
                 }
@@ -392,8 +403,8 @@ const STARTED: &[(&str, &str)] = &[
     ("kv-wal/src/new_file.rs", "joined before the file is renamed"),
     ("kv-repl/src/transport/names.rs", "the caller that waits for the lookup also polls it"),
     ("kv-node/src/executor/log_end.rs", "awaited, or its clients learn that no answer comes"),
-    ("kv-node/src/node/backups.rs", "without it, an idle backup ends with its connection"),
-    ("kv-node/src/node/preparation.rs", "it only frees memory"),
+    ("kv-node/src/node/export/backups.rs", "without it, an idle backup ends with its connection"),
+    ("kv-node/src/node/replication/preparation.rs", "it only frees memory"),
     ("kv-node/src/node/access/reset.rs", "awaited"),
     ("kv-node/src/cli/backup/save.rs", "awaited"),
     ("kv-node/src/cli/cluster.rs", "awaited"),

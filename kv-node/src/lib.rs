@@ -21,10 +21,11 @@ pub mod server;
 
 pub use archive::ArchiveStatus;
 pub use backend::{AnswerCall, Backend, CallRefused, MakeCall};
+pub use node::Node;
+pub use node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
 pub use node::status::conditions::Condition;
 pub use node::status::import::ImportStatus;
 pub use node::status::{NodeStatus, PeerAddress};
-pub use node::{About, CLIENTS_COUNT_MAX, FollowerMode, Node, NodeOptions};
 
 /// The version of Redis that the server reports. Clients use it to decide which features they can
 /// expect.

@@ -1,7 +1,7 @@
 //! What a handler asks for, and the one interpreter of that.
 //!
-//! A request runs in one of three [scopes](Scope). [`Action::run`] decides which way it takes, and a
-//! scope only carries out the steps:
+//! A request runs in one of three [scopes](Scope). [`Action::run`] decides which way it takes, and
+//! a scope only carries out the steps:
 //!
 //! | action | in a pipeline | in `MULTI` | in a job |
 //! |---|---|---|---|
@@ -22,7 +22,7 @@ use super::read::CountedView;
 use crate::command::Read;
 use crate::node::client::Client;
 use crate::node::jobs::Work;
-use crate::node::levels::Feature;
+use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 use crate::spec::{CommandError, Handling, Request};
 
@@ -107,13 +107,15 @@ impl Action {
             Action::Reply(reply) => scope.reply(reply),
             Action::Report(report) => scope.report(report),
             Action::Write(write)
-                if !S::IS_JOB && client.node.must_lower(&write.op) && !request.has_handling(Handling::RUNS_QUEUED) =>
+                if !S::IS_JOB
+                    && client.node.replication.must_lower(&write.op)
+                    && !request.has_handling(Handling::RUNS_QUEUED) =>
             {
                 scope.execute(work())
             }
             Action::Write(write) => scope.write(write),
             Action::Read(read) => scope.read(read),
-            Action::Derive(derive) => match client.node.require(Feature::NewerCommands) {
+            Action::Derive(derive) => match client.node.replication.require(Feature::NewerCommands) {
                 Ok(()) => scope.derive(*derive, work),
                 Err(error) => scope.refuse(error),
             },

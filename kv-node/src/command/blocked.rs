@@ -1,8 +1,9 @@
 //! A client that waits for elements.
 //!
 //! It waits on its own node, which logs nothing meanwhile. When that node has applied an element,
-//! and it is the client's [turn](crate::node::waiters), it submits an ordinary op. If another
-//! node's client was faster, it waits again. So that op takes effect at most once, like any write.
+//! and it is the client's [turn](crate::node::blocking::waiters), it submits an ordinary op. If
+//! another node's client was faster, it waits again. So that op takes effect at most once, like any
+//! write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +15,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{catalog, check_rights};
 use crate::node::Node;
+use crate::node::blocking::waiters::{Place, Wanted};
 use crate::node::client::Client;
-use crate::node::connections::{Connection, UNBLOCKED, Unblocked};
-use crate::node::errors::{WAIT_CUT_SHORT, read_error};
-use crate::node::tracking::{Cache, OwnWrites};
-use crate::node::waiters::{Place, Wanted};
+use crate::node::clients::connections::{Connection, UNBLOCKED, Unblocked};
+use crate::node::pubsub::tracking::{Cache, OwnWrites};
+use crate::node::replication::errors::{WAIT_CUT_SHORT, read_error};
 use crate::resp::Frame;
 use crate::spec::CommandError;
 
@@ -75,14 +76,14 @@ impl Blocked {
     pub(super) async fn take(&mut self, wanted: &Wanted, op: &Bytes) -> Result<Outcome, Frame> {
         let node = self.node();
         // Taking needs no barrier, because the log decides. Finding nothing does.
-        let mut is_current = wanted.kind != Kind::Stream && wanted.first_kind(&node).is_none();
-        let mut place = Place::new(&node, wanted);
+        let mut is_current = wanted.kind != Kind::Stream && wanted.first_kind(&node.replication).is_none();
+        let mut place = Place::new(&node.waiters, wanted);
         if is_current {
             place.show();
             self.catch_up().await?;
         }
         // The op tells of a wrong type, and a consumer counts as seen by it.
-        if wanted.kind == Kind::Stream || wanted.first_kind(&node).is_some_and(|kind| kind != wanted.kind) {
+        if wanted.kind == Kind::Stream || wanted.first_kind(&node.replication).is_some_and(|kind| kind != wanted.kind) {
             if let Some(outcome) = self.submit(op).await? {
                 return Ok(outcome);
             }
@@ -115,7 +116,7 @@ impl Blocked {
                         self.catch_up().await?;
                     }
                     // It may have been waiting only for its turn.
-                    let may_take = wanted.is_there(&node) && node.pause.paused().is_none();
+                    let may_take = wanted.is_there(&node.replication) && node.pause.paused().is_none();
                     return Ok(if may_take { self.submit(op).await? } else { None }.unwrap_or(Outcome::NotDone));
                 }
             };
@@ -152,7 +153,7 @@ impl Blocked {
 
     pub(super) async fn catch_up(&self) -> Result<(), Frame> {
         let node = &self.client.node;
-        node.backend.barrier().await.map(drop).map_err(|error| read_error(node, error))
+        node.backend.barrier().await.map(drop).map_err(|error| read_error(&node.replication, error))
     }
 
     /// An error unless the user may still send the request, by the users that this node knows.
@@ -169,12 +170,13 @@ impl Blocked {
     async fn submit(&mut self, op: &Bytes) -> Result<Option<Outcome>, Frame> {
         let node = self.node();
         loop {
-            let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node, cache));
+            let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node.pubsub, cache));
             let entries = own.as_mut().map(|own| &mut own.entries);
-            let outcome = node.submit_noting(vec![op.clone()], self.client.users.version, entries).await.remove(0);
+            let outcome =
+                node.replication.submit_noting(vec![op.clone()], self.client.users.version, entries).await.remove(0);
             drop(own);
             match outcome? {
-                Outcome::OtherRules => node.learn_users().await,
+                Outcome::OtherRules => node.access.learn_users().await,
                 Outcome::NotDone => break,
                 Outcome::Stream(StreamOutcome::Delivered { streams, .. }) if streams.iter().all(Vec::is_empty) => break,
                 outcome => return Ok(Some(outcome)),

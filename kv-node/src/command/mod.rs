@@ -18,7 +18,7 @@ mod http;
 mod hyperloglog;
 mod kv;
 mod pubsub;
-mod read;
+pub(crate) mod read;
 mod scripting;
 mod server;
 mod stream;
@@ -35,9 +35,9 @@ use kv_store::{ReadView, Space};
 
 use crate::auth::users::Context;
 use crate::node::client::Client;
-use crate::node::connections::connection_line;
-use crate::node::errors;
-use crate::node::pause::Paused;
+use crate::node::clients::list::connection_line;
+use crate::node::clients::pause::Paused;
+use crate::node::replication::errors;
 use crate::resp::{Frame, parse_integer};
 use crate::script::Digest;
 use crate::spec::{CommandError, Flags, Group, Handling, Request, Spec};
@@ -79,8 +79,8 @@ pub(crate) fn receive(client: &mut Client, request: Request<'_>) -> Action {
 pub(crate) fn is_refused(client: &Client, request: Request<'_>) -> bool {
     if let Some((user, password)) = connection::login_of(request.args) {
         // `AUTH password` is an error if the user `default` needs none.
-        let needs_none = request.args.len() == 2 && client.node.accepts_anyone(&client.users);
-        return needs_none || !client.node.accepts_password(&client.users, user, password);
+        let needs_none = request.args.len() == 2 && client.node.access.accepts_anyone(&client.users);
+        return needs_none || !client.node.access.accepts_password(&client.users, user, password);
     }
     let is_denied = |command| client.users.check(&client.login.user, command, request.args).is_err();
     !client.is_locked && client.has_rules() && request.command.is_some_and(is_denied)
@@ -122,7 +122,7 @@ fn check_rights_to(client: &Client, command: &'static Spec, request: Request<'_>
     let user = &client.login.user;
     client.users.check(user, command, request.args).map_err(|denied| {
         let context = if client.transaction.is_some() { Context::Transaction } else { Context::TopLevel };
-        client.node.refusals.note(&denied, context, user, connection_line(catalog(), &client.connection));
+        client.node.access.refusals.note(&denied, context, user, connection_line(catalog(), &client.connection));
         CommandError::Denied(denied.text(user))
     })
 }
@@ -157,7 +157,12 @@ pub(crate) fn check_rights_in_script(client: &Client, request: Request<'_>) -> R
     }
     let user = &client.login.user;
     client.users.check(user, command, request.args).map_err(|denied| {
-        client.node.refusals.note(&denied, Context::Script, user, connection_line(catalog(), &client.connection));
+        client.node.access.refusals.note(
+            &denied,
+            Context::Script,
+            user,
+            connection_line(catalog(), &client.connection),
+        );
         denied.text_in_script(user)
     })
 }
@@ -225,13 +230,13 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
             if client.tracking.is_some() {
                 connection::tracking::note_request(client, command, request);
             }
-            if client.node.uses.are_wanted() {
+            if client.node.eviction.uses.are_wanted() {
                 note_use(client, command, request);
             }
             let action = table::handler_of(command)(client, request.args);
             // A client without an id repeats a request that was shown already.
             if client.node.monitors.has_any() && client.id() != 0 {
-                client.node.show_to_monitors(client.database, &client.connection.endpoints.client, request);
+                client.node.monitors.show(client.database, &client.connection.endpoints.client, request);
             }
             if client.tracking.is_some() {
                 connection::tracking::end_exception(client, command);
@@ -249,7 +254,7 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
 fn note_use(client: &Client, command: &Spec, request: Request<'_>) {
     let is_about_key = command.group == Group::Generic && !command.may_write();
     if command.name == "touch" || !is_about_key && !client.connection.activity.touches_nothing.load(Relaxed) {
-        client.node.uses.note(client.database, &request.keys().unwrap_or_default());
+        client.node.eviction.uses.note(client.database, &request.keys().unwrap_or_default());
     }
 }
 
@@ -271,7 +276,7 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     // The commands of a refused `MULTI` would run one by one. They are refused themselves.
     let is_bracket = command.group == Group::Transactions && command.keys.is_none();
     if client.is_undecided && !is_about_node(command) && !is_bracket {
-        return Err(CommandError::Other(errors::obstacle(&client.node)));
+        return Err(CommandError::Other(errors::obstacle(&client.node.replication)));
     }
     let backend = &client.node.backend;
     if backend.is_short_of_disk() && command.flags.contains(Flags::DENYOOM) {

@@ -1,5 +1,5 @@
 //! Pub/sub. `PUBLISH` is an op, so all nodes see all messages in one order, and each
-//! [hands them](crate::node::listeners) to its own subscribers.
+//! [hands them](crate::node::pubsub::listeners) to its own subscribers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,11 +13,10 @@ use super::action::SessionAction;
 use super::table::{Command, help, misused_subcommand};
 use super::{Action, catalog, may_send};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
-use crate::node::mailbox::Letter;
-use crate::node::sentinel::SWITCH_CHANNEL;
-use crate::node::subscription_start::Start;
-use crate::node::subscriptions::{Kind, Subscriber};
+use crate::node::clients::mailbox::Letter;
+use crate::node::pubsub::subscription_start::Start;
+use crate::node::pubsub::subscriptions::{Kind, SWITCH_CHANNEL, Subscriber};
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, Protocol};
 use crate::spec::flags::ANY_TIME;
 use crate::spec::keys::{KeyFlags, Keys, Reach};
@@ -251,9 +250,10 @@ fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Actio
     if subscriptions.len() + names.len() > COUNT_MAX || subscriptions.bytes + bytes > BYTES_MAX {
         return confirm(client, vec![Frame::error("ERR too many subscriptions on this connection")]);
     }
-    let subscriber = Subscriber { connection: Arc::clone(&client.connection), start: Start::now(&client.node) };
+    let subscriber =
+        Subscriber { connection: Arc::clone(&client.connection), start: Start::now(&client.node.pubsub.timeline) };
     let add = |name: &Bytes| {
-        client.subscriptions.add(&client.node, &subscriber, kind, name);
+        client.subscriptions.add(&client.node.pubsub, &subscriber, kind, name);
         confirmation(client, kind, "subscribe", Some(name))
     };
     let replies = names.iter().map(add).collect();
@@ -301,7 +301,7 @@ fn confirm(client: &mut Client, replies: Vec<Frame>) -> Result<Action, CommandEr
     let (presence, letter) = (client.node.presence.clone(), Letter::at(Letter::UNLOGGED, Frame::Several(replies)));
     let version = if client.connection.is_sentinel() { 0 } else { presence.version() };
     let counted = async move { presence.spread(version).await }.map(|()| Index::ZERO);
-    client.node.post_behind(Some(counted.boxed().shared()), &client.connection, &letter);
+    client.node.connections.post_behind(Some(counted.boxed().shared()), &client.connection, &letter);
     client.has_confirmations = true;
     Ok(Action::Reply(Frame::Several(Vec::new())))
 }
@@ -321,7 +321,7 @@ fn publish(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action,
         return Err(CommandError::other(format!("ERR only the nodes themselves publish to {SWITCH_CHANNEL}")));
     }
     // Now, because a subscriber may leave as soon as it has the message.
-    let count = client.node.receivers_count(kind, &request[1]);
+    let count = client.node.pubsub.receivers_count(kind, &request[1]);
     let op = Op::Publish { channel: &request[1], text: &request[2], is_sharded: kind == Kind::ShardChannel };
     Action::write(
         &op,

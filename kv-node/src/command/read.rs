@@ -2,8 +2,8 @@
 //!
 //! Most reads run on the state of this node, after a barrier. A read between two writes of a
 //! pipeline, or in a transaction, must see the first write and not the second one. It becomes ops
-//! in the log ([`LoggedRead`]). Their outcomes are the values of the keys it needs, and it then runs
-//! on a view that has only these. Large strings and collections are shared with the store.
+//! in the log ([`LoggedRead`]). Their outcomes are the values of the keys it needs, and it then
+//! runs on a view that has only these. Large strings and collections are shared with the store.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,10 +12,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_store::{Failure, Kind, Op, Outcome, PairRef, ReadView, Space, WrongType};
 
+use crate::backend::Backend;
 use crate::monitor::counters::Lookups;
 use crate::node::Node;
-use crate::node::errors::reply_to_write;
-use crate::node::levels::Feature;
+use crate::node::replication::errors::reply_to_write;
+use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 use crate::spec::Request;
 use crate::util::blocking::block;
@@ -218,7 +219,7 @@ impl Read {
 
     /// Whether it can be a [`LoggedRead`], if its request names its keys.
     pub(crate) fn can_be_logged(&self, node: &Node) -> bool {
-        self.is_on_strings() || self.extent == Extent::Elements && node.has(Feature::LoggedElements)
+        self.is_on_strings() || self.extent == Extent::Elements && node.replication.has(Feature::LoggedElements)
     }
 
     /// A read of more than the keys that its request names.
@@ -346,8 +347,8 @@ impl Sharing {
         }
     }
 
-    /// An op that may rewrite a whole collection takes a quarter of the limit. Each costs at most one
-    /// copy of that collection.
+    /// An op that may rewrite a whole collection takes a quarter of the limit. Each costs at most
+    /// one copy of that collection.
     pub(crate) fn add_write(&mut self, op: &[u8]) {
         if self.copies_count > 0 {
             let scattered_count = Op::decode(op).map_or(0, |op| op.scattered_count());
@@ -368,26 +369,27 @@ impl Sharing {
     }
 }
 
-impl Node {
-    /// Whether these reads have to wait for an entry, because their replies depend on time that has
-    /// passed since the last one. Only the time stamps of entries decide what has expired: judged
-    /// by the clock of one node, a lock could be taken that all others still see.
-    pub(crate) fn needs_time<'a>(&self, reads: impl Iterator<Item = (&'a Read, Request<'a>)> + Clone) -> bool {
-        let now_ms = self.backend.clock_ms();
-        let is_due = self.backend.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
-        if !is_due && !reads.clone().any(|(read, _)| read.tells_time) {
-            return false;
-        }
-        let mut needs_time = false;
-        self.backend.read(&mut |view| {
-            let concerns = |(read, request): (&Read, Request<'_>)| {
-                let next_ms = |key: &Bytes| view.get_in(read.space, key)?.next_expiry_ms();
-                let has_expired = |key: &Bytes| next_ms(key).is_some_and(|next_ms| next_ms <= now_ms);
-                read.tells_time && now_ms > view.clock_ms() + CLOCK_AGE_MAX_MS
-                    || is_due && read.keys(request).is_none_or(|keys| keys.iter().any(has_expired))
-            };
-            needs_time = now_ms > view.clock_ms() && reads.clone().any(concerns);
-        });
-        needs_time
+/// Whether these reads have to wait for an entry, because their replies depend on time that has
+/// passed since the last one. Only the time stamps of entries decide what has expired: judged
+/// by the clock of one node, a lock could be taken that all others still see.
+pub(crate) fn needs_time<'a>(
+    backend: &dyn Backend,
+    reads: impl Iterator<Item = (&'a Read, Request<'a>)> + Clone,
+) -> bool {
+    let now_ms = backend.clock_ms();
+    let is_due = backend.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
+    if !is_due && !reads.clone().any(|(read, _)| read.tells_time) {
+        return false;
     }
+    let mut needs_time = false;
+    backend.read(&mut |view| {
+        let concerns = |(read, request): (&Read, Request<'_>)| {
+            let next_ms = |key: &Bytes| view.get_in(read.space, key)?.next_expiry_ms();
+            let has_expired = |key: &Bytes| next_ms(key).is_some_and(|next_ms| next_ms <= now_ms);
+            read.tells_time && now_ms > view.clock_ms() + CLOCK_AGE_MAX_MS
+                || is_due && read.keys(request).is_none_or(|keys| keys.iter().any(has_expired))
+        };
+        needs_time = now_ms > view.clock_ms() && reads.clone().any(concerns);
+    });
+    needs_time
 }

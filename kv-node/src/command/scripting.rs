@@ -14,9 +14,9 @@ use super::table::{Command, help};
 use super::{Action, Read};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
 use crate::node::jobs::{Work, keys_count};
-use crate::node::levels::Feature;
+use crate::node::replication::errors::reply_to_write;
+use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 use crate::script::{Digest, Texts};
 use crate::spec::keys::{self, Keys};
@@ -161,7 +161,7 @@ fn eval_known(client: &mut Client, request: &[Bytes], name: &'static str) -> Res
     let digest = Digest::parse(&request[1]).ok_or(CommandError::other(NO_SCRIPT))?;
     let request = match known_text(&client.node, digest) {
         Some(text) => with_text(request, name, text),
-        None if client.node.has(Feature::Databases) => request.to_vec(),
+        None if client.node.replication.has(Feature::Databases) => request.to_vec(),
         None => return Err(CommandError::other(NO_SCRIPT)),
     };
     Ok(Action::Execute(Box::new(Work::one(client.database, request))))
@@ -173,7 +173,7 @@ fn eval_known(client: &mut Client, request: &[Bytes], name: &'static str) -> Res
 /// then they cannot change, so this node's copy is current.
 fn known_text(node: &Node, digest: Digest) -> Option<Bytes> {
     let mut text = node.scripts.get(digest);
-    if text.is_none() && !node.has(Feature::Databases) {
+    if text.is_none() && !node.replication.has(Feature::Databases) {
         let key = key_of(digest);
         node.backend.read(&mut |state| text = state.get_in(Space::SYSTEM, &key).map(|pair| pair.value_bytes()));
     }
@@ -223,8 +223,8 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
             .memory_limit_bytes()
             .is_some_and(|limit| state.memory_bytes() + text.len() as u64 + ROOM_BYTES > limit);
     });
-    is_full &= node.eviction_policy() == kv_store::EvictionPolicy::NoEviction;
-    let stays_here = is_full || text.len() > VALUE_BYTES_MAX || !node.has(Feature::Databases);
+    is_full &= node.eviction.policy() == kv_store::EvictionPolicy::NoEviction;
+    let stays_here = is_full || text.len() > VALUE_BYTES_MAX || !node.replication.has(Feature::Databases);
     // The rest of a transaction is handled before the op is applied.
     if stays_here || client.in_transaction_or_script {
         node.scripts.insert(digest, &text);
@@ -249,7 +249,8 @@ fn exists(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     let digests = request[2..].iter().map(|name| Digest::parse(name));
     let is_cached = |digest: Option<Digest>| digest.is_some_and(|digest| known_text(&client.node, digest).is_some());
     let scripts: Vec<(Option<Digest>, bool)> = digests.map(|digest| (digest, is_cached(digest))).collect();
-    let is_certain = !client.node.has(Feature::Databases) || scripts.iter().all(|(_, is_cached)| *is_cached);
+    let is_certain =
+        !client.node.replication.has(Feature::Databases) || scripts.iter().all(|(_, is_cached)| *is_cached);
     let count = scripts.len();
     let reply = move |state: &ReadView| {
         let is_loaded = |digest| state.get_in(Space::SYSTEM, &key_of(digest)).is_some();
@@ -272,7 +273,7 @@ fn flush(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
         _ => return Err(CommandError::other("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
     }
     client.node.scripts.clear();
-    if !client.node.has(Feature::Databases) {
+    if !client.node.replication.has(Feature::Databases) {
         return Ok(Action::Reply(Frame::OK));
     }
     let end = end_of_prefix(KEY_PREFIX.as_bytes());
@@ -294,7 +295,7 @@ fn debug(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 pub(super) fn kill(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
     match client.in_transaction_or_script {
-        true => Action::report(move || Ok(node.kill_local_script())),
-        false => Action::wait(async move { Ok(node.kill_script().await) }),
+        true => Action::report(move || Ok(node.jobs.kill_local_script())),
+        false => Action::wait(async move { Ok(node.jobs.kill_script().await) }),
     }
 }

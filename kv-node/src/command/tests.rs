@@ -26,8 +26,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backend::Backend;
 use crate::backend::testing::{PATIENCE, TestBackend};
+use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::{About, Node, NodeOptions};
+use crate::node::options::{About, NodeOptions};
 use crate::server::session;
 
 /// A node with this backend.

@@ -21,11 +21,11 @@ use crate::command::read::Cost;
 use crate::command::{Report, Scope, Write};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::errors::{self, reply_to_write};
+use crate::node::clients::transaction::{Executed, Transaction};
+use crate::node::clients::watched::{Tracked, Watches, unchanged};
 use crate::node::jobs::{Item, Work};
-use crate::node::levels::Feature;
-use crate::node::transaction::{Executed, Transaction};
-use crate::node::watched::{Tracked, Watches, unchanged};
+use crate::node::replication::errors::{self, reply_to_write};
+use crate::node::replication::levels::Feature;
 use crate::resp::{Frame, Protocol};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
@@ -124,14 +124,14 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     };
     let node = &client.node;
     let has_ops = parts.iter().any(|(_, part)| matches!(part, Part::Write(_)));
-    let absent_until = absent_until.filter(|_| node.has(Feature::WholeTransactions));
+    let absent_until = absent_until.filter(|_| node.replication.has(Feature::WholeTransactions));
     let elements = if has_ops { measure_elements(&parts, node) } else { Ok(None) };
     let needs_leader = has_ops && (absent_until.is_some() || may_be_split(node));
     let Some(elements_cost) =
         elements.ok().filter(|_| !needs_leader && !parts.iter().any(|(_, part)| matches!(part, Part::Work(_))))
     else {
         if is_too_new(node, &parts, &transaction) {
-            return Err(node.too_new());
+            return Err(node.replication.too_new());
         }
         let items = items(parts, &transaction.requests, client.protocol);
         let watched = watched.iter().cloned().collect();
@@ -198,11 +198,12 @@ fn parts(client: &mut Client, transaction: &Transaction) -> Result<Vec<(Space, P
 /// Whether the leader may be of an earlier release that cannot run one of the parts. It would run
 /// the others without it.
 fn is_too_new(node: &Node, parts: &[(Space, Part)], transaction: &Transaction) -> bool {
-    let is_older = |command: &Spec| !node.has(Feature::NewerCommands) && !earlier::has_command(command.name);
+    let is_older =
+        |command: &Spec| !node.replication.has(Feature::NewerCommands) && !earlier::has_command(command.name);
     transaction.writes
         && parts.iter().zip(&transaction.requests).any(|((_, part), request)| match part {
             Part::Ready(_) | Part::Report(_) => false,
-            Part::Write(write) if !node.knows(&write.op) => true,
+            Part::Write(write) if !node.replication.knows(&write.op) => true,
             _ => catalog().resolve(request).command.is_some_and(is_older),
         })
 }
@@ -249,7 +250,7 @@ fn read(mut parts: Vec<Part>, watched: Watches) -> Action {
 /// cluster is not upgraded yet. The executor decides for all of them at every level.
 fn may_be_split(node: &Node) -> bool {
     let mut has_limit = false;
-    if !node.has(Feature::WholeTransactions) {
+    if !node.replication.has(Feature::WholeTransactions) {
         node.backend.read(&mut |view| has_limit = view.memory_limit_bytes().is_some());
     }
     has_limit
@@ -359,7 +360,7 @@ fn write(
             Expected::Read(read) => ops.extend(read.ops()),
         }
     }
-    let failure = node.transaction_failure();
+    let failure = node.replication.transaction_failure();
     let op = Op::Transaction { conditions, then: ops, otherwise: Vec::new(), failure }.encode()?.into();
     Ok(Action::Write(Write { op, reply: Box::new(move |outcome| replies(expected, outcome, &node)), elements_cost }))
 }

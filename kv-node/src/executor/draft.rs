@@ -13,9 +13,9 @@ use kv_store::{
 use super::final_values::final_values;
 use super::writes::{Writes, is_expiry};
 use crate::archive::witness::Witness;
+use crate::node::clients::watched::{unchanged, version_of};
 use crate::node::jobs::trace::ReadKeys;
-use crate::node::levels::{Feature, can_lower};
-use crate::node::watched::{unchanged, version_of};
+use crate::node::replication::levels::{Feature, can_lower};
 
 /// Most bytes of the ops of a job. The leader appends them in one step, between two heartbeats.
 pub(super) const OPS_BYTES_MAX: usize = 128 << 20;
@@ -334,8 +334,8 @@ impl Draft {
         self.ops_count() > 1 && self.writes.first_fixed_ms().is_some()
     }
 
-    /// Encoded ops that give each changed key its final value, at any time. They fail if they are too
-    /// long for one entry, or for parts.
+    /// Encoded ops that give each changed key its final value, at any time. They fail if they are
+    /// too long for one entry, or for parts.
     pub(super) fn final_values(&self, may_span_entries: bool) -> Result<Vec<Bytes>, OpError> {
         let bytes_max = if may_span_entries { OPS_BYTES_MAX.min(self.bytes_max / 2) } else { COMMAND_BYTES_MAX };
         final_values(&self.writes, &self.before, &self.state, |key| self.read_keys.contains(key), bytes_max)

@@ -10,7 +10,7 @@ use kv_store::{
 };
 
 use super::writes::{Elements, Writes, Written};
-use crate::node::levels::Feature;
+use crate::node::replication::levels::Feature;
 
 /// Most bytes that an op needs for a string, beside key and value.
 const STRING_BYTES_MAX: usize = 32;
@@ -19,8 +19,8 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Of a shorter value, all is logged even if only a part has changed.
 const PATCHED_BYTES_MIN: usize = 256;
 
-/// Ops that turn `before` into `after`. They must also do so in any state that differs from `before`
-/// only in keys that were not read.
+/// Ops that turn `before` into `after`. They must also do so in any state that differs from
+/// `before` only in keys that were not read.
 pub(super) fn final_values(
     writes: &Writes,
     before: &ReadView,
@@ -83,8 +83,8 @@ impl Encoded {
     }
 }
 
-/// The edits that leave a collection as `pair` is. Expiry times come last, because one that has passed
-/// removes what it is for.
+/// The edits that leave a collection as `pair` is. Expiry times come last, because one that has
+/// passed removes what it is for.
 fn edits_of_collection(pair: PairRef<'_>, written: &Written) -> Vec<Edit> {
     let source = written.expiry.unwrap_or(ExpirySource::Kept);
     // The whole value also keeps the order of a small collection.

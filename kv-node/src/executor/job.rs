@@ -13,12 +13,13 @@ use super::draft::{Draft, Excess};
 use super::unit::Unit;
 use crate::auth::users::Users;
 use crate::command::{self, CountedView, Derive, Libraries, Read, Report, Scope, SessionAction, Write};
+use crate::node::Node;
 use crate::node::access::login::Login;
 use crate::node::client::Client;
 use crate::node::jobs::trace::Trace;
 use crate::node::jobs::{Item, Job, Work, keys_count, script_of};
-use crate::node::levels::TOO_NEW;
-use crate::node::{Node, errors};
+use crate::node::replication::errors;
+use crate::node::replication::levels::TOO_NEW;
 use crate::resp::Frame;
 use crate::script::{Call, Engine, Host};
 use crate::spec::{CommandError, Flags, Request};
@@ -61,7 +62,7 @@ impl Runner {
             return Ok((draft, CommandError::NoPassword.into_frame()));
         }
         client.protocol = job.protocol;
-        self.engine.set_time_max(node.script_time_max_in(draft.state()));
+        self.engine.set_time_max(node.replication.script_time_max_in(draft.state()));
         let unit = Unit::begin(draft, job.work.is_transaction);
         let running = Rc::new(RefCell::new(Running { client, unit, limit: None }));
         let replies = self.run_work(&running, &job.work);
@@ -188,7 +189,7 @@ impl Host for Running {
             return Ok(Frame::error(refusal));
         }
         if self.client.node.monitors.has_any() {
-            self.client.node.show_to_monitors(self.client.database, "lua", request);
+            self.client.node.monitors.show(self.client.database, "lua", request);
         }
         let reply = match call(&mut self.client, &mut self.unit.draft, request) {
             Ok(reply) => {

@@ -19,9 +19,10 @@ use super::returning::Returning;
 use super::task::{Answer, Kept, Queues, Task};
 use super::tip::{Commands, Guard, Tip, refusal};
 use crate::auth::users::Users;
+use crate::node::Node;
 use crate::node::jobs::trace::{JobTrace, ReadKeys, Trace};
 use crate::node::jobs::{REPLIES_BYTES_MAX, Rest, wire};
-use crate::node::{Node, errors};
+use crate::node::replication::errors;
 use crate::resp::Frame;
 
 /// How long other writes wait for a round. It doubles, up to three times, with each round that does
@@ -138,8 +139,8 @@ fn hold_max(first: &Task) -> Duration {
 fn refuse(task: Task, node: &Node, error: LockError) {
     match error {
         LockError::NotLeader => task.end(Rest::NotExecuted),
-        LockError::DiskFull => task.refuse(&errors::write_error(node, WriteError::DiskFull)),
-        _ => task.refuse(&errors::write_error(node, WriteError::NoLeader)),
+        LockError::DiskFull => task.refuse(&errors::write_error(&node.replication, WriteError::DiskFull)),
+        _ => task.refuse(&errors::write_error(&node.replication, WriteError::NoLeader)),
     }
 }
 
@@ -148,7 +149,7 @@ impl<'a> Round<'a> {
         let (state, applied) = replica.local(|store, applied| (store.fork(), applied));
         Round {
             node,
-            users: node.users_of(&state),
+            users: node.access.users_of(&state),
             tip: Tip::new(state, applied, lock.stamp_ms()),
             started: Instant::now(),
             commands: Vec::new(),
@@ -266,9 +267,9 @@ impl<'a> Round<'a> {
         let term = lock.term();
         drop(lock);
         if needs_time {
-            node.advance_clock(users.version).await?;
+            node.replication.advance_clock(users.version).await?;
         } else {
-            node.backend.barrier().await.map_err(|error| errors::read_error(node, error))?;
+            node.backend.barrier().await.map_err(|error| errors::read_error(&node.replication, error))?;
         }
         let now = replica.summary();
         let has_led = now.term == term && now.role == Role::Leader;
@@ -310,7 +311,7 @@ fn settle(
     } else if task.next_job().is_none() || task.replies.len() > before && task.replies_bytes > REPLIES_BYTES_MAX {
         answers.push(task.into_answer(Rest::NotExecuted));
     } else if task.failed_rounds > 0 && node.backend.obstacle() == Some(Obstacle::DiskFull) {
-        task.refuse(&errors::write_error(node, WriteError::DiskFull));
+        task.refuse(&errors::write_error(&node.replication, WriteError::DiskFull));
     } else if task.failed_rounds >= FAILED_ROUNDS_MAX || task.failed_rounds > 3 && hold_max(&task) > LONG_HOLD {
         task.refuse(&Frame::error("TRYAGAIN the leader could not append to its log; nothing was written"));
     } else {

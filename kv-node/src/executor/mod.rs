@@ -43,7 +43,7 @@ use self::returning::Returning;
 use self::task::Queues;
 use crate::node::Node;
 use crate::node::jobs::Order;
-use crate::node::levels::Feature;
+use crate::node::replication::levels::Feature;
 use crate::script::{Engine, KillSwitch, Limits};
 
 /// Scripts may call functions within functions, 200 deep, and each may take some kilobytes.

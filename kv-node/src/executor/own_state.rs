@@ -17,9 +17,10 @@ use super::job::{Discarded, Runner};
 use super::task::Task;
 use super::tip::{Guard, Tip, refusal};
 use crate::auth::users::Users;
+use crate::node::Node;
 use crate::node::jobs::Rest;
 use crate::node::jobs::trace::{JobTrace, Trace};
-use crate::node::{Node, errors};
+use crate::node::replication::errors;
 use crate::resp::Frame;
 
 /// A round starts no more jobs after this time.
@@ -47,7 +48,7 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
     };
     // Right after an entry for the time, later time must not ask for yet another one.
     let now_ms = if waiting[0].failed_rounds > 0 { 0 } else { node.backend.clock_ms() };
-    let (users, mut tip, started) = (node.users_of(&state), Tip::new(state, applied, now_ms), Instant::now());
+    let (users, mut tip, started) = (node.access.users_of(&state), Tip::new(state, applied, now_ms), Instant::now());
     while let Some(mut task) = waiting.pop_front() {
         let result = run_job(&task, runner, &mut tip, &users, node, runtime);
         let goes_on = matches!(result, JobResult::Read(_)) && started.elapsed() < RUN_TIME_MAX;
@@ -71,8 +72,8 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
 
 fn refuse(task: Task, node: &Node, error: ReadError) {
     let refusal = match task.jobs().iter().all(|job| job.is_read_only()) {
-        true => errors::read_error(node, error),
-        false => errors::write_error(node, errors::for_write(error)),
+        true => errors::read_error(&node.replication, error),
+        false => errors::write_error(&node.replication, errors::for_write(error)),
     };
     task.refuse(&refusal);
 }
@@ -101,7 +102,7 @@ fn run_job(
             .append_to(reply, job.protocol),
     };
     if !draft.has_written() {
-        return match tip.needs_time(&draft).then(|| runtime.block_on(node.advance_clock(users.version))) {
+        return match tip.needs_time(&draft).then(|| runtime.block_on(node.replication.advance_clock(users.version))) {
             None => JobResult::Read(reply),
             Some(Ok(())) => JobResult::AdvancedClock,
             Some(Err(refusal)) => JobResult::Wrote(refusal),
@@ -111,7 +112,7 @@ fn run_job(
         Ok(commands) => commands.last,
         Err(refusal) => return JobResult::Read(refusal),
     };
-    match runtime.block_on(node.submit(vec![command], users.version)).remove(0) {
+    match runtime.block_on(node.replication.submit(vec![command], users.version)).remove(0) {
         Ok(Outcome::Transaction { held: false, .. } | Outcome::OtherRules) => JobResult::Conflict,
         Ok(outcome) => JobResult::Wrote(refusal(outcome).unwrap_or(reply)),
         Err(refusal) if refusal.is_unknown() => JobResult::Unknown,

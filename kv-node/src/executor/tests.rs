@@ -22,9 +22,10 @@ use tokio_util::sync::CancellationToken;
 use super::draft::Draft;
 use super::tip::{Guard, Tip};
 use crate::auth::users::DEFAULT_USER;
+use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::jobs::{Job, Work};
-use crate::node::{About, Node, NodeOptions};
+use crate::node::options::{About, NodeOptions};
 use crate::resp::{Frame, Protocol};
 use crate::server::session;
 
@@ -90,7 +91,7 @@ impl Cluster {
 
     /// The replies to requests that are sent together.
     async fn run(&self, node: usize, requests: &[&[&str]]) -> Vec<String> {
-        let replies = self.nodes[node].execute(requests.iter().map(|words| job(words)).collect::<Vec<_>>()).await;
+        let replies = self.nodes[node].jobs.execute(requests.iter().map(|words| job(words)).collect::<Vec<_>>()).await;
         let text = |reply: &Frame| String::from_utf8_lossy(&reply.to_bytes(Protocol::Resp3)).trim_end().to_owned();
         replies.iter().map(text).collect()
     }
@@ -240,7 +241,7 @@ async fn heavy_a_script_that_got_unknown_is_not_executed_after_the_next_read() {
         cluster.replicas[follower].wait_ready(Duration::from_secs(60)).await.expect("it gets ready");
         let mut seen = ask("EXISTS n").await;
         while !has_ended.load(Relaxed) {
-            cluster.nodes[leader].kill_script().await;
+            cluster.nodes[leader].jobs.kill_script().await;
             pause().await;
         }
         while !seen.starts_with(':') {
@@ -269,7 +270,7 @@ async fn heavy_the_replies_of_a_pipeline_are_limited_together() {
     assert_eq!(cluster.eval(leader, "return redis.call('setrange', 'k', 15 * 2^20, 'x')").await, ":15728641");
     for name in ["EVAL", "EVAL_RO"] {
         let jobs = vec![job(&[name, "return redis.call('get', 'k')", "0"]); 36];
-        let replies = cluster.nodes[leader].execute(jobs).await;
+        let replies = cluster.nodes[leader].jobs.execute(jobs).await;
         assert!(
             matches!(replies[0], Frame::Bulk(_)) && matches!(replies[35], Frame::Error(_)),
             "{name}: {:?}",

@@ -2,8 +2,8 @@
 //!
 //! A command has the job's ops. If they do not fit into an entry, or into the limits of a
 //! transaction, it has the final values of the keys instead. If that fails too, the one or
-//! the other span several entries, as [parts](Op::Part). The next job gets the state that results from the encoded
-//! command, so it sees what the replicas will have.
+//! the other span several entries, as [parts](Op::Part). The next job gets the state that results
+//! from the encoded command, so it sees what the replicas will have.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -14,9 +14,9 @@ use kv_store::{Failure, Index, Op, OpError, Outcome, ReadView, Space, Store};
 
 use super::draft::{Draft, OPS_BYTES_MAX};
 use crate::node::Node;
-use crate::node::errors::reply_to_write;
 use crate::node::jobs::Work;
-use crate::node::levels::Feature;
+use crate::node::replication::errors::reply_to_write;
+use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 
 /// What [`Op::encode_under`] adds to a command at most.
@@ -105,7 +105,7 @@ impl Tip {
         self.written
             .as_ref()
             .is_none_or(|written| written.iter().any(|(space, key)| keys.contains(&(*space, &key[..]))))
-            || node.store().is_some_and(|store| store.may_have_written(&keys, until))
+            || node.replication.store().is_some_and(|store| store.may_have_written(&keys, until))
     }
 
     /// Whether replicas will have this state, so that another job may build on it. Below level 4

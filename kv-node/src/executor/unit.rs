@@ -18,7 +18,7 @@
 use kv_store::Outcome;
 
 use super::draft::Draft;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::script::Options;
 use crate::spec::{Flags, Request};

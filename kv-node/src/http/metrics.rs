@@ -25,7 +25,7 @@ pub(super) async fn page(source: &Source) -> String {
     let (status, stats) = (node.backend.status(), node.backend.stats());
     about(&mut page, node);
     raft(&mut page, &status, &stats);
-    peers(&mut page, &status, node.followers_lag().await);
+    peers(&mut page, &status, node.replication.followers_lag().await);
     log(&mut page, &stats);
     // Without them if the disk does not answer, since 0 would be wrong.
     if let Some(stored) = source.disk.stored().await {
@@ -152,7 +152,7 @@ fn requests(page: &mut Page, node: &Node) {
     let Clients { blocked, subscribers, .. } = Clients::of(node);
     page.gauge("kv_clients_blocked", "Clients that wait in a blocking command.", blocked);
     page.gauge("kv_clients_subscribed", "Clients with a Pub/Sub subscription.", subscribers);
-    page.counter("kv_logins_failed_total", "Logins with a wrong user or password.", node.failed_logins.total());
+    page.counter("kv_logins_failed_total", "Logins with a wrong user or password.", node.access.failed_logins.total());
     let refused = counters.connections_refused.load(Relaxed);
     page.counter("kv_clients_refused_total", "Connections refused because of the client limit.", refused);
     let commands =

@@ -164,12 +164,12 @@ async fn overview(source: &Source) -> String {
 /// Whether a request is of a user who may run `INFO`. Without a name and password it is of the user
 /// `default`, if that one needs none.
 fn may_read_info(node: &Node, client: SocketAddr, request: &Request<Incoming>) -> bool {
-    let users = node.renew_users();
+    let users = node.access.renew_users();
     let user = match request.headers().get(AUTHORIZATION).and_then(|header| login_of(header.as_bytes())) {
-        Some((user, password)) if node.accepts_password(&users, &user, &password) => user,
-        _ if node.accepts_anyone(&users) => DEFAULT_USER.to_vec(),
+        Some((user, password)) if node.access.accepts_password(&users, &user, &password) => user,
+        _ if node.access.accepts_anyone(&users) => DEFAULT_USER.to_vec(),
         Some((user, _)) => {
-            node.log_failed_login(
+            node.access.log_failed_login(
                 &users,
                 &user,
                 &SocketAddr::new(client.ip().to_canonical(), client.port()).to_string(),

@@ -1,73 +1,71 @@
-//! The state that all client connections of a node share.
+//! The services that the client connections of a node share.
+//!
+//! Each service holds the services that it uses, and none holds the [`Node`], which only puts them
+//! together. `tests/tidy.rs` keeps them in this order:
+//!
+//! | service | uses |
+//! |---|---|
+//! | [`replication`] | the backend |
+//! | [`clients`] | replication |
+//! | [`access`] | replication, clients |
+//! | [`jobs`] | replication |
+//! | [`pubsub`], [`blocking`], [`eviction`] | replication, access, clients |
+//! | [`sentinel`] | replication, Pub/Sub |
+//! | [`export`] | the store |
+//!
+//! Above them, a [`client`] has the whole node, and [`status`] reports on all of it.
 
 pub(crate) mod access;
-pub(crate) mod availability;
-pub(crate) mod backups;
-pub(crate) mod buffers;
+pub(crate) mod blocking;
 mod calls;
 pub(crate) mod client;
-pub(crate) mod connections;
-pub(crate) mod cursors;
-pub(crate) mod errors;
+pub(crate) mod clients;
 pub(crate) mod eviction;
 pub(crate) mod export;
-pub(crate) mod followers;
-pub(crate) mod halt;
 pub(crate) mod jobs;
-pub(crate) mod levels;
-pub(crate) mod listeners;
-pub(crate) mod mailbox;
-pub(crate) mod monitors;
-pub(crate) mod notifications;
-pub(crate) mod parking;
-pub(crate) mod pause;
-pub(crate) mod preparation;
-pub(crate) mod presence;
+pub(crate) mod options;
 pub(crate) mod process;
+pub(crate) mod pubsub;
+pub(crate) mod replication;
 pub(crate) mod sentinel;
-pub(crate) mod settings;
-pub(crate) mod staleness;
 pub(crate) mod status;
-pub(crate) mod submit;
-pub(crate) mod subscription_start;
-pub(crate) mod subscriptions;
-pub(crate) mod tracking;
-pub(crate) mod transaction;
-pub(crate) mod waiters;
-pub(crate) mod watched;
 
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU16};
-use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::sync::atomic::AtomicBool;
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kv_repl::{NodeId, ReplicatedStore};
 use tokio::sync::Semaphore;
 
-use crate::archive::{Archive, Turns};
-use crate::auth::client_tls::ClientTls;
-use crate::auth::passwords::Passwords;
-use crate::auth::users::Refusals;
+use self::access::Access;
+use self::blocking::parking::Parking;
+use self::blocking::waiters::Waiters;
+use self::clients::buffers::Buffers;
+use self::clients::connections::Connections;
+use self::clients::cursors::Cursors;
+use self::clients::list::own_lines;
+use self::clients::monitors::Monitors;
+use self::clients::pause::Pause;
+use self::eviction::Eviction;
+use self::export::Replicas;
+use self::export::backups::BACKUPS_COUNT_MAX;
+use self::jobs::{Jobs, Order};
+use self::options::{About, FollowerMode, NodeOptions, split_address};
+use self::process::Process;
+use self::pubsub::PubSub;
+use self::replication::Replication;
+use self::replication::presence::Presence;
+use self::sentinel::Sentinel;
+use self::status::conditions::Incidents;
+use self::status::history::History;
+use crate::archive::Turns;
 use crate::backend::{Backend, wall_clock_ms};
 use crate::monitor::counters::Counters;
 use crate::monitor::latencies::Latencies;
 use crate::monitor::slow::Slow;
-use crate::node::access::in_force::InForce;
-use crate::node::access::protection::Protection;
-use crate::node::backups::BACKUPS_COUNT_MAX;
-use crate::node::connections::Connections;
-use crate::node::cursors::Cursors;
-use crate::node::jobs::{JobQueue, StartExecutor, Unanswered};
-use crate::node::pause::Pause;
-use crate::node::staleness::Confirmed;
-use crate::node::status::history::History;
-use crate::script::{Limits, Texts};
+use crate::script::{KillSwitch, Limits, Texts};
 use crate::spec::Catalog;
-
-/// Default of [`NodeOptions::clients_count_max`].
-pub const CLIENTS_COUNT_MAX: usize = 10_000;
 
 /// A node: its replicated store, how it was started, and what its client connections share.
 ///
@@ -91,234 +89,105 @@ pub struct Node {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) about: About,
     pub(crate) options: NodeOptions,
-    /// The commands that it has.
     pub(crate) catalog: &'static Catalog,
-    pub(crate) counters: Counters,
-    pub(crate) slow: Slow,
-    pub(crate) latencies: Latencies,
-    /// Empty unless a task [records](crate::node::status::history::record) it.
-    pub(crate) history: History,
-    pub(crate) connections: Connections,
-    pub(crate) buffers: buffers::Buffers,
-    pub(crate) pause: Pause,
-    pub(crate) cursors: Cursors,
-    pub(crate) waiters: waiters::Waiters,
-    pub(crate) parking: parking::Parking,
-    pub(crate) uses: eviction::Uses,
-    preparations: preparation::Preparations,
-    pub(crate) presence: presence::Presence,
-    pub(crate) listeners: listeners::Listeners,
-    timeline: subscription_start::Timeline,
-    pub(crate) availability: availability::Availability,
-    peer_health: sentinel::PeerHealth,
-    /// Held by the one listener that does the work in the background.
-    background: tokio::sync::Mutex<()>,
-    pub(crate) monitors: monitors::Monitors,
-    pub(crate) process: process::Process,
-    pub(crate) replicas: export::Replicas,
-    /// Whether a request has waited in vain for the feature level of a new cluster.
-    pub(crate) is_old_cluster: std::sync::atomic::AtomicBool,
-    pub(crate) confirmed: Confirmed,
-    /// The users that this node knows.
-    pub(crate) users: InForce,
-    /// What users were refused.
-    pub(crate) refusals: Refusals,
-    pub(crate) protection: Protection,
-    pub(crate) proofs: access::proofs::Proofs,
-    pub(crate) failed_logins: access::audit::FailedLogins,
-    pub(crate) incidents: status::conditions::Incidents,
+
+    pub(crate) replication: Arc<Replication>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) jobs: Jobs,
+    pub(crate) pubsub: Arc<PubSub>,
+    pub(crate) waiters: Waiters,
+    pub(crate) parking: Parking,
+    pub(crate) eviction: Arc<Eviction>,
+    pub(crate) sentinel: Sentinel,
+    pub(crate) presence: Presence,
+    pub(crate) replicas: Replicas,
     /// The scripts that clients of this node have sent.
     pub(crate) scripts: Texts,
     /// Which node writes the archive, if this one leads.
     pub(crate) turns: Arc<Turns>,
+
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) buffers: Arc<Buffers>,
+    pub(crate) monitors: Arc<Monitors>,
+    pub(crate) pause: Pause,
+    pub(crate) cursors: Cursors,
     /// One permit for each client that may still connect.
     pub(crate) client_permits: Arc<Semaphore>,
     /// One permit for each backup that clients may still begin.
     pub(crate) backup_permits: Arc<Semaphore>,
-    /// The highest feature level of the store that this node has seen in force.
-    pub(crate) level: AtomicU16,
-    /// Whether it accepts no more clients.
+
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) slow: Slow,
+    pub(crate) latencies: Latencies,
+    /// Empty unless a task [records](status::history::record) it.
+    pub(crate) history: History,
+    pub(crate) incidents: Incidents,
+    pub(crate) process: Process,
+    /// True once the node accepts no more clients.
     pub(crate) is_stopping: AtomicBool,
-    /// When it was started, by the clock of this machine.
+    /// The start time, by the clock of this machine.
     pub(crate) started_at_ms: u64,
-    pub(crate) unanswered: Unanswered,
-    executor: OnceLock<JobQueue>,
-    start_executor: StartExecutor,
-    /// For the thread of the executor, which must not keep the node alive.
-    me: Weak<Node>,
-    id: OnceLock<NodeId>,
-    started: Instant,
-}
-
-/// How a node was started. See the example of [`Node`].
-#[derive(Clone, Debug)]
-pub struct About {
-    /// The address that the node listens on for clients, as it was given.
-    pub client_address: String,
-    /// The address for the other nodes.
-    pub peer_address: String,
-    /// The data directory.
-    pub dir: PathBuf,
-}
-
-/// Limits for the clients of a node, and what it tells them of the cluster.
-///
-/// ```
-/// let mut options = kv_node::NodeOptions::default();
-/// options.clients_count_max = 500;
-/// ```
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct NodeOptions {
-    /// Most clients at a time. Further ones get an error and are disconnected.
-    pub clients_count_max: usize,
-    /// Most bytes of replies that wait for one client to read them. Beyond that its requests wait,
-    /// up to a quarter as many bytes; then it is disconnected. A single reply may be longer.
-    pub unread_bytes_max: usize,
-    /// The same for all clients together.
-    pub unread_bytes_total_max: usize,
-    /// Address at which clients on other machines reach this node, if it differs from
-    /// [`About::client_address`].
-    pub advertised_address: Option<String>,
-    /// The number of databases that clients of this node can select.
-    pub databases_count: u32,
-    /// Most memory for one request: for its replies, and in a script also for the interpreter and
-    /// for its writes. The requests that wait may have twice as much together.
-    pub request_bytes_max: usize,
-    /// How long a script may run, unless the cluster has a setting for it. Then it is stopped, and
-    /// has written nothing.
-    pub script_time_max: Duration,
-    /// How this node serves clients while it is a follower.
-    pub follower_mode: FollowerMode,
-    /// Whether a leader with a lease answers reads without asking other nodes.
-    pub lease_reads: bool,
-    /// Whether `PING` fails while the node cannot serve clients.
-    pub has_strict_ping: bool,
-    /// Whether blocking pops deliver at least once: their elements return if this node dies before
-    /// it has replied.
-    pub parks_pops: bool,
-    /// Whether `CLIENT LIST` has the clients of all nodes.
-    pub lists_all_clients: bool,
-    /// Whether `HELLO` names the server `redis`.
-    pub announces_redis: bool,
-    /// Whether the node closes a client's connection, in place of replying `CLUSTERDOWN` or
-    /// `UNKNOWN` to a command on keys.
-    pub disconnects_when_unavailable: bool,
-    /// Whether `CLUSTER` fails as on a standalone Redis, unless followers redirect clients.
-    pub hides_cluster: bool,
-    /// The port on which the node is a Sentinel and nothing else.
-    pub(crate) sentinel_port: Option<u16>,
-    /// The name under which Sentinel clients find the leader.
-    pub sentinel_name: String,
-    /// Whether the cluster's feature level rises only on request. The status tells it.
-    pub(crate) holds_upgrade: bool,
-    /// Certificates for clients. With them, only encrypted connections are accepted.
-    pub(crate) tls: Option<ClientTls>,
-    /// Clients must give one of these before anything else.
-    pub(crate) passwords: Option<Passwords>,
-    /// The archive of the cluster.
-    pub(crate) archive: Option<Arc<Archive>>,
-}
-
-/// How a follower serves requests that need the leader. The same for all nodes of a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum FollowerMode {
-    /// It forwards them, so that clients need not know of other nodes.
-    #[default]
-    Forward,
-    /// It answers `MOVED`, and clients of a Redis Cluster then use the leader. Requests without
-    /// keys are still forwarded.
-    Redirect,
-}
-
-impl Default for NodeOptions {
-    fn default() -> Self {
-        NodeOptions {
-            clients_count_max: CLIENTS_COUNT_MAX,
-            unread_bytes_max: 256 << 20,
-            unread_bytes_total_max: 1 << 30,
-            request_bytes_max: 512 << 20,
-            advertised_address: None,
-            follower_mode: FollowerMode::Forward,
-            lease_reads: false,
-            has_strict_ping: false,
-            databases_count: 16,
-            script_time_max: Duration::from_secs(5),
-            parks_pops: false,
-            lists_all_clients: false,
-            announces_redis: false,
-            disconnects_when_unavailable: false,
-            hides_cluster: false,
-            sentinel_port: None,
-            sentinel_name: "mymaster".to_owned(),
-            holds_upgrade: false,
-            tls: None,
-            passwords: None,
-            archive: None,
-        }
-    }
+    /// Held by the one listener that runs the background work.
+    background: tokio::sync::Mutex<()>,
 }
 
 impl Node {
-    /// A node on `backend` that has these commands, and runs jobs in this way.
+    /// A node on `backend` with these commands. The executor's thread gets only a weak reference,
+    /// so that it does not keep the node alive.
     pub(crate) fn assemble(
         backend: Arc<dyn Backend>,
         about: About,
         options: NodeOptions,
         catalog: &'static Catalog,
-        start_executor: StartExecutor,
+        start_executor: fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Limits),
     ) -> Arc<Node> {
-        let clients_count_max = options.clients_count_max.min(Semaphore::MAX_PERMITS);
-        let node = Arc::new_cyclic(|me| Node {
-            backend,
-            about,
-            client_permits: Arc::new(Semaphore::new(clients_count_max)),
-            backup_permits: Arc::new(Semaphore::new(BACKUPS_COUNT_MAX)),
-            buffers: buffers::Buffers::new(&options),
-            options,
-            counters: Counters::default(),
-            slow: Slow::default(),
-            latencies: Latencies::new(catalog.by_number().len()),
-            history: History::default(),
-            connections: Connections::default(),
-            pause: Pause::default(),
-            cursors: Cursors::default(),
-            waiters: Default::default(),
-            parking: Default::default(),
-            uses: Default::default(),
-            preparations: Default::default(),
-            presence: Default::default(),
-            listeners: Default::default(),
-            timeline: Default::default(),
-            availability: Default::default(),
-            peer_health: Default::default(),
-            background: Default::default(),
-            monitors: Default::default(),
-            process: Default::default(),
-            replicas: Default::default(),
-            is_old_cluster: false.into(),
-            confirmed: Confirmed::default(),
-            users: InForce::default(),
-            refusals: Refusals::default(),
-            protection: Protection::default(),
-            proofs: Default::default(),
-            failed_logins: Default::default(),
-            incidents: Default::default(),
-            scripts: Texts::default(),
-            turns: Arc::default(),
-            level: AtomicU16::new(1),
-            is_stopping: AtomicBool::new(false),
-            started_at_ms: wall_clock_ms(),
-            unanswered: Unanswered::default(),
-            executor: OnceLock::new(),
-            start_executor,
-            catalog,
-            me: me.clone(),
-            id: OnceLock::new(),
-            started: Instant::now(),
+        let (connections, counters) = (Arc::<Connections>::default(), Arc::<Counters>::default());
+        let presence = Presence::default();
+        let replication = Arc::new(Replication::new(backend.clone(), &options));
+        let access = Arc::new(Access::new(replication.clone(), connections.clone(), catalog, &options));
+        let pubsub = Arc::new(PubSub::new(replication.clone(), access.clone(), connections.clone(), presence.clone()));
+        let client_address = options.advertised_address.as_ref().unwrap_or(&about.client_address).clone();
+        let limits = Limits { time_max: options.script_time_max, memory_bytes_max: options.request_bytes_max };
+        let node = Arc::new_cyclic(|me: &Weak<Node>| {
+            let me = me.clone();
+            let start_executor = Box::new(move |orders, switch| start_executor(me.clone(), orders, switch, limits));
+            Node {
+                jobs: Jobs::new(replication.clone(), counters.clone(), start_executor),
+                waiters: Waiters::new(replication.clone(), presence.clone()),
+                parking: Parking::new(replication.clone(), access.clone(), options.parks_pops),
+                eviction: Arc::new(Eviction::new(replication.clone(), access.clone())),
+                sentinel: Sentinel::new(replication.clone(), pubsub.clone(), &options, client_address),
+                replicas: Replicas::default(),
+                scripts: Texts::default(),
+                turns: Arc::default(),
+                buffers: Arc::new(Buffers::new(connections.clone(), &options)),
+                monitors: Arc::new(Monitors::new(connections.clone())),
+                pause: Pause::default(),
+                cursors: Cursors::default(),
+                client_permits: Arc::new(Semaphore::new(options.clients_count_max.min(Semaphore::MAX_PERMITS))),
+                backup_permits: Arc::new(Semaphore::new(BACKUPS_COUNT_MAX)),
+                slow: Slow::default(),
+                latencies: Latencies::new(catalog.by_number().len()),
+                history: History::default(),
+                incidents: Incidents::default(),
+                process: Process::default(),
+                is_stopping: AtomicBool::new(false),
+                started_at_ms: wall_clock_ms(),
+                background: tokio::sync::Mutex::default(),
+                backend,
+                about,
+                options,
+                catalog,
+                replication,
+                access,
+                pubsub,
+                presence,
+                connections,
+                counters,
+            }
         });
-        node.store().inspect(|store| store.keep_history());
-        let me = node.me.clone();
+        node.replication.store().inspect(|store| store.keep_history());
+        let me = Arc::downgrade(&node);
         node.backend.serve_calls(Box::new(move |request| match me.upgrade() {
             Some(node) => node.answer_call(request).boxed(),
             None => std::future::ready(Bytes::new()).boxed(),
@@ -326,46 +195,53 @@ impl Node {
         node
     }
 
-    /// Does what its clients need between their requests. It never returns.
+    /// Runs the background work of all services. Never returns.
     pub(crate) async fn serve_in_background(self: Arc<Node>) {
         let _alone = self.background.lock().await;
         // Eviction can block its task for a while. The set ends it with this one.
         let mut apart = tokio::task::JoinSet::new();
-        apart.spawn(Arc::clone(&self).serve_eviction());
+        apart.spawn(Arc::clone(&self.eviction).run());
+        let on_down = |obstacle| {
+            if self.options.disconnects_when_unavailable {
+                self.connections.disconnect_users_of_data(obstacle);
+            }
+        };
         tokio::join!(
-            self.presence.run(&self),
-            self.serve_listeners(),
-            self.serve_parking(),
-            self.prove_logins(),
-            self.record_timeline(),
-            self.watch_availability(),
-            self.serve_sentinel_clients()
+            self.presence.run(&self.replication),
+            self.pubsub.run(),
+            self.parking.run(),
+            self.access.prove_logins(),
+            self.pubsub.timeline.record(),
+            self.replication.watch_availability(on_down),
+            self.sentinel.run()
         );
     }
 
-    /// Runs scripts. Its thread starts with the first one.
-    pub(crate) fn executor(&self) -> &JobQueue {
-        let limits =
-            Limits { time_max: self.options.script_time_max, memory_bytes_max: self.options.request_bytes_max };
-        self.executor.get_or_init(|| JobQueue::start(self.start_executor, self.me.clone(), limits))
-    }
-
-    /// The replicated store, if the backend is one.
-    pub(crate) fn store(&self) -> Option<ReplicatedStore> {
-        self.backend.replica().cloned().map(ReplicatedStore::from)
-    }
-
-    /// A quick look at the local store, if the backend is a replica.
-    pub(crate) fn look_at_store<T>(&self, look: impl FnOnce(&kv_store::Store) -> T) -> Option<T> {
-        self.backend.replica().map(|replica| replica.local(|store, _| look(store)))
-    }
-
-    pub(crate) fn id(&self) -> NodeId {
-        *self.id.get_or_init(|| self.backend.status().me.id)
-    }
-
-    pub(crate) fn uptime(&self) -> Duration {
-        self.started.elapsed()
+    /// Hands the call of another node to its service.
+    async fn answer_call(self: Arc<Node>, request: Bytes) -> Bytes {
+        match &request[..] {
+            [calls::KILL_SCRIPT] => self.jobs.answer_kill(),
+            [calls::LOG_POSITIONS] => self.replication.answer_about_logs().await,
+            [calls::OVERVIEW] => status::overview::answer_call(&self).await,
+            [calls::CURSOR, cursor @ ..] => self.cursors.answer_call(cursor).unwrap_or_default(),
+            [calls::PRESENCE, counts @ ..] => self.presence.answer_call(counts),
+            [calls::CLIENT_LIST] => own_lines(self.catalog, &self.connections).into(),
+            [calls::COMMITTED_BEFORE, age @ ..] => self.pubsub.timeline.answer_call(age).unwrap_or_default(),
+            [calls::HEALTH] => self.sentinel.answer_about_health(),
+            [calls::FAILOVER] => self.sentinel.hand_over().await,
+            [calls::KEY_USES, hashes @ ..] => {
+                self.eviction.uses.add_remote(hashes);
+                Bytes::new()
+            }
+            [calls::PREPARE, ..] => {
+                self.replication.prepare(request.slice(1..)).await;
+                Bytes::new()
+            }
+            _ => match self.turns.answer_call(&request, || self.backend.role()) {
+                Some(answer) => answer,
+                None => self.jobs.answer_jobs(request).await,
+            },
+        }
     }
 
     /// The address at which clients on other machines reach this node.
@@ -384,23 +260,5 @@ impl Node {
     /// The port that the node listens on for clients; 0 if the address has none.
     pub(crate) fn client_port(&self) -> u16 {
         split_address(&self.about.client_address).1
-    }
-}
-
-/// Host and port of an address such as `host:1` or `[::1]:1`; port 0 if there is none.
-pub(crate) fn split_address(address: &str) -> (&str, u16) {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    (host.trim_start_matches('[').trim_end_matches(']'), port.parse().unwrap_or(0))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn addresses_are_split() {
-        assert_eq!(split_address("127.0.0.1:7001"), ("127.0.0.1", 7001));
-        assert_eq!(split_address("[::1]:7001"), ("::1", 7001));
-        assert_eq!(split_address("nonsense"), ("nonsense", 0));
     }
 }

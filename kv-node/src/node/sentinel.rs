@@ -7,7 +7,8 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -16,12 +17,14 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::mailbox::Letter;
-use super::subscriptions::{Kind, Published, Source};
-use super::{Node, calls, split_address};
+use super::options::NodeOptions;
+use super::pubsub::PubSub;
+use super::pubsub::subscriptions::SWITCH_CHANNEL;
+use super::replication::Replication;
+use crate::node::calls;
+use crate::node::options::split_address;
 use crate::util::hex::hex;
 
-pub(crate) const SWITCH_CHANNEL: &str = "+switch-master";
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// A peer that takes longer to answer is down.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -47,12 +50,16 @@ pub(crate) struct Member {
     pub(crate) is_voter: bool,
 }
 
-/// What the peers have answered.
-#[derive(Default)]
-pub(super) struct PeerHealth {
-    /// Cancelled by the first Sentinel client. Until then no peer is asked.
+pub(crate) struct Sentinel {
+    replication: Arc<Replication>,
+    pubsub: Arc<PubSub>,
+    /// The name under which clients find the leader.
+    name: String,
+    port: Option<u16>,
+    client_address: String,
+    /// Cancelled by the first Sentinel client. Until then no peer is probed.
     unwanted: CancellationToken,
-    answers: Mutex<BTreeMap<NodeId, Health>>,
+    peer_health: Mutex<BTreeMap<NodeId, Health>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -61,31 +68,44 @@ struct Health {
     sentinel_port: Option<u16>,
 }
 
-impl Node {
+impl Sentinel {
+    pub(crate) fn new(
+        replication: Arc<Replication>,
+        pubsub: Arc<PubSub>,
+        options: &NodeOptions,
+        client_address: String,
+    ) -> Sentinel {
+        let (name, port) = (options.sentinel_name.clone(), options.sentinel_port);
+        let (unwanted, peer_health) = Default::default();
+        Sentinel { replication, pubsub, name, port, client_address, unwanted, peer_health }
+    }
+
     /// The members, as this node knows them.
     pub(crate) fn members(&self) -> Vec<Member> {
-        let status = self.backend.status();
+        let status = self.replication.backend.status();
         let others =
             status.peers.iter().filter_map(|peer| Some((peer.id, peer.client_address.as_deref()?, peer.connected)));
         let member = |(id, address, is_connected): (NodeId, &str, bool)| {
             let (host, port) = split_address(address);
             let (is_leader, is_voter) = (status.leader == Some(id), status.configuration.voter(id).is_some());
-            let of_peer = || self.peer_health.answers.lock().get(&id).copied().unwrap_or_default();
+            let of_peer = || self.peer_health.lock().get(&id).copied().unwrap_or_default();
             let Health { is_down, sentinel_port } = if id == status.me.id { self.health() } else { of_peer() };
             let (run_id, host, is_up) = (self.run_id_of(id), host.to_owned(), is_connected && !is_down);
             Member { id, run_id, host, port, is_connected, is_up, sentinel_port, is_leader, is_voter }
         };
-        let all = [(status.me.id, self.client_address(), true)].into_iter().chain(others);
+        let all = [(status.me.id, &self.client_address[..], true)].into_iter().chain(others);
         all.filter(|(id, ..)| status.configuration.members().any(|member| member.id == *id)).map(member).collect()
     }
 
     pub(crate) fn run_id_of(&self, id: NodeId) -> String {
-        format!("{}{:016x}", hex(&self.backend.status().cluster.unwrap_or_default()[..12]), id.get())
+        format!("{}{:016x}", hex(&self.replication.backend.status().cluster.unwrap_or_default()[..12]), id.get())
     }
 
     fn health(&self) -> Health {
-        let is_down = self.availability.is_down() || self.availability.is_timing_out() || self.backend.is_loading();
-        Health { is_down, sentinel_port: self.options.sentinel_port }
+        let is_down = self.replication.availability.is_down()
+            || self.replication.availability.is_timing_out()
+            || self.replication.backend.is_loading();
+        Health { is_down, sentinel_port: self.port }
     }
 
     pub(super) fn answer_about_health(&self) -> Bytes {
@@ -95,28 +115,28 @@ impl Node {
 
     /// From now on, [`Member::is_up`] follows the health of the peers.
     pub(crate) fn begin_probing(&self) {
-        self.peer_health.unwanted.cancel();
+        self.unwanted.cancel();
     }
 
     /// Follows the leader and the health of the members, for ever.
-    pub(super) async fn serve_sentinel_clients(&self) {
-        self.options.sentinel_port.inspect(|_| self.begin_probing());
+    pub(super) async fn run(&self) {
+        self.port.inspect(|_| self.begin_probing());
         tokio::join!(self.announce_leaders(), self.announce_failures());
     }
 
     /// Tells subscribers of each follower that goes down, or comes back.
     async fn announce_failures(&self) {
-        self.peer_health.unwanted.cancelled().await;
+        self.unwanted.cancelled().await;
         let mut were_up = BTreeMap::new();
         loop {
-            join_all(self.backend.status().peers.iter().map(|peer| self.probe(peer.id))).await;
+            join_all(self.replication.backend.status().peers.iter().map(|peer| self.probe(peer.id))).await;
             let members = self.members();
             if let Some(leader) = members.iter().find(|member| member.is_leader) {
-                let master = format!("{} {} {}", self.options.sentinel_name, leader.host, leader.port);
+                let master = format!("{} {} {}", self.name, leader.host, leader.port);
                 for Member { id, host, port, is_up, .. } in members.iter().filter(|member| !member.is_leader) {
                     if were_up.insert(*id, *is_up).unwrap_or(true) != *is_up {
                         let channel = if *is_up { "-sdown" } else { "+sdown" };
-                        self.announce(channel, format!("slave {host}:{port} {host} {port} @ {master}"));
+                        self.pubsub.announce(channel, format!("slave {host}:{port} {host} {port} @ {master}"));
                     }
                 }
             }
@@ -125,8 +145,10 @@ impl Node {
     }
 
     async fn probe(&self, peer: NodeId) {
-        let answer = timeout(PROBE_TIME_MAX, self.backend.call_node(peer, Bytes::from_static(&[calls::HEALTH]))).await;
-        let answers = &mut *self.peer_health.answers.lock();
+        let answer =
+            timeout(PROBE_TIME_MAX, self.replication.backend.call_node(peer, Bytes::from_static(&[calls::HEALTH])))
+                .await;
+        let answers = &mut *self.peer_health.lock();
         let health = answers.entry(peer).or_default();
         match answer.as_ref().map(|answer| answer.as_deref()) {
             Ok(Ok(&[can_serve, low, high, ..])) => {
@@ -144,32 +166,24 @@ impl Node {
         let mut known: Option<Member> = None;
         loop {
             sleep(LOOK_INTERVAL).await;
-            let leader = self.backend.replica().and_then(|replica| replica.summary().leader);
+            let leader = self.replication.backend.replica().and_then(|replica| replica.summary().leader);
             if leader.is_none() || leader == known.as_ref().map(|known| known.id) {
                 continue;
             }
             let Some(new) = self.members().into_iter().find(|member| member.is_leader) else { continue };
             if let Some(old) = known.replace(new.clone()) {
-                let name = &self.options.sentinel_name;
-                self.announce(SWITCH_CHANNEL, format!("{name} {} {} {} {}", old.host, old.port, new.host, new.port));
+                let name = &self.name;
+                self.pubsub
+                    .announce(SWITCH_CHANNEL, format!("{name} {} {} {} {}", old.host, old.port, new.host, new.port));
             }
         }
     }
 
-    /// On the client port, patterns do not get it: a program that subscribes to `*` expects only
-    /// its own messages.
-    fn announce(&self, channel: &'static str, text: String) {
-        let (channel, text) = (&Bytes::from(channel), &Bytes::from(text));
-        let message = Published { index: Letter::UNLOGGED, kind: Kind::Channel, channel, text };
-        let registry = &mut *self.listeners.lock();
-        registry.subscribers(Source::Sentinel).deliver(self, &message, Some(Instant::now()));
-    }
-
     /// Makes the leader hand over to the best follower. An error is the reply.
     pub(crate) async fn fail_over(&self) -> Result<(), String> {
-        let answer = match self.backend.role() {
+        let answer = match self.replication.backend.role() {
             Role::Leader => Some(self.hand_over().await),
-            _ => self.backend.call_leader(Box::new(|| Bytes::from_static(&[calls::FAILOVER]))).await.ok(),
+            _ => self.replication.backend.call_leader(Box::new(|| Bytes::from_static(&[calls::FAILOVER]))).await.ok(),
         };
         match answer.filter(|answer| !answer.is_empty()) {
             Some(answer) if answer == DONE => Ok(()),
@@ -179,7 +193,7 @@ impl Node {
     }
 
     pub(super) async fn hand_over(&self) -> Bytes {
-        match self.backend.transfer_leadership(None).await {
+        match self.replication.backend.transfer_leadership(None).await {
             Ok(_) => Bytes::from_static(DONE),
             Err(error) => format!("NOGOODSLAVE {error}").into(),
         }

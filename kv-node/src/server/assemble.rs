@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use crate::backend::Backend;
-use crate::node::{About, Node, NodeOptions};
+use crate::node::Node;
+use crate::node::options::{About, NodeOptions};
 use crate::{command, executor};
 
 impl Node {

@@ -30,7 +30,7 @@ use crate::node::Node;
 use crate::node::access::in_force::LOOK_INTERVAL;
 use crate::node::access::protection::is_loopback;
 use crate::node::client::Client;
-use crate::node::connections::{Endpoints, PROBE_AFTER, Port};
+use crate::node::clients::connections::{Endpoints, PROBE_AFTER, Port};
 
 /// How long sessions may take to finish when the server stops.
 const STOP_TIME_MAX: Duration = Duration::from_secs(5);
@@ -79,7 +79,7 @@ pub(crate) async fn run_port(listener: TcpListener, port: Port, node: Arc<Node>,
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             _ = look.tick() => {
-                node.renew_users();
+                node.access.renew_users();
                 continue;
             }
             Some(ended) = sessions.join_next() => {
@@ -116,7 +116,7 @@ pub(crate) async fn run_port(listener: TcpListener, port: Port, node: Arc<Node>,
     sessions.shutdown().await;
     background.shutdown().await;
     // Without a quorum, this shutdown is like a crash for the last pops.
-    let _ = timeout(STOP_TIME_MAX, node.settle_pops()).await;
+    let _ = timeout(STOP_TIME_MAX, node.parking.settle_pops()).await;
     info!("stopped serving clients");
 }
 
@@ -146,7 +146,7 @@ fn endpoints(stream: &TcpStream, port: Port) -> Endpoints {
 async fn serve(stream: TcpStream, port: Port, node: Arc<Node>, stop: CancellationToken, _place: OwnedSemaphorePermit) {
     // Behind a load balancer, `CLIENT TRACKING ... REDIRECT` can name a client of another node.
     // That must fail, and not reach a stranger.
-    let id = increment(&node.counters.connection_ids) * NODE_IDS + node.id().get() % NODE_IDS;
+    let id = increment(&node.counters.connection_ids) * NODE_IDS + node.replication.id().get() % NODE_IDS;
     increment(&node.counters.connections_accepted);
     if let Err(error) = prepare(&stream) {
         debug!(%error, id, "the client disconnected immediately");
@@ -156,7 +156,7 @@ async fn serve(stream: TcpStream, port: Port, node: Arc<Node>, stop: Cancellatio
     let mut client = Client::with_endpoints(id, endpoints(&stream, port), Arc::clone(&node));
     // A client that has disconnected has no address, and counts as one from elsewhere.
     let is_local = stream.peer_addr().is_ok_and(|address| is_loopback(&address));
-    client.is_undecided = !is_local && !node.always_authenticates();
+    client.is_undecided = !is_local && !node.access.always_authenticates();
     match &node.options.tls {
         None => session::serve(stream, client, stop).await,
         // In a box, so that other connections take no memory for it.
@@ -194,7 +194,7 @@ mod tests {
 
     use super::*;
     use crate::backend::testing::TestBackend;
-    use crate::node::About;
+    use crate::node::options::About;
 
     #[tokio::test]
     async fn a_silent_client_is_probed() {

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerCon
 
 use super::Finding;
 use crate::cli::serve::ServeArgs;
-use crate::node::split_address;
+use crate::node::options::split_address;
 
 const CHECK: &str = "certificates";
 const DAY: Duration = Duration::from_secs(24 * 3600);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Finding;
 use crate::cli::serve::ServeArgs;
 use crate::cli::settings::unknown_variables;
-use crate::node::split_address;
+use crate::node::options::split_address;
 
 const CHECK: &str = "settings";
 

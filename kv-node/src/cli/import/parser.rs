@@ -12,8 +12,9 @@ use super::rewrite::is;
 use super::shown;
 use crate::backend::starting::Starting;
 use crate::command::{catalog, syntax_error};
+use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::{About, Node, NodeOptions};
+use crate::node::options::{About, NodeOptions};
 use crate::resp::{BULK_BYTES_MAX, Frame};
 use crate::spec::Group;
 
@@ -31,7 +32,7 @@ impl Parser {
         let options =
             NodeOptions { databases_count: databases_count.try_into().unwrap_or(u32::MAX), ..Default::default() };
         let mut client = Client::new(0, Node::with_options(Arc::new(Starting::new(NodeId::new(1))), about, options));
-        client.node.assume_newest_level();
+        client.node.replication.assume_newest_level();
         // As within the `MULTI` of a batch.
         client.in_transaction_or_script = true;
         Parser { client, runtime }

@@ -27,7 +27,7 @@ use crate::cli::remote::access::Access;
 use crate::cli::remote::nodes::discover;
 use crate::cli::{addresses, print_error};
 use crate::command::hold_clock;
-use crate::node::levels::Feature;
+use crate::node::replication::levels::Feature;
 use crate::node::status::NodeStatus;
 use crate::rdb::ops::PENDING_BYTES_MAX;
 use crate::rdb::position::{Position, Stage};

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use crate::auth::passwords::PasswordFile;
 use crate::cli::shell::{join, option, quote};
-use crate::node::split_address;
+use crate::node::options::split_address;
 
 const DEFAULT_USER: &str = "default";
 

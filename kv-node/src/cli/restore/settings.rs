@@ -4,8 +4,8 @@ use kv_repl::{BoxError, SavedState};
 use kv_store::{Op, Outcome, ReadView, Store};
 use sha2::{Digest, Sha256};
 
-use crate::node::levels::Feature;
-use crate::node::settings::KEPT;
+use crate::node::replication::levels::Feature;
+use crate::node::replication::settings::KEPT;
 
 /// The names and values of the settings that a restore keeps.
 pub(super) fn kept_of(state: &ReadView) -> Vec<(String, String)> {

@@ -11,7 +11,7 @@ use kv_store::{EVICTION_SETTING, EvictionPolicy, Index, NOTICES_SETTING, Op, Out
 use tracing::{info, warn};
 
 use crate::cli::settings::units::bytes;
-use crate::node::notifications::Classes;
+use crate::node::pubsub::notifications::Classes;
 
 /// How often a node tries to apply a setting. Each time it waits for a leader.
 const ATTEMPTS_COUNT_MAX: usize = 10;

@@ -48,17 +48,18 @@ use self::peer_tls::{PeerTlsArgs, PeerTlsError};
 use self::protected_mode::{ProtectedMode, warn_if_open};
 use self::signals::Signals;
 use super::archive::ArchiveArgs;
-use super::log::LogFormat;
+use super::log::{self, LogFormat};
+use super::print_error;
 use super::settings::units::{bytes, some_bytes, some_milliseconds};
 use super::settings::unknown_variables;
-use super::{log, print_error};
 use crate::archive::{Archive, Archiving};
 use crate::backend::starting::Starting;
 use crate::monitor::counters::EARLIER_CORRUPTIONS;
+use crate::node::Node;
 use crate::node::access::protection::is_loopback;
-use crate::node::connections::Port;
+use crate::node::clients::connections::Port;
+use crate::node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
 use crate::node::status::history;
-use crate::node::{About, CLIENTS_COUNT_MAX, FollowerMode, Node, NodeOptions};
 use crate::{http, server};
 
 const AFTER_HELP: &str = "Sizes accept kb, mb or gb, and durations ms, s, m or h: 64MiB, 10s.";
@@ -324,7 +325,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     // Answers from the first moment to the last.
     let mut monitoring: JoinSet<()> = monitors.into_iter().map(|listener| http::run(listener, node.clone())).collect();
     monitoring.spawn(history::record(node.clone()));
-    monitoring.spawn(crate::node::access::reset::serve(node.clone()));
+    monitoring.spawn(crate::node::access::reset::serve(Arc::clone(&node.access), node.about.dir.clone()));
     let stop = CancellationToken::new();
     monitoring.spawn(service_manager::feed_watchdog());
     service_manager::show("loading data from disk");
@@ -344,8 +345,8 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         },
     };
     starting.set_ready(replica.clone());
-    node.renew_users();
-    if is_reachable && !node.always_authenticates() {
+    node.access.renew_users();
+    if is_reachable && !node.access.always_authenticates() {
         tokio::spawn(warn_if_open(node.clone(), replica.clone()));
     }
     tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored));

@@ -5,7 +5,7 @@
 
 use thiserror::Error;
 
-use crate::node::split_address;
+use crate::node::options::split_address;
 
 /// The id of a node, or the host in its address.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -45,10 +45,10 @@ pub(crate) async fn warn_if_open(node: Arc<Node>, replica: Replica<Store>) {
         return;
     }
     // The state says nothing before its first entries are applied.
-    while node.admit_for_certain().await == Admission::Undecided {
+    while node.access.admit_for_certain().await == Admission::Undecided {
         sleep(PAUSE).await;
     }
-    match node.open_to() {
+    match node.access.open_to() {
         Some(OpenTo::Anyone) => warn!(
             "any machine that reaches the client port can change all data and remove members: set --password-file or \
              --client-authority, or keep the port on a private network and run CONFIG SET protected-mode yes \

@@ -10,7 +10,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::backend::testing::TestBackend;
-use crate::node::{About, Node};
+use crate::node::Node;
+use crate::node::options::About;
 use crate::server;
 
 /// Nodes with 200 keys each, some of them changed, served over TCP until this is dropped.

@@ -10,9 +10,9 @@ use super::{
 use crate::command::Action;
 use crate::command::blocked::{Blocked, copies, deadline};
 use crate::command::table::Command;
+use crate::node::blocking::waiters::Wanted;
 use crate::node::client::Client;
-use crate::node::parking::Lease;
-use crate::node::waiters::Wanted;
+use crate::node::clients::lease::Lease;
 use crate::resp::Frame;
 use crate::spec::flags::{REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys};
@@ -152,7 +152,7 @@ fn wait(
     let seconds = parse_score(timeout).ok_or(CommandError::other("ERR timeout is not a float or out of range"))?;
     let until = deadline((seconds.get() * 1000.0).ceil() as i64)?;
     // An element that is moved stays stored anyway.
-    let lease = (moving.is_none() && !client.in_transaction_or_script).then(|| client.node.lease());
+    let lease = (moving.is_none() && !client.in_transaction_or_script).then(|| client.node.parking.lease());
     let op = match (moving, &lease) {
         (Some(op), _) => op,
         (None, None) => pop_op(pop, kind),

@@ -8,7 +8,7 @@ use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::command::{Action, Read};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ_FAST, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};

@@ -10,7 +10,7 @@ use crate::command::string::numbers::{OUT_OF_RANGE, decimal};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ, READ_FAST, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};

@@ -19,7 +19,7 @@ use super::blocked::copies;
 use super::table::Command;
 use super::{Action, CountedView, Read, integer};
 use crate::command::read::Cost;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::script::number;
 use crate::spec::keys::Keys;

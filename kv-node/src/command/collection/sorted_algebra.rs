@@ -10,7 +10,7 @@ use super::{
 use crate::command::args::{Arguments, Keyword};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys};

@@ -11,7 +11,7 @@ use crate::command::read::Cost;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ, READ_FAST, REMOVE, WRITE};
 use crate::spec::keys::{self, Keys};

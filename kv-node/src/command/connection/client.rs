@@ -14,8 +14,9 @@ use crate::command::args::{Arguments, Keyword};
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, integer};
 use crate::node::client::{Client, Replies};
-use crate::node::connections::{Connection, Unblocked, connection_line, is_subscriber};
-use crate::node::pause::Paused;
+use crate::node::clients::connections::{Connection, Unblocked, is_subscriber};
+use crate::node::clients::list::{connection_line, lines_of_other_nodes};
+use crate::node::clients::pause::Paused;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
@@ -294,7 +295,7 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         return Ok(Action::Reply(Frame::verbatim(lines)));
     }
     let node = Arc::clone(&client.node);
-    Action::wait(async move { Ok(Frame::verbatim(lines + &node.lines_of_other_nodes().await)) })
+    Action::wait(async move { Ok(Frame::verbatim(lines + &lines_of_other_nodes(&*node.backend).await)) })
 }
 
 fn id_of(id: &[u8]) -> Option<u64> {

@@ -14,8 +14,8 @@ use crate::auth::users::DEFAULT_USER;
 use crate::command::action::SessionAction;
 use crate::command::args::Arguments;
 use crate::node::client::{Client, Replies};
-use crate::node::staleness::Staleness;
-use crate::node::subscriptions::Subscriptions;
+use crate::node::pubsub::subscriptions::Subscriptions;
+use crate::node::replication::staleness::Staleness;
 use crate::resp::{Frame, Protocol, parse_integer};
 use crate::spec::flags::ANY_TIME_FAST;
 use crate::spec::secrets::follows;
@@ -135,7 +135,7 @@ fn auth(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let (user, password) = match &request[1..] {
         // Redis' reply if no password is set. Clients with a configured password know this text and
         // continue.
-        [_] if client.node.accepts_anyone(&client.users) => {
+        [_] if client.node.access.accepts_anyone(&client.users) => {
             return Err(CommandError::other(
                 "ERR AUTH <password> called without any password configured for the default user. \
              Are you sure your configuration is correct?",

@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING` and its like: see [`tracking`](crate::node::tracking).
+//! `CLIENT TRACKING` and its like: see [`tracking`](crate::node::pubsub::tracking).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,8 +10,8 @@ use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::blocked::copies;
 use crate::node::client::Client;
-use crate::node::levels::Feature;
-use crate::node::tracking::{Cache, Mode, Tracking};
+use crate::node::pubsub::tracking::{Cache, Mode, Tracking};
+use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 use crate::spec::{Argument, CommandError, Flags, Group, Request, Spec};
 
@@ -122,8 +122,8 @@ pub(super) fn switch(client: &mut Client, request: &[Bytes]) -> Result<Action, C
             prefixes: Default::default(),
             held: Default::default(),
         });
-        client.node.listeners.lock().caches.add(&cache, mode);
-        client.node.listeners.follow_caches();
+        client.node.pubsub.listeners.lock().caches.add(&cache, mode);
+        client.node.pubsub.listeners.follow_caches();
         cache
     });
     *cache.prefixes.lock() = prefixes;
@@ -189,11 +189,11 @@ pub(in crate::command) fn note_request(client: &mut Client, command: &Spec, requ
     let Some(tracking) = client.tracking.as_mut().filter(|tracking| tracking.tracks_reads()) else { return };
     // Without a trace, the keys that a script declares stand for those that it reads.
     let is_tracked = match command.group {
-        Group::Scripting => !client.node.has(Feature::TracedJobs),
+        Group::Scripting => !client.node.replication.has(Feature::TracedJobs),
         _ => command.flags.contains(Flags::READONLY),
     };
     if is_tracked {
-        tracking.note_reads(&client.node, request.keys().unwrap_or_default());
+        tracking.note_reads(&client.node.pubsub, request.keys().unwrap_or_default());
     }
 }
 

@@ -21,7 +21,7 @@ use super::{Action, Read};
 use crate::command::action::Derived;
 use crate::node::client::Client;
 use crate::node::jobs::Work;
-use crate::node::levels::Feature;
+use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 use crate::script::{Declaration, Library, Limits, LoadError};
 use crate::spec::flags::{ANY_TIME, WRITE};
@@ -175,7 +175,7 @@ const SUBCOMMANDS: &[Command] = &[
 ];
 
 fn call(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    client.node.require(Feature::NewerCommands)?;
+    client.node.replication.require(Feature::NewerCommands)?;
     Ok(Action::Execute(Box::new(Work::one(client.database, request.to_vec()))))
 }
 

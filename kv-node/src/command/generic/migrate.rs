@@ -19,8 +19,8 @@ use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
-use crate::node::watched::unchanged;
+use crate::node::clients::watched::unchanged;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, LINE_BYTES_MAX, Protocol, parse_integer};
 use crate::spec::flags::REMOVE;
 use crate::spec::keys::{self, Keys};
@@ -147,7 +147,7 @@ impl Migration {
     /// After an error about one key it goes on with the others, and then returns the first.
     async fn run(&self) -> Result<Frame, Frame> {
         // The TTLs that are sent count from now, and the state has the users that are in force.
-        self.node.advance_clock(self.users).await?;
+        self.node.replication.advance_clock(self.users).await?;
         let mut left: Vec<&Bytes> =
             self.read(|view| Ok(self.keys.iter().filter(|key| view.get(key).is_some()).collect()))?;
         left.sort_unstable();
@@ -184,7 +184,7 @@ impl Migration {
             let view = view.expect("the backend has called the closure");
             if view.rules() != self.users {
                 // The next attempt is checked against the new ones.
-                self.node.renew_users();
+                self.node.access.renew_users();
                 return Err(Frame::error("TRYAGAIN the ACL users have changed meanwhile: send it again"));
             }
             work(&view).map_err(CommandError::into_frame)
@@ -233,7 +233,7 @@ impl Migration {
             let op = Op::Transaction { conditions, then, otherwise, failure: Failure::GoOn };
             Bytes::from(op.encode().expect("a stored key is within all limits"))
         };
-        let outcomes = self.node.submit(keys.iter().map(op).collect(), self.users).await;
+        let outcomes = self.node.replication.submit(keys.iter().map(op).collect(), self.users).await;
         let mut clock_ms = 0;
         self.node.backend.read(&mut |state| clock_ms = state.clock_ms());
         keys.iter().zip(outcomes).try_for_each(|(Sent { key, deadline_ms, .. }, outcome)| {

@@ -180,7 +180,7 @@ fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 fn doctor(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
     Action::report(move || {
-        let (mut bytes, mut limit_bytes, policy) = (0, None, node.eviction_policy());
+        let (mut bytes, mut limit_bytes, policy) = (0, None, node.eviction.policy());
         node.backend.read(&mut |view| (bytes, limit_bytes) = (view.memory_bytes(), view.memory_limit_bytes()));
         Ok(Frame::text(match limit_bytes {
             None => format!("The data uses {bytes} bytes, and there is no limit."),

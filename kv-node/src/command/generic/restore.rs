@@ -12,7 +12,7 @@ use crate::command::string::KEY;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::rdb::ops::{Builder, Unfit};
 use crate::rdb::read::{Cause, Part, Payload, ReadError};
 use crate::resp::Frame;

@@ -1,8 +1,8 @@
 //! `SCAN`: returns all keys in order, a few with each call.
 //!
 //! A scan returns every key that exists during the whole scan, whichever nodes get its calls. It
-//! returns no key twice, unless no node knows its [cursor](crate::node::cursors) any more. Then it
-//! starts over, because any other position could leave out keys.
+//! returns no key twice, unless no node knows its [cursor](crate::node::clients::cursors) any more.
+//! Then it starts over, because any other position could leave out keys.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,6 +13,7 @@ use kv_store::ReadView;
 use crate::command::args::Arguments;
 use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
+use crate::node::clients::cursors::ask_for_cursor;
 use crate::resp::Frame;
 use crate::spec::CommandError;
 use crate::util::glob;
@@ -39,9 +40,9 @@ pub(crate) fn scan(client: &mut Client, request: &[Bytes]) -> Result<Action, Com
     let from = Arc::new(known.map_or_else(OnceLock::new, OnceLock::from));
     let preparation = from.get().is_none().then(|| {
         let (node, from) = (Arc::clone(&node), Arc::clone(&from));
-        async move { _ = from.set(node.ask_for_cursor(cursor).await.unwrap_or_default()) }.boxed()
+        async move { _ = from.set(ask_for_cursor(&*node.backend, cursor).await.unwrap_or_default()) }.boxed()
     });
-    let id = node.id();
+    let id = node.replication.id();
     let mut read = Read::new(step.count, move |view| {
         let (keys, next_key) = step.take(&view.database(), from.get_or_init(Bytes::new));
         let cursor = next_key.map_or(0, |key| node.cursors.remember(id, key));

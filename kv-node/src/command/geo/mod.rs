@@ -13,7 +13,7 @@ use super::args::Arguments;
 use super::collection::{KEY, PER_ELEMENT, parse_score, read};
 use super::table::Command;
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys};

@@ -14,9 +14,10 @@ use kv_store::{Corruption, Index, ReadView, Space, Store};
 
 use crate::command::table::Command;
 use crate::command::{Action, integer};
+use crate::node::Node;
 use crate::node::client::Client;
+use crate::node::replication::errors;
 use crate::node::status::NodeStatus;
-use crate::node::{Node, errors};
 use crate::resp::Frame;
 use crate::spec::flags::ADMIN;
 use crate::spec::{Argument, CommandError, Flags, Group, Handling};
@@ -107,14 +108,18 @@ fn mark(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
     Action::wait(async move {
         let index = node.backend.mark().await;
-        Ok(index.map_or_else(|error| errors::write_error(&node, error), |index| Frame::count(index.get())))
+        Ok(index.map_or_else(|error| errors::write_error(&node.replication, error), |index| Frame::count(index.get())))
     })
 }
 
 fn unmark(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (node, index) = (Arc::clone(&client.node), log_index(&request[1])?);
     Action::wait(async move {
-        Ok(node.backend.unmark(index).await.map_or_else(|error| errors::write_error(&node, error), |()| Frame::OK))
+        Ok(node
+            .backend
+            .unmark(index)
+            .await
+            .map_or_else(|error| errors::write_error(&node.replication, error), |()| Frame::OK))
     })
 }
 

@@ -13,10 +13,11 @@ use super::admin::OWN;
 use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::table::Command;
-use crate::node::backups::{BACKUPS_COUNT_MAX, Failure, OpenBackup};
+use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::levels::Feature;
-use crate::node::{Node, errors, settings};
+use crate::node::export::backups::{BACKUPS_COUNT_MAX, Failure, OpenBackup};
+use crate::node::replication::levels::Feature;
+use crate::node::replication::{errors, settings};
 use crate::rdb::write::Dialect;
 use crate::resp::Frame;
 use crate::spec::keys::Reach;
@@ -56,7 +57,7 @@ fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
     let (node, open) = (Arc::clone(&client.node), Arc::new(OpenBackup::default()));
     client.backup = Some(Arc::clone(&open));
     let begin = move |node: &Arc<Node>, ready: Result<(), _>| {
-        ready.map_or_else(|error| errors::read_error(node, error), |()| start(node, &open, rdb))
+        ready.map_or_else(|error| errors::read_error(&node.replication, error), |()| start(node, &open, rdb))
     };
     if may_be_stale {
         return Action::report(move || Ok(begin(&node, has_data(&node))));
@@ -77,10 +78,11 @@ fn has_data(node: &Node) -> Result<(), ReadError> {
 
 fn start(node: &Node, open: &Arc<OpenBackup>, rdb: Option<Dialect>) -> Frame {
     let Some(backup) = node.backend.backup().filter(|backup| backup.last_entry().index > Index::ZERO) else {
-        return errors::read_error(node, ReadError::NoLeader);
+        return errors::read_error(&node.replication, ReadError::NoLeader);
     };
     // An earlier release that may still be a member could not restore such a file.
-    let backup = if node.has(Feature::BackupSettings) { backup.with_settings(&settings::KEPT) } else { backup };
+    let backup =
+        if node.replication.has(Feature::BackupSettings) { backup.with_settings(&settings::KEPT) } else { backup };
     let (last, (keys, bytes)) = (backup.last_entry(), backup.view().total_len_and_bytes());
     let fields = [("index", last.index.get()), ("term", last.term.get()), ("keys", keys), ("bytes", bytes)];
     if !open.begin(backup, rdb, Arc::clone(&node.backup_permits)) {

@@ -17,8 +17,8 @@ use crate::command::read::LONG;
 use crate::command::table::Command;
 use crate::command::{Action, Derive, Read, catalog, check_rights, integer, not_allowed};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
-use crate::node::levels::Feature;
+use crate::node::replication::errors::reply_to_write;
+use crate::node::replication::levels::Feature;
 use crate::rdb::held::release;
 use crate::rdb::ops::{PENDING_BYTES_MAX, pending_bytes};
 use crate::rdb::position::POSITION_KEY;
@@ -163,7 +163,7 @@ fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandE
     let op = Op::decode(encoded)?;
     let may = |request: &[Bytes]| check_rights(client, catalog().resolve(request));
     if op == hold_clock()
-        && client.node.look_at_store(|store| Feature::HeldClock.exists_at(store.level())) == Some(true)
+        && client.node.replication.look_at_store(|store| Feature::HeldClock.exists_at(store.level())) == Some(true)
     {
         return may(&["flushall".into()]).map(|()| op);
     }

@@ -17,10 +17,11 @@ use super::admin::OWN;
 use crate::backend::Membership;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
+use crate::node::Node;
 use crate::node::access::login::Login;
 use crate::node::client::Client;
-use crate::node::levels::Feature;
-use crate::node::{Node, split_address};
+use crate::node::options::split_address;
+use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 use crate::spec::{Argument, CommandError, Handling};
 
@@ -178,7 +179,7 @@ fn change(client: &Client, request: &[Bytes], to: Membership) -> Result<Action, 
 /// An error unless it is certain that the client may still do this. A node that was cut off would
 /// pass the request on as soon as it can, under rights that may have been taken away meanwhile.
 async fn check_now(node: &Node, login: &Login, request: &[Bytes]) -> Result<(), CommandError> {
-    if !node.has(Feature::Settings) {
+    if !node.replication.has(Feature::Settings) {
         return Ok(());
     }
     if node.backend.barrier().await.is_err() {
@@ -187,7 +188,7 @@ async fn check_now(node: &Node, login: &Login, request: &[Bytes]) -> Result<(), 
              changed",
         ));
     }
-    login.check(node, &node.renew_users(), request)
+    login.check(&node.access, &node.access.renew_users(), request)
 }
 
 fn node_id(argument: &[u8]) -> Result<NodeId, CommandError> {

@@ -11,7 +11,7 @@ use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::node::halt::describe;
+use crate::node::status::halt::describe;
 use crate::resp::Frame;
 use crate::spec::{Argument, CommandError, Handling};
 

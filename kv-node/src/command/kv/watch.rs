@@ -13,7 +13,7 @@ use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::command::{Action, catalog, check_rights};
 use crate::node::client::{Client, KeyWatch};
-use crate::node::errors;
+use crate::node::replication::errors;
 use crate::resp::{Frame, Protocol};
 use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError};
@@ -45,9 +45,9 @@ fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
         return Err(CommandError::other("ERR KV.WATCH requires RESP3: send HELLO 3 first"));
     }
     if client.node.backend.obstacle() == Some(Obstacle::Diverged) {
-        return Ok(Action::Reply(errors::read_error(&client.node, ReadError::Diverged)));
+        return Ok(Action::Reply(errors::read_error(&client.node.replication, ReadError::Diverged)));
     }
-    let watch = match client.node.store() {
+    let watch = match client.node.replication.store() {
         Some(store) => Some(store.watch_prefix_in(client.database, &request[1]).require_leader(store.write_timeout())),
         None => client.node.backend.watch_prefix(&request[1]).filter(|_| client.database == Space::ZERO),
     };
@@ -71,7 +71,7 @@ fn progress_interval(milliseconds: i64) -> Result<Interval, CommandError> {
 
 /// The message, if the user of the connection may still have it. Otherwise the watch ends.
 pub(crate) fn permitted_message(client: &mut Client, message: Frame) -> Frame {
-    client.node.renew_users();
+    client.node.access.renew_users();
     client.follow_users();
     let refusal = if client.is_locked {
         Err(CommandError::NoPassword)

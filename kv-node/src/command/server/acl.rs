@@ -11,7 +11,7 @@ use crate::command::{Action, catalog, earlier, integer};
 use crate::node::Node;
 use crate::node::access::change::{self, Changed};
 use crate::node::client::Client;
-use crate::node::levels::Feature;
+use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Spec, quote};
@@ -161,13 +161,13 @@ fn with_users(
 ) -> Result<Action, CommandError> {
     let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
     if client.in_transaction_or_script || node.backend.is_loading() {
-        let users = node.renew_users();
-        login.check(&node, &users, &request)?;
+        let users = node.access.renew_users();
+        login.check(&node.access, &users, &request)?;
         return reply(&node, &users).map(Action::Reply);
     }
     Action::wait(async move {
-        let users = node.learn_users().await;
-        login.check(&node, &users, &request)?;
+        let users = node.access.learn_users().await;
+        login.check(&node.access, &users, &request)?;
         reply(&node, &users)
     })
 }
@@ -220,7 +220,7 @@ fn change(
     let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
     Action::wait(async move {
         if let Some(rule) = new_rule {
-            match node.has_for_certain(Feature::NewerCommands).await {
+            match node.replication.has_for_certain(Feature::NewerCommands).await {
                 Ok(true) => {}
                 Ok(false) => {
                     return Err(CommandError::other(format!(
@@ -230,7 +230,7 @@ fn change(
                 Err(refusal) => return Ok(refusal),
             }
         }
-        Ok(change::change(&node, &login, &request, change).await)
+        Ok(change::change(&node.access, &login, &request, change).await)
     })
 }
 
@@ -305,7 +305,7 @@ fn generate_password(_: &mut Client, request: &[Bytes]) -> Result<Action, Comman
 }
 
 fn log(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let refusals = &client.node.refusals;
+    let refusals = &client.node.access.refusals;
     let count = match &request[2..] {
         [] => ENTRIES_COUNT,
         [word] if word.eq_ignore_ascii_case(b"reset") => {

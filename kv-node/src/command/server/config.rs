@@ -13,14 +13,15 @@ use tokio::time::timeout;
 
 use crate::command::Action;
 use crate::command::table::{Command, help};
+use crate::node::Node;
 use crate::node::access::protection::{self, yes_or_no};
 use crate::node::client::Client;
-use crate::node::connections::PROBE_AFTER;
-use crate::node::errors::reply_to_write;
-use crate::node::levels::Feature;
-use crate::node::notifications::Classes;
-use crate::node::settings::{SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
-use crate::node::{Node, split_address};
+use crate::node::clients::connections::PROBE_AFTER;
+use crate::node::options::split_address;
+use crate::node::pubsub::notifications::Classes;
+use crate::node::replication::errors::reply_to_write;
+use crate::node::replication::levels::Feature;
+use crate::node::replication::settings::{SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
 use crate::spec::secrets::follows;
@@ -157,14 +158,14 @@ fn fixed(node: &Node) -> [(&'static str, String); 16] {
         ("dir", node.about.dir.display().to_string()),
         ("maxclients", node.options.clients_count_max.to_string()),
         (MAX_MEMORY, memory_limit(node).to_string()),
-        (POLICY, node.eviction_policy().name().into()),
+        (POLICY, node.eviction.policy().name().into()),
         ("port", node.client_port().to_string()),
         // Clients read this as the longest value. The parser accepts a little more, so that a value
         // that is just too long gets an error reply and the connection stays open.
         ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
         ("replica-read-only", "no".into()),
         ("save", String::new()),
-        (SCRIPT_TIMEOUT, node.script_time_max().as_millis().to_string()),
+        (SCRIPT_TIMEOUT, node.replication.script_time_max().as_millis().to_string()),
         ("tcp-keepalive", PROBE_AFTER.as_secs().to_string()),
         ("timeout", "0".into()),
     ]
@@ -192,9 +193,12 @@ fn is_wanted(patterns: &[Vec<u8>], name: &str) -> bool {
 fn settings(node: &Node, patterns: &[Vec<u8>]) -> Frame {
     let live = LIVE.iter().map(|live| (live.name, (live.value)(node).load(Relaxed).to_string()));
     // A node that belongs to no cluster yet does not know it.
-    let protected_mode = node.protected_mode().map(|is_on| (protection::SETTING, yes_or_no(is_on).to_owned()));
-    let all =
-        fixed(node).into_iter().chain([(NOTIFICATIONS, Classes::of(node).text())]).chain(protected_mode).chain(live);
+    let protected_mode = node.access.protected_mode().map(|is_on| (protection::SETTING, yes_or_no(is_on).to_owned()));
+    let all = fixed(node)
+        .into_iter()
+        .chain([(NOTIFICATIONS, Classes::of(&node.replication).text())])
+        .chain(protected_mode)
+        .chain(live);
     let wanted = all.filter(|(name, _)| is_wanted(patterns, name));
     Frame::Map(wanted.map(|(name, value)| (Frame::text(name), Frame::text(value))).collect())
 }
@@ -211,7 +215,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         }
         match change(&client.node, name, value)? {
             Change::None => {}
-            Change::Policy(policy) if allows_no_policy && policy == client.node.eviction_policy() => {}
+            Change::Policy(policy) if allows_no_policy && policy == client.node.eviction.policy() => {}
             Change::Live(setting, value) => live.push((setting, value)),
             Change::MemoryLimit(bytes) => ops.push(Op::SetMemoryLimit { bytes }.encode()?),
             // First, so that a new limit never evicts by the old policy.
@@ -248,7 +252,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         0 => Ok(Action::Reply(finish(&node, Outcome::Done))),
         1 => Action::write(&Op::decode(&ops[0])?, move |outcome| finish(&node, outcome)),
         _ => Action::wait(async move {
-            let outcomes = node.submit(ops.into_iter().map(Bytes::from).collect(), users).await;
+            let outcomes = node.replication.submit(ops.into_iter().map(Bytes::from).collect(), users).await;
             let failure = outcomes.into_iter().find(|outcome| *outcome != Ok(Outcome::Done));
             Ok(match failure.unwrap_or(Ok(Outcome::Done)) {
                 Ok(Outcome::OtherRules) => Frame::error("TRYAGAIN the ACL users have changed meanwhile: send it again"),
@@ -269,8 +273,8 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError
         let names: Vec<_> = EvictionPolicy::ALL.iter().map(|policy| policy.name()).collect();
         let invalid = || refused(name, &format!("argument(s) must be one of the following: {}", names.join(", ")));
         return match EvictionPolicy::of_name(value).ok_or_else(invalid)? {
-            EvictionPolicy::NoEviction if !node.has(Feature::Eviction) => Ok(Change::None),
-            policy => node.require(Feature::Eviction).map(|()| Change::Policy(policy)),
+            EvictionPolicy::NoEviction if !node.replication.has(Feature::Eviction) => Ok(Change::None),
+            policy => node.replication.require(Feature::Eviction).map(|()| Change::Policy(policy)),
         };
     }
     if name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()) {
@@ -287,7 +291,7 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError
             _ => return Err(refused(name, "argument must be 'yes' or 'no'")),
         };
         // A store that has no settings yet cannot have another one than this node knows.
-        let is_so = !node.has(Feature::Settings) && node.protected_mode() == Some(is_on);
+        let is_so = !node.replication.has(Feature::Settings) && node.access.protected_mode() == Some(is_on);
         return Ok(if is_so { Change::None } else { Change::ProtectedMode(is_on) });
     }
     if let Some(live) = LIVE.iter().find(|live| live.name.as_bytes().eq_ignore_ascii_case(name)) {

@@ -17,11 +17,12 @@ use super::saving::last_save_s;
 use crate::command::table::Command;
 use crate::command::{Action, Libraries};
 use crate::monitor::counters::memory_corruptions;
+use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::connections::is_subscriber;
+use crate::node::clients::connections::is_subscriber;
+use crate::node::options::split_address;
+use crate::node::pubsub::subscriptions::Kind;
 use crate::node::status::role_name;
-use crate::node::subscriptions::Kind;
-use crate::node::{Node, split_address};
 use crate::resp::Frame;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::{Argument, Category, CommandError, Group};
@@ -119,7 +120,7 @@ fn field(text: &mut String, name: &str, value: impl std::fmt::Display) {
 }
 
 fn server(text: &mut String, Facts { node, is_sentinel, .. }: &Facts<'_>) {
-    let uptime = node.uptime().as_secs();
+    let uptime = node.replication.uptime().as_secs();
     field(text, "redis_version", REDIS_VERSION);
     field(text, "server_name", SERVER_NAME);
     field(text, "kv_version", env!("CARGO_PKG_VERSION"));
@@ -173,7 +174,7 @@ fn memory(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     field(text, "used_memory_dataset", data_bytes);
     field(text, "maxmemory", limit_bytes);
     field(text, "maxmemory_human", in_mib(limit_bytes));
-    field(text, "maxmemory_policy", node.eviction_policy().name());
+    field(text, "maxmemory_policy", node.eviction.policy().name());
 }
 
 fn in_mib(bytes: u64) -> String {
@@ -225,7 +226,7 @@ fn stats(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     field(text, "total_net_output_bytes", counters.sent_bytes.load(Relaxed));
     field(text, "rejected_connections", counters.connections_refused.load(Relaxed));
     field(text, "expired_keys", node.backend.expired_count());
-    field(text, "evicted_keys", node.evicted_count());
+    field(text, "evicted_keys", node.eviction.evicted_count());
     field(text, "evicted_clients", node.buffers.evicted_count.load(Relaxed));
     field(text, "keyspace_hits", counters.lookups.found.load(Relaxed));
     field(text, "keyspace_misses", counters.lookups.missed.load(Relaxed));

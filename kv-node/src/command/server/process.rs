@@ -8,7 +8,7 @@ use crate::command::args::Arguments;
 use crate::command::table::Command;
 use crate::command::{Action, not_allowed};
 use crate::node::client::Client;
-use crate::node::monitors::Monitor;
+use crate::node::clients::monitors::Monitor;
 use crate::resp::Frame;
 use crate::spec::flags::{ADMIN_OUTSIDE, READ_FAST};
 use crate::spec::keys::Reach;
@@ -65,7 +65,7 @@ fn monitor(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     if client.in_transaction_or_script {
         return Err(CommandError::other("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
-    client.monitor.get_or_insert_with(|| Monitor::begin(&client.node, &client.connection));
+    client.monitor.get_or_insert_with(|| Monitor::begin(&client.node.monitors, &client.connection));
     Ok(Action::Reply(Frame::OK))
 }
 

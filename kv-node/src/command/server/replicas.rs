@@ -11,10 +11,12 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::command::kv::admin::OWN;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
+use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::connections::{UNBLOCKED, Unblocked};
-use crate::node::followers::Copies;
-use crate::node::{Node, errors, split_address};
+use crate::node::clients::connections::{UNBLOCKED, Unblocked};
+use crate::node::options::split_address;
+use crate::node::replication::errors;
+use crate::node::replication::followers::Copies;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling};
 
@@ -121,7 +123,7 @@ fn wait(
         let mut pause = PAUSE_MIN;
         loop {
             let counted = tokio::select! {
-                counted = within(until, node.copies(last)) => counted,
+                counted = within(until, node.replication.copies(last)) => counted,
                 how = &mut unblocked => return end(how, reply(copies)),
             };
             copies = counted.unwrap_or(copies);
@@ -146,7 +148,7 @@ fn wait_for_redis(client: &mut Client, request: &[Bytes]) -> Result<Action, Comm
     Action::wait(async move {
         let last = match node.backend.barrier().await {
             Ok(last) => last,
-            Err(error) => return Ok(errors::read_error(&node, error)),
+            Err(error) => return Ok(errors::read_error(&node.replication, error)),
         };
         let mut unblocked = connection.block();
         loop {

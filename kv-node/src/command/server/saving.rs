@@ -128,6 +128,6 @@ fn start_saving(client: &Client, reply: &'static str) -> Action {
 /// When the newest checkpoint was written; if there is none, when the node started, as in Redis.
 pub(crate) fn last_save_s(node: &Node) -> u64 {
     let newest = files(node, "checkpoints", "checkpoint").iter().filter_map(|(_, file)| file.modified().ok()).max();
-    let saved = newest.unwrap_or_else(|| SystemTime::now() - node.uptime());
+    let saved = newest.unwrap_or_else(|| SystemTime::now() - node.replication.uptime());
     since_1970_ms(saved) / 1000
 }

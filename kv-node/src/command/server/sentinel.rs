@@ -90,7 +90,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "sentinel|myid",
         since: "6.2.0",
         summary: "Returns this node's id, as CLUSTER MYID does.",
-        run: |client, _| Ok(Action::Reply(Frame::text(client.node.run_id_of(client.node.id())))),
+        run: |client, _| Ok(Action::Reply(Frame::text(client.node.sentinel.run_id_of(client.node.replication.id())))),
         ..PLAIN
     },
     Command {
@@ -128,7 +128,7 @@ pub(in crate::command) fn has_command(command: &Spec) -> bool {
 
 /// The section `Sentinel` of `INFO`.
 pub(super) fn info(node: &Node) -> String {
-    let members = node.members();
+    let members = node.sentinel.members();
     let leader = members.iter().find(|member| member.is_leader);
     let (status, host, port) = leader.map_or(("odown", "?", 0), |leader| ("ok", &leader.host, leader.port));
     let (name, followers_count) = (&node.options.sentinel_name, members.len() - usize::from(leader.is_some()));
@@ -159,12 +159,12 @@ fn check_name(client: &Client, request: &[Bytes]) -> Result<(), CommandError> {
 fn describe(client: &Client, request: &[Bytes], reply: fn(&Seen) -> Frame) -> Result<Action, CommandError> {
     check_name(client, request)?;
     let (node, is_on_sentinel_port) = (Arc::clone(&client.node), client.connection.is_sentinel());
-    node.begin_probing();
+    node.sentinel.begin_probing();
     Action::wait(async move {
         // A node that is cut off would send clients to a leader that has been replaced.
-        let is_current =
-            !node.availability.is_down() && matches!(timeout(LEADER_TIME_MAX, node.backend.barrier()).await, Ok(Ok(_)));
-        let (status, mut followers) = (node.backend.status(), node.members());
+        let is_current = !node.replication.availability.is_down()
+            && matches!(timeout(LEADER_TIME_MAX, node.backend.barrier()).await, Ok(Ok(_)));
+        let (status, mut followers) = (node.backend.status(), node.sentinel.members());
         let leader = followers.extract_if(.., |member| member.is_leader && is_current).next();
         let voters_count = status.configuration.all_voters().map(|voter| voter.id).collect::<BTreeSet<_>>().len();
         let (term, applied) = (status.term.get(), status.applied.get());
@@ -175,7 +175,7 @@ fn describe(client: &Client, request: &[Bytes], reply: fn(&Seen) -> Frame) -> Re
 fn fail_over(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     check_name(client, request)?;
     let node = Arc::clone(&client.node);
-    Action::wait(async move { node.fail_over().await.map(|()| Frame::OK).map_err(CommandError::other) })
+    Action::wait(async move { node.sentinel.fail_over().await.map(|()| Frame::OK).map_err(CommandError::other) })
 }
 
 impl Seen {
@@ -184,7 +184,7 @@ impl Seen {
     }
 
     fn others(&self) -> impl Iterator<Item = &Member> {
-        self.members().filter(|member| member.id != self.node.id())
+        self.members().filter(|member| member.id != self.node.replication.id())
     }
 
     fn leader_address(&self) -> (String, u16) {

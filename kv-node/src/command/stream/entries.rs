@@ -9,7 +9,7 @@ use crate::command::args::{Arguments, Keyword};
 use crate::command::collection::{KEY, PER_ELEMENT, RANDOM, read};
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ_FAST, REMOVE, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};

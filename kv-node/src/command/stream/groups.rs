@@ -12,7 +12,7 @@ use crate::command::args::Arguments;
 use crate::command::collection::{KEY, PER_ELEMENT, RANDOM, at_least};
 use crate::command::table::{Command, help, misused_subcommand};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ANY_TIME, REMOVE, REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys};

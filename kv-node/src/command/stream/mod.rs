@@ -12,7 +12,7 @@ use kv_store::{Delivery, Outcome, StreamEntry, StreamError, StreamId, StreamOutc
 
 use super::collection::bulk;
 use super::table::Command;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::keys::Keys;
 use crate::spec::{Argument, CommandError, Group};

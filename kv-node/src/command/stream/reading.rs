@@ -15,9 +15,9 @@ use crate::command::blocked::{Blocked, Woken, copies, deadline};
 use crate::command::collection::{KEY, PER_RANGE, cost_of, cost_of_up_to, encoded_array, read, read_many, slices};
 use crate::command::read::TOO_MANY_ELEMENTS;
 use crate::command::table::Command;
+use crate::node::blocking::waiters::{KeyChanges, Wanted};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
-use crate::node::waiters::{KeyChanges, Wanted};
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{READ, REMOVE};
 use crate::spec::keys::{self, Keys};
@@ -226,7 +226,8 @@ impl Reading {
 
     async fn wait(mut self, mut blocked: Blocked, space: Space) -> Result<Frame, Frame> {
         let node = blocked.node();
-        let mut changes: Vec<_> = self.streams.iter().map(|(key, _)| KeyChanges::new(&node, space, key)).collect();
+        let mut changes: Vec<_> =
+            self.streams.iter().map(|(key, _)| KeyChanges::new(&node.replication, space, key)).collect();
         blocked.catch_up().await?;
         let mut has_waited = false;
         loop {
@@ -238,7 +239,7 @@ impl Reading {
                 std::mem::replace(&mut has_waited, true),
             );
             if let Some(entries) = found.map_err(|error| reply_to_write(error.into()))? {
-                node.renew_users();
+                node.access.renew_users();
                 return blocked.check_permissions().map(|()| entries);
             }
             let changed = select_all(changes.iter_mut().map(|key| Box::pin(key.next())));

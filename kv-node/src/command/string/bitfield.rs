@@ -8,7 +8,7 @@ use super::bits::{READ_BITS, WRITE_BITS, check_offset};
 use crate::command::args::Keyword;
 use crate::command::table::Command;
 use crate::command::{Action, Read, integer};
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::keys::{self, Keys, Reach};
 use crate::spec::{Argument, CommandError};

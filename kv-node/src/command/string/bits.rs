@@ -13,7 +13,7 @@ use crate::command::args::Keyword;
 use crate::command::table::Command;
 use crate::command::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{READ, WRITE};
 use crate::spec::keys::{self, Keys};

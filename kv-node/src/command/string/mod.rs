@@ -12,7 +12,7 @@ use kv_store::{Op, Outcome, PairRef, PutManyCondition};
 use super::table::Command;
 use super::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ, READ_FAST, WRITE, WRITE_FAST};
 use crate::spec::keys::{self, Keys};

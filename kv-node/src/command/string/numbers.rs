@@ -7,7 +7,7 @@ use super::{KEY, WRITE_ONE};
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::{Argument, CommandError};
 

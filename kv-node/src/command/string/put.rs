@@ -9,7 +9,7 @@ use crate::command::args::Arguments;
 use crate::command::generic::expiry::{TIMES, Unit};
 use crate::command::table::Command;
 use crate::node::client::Client;
-use crate::node::errors::reply_to_write;
+use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys, Reach};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Connected, check, node, talk, talk_with};
 use crate::backend::Backend;
 use crate::backend::testing::TestBackend;
-use crate::node::{FollowerMode, NodeOptions};
+use crate::node::options::{FollowerMode, NodeOptions};
 use crate::util::hex::hex;
 
 #[test]

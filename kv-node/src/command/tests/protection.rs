@@ -8,9 +8,10 @@ use tokio_util::sync::CancellationToken;
 use super::{Connected, node};
 use crate::backend::testing::TestBackend;
 use crate::command::catalog;
+use crate::node::Node;
 use crate::node::access::protection::{FOUNDING_MARK, REFUSAL};
 use crate::node::client::Client;
-use crate::node::{Node, NodeOptions};
+use crate::node::options::NodeOptions;
 use crate::server::session;
 
 const OLD_MARK: [u8; 8] = [0; 8];
@@ -20,7 +21,7 @@ impl Connected {
     fn from_elsewhere(node: &Arc<Node>) -> Connected {
         let (near, far) = duplex(1 << 20);
         let mut client = Client::new(7, Arc::clone(node));
-        client.is_undecided = !node.always_authenticates();
+        client.is_undecided = !node.access.always_authenticates();
         tokio::spawn(session::serve(far, client, CancellationToken::new()));
         Connected(near)
     }

@@ -8,7 +8,7 @@ use proptest::sample::select;
 
 use super::{check, converse, exchange, node, talk, talk_to};
 use crate::backend::testing::TestBackend;
-use crate::node::NodeOptions;
+use crate::node::options::NodeOptions;
 use crate::resp::Frame;
 
 /// Runs the requests of a file, the lines that begin with `> `, and compares all replies.
@@ -75,10 +75,10 @@ fn a_killed_script_has_written_nothing() {
     let sent = requests.join("\r\n") + "\r\n";
     let replies = runtime.block_on(async {
         let kill = async {
-            while node.running_script() < 2 {
+            while node.jobs.running_script() < 2 {
                 tokio::task::yield_now().await;
             }
-            assert_eq!(node.kill_script().await, Frame::OK);
+            assert_eq!(node.jobs.kill_script().await, Frame::OK);
         };
         tokio::join!(converse(Arc::clone(&node), sent.as_bytes()), kill).0
     });

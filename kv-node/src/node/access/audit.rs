@@ -1,21 +1,14 @@
-//! Log lines that tell who has flushed data, changed users, or failed to log in. They never contain
-//! a password or a hash.
+//! Log lines that tell who has changed users, or failed to log in. They never contain a password
+//! or a hash.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use kv_store::{Index, Outcome, Space};
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
+use super::Access;
 use crate::auth::users::Users;
-use crate::node::Node;
-use crate::node::client::Client;
-use crate::node::connections::Connection;
-use crate::node::errors::reply_to_write;
-use crate::resp::Frame;
 
 /// Time between two lines about failed logins. Anyone who reaches a port can cause them.
 const LOGIN_PAUSE: Duration = Duration::from_secs(10);
@@ -50,7 +43,7 @@ impl FailedLogins {
     }
 }
 
-impl Node {
+impl Access {
     pub(crate) fn log_failed_login(&self, users: &Users, user: &[u8], client: &str) {
         if let Some(left_out) = self.failed_logins.note(Instant::now()) {
             // A name that no user has may be a password in the wrong place.
@@ -72,57 +65,6 @@ pub(super) fn log_change(before: &Users, after: &Users, by: &[u8], is_certain: b
             _ => "changed",
         };
         info!(user = %name.escape_ascii(), by = %by.escape_ascii(), "an ACL user {was} {change}");
-    }
-}
-
-/// Makes the reply to `FLUSHALL` or `FLUSHDB`, and logs the command if it was executed, or may be.
-pub(crate) fn reply_to_flush(client: &Client, command: &'static str) -> impl FnOnce(Outcome) -> Frame + use<> {
-    let flush = Flush {
-        command,
-        user: client.login.user.clone(),
-        connection: Arc::clone(&client.connection),
-        database: client.database,
-        is_tentative: client.in_transaction_or_script,
-        unanswered: Some((Arc::clone(&client.node), client.users.version)),
-    };
-    move |outcome| flush.reply(outcome)
-}
-
-/// A flush that waits for its outcome. If there is none, as with `UNKNOWN`, it is only dropped.
-struct Flush {
-    command: &'static str,
-    user: Bytes,
-    connection: Arc<Connection>,
-    database: Space,
-    /// The executor replies before its writes are replicated, and it knows no address.
-    is_tentative: bool,
-    /// The node, and the version of the users that permitted it.
-    unanswered: Option<(Arc<Node>, Index)>,
-}
-
-impl Flush {
-    fn reply(mut self, outcome: Outcome) -> Frame {
-        self.unanswered = None;
-        let (command, database) = (self.command, self.database);
-        let (reply, user) = (reply_to_write(outcome), self.user.escape_ascii());
-        match reply.error_code() {
-            Some(_) => {}
-            None if self.is_tentative => info!(%user, %database, "{command} was called in a script or transaction"),
-            None => info!(%user, client = self.connection.address_and_name().0, %database, "{command} was executed"),
-        }
-        reply
-    }
-}
-
-impl Drop for Flush {
-    fn drop(&mut self) {
-        let Some((node, version)) = self.unanswered.take().filter(|_| !self.is_tentative) else { return };
-        // Under other users, the request is handled again, and logged then.
-        if node.renew_users().version == version {
-            let (command, user, database) = (self.command, self.user.escape_ascii(), self.database);
-            let client = self.connection.address_and_name().0;
-            info!(%user, client, %database, "{command} was not confirmed, but may have taken effect");
-        }
     }
 }
 

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use kv_store::{Op, Outcome};
 
+use super::Access;
 use crate::auth::users::{DEFAULT_USER, SETTING, Users};
-use crate::node::Node;
 use crate::node::access::audit::log_change;
 use crate::node::access::login::Login;
-use crate::node::errors::{self, reply_to_write};
+use crate::node::replication::errors::{self, reply_to_write};
 use crate::resp::Frame;
 use crate::spec::{Catalog, CommandError};
 
@@ -20,31 +20,31 @@ const NO_ADMIN: &str = "ERR this would leave no user who can manage users: first
 /// Changes the users as `change` says, on behalf of this login, which has sent this request. It may
 /// be called several times, if others change them meanwhile.
 pub(crate) async fn change(
-    node: &Node,
+    access: &Access,
     login: &Login,
     request: &[Bytes],
     change: impl Fn(&mut Users) -> Changed,
 ) -> Frame {
-    replicate(node, &login.user, |users| {
+    replicate(access, &login.user, |users| {
         // The login or the right to do this may have been taken away since the request came.
-        login.check(node, users, request)?;
+        login.check(access, users, request)?;
         change(users)
     })
     .await
 }
 
 /// The same on behalf of the owner of the data directory, who needs no login.
-pub(super) async fn change_as_owner(node: &Node, change: impl Fn(&mut Users) -> Changed) -> Frame {
-    replicate(node, b"(reset-admin)", change).await
+pub(super) async fn change_as_owner(access: &Access, change: impl Fn(&mut Users) -> Changed) -> Frame {
+    replicate(access, b"(reset-admin)", change).await
 }
 
-async fn replicate(node: &Node, by: &[u8], change: impl Fn(&mut Users) -> Changed) -> Frame {
+async fn replicate(access: &Access, by: &[u8], change: impl Fn(&mut Users) -> Changed) -> Frame {
     loop {
-        if let Err(error) = node.backend.barrier().await {
-            return errors::read_error(node, error);
+        if let Err(error) = access.replication.backend.barrier().await {
+            return errors::read_error(&access.replication, error);
         }
-        let users = node.renew_users();
-        match attempt(node, &users, by, &change).await {
+        let users = access.renew_users();
+        match attempt(access, &users, by, &change).await {
             Ok(Some(reply)) => return reply,
             Ok(None) => {}
             Err(refusal) => return refusal,
@@ -54,7 +54,7 @@ async fn replicate(node: &Node, by: &[u8], change: impl Fn(&mut Users) -> Change
 
 /// Returns `None` if others have changed the users meanwhile.
 async fn attempt(
-    node: &Node,
+    access: &Access,
     users: &Users,
     by: &[u8],
     change: impl Fn(&mut Users) -> Changed,
@@ -64,23 +64,23 @@ async fn attempt(
     if changed == *users {
         return Ok(Some(reply));
     }
-    if !changed.can_be_changed(node.catalog, node.options.passwords.is_some()) {
+    if !changed.can_be_changed(access.catalog, access.passwords.is_some()) {
         return Err(Frame::error(NO_ADMIN));
     }
     let text = changed.encode();
     // No node would let anyone in whose users it cannot read.
-    if Users::decode(node.catalog, users.version, &text).as_ref() != Some(&changed) {
+    if Users::decode(access.catalog, users.version, &text).as_ref() != Some(&changed) {
         return Err(Frame::error("ERR these rules cannot be stored; nothing was changed"));
     }
     let op = Op::SetSetting { name: SETTING, value: Some(&text), is_rule: true };
     let op = op.encode().map_err(|error| CommandError::from(error).into_frame())?;
-    let outcome = node.submit(vec![op.into()], users.version).await.remove(0);
+    let outcome = access.replication.submit(vec![op.into()], users.version).await.remove(0);
     if outcome.as_ref().is_err_and(|refusal| refusal.error_code() == Some(&b"UNKNOWN"[..])) {
         log_change(users, &changed, by, false);
     }
     match outcome? {
         Outcome::Done => {
-            node.renew_users();
+            access.renew_users();
             log_change(users, &changed, by, true);
             Ok(Some(reply))
         }

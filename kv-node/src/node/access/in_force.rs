@@ -15,9 +15,9 @@ use parking_lot::RwLock;
 use tokio::time::timeout;
 use tracing::error;
 
+use super::Access;
 use crate::auth::users::{SETTING, Users};
-use crate::node::Node;
-use crate::node::levels::Feature;
+use crate::node::replication::levels::Feature;
 use crate::spec::Catalog;
 
 /// Time between two looks at the store.
@@ -54,18 +54,18 @@ fn users_of(catalog: &Catalog, version: Index, setting: Option<&Bytes>) -> Users
     })
 }
 
-impl Node {
+impl Access {
     /// Reads the users of the local state, and ends the connections of those that were removed.
     pub(crate) fn renew_users(&self) -> Arc<Users> {
         // Without the lock first, because a slow command can keep this waiting.
         let mut rules = Index::ZERO;
-        self.backend.read(&mut |view| rules = view.rules());
+        self.replication.backend.read(&mut |view| rules = view.rules());
         if rules == self.users.version() {
             return self.users.current();
         }
         let mut known = self.users.users.write();
         let mut newer = None;
-        self.backend.read(&mut |view| {
+        self.replication.backend.read(&mut |view| {
             if view.rules() != known.version {
                 newer = Some((view.rules(), view.setting(SETTING).cloned()));
             }
@@ -101,9 +101,9 @@ impl Node {
     /// waits for this: a node that lags may not know yet that the user may do it.
     pub(crate) async fn learn_users(&self) -> Arc<Users> {
         // In a new cluster, it may not even know that the feature level has risen.
-        if self.has(Feature::Settings) || self.may_be_new() {
+        if self.replication.has(Feature::Settings) || self.replication.may_be_new() {
             // Without a leader, what this node knows has to do.
-            let _ = timeout(NEWEST_WITHIN, self.backend.barrier()).await;
+            let _ = timeout(NEWEST_WITHIN, self.replication.backend.barrier()).await;
         }
         self.renew_users()
     }

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_store::Index;
 
+use super::Access;
 use crate::auth::users::{DEFAULT_USER, User, Users, hash_of};
-use crate::node::Node;
 use crate::node::access::proofs::Round;
-use crate::node::client::Client;
-use crate::node::connections::connection_line;
+use crate::node::clients::connections::Connection;
+use crate::node::clients::list::connection_line;
 use crate::spec::CommandError;
 
 /// How a connection has become that of a user.
@@ -50,6 +50,11 @@ impl Login {
         Login { user, since, unproven: None, checked: None }
     }
 
+    /// The users that accepted it have turned out to be current.
+    pub(crate) fn confirm(&mut self) {
+        self.unproven = None;
+    }
+
     /// Whether users that were in force have accepted it.
     pub(crate) fn is_certain(&self) -> bool {
         let (Some(Proof::Password(hash)), Some((known, round))) = (self.unproven, &self.checked) else {
@@ -62,27 +67,27 @@ impl Login {
     }
 
     /// Whether it is valid, as far as this node knows.
-    pub(crate) fn is_valid(&self, node: &Node, users: &Users) -> bool {
+    pub(crate) fn is_valid(&self, access: &Access, users: &Users) -> bool {
         let is_there = users.has(&self.user, self.since);
-        is_there && (self.is_certain() || self.unproven.is_some_and(|proof| node.accepts(users, &self.user, proof)))
+        is_there && (self.is_certain() || self.unproven.is_some_and(|proof| access.accepts(users, &self.user, proof)))
     }
 
     /// An error if it may not send this request under these users.
-    pub(crate) fn check(&self, node: &Node, users: &Users, request: &[Bytes]) -> Result<(), CommandError> {
-        if !self.is_valid(node, users) {
+    pub(crate) fn check(&self, access: &Access, users: &Users, request: &[Bytes]) -> Result<(), CommandError> {
+        if !self.is_valid(access, users) {
             return Err(CommandError::NoPassword);
         }
-        let checked = users.check(&self.user, node.catalog.resolve(request).known()?, request);
+        let checked = users.check(&self.user, access.catalog.resolve(request).known()?, request);
         checked.map_err(|denied| CommandError::Denied(denied.text(&self.user)))
     }
 }
 
-impl Node {
+impl Access {
     /// The file with the password of the user `default` counts beside the passwords that `ACL` has
     /// set. With such a file, that user always needs one.
     fn accepts(&self, users: &Users, name: &[u8], proof: Proof) -> bool {
         let Some(user) = users.get(name).filter(|user| user.is_on) else { return false };
-        let file = self.options.passwords.as_ref().filter(|_| name == DEFAULT_USER);
+        let file = self.passwords.as_ref().filter(|_| name == DEFAULT_USER);
         let needs_none = user.needs_no_password && file.is_none();
         match proof {
             Proof::None => needs_none,
@@ -97,76 +102,28 @@ impl Node {
         self.accepts(users, user, Proof::Password(hash_of(password)))
     }
 
-    /// Whether connections begin as those of the user `default`.
-    pub(crate) fn accepts_anyone(&self, users: &Users) -> bool {
-        self.accepts(users, DEFAULT_USER, Proof::None)
-    }
-}
-
-impl Client {
-    /// From now on, uses the newest users that the node knows. No request may wait that was checked
-    /// against others.
-    pub(crate) fn follow_users(&mut self) {
-        if self.node.users.version() == self.users.version {
-            return;
-        }
-        self.users = self.node.users.current();
-        self.is_locked |= !self.login.is_valid(&self.node, &self.users);
-    }
-
-    /// Whether its user was removed, so that the connection has to end. Another one may have the
-    /// name.
-    pub(crate) fn is_removed(&self) -> bool {
-        !self.users.has(&self.login.user, self.login.since)
-    }
-
-    /// The users that the node knew are in force, so the login is certain.
-    pub(crate) fn confirm_login(&mut self) {
-        self.login.unproven = None;
-    }
-
-    /// Checks a login. `command` is what the client has sent, for `ACL LOG`.
+    /// Checks a login on a connection. `command` is what the client has sent, for `ACL LOG`.
     pub(crate) fn check_login(
         &self,
+        users: &Arc<Users>,
+        connection: &Connection,
         command: &'static str,
         user: &[u8],
         password: &[u8],
     ) -> Result<Login, CommandError> {
-        if !self.node.accepts_password(&self.users, user, password) {
-            self.node.refusals.note_login(command, user, connection_line(self.node.catalog, &self.connection));
-            self.node.log_failed_login(&self.users, user, &self.connection.address_and_name().0);
+        if !self.accepts_password(users, user, password) {
+            self.refusals.note_login(command, user, connection_line(self.catalog, connection));
+            self.log_failed_login(users, user, &connection.address_and_name().0);
             return Err(CommandError::WrongPassword);
         }
-        let since = self.users.get(user).map_or(Index::ZERO, |user| user.since);
+        let since = users.get(user).map_or(Index::ZERO, |user| user.since);
         let unproven = Some(Proof::Password(hash_of(password)));
-        let checked = Some((Arc::clone(&self.users), self.node.proofs.request()));
+        let checked = Some((Arc::clone(users), self.proofs.request()));
         Ok(Login { user: Bytes::copy_from_slice(user), since, unproven, checked })
     }
 
-    /// Makes the connection that of a user.
-    pub(crate) fn log_in(&mut self, login: Login) {
-        self.set_login(login);
-        self.is_locked = false;
-    }
-
-    /// Makes the connection like a new one.
-    pub(crate) fn log_out(&mut self) {
-        self.set_login(Login::anonymous());
-        self.is_locked = !self.login.is_valid(&self.node, &self.users);
-    }
-
-    fn set_login(&mut self, login: Login) {
-        let mut names = self.connection.names();
-        (names.user, names.user_since) = (login.user.clone(), login.since);
-        drop(names);
-        self.login = login;
-    }
-
-    /// A connection in whose name a request is handled once more, or by another node.
-    pub(crate) fn in_name_of(login: Login, users: Arc<Users>, node: Arc<Node>) -> Client {
-        let mut client = Client::new(0, node);
-        client.is_locked = !login.is_valid(&client.node, &users);
-        (client.login, client.users, client.in_transaction_or_script) = (login, users, true);
-        client
+    /// Whether connections begin as those of the user `default`.
+    pub(crate) fn accepts_anyone(&self, users: &Users) -> bool {
+        self.accepts(users, DEFAULT_USER, Proof::None)
     }
 }

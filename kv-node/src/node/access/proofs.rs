@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::Access;
 use crate::auth::users::Users;
-use crate::node::Node;
 
 /// Time between two attempts while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -35,7 +35,7 @@ impl Proofs {
     }
 }
 
-impl Node {
+impl Access {
     /// Runs the rounds that logins request. It never returns.
     pub(crate) async fn prove_logins(&self) {
         loop {
@@ -43,7 +43,7 @@ impl Node {
             let round = std::mem::take(&mut *self.proofs.next.lock());
             // Until no login waits for it any more.
             while Arc::strong_count(&round) > 1 {
-                if self.backend.barrier().await.is_ok() {
+                if self.replication.backend.barrier().await.is_ok() {
                     round.get_or_init(|| self.renew_users());
                     break;
                 }

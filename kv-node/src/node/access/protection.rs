@@ -22,8 +22,8 @@ use kv_store::Op;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
+use super::Access;
 use crate::auth::client_tls::ClientTls;
-use crate::node::Node;
 
 /// The name of the setting, for `CONFIG` and in the store.
 pub(crate) const SETTING: &str = "protected-mode";
@@ -93,12 +93,12 @@ pub(crate) fn op(is_on: bool) -> Op<'static> {
     Op::SetSetting { name: SETTING.as_bytes(), value: Some(yes_or_no(is_on).as_bytes()), is_rule: false }
 }
 
-impl Node {
+impl Access {
     /// Whether protected mode is on, as far as this node knows; `None` while it has no state.
     pub(crate) fn protected_mode(&self) -> Option<bool> {
-        let mark = self.backend.founding_mark()?;
+        let mark = self.replication.backend.founding_mark()?;
         let mut is_on = mark == FOUNDING_MARK;
-        self.backend.read(&mut |view| {
+        self.replication.backend.read(&mut |view| {
             if let Some(setting) = view.setting(SETTING.as_bytes()) {
                 is_on = &setting[..] != b"no";
             }
@@ -109,7 +109,7 @@ impl Node {
     /// Whether every client needs a password or a certificate, whatever the state of the cluster
     /// is.
     pub(crate) fn always_authenticates(&self) -> bool {
-        self.options.passwords.is_some() || self.options.tls.as_ref().is_some_and(ClientTls::asks_for_certificates)
+        self.passwords.is_some() || self.tls.as_ref().is_some_and(ClientTls::asks_for_certificates)
     }
 
     /// Which clients need neither a password nor a certificate, as far as this node knows; `None`
@@ -138,8 +138,8 @@ impl Node {
     /// The same for a request that needs more than the node itself. Makes sure that the state is
     /// recent, if that is possible within a moment. Without a leader, what this node knows decides.
     pub(crate) async fn admit_for_certain(&self) -> Admission {
-        let barrier = self.backend.barrier();
-        let is_current = match self.backend.founding_mark() {
+        let barrier = self.replication.backend.barrier();
+        let is_current = match self.replication.backend.founding_mark() {
             Some(_) => matches!(timeout(NEWEST_WITHIN, barrier).await, Ok(Ok(_))),
             // Waits as long as the request itself would.
             None => barrier.await.is_ok(),

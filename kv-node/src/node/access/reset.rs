@@ -10,7 +10,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ use tokio::task;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::change::change_as_owner;
+use super::Access;
 use crate::auth::users::{DEFAULT_USER, Selector, User, Users, has_spaces};
-use crate::node::Node;
+use crate::node::access::change::change_as_owner;
 use crate::resp::Frame;
 use crate::util::hex::{hex, parse_hash};
 
@@ -82,11 +82,11 @@ impl Request {
 }
 
 /// Carries out requests until it is dropped.
-pub(crate) async fn serve(node: Arc<Node>) {
+pub(crate) async fn serve(access: Arc<Access>, dir: PathBuf) {
     let mut logged = None;
     loop {
         sleep(LOOK_INTERVAL).await;
-        let failure = look(&node).await.err().map(|error| error.to_string());
+        let failure = look(&access, &dir).await.err().map(|error| error.to_string());
         if let Some(reason) = failure.as_ref().filter(|_| failure != logged) {
             warn!(%reason, "cannot carry out the request in the file {FILE} of the data directory");
         }
@@ -94,8 +94,8 @@ pub(crate) async fn serve(node: Arc<Node>) {
     }
 }
 
-async fn look(node: &Node) -> io::Result<()> {
-    let path = node.about.dir.join(FILE);
+async fn look(access: &Access, dir: &Path) -> io::Result<()> {
+    let path = dir.join(FILE);
     let to_read = path.clone();
     // A disk that hangs must not hold up the threads that serve clients.
     let Some(request) = task::spawn_blocking(move || Request::read(&to_read)).await?? else { return Ok(()) };
@@ -103,7 +103,7 @@ async fn look(node: &Node) -> io::Result<()> {
         request.apply(users);
         Ok(Frame::OK)
     };
-    if let Frame::Error(reason) = change_as_owner(node, change).await {
+    if let Frame::Error(reason) = change_as_owner(access, change).await {
         return Err(io::Error::other(reason.into_owned()));
     }
     warn!(user = request.user, "kv-node reset-admin has given a user a new password and all permissions");

@@ -27,8 +27,9 @@ use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::usage::{Measure, Usage};
-use super::Node;
-use super::calls;
+use crate::node::access::Access;
+use crate::node::calls;
+use crate::node::replication::Replication;
 use crate::util::blocking::block;
 
 const CALL_TIME_MAX: Duration = Duration::from_secs(1);
@@ -59,7 +60,7 @@ pub(crate) struct Uses {
 }
 
 impl Uses {
-    /// Whether the policy depends on them.
+    /// True if eviction needs access statistics.
     pub(crate) fn are_wanted(&self) -> bool {
         self.are_wanted.load(Relaxed)
     }
@@ -92,29 +93,39 @@ fn measure_of(policy: EvictionPolicy) -> Option<Measure> {
     }
 }
 
-impl Node {
+pub(crate) struct Eviction {
+    replication: Arc<Replication>,
+    access: Arc<Access>,
+    pub(crate) uses: Uses,
+}
+
+impl Eviction {
+    pub(crate) fn new(replication: Arc<Replication>, access: Arc<Access>) -> Eviction {
+        Eviction { replication, access, uses: Uses::default() }
+    }
+
     /// The policy, as this node knows it.
-    pub(crate) fn eviction_policy(&self) -> EvictionPolicy {
-        self.look_at_store(Store::eviction_policy).unwrap_or_default()
+    pub(crate) fn policy(&self) -> EvictionPolicy {
+        self.replication.look_at_store(Store::eviction_policy).unwrap_or_default()
     }
 
     pub(crate) fn evicted_count(&self) -> u64 {
-        self.look_at_store(Store::evicted_count).unwrap_or(0)
+        self.replication.look_at_store(Store::evicted_count).unwrap_or(0)
     }
 
     /// Whether the data have taken more than half of the room between limit and ceiling.
-    pub(crate) fn is_eviction_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         let is_behind = |store: &Store| {
             let halfway = store.memory_limit_bytes()?.midpoint(store.memory_ceiling_bytes()?);
             Some(store.memory_bytes() > halfway && store.writes_evict())
         };
-        self.uses.is_cache.load(Relaxed) && self.look_at_store(is_behind).flatten() == Some(true)
+        self.uses.is_cache.load(Relaxed) && self.replication.look_at_store(is_behind).flatten() == Some(true)
     }
 
     /// Gives the leader time to choose the keys that make room for a write.
-    pub(crate) async fn await_eviction(&self) {
+    pub(crate) async fn catch_up(&self) {
         let caught_up = async {
-            while self.is_eviction_behind() {
+            while self.is_behind() {
                 sleep(WAIT_INTERVAL).await;
             }
         };
@@ -122,7 +133,7 @@ impl Node {
     }
 
     /// Sends the uses of keys to the leader, or evicts as the leader, for ever.
-    pub(crate) async fn serve_eviction(self: Arc<Node>) {
+    pub(crate) async fn run(self: Arc<Eviction>) {
         let mut usage: Option<Usage> = None;
         loop {
             let look = |store: &Store| {
@@ -130,12 +141,13 @@ impl Node {
                 let policy = Some(store.eviction_policy()).filter(|policy| *policy != EvictionPolicy::NoEviction)?;
                 Some((policy, store.total_len_and_bytes().0, store.excess_bytes() > 0))
             };
-            let found = self.look_at_store(look).flatten();
+            let found = self.replication.look_at_store(look).flatten();
             let measure = found.and_then(|(policy, ..)| measure_of(policy));
             self.uses.is_cache.store(found.is_some(), Relaxed);
             self.uses.are_wanted.store(measure.is_some(), Relaxed);
             let uses = std::mem::take(&mut *self.uses.waiting.lock());
-            let Some((_, keys_count, is_exceeded)) = found.filter(|_| self.backend.role() == Role::Leader) else {
+            let Some((_, keys_count, is_exceeded)) = found.filter(|_| self.replication.backend.role() == Role::Leader)
+            else {
                 usage = None;
                 self.send_uses(uses).await;
                 sleep(if measure.is_some() { BUSY_INTERVAL } else { IDLE_INTERVAL }).await;
@@ -159,16 +171,16 @@ impl Node {
     async fn send_uses(&self, uses: Vec<u64>) {
         if !uses.is_empty() {
             let call = || [calls::KEY_USES].into_iter().chain(uses.into_iter().flat_map(u64::to_le_bytes)).collect();
-            let _ = timeout(CALL_TIME_MAX, self.backend.call_leader(Box::new(call))).await;
+            let _ = timeout(CALL_TIME_MAX, self.replication.backend.call_leader(Box::new(call))).await;
         }
     }
 
     /// One round. Returns whether it has evicted a key.
     async fn evict(&self, usage: Option<&Usage>) -> bool {
-        let Some((store, _)) = self.backend.fork() else { return false };
+        let Some((store, _)) = self.replication.backend.fork() else { return false };
         let count = victims_count(&store);
         let ops = block_if(count * SAMPLES_PER_KEY > SAMPLES_IN_PLACE_MAX, move || eviction_ops(&store, usage, count));
-        let outcomes = self.submit(ops, self.renew_users().version).await;
+        let outcomes = self.replication.submit(ops, self.access.renew_users().version).await;
         outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::Count(1..))))
     }
 }

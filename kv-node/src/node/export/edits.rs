@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use kv_store::{Edit, End, GroupEdit, Kind, ListEdit, Pair, Space, StreamEdit, StreamId};
 
-use super::BACKLOG_BYTES_MAX;
-use super::commands::{Commands, text};
-use super::translator::TranslationError;
+use crate::node::export::BACKLOG_BYTES_MAX;
+use crate::node::export::commands::{Commands, text};
+use crate::node::export::translator::TranslationError;
 use crate::rdb::write::{Dialect, payload};
 
 /// Adds commands on one key.

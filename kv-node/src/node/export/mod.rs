@@ -7,6 +7,7 @@
 //!
 //! This file has the list of the attached replicas, and how far each is.
 
+pub(crate) mod backups;
 mod commands;
 mod edits;
 pub(crate) mod large;

@@ -1,5 +1,5 @@
-//! Turns the [mutations](Mutation) of applied entries into commands for a Redis replica. That happens
-//! outside of apply, which only queues them.
+//! Turns the [mutations](Mutation) of applied entries into commands for a Redis replica. That
+//! happens outside of apply, which only queues them.
 //!
 //! A replica never expires anything itself. It gets `DEL` or `HDEL` when the store removes what has
 //! expired, which is always before the next write to it.
@@ -12,9 +12,9 @@ use kv_repl::Applied;
 use kv_store::{Edit, Index, Mutation, Space};
 use thiserror::Error;
 
-use super::BACKLOG_BYTES_MAX;
-use super::commands::{Commands, text};
-use super::edits::KeyCommands;
+use crate::node::export::BACKLOG_BYTES_MAX;
+use crate::node::export::commands::{Commands, text};
+use crate::node::export::edits::KeyCommands;
 use crate::rdb::write::{Dialect, LIBRARY_PREFIX};
 
 /// Entries are translated until their commands have this size.

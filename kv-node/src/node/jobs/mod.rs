@@ -12,13 +12,13 @@ use bytes::Bytes;
 use kv_store::{Index, Space};
 
 use self::trace::Trace;
-use crate::node::watched::Watched;
+use crate::node::clients::watched::Watched;
 use crate::resp::{Protocol, parse_integer};
 use crate::script::Call;
 use crate::spec::CommandError;
 
-pub(crate) use self::queue::{Done, JobQueue, Order, Place, Rest, StartExecutor};
-pub(crate) use self::route::Unanswered;
+pub(crate) use self::queue::{Done, Order, Place, Rest};
+pub(crate) use self::route::Jobs;
 
 /// Once the replies to a client's jobs take this much memory, they are sent before more jobs run.
 pub(crate) const REPLIES_BYTES_MAX: usize = 4 << 20;

@@ -1,19 +1,18 @@
 //! The queue from which the thread of the executor takes jobs.
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use kv_repl::ReceiptId;
 use tokio::sync::oneshot;
 
-use super::Job;
-use crate::node::Node;
+use crate::node::jobs::Job;
 use crate::resp::Frame;
-use crate::script::{KillSwitch, Limits};
+use crate::script::KillSwitch;
 
-/// Starts the thread that carries out the orders for a node, with these limits for scripts.
-pub(crate) type StartExecutor = fn(Weak<Node>, Receiver<Order>, Arc<KillSwitch>, Limits);
+/// Starts the thread that carries out the orders of a queue.
+pub(crate) type StartExecutor = Box<dyn Fn(Receiver<Order>, Arc<KillSwitch>) + Send + Sync>;
 
 /// The way to the thread that runs jobs. The thread ends when this is dropped.
 pub(crate) struct JobQueue {
@@ -36,9 +35,9 @@ pub(crate) struct Order {
 impl JobQueue {
     /// Starts the thread. If it panics, the clients that wait for it panic too, which ends the
     /// server.
-    pub(crate) fn start(start: StartExecutor, node: Weak<Node>, limits: Limits) -> JobQueue {
+    pub(crate) fn start(start: &StartExecutor) -> JobQueue {
         let ((orders, arrivals), switch) = (channel(), Arc::<KillSwitch>::default());
-        start(node, arrivals, Arc::clone(&switch), limits);
+        start(arrivals, Arc::clone(&switch));
         JobQueue { orders, switch }
     }
 

@@ -7,8 +7,8 @@
 //! receipts, and a lost answer is `UNKNOWN`.
 
 use std::future::pending;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,10 +17,13 @@ use kv_store::Store;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use super::{Done, Job, Place, REPLIES_BYTES_MAX, Rest, wire};
+use super::queue::{JobQueue, StartExecutor};
 use crate::backend::CallRefused;
-use crate::node::levels::{Feature, TOO_NEW};
-use crate::node::{Node, calls, errors};
+use crate::monitor::counters::Counters;
+use crate::node::calls;
+use crate::node::jobs::{Done, Job, Place, REPLIES_BYTES_MAX, Rest, wire};
+use crate::node::replication::levels::{Feature, TOO_NEW};
+use crate::node::replication::{Replication, errors};
 use crate::resp::Frame;
 
 /// How often jobs are sent without any of them being executed.
@@ -35,13 +38,31 @@ const NOT_UNDERSTOOD: &str = "ERR the leader does not know this request; nothing
 
 /// The calls with jobs that got `UNKNOWN`, and may still be executed by their leader.
 #[derive(Default)]
-pub(crate) struct Unanswered {
+struct Unanswered {
     calls: Mutex<Vec<(NodeId, ReceiptId)>>,
     /// One connection at a time cancels them, for all.
     turn: tokio::sync::Mutex<()>,
 }
 
-impl Node {
+/// Sends jobs to where they run, and answers the calls of other nodes about jobs.
+pub(crate) struct Jobs {
+    replication: Arc<Replication>,
+    counters: Arc<Counters>,
+    unanswered: Unanswered,
+    executor: OnceLock<JobQueue>,
+    start_executor: StartExecutor,
+}
+
+impl Jobs {
+    pub(crate) fn new(replication: Arc<Replication>, counters: Arc<Counters>, start_executor: StartExecutor) -> Jobs {
+        Jobs { replication, counters, unanswered: Unanswered::default(), executor: OnceLock::new(), start_executor }
+    }
+
+    /// The executor's thread starts with the first job.
+    fn executor(&self) -> &JobQueue {
+        self.executor.get_or_init(|| JobQueue::start(&self.start_executor))
+    }
+
     /// Runs consecutive jobs of one client, and returns a reply for each.
     pub(crate) async fn execute(&self, jobs: impl Into<Arc<[Job]>>) -> Vec<Frame> {
         self.execute_within(jobs.into(), usize::MAX).await
@@ -72,8 +93,8 @@ impl Node {
             }
             sleep(Duration::from_millis(attempts.saturating_sub(1).into()).min(PAUSE_MAX)).await;
             // This waits for a leader.
-            if let Err(error) = self.backend.barrier().await {
-                break errors::write_error(self, errors::for_write(error));
+            if let Err(error) = self.replication.backend.barrier().await {
+                break errors::write_error(&self.replication, errors::for_write(error));
             }
         };
         replies.resize(jobs.len(), refusal);
@@ -84,7 +105,7 @@ impl Node {
     async fn attempt(&self, jobs: &Arc<[Job]>, replies: &[Frame]) -> Done {
         let left = &jobs[replies.len()..];
         if let Some(first) = left.iter().position(Job::uses_databases) {
-            let refusal = match self.has_for_certain(Feature::Databases).await {
+            let refusal = match self.replication.has_for_certain(Feature::Databases).await {
                 Ok(has_them) => (!has_them).then(|| Frame::error(TOO_NEW)),
                 Err(refusal) => Some(refusal),
             };
@@ -94,7 +115,7 @@ impl Node {
                 (Some(_), _) => return Box::pin(self.attempt(&jobs[..replies.len() + first].into(), replies)).await,
             }
         }
-        let called = match self.backend.replica() {
+        let called = match self.replication.backend.replica() {
             _ if left.iter().all(Job::is_read_only) => None,
             None => self.call_without_receipts(left).await,
             Some(replica) => match replica.summary() {
@@ -132,7 +153,7 @@ impl Node {
 
     /// Returns `None` if the leader cannot be called.
     async fn call_without_receipts(&self, jobs: &[Job]) -> Option<Done> {
-        match self.backend.call_leader(Box::new(|| wire::encode_jobs(jobs, None))).await {
+        match self.replication.backend.call_leader(Box::new(|| wire::encode_jobs(jobs, None))).await {
             Ok(answer) => {
                 let replies = wire::decode_replies(answer).filter(|replies| replies.len() == jobs.len());
                 Some(replies.map_or_else(|| not_understood(jobs), |replies| Done { replies, rest: Rest::NotExecuted }))
@@ -146,7 +167,7 @@ impl Node {
     async fn call_with_receipts(&self, replica: &Replica<Store>, mut receipts: Receipts, jobs: &[Job]) -> Option<Done> {
         let (leader, id) = (receipts.leader(), receipts.id());
         // A script may wait for another one, and run twice.
-        let patience = replica.write_timeout() + 3 * self.script_time_max();
+        let patience = replica.write_timeout() + 3 * self.replication.script_time_max();
         let mut logged = Vec::new();
         // A leader that hangs answers nothing, and its connection stays.
         let term_ended = async {
@@ -182,7 +203,7 @@ impl Node {
     /// Makes sure that no job that has got `UNKNOWN` is appended after this node's next write.
     /// Returns false if its leader cannot be reached in time, and no later term has begun.
     pub(crate) async fn cancel_unanswered_jobs(&self) -> bool {
-        let Some(replica) = self.backend.replica() else { return true };
+        let Some(replica) = self.replication.backend.replica() else { return true };
         let first = || self.unanswered.calls.lock().first().copied();
         let all_ended = async {
             let _turn = self.unanswered.turn.lock().await;
@@ -206,7 +227,8 @@ impl Node {
     /// Stops the script that runs, on the leader if not here.
     pub(crate) async fn kill_script(&self) -> Frame {
         let is_killed = self.executor().switch.kill()
-            || match self.backend.call_leader(Box::new(|| Bytes::from_static(&[calls::KILL_SCRIPT]))).await {
+            || match self.replication.backend.call_leader(Box::new(|| Bytes::from_static(&[calls::KILL_SCRIPT]))).await
+            {
                 Ok(answer) => answer == *wire::KILLED,
                 Err(CallRefused::NotSent) => false,
                 Err(CallRefused::Unknown) => {
@@ -236,7 +258,7 @@ impl Node {
         let Some((jobs, receipts)) = wire::decode_jobs(request) else { return Bytes::new() };
         let jobs: Arc<[Job]> = jobs.into();
         match receipts {
-            Some(_) if self.backend.replica().is_none() => Bytes::new(),
+            Some(_) if self.replication.backend.replica().is_none() => Bytes::new(),
             Some(_) => wire::encode_done(&self.executor().run(&jobs, &[], Place::LogEnd(receipts)).await, &jobs),
             None => wire::encode_replies(self.execute(Arc::clone(&jobs)).await.iter().zip(&*jobs), CALL_BYTES_MAX),
         }

@@ -1,5 +1,5 @@
-//! What a job tells the node of a client that [caches keys](crate::node::tracking). Only the leader
-//! knows which keys a script reads, and which entry has its writes.
+//! What a job tells the node of a client that [caches keys](crate::node::pubsub::tracking). Only
+//! the leader knows which keys a script reads, and which entry has its writes.
 //!
 //! The trace follows the reply, so it also reaches that node in a receipt. An error has none.
 //!

@@ -29,11 +29,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use kv_repl::{CALL_BYTES_MAX, ReceiptId};
 use kv_store::{Index, Space, Version};
 
-use super::trace::Trace;
-use super::{Done, Job, Rest};
 use crate::auth::users::DEFAULT_USER;
-use crate::node::jobs::{Item, Work};
-use crate::node::watched::Watched;
+use crate::node::clients::watched::Watched;
+use crate::node::jobs::trace::Trace;
+use crate::node::jobs::{Done, Item, Job, Rest, Work};
 use crate::resp::{Frame, Protocol};
 
 const VERSION: u8 = 1;

@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kv_repl::{Obstacle, ReplicaStatus};
 
-use crate::node::{Node, errors};
+use crate::node::Node;
+use crate::node::replication::errors;
 
 /// A node that lacks more entries is still catching up, and its reads would wait. Under load, a
 /// healthy follower lacks some thousands at most.
@@ -26,7 +27,7 @@ pub(crate) struct Check {
 pub(crate) fn checks(node: &Node) -> Vec<Check> {
     let (is_stopping, is_loading) = (node.is_stopping.load(Relaxed), node.backend.is_loading());
     let mut checks = check(&node.backend.status(), is_stopping, is_loading);
-    if node.availability.is_timing_out() && checks.iter().all(|check| check.problem.is_none()) {
+    if node.replication.availability.is_timing_out() && checks.iter().all(|check| check.problem.is_none()) {
         let data = checks.iter_mut().find(|check| check.name == "data").expect("it is among them");
         data.problem = Some("requests on this node time out".to_owned());
     }
@@ -53,7 +54,7 @@ pub(crate) fn ping_refusal(node: &Node) -> Option<String> {
 
 fn refusal_of_ping(node: &Node) -> Option<String> {
     if node.backend.obstacle() == Some(Obstacle::Removed) {
-        return Some(errors::obstacle(node).into_owned());
+        return Some(errors::obstacle(&node.replication).into_owned());
     }
     let problem = node.options.has_strict_ping.then(|| problems(node))?.into_iter().next()?;
     Some(format!("CLUSTERDOWN {problem}"))

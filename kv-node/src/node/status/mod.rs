@@ -2,6 +2,7 @@
 //! verify` read.
 
 pub(crate) mod conditions;
+pub(crate) mod halt;
 pub(crate) mod health;
 pub(crate) mod history;
 pub(crate) mod import;
@@ -201,7 +202,7 @@ impl NodeStatus {
             state_differs: node.backend.obstacle() == Some(Obstacle::Diverged),
             states_undecided: status.states_undecided,
             lag: lag_entries(&status),
-            uptime_s: node.uptime().as_secs(),
+            uptime_s: node.replication.uptime().as_secs(),
             role_reason: status.cause.to_string(),
             problems: problems(node),
             import: import::ImportStatus::of(node),
@@ -209,7 +210,7 @@ impl NodeStatus {
             disk_free_bytes: status.disk.map(|disk| disk.free_bytes),
             disk_needed_bytes: status.disk.map(|disk| disk.needed_bytes),
             disk_full: is_disk_full(node, &status),
-            open_to: node.open_to().map(|open_to| open_to.name().to_owned()),
+            open_to: node.access.open_to().map(|open_to| open_to.name().to_owned()),
             conditions: Some(conditions::of(node)),
             members: Some(members(&status)),
         }

@@ -12,11 +12,11 @@ use kv_repl::{NodeId, PeerStatus};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::node::Node;
-use crate::node::calls;
+use crate::backend::Backend;
 use crate::node::status::NodeStatus;
 use crate::node::status::history::{Event, Series};
 use crate::node::status::usage::Usage;
+use crate::node::{Node, calls};
 use crate::util::hex::hex;
 
 /// How long another node may take to answer.
@@ -68,17 +68,15 @@ struct NodeOverview {
     overview: Option<Overview>,
 }
 
-impl Node {
-    /// Answers the request of another node for the overview of this one.
-    pub(crate) async fn answer_about_itself(&self) -> Bytes {
-        serde_json::to_vec(&Overview::of(self).await).map(Bytes::from).unwrap_or_default()
-    }
+/// Answers another node's call for the overview of this one.
+pub(crate) async fn answer_call(node: &Node) -> Bytes {
+    serde_json::to_vec(&Overview::of(node).await).map(Bytes::from).unwrap_or_default()
+}
 
-    async fn ask_about_itself(&self, id: NodeId) -> Option<Overview> {
-        let answer = self.backend.call_node(id, Bytes::from_static(&[calls::OVERVIEW]));
-        let answer = timeout(ANSWER_TIME_MAX, answer).await.ok()?.ok()?;
-        serde_json::from_slice(&answer).ok()
-    }
+async fn ask_for_overview(backend: &dyn Backend, id: NodeId) -> Option<Overview> {
+    let answer = backend.call_node(id, Bytes::from_static(&[calls::OVERVIEW]));
+    let answer = timeout(ANSWER_TIME_MAX, answer).await.ok()?.ok()?;
+    serde_json::from_slice(&answer).ok()
 }
 
 impl Overview {
@@ -92,7 +90,7 @@ impl Overview {
             keys,
             data_bytes,
             usage: Some(Usage::of(node)),
-            followers_lag: node.followers_lag().await,
+            followers_lag: node.replication.followers_lag().await,
             state_hashes: marks.chain([state]).collect(),
             series: node.history.series(),
             events: node.history.events(),
@@ -111,7 +109,7 @@ impl ClusterOverview {
             addr: peer.client_address.clone(),
             peer_addr: peer.peer_address.clone(),
             connected: peer.connected,
-            overview: node.ask_about_itself(peer.id).await,
+            overview: ask_for_overview(&*node.backend, peer.id).await,
         };
         let own = async {
             let (addr, peer_addr) = (node.client_address().to_owned(), node.about.peer_address.clone());

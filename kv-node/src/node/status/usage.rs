@@ -6,7 +6,7 @@ use kv_store::{Kind, ReadView, Space};
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
-use crate::node::connections::is_subscriber;
+use crate::node::clients::connections::is_subscriber;
 use crate::spec::{Flags, Spec};
 
 /// About how many keys are looked at for their types. The store does not count types.

@@ -10,8 +10,8 @@
 //! written.
 
 use super::outbox::Reply;
-use crate::node::NodeOptions;
-use crate::node::errors::WAIT_CUT_SHORT;
+use crate::node::options::NodeOptions;
+use crate::node::replication::errors::WAIT_CUT_SHORT;
 use crate::resp::Frame;
 use crate::spec::{Flags, Group, Request, Spec};
 

@@ -8,8 +8,8 @@ use futures::{FutureExt, StreamExt};
 use tokio::io::{AsyncRead, ReadHalf, copy, sink};
 use tokio_util::codec::{Decoder, FramedRead};
 
-use crate::node::buffers::{Buffer, Share};
 use crate::node::client::Client;
+use crate::node::clients::buffers::{Buffer, Share};
 use crate::resp::{Oversized, RequestDecoder, RequestError};
 
 /// Most requests of a batch.
@@ -37,7 +37,7 @@ impl Input {
     pub(super) fn new(client: &Client) -> Input {
         let mut decoder = RequestDecoder::default();
         decoder.lock(client.is_locked);
-        let share = Share::new(&client.node, &client.connection, Buffer::Requests);
+        let share = Share::new(&client.node.buffers, &client.connection, Buffer::Requests);
         Input { decoder, share, held_bytes: 0, wire_bytes: 0 }
     }
 

@@ -14,7 +14,7 @@
 //! above a limit        too many wait: the client is disconnected
 //! ```
 //!
-//! The memory of all connections together is limited by [`buffers`](crate::node::buffers).
+//! The memory of all connections together is limited by [`buffers`](crate::node::clients::buffers).
 
 mod batch;
 mod fence;
@@ -44,7 +44,7 @@ use tracing::warn;
 use crate::command::{listening_check, may_listen, next_message, permitted_message};
 use crate::node::access::protection::Admission;
 use crate::node::client::Client;
-use crate::node::connections::Connection;
+use crate::node::clients::connections::Connection;
 use crate::resp::{Frame, Oversized, Protocol, RequestError};
 use batch::{Batch, Next};
 use fence::Fence;
@@ -84,7 +84,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(stream: S, client: Client, 
         () = connection.killed() => {}
     }
     drop(listed);
-    node.report_lost_invalidations(&connection);
+    node.pubsub.report_lost_invalidations(&connection);
 }
 
 /// How a connection ends.
@@ -149,12 +149,12 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         if !self.client.is_undecided {
             return false;
         }
-        match self.client.node.admit().await {
+        match self.client.node.access.admit().await {
             Admission::Admitted => self.client.is_undecided = false,
             Admission::Undecided => {}
             Admission::Refused => {
                 let (node, refusal) = (&self.client.node, Reply::refusal(&self.client));
-                node.log_refused(&self.connection.endpoints.client);
+                node.access.log_refused(&self.connection.endpoints.client);
                 node.counters.note(&refusal.frame);
                 // The client may have disconnected; ignore the error.
                 let _ = self.outbox.put(vec![refusal]);
@@ -248,7 +248,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             None => self.outbox.put(replies)?,
         }
         if let Some(tracking) = &mut self.client.tracking {
-            tracking.repeat_invalidations(&self.client.node);
+            tracking.repeat_invalidations(&self.client.node.pubsub);
         }
         Ok(())
     }

@@ -6,17 +6,17 @@
 use kv_repl::WriteError;
 
 use crate::node::client::Client;
-use crate::node::errors;
+use crate::node::replication::errors;
 use crate::resp::Frame;
 
 /// Settles all earlier writes of this node. An error is the reply to the requests that waited.
 pub(super) async fn settle(client: &Client) -> Result<(), Frame> {
     let node = &client.node;
-    let no_leader = || errors::write_error(node, WriteError::NoLeader);
-    if !node.cancel_unanswered_jobs().await {
+    let no_leader = || errors::write_error(&node.replication, WriteError::NoLeader);
+    if !node.jobs.cancel_unanswered_jobs().await {
         return Err(no_leader());
     }
     // The writes of a node are executed in order, or skipped. So this one comes after all others.
-    let settled = node.advance_clock(client.users.version).await;
+    let settled = node.replication.advance_clock(client.users.version).await;
     settled.map_err(|refusal| if refusal.is_unknown() { no_leader() } else { refusal })
 }

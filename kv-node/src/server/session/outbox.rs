@@ -15,7 +15,8 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -24,9 +25,9 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 
 use crate::node::access::protection::REFUSAL;
-use crate::node::buffers::{Buffer, Share};
 use crate::node::client::Client;
-use crate::node::parking::Lease;
+use crate::node::clients::buffers::{Buffer, Share};
+use crate::node::clients::lease::Lease;
 use crate::resp::{Frame, Protocol};
 
 /// The reply to a request.
@@ -129,7 +130,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             tail: BytesMut::new(),
             send_at: 0,
             unread: UnreadBytes::default(),
-            share: Share::new(&client.node, &client.connection, Buffer::Outbox),
+            share: Share::new(&client.node.buffers, &client.connection, Buffer::Outbox),
             sent_bytes: 0,
             leases: Vec::new(),
             bytes_max: options.unread_bytes_max,

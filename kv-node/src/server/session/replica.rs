@@ -28,12 +28,14 @@ use tracing::{info, warn};
 
 use super::Requests;
 use crate::command;
+use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::export::large::Large;
 use crate::node::export::pieces::Pieces;
 use crate::node::export::translator::{TranslationError, Translator};
 use crate::node::export::{Attached, BACKLOG_BYTES_MAX, Handshake, REPLICAS_COUNT_MAX};
-use crate::node::{Node, errors, split_address};
+use crate::node::options::split_address;
+use crate::node::replication::errors;
 use crate::rdb::write::Snapshot;
 use crate::resp::{Frame, Protocol, parse_integer};
 use crate::spec::CommandError;
@@ -121,7 +123,7 @@ pub(super) async fn serve<S: AsyncRead>(
 
 /// An error unless the user may send the request, by the newest users that this node has.
 fn check_rights(client: &mut Client, request: &[Bytes]) -> Result<(), CommandError> {
-    client.node.renew_users();
+    client.node.access.renew_users();
     client.follow_users();
     if client.is_locked || client.is_removed() {
         return Err(CommandError::NoPassword);
@@ -136,10 +138,10 @@ fn random_id() -> String {
 
 impl<'a> Link<'a> {
     async fn open(node: &'a Node, client: &mut Client, request: &[Bytes]) -> Result<Link<'a>, Frame> {
-        node.backend.barrier().await.map_err(|error| errors::read_error(node, error))?;
+        node.backend.barrier().await.map_err(|error| errors::read_error(&node.replication, error))?;
         check_rights(client, request).map_err(CommandError::into_frame)?;
         client.confirm_login();
-        let store = node.store().ok_or(Frame::error("ERR this node does not support replicas"))?;
+        let store = node.replication.store().ok_or(Frame::error("ERR this node does not support replicas"))?;
         let handshake = std::mem::take(&mut client.handshake);
         let (host, _) = split_address(&client.connection.endpoints.client);
         let attached = node.replicas.attach(client.id(), host, handshake.listening_port).ok_or_else(|| {

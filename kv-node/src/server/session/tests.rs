@@ -13,8 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::command::tests::node;
+use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::{About, Node, NodeOptions};
+use crate::node::options::{About, NodeOptions};
 
 /// Size of the connection's buffer in each direction.
 const SOCKET_BYTES: usize = 1024;

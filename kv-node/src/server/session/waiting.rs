@@ -8,14 +8,14 @@ use super::order;
 use crate::command;
 use crate::node::access::protection::Admission;
 use crate::node::client::Client;
-use crate::node::errors;
+use crate::node::replication::errors;
 use crate::resp::Frame;
 use crate::spec::{CommandError, Flags, Request};
 
 /// Waits for a reply, if the user may still have it.
 pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: BoxFuture<'static, Frame>) -> Frame {
     if command::waits_for_rights(client, request) {
-        client.node.learn_users().await;
+        client.node.access.learn_users().await;
         client.follow_users();
         if let Err(error) = check_again(client, request) {
             return error.into_frame();
@@ -43,26 +43,26 @@ fn check_again(client: &Client, request: Request<'_>) -> Result<(), CommandError
 pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
     if let Err(error) = client.node.backend.barrier().await {
         client.watched.is_incomplete = true;
-        return errors::read_error(&client.node, error);
+        return errors::read_error(&client.node.replication, error);
     }
     let node = Arc::clone(&client.node);
-    node.renew_users();
+    node.access.renew_users();
     client.follow_users();
     if let Err(error) = check_again(client, request) {
         return error.into_frame();
     }
-    request.args[1..].iter().for_each(|key| client.watched.add(&node, client.database, key));
+    request.args[1..].iter().for_each(|key| client.watched.add(&node.replication, client.database, key));
     Frame::OK
 }
 
 /// Whether protected mode lets a client of another machine in, or the node does not know it yet.
 pub(super) async fn admit(client: &mut Client) -> bool {
-    match client.node.admit_for_certain().await {
+    match client.node.access.admit_for_certain().await {
         Admission::Admitted => client.is_undecided = false,
         // The request is refused, and the connection stays.
         Admission::Undecided => {}
         Admission::Refused => {
-            client.node.log_refused(&client.connection.endpoints.client);
+            client.node.access.log_refused(&client.connection.endpoints.client);
             return false;
         }
     }

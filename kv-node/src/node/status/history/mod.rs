@@ -156,7 +156,8 @@ pub(crate) async fn record(node: Arc<Node>) {
     ticks.tick().await;
     loop {
         ticks.tick().await;
-        let (status, followers_lag, next) = (node.backend.status(), node.followers_lag().await, Counts::of(&node));
+        let (status, followers_lag, next) =
+            (node.backend.status(), node.replication.followers_lag().await, Counts::of(&node));
         let next_view = View::of(&node, &status);
         let mut events = next_view.since(&view);
         events.extend(logged.update(conditions::of(&node), Instant::now()));

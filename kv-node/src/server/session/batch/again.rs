@@ -7,7 +7,7 @@ use kv_store::Space;
 use super::plan::{Planned, plan};
 use super::{Batch, Outdated, Step};
 use crate::node::client::Client;
-use crate::node::staleness::Staleness;
+use crate::node::replication::staleness::Staleness;
 use crate::resp::{Frame, Protocol};
 use crate::spec::{CommandError, Request};
 
@@ -16,7 +16,7 @@ impl Batch<'_> {
     /// checked against. So were those that wait after them.
     pub(super) fn handle_again(&mut self, client: &mut Client, outdated: Vec<Outdated>) {
         let before = client.users.version;
-        client.node.renew_users();
+        client.node.access.renew_users();
         client.follow_users();
         if client.users.version == before && outdated.is_empty() && !client.is_locked {
             return;

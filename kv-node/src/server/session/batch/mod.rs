@@ -42,12 +42,12 @@ use super::{HANGUP_TIME, order};
 use crate::command::{self, Read, SessionAction, Write};
 use crate::monitor::slow::Kind;
 use crate::node::Node;
-use crate::node::buffers::{Buffer, Share};
 use crate::node::client::Client;
+use crate::node::clients::buffers::{Buffer, Share};
+use crate::node::clients::lease::Lease;
+use crate::node::clients::transaction::Executed;
 use crate::node::jobs::{REPLIES_BYTES_MAX, Work};
-use crate::node::parking::Lease;
-use crate::node::staleness::Staleness;
-use crate::node::transaction::Executed;
+use crate::node::replication::staleness::Staleness;
 use crate::resp::Frame;
 use crate::spec::{Handling, Request};
 
@@ -77,8 +77,8 @@ enum Step<'a> {
         again: Again,
     },
     Execute(Work),
-    /// The op has been applied, and its outcome shares collections with the store. The reply is made
-    /// when there is room for it.
+    /// The op has been applied, and its outcome shares collections with the store. The reply is
+    /// made when there is room for it.
     Answer {
         reply: command::Reply,
         outcome: Outcome,
@@ -275,7 +275,8 @@ impl<'a> Batch<'a> {
                 self.finish(client, slot).await;
                 Some(Next::Close)
             }
-            // The pending requests of this batch do not run either: they came from the same web page.
+            // The pending requests of this batch do not run either: they came from the same web
+            // page.
             SessionAction::Abort => Some(Next::Abort),
         }
     }
@@ -356,14 +357,14 @@ impl<'a> Batch<'a> {
             self.finish(client, self.replies.len()).await;
         }
         if request.has_handling(Handling::AWAITS_LEVEL) {
-            node.await_first_level().await;
+            node.replication.await_first_level().await;
         }
         if request.has_handling(Handling::AWAITS_MESSAGES) && !client.is_locked {
             self.finish(client, self.replies.len()).await;
             if command::ends_subscriptions(client, request) && !mem::replace(&mut self.has_messages, true) {
                 self.await_last_messages(client).await;
             }
-            node.catch_up_with_messages();
+            node.pubsub.catch_up_with_messages();
         }
         if self.steps.is_empty() {
             client.follow_users();
@@ -371,7 +372,7 @@ impl<'a> Batch<'a> {
         if command::is_refused(client, request) {
             // Another node may have allowed it meanwhile.
             self.finish(client, self.replies.len()).await;
-            node.learn_users().await;
+            node.access.learn_users().await;
             client.follow_users();
         }
     }
@@ -383,7 +384,7 @@ impl<'a> Batch<'a> {
             tokio::select! {
                 biased;
                 () = client.connection.more_input() => {}
-                () = client.node.catch_up_with_cluster() => {}
+                () = client.node.pubsub.catch_up_with_cluster() => {}
             }
         }
     }
@@ -428,7 +429,7 @@ impl<'a> Batch<'a> {
                 if may_stop && self.fence.closes_at.is_none() {
                     return;
                 }
-                let new = || Share::new(&node, &client.connection, Buffer::Batch);
+                let new = || Share::new(&node.buffers, &client.connection, Buffer::Batch);
                 self.share.get_or_insert_with(new).set(self.copied_bytes);
             }
             self.permit = None;
@@ -489,7 +490,7 @@ impl<'a> Batch<'a> {
 /// Puts the invalidations for a client's own writes into its mailbox. They leave with the replies,
 /// so its cache never has a value from before its write.
 async fn post_own_invalidations(client: &mut Client) {
-    client.node.catch_up_with_messages();
+    client.node.pubsub.catch_up_with_messages();
     client.connection.mailbox.open_gates().await;
     if client.connection.activity.redirect.load(Relaxed) > 0 {
         // So that the other connection usually sends first.
@@ -506,9 +507,9 @@ fn is_paused(client: &Client, request: Request<'_>) -> bool {
 fn is_ready(client: &Client, request: Request<'_>) -> bool {
     let (node, waiting) = (&client.node, Handling::CHANGES_USER | Handling::AWAITS_MESSAGES | Handling::AWAITS_EARLIER);
     node.pause.paused().is_none()
-        && node.users.version() == client.users.version
+        && node.access.users.version() == client.users.version
         && !request.command.is_some_and(|command| command.handling.intersects(waiting))
-        && !(request.has_handling(Handling::AWAITS_LEVEL) && node.may_be_new())
+        && !(request.has_handling(Handling::AWAITS_LEVEL) && node.replication.may_be_new())
         && !command::is_refused(client, request)
 }
 

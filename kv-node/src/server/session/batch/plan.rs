@@ -5,7 +5,7 @@ use crate::command::{Read, Report, Scope, SessionAction, Write, receive};
 use crate::node::client::Client;
 use crate::node::jobs::Work;
 use crate::node::jobs::trace::Trace;
-use crate::node::staleness::Staleness;
+use crate::node::replication::staleness::Staleness;
 use crate::resp::Frame;
 use crate::spec::Request;
 
@@ -25,7 +25,7 @@ struct Pipelined<'a> {
 /// Handles a request.
 pub(super) fn plan<'a>(client: &mut Client, request: Request<'a>) -> Planned<'a> {
     // The handler ends the exception of `CLIENT CACHING`.
-    let trace = client.tracking.as_ref().map_or(Trace::None, |tracking| tracking.trace(&client.node));
+    let trace = client.tracking.as_ref().map_or(Trace::None, |tracking| tracking.trace(&client.node.pubsub));
     let action = receive(client, request);
     let mut scope = Pipelined { request, staleness: client.staleness(), again: client.executed.take(), trace };
     action.run(&mut scope, client, request)

@@ -6,11 +6,12 @@ use std::vec::IntoIter;
 use kv_store::{ReadView, Space};
 
 use super::{Again, Batch, Outdated, Step};
+use crate::command::read::needs_time;
 use crate::command::{CountedView, LONG, QUICK_COST_MAX, Read};
 use crate::node::client::Client;
-use crate::node::errors;
 use crate::node::jobs::REPLIES_BYTES_MAX;
-use crate::node::staleness::Staleness;
+use crate::node::replication::errors;
+use crate::node::replication::staleness::Staleness;
 use crate::spec::Request;
 use crate::util::blocking::block;
 
@@ -30,10 +31,14 @@ impl<'a> Batch<'a> {
         for preparation in reads.iter_mut().filter_map(|one| one.read.preparation.take()) {
             preparation.await;
         }
-        let mut waited = node.wait_for_state(accepted).await.map_err(|error| errors::read_error(&node, error));
-        let needs_time = waited.is_ok() && node.needs_time(reads.iter().map(|one| (&one.read, one.request)));
+        let mut waited = node
+            .replication
+            .wait_for_state(accepted)
+            .await
+            .map_err(|error| errors::read_error(&node.replication, error));
+        let needs_time = waited.is_ok() && needs_time(&*node.backend, reads.iter().map(|one| (&one.read, one.request)));
         if needs_time && accepted == Staleness::None {
-            waited = node.advance_clock(client.users.version).await;
+            waited = node.replication.advance_clock(client.users.version).await;
         }
         if let Err(refusal) = waited {
             reads.iter().for_each(|one| self.replies[one.slot].frame = refusal.clone());

@@ -7,12 +7,13 @@ use kv_store::Outcome;
 
 use super::{Batch, Outdated, Step};
 use crate::command::{LONG, LoggedRead, Read, Sharing, Write};
+use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::jobs::trace::{JobTrace, Trace};
 use crate::node::jobs::{Job, REPLIES_BYTES_MAX};
-use crate::node::levels::Feature;
-use crate::node::staleness::Staleness;
-use crate::node::{Node, errors};
+use crate::node::replication::errors;
+use crate::node::replication::levels::Feature;
+use crate::node::replication::staleness::Staleness;
 use crate::resp::Frame;
 use crate::spec::Request;
 
@@ -42,9 +43,12 @@ impl<'a> Batch<'a> {
             ops.push(op);
             replies.push((slot, reply, elements_cost, again));
         }
-        let mut own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node));
-        let outcomes =
-            client.node.submit_noting(ops, client.users.version, own.as_mut().map(|own| &mut own.entries)).await;
+        let mut own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
+        let outcomes = client
+            .node
+            .replication
+            .submit_noting(ops, client.users.version, own.as_mut().map(|own| &mut own.entries))
+            .await;
         if let Some((own, tracking)) = own.zip(client.tracking.as_mut()) {
             tracking.end_writes(own);
         }
@@ -97,7 +101,7 @@ impl<'a> Batch<'a> {
                     } else {
                         sharing.add_write(&write.op)
                     }
-                    if position > 0 && (sharing.is_full() || node.is_worth_preparing(&write.op)) {
+                    if position > 0 && (sharing.is_full() || node.replication.is_worth_preparing(&write.op)) {
                         return count;
                     }
                     (count, read_keys, read_cost) = (position + 1, 0, 0);
@@ -122,9 +126,9 @@ impl<'a> Batch<'a> {
         let is_work = |(_, step): &(usize, Step<'a>)| matches!(step, Step::Execute(_));
         let count = self.steps.iter().take_while(|step| is_work(step)).count();
         // The leader knows the rights of the user, but not how this connection has logged in.
-        if !client.login.is_certain() && client.node.has(Feature::Settings) {
+        if !client.login.is_certain() && client.node.replication.has(Feature::Settings) {
             if let Err(error) = client.node.backend.barrier().await {
-                let refusal = errors::write_error(&client.node, errors::for_write(error));
+                let refusal = errors::write_error(&client.node.replication, errors::for_write(error));
                 self.steps.drain(..count).for_each(|(slot, _)| self.replies[slot].frame = refusal.clone());
                 return;
             }
@@ -144,20 +148,20 @@ impl<'a> Batch<'a> {
             }
         }
         let jobs: Arc<[Job]> = jobs.into();
-        let mut own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node));
+        let mut own = client.tracking.as_ref().and_then(|tracking| tracking.begin_writes(&client.node.pubsub));
         let mut frames = match self.copied_bytes > client.node.options.request_bytes_max {
             true => vec![Frame::error(TOO_MANY_REPLIES); count],
-            false => client.node.execute_some(&jobs).await,
+            false => client.node.jobs.execute_some(&jobs).await,
         };
         if let Some(tracking) = &mut client.tracking {
             // The invalidations for its own writes must leave with the replies.
             if client.node.backend.role() != Role::Leader {
-                client.node.catch_up_with_cluster().await;
+                client.node.pubsub.catch_up_with_cluster().await;
             }
             let traced = frames.iter_mut().zip(&*jobs).filter(|(_, job)| job.work.trace != Trace::None);
             let traces: Vec<_> = traced.filter_map(|(reply, _)| JobTrace::split_off(reply)).collect();
             own.iter_mut().for_each(|own| own.entries.extend(traces.iter().filter_map(|trace| trace.written_at)));
-            tracking.note_script_reads(&client.node, traces);
+            tracking.note_script_reads(&client.node.pubsub, traces);
             own.into_iter().for_each(|own| tracking.end_writes(own));
         }
         for (slot, job) in slots.iter().zip(&*jobs).skip(frames.len()).rev() {
@@ -171,8 +175,8 @@ impl<'a> Batch<'a> {
 }
 
 async fn await_eviction(node: &Node) {
-    if node.is_eviction_behind() {
-        Box::pin(node.await_eviction()).await;
+    if node.eviction.is_behind() {
+        Box::pin(node.eviction.catch_up()).await;
     }
 }
 
@@ -181,7 +185,7 @@ fn logged(read: Read, request: Request<'_>, node: &Arc<Node>) -> Write {
     let elements_cost = (!read.is_on_strings()).then_some(0);
     let (read, node) = (LoggedRead::new(read, request.keys().unwrap_or_default()), Arc::clone(node));
     Write {
-        op: read.op(node.transaction_failure()),
+        op: read.op(node.replication.transaction_failure()),
         reply: Box::new(move |outcome| read.reply(outcome, &node)),
         elements_cost,
     }

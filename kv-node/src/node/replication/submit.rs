@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use kv_store::{Index, Op, Outcome};
 
-use super::levels::TOO_NEW;
-use crate::node::{Node, errors};
+use super::Replication;
+use crate::node::replication::errors;
+use crate::node::replication::levels::TOO_NEW;
 use crate::resp::Frame;
 
-impl Node {
+impl Replication {
     /// Replicates ops in this order, which were checked against the users of this version. Returns
     /// an outcome or an error reply for each. The outcome is [`Outcome::OtherRules`] if others were
     /// in force: then this is that of all later ones too.

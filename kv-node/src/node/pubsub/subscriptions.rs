@@ -8,16 +8,19 @@ use std::time::Instant;
 use bytes::Bytes;
 use kv_store::Index;
 
-use super::Node;
-use super::connections::Connection;
-use super::mailbox::Letter;
-use super::presence::Present;
-use super::sentinel::SWITCH_CHANNEL;
-use super::subscription_start::{Start, Verdict};
+use super::PubSub;
+use crate::node::clients::connections::Connection;
+use crate::node::clients::mailbox::Letter;
+use crate::node::pubsub::subscription_start::{Start, Verdict};
+use crate::node::replication::presence::Present;
 use crate::resp::Frame;
 use crate::util::glob;
 
-/// What a name stands for. It is also the first byte of its [topic](super::presence).
+/// The channel on which a Sentinel announces a new leader.
+pub(crate) const SWITCH_CHANNEL: &str = "+switch-master";
+
+/// What a name stands for. It is also the first byte of its
+/// [topic](crate::node::replication::presence).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Channel,
@@ -43,7 +46,7 @@ pub(crate) struct Subscriptions {
 
 /// Ends when it is dropped.
 struct Subscription {
-    node: Arc<Node>,
+    pubsub: Arc<PubSub>,
     topic: Bytes,
     connection: u64,
     source: Source,
@@ -52,7 +55,7 @@ struct Subscription {
 
 /// Where the messages of a subscription come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Log,
     /// This node, as a Sentinel. No client can publish them, and they need no quorum.
     Sentinel,
@@ -60,7 +63,7 @@ pub(super) enum Source {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.node.listeners.lock().subscribers(self.source).0.remove(&(self.topic.clone(), self.connection));
+        self.pubsub.listeners.lock().subscribers(self.source).0.remove(&(self.topic.clone(), self.connection));
     }
 }
 
@@ -82,15 +85,15 @@ impl Subscriptions {
         self.by_kind.iter().flat_map(BTreeMap::values).any(|subscription| subscription.source == Source::Log)
     }
 
-    pub(crate) fn add(&mut self, node: &Arc<Node>, subscriber: &Subscriber, kind: Kind, name: &[u8]) {
+    pub(crate) fn add(&mut self, pubsub: &Arc<PubSub>, subscriber: &Subscriber, kind: Kind, name: &[u8]) {
         let (topic, connection) = (kind.topic(name), &subscriber.connection);
         let is_announced = connection.is_sentinel() || kind == Kind::Channel && name == SWITCH_CHANNEL.as_bytes();
         let source = if is_announced { Source::Sentinel } else { Source::Log };
         self.by_kind[kind as usize].entry(topic.slice(1..)).or_insert_with(|| {
             self.bytes += name.len();
-            node.listeners.lock().subscribers(source).0.insert((topic.clone(), connection.id), subscriber.clone());
-            let _present = (!connection.is_sentinel()).then(|| node.presence.add(topic.clone()));
-            Subscription { node: Arc::clone(node), topic, connection: connection.id, source, _present }
+            pubsub.listeners.lock().subscribers(source).0.insert((topic.clone(), connection.id), subscriber.clone());
+            let _present = (!connection.is_sentinel()).then(|| pubsub.presence.add(topic.clone()));
+            Subscription { pubsub: Arc::clone(pubsub), topic, connection: connection.id, source, _present }
         });
     }
 
@@ -112,7 +115,7 @@ pub(crate) struct Subscriber {
 pub(crate) struct Subscribers(BTreeMap<(Bytes, u64), Subscriber>);
 
 /// A message for subscribers.
-pub(super) struct Published<'a> {
+pub(crate) struct Published<'a> {
     pub(super) index: Index,
     pub(super) kind: Kind,
     pub(super) channel: &'a Bytes,
@@ -139,17 +142,17 @@ impl Subscribers {
     }
 
     /// Gives a message to all whom it concerns. See [`Start::judge`] for `current_at`.
-    pub(super) fn deliver(&self, node: &Node, message: &Published<'_>, current_at: Option<Instant>) {
+    pub(super) fn deliver(&self, pubsub: &PubSub, message: &Published<'_>, current_at: Option<Instant>) {
         let Published { index, kind, channel, text } = *message;
         let send = |topic: &Bytes, what: &'static str, pattern: Option<Bytes>| {
             let mut letter = None;
             for Subscriber { connection, start } in self.of(topic) {
-                let Verdict::Deliver(gate) = start.judge(node, index, current_at) else { continue };
+                let Verdict::Deliver(gate) = start.judge(&pubsub.replication, index, current_at) else { continue };
                 let items =
                     || [Bytes::from(what)].into_iter().chain(pattern.clone()).chain([channel.clone(), text.clone()]);
                 let letter =
                     letter.get_or_insert_with(|| Letter::at(index, Frame::Push(items().map(Frame::Bulk).collect())));
-                node.post_behind(gate, connection, letter);
+                pubsub.connections.post_behind(gate, connection, letter);
             }
         };
         if kind == Kind::ShardChannel {
@@ -162,7 +165,7 @@ impl Subscribers {
     }
 }
 
-impl Node {
+impl PubSub {
     /// How many subscriptions on all nodes get a message to this channel.
     pub(crate) fn receivers_count(&self, kind: Kind, channel: &[u8]) -> u64 {
         let mut count = self.presence.count(&kind.topic(channel));

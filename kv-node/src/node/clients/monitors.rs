@@ -2,64 +2,48 @@
 
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::SystemTime;
 
 use kv_store::Space;
 use parking_lot::Mutex;
 
-use super::Node;
-use super::connections::Connection;
-use super::mailbox::Letter;
+use super::connections::Connections;
+use crate::node::clients::connections::Connection;
+use crate::node::clients::mailbox::Letter;
 use crate::resp::Frame;
 use crate::spec::{Flags, Request};
 
 /// A line shows this much of a request, so that one large value does not fill a mailbox.
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 
-#[derive(Default)]
 pub(crate) struct Monitors {
-    connections: Mutex<Vec<Arc<Connection>>>,
-    /// All that a request looks at while there are none.
+    connections: Arc<Connections>,
+    monitoring: Mutex<Vec<Arc<Connection>>>,
+    /// Spares each request the lock while there are no monitors.
     has_any: AtomicBool,
 }
 
 /// A connection gets lines until this is dropped.
 pub(crate) struct Monitor {
-    node: Arc<Node>,
+    monitors: Arc<Monitors>,
     connection: u64,
 }
 
 impl Monitors {
+    pub(crate) fn new(connections: Arc<Connections>) -> Monitors {
+        Monitors { connections, monitoring: Mutex::default(), has_any: AtomicBool::new(false) }
+    }
+
     pub(crate) fn has_any(&self) -> bool {
         self.has_any.load(Relaxed)
     }
 
-    fn change(&self, change: impl FnOnce(&mut Vec<Arc<Connection>>)) {
-        let mut connections = self.connections.lock();
-        change(&mut connections);
-        self.has_any.store(!connections.is_empty(), Relaxed);
-    }
-}
-
-impl Monitor {
-    pub(crate) fn begin(node: &Arc<Node>, connection: &Arc<Connection>) -> Monitor {
-        node.monitors.change(|all| all.push(Arc::clone(connection)));
-        Monitor { node: Arc::clone(node), connection: connection.id }
-    }
-}
-
-impl Drop for Monitor {
-    fn drop(&mut self) {
-        self.node.monitors.change(|all| all.retain(|one| one.id != self.connection));
-    }
-}
-
-impl Node {
     /// Shows a request that comes from this address, or from `lua`. As in Redis, commands for
     /// operators are left out.
     #[cold]
-    pub(crate) fn show_to_monitors(&self, database: Space, origin: &str, request: Request<'_>) {
+    pub(crate) fn show(&self, database: Space, origin: &str, request: Request<'_>) {
         if request.has_flag(Flags::ADMIN) {
             return;
         }
@@ -67,7 +51,26 @@ impl Node {
         let mut line = format!("{}.{:06} [{database} {origin}]", now.as_secs(), now.subsec_micros());
         write_words(&mut line, request).expect("a string takes all that is written to it");
         let letter = Letter::at(Letter::UNLOGGED, Frame::Simple(line.into()));
-        self.monitors.connections.lock().iter().for_each(|connection| self.post(connection, &letter));
+        self.monitoring.lock().iter().for_each(|connection| self.connections.post(connection, &letter));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Vec<Arc<Connection>>)) {
+        let mut monitoring = self.monitoring.lock();
+        change(&mut monitoring);
+        self.has_any.store(!monitoring.is_empty(), Relaxed);
+    }
+}
+
+impl Monitor {
+    pub(crate) fn begin(monitors: &Arc<Monitors>, connection: &Arc<Connection>) -> Monitor {
+        monitors.change(|all| all.push(Arc::clone(connection)));
+        Monitor { monitors: Arc::clone(monitors), connection: connection.id }
+    }
+}
+
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        self.monitors.change(|all| all.retain(|one| one.id != self.connection));
     }
 }
 

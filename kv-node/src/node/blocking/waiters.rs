@@ -2,8 +2,8 @@
 //!
 //! Only the first of a node's queue follows its key. It goes on when the key has more elements than
 //! are due to others: those of this node that are about to take some, and those of
-//! [other nodes](super::presence) that have waited for longer. So one element wakes one client, and
-//! many elements are popped in one batch.
+//! [other nodes](crate::node::replication::presence) that have waited for longer. So one element
+//! wakes one client, and many elements are popped in one batch.
 //!
 //! The order between nodes is only a hint. The log decides who gets an element.
 
@@ -22,8 +22,8 @@ use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Node;
-use super::presence::Present;
+use crate::node::replication::Replication;
+use crate::node::replication::presence::{Presence, Present};
 
 /// How often a key is looked at if the backend has no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -45,8 +45,17 @@ pub(crate) struct Wanted {
 }
 
 /// The queues of this node. Clients that wait for another type or group have another queue.
-#[derive(Default)]
-pub(crate) struct Waiters(Mutex<Queues>);
+pub(crate) struct Waiters {
+    replication: Arc<Replication>,
+    presence: Presence,
+    queues: Mutex<Queues>,
+}
+
+impl Waiters {
+    pub(crate) fn new(replication: Arc<Replication>, presence: Presence) -> Waiters {
+        Waiters { replication, presence, queues: Mutex::default() }
+    }
+}
 
 #[derive(Default)]
 struct Queues {
@@ -64,7 +73,7 @@ struct Queue {
 
 /// The place of a client in the queues of its keys. It keeps it if another client was faster.
 pub(crate) struct Place<'a> {
-    node: &'a Node,
+    waiters: &'a Waiters,
     wanted: &'a Wanted,
     number: u64,
     /// When it has begun to wait, by the replicated clock.
@@ -84,7 +93,7 @@ pub(crate) struct Claim<'a> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let queues = &mut self.waiters.0.lock().by_name;
+        let queues = &mut self.waiters.queues.lock().by_name;
         let queue = queues.get_mut(self.name).expect("a queue stays while it is used");
         queue.claimed -= self.count;
         queue.leave(self.number);
@@ -103,22 +112,22 @@ impl Queue {
 
 impl Wanted {
     /// The type of the first key that is present on this node.
-    pub(crate) fn first_kind(&self, node: &Node) -> Option<Kind> {
+    pub(crate) fn first_kind(&self, replication: &Replication) -> Option<Kind> {
         let mut kind = None;
-        node.backend.read(&mut |state| {
+        replication.backend.read(&mut |state| {
             kind = self.keys.iter().find_map(|key| state.get_in(self.space, key)).map(|pair| pair.kind())
         });
         kind
     }
 
     /// Whether a key has an element on this node.
-    pub(crate) fn is_there(&self, node: &Node) -> bool {
-        self.keys.iter().any(|key| self.available(node, key) > 0)
+    pub(crate) fn is_there(&self, replication: &Replication) -> bool {
+        self.keys.iter().any(|key| self.available(replication, key) > 0)
     }
 
-    fn available(&self, node: &Node, key: &[u8]) -> u64 {
+    fn available(&self, replication: &Replication, key: &[u8]) -> u64 {
         let mut count = 0;
-        node.backend.read(&mut |state| count = self.count_in(state.get_in(self.space, key)));
+        replication.backend.read(&mut |state| count = self.count_in(state.get_in(self.space, key)));
         count
     }
 
@@ -144,17 +153,17 @@ impl Wanted {
 }
 
 impl<'a> Place<'a> {
-    pub(crate) fn new(node: &'a Node, wanted: &'a Wanted) -> Place<'a> {
+    pub(crate) fn new(waiters: &'a Waiters, wanted: &'a Wanted) -> Place<'a> {
         let names = wanted.queue_names();
-        let (since_ms, mut queues) = (node.backend.clock_ms(), node.waiters.0.lock());
+        let (since_ms, mut queues) = (waiters.replication.backend.clock_ms(), waiters.queues.lock());
         queues.places_count += wanted.keys.len() as u64;
-        Place { node, wanted, number: queues.places_count, since_ms, names, shown: Vec::new() }
+        Place { waiters, wanted, number: queues.places_count, since_ms, names, shown: Vec::new() }
     }
 
     /// Tells the other nodes that this client waits, unless it has done so.
     pub(crate) fn show(&mut self) {
         if self.shown.is_empty() {
-            self.shown = self.names.iter().map(|name| self.node.presence.add(self.topic(name).into())).collect();
+            self.shown = self.names.iter().map(|name| self.waiters.presence.add(self.topic(name).into())).collect();
         }
     }
 
@@ -169,28 +178,28 @@ impl<'a> Place<'a> {
     }
 
     async fn turn_at(&self, at: usize) -> Claim<'_> {
-        let (Place { node, wanted, .. }, name, key) = (self, &self.names[at], &self.wanted.keys[at]);
+        let (Place { waiters, wanted, .. }, name, key) = (self, &self.names[at], &self.wanted.keys[at]);
         // A key may be named twice.
         let (number, woken) = (self.number - at as u64, Arc::<Notify>::default());
-        node.waiters.0.lock().by_name.entry(name.clone()).or_default().waiting.insert(number, Arc::clone(&woken));
-        let mut claim = Claim { waiters: &node.waiters, name, number, count: 0 };
+        waiters.queues.lock().by_name.entry(name.clone()).or_default().waiting.insert(number, Arc::clone(&woken));
+        let mut claim = Claim { waiters, name, number, count: 0 };
         let (mut changes, mut defers_until) = (None, None);
         loop {
-            let others_changed = node.presence.others_changed();
+            let others_changed = waiters.presence.others_changed();
             // Claims first: a pop that ends in between is then never counted as free.
             let claimed = {
-                let queue = &node.waiters.0.lock().by_name[name];
+                let queue = &waiters.queues.lock().by_name[name];
                 queue.waiting.first_key_value().is_some_and(|(first, _)| *first == number).then_some(queue.claimed)
             };
             let Some(claimed) = claimed else {
                 woken.notified().await;
                 continue;
             };
-            let free = wanted.available(node, key).saturating_sub(claimed);
-            let is_due_to_others = free > 0 && node.presence.count_elsewhere(name, &self.topic(name), free) >= free;
+            let free = wanted.available(&waiters.replication, key).saturating_sub(claimed);
+            let is_due_to_others = free > 0 && waiters.presence.count_elsewhere(name, &self.topic(name), free) >= free;
             defers_until = is_due_to_others.then(|| defers_until.unwrap_or_else(|| Instant::now() + DEFERRAL_MAX));
             if free > 0 && defers_until.is_none_or(|until| until <= Instant::now()) {
-                let queues = &mut node.waiters.0.lock().by_name;
+                let queues = &mut waiters.queues.lock().by_name;
                 let queue = queues.get_mut(name).expect("this client is in it");
                 claim.count = free.min(wanted.count).min(u64::MAX - queue.claimed);
                 if claim.count > 0 {
@@ -201,7 +210,7 @@ impl<'a> Place<'a> {
             }
             // It misses what was changed before it began, so the key is looked at again.
             let Some(changes) = &mut changes else {
-                changes = Some(KeyChanges::new(node, wanted.space, key));
+                changes = Some(KeyChanges::new(&waiters.replication, wanted.space, key));
                 continue;
             };
             let deferral = async {
@@ -217,8 +226,8 @@ impl<'a> Place<'a> {
 pub(crate) struct KeyChanges(Option<KeyTracker>);
 
 impl KeyChanges {
-    pub(crate) fn new(node: &Node, space: Space, key: &[u8]) -> KeyChanges {
-        KeyChanges(node.store().map(|store| store.track_key(space, key).with_removals()))
+    pub(crate) fn new(replication: &Replication, space: Space, key: &[u8]) -> KeyChanges {
+        KeyChanges(replication.store().map(|store| store.track_key(space, key).with_removals()))
     }
 
     /// Cancel safe.

@@ -18,7 +18,8 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::{Node, calls};
+use super::Replication;
+use crate::node::calls;
 
 /// Combining fewer elements takes only some milliseconds.
 const ELEMENTS_COUNT_MIN: u64 = 10_000;
@@ -41,7 +42,7 @@ impl Default for Preparations {
     }
 }
 
-impl Node {
+impl Replication {
     /// Only the first op of a batch is prepared, because earlier ones could change its sources.
     pub(crate) fn is_worth_preparing(&self, op: &[u8]) -> bool {
         let is_huge = |op| self.look_at_store(|store| store.combined_count(&op)) >= Some(ELEMENTS_COUNT_MIN);
@@ -49,7 +50,7 @@ impl Node {
     }
 
     /// Returns when all nodes have built the result of an op, or some take too long.
-    pub(super) async fn prepare_everywhere(&self, op: &Bytes) {
+    pub(crate) async fn prepare_everywhere(&self, op: &Bytes) {
         let (call, status) = (Bytes::from([&[calls::PREPARE], &op[..]].concat()), self.backend.status());
         let peers = status.peers.iter().filter(|peer| peer.connected);
         let answers = join_all(peers.map(|peer| self.backend.call_node(peer.id, call.clone())));
@@ -62,7 +63,7 @@ impl Node {
     }
 
     /// Builds the result of an op on this node, and keeps it until apply takes it, or for a while.
-    pub(super) async fn prepare(&self, op: Bytes) {
+    pub(crate) async fn prepare(&self, op: Bytes) {
         let Ok(permit) = Arc::clone(&self.preparations.0).try_acquire_owned() else { return };
         let Some((store, _)) = self.backend.barrier().await.ok().and_then(|_| self.backend.fork()) else { return };
         let started = Instant::now();

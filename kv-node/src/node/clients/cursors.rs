@@ -22,8 +22,8 @@ use kv_repl::NodeId;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::calls;
-use crate::node::Node;
+use crate::backend::Backend;
+use crate::node::calls;
 
 /// Most cursors of unfinished scans that a node remembers, and most that were used already.
 const OPEN_COUNT_MAX: usize = 1 << 16;
@@ -85,7 +85,7 @@ impl Cursors {
     }
 
     /// The answer to another node that asks for the key of a cursor, if this node knows it.
-    pub(super) fn answer_call(&self, cursor: &[u8]) -> Option<Bytes> {
+    pub(crate) fn answer_call(&self, cursor: &[u8]) -> Option<Bytes> {
         let key = self.next_key(u64::from_le_bytes(cursor.try_into().ok()?))?;
         Some([&[KNOWN], &key[..]].concat().into())
     }
@@ -111,20 +111,18 @@ impl Newest {
     }
 }
 
-impl Node {
-    /// The key of a cursor that another node has made, if that node still tells it.
-    pub(crate) async fn ask_for_cursor(&self, cursor: u64) -> Option<Bytes> {
-        let request = Bytes::from([&[calls::CURSOR][..], &cursor.to_le_bytes()].concat());
-        let peers = self.backend.status().peers.into_iter().map(|peer| peer.id);
-        for peer in peers.filter(|peer| peer.get() & 0xff == cursor & 0xff) {
-            if let Ok(Ok(answer)) = timeout(CALL_TIME_MAX, self.backend.call_node(peer, request.clone())).await
-                && answer.first() == Some(&KNOWN)
-            {
-                return Some(answer.slice(1..));
-            }
+/// The key of a cursor that another node has made, if that node still tells it.
+pub(crate) async fn ask_for_cursor(backend: &dyn Backend, cursor: u64) -> Option<Bytes> {
+    let request = Bytes::from([&[calls::CURSOR][..], &cursor.to_le_bytes()].concat());
+    let peers = backend.status().peers.into_iter().map(|peer| peer.id);
+    for peer in peers.filter(|peer| peer.get() & 0xff == cursor & 0xff) {
+        if let Ok(Ok(answer)) = timeout(CALL_TIME_MAX, backend.call_node(peer, request.clone())).await
+            && answer.first() == Some(&KNOWN)
+        {
+            return Some(answer.slice(1..));
         }
-        None
     }
+    None
 }
 
 #[cfg(test)]

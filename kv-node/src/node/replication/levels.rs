@@ -15,8 +15,8 @@ use bytes::Bytes;
 use kv_repl::WriteError;
 use kv_store::{CollectionOp, Effect, Failure, Op, Space, Store};
 
-use super::errors;
-use crate::node::Node;
+use super::Replication;
+use crate::node::replication::errors;
 use crate::resp::Frame;
 use crate::spec::CommandError;
 
@@ -69,7 +69,7 @@ impl Feature {
     }
 }
 
-impl Node {
+impl Replication {
     pub(crate) fn has(&self, feature: Feature) -> bool {
         self.has_level(feature.level())
     }
@@ -88,8 +88,8 @@ impl Node {
         self.level.store(Store::LEVEL_MAX, Relaxed);
     }
 
-    /// Refuses a request until all nodes have a feature: a leader of an earlier release would run the
-    /// rest of its transaction without it.
+    /// Refuses a request until all nodes have a feature: a leader of an earlier release would run
+    /// the rest of its transaction without it.
     pub(crate) fn require(&self, feature: Feature) -> Result<(), CommandError> {
         if self.has(feature) { Ok(()) } else { Err(self.too_new()) }
     }
@@ -114,15 +114,15 @@ impl Node {
         }
     }
 
-    /// Whether the cluster has a feature. Only a node that is up to date, and expects no rise of the
-    /// level, answers no. An error is the refusal of a write.
+    /// Whether the cluster has a feature. Only a node that is up to date, and expects no rise of
+    /// the level, answers no. An error is the refusal of a write.
     pub(crate) async fn has_for_certain(&self, feature: Feature) -> Result<bool, Frame> {
         Ok(feature.exists_at(self.level_for(feature.level()).await?))
     }
 
     /// For each op, whether the cluster knows it; `None` if it knows all, as it does outside of an
     /// upgrade.
-    pub(super) async fn known_among(&self, ops: &[Bytes]) -> Result<Option<Vec<bool>>, Frame> {
+    pub(crate) async fn known_among(&self, ops: &[Bytes]) -> Result<Option<Vec<bool>>, Frame> {
         if self.level.load(Relaxed) == Store::LEVEL_MAX {
             return Ok(None);
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_store::{EVICTION_SETTING, NOTICES_SETTING, ReadView};
 
-use super::Node;
+use super::Replication;
 use crate::resp::parse_integer;
 
 /// The name of the script timeout, in the store and in `CONFIG`. It overrides the flag of each
@@ -17,10 +17,10 @@ pub(crate) const SCRIPT_TIMEOUT_MS_MAX: i64 = i32::MAX as i64;
 /// begins closed.
 pub(crate) const KEPT: [&[u8]; 3] = [EVICTION_SETTING, NOTICES_SETTING, SCRIPT_TIMEOUT.as_bytes()];
 
-impl Node {
+impl Replication {
     /// How long a script may run, as far as this node knows.
     pub(crate) fn script_time_max(&self) -> Duration {
-        let mut time_max = self.options.script_time_max;
+        let mut time_max = self.script_time_default;
         self.backend.read(&mut |state| time_max = self.script_time_max_in(state));
         time_max
     }
@@ -28,6 +28,6 @@ impl Node {
     pub(crate) fn script_time_max_in(&self, state: &ReadView) -> Duration {
         let set_ms = state.setting(SCRIPT_TIMEOUT.as_bytes()).and_then(|text| parse_integer(text));
         let set_ms = set_ms.filter(|ms| (1..=SCRIPT_TIMEOUT_MS_MAX).contains(ms));
-        set_ms.map_or(self.options.script_time_max, |ms| Duration::from_millis(ms.unsigned_abs()))
+        set_ms.map_or(self.script_time_default, |ms| Duration::from_millis(ms.unsigned_abs()))
     }
 }

@@ -8,15 +8,15 @@
 //! Readiness fails first, so a load balancer sends the disconnected clients to other nodes. An
 //! election is too short to disconnect anyone.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_repl::Obstacle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use tracing::warn;
 
-use super::Node;
+use super::Replication;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// Longer than an election.
@@ -47,10 +47,11 @@ impl Availability {
     }
 }
 
-impl Node {
-    /// Keeps [`Availability`] up to date, for ever.
-    pub(super) async fn watch_availability(&self) {
-        tokio::join!(self.probe_after_failures(), self.follow_obstacles());
+impl Replication {
+    /// Keeps [`Availability`] up to date, and calls `on_down` whenever the node goes down. Never
+    /// returns.
+    pub(crate) async fn watch_availability(&self, on_down: impl Fn(Obstacle)) {
+        tokio::join!(self.probe_after_failures(), self.follow_obstacles(on_down));
     }
 
     async fn probe_after_failures(&self) {
@@ -66,7 +67,7 @@ impl Node {
         }
     }
 
-    async fn follow_obstacles(&self) {
+    async fn follow_obstacles(&self, on_down: impl Fn(Obstacle)) {
         // Looks are counted, so a pause of this process does not count.
         let mut lasted = Duration::ZERO;
         loop {
@@ -76,8 +77,8 @@ impl Node {
             lasted = obstacle.map_or(Duration::ZERO, |_| lasted + LOOK_INTERVAL);
             let obstacle = obstacle.filter(|_| lasted >= DOWN_AFTER_MIN.max(replica.write_timeout() / 2));
             let was_down = self.availability.is_down.swap(obstacle.is_some(), Relaxed);
-            if let Some(obstacle) = obstacle.filter(|_| !was_down && self.options.disconnects_when_unavailable) {
-                self.disconnect_users_of_data(obstacle);
+            if let Some(obstacle) = obstacle.filter(|_| !was_down) {
+                on_down(obstacle);
             }
         }
     }
@@ -85,14 +86,5 @@ impl Node {
     /// A node that is catching up serves soon, and one with a full disk says so as Redis does.
     fn lasting_obstacle(&self) -> Option<Obstacle> {
         self.backend.obstacle().filter(|obstacle| !matches!(obstacle, Obstacle::CatchingUp | Obstacle::DiskFull))
-    }
-
-    /// Idle connections too: each one in a client's pool would cost it a timeout.
-    fn disconnect_users_of_data(&self, obstacle: Obstacle) {
-        let users = self.connections.all().into_iter().filter(|one| one.activity.uses_data.load(Relaxed));
-        let count = users.filter(|one| self.connections.kill(one.id)).count();
-        if count > 0 {
-            warn!(clients = count, reason = %obstacle, "disconnected clients, so that they use another node");
-        }
     }
 }

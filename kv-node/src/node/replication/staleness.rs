@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kv_repl::{Obstacle, ReadError};
 
-use crate::node::Node;
+use super::Replication;
 
 /// What a connection accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,11 +28,11 @@ pub(crate) enum Staleness {
 #[derive(Debug, Default)]
 pub(crate) struct Confirmed(AtomicU64);
 
-impl Node {
+impl Replication {
     /// Waits until the local state is as new as a connection wants it.
     pub(crate) async fn wait_for_state(&self, staleness: Staleness) -> Result<(), ReadError> {
         let age_ms = match staleness {
-            Staleness::None if self.options.lease_reads && self.backend.is_current() => return Ok(()),
+            Staleness::None if self.lease_reads && self.backend.is_current() => return Ok(()),
             Staleness::None => return self.backend.barrier().await.map(drop),
             Staleness::AtMost { age_ms } => age_ms,
             Staleness::Any => u64::MAX,

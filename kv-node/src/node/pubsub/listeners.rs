@@ -18,11 +18,12 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::connections::Connection;
-use super::mailbox::{Gate, Letter, MAILBOX_BYTES_MAX};
-use super::subscriptions::{Kind, Published, Source, Subscribers};
-use super::tracking::Caches;
-use super::{Node, notifications};
+use super::PubSub;
+use crate::node::clients::connections::Connection;
+use crate::node::clients::mailbox::Letter;
+use crate::node::pubsub::notifications;
+use crate::node::pubsub::subscriptions::{Kind, Published, Source, Subscribers};
+use crate::node::pubsub::tracking::Caches;
 use crate::util::blocking::block;
 
 /// How often a node with listeners makes sure that it still follows a leader.
@@ -60,7 +61,7 @@ impl Listeners {
     }
 }
 
-impl Node {
+impl PubSub {
     /// Delivers all messages that this node has applied. Call it before a connection begins or
     /// stops to listen.
     pub(crate) fn catch_up_with_messages(&self) {
@@ -71,7 +72,7 @@ impl Node {
     /// Delivers all messages that the cluster has committed, or disconnects all listeners.
     pub(crate) async fn catch_up_with_cluster(&self) {
         let began = Instant::now();
-        if self.backend.barrier().await.is_err() {
+        if self.replication.backend.barrier().await.is_err() {
             return self.disconnect_listeners(&self.listeners.lock(), "this node cannot reach a leader");
         }
         self.catch_up_with_messages();
@@ -79,8 +80,17 @@ impl Node {
         *current_at = Some(began).max(*current_at);
     }
 
+    /// Sends a message of the Sentinel. On the client port, patterns do not get it: a program
+    /// that subscribes to `*` expects only its own messages.
+    pub(crate) fn announce(&self, channel: &'static str, text: String) {
+        let (channel, text) = (&Bytes::from(channel), &Bytes::from(text));
+        let message = Published { index: Letter::UNLOGGED, kind: Kind::Channel, channel, text };
+        let registry = &mut *self.listeners.lock();
+        registry.subscribers(Source::Sentinel).deliver(self, &message, Some(Instant::now()));
+    }
+
     fn begin_feed(&self) {
-        let Some(store) = self.store() else { return };
+        let Some(store) = self.replication.store() else { return };
         self.listeners.feed.get_or_init(|| {
             self.listeners.begun.notify_one();
             self.disconnect_listeners(&self.listeners.lock(), "they began before this node had loaded its data");
@@ -89,7 +99,7 @@ impl Node {
     }
 
     /// Serves the listeners, for ever.
-    pub(crate) async fn serve_listeners(&self) {
+    pub(crate) async fn run(&self) {
         let deliver = async {
             self.listeners.begun.notified().await;
             let feed = self.listeners.feed.wait();
@@ -122,7 +132,7 @@ impl Node {
         if items.is_empty() {
             return;
         }
-        self.renew_users();
+        self.access.renew_users();
         let registry = &mut *self.listeners.lock();
         for (index, item, cause) in items {
             let deliver = |kind, channel: &Bytes, text: &Bytes| {
@@ -140,9 +150,9 @@ impl Node {
                 }
                 FeedItem::Changed(Space::SYSTEM, _) | FeedItem::AnyChanged(Space::SYSTEM) => {}
                 FeedItem::Changed(_, key) => {
-                    registry.caches.invalidate(self, &key, (cause == FeedCause::Op).then_some(index))
+                    registry.caches.invalidate(&self.connections, &key, (cause == FeedCause::Op).then_some(index))
                 }
-                FeedItem::AnyChanged(_) => registry.caches.invalidate_all(self),
+                FeedItem::AnyChanged(_) => registry.caches.invalidate_all(&self.connections),
                 FeedItem::Gap => self.disconnect_listeners(registry, "this node may have missed messages"),
                 _ => {}
             }
@@ -154,19 +164,6 @@ impl Node {
         let count = open.map(|connection| self.connections.end(connection.id)).count();
         if count > 0 {
             warn!(clients = count, reason, "disconnected subscribers and tracking clients");
-        }
-    }
-
-    /// Gives a message to a connection, or disconnects it if too many wait.
-    pub(crate) fn post(&self, connection: &Connection, letter: &Arc<Letter>) {
-        self.post_behind(None, connection, letter);
-    }
-
-    /// The same, to be sent when a gate has opened.
-    pub(crate) fn post_behind(&self, gate: Option<Gate>, connection: &Connection, letter: &Arc<Letter>) {
-        if !connection.mailbox.put(letter, gate) && connection.mailbox.close() {
-            self.connections.end(connection.id);
-            warn!(client = connection.id, limit = MAILBOX_BYTES_MAX, "disconnected a client: too many unread messages");
         }
     }
 }

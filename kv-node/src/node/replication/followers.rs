@@ -18,8 +18,8 @@ use kv_repl::{NodeId, ReplicaStatus, Role};
 use kv_store::Index;
 use tokio::time::timeout;
 
-use super::calls;
-use crate::node::Node;
+use super::Replication;
+use crate::node::calls;
 
 /// How long a look at the followers waits for the event loop, which alone knows how far they are.
 const LOGS_TIME_MAX: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ fn followers_of_quorum(status: &ReplicaStatus) -> usize {
     status.configuration.all_voters().count() / 2
 }
 
-impl Node {
+impl Replication {
     /// Counts the nodes that have this committed entry on disk.
     pub(crate) async fn copies(&self, entry: Index) -> Copies {
         let status = self.backend.status();
@@ -80,7 +80,7 @@ impl Node {
     }
 
     /// Answers the request of another node for the positions of the logs.
-    pub(super) async fn answer_about_logs(&self) -> Bytes {
+    pub(crate) async fn answer_about_logs(&self) -> Bytes {
         // A node that no longer leads does not know them.
         let is_leader = self.backend.status().role == Role::Leader;
         encode(if is_leader { self.backend.durable().await } else { Vec::new() })

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kv_store::{NOTICES_SETTING, Space};
 
-use super::Node;
+use crate::node::replication::Replication;
 
 /// The classes that `A` stands for, in the order in which Redis shows them.
 const ALL: &[u8] = b"g$lshzxetd";
@@ -24,9 +24,11 @@ impl Classes {
     }
 
     /// Those that are set, as this node knows.
-    pub(crate) fn of(node: &Node) -> Classes {
+    pub(crate) fn of(replication: &Replication) -> Classes {
         let mut classes = None;
-        node.backend.read(&mut |state| classes = state.setting(NOTICES_SETTING).and_then(|text| Classes::parse(text)));
+        replication
+            .backend
+            .read(&mut |state| classes = state.setting(NOTICES_SETTING).and_then(|text| Classes::parse(text)));
         classes.unwrap_or_default()
     }
 

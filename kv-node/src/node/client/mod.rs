@@ -1,5 +1,8 @@
 //! The state of one client connection.
 
+pub(crate) mod flush;
+mod login;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,14 +14,14 @@ use tokio::time::Interval;
 use crate::auth::users::Users;
 use crate::node::Node;
 use crate::node::access::login::Login;
-use crate::node::backups::OpenBackup;
-use crate::node::connections::{Connection, Endpoints};
+use crate::node::clients::connections::{Connection, Endpoints};
+use crate::node::clients::transaction::{Executed, Transaction};
+use crate::node::clients::watched::Watches;
 use crate::node::export::Handshake;
-use crate::node::staleness::Staleness;
-use crate::node::subscriptions::Subscriptions;
-use crate::node::tracking::Tracking;
-use crate::node::transaction::{Executed, Transaction};
-use crate::node::watched::Watches;
+use crate::node::export::backups::OpenBackup;
+use crate::node::pubsub::subscriptions::Subscriptions;
+use crate::node::pubsub::tracking::Tracking;
+use crate::node::replication::staleness::Staleness;
 use crate::resp::Protocol;
 
 /// The memory of a subscription, beside its name.
@@ -65,7 +68,7 @@ pub(crate) struct Client {
     pub(crate) key_watch: Option<KeyWatch>,
     /// The request that has begun it.
     pub(crate) watch_request: Vec<Bytes>,
-    pub(crate) monitor: Option<super::monitors::Monitor>,
+    pub(crate) monitor: Option<crate::node::clients::monitors::Monitor>,
     /// The backup that it reads.
     pub(crate) backup: Option<Arc<OpenBackup>>,
     /// What it has said as a replica.
@@ -99,10 +102,10 @@ impl Client {
     }
 
     pub(crate) fn with_endpoints(id: u64, endpoints: Endpoints, node: Arc<Node>) -> Client {
-        let users = node.users.current();
+        let users = node.access.users.current();
         Client {
             connection: Arc::new(Connection::new(id, endpoints)),
-            is_locked: !node.accepts_anyone(&users),
+            is_locked: !node.access.accepts_anyone(&users),
             is_undecided: false,
             login: Login::anonymous(),
             users,

@@ -9,23 +9,21 @@
 //! | at most once | `popped:` node, process, random | the first byte | is deleted |
 //! | at least once | `parked:` node, random | the last byte | returns |
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::Role;
 use kv_store::{OP_KEYS_MAX, Op, Outcome, ParkOp, Parked, Space};
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use super::Node;
+use crate::node::access::Access;
+use crate::node::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, Lease, Leases};
+use crate::node::replication::Replication;
 
-const AT_LEAST_ONCE: &[u8] = b"parked:";
-const AT_MOST_ONCE: &[u8] = b"popped:";
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a copy outlives its delivery. One entry then deletes many. And a worker has recorded
 /// its job by then, as Celery does with its next write, unless the quorum was lost.
@@ -33,81 +31,38 @@ const RELEASE_DELAY: Duration = Duration::from_millis(20);
 /// The leader takes another node for dead if a copy of it stays for this long.
 const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Debug)]
-pub(crate) struct Parking(Arc<Shared>);
-
-#[derive(Debug, Default)]
-struct Shared {
-    /// Tells this run of the node from earlier ones.
+pub(crate) struct Parking {
+    replication: Arc<Replication>,
+    access: Arc<Access>,
+    leases: Arc<Leases>,
+    /// Distinguishes this run of the node from earlier ones.
     process: u64,
-    /// The names of leases, until their copies are deleted.
-    held: Mutex<HashSet<Bytes>>,
-    delivered: Mutex<HashSet<Bytes>>,
-    news: Notify,
-    /// Whether a lease has ended whose pop may have been executed.
-    has_abandoned: AtomicBool,
+    is_at_least_once: bool,
 }
 
-impl Default for Parking {
-    fn default() -> Parking {
-        Parking(Arc::new(Shared { process: fastrand::u64(..), ..Shared::default() }))
-    }
-}
-
-/// Keeps parked elements from returning while their reply is on its way.
-#[derive(Debug)]
-pub(crate) struct Lease {
-    parking: Parking,
-    /// Empty once the lease is over.
-    pub(crate) name: Bytes,
-}
-
-impl Lease {
-    pub(crate) fn is_at_least_once(&self) -> bool {
-        self.name.starts_with(AT_LEAST_ONCE)
+impl Parking {
+    pub(crate) fn new(replication: Arc<Replication>, access: Arc<Access>, is_at_least_once: bool) -> Parking {
+        Parking { replication, access, leases: Arc::default(), process: fastrand::u64(..), is_at_least_once }
     }
 
-    /// The reply has been written, so the elements must not return.
-    pub(crate) fn confirm(mut self) {
-        self.parking.0.delivered.lock().insert(std::mem::take(&mut self.name));
-        self.parking.0.news.notify_one();
-    }
-
-    /// The pop has certainly taken nothing.
-    pub(crate) fn discard(mut self) {
-        self.parking.0.held.lock().remove(&std::mem::take(&mut self.name));
-    }
-}
-
-impl Drop for Lease {
-    fn drop(&mut self) {
-        if !self.name.is_empty() {
-            self.parking.0.held.lock().remove(&self.name);
-            self.parking.0.has_abandoned.store(true, Relaxed);
-        }
-    }
-}
-
-impl Node {
     /// A lease for one pop.
     pub(crate) fn lease(&self) -> Lease {
-        let (node, random) = (self.id().get().to_be_bytes(), fastrand::u128(..).to_be_bytes());
-        let name = Bytes::from(match self.options.parks_pops {
+        let (node, random) = (self.replication.id().get().to_be_bytes(), fastrand::u128(..).to_be_bytes());
+        let name = Bytes::from(match self.is_at_least_once {
             true => [AT_LEAST_ONCE, &node, &random].concat(),
-            false => [AT_MOST_ONCE, &node, &self.parking.0.process.to_be_bytes(), &random].concat(),
+            false => [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat(),
         });
-        self.parking.0.held.lock().insert(name.clone());
-        Lease { parking: self.parking.clone(), name }
+        Lease::new(&self.leases, name)
     }
 
     /// Deletes the copies that were delivered, and returns those that were not, for ever.
-    pub(crate) async fn serve_parking(&self) {
+    pub(crate) async fn run(&self) {
         let release = async {
             loop {
-                self.parking.0.news.notified().await;
+                self.leases.news.notified().await;
                 let names = self.delivered();
                 sleep(RELEASE_DELAY).await;
-                while !self.release(&names).await && !self.options.parks_pops {
+                while !self.release(&names).await && !self.is_at_least_once {
                     sleep(SWEEP_INTERVAL).await;
                 }
             }
@@ -126,27 +81,29 @@ impl Node {
     pub(crate) async fn settle_pops(&self) {
         self.release(&self.delivered()).await;
         // This write follows all earlier pops of this node.
-        if self.parking.0.has_abandoned.load(Relaxed) && self.advance_clock(self.renew_users().version).await.is_ok() {
+        if self.leases.has_abandoned.load(Relaxed)
+            && self.replication.advance_clock(self.access.renew_users().version).await.is_ok()
+        {
             self.sweep(&mut HashMap::new()).await;
         }
     }
 
     fn delivered(&self) -> Vec<Bytes> {
-        self.parking.0.delivered.lock().iter().cloned().collect()
+        self.leases.delivered.lock().iter().cloned().collect()
     }
 
     /// Returns whether it has deleted these delivered copies. If not, those that may be delivered
     /// again are left to return.
     async fn release(&self, names: &[Bytes]) -> bool {
-        let Shared { held, delivered, .. } = &*self.parking.0;
+        let Leases { held, delivered, .. } = &*self.leases;
         let outcomes = loop {
-            let outcomes = self.submit(deletions(names), self.renew_users().version).await;
+            let outcomes = self.replication.submit(deletions(names), self.access.renew_users().version).await;
             if !outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::OtherRules))) {
                 break outcomes;
             }
         };
         let is_done = outcomes.iter().all(|outcome| matches!(outcome, Ok(Outcome::Count(_))));
-        if is_done || self.options.parks_pops {
+        if is_done || self.is_at_least_once {
             for set in [delivered, held] {
                 let set = &mut *set.lock();
                 names.iter().for_each(|name| _ = set.remove(name));
@@ -158,7 +115,7 @@ impl Node {
     /// Returns or deletes the copies that no process will deliver.
     async fn sweep(&self, first_seen: &mut HashMap<Bytes, Instant>) {
         let mut copies = None;
-        self.backend.read(&mut |state| copies = Some(state.space(Space::SYSTEM)));
+        self.replication.backend.read(&mut |state| copies = Some(state.space(Space::SYSTEM)));
         let (mut returns, mut dead, mut seen) = (Vec::new(), Vec::new(), HashMap::new());
         let ranges = [(AT_LEAST_ONCE, b"parked;"), (AT_MOST_ONCE, b"popped;")];
         for (name, copy) in
@@ -177,7 +134,8 @@ impl Node {
         }
         *first_seen = seen;
         drop(copies);
-        let outcomes = self.submit([returns, deletions(&dead)].concat(), self.renew_users().version).await;
+        let outcomes =
+            self.replication.submit([returns, deletions(&dead)].concat(), self.access.renew_users().version).await;
         let count = outcomes.iter().filter(|outcome| matches!(outcome, Ok(Outcome::Done))).count();
         if count > 0 {
             info!(pops = count, "returned the elements of undelivered pops to their queues");
@@ -189,11 +147,12 @@ impl Node {
         let (kind, rest) = name.split_at(AT_LEAST_ONCE.len());
         let Some((node, rest)) = rest.split_first_chunk() else { return Fate::Stay };
         let node = u64::from_be_bytes(*node);
-        let is_overdue = || since.elapsed() >= PARKED_TIME_MAX && self.backend.role() == Role::Leader;
-        let is_member = || self.backend.status().configuration.members().any(|member| member.id.get() == node);
-        match (kind, node == self.id().get()) {
-            (_, true) if self.parking.0.held.lock().contains(name) => Fate::Stay,
-            (AT_MOST_ONCE, true) if !rest.starts_with(&self.parking.0.process.to_be_bytes()) => Fate::Delete,
+        let is_overdue = || since.elapsed() >= PARKED_TIME_MAX && self.replication.backend.role() == Role::Leader;
+        let is_member =
+            || self.replication.backend.status().configuration.members().any(|member| member.id.get() == node);
+        match (kind, node == self.replication.id().get()) {
+            (_, true) if self.leases.held.lock().contains(name) => Fate::Stay,
+            (AT_MOST_ONCE, true) if !rest.starts_with(&self.process.to_be_bytes()) => Fate::Delete,
             (_, true) => Fate::Return,
             (AT_LEAST_ONCE, false) if is_overdue() => Fate::Return,
             (AT_MOST_ONCE, false) if is_overdue() && !is_member() => Fate::Delete,

@@ -12,7 +12,7 @@ use kv_store::{Backup, Corruption};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
-use super::export::pieces::Pieces;
+use crate::node::export::pieces::Pieces;
 use crate::rdb::write::{Dialect, Snapshot};
 
 /// Most backups that the clients of a node read at a time.

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use kv_repl::{NodeId, Obstacle, ReadError, ReplicaStatus, WriteError};
 use kv_store::{HyperLogLogError, Outcome};
 
-use crate::node::Node;
+use super::Replication;
 use crate::resp::{Frame, Protocol};
 
 /// The reply to an `EXEC` that has executed nothing because of this error.
@@ -20,14 +20,14 @@ pub(crate) fn aborted(error: Frame) -> Frame {
 }
 
 /// The reply to a write that was not confirmed.
-pub(crate) fn write_error(node: &Node, error: WriteError) -> Frame {
+pub(crate) fn write_error(replication: &Replication, error: WriteError) -> Frame {
     let reason = match error {
         WriteError::Unknown => {
-            node.availability.note_failure();
+            replication.availability.note_failure();
             return Frame::error("UNKNOWN not acknowledged in time: the write may or may not have been applied");
         }
         WriteError::TooLarge => "ERR the command is too large to be replicated".into(),
-        WriteError::NoLeader => obstacle(node),
+        WriteError::NoLeader => obstacle(replication),
         WriteError::DiskFull => DISK_FULL.into(),
         WriteError::Diverged => DIVERGED.into(),
         WriteError::Stopped => STOPPING.into(),
@@ -47,9 +47,9 @@ pub(crate) fn for_write(error: ReadError) -> WriteError {
 }
 
 /// The reply to a read that failed.
-pub(crate) fn read_error(node: &Node, error: ReadError) -> Frame {
+pub(crate) fn read_error(replication: &Replication, error: ReadError) -> Frame {
     let reason = match error {
-        ReadError::NoLeader => obstacle(node),
+        ReadError::NoLeader => obstacle(replication),
         ReadError::Diverged => DIVERGED.into(),
         ReadError::Stopped => STOPPING.into(),
         other => return Frame::error(format!("ERR {other}; nothing was read")),
@@ -74,9 +74,9 @@ const DIVERGED: &str = "CLUSTERDOWN this node's state has diverged from the majo
 const STOPPING: &str = "CLUSTERDOWN this node is shutting down";
 
 /// Why a request found no leader in time, as far as the node knows.
-pub(crate) fn obstacle(node: &Node) -> Cow<'static, str> {
-    node.availability.note_failure();
-    let status = node.backend.status();
+pub(crate) fn obstacle(replication: &Replication) -> Cow<'static, str> {
+    replication.availability.note_failure();
+    let status = replication.backend.status();
     let reason = match status.obstacle.or(status.cluster.is_none().then_some(Obstacle::NotFounded)) {
         Some(Obstacle::NotFounded) => {
             "LOADING this node is not in a cluster yet: start every node in its --peers list or, if it was started \

@@ -4,8 +4,8 @@
 //! after the read is never missed, and never overtakes the reply. As in Redis, the keys of all
 //! databases count as one set.
 //!
-//! The keys that a script reads are known only from its [trace](super::jobs::trace). They are noted
-//! before its reply is sent, and the history of events says which have changed since.
+//! The keys that a script reads are known only from its [trace](crate::node::jobs::trace). They are
+//! noted before its reply is sent, and the history of events says which have changed since.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,11 +14,11 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use kv_store::{Event, Index, Space};
 
-use super::Node;
-use super::connections::{Connection, is_subscriber};
-use super::jobs::trace::{JobTrace, Trace};
-use super::mailbox::Letter;
-use crate::node::levels::Feature;
+use super::PubSub;
+use crate::node::clients::connections::{Connection, Connections, is_subscriber};
+use crate::node::clients::mailbox::Letter;
+use crate::node::jobs::trace::{JobTrace, Trace};
+use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 
 /// Most bytes that the table takes. Beyond that, keys are invalidated although they are unchanged.
@@ -42,27 +42,27 @@ pub(crate) struct Cache {
 /// Writes of a client with `NOLOOP` that are under way. Its invalidations wait until their entries
 /// are known, and then only those of other entries are sent.
 pub(crate) struct OwnWrites {
-    node: Arc<Node>,
+    pubsub: Arc<PubSub>,
     cache: Arc<Cache>,
     pub(crate) entries: Vec<Index>,
 }
 
 impl OwnWrites {
-    pub(crate) fn begin(node: &Arc<Node>, cache: &Arc<Cache>) -> OwnWrites {
+    pub(crate) fn begin(pubsub: &Arc<PubSub>, cache: &Arc<Cache>) -> OwnWrites {
         *cache.held.lock() = Some(Vec::new());
-        OwnWrites { node: Arc::clone(node), cache: Arc::clone(cache), entries: Vec::new() }
+        OwnWrites { pubsub: Arc::clone(pubsub), cache: Arc::clone(cache), entries: Vec::new() }
     }
 
     /// Sends the invalidations of other entries. Returns the keys that only its own have changed.
     fn release(&mut self) -> Vec<Bytes> {
-        self.node.catch_up_with_messages();
-        let caches = &mut self.node.listeners.lock().caches;
+        self.pubsub.catch_up_with_messages();
+        let caches = &mut self.pubsub.listeners.lock().caches;
         let (held, mut told) = (self.cache.held.lock().take().unwrap_or_default(), HashSet::new());
         let (own, others): (Vec<_>, Vec<_>) =
             held.into_iter().partition(|(index, _)| self.entries.binary_search(index).is_ok());
         for (_, key) in others {
             if told.insert(key.clone()) {
-                caches.tell_and_forget(&self.node, &self.cache, &key);
+                caches.tell_and_forget(&self.pubsub.connections, &self.cache, &key);
             }
         }
         own.into_iter().map(|(_, key)| key).filter(|key| !told.contains(key)).collect()
@@ -102,9 +102,9 @@ impl Tracking {
     }
 
     /// What it needs to know if the next request is a job.
-    pub(crate) fn trace(&self, node: &Node) -> Trace {
+    pub(crate) fn trace(&self, pubsub: &PubSub) -> Trace {
         match (self.tracks_reads(), self.is_noloop) {
-            _ if !node.has(Feature::TracedJobs) => Trace::None,
+            _ if !pubsub.replication.has(Feature::TracedJobs) => Trace::None,
             (true, _) => Trace::ReadsAndWrites,
             (false, true) => Trace::Writes,
             (false, false) => Trace::None,
@@ -112,9 +112,9 @@ impl Tracking {
     }
 
     /// Tracks keys whose values the client is about to get.
-    pub(crate) fn note_reads(&mut self, node: &Node, keys: Vec<Bytes>) {
-        let caches = &mut node.listeners.lock().caches;
-        keys.iter().for_each(|key| caches.note(node, &self.cache, key));
+    pub(crate) fn note_reads(&mut self, pubsub: &PubSub, keys: Vec<Bytes>) {
+        let caches = &mut pubsub.listeners.lock().caches;
+        keys.iter().for_each(|key| caches.note(&pubsub.connections, &self.cache, key));
         self.expect_replies(keys);
     }
 
@@ -124,10 +124,10 @@ impl Tracking {
         }
     }
 
-    /// Tracks the keys that these consecutive jobs have read, and invalidates those that have changed
-    /// since. This node must have applied the jobs.
-    pub(crate) fn note_script_reads(&mut self, node: &Node, traces: Vec<JobTrace>) {
-        node.catch_up_with_messages();
+    /// Tracks the keys that these consecutive jobs have read, and invalidates those that have
+    /// changed since. This node must have applied the jobs.
+    pub(crate) fn note_script_reads(&mut self, pubsub: &PubSub, traces: Vec<JobTrace>) {
+        pubsub.catch_up_with_messages();
         let (mut seen_by_key, mut is_complete) = (HashMap::new(), true);
         for trace in &traces {
             is_complete &= trace.reads.listed().is_some();
@@ -138,7 +138,7 @@ impl Tracking {
                 .flatten()
                 .for_each(|key| _ = seen_by_key.entry(&key[..]).or_insert(trace.seen));
         }
-        self.note_reads(node, seen_by_key.keys().map(|key| Bytes::copy_from_slice(key)).collect());
+        self.note_reads(pubsub, seen_by_key.keys().map(|key| Bytes::copy_from_slice(key)).collect());
         let (mut changed, mut has_unlisted) = (HashSet::new(), false);
         let is_own = |index| self.is_noloop && traces.iter().any(|trace| trace.written_at == Some(index));
         let visit = |index, event: Event<'_>| match event {
@@ -150,19 +150,19 @@ impl Tracking {
             _ => has_unlisted = true,
         };
         if let Some(earliest) = seen_by_key.values().min() {
-            is_complete &= node.store().is_some_and(|store| store.for_each_event_after(*earliest, visit));
+            is_complete &= pubsub.replication.store().is_some_and(|store| store.for_each_event_after(*earliest, visit));
         }
-        let caches = &mut node.listeners.lock().caches;
-        changed.iter().for_each(|key| caches.tell_and_forget(node, &self.cache, key));
+        let caches = &mut pubsub.listeners.lock().caches;
+        changed.iter().for_each(|key| caches.tell_and_forget(&pubsub.connections, &self.cache, key));
         if !is_complete || has_unlisted {
-            self.cache.tell(node, None);
+            self.cache.tell(&pubsub.connections, None);
             self.must_repeat_all = self.cache.connection.activity.redirect.load(Relaxed) > 0;
         }
     }
 
     /// With `NOLOOP`, holds the invalidations of writes back.
-    pub(crate) fn begin_writes(&self, node: &Arc<Node>) -> Option<OwnWrites> {
-        self.is_noloop.then(|| OwnWrites::begin(node, &self.cache))
+    pub(crate) fn begin_writes(&self, pubsub: &Arc<PubSub>) -> Option<OwnWrites> {
+        self.is_noloop.then(|| OwnWrites::begin(pubsub, &self.cache))
     }
 
     /// The client may cache what it has written, so these keys stay tracked.
@@ -172,14 +172,14 @@ impl Tracking {
 
     /// The replies have been sent. An invalidation on another connection may have come before its
     /// reply, and so has not removed that from the cache: it is sent again.
-    pub(crate) fn repeat_invalidations(&mut self, node: &Node) {
+    pub(crate) fn repeat_invalidations(&mut self, pubsub: &PubSub) {
         if std::mem::take(&mut self.must_repeat_all) {
-            self.cache.tell(node, None);
+            self.cache.tell(&pubsub.connections, None);
         }
         for key in self.unanswered.drain(..) {
-            let caches = &node.listeners.lock().caches;
+            let caches = &pubsub.listeners.lock().caches;
             if !caches.has(&self.cache, &key) {
-                self.cache.tell(node, Some(&key));
+                self.cache.tell(&pubsub.connections, Some(&key));
             }
         }
     }
@@ -230,10 +230,10 @@ impl Caches {
     }
 
     /// A client is about to read a key.
-    pub(crate) fn note(&mut self, node: &Node, cache: &Arc<Cache>, key: &[u8]) {
+    pub(crate) fn note(&mut self, connections: &Connections, cache: &Arc<Cache>, key: &[u8]) {
         if self.bytes > TABLE_BYTES_MAX {
             let evicted: Vec<Bytes> = self.by_key.keys().step_by(8).cloned().collect();
-            evicted.iter().for_each(|key| self.forget(key).iter().for_each(|cache| cache.tell(node, Some(key))));
+            evicted.iter().for_each(|key| self.forget(key).iter().for_each(|cache| cache.tell(connections, Some(key))));
         }
         let readers = self.by_key.entry(Bytes::copy_from_slice(key)).or_insert_with(|| {
             self.bytes += KEY_BYTES + key.len();
@@ -245,27 +245,27 @@ impl Caches {
     }
 
     /// A key has changed: by the op of this entry, or else by expiry or eviction.
-    pub(super) fn invalidate(&mut self, node: &Node, key: &Bytes, entry: Option<Index>) {
+    pub(super) fn invalidate(&mut self, connections: &Connections, key: &Bytes, entry: Option<Index>) {
         for cache in self.forget(key) {
             if cache.hold(entry, key) {
                 // It may keep what it has written, so it must hear of the next change.
-                self.note(node, &cache, key);
+                self.note(connections, &cache, key);
             } else {
-                cache.tell(node, Some(key));
+                cache.tell(connections, Some(key));
             }
         }
         let caches = self.broadcast.iter().filter_map(Weak::upgrade);
         for cache in caches.filter(|cache| cache.prefixes.lock().iter().any(|prefix| key.starts_with(prefix))) {
             if !cache.hold(entry, key) {
-                cache.tell(node, Some(key));
+                cache.tell(connections, Some(key));
             }
         }
     }
 
-    fn tell_and_forget(&mut self, node: &Node, cache: &Cache, key: &Bytes) {
+    fn tell_and_forget(&mut self, connections: &Connections, cache: &Cache, key: &Bytes) {
         let tracked = self.by_key.get_mut(key).and_then(|readers| readers.remove(&cache.connection.id));
         self.bytes -= tracked.map_or(0, |_| CLIENT_BYTES);
-        cache.tell(node, Some(key));
+        cache.tell(connections, Some(key));
     }
 
     /// Returns the caches that may have the key.
@@ -276,14 +276,15 @@ impl Caches {
     }
 
     /// Any key may have changed.
-    pub(super) fn invalidate_all(&mut self, node: &Node) {
+    pub(super) fn invalidate_all(&mut self, connections: &Connections) {
         (self.by_key, self.bytes) = Default::default();
-        self.live().for_each(|cache| cache.tell(node, None));
+        self.live().for_each(|cache| cache.tell(connections, None));
     }
 }
 
 impl Cache {
-    /// Holds an invalidation back if its entry may be one of the client's own. Returns whether it has.
+    /// Holds an invalidation back if its entry may be one of the client's own. Returns whether it
+    /// has.
     fn hold(&self, entry: Option<Index>, key: &Bytes) -> bool {
         let mut held = self.held.lock();
         let held = held.as_mut().filter(|held| held.len() < HELD_COUNT_MAX);
@@ -291,38 +292,43 @@ impl Cache {
     }
 
     /// Invalidates a key, or all.
-    fn tell(&self, node: &Node, key: Option<&Bytes>) {
+    fn tell(&self, connections: &Connections, key: Option<&Bytes>) {
         let keys = key.map_or(Frame::Null, |key| Frame::Array(vec![Frame::Bulk(key.clone())]));
         let redirect = u64::try_from(self.connection.activity.redirect.load(Relaxed)).ok().filter(|id| *id > 0);
-        let (to, items) = match redirect.map(|id| node.connections.get(id)) {
+        let (to, items) = match redirect.map(|id| connections.get(id)) {
             None => (Arc::clone(&self.connection), vec![Frame::text("invalidate"), keys]),
             Some(Some(other)) if has_pushes(&other) => (other, vec![Frame::text("invalidate"), keys]),
             Some(Some(other)) if is_subscriber(&other) => {
                 let items = vec![Frame::text("message"), Frame::text("__redis__:invalidate"), keys];
-                return node.post(&other, &Letter::new(items));
+                return connections.post(&other, &Letter::new(items));
             }
-            Some(_) => return self.report_broken_redirect(node),
+            Some(_) => return self.report_broken_redirect(connections),
         };
         if has_pushes(&to) {
-            node.post(&to, &Letter::new(items));
+            connections.post(&to, &Letter::new(items));
         }
     }
 
     /// RESP2 has no way to say it.
-    fn report_broken_redirect(&self, node: &Node) {
+    fn report_broken_redirect(&self, connections: &Connections) {
         let redirect = Frame::Integer(self.connection.activity.redirect.load(Relaxed));
         if has_pushes(&self.connection) {
-            node.post(&self.connection, &Letter::new(vec![Frame::text("tracking-redir-broken"), redirect]));
+            connections.post(&self.connection, &Letter::new(vec![Frame::text("tracking-redir-broken"), redirect]));
         }
     }
 }
 
-impl Node {
+impl PubSub {
     /// A connection has ended. If it has not sent all invalidations, their clients are told.
     pub(crate) fn report_lost_invalidations(&self, ended: &Connection) {
         if ended.mailbox.has_undelivered() {
             let redirects = |cache: &Arc<Cache>| cache.connection.activity.redirect.load(Relaxed) == ended.id as i64;
-            self.listeners.lock().caches.live().filter(redirects).for_each(|cache| cache.report_broken_redirect(self));
+            self.listeners
+                .lock()
+                .caches
+                .live()
+                .filter(redirects)
+                .for_each(|cache| cache.report_broken_redirect(&self.connections));
         }
     }
 }

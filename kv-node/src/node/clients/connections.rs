@@ -4,26 +4,23 @@
 //! this session writes, so a request costs no more for being observed.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::join_all;
+use kv_repl::Obstacle;
 use kv_store::Index;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
-use super::Node;
-use super::calls;
-use super::mailbox::Mailbox;
-use super::parking::Lease;
+use super::lease::Lease;
+use super::mailbox::{Gate, Letter, MAILBOX_BYTES_MAX};
 use crate::auth::users::DEFAULT_USER;
-use crate::spec::Catalog;
+use crate::node::clients::mailbox::Mailbox;
 
 /// TCP keepalive probes a silent client after this time, as in Redis, so that one that has vanished
 /// does not keep its connection.
@@ -78,6 +75,29 @@ impl Connections {
         open.stop.cancel();
         true
     }
+
+    /// Gives a message to a connection, or disconnects it if too many wait.
+    pub(crate) fn post(&self, connection: &Connection, letter: &Arc<Letter>) {
+        self.post_behind(None, connection, letter);
+    }
+
+    /// The same, to be sent when a gate has opened.
+    pub(crate) fn post_behind(&self, gate: Option<Gate>, connection: &Connection, letter: &Arc<Letter>) {
+        if !connection.mailbox.put(letter, gate) && connection.mailbox.close() {
+            self.end(connection.id);
+            warn!(client = connection.id, limit = MAILBOX_BYTES_MAX, "disconnected a client: too many unread messages");
+        }
+    }
+
+    /// Closes the connections that need a quorum, also idle ones: each one in a client's pool
+    /// would cost it a timeout.
+    pub(crate) fn disconnect_users_of_data(&self, obstacle: Obstacle) {
+        let users = self.all().into_iter().filter(|one| one.activity.uses_data.load(Relaxed));
+        let count = users.filter(|one| self.kill(one.id)).count();
+        if count > 0 {
+            warn!(clients = count, reason = %obstacle, "disconnected clients, so that they use another node");
+        }
+    }
 }
 
 impl Drop for Listed<'_> {
@@ -130,7 +150,7 @@ pub(crate) struct Connection {
     pub(crate) endpoints: Endpoints,
     started: Instant,
     names: Mutex<Names>,
-    /// Whether it is closed by `CLIENT KILL`, or [evicted](super::buffers).
+    /// Whether it is closed by `CLIENT KILL`, or [evicted](crate::node::clients::buffers).
     is_killed: AtomicBool,
     killed: Notify,
     /// Whether its session ends, so that no command may block.
@@ -333,75 +353,6 @@ impl Connection {
     }
 }
 
-/// A connection in the form of Redis 7.4. Clients refuse fields that they do not know.
-pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> String {
-    let (endpoints, activity) = (&connection.endpoints, &connection.activity);
-    let names = connection.names().clone();
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    let command =
-        catalog.by_number().get(usize::from(activity.command.load(Relaxed))).map_or("NULL", |command| command.name);
-    let unread_bytes = activity.unread_bytes.load(Relaxed);
-    let [sub, psub, ssub] = activity.subscriptions.each_ref().map(|count| count.load(Relaxed));
-    let redirect = activity.redirect.load(Relaxed);
-    let mut line = String::new();
-    let written = writeln!(
-        line,
-        "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={} \
-         watch={} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll={} omem={unread_bytes} \
-         tot-mem={unread_bytes} events=r cmd={command} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
-        connection.id,
-        endpoints.client,
-        endpoints.local,
-        endpoints.descriptor,
-        names.name.as_ref().map(text).unwrap_or_default(),
-        connection.age().as_secs(),
-        connection.idle().as_secs(),
-        flags(connection),
-        activity.database.load(Relaxed),
-        activity.queued.load(Relaxed),
-        activity.watched.load(Relaxed),
-        usize::from(unread_bytes > 0),
-        text(&names.user),
-        activity.protocol.load(Relaxed),
-        text(&names.library),
-        text(&names.library_version),
-    );
-    written.expect("a string takes all that is written to it");
-    line
-}
-
-fn flags(connection: &Connection) -> String {
-    let activity = &connection.activity;
-    let flags = [
-        ('P', is_subscriber(connection)),
-        ('x', activity.queued.load(Relaxed) >= 0),
-        ('b', connection.is_blocked()),
-        ('t', activity.redirect.load(Relaxed) >= 0),
-        ('r', activity.is_read_only.load(Relaxed)),
-        ('e', activity.is_never_evicted.load(Relaxed)),
-        ('T', activity.touches_nothing.load(Relaxed)),
-    ];
-    let set: String = flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).collect();
-    if set.is_empty() { "N".to_owned() } else { set }
-}
-
 pub(crate) fn is_subscriber(connection: &Connection) -> bool {
     connection.activity.subscriptions.iter().any(|count| count.load(Relaxed) > 0)
-}
-
-const LIST_TIME_MAX: Duration = Duration::from_secs(1);
-
-impl Node {
-    /// The answer to another node that asks for the connections.
-    pub(super) fn answer_about_clients(&self) -> Bytes {
-        self.connections.all().iter().map(|one| connection_line(self.catalog, one)).collect::<String>().into()
-    }
-
-    /// The lines of the connections of all other nodes that answer in time.
-    pub(crate) async fn lines_of_other_nodes(&self) -> String {
-        let ask =
-            |peer| timeout(LIST_TIME_MAX, self.backend.call_node(peer, Bytes::from_static(&[calls::CLIENT_LIST])));
-        let answers = join_all(self.backend.status().peers.iter().map(|peer| ask(peer.id))).await;
-        answers.iter().flatten().flatten().map(|lines| String::from_utf8_lossy(lines)).collect()
-    }
 }

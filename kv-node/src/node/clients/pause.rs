@@ -1,6 +1,7 @@
 //! `CLIENT PAUSE`: lets the requests of all clients of this node wait for a while.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};

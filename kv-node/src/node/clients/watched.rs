@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kv_repl::KeyTracker;
 use kv_store::{Compare, Index, ReadView, Relation, Space, Target, Version};
 
-use crate::node::Node;
+use crate::node::replication::Replication;
 
 /// The memory of a watch and its tracker, beside their copies of the key.
 const WATCH_BYTES: usize = 300;
@@ -62,12 +62,12 @@ impl Watched {
 
 impl Watches {
     /// Watches a key from the present state of this node on, unless it is watched already.
-    pub(crate) fn add(&mut self, node: &Node, space: Space, key: &[u8]) {
+    pub(crate) fn add(&mut self, replication: &Replication, space: Space, key: &[u8]) {
         self.keys.entry((space, Bytes::copy_from_slice(key))).or_insert_with_key(|(_, key)| {
             self.held_bytes += 2 * key.len() + WATCH_BYTES;
             // It begins before the version is read, so it misses nothing after that.
-            let (tracker, mut watched) = (node.store().map(|store| Arc::new(store.track_key(space, key))), None);
-            node.backend.read(&mut |state| watched = Some(Watched::in_state(state, space, key.clone())));
+            let (tracker, mut watched) = (replication.store().map(|store| Arc::new(store.track_key(space, key))), None);
+            replication.backend.read(&mut |state| watched = Some(Watched::in_state(state, space, key.clone())));
             (watched.expect("the backend has called the closure"), tracker)
         });
     }

@@ -26,8 +26,8 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio::time::{Instant, interval, sleep, timeout, timeout_at};
 
-use super::Node;
-use super::calls;
+use super::Replication;
+use crate::node::calls;
 
 const ACCEPTED: &[u8] = &[1];
 /// A call ends with the topic that makes it this long.
@@ -164,7 +164,7 @@ impl Presence {
     }
 
     /// The answer to another node that has sent its counts.
-    pub(super) fn answer_call(&self, counts: &[u8]) -> Bytes {
+    pub(crate) fn answer_call(&self, counts: &[u8]) -> Bytes {
         let accepted = self.hear(counts);
         self.0.others_changed.notify_waiters();
         accepted.map_or_else(Bytes::new, |()| Bytes::from_static(ACCEPTED))
@@ -184,8 +184,8 @@ impl Presence {
         Some(())
     }
 
-    /// Exchanges counts with the peers of `node`, for ever.
-    pub(crate) async fn run(&self, node: &Node) {
+    /// Exchanges counts with the peers, for ever.
+    pub(crate) async fn run(&self, replication: &Replication) {
         // However this ends, nobody may wait for a link any longer.
         let _links = Unlink(self);
         let (mut links, mut ticks) = (FuturesUnordered::new(), interval(PEERS_INTERVAL));
@@ -195,12 +195,12 @@ impl Presence {
                 _ = ticks.tick() => {}
             }
             let peers: BTreeSet<_> =
-                node.backend.status().peers.iter().filter(|peer| peer.connected).map(|peer| peer.id).collect();
+                replication.backend.status().peers.iter().filter(|peer| peer.connected).map(|peer| peer.id).collect();
             let tables = &mut *self.0.tables.lock();
             tables.others.retain(|peer, heard| peers.contains(peer) && heard.at.elapsed() < SILENCE_MAX);
             for peer in peers {
                 tables.links.entry(peer).or_insert_with(|| {
-                    links.push(self.tell(node, peer));
+                    links.push(self.tell(replication, peer));
                     Link::default()
                 });
             }
@@ -208,18 +208,18 @@ impl Presence {
     }
 
     /// Keeps a peer informed, until there is no connection to it.
-    async fn tell(&self, node: &Node, peer: NodeId) {
+    async fn tell(&self, replication: &Replication, peer: NodeId) {
         let (mut run, mut is_heartbeat) = (0, false);
         loop {
             let changed = self.0.own_changed.notified();
             let mut call = vec![calls::PRESENCE];
-            let Some(version) = self.next_call(node, peer, &mut run, is_heartbeat, &mut call) else {
+            let Some(version) = self.next_call(replication, peer, &mut run, is_heartbeat, &mut call) else {
                 is_heartbeat = timeout(HEARTBEAT, changed).await.is_err();
                 continue;
             };
             is_heartbeat = false;
             let called_at = Instant::now();
-            let answer = timeout(CALL_TIME_MAX, node.backend.call_node(peer, call.into())).await;
+            let answer = timeout(CALL_TIME_MAX, replication.backend.call_node(peer, call.into())).await;
             let is_deaf = {
                 let links = &mut self.0.tables.lock().links;
                 let link = links.get_mut(&peer).expect("only this removes it");
@@ -236,7 +236,7 @@ impl Presence {
             self.0.answered.notify_waiters();
             if is_deaf {
                 sleep(PEERS_INTERVAL).await;
-                if !node.backend.status().peers.iter().any(|other| other.id == peer && other.connected) {
+                if !replication.backend.status().peers.iter().any(|other| other.id == peer && other.connected) {
                     self.0.tables.lock().links.remove(&peer);
                     return;
                 }
@@ -248,7 +248,7 @@ impl Presence {
     /// after it.
     fn next_call(
         &self,
-        node: &Node,
+        replication: &Replication,
         peer: NodeId,
         run: &mut u64,
         is_heartbeat: bool,
@@ -263,7 +263,7 @@ impl Presence {
         } else if link.unsent.is_empty() && (own.is_empty() || !is_heartbeat) {
             return None;
         }
-        [node.id().get(), *run, link.number].iter().for_each(|number| call.put_u64_le(*number));
+        [replication.id().get(), *run, link.number].iter().for_each(|number| call.put_u64_le(*number));
         link.number += 1;
         while call.len() < CALL_BYTES
             && let Some(topic) = link.unsent.pop_first()

@@ -15,8 +15,9 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::connections::Connection;
-use super::{Node, NodeOptions};
+use super::connections::Connections;
+use crate::node::clients::connections::Connection;
+use crate::node::options::NodeOptions;
 
 /// A connection that holds less is in no ledger, so ordinary requests touch nothing shared.
 const COUNTED_BYTES_MIN: usize = 32 << 10;
@@ -30,6 +31,7 @@ const READS_COUNT_MIN: usize = 2;
 const LEAVING_TIME_MAX: Duration = Duration::from_millis(100);
 
 pub(crate) struct Buffers {
+    connections: Arc<Connections>,
     /// Replies that wait for their clients, without the values that they share with the store.
     replies: Ledger,
     /// Requests that have not been answered, open transactions, watches and subscriptions.
@@ -50,10 +52,11 @@ pub(crate) enum Buffer {
 }
 
 impl Buffers {
-    pub(crate) fn new(options: &NodeOptions) -> Buffers {
+    pub(crate) fn new(connections: Arc<Connections>, options: &NodeOptions) -> Buffers {
         let cores_count = std::thread::available_parallelism().map_or(1, NonZero::get);
         let requests_bytes_max = options.request_bytes_max.saturating_mul(2).max(options.unread_bytes_max / 2);
         Buffers {
+            connections,
             // One reply may be larger than the limit.
             replies: Ledger::new(options.unread_bytes_total_max, true),
             requests: Ledger::new(requests_bytes_max, false),
@@ -162,15 +165,15 @@ impl Ledger {
 
 /// The entry of one connection in a ledger, until it is dropped.
 pub(crate) struct Share {
-    node: Arc<Node>,
+    buffers: Arc<Buffers>,
     connection: Arc<Connection>,
     buffer: Buffer,
     bytes: usize,
 }
 
 impl Share {
-    pub(crate) fn new(node: &Arc<Node>, connection: &Arc<Connection>, buffer: Buffer) -> Share {
-        Share { node: Arc::clone(node), connection: Arc::clone(connection), buffer, bytes: 0 }
+    pub(crate) fn new(buffers: &Arc<Buffers>, connection: &Arc<Connection>, buffer: Buffer) -> Share {
+        Share { buffers: Arc::clone(buffers), connection: Arc::clone(connection), buffer, bytes: 0 }
     }
 
     /// Reports what the connection holds now. This may close any connection, also this one.
@@ -185,7 +188,7 @@ impl Share {
 
     fn change(&mut self, bytes: usize) {
         self.bytes = bytes;
-        let (ledger, id) = (self.node.buffers.ledger(self.buffer), (self.connection.id, self.buffer));
+        let (ledger, id) = (self.buffers.ledger(self.buffer), (self.connection.id, self.buffer));
         if bytes == 0 {
             return ledger.remove(id);
         }
@@ -195,8 +198,8 @@ impl Share {
         };
         for (client, bytes) in ledger.set(id, bytes, Instant::now()) {
             warn!(client, bytes, limit = option, "disconnected a client: client buffers exceed their total limit");
-            self.node.buffers.evicted_count.fetch_add(1, Relaxed);
-            self.node.connections.kill(client);
+            self.buffers.evicted_count.fetch_add(1, Relaxed);
+            self.buffers.connections.kill(client);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::node::watched::Watches;
+use crate::node::clients::watched::Watches;
 use crate::spec::CommandError;
 
 /// Most bytes of the requests of a transaction. More could not be replicated.

@@ -1,0 +1,69 @@
+//! Changes the user of a connection, and follows changes of the users.
+
+use std::sync::Arc;
+
+use crate::auth::users::Users;
+use crate::node::Node;
+use crate::node::access::login::Login;
+use crate::node::client::Client;
+use crate::spec::CommandError;
+
+impl Client {
+    /// From now on, uses the newest users that the node knows. No request may wait that was checked
+    /// against others.
+    pub(crate) fn follow_users(&mut self) {
+        if self.node.access.users.version() == self.users.version {
+            return;
+        }
+        self.users = self.node.access.users.current();
+        self.is_locked |= !self.login.is_valid(&self.node.access, &self.users);
+    }
+
+    /// Whether its user was removed, so that the connection has to end. Another one may have the
+    /// name.
+    pub(crate) fn is_removed(&self) -> bool {
+        !self.users.has(&self.login.user, self.login.since)
+    }
+
+    /// The users that the node knew are in force, so the login is certain.
+    pub(crate) fn confirm_login(&mut self) {
+        self.login.confirm();
+    }
+
+    /// Checks a login. `command` is what the client has sent, for `ACL LOG`.
+    pub(crate) fn check_login(
+        &self,
+        command: &'static str,
+        user: &[u8],
+        password: &[u8],
+    ) -> Result<Login, CommandError> {
+        self.node.access.check_login(&self.users, &self.connection, command, user, password)
+    }
+
+    /// Makes the connection that of a user.
+    pub(crate) fn log_in(&mut self, login: Login) {
+        self.set_login(login);
+        self.is_locked = false;
+    }
+
+    /// Makes the connection like a new one.
+    pub(crate) fn log_out(&mut self) {
+        self.set_login(Login::anonymous());
+        self.is_locked = !self.login.is_valid(&self.node.access, &self.users);
+    }
+
+    fn set_login(&mut self, login: Login) {
+        let mut names = self.connection.names();
+        (names.user, names.user_since) = (login.user.clone(), login.since);
+        drop(names);
+        self.login = login;
+    }
+
+    /// A connection in whose name a request is handled once more, or by another node.
+    pub(crate) fn in_name_of(login: Login, users: Arc<Users>, node: Arc<Node>) -> Client {
+        let mut client = Client::new(0, node);
+        client.is_locked = !login.is_valid(&client.node.access, &users);
+        (client.login, client.users, client.in_transaction_or_script) = (login, users, true);
+        client
+    }
+}
