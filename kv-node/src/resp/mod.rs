@@ -6,6 +6,9 @@
 mod codec;
 mod frame;
 mod inline;
+mod reply;
+
+use std::io::Write;
 
 pub(crate) use codec::Oversized;
 pub use codec::{
@@ -13,6 +16,17 @@ pub use codec::{
 };
 pub use frame::{Frame, Protocol, ReplyEncoder};
 pub(crate) use inline::split_words;
+pub(crate) use reply::{ReplyError, ReplyReader};
+
+/// Appends a request to `out`.
+pub(crate) fn encode_request<A: AsRef<[u8]>>(request: &[A], out: &mut Vec<u8>) {
+    write!(out, "*{}\r\n", request.len()).expect("a vector takes it");
+    for argument in request.iter().map(A::as_ref) {
+        write!(out, "${}\r\n", argument.len()).expect("a vector takes it");
+        out.extend_from_slice(argument);
+        out.extend_from_slice(b"\r\n");
+    }
+}
 
 /// Reads a decimal integer as Redis does: no sign but a minus, no leading zeros, no blanks, nothing
 /// after it.

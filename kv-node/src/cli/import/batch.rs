@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::error::{Error, code_of};
 use super::shown;
-use crate::cli::client::{Client, encode_request};
+use crate::cli::client::Client;
 use crate::rdb::position::Stage;
-use crate::resp::Frame;
+use crate::resp::{Frame, encode_request};
 
 /// Either ops or commands.
 #[derive(Default)]

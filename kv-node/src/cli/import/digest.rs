@@ -12,9 +12,9 @@ use bytes::Bytes;
 use super::error::Error;
 use super::now_ms;
 use super::source::number_of;
-use crate::cli::client::{Client, encode_request};
+use crate::cli::client::Client;
 use crate::rdb::held::release;
-use crate::resp::Frame;
+use crate::resp::{Frame, encode_request};
 
 const PAGE_COUNT: usize = 500;
 /// Where a HyperLogLog caches its count, which reads change in Redis.

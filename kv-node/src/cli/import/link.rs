@@ -19,9 +19,9 @@ use tokio_util::codec::Decoder;
 use super::error::Error;
 use super::load::{Loader, progress_bar};
 use super::source::SILENCE_TIME_MAX;
-use crate::cli::client::{Client, ClientError, encode_request};
+use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::Stream;
-use crate::resp::RequestDecoder;
+use crate::resp::{RequestDecoder, encode_request};
 
 const LINE_BYTES_MAX: u64 = 1024;
 /// How long one [`Link::receive`] waits for commands, and how much it takes.

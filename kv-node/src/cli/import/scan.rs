@@ -20,10 +20,9 @@ use super::shards::Primary;
 use super::source::{Source, call_if_offered, databases_in_use, field};
 use super::target::Target;
 use super::{ImportArgs, reconnecting};
-use crate::cli::client::encode_request;
 use crate::cli::print_line;
 use crate::rdb::position::Stage;
-use crate::resp::Frame;
+use crate::resp::{Frame, encode_request};
 
 /// Few, because Redis holds their dumps until they are read.
 const KEYS_AT_ONCE: usize = 100;

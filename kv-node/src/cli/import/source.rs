@@ -105,7 +105,7 @@ impl Source {
         let connected = Client::connect_with(&server.address, SILENCE_TIME_MAX, &self.access);
         let mut client =
             connected.and_then(|client| client.log_in(server.user.as_deref(), passwords)).map_err(of_redis)?;
-        client.bulk_bytes_max = BULK_BYTES_MAX;
+        client.replies.bulk_bytes_max = BULK_BYTES_MAX;
         client.call(&["PING"]).map_err(of_redis)?;
         // It could be the target itself, which would be flushed.
         if client.call(&["KV.STATUS"]).is_ok() {

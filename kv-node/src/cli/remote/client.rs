@@ -1,26 +1,17 @@
 //! A small blocking client for `kv-node status`, `import` and the like: one connection, and a limit
 //! on every wait.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufReader, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use bytes::Bytes;
 use thiserror::Error;
 
 use super::access::{Access, Stream, explain_tls};
-use crate::resp::{BULK_BYTES_MAX, Frame, parse_integer};
+use crate::resp::{Frame, ReplyError, ReplyReader, encode_request};
 
 /// How long a connection may take to open.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
-/// Longest line of a reply, in bytes.
-const LINE_BYTES_MAX: u64 = 64 << 10;
-/// Most items of an array.
-const ITEMS_COUNT_MAX: usize = 1 << 20;
-/// How a server of TLS begins its answer to a request that is not encrypted.
-const TLS_ALERT: u8 = 21;
-/// Most levels of arrays within arrays.
-const DEPTH_MAX: usize = 8;
 
 /// A connection to a node.
 ///
@@ -37,8 +28,7 @@ const DEPTH_MAX: usize = 8;
 pub struct Client {
     address: String,
     stream: BufReader<Stream>,
-    /// Longer strings in replies are refused.
-    pub(crate) bulk_bytes_max: usize,
+    pub(crate) replies: ReplyReader,
 }
 
 /// Why a request has no reply.
@@ -111,8 +101,8 @@ impl Client {
                     stream.set_read_timeout(Some(answer_time_max)).map_err(failed)?;
                     stream.set_write_timeout(Some(answer_time_max)).map_err(failed)?;
                     let stream = access.encrypt(address, stream).map_err(failed)?;
-                    let (stream, bulk_bytes_max) = (BufReader::new(stream), BULK_BYTES_MAX);
-                    let client = Client { address: address.to_owned(), stream, bulk_bytes_max };
+                    let (stream, replies) = (BufReader::new(stream), ReplyReader::default());
+                    let client = Client { address: address.to_owned(), stream, replies };
                     // With the user, as a node without a password accepts only that.
                     return client.log_in(Some(access.user()), &access.passwords().map_err(failed)?);
                 }
@@ -163,7 +153,7 @@ impl Client {
 
     /// The next reply, which may be an error reply.
     pub(crate) fn receive(&mut self) -> Result<Frame, ClientError> {
-        self.reply(0).map_err(|error| self.failure(error))
+        self.replies.read(&mut self.stream).map_err(|error| self.failure(error))
     }
 
     pub(crate) fn socket(&self) -> &TcpStream {
@@ -181,92 +171,29 @@ impl Client {
     }
 
     fn failure(&self, error: ReplyError) -> ClientError {
-        match error {
-            ReplyError::Connection(source) => ClientError::Connection { address: self.address.clone(), source },
-            ReplyError::Nonsense(what) => self.nonsense(what),
-        }
+        let source = match error {
+            ReplyError::Malformed(what) => return self.nonsense(what),
+            ReplyError::RequiresTls => io::Error::new(io::ErrorKind::InvalidData, error),
+            // The system's text for a timeout is "Resource temporarily unavailable", which
+            // misleads.
+            ReplyError::Io(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {
+                io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a reply")
+            }
+            ReplyError::Io(error) => explain_tls(error),
+        };
+        ClientError::Connection { address: self.address.clone(), source }
     }
 
     /// The error for a reply that does not fit the request.
     pub(crate) fn nonsense(&self, what: &'static str) -> ClientError {
         ClientError::Nonsense { address: self.address.clone(), what }
     }
-
-    fn reply(&mut self, depth: usize) -> Result<Frame, ReplyError> {
-        let line = self.line()?;
-        let (mark, rest) = line.split_first().ok_or(ReplyError::Nonsense("an empty line"))?;
-        let text = || String::from_utf8_lossy(rest).into_owned();
-        let number = || parse_integer(rest).ok_or(ReplyError::Nonsense("expected an integer"));
-        match mark {
-            b'+' => Ok(Frame::Simple(text().into())),
-            b'-' => Ok(Frame::Error(text().into())),
-            b':' => number().map(Frame::Integer),
-            b'$' => self.bulk(number()?),
-            b'*' if depth < DEPTH_MAX => self.array(number()?, depth),
-            _ => Err(ReplyError::Nonsense("not RESP2")),
-        }
-    }
-
-    fn line(&mut self) -> Result<Vec<u8>, ReplyError> {
-        let mut line = Vec::new();
-        self.stream.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-        if line.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed").into());
-        }
-        if line[0] == TLS_ALERT {
-            let cause = "the node requires TLS: use --tls-authority";
-            return Err(ReplyError::Connection(io::Error::new(io::ErrorKind::InvalidData, cause)));
-        }
-        line.strip_suffix(b"\r\n").map(<[u8]>::to_vec).ok_or(ReplyError::Nonsense("unterminated line"))
-    }
-
-    fn bulk(&mut self, bytes_count: i64) -> Result<Frame, ReplyError> {
-        let Ok(bytes_count) = usize::try_from(bytes_count) else { return Ok(Frame::Null) };
-        if bytes_count > self.bulk_bytes_max {
-            return Err(ReplyError::Nonsense("bulk string too long"));
-        }
-        let mut bytes = vec![0; bytes_count + 2];
-        self.stream.read_exact(&mut bytes)?;
-        bytes.truncate(bytes_count);
-        Ok(Frame::Bulk(Bytes::from(bytes)))
-    }
-
-    fn array(&mut self, count: i64, depth: usize) -> Result<Frame, ReplyError> {
-        let Ok(count) = usize::try_from(count) else { return Ok(Frame::Null) };
-        if count > ITEMS_COUNT_MAX {
-            return Err(ReplyError::Nonsense("array too long"));
-        }
-        (0..count).map(|_| self.reply(depth + 1)).collect::<Result<_, _>>().map(Frame::Array)
-    }
-}
-
-/// Appends a request to `out`.
-pub(crate) fn encode_request<A: AsRef<[u8]>>(request: &[A], out: &mut Vec<u8>) {
-    write!(out, "*{}\r\n", request.len()).expect("a vector takes it");
-    for argument in request.iter().map(A::as_ref) {
-        write!(out, "${}\r\n", argument.len()).expect("a vector takes it");
-        out.extend_from_slice(argument);
-        out.extend_from_slice(b"\r\n");
-    }
-}
-
-enum ReplyError {
-    Connection(io::Error),
-    Nonsense(&'static str),
-}
-
-impl From<io::Error> for ReplyError {
-    fn from(error: io::Error) -> Self {
-        // The system's text for a timeout is "Resource temporarily unavailable", which misleads.
-        let timed_out = matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut);
-        let silent = || io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a reply");
-        ReplyError::Connection(if timed_out { silent() } else { explain_tls(error) })
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::Read;
     use std::net::TcpListener;
     use std::thread;
 
@@ -287,23 +214,10 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_reply() {
-        assert_eq!(answer(b"+PONG\r\n").unwrap(), Frame::Simple("PONG".into()));
-        assert_eq!(answer(b":-5\r\n").unwrap(), Frame::Integer(-5));
-        assert_eq!(answer(b"$-1\r\n").unwrap(), Frame::Null);
-        assert_eq!(answer(b"*-1\r\n").unwrap(), Frame::Null);
-        let nested = Frame::Array(vec![Frame::Bulk(Bytes::from_static(b"a\r\n")), Frame::Array(vec![])]);
-        assert_eq!(answer(b"*2\r\n$3\r\na\r\n\r\n*0\r\n").unwrap(), nested);
-        assert!(matches!(answer(b"-ERR no\r\n"), Err(ClientError::Refused { text, .. }) if text == "ERR no"));
-    }
-
-    #[test]
     fn an_invalid_reply_is_a_different_error_from_a_lost_connection() {
-        for bytes in [&b"HTTP/1.1 400 Bad Request\r\n"[..], b":x\r\n", b"$99999999999\r\n", b"\r\n", b"+x"] {
-            assert!(matches!(answer(bytes), Err(ClientError::Nonsense { .. })), "{}", bytes.escape_ascii());
-        }
-        let deep: &[u8] = b"*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n*1\r\n:1\r\n";
-        assert!(matches!(answer(deep), Err(ClientError::Nonsense { .. })));
+        assert_eq!(answer(b"+PONG\r\n").unwrap(), Frame::Simple("PONG".into()));
+        assert!(matches!(answer(b"-ERR no\r\n"), Err(ClientError::Refused { text, .. }) if text == "ERR no"));
+        assert!(matches!(answer(b"HTTP/1.1 400 Bad Request\r\n"), Err(ClientError::Nonsense { .. })));
         assert!(matches!(answer(b""), Err(ClientError::Connection { .. })));
         assert!(matches!(answer(b"$5\r\nab"), Err(ClientError::Connection { .. })));
     }

@@ -3,13 +3,12 @@
 //! Redis blocks all clients meanwhile. Here they go on, so a key is deleted only if it still has
 //! the version that was sent.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kv_store::{Failure, Index, Op, Outcome, ReadView, Space, Version};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -21,7 +20,7 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::clients::watched::unchanged;
 use crate::node::replication::errors::reply_to_write;
-use crate::resp::{Frame, LINE_BYTES_MAX, Protocol, parse_integer};
+use crate::resp::{Frame, LINE_BYTES_MAX, Protocol, ReplyReader, parse_integer};
 use crate::spec::flags::REMOVE;
 use crate::spec::keys::{self, Keys};
 use crate::spec::secrets::follows;
@@ -283,12 +282,15 @@ impl Target {
 
     /// The outer error is that of the connection, and the inner one that of the request.
     async fn reply(&mut self) -> Result<Result<(), Frame>, Frame> {
-        let (mut line, mut limited) = (Vec::new(), (&mut self.stream).take(LINE_BYTES_MAX as u64));
-        let read: Result<io::Result<usize>, _> = timeout(self.time_max, limited.read_until(b'\n', &mut line)).await;
-        match line.strip_suffix(b"\r\n").filter(|_| matches!(read, Ok(Ok(_)))) {
-            Some(b"+OK") => Ok(Ok(())),
-            Some([b'-', text @ ..]) => {
-                Ok(Err(Frame::error(format!("ERR Target instance replied with error: {}", quote(text, 256)))))
+        // Only a line is expected, so the target cannot make this node reserve memory.
+        let mut limited = (&mut self.stream).take(LINE_BYTES_MAX as u64);
+        let mut reader = ReplyReader::default();
+        reader.bulk_bytes_max = 0;
+        match timeout(self.time_max, reader.read_async(&mut limited)).await {
+            Ok(Ok(reply)) if reply == Frame::OK => Ok(Ok(())),
+            Ok(Ok(Frame::Error(text))) => {
+                let text = quote(text.as_bytes(), 256);
+                Ok(Err(Frame::error(format!("ERR Target instance replied with error: {text}"))))
             }
             _ => Err(Frame::error("IOERR error or timeout reading to target instance")),
         }
