@@ -5,7 +5,7 @@ use fastrand::Rng;
 use super::requests::Requests;
 use super::ways::four_ways;
 use super::{Pair, run_family};
-use crate::cluster::resp::{Connection, Reply, Request, several, words};
+use crate::cluster::resp::{Reply, Request, several, words};
 
 pub(crate) const FORMS: &[&str] = &[
     "PFADD pk ?items",
@@ -41,11 +41,6 @@ fn set(key: &str, value: &[u8]) -> Request {
     vec!["SET".into(), key.into(), value.into()]
 }
 
-fn last_index(kv: &mut Connection) -> u64 {
-    let status: serde_json::Value = serde_json::from_str(&kv.ask("KV.STATUS").text().expect("a text")).expect("JSON");
-    status["last"].as_u64().expect("an index")
-}
-
 #[test]
 fn random_hyperloglog_requests_get_the_replies_of_redis() {
     run_family(FORMS);
@@ -72,10 +67,7 @@ fn a_growing_hyperloglog_has_the_bytes_and_counts_of_redis() {
     // With the count that Redis has cached.
     let Reply::Bulk(_, value) = pair.redis.ask("GET h") else { panic!("not a string") };
     pair.compare(&[set("copy", &value), words("PFCOUNT copy"), add("copy", 70_000..71_000), words("PFCOUNT copy")]);
-
-    let before = last_index(&mut pair.kv);
-    pair.compare(&[add("h", 0..100), words("PFMERGE union h"), words("PFCOUNT h")]);
-    assert_eq!(last_index(&mut pair.kv), before, "no register has changed");
+    pair.compare(&several("PFADD h e; WATCH h; PFADD h e; MULTI; PFCOUNT h; EXEC"));
 }
 
 #[test]

@@ -19,8 +19,17 @@ const CHANGES: &str = "CONFIG SET notify-keyspace-events Kq; CONFIG SET notify-k
     RPOP l; LPOP l; HSET h a 1 b 2; HINCRBY h a 1; HEXPIRE h 900 FIELDS 1 a; HPERSIST h FIELDS 1 a; HDEL h a b; \
     SADD s a b; SADD s a; SUNIONSTORE t s; SMOVE s u a; SREM s b; ZADD z 1 a 2 b 3 c; ZINCRBY z 1 a; ZPOPMAX z; \
     ZINTERSTORE y 1 z; ZREMRANGEBYSCORE z 0 9; XADD x 1 f v; XADD x MAXLEN 1 2 f v; XGROUP CREATE x g 0; XDEL x 2; \
+    XREADGROUP GROUP g c STREAMS x >; PFADD p a; PFADD p a; PFMERGE q p; RPUSH n 2 1; SORT n STORE o; SORT none STORE o; \
+    GEOADD g 1 1 a 2 2 b; GEOSEARCHSTORE f g FROMLONLAT 1 1 BYRADIUS 1 km; GEOSEARCHSTORE f g FROMMEMBER b BYRADIUS 1 km; \
+    GEORADIUS g 1 1 1 km STORE f; GEORADIUS g 9 9 1 km STORE f; BITOP NOT k p; RESTORE r 0 _; RESTORE r 900000 _ REPLACE; \
+    RESTORE r 1 _ REPLACE ABSTTL; GETEX k EX 900; GETSET k 1; \
+    MULTI; PFADD p b; SORT n STORE o; EXEC; EVAL redis.call('pfadd','p','c')redis.call('sort','n','store','o') 0; \
     MULTI; SET k v; DEL k; EXEC; EVAL redis.call('set','k','v')redis.call('del','k') 0; \
     CONFIG SET notify-keyspace-events El; SET k v; RPUSH l a; CONFIG SET notify-keyspace-events ";
+
+/// What `DUMP` replies for a list with the element `a`.
+const DUMPED: &[u8] =
+    b"\x12\x01\x02\x0a\x0a\x00\x00\x00\x01\x00\x81\x61\x02\xff\x0c\x00\xc2\xcf\xd9\x35\x6e\xf4\x47\xdc";
 
 const TRACKING: &str = "CLIENT CACHING YES; CLIENT TRACKING ON PREFIX a; CLIENT TRACKING ON BCAST OPTIN; \
     CLIENT TRACKING ON OPTIN OPTOUT; CLIENT TRACKING ON REDIRECT 99999; CLIENT TRACKINGINFO; CLIENT TRACKING ON OPTIN; \
@@ -37,7 +46,11 @@ fn transcript([mut listener, mut writer]: [Connection; 2], hello: &str, listen: 
     };
     listener.send(&several(&format!("{listen}; SUBSCRIBE last; PING end")));
     let mut lines = until_end(&mut listener);
-    lines.extend(writer.ask_all(&several(write)).iter().map(|reply| format!("{reply:?}")));
+    let mut writes = several(write);
+    for restore in writes.iter_mut().filter(|request| request[0] == b"RESTORE") {
+        restore[3] = DUMPED.to_vec();
+    }
+    lines.extend(writer.ask_all(&writes).iter().map(|reply| format!("{reply:?}")));
     writer.ask("PUBLISH last end");
     lines.extend(until_end(&mut listener));
     // The other nodes have stopped counting it when this is confirmed.
@@ -57,6 +70,8 @@ fn listeners_on_another_node_get_the_messages_of_redis() {
         ("HELLO 2", "PSUBSCRIBE __key*", CHANGES),
         ("HELLO 3", TRACKING, WRITES),
         ("HELLO 3", "CLIENT TRACKING ON; MGET a c; EXISTS b", WRITES),
+        ("HELLO 3", "CLIENT TRACKING ON; EVAL redis.call('get','a')redis.call('hget','b','f') 0", WRITES),
+        ("HELLO 3", "CLIENT TRACKING ON; EVAL_RO redis.call('get','c') 1 d", WRITES),
         (
             "HELLO 3",
             "CLIENT TRACKING ON OPTOUT; GET a; CLIENT CACHING NO; GET c; CLIENT CACHING NO; PING; GET d",

@@ -3,6 +3,7 @@
 //!
 //! `KV_DIFFERENTIAL_SEED=n` runs one seed, `KV_DIFFERENTIAL_SEEDS=n` the seeds 1 to n.
 
+mod allowed;
 pub(crate) mod collections;
 mod directives;
 mod failover;

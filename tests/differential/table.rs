@@ -23,7 +23,7 @@ const DIFFERENT: &[(&str, &str, &str)] = &[
 const FIELDS: [&str; 9] = ["name", "arity", "flags", "first key", "last key", "step", "categories", "tips", "keys"];
 
 /// All commands and subcommands with their fields.
-fn commands(connection: &mut Connection) -> BTreeMap<String, Vec<String>> {
+pub(super) fn commands(connection: &mut Connection) -> BTreeMap<String, Vec<String>> {
     let mut found = BTreeMap::new();
     let mut waiting = connection.ask("COMMAND").items().to_vec();
     while let Some(command) = waiting.pop() {

@@ -108,10 +108,11 @@ fn a_write_while_the_importer_is_stopped_repeats_the_cutover() {
 fn an_interrupt_frees_redis_or_lets_the_cutover_end() {
     let (redis, cluster) = (Redis::start(""), one_node());
     let (tap, address) = (Tap::to(redis.port), cluster.address(1));
-    for (step, code) in [(SHORT_PAUSE, None), (LONG_PAUSE, Some(0))] {
+    // A shell starts background jobs with SIGINT ignored, which only a handler overrides.
+    for (step, signal, code) in [(SHORT_PAUSE, Signal::TERM, None), (LONG_PAUSE, Signal::INT, Some(0))] {
         let (mut importer, held) =
             tap.hold_at(step, || Importer::start(&address, &["--from", &tap.url(), "--cut-over"]));
-        importer.signal(Signal::INT);
+        importer.signal(signal);
         drop(held);
         assert_eq!(importer.await_end(), code);
         if code.is_none() {

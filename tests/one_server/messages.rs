@@ -63,9 +63,13 @@ fn caches_are_invalidated(cluster: &Cluster, near: usize, far: usize) {
     assert_eq!(next(&mut target), r#"*[$"other"]"#);
 
     for mode in ["NOLOOP", "NOLOOP BCAST"] {
-        let requests = format!("HELLO 3; CLIENT TRACKING ON {mode}; MGET own mark; EXISTS hash");
+        let requests = format!("HELLO 3; CLIENT TRACKING ON {mode}; MGET own mark; EXISTS hash list");
         let mut cache = listener(cluster, near, &requests);
         assert_eq!(last(&mut cache, "SET own 1; INCR own; SET own 3 NX; HSET hash f 1; HSET hash f 1"), ":0");
+        let others = "MULTI; APPEND own 1; HGET hash f; RPUSH list a b; EXEC; BLPOP list 0; EXPIRE hash 900; \
+            EVAL redis.call('del','hash')redis.call('rpush','list','c') 0; SORT list ALPHA STORE hash; \
+            DEL hash list; PFADD hash a; DEL hash";
+        assert_eq!(last(&mut cache, others), ":1", "no invalidation comes between the replies");
         for key in ["mark", "own"] {
             last(&mut writer, &format!("SET {key} 0"));
             assert_eq!(next(&mut cache), format!(r#"*[$"{key}"]"#), "only the writes of others, in mode '{mode}'");

@@ -28,3 +28,29 @@ fn a_range_of_members_is_removed_as_70b3a89b_does_until_the_upgrade() {
     assert_eq!(ask(&mut nodes.client(3, 1), "ZRANGE z 0 -1"), "[a d e]");
     nodes.expect_equal();
 }
+
+/// Commands that have an op of their own from level 5 on, and their last reply.
+const WITH_NEW_OPS: [(&str, &str); 4] = [
+    ("DEL p q; PFADD p a b; PFADD q c; PFMERGE q p; PFCOUNT q", "3"),
+    ("DEL l; RPUSH l 2 1; SORT l STORE l; LRANGE l 0 -1", "[1 2]"),
+    ("DEL h; MULTI; HSET h f 1; HGET h f; PFADD p z; EXEC", "[1 1 1]"),
+    ("DEL p; EVAL redis.call('pfadd','p','a')return(redis.call('pfcount','p')) 0", "1"),
+];
+
+#[test]
+fn commands_with_new_ops_work_beside_70b3a89b() {
+    let mut nodes = Nodes::start_all_patient(Release::Of70b3a89b);
+    nodes.replace(1, Release::Today);
+    nodes.replace(2, Release::Today);
+    for (leader, through) in [(3, 1), (1, 3), (1, 2), (1, 1)] {
+        nodes.lead(leader);
+        let client = &mut nodes.client(through, 1);
+        for (requests, reply) in WITH_NEW_OPS {
+            assert_eq!(ask(client, requests), reply, "{requests}: through {through}, leader {leader}");
+        }
+        let dumped: Vec<u8> = redis::cmd("DUMP").arg("l").query(client).expect("a dump");
+        redis::cmd("RESTORE").arg(("h", 0, dumped, "REPLACE")).exec(client).expect("it is restored");
+        assert_eq!(ask(client, "LRANGE h 0 -1"), "[1 2]");
+        nodes.expect_equal();
+    }
+}

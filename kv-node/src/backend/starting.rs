@@ -61,6 +61,11 @@ impl Backend for Starting {
         self.or(|replica| replica.submit(ops), || vec![Err(WriteError::NoLeader); count])
     }
 
+    fn submit_with_indexes(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<(Outcome, Index), WriteError>>> {
+        let count = ops.len();
+        self.or(|replica| replica.submit_with_indexes(ops), || vec![Err(WriteError::NoLeader); count])
+    }
+
     fn barrier(&self) -> BoxFuture<'_, Result<Index, ReadError>> {
         self.or(Backend::barrier, || Err(ReadError::NoLeader))
     }

@@ -21,14 +21,8 @@ impl Op<'_> {
                 check_key(key.len())?;
                 check_value(value.len())
             }
-            Op::Delete { keys } => {
-                check_key_count(keys.len())?;
-                keys.iter().try_for_each(|key| check_key(key.len()))
-            }
-            Op::Evict { keys } => {
-                check_key_count(keys.len())?;
-                keys.iter().try_for_each(|(key, _)| check_key(key.len()))
-            }
+            Op::Delete { keys } => check_keys(keys.iter().copied()),
+            Op::Evict { keys } => check_keys(keys.iter().map(|(key, _)| *key)),
             Op::ChangeBits { key, steps } => {
                 check_key(key.len()).and(check_key_count(steps.len()))?;
                 steps.iter().try_for_each(|step| step.field.check())
@@ -141,4 +135,9 @@ fn check_compare(compare: &Compare<'_>) -> Result<(), OpError> {
 pub(super) fn check_ranges(conditions: &[Compare<'_>]) -> Result<(), OpError> {
     let count = conditions.iter().filter(|compare| matches!(compare.target, Target::Range { .. })).count();
     if count > TRANSACTION_RANGES_MAX { Err(OpError::TooManyRanges { count }) } else { Ok(()) }
+}
+
+fn check_keys<'a>(mut keys: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<(), OpError> {
+    check_key_count(keys.len())?;
+    keys.try_for_each(|key| check_key(key.len()))
 }

@@ -16,8 +16,8 @@
 //! ```
 //!
 //! A field with a deadline has bit 30 of `key bytes` set, and the deadline as a u64 before its key.
-//! `value bytes` of a pair also has its form, as in the [state hash](crate::storage::digest). A large
-//! collection has no value. Its elements follow it in order, over any number of blocks.
+//! `value bytes` of a pair also has its form, as in the [state hash](crate::storage::digest). A
+//! large collection has no value. Its elements follow it in order, over any number of blocks.
 
 use kv_wal::Index;
 

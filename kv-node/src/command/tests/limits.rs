@@ -231,3 +231,14 @@ fn the_replies_of_a_unit_are_limited_together() {
     assert!(reply.starts_with(&format!("{ABORTED}ERR its keys and replies")), "{reply:.100}");
     assert_eq!(state(&backend), UNCHANGED);
 }
+
+#[test]
+fn an_element_that_a_script_writes_many_times_counts_once() {
+    for (write, read) in [("'hset','k','f',v..i", "HSTRLEN k f"), ("'lset','l',0,v..i", "LLEN l")] {
+        // Together the writes exceed what one entry holds, and level 4 has no parts.
+        let script = format!("local v = string.rep('x', 2^20) for i = 1, 20 do redis.call({write}) end");
+        let sent = format!("RPUSH l a\r\n{}{read}\r\n", request(["EVAL", &script, "0"]));
+        let length = if read == "LLEN l" { 1 } else { (1 << 20) + 2 };
+        assert_eq!(talk_to(node(4), sent.as_bytes()), format!(":1\r\n$-1\r\n:{length}\r\n"), "{write}");
+    }
+}

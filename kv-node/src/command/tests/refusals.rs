@@ -18,11 +18,11 @@ fn disconnecting() -> NodeOptions {
     NodeOptions { disconnects_when_unavailable: true, ..NodeOptions::default() }
 }
 
-/// Each kind of write adds to `n`, and replies with a line that begins with `:`. `HGETALL` cannot
+/// Each kind of write adds to `n`, and replies with a line that begins with `:`. `KEYS` cannot
 /// be logged, so it ends a call.
 const PIPELINE: &str = "WATCH w\r\nMULTI\r\nINCR n\r\nEXEC\r\nEXISTS w\r\n\
     EVAL \"return redis.call('incr','n')\" 0\r\n\
-    INCR n\r\nHGETALL h\r\nRPUSH q a\r\nBLPOP q 0\r\nINCR n\r\nHGETALL h\r\nMULTI\r\nINCR n\r\nEXEC\r\nQUIT\r\n";
+    INCR n\r\nKEYS h\r\nRPUSH q a\r\nBLPOP q 0\r\nINCR n\r\nKEYS h\r\nMULTI\r\nINCR n\r\nEXEC\r\nQUIT\r\n";
 
 /// The replies if the call with this number is refused, and the value of `n` afterwards.
 fn refused_at(call: usize, options: NodeOptions, write: WriteError, read: ReadError) -> (String, String) {

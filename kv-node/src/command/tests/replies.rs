@@ -433,3 +433,14 @@ proptest! {
         prop_assert!(replies.ends_with("$7\r\nthe-end\r\n"), "{replies}");
     }
 }
+
+#[test]
+fn reads_of_collections_between_writes_share_their_submit() {
+    let backend = Arc::new(TestBackend::new());
+    let sent =
+        b"HSET h f 1\r\nHGET h f\r\nHSET h f 2\r\nHGETALL h\r\nRPUSH l a\r\nLLEN l\r\nPFADD p a\r\nPFCOUNT p\r\n\
+        MULTI\r\nZADD z 1 a\r\nZCARD z\r\nEXEC\r\nDEL h\r\n";
+    let replies = talk_to(Arc::clone(&backend), sent).replace("\r\n", " ");
+    assert_eq!(replies, ":1 $1 1 :0 *2 $1 f $1 2 :1 :1 :1 :1 +OK +QUEUED +QUEUED *2 :1 :1 :1 ");
+    assert_eq!(backend.calls(), [10]);
+}

@@ -11,4 +11,5 @@ pub(crate) mod log_end;
 pub(crate) mod log_lock;
 mod membership;
 pub(crate) mod replica;
+mod slow;
 mod waiting;

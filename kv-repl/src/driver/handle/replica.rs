@@ -10,17 +10,16 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
-use tracing::debug;
 
+use super::slow::{SLOW, log_slow_read, log_slow_write};
 use crate::driver::changes::{self, Change};
 use crate::driver::config::COMMAND_BYTES_MAX;
 use crate::driver::error::{ChangesError, ReadError, ReplicaCheckpointError, WriteError};
 use crate::driver::event_loop::origin::{Submission, Ticket};
 use crate::driver::events::{CoreSender, NodeEvent};
 use crate::driver::host::{Host, RealHost, monotonic};
-use crate::driver::obstacle::Obstacle;
 use crate::driver::peers::gate::Gate;
-use crate::driver::reads::{Consistency, ReadRequest, Ready};
+use crate::driver::reads::{Consistency, ReadRequest};
 use crate::driver::shared::{Answer, Looking, Mark, Shared};
 use crate::driver::state::founding::FoundingRecord;
 use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
@@ -108,31 +107,6 @@ pub(crate) fn room() -> Arc<Semaphore> {
 
 fn room_for(bytes: usize) -> u32 {
     bytes.div_ceil(1024).clamp(1, ROOM_KIB) as u32
-}
-
-/// Requests that take longer are logged at the level debug, with the cause.
-const SLOW: Duration = Duration::from_millis(100);
-
-fn log_slow_write(started: Instant, taken_at: Option<std::time::Instant>, is_answered: bool) {
-    let queued_ms = taken_at.map(|at| at.saturating_duration_since(started.into_std()).as_millis());
-    let confirmed_ms = taken_at.filter(|_| is_answered).map(|at| at.elapsed().as_millis());
-    let waited_ms = started.elapsed().as_millis();
-    debug!(
-        waited_ms,
-        queued_ms, confirmed_ms, "slow write: time waiting for a leader to accept it, then for the acknowledgement"
-    );
-}
-
-fn log_slow_read(started: Instant, ready: Option<Ready>, obstacle: Option<Obstacle>) {
-    let applying_ms = ready.and_then(|ready| ready.confirmed_at).map_or(0, |at| at.elapsed().as_millis());
-    let leader_ms = started.elapsed().as_millis().saturating_sub(applying_ms);
-    let obstacle = obstacle.filter(|_| ready.is_none()).map(tracing::field::display);
-    debug!(
-        leader_ms,
-        applying_ms,
-        obstacle,
-        "slow read: time waiting for the leader's confirmation, then for entries to be applied locally"
-    );
 }
 
 struct AbandonOnDrop(Ticket);
