@@ -115,14 +115,14 @@ impl Queue {
 
 #[derive(Debug)]
 struct Request {
-    change: Change,
+    change: LogRequest,
     /// Bytes that the request counts in the queue.
     bytes: usize,
     promise: Promise,
 }
 
 #[derive(Debug)]
-enum Change {
+enum LogRequest {
     Entries {
         entries: Vec<Entry>,
         state: Option<Bytes>,
@@ -141,12 +141,12 @@ enum Change {
     Wait(Index),
 }
 
-impl Change {
+impl LogRequest {
     fn has_entries(&self) -> bool {
         match self {
-            Change::Entries { entries, .. } => !entries.is_empty(),
-            Change::Payloads { payloads, .. } => !payloads.is_empty(),
-            Change::Repair(entries) => !entries.is_empty(),
+            LogRequest::Entries { entries, .. } => !entries.is_empty(),
+            LogRequest::Payloads { payloads, .. } => !payloads.is_empty(),
+            LogRequest::Repair(entries) => !entries.is_empty(),
             _ => false,
         }
     }
@@ -239,7 +239,7 @@ impl Handle {
     /// there is only one logical appender.
     pub fn append(&self, entries: Vec<Entry>, state: Option<Bytes>) -> Ticket {
         let bytes = entries.iter().map(|entry| entry.frame().len()).sum();
-        self.submit(Change::Entries { entries, state }, bytes)
+        self.submit(LogRequest::Entries { entries, state }, bytes)
     }
 
     /// Submits payloads. They get the next free indexes, in the order in which requests reach the
@@ -247,35 +247,35 @@ impl Handle {
     /// after a crash, all of them are there or none.
     pub fn append_payloads(&self, term: Term, stamp_ms: u64, kind: Kind, payloads: Vec<Bytes>) -> Ticket {
         let bytes = payloads.iter().map(|payload| HEADER_BYTES + payload.len()).sum();
-        self.submit(Change::Payloads { term, stamp_ms, kind, payloads }, bytes)
+        self.submit(LogRequest::Payloads { term, stamp_ms, kind, payloads }, bytes)
     }
 
     /// Submits the removal of the entries up to and including `upto`, as for
     /// [`Log::truncate_prefix`].
     pub fn truncate_prefix(&self, upto: EntryId) -> Ticket {
-        self.submit(Change::TruncatePrefix(upto), 0)
+        self.submit(LogRequest::TruncatePrefix(upto), 0)
     }
 
     /// Submits the removal of the entries after `last`, as for [`Log::truncate_suffix`].
     pub fn truncate_suffix(&self, last: Index) -> Ticket {
-        self.submit(Change::TruncateSuffix(last), 0)
+        self.submit(LogRequest::TruncateSuffix(last), 0)
     }
 
     /// Submits intact copies of lost entries, as for [`Log::repair`].
     pub fn repair(&self, entries: Vec<Entry>) -> Ticket {
         let bytes = entries.iter().map(|entry| entry.frame().len()).sum();
-        self.submit(Change::Repair(entries), bytes)
+        self.submit(LogRequest::Repair(entries), bytes)
     }
 
     /// Submits the removal of all entries, as for [`Log::reset`].
     pub fn reset(&self, base: EntryId) -> Ticket {
-        self.submit(Change::Reset(base), 0)
+        self.submit(LogRequest::Reset(base), 0)
     }
 
     /// Returns a ticket that is answered when the entry at `index` is durable or already truncated,
     /// whichever handle appends it. It counts in the queue until it is answered or dropped.
     pub fn durable(&self, index: Index) -> Ticket {
-        self.submit(Change::Wait(index), 0)
+        self.submit(LogRequest::Wait(index), 0)
     }
 
     /// Counters since the log was opened, as of the last sync, and the current size of the log.
@@ -289,7 +289,7 @@ impl Handle {
         self.reader.clone()
     }
 
-    fn submit(&self, change: Change, bytes: usize) -> Ticket {
+    fn submit(&self, change: LogRequest, bytes: usize) -> Ticket {
         let (promise, ticket) = promise();
         let bytes = bytes.saturating_add(REQUEST_BYTES);
         let mut queue = lock(&self.shared.queue);
@@ -405,7 +405,7 @@ impl GroupCommit<'_> {
         let mut full = None;
         for Request { change, bytes, promise } in requests {
             let change = match change {
-                Change::Wait(index) => {
+                LogRequest::Wait(index) => {
                     self.waiting.push(Waiter { index, bytes, promise });
                     continue;
                 }
@@ -451,27 +451,27 @@ impl GroupCommit<'_> {
 }
 
 /// First and last index of the staged change.
-fn stage(log: &mut Log, change: Change) -> Result<(Index, Index), Error> {
+fn stage(log: &mut Log, change: LogRequest) -> Result<(Index, Index), Error> {
     let entries = match change {
-        Change::Entries { entries, state } => {
+        LogRequest::Entries { entries, state } => {
             log.append(&entries, state.as_deref())?;
             entries
         }
-        Change::Payloads { term, stamp_ms, kind, payloads } => {
+        LogRequest::Payloads { term, stamp_ms, kind, payloads } => {
             let entries = encode(log.last().index.next(), term, stamp_ms, kind, &payloads)?;
             log.append(&entries, None)?;
             entries
         }
-        Change::Repair(entries) => {
+        LogRequest::Repair(entries) => {
             log.repair(&entries)?;
             let (first, last) = (entries.first(), entries.last());
             let none = log.last().index;
             return Ok((first.map_or(none.next(), Entry::index), last.map_or(none, Entry::index)));
         }
-        Change::TruncatePrefix(upto) => log.truncate_prefix(upto).map(|()| Vec::new())?,
-        Change::TruncateSuffix(last) => log.truncate_suffix(last).map(|()| Vec::new())?,
-        Change::Reset(base) => log.reset(base).map(|()| Vec::new())?,
-        Change::Wait(_) => Vec::new(),
+        LogRequest::TruncatePrefix(upto) => log.truncate_prefix(upto).map(|()| Vec::new())?,
+        LogRequest::TruncateSuffix(last) => log.truncate_suffix(last).map(|()| Vec::new())?,
+        LogRequest::Reset(base) => log.reset(base).map(|()| Vec::new())?,
+        LogRequest::Wait(_) => Vec::new(),
     };
     let last = log.last().index;
     Ok((entries.first().map_or(last.next(), Entry::index), last))

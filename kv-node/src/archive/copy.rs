@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::format::{Copy, Part};
 use super::names::{CopyName, HistoryId, Object};
-use super::place::{Place, is_transient};
+use super::place::{Location, is_transient};
 use super::writer::{WriteError, read};
 
 /// Size of all parts but the last. One of them is in memory at a time.
@@ -73,7 +73,7 @@ fn draw() -> u64 {
 /// Sends the copy. It counts when this has returned. If it fails, its parts are removed.
 pub(super) async fn send(
     replica: Replica<Store>,
-    place: Place,
+    place: Location,
     history: HistoryId,
     frozen: Frozen,
 ) -> Result<CopyName, WriteError> {
@@ -89,7 +89,7 @@ pub(super) async fn send(
 
 async fn send_parts(
     replica: &Replica<Store>,
-    place: &Place,
+    place: &Location,
     history: HistoryId,
     frozen: Frozen,
     parts: &mut Vec<Part>,
@@ -154,7 +154,7 @@ fn next_part(backup: &mut Backup) -> Bytes {
 }
 
 /// Sends an object, and tries again after growing pauses: beginning anew would cost more.
-async fn put(place: &Place, name: &str, object: Bytes) -> Result<(), WriteError> {
+async fn put(place: &Location, name: &str, object: Bytes) -> Result<(), WriteError> {
     let mut attempt = 1;
     loop {
         match place.put(name, object.clone()).await {

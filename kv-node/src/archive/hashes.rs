@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::copy::faults;
 use super::names::{HashName, HistoryId, Object};
-use super::place::Place;
+use super::place::Location;
 use super::writer::WriteError;
 
 /// A hash is recorded after this many upload intervals, if pairs have changed.
@@ -61,7 +61,7 @@ impl Hashes {
     /// another history could replace.
     pub(super) async fn upload(
         &mut self,
-        place: &Place,
+        place: &Location,
         history: HistoryId,
         archived: Index,
     ) -> Result<(), WriteError> {

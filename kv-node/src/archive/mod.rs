@@ -59,7 +59,7 @@ use writer::WriteError;
 
 pub(crate) use catalog::{History, Point, Span};
 pub(crate) use names::HistoryId;
-pub(crate) use place::{Address, Place, PlaceError};
+pub(crate) use place::{Address, Location, PlaceError};
 pub(crate) use ranges::{Hints, Undecided};
 pub(crate) use reader::{ReadError, Reader, Restored, Seen, Verified};
 pub(crate) use replay::Findings;
@@ -198,7 +198,7 @@ impl Archive {
     }
 
     /// Opens the archive anew: credentials may have changed.
-    async fn open(&self) -> Result<Place, WriteError> {
+    async fn open(&self) -> Result<Location, WriteError> {
         let address = self.options.address.clone();
         Ok(spawn_blocking(move || address.open(true)).await??)
     }

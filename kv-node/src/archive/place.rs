@@ -29,7 +29,7 @@ pub(crate) enum Address {
 
 /// An open archive.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     store: Arc<Store>,
     shown: String,
 }
@@ -151,17 +151,17 @@ impl Address {
 
     /// Opens the archive, for a node if `writes` is set and otherwise for a command that reads it.
     /// Nothing is read or written yet, except that a node creates a missing directory.
-    pub(crate) fn open(&self, writes: bool) -> Result<Place, PlaceError> {
+    pub(crate) fn open(&self, writes: bool) -> Result<Location, PlaceError> {
         self.open_with(writes, if writes { Patience::Short } else { Patience::Long })
     }
 
     /// Opens the archive for a quick test, and creates nothing.
-    pub(crate) fn open_for_test(&self) -> Result<Place, PlaceError> {
+    pub(crate) fn open_for_test(&self) -> Result<Location, PlaceError> {
         self.open_with(false, Patience::Short)
     }
 
     #[cfg_attr(not(feature = "s3"), expect(unused_variables, reason = "only buckets retry"))]
-    fn open_with(&self, creates: bool, patience: Patience) -> Result<Place, PlaceError> {
+    fn open_with(&self, creates: bool, patience: Patience) -> Result<Location, PlaceError> {
         let store = match self {
             Address::Directory(path) => Store::Directory(Directory::open(path, creates)?),
             #[cfg(feature = "s3")]
@@ -169,7 +169,7 @@ impl Address {
             #[cfg(not(feature = "s3"))]
             Address::Bucket { .. } => return Err(PlaceError::NoS3),
         };
-        Ok(Place { store: Arc::new(store), shown: self.to_string() })
+        Ok(Location { store: Arc::new(store), shown: self.to_string() })
     }
 }
 
@@ -182,7 +182,7 @@ impl fmt::Display for Address {
     }
 }
 
-impl Place {
+impl Location {
     /// In a directory, creates this folder for the present user only: what clients have written
     /// will be in it. A bucket has its own rules.
     pub(crate) fn create_private(&self, folder: &str) -> Result<(), PlaceError> {

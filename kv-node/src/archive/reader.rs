@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 
 use super::format::{Copy, FormatError, Part, Piece};
 use super::names::{CopyName, Object, PieceName};
-use super::place::{Address, Place, PlaceError, reason};
+use super::place::{Address, Location, PlaceError, reason};
 use super::ranges::{Hints, Machine, Undecided};
 use super::replay::{Compared, Findings, Replaying};
 use super::target::{Target, TargetError};
@@ -30,14 +30,14 @@ const AHEAD: usize = 4;
 /// An archive that is open for reading.
 pub(crate) struct Reader {
     runtime: Runtime,
-    place: Place,
+    place: Location,
 }
 
 /// Why a state cannot be read from an archive.
 #[derive(Debug, Error)]
 pub(crate) enum ReadError {
     #[error("{0}")]
-    Place(#[from] PlaceError),
+    Location(#[from] PlaceError),
     #[error("operating system error: {0}")]
     System(#[from] io::Error),
     #[error("{0}")]

@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 
 use super::History;
 use super::names::{CopyName, HistoryId, Object};
-use super::place::Place;
+use super::place::Location;
 use super::survey::is_complete;
 use super::writer::WriteError;
 use crate::util::hex::hex;
 
 /// Removes what only states before `oldest_ms` need. Returns the number of removed objects.
-pub(super) async fn clean(place: Place, current: HistoryId, oldest_ms: u64) -> Result<usize, WriteError> {
+pub(super) async fn clean(place: Location, current: HistoryId, oldest_ms: u64) -> Result<usize, WriteError> {
     let names = place.list(&hex(&current.cluster)).await?;
     let histories = History::of_names(names.iter().map(String::as_str));
     let Some(history) = histories.get(&current) else { return Ok(0) };

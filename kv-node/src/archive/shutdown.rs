@@ -21,7 +21,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
-use super::place::Place;
+use super::place::Location;
 use super::survey::Survey;
 use super::writer::{PIECE_BYTES, WriteError, differs, put_piece, read};
 use super::{Archive, HURRIED_PAUSE, is_able};
@@ -91,7 +91,7 @@ impl Archiving {
     }
 
     /// Whether the archive, which ends with `last`, has other entries than this node.
-    async fn has_other_history(&self, place: &Place, survey: &Survey, last: EntryId) -> Result<bool, WriteError> {
+    async fn has_other_history(&self, place: &Location, survey: &Survey, last: EntryId) -> Result<bool, WriteError> {
         let (clock_ms, applied) = self.replica.local(|store, applied| (store.clock_ms(), applied));
         if last.index <= applied {
             return differs(place, &self.replica, survey, last).await;
@@ -101,7 +101,12 @@ impl Archiving {
     }
 
     /// Uploads one piece, and returns its last entry; `None` at the end of the log.
-    async fn upload_after(&self, place: &Place, survey: &Survey, last: EntryId) -> Result<Option<EntryId>, WriteError> {
+    async fn upload_after(
+        &self,
+        place: &Location,
+        survey: &Survey,
+        last: EntryId,
+    ) -> Result<Option<EntryId>, WriteError> {
         // The replica has stopped, so there is no point in waiting for its disk.
         let replica = self.replica.clone();
         let entries = spawn_blocking(move || replica.applied_entries(last.index.next(), PIECE_BYTES)).await??;

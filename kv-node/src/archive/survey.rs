@@ -8,7 +8,7 @@ use kv_store::Index;
 
 use super::format::Copy;
 use super::names::{COPIES, CopyName, ENTRIES, HistoryId, Object, PieceName};
-use super::place::Place;
+use super::place::Location;
 use super::{History, PlaceError};
 use crate::util::hex::hex;
 
@@ -25,7 +25,7 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub(super) async fn take(place: &Place, cluster: [u8; 32]) -> Result<Survey, PlaceError> {
+    pub(super) async fn take(place: &Location, cluster: [u8; 32]) -> Result<Survey, PlaceError> {
         let folders = place.children(&hex(&cluster)).await?;
         let mut numbers: Vec<u32> = folders.iter().filter_map(|name| name.parse().ok()).collect();
         numbers.sort_unstable();
@@ -56,7 +56,7 @@ impl Survey {
 }
 
 /// `None` if the history has no objects.
-async fn tail(place: &Place, id: HistoryId) -> Result<Option<History>, PlaceError> {
+async fn tail(place: &Location, id: HistoryId) -> Result<Option<History>, PlaceError> {
     let folders = place.children(&format!("{id}/{COPIES}")).await?;
     let mut copies: Vec<CopyName> = folders.iter().filter_map(|name| CopyName::parse(name)).collect();
     copies.sort_unstable();
@@ -82,7 +82,7 @@ async fn tail(place: &Place, id: HistoryId) -> Result<Option<History>, PlaceErro
 }
 
 /// Whether a copy was finished and still has all its parts. The parts are not read.
-pub(super) async fn is_complete(place: &Place, id: HistoryId, copy: CopyName) -> Result<bool, PlaceError> {
+pub(super) async fn is_complete(place: &Location, id: HistoryId, copy: CopyName) -> Result<bool, PlaceError> {
     let whole = match place.get(&format!("{id}/{}", Object::Whole(copy))).await {
         Err(object_store::Error::NotFound { .. }) => return Ok(false),
         object => Copy::decode(object?),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     /// Writes a copy of two parts. Returns the names of its objects.
-    async fn put_copy(place: &Place, number: u32, index: u64) -> Vec<String> {
+    async fn put_copy(place: &Location, number: u32, index: u64) -> Vec<String> {
         let (id, name) = (HistoryId { cluster: CLUSTER, number }, CopyName { last: entry(index), clock_ms: 1, run: 1 });
         let (parts, state, settings) = (vec![Part::of(b""); 2], Bytes::new(), Bytes::new());
         let whole = Copy { cluster: CLUSTER, last: name.last, clock_ms: 1, parts, state, settings }.encode();
@@ -122,7 +122,7 @@ mod tests {
         names
     }
 
-    async fn put_piece(place: &Place, first: u64, last: u64) -> String {
+    async fn put_piece(place: &Location, first: u64, last: u64) -> String {
         let piece = PieceName { first: Index::new(first), last: entry(last), clock_ms: 1, hash: 1 };
         let name = format!("{}/{}", HistoryId { cluster: CLUSTER, number: 1 }, Object::Piece(piece));
         place.put(&name, Bytes::new()).await.expect("written");
@@ -130,7 +130,7 @@ mod tests {
     }
 
     /// The history, its last entry, the last restorable one, and how many pieces were listed.
-    async fn found(place: &Place) -> (u32, u64, Option<u64>, usize) {
+    async fn found(place: &Location) -> (u32, u64, Option<u64>, usize) {
         let survey = Survey::take(place, CLUSTER).await.expect("listed");
         let restorable = survey.restorable().map(|last| last.index.get());
         (survey.id.number, survey.last().index.get(), restorable, survey.tail.pieces.len())

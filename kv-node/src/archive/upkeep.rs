@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::hashes::Hashes;
 use super::names::HistoryId;
-use super::place::Place;
+use super::place::Location;
 use super::survey::Survey;
 use super::turns::Position;
 use super::writer::WriteError;
@@ -39,7 +39,7 @@ pub(super) struct Upkeep {
 
 impl Upkeep {
     /// Starts a check if one is due. Returns false if a check has found objects missing.
-    pub(super) fn check(&mut self, archive: &Archive, place: &Place, history: HistoryId, written: Position) -> bool {
+    pub(super) fn check(&mut self, archive: &Archive, place: &Location, history: HistoryId, written: Position) -> bool {
         let (now, interval) = (Instant::now(), archive.options.interval);
         let after = |intervals| now + interval.saturating_mul(intervals);
         if let Some(checked) = self.checking.try_join_next() {
@@ -71,7 +71,7 @@ impl Upkeep {
     }
 
     /// Starts retention if it is due, and reports how the last run has ended.
-    pub(super) fn retain(&mut self, archive: &Archive, place: &Place, history: HistoryId, clock_ms: u64) {
+    pub(super) fn retain(&mut self, archive: &Archive, place: &Location, history: HistoryId, clock_ms: u64) {
         let Some(keep) = archive.options.keep else { return };
         match self.cleaning.try_join_next().map(|cleaned| cleaned?) {
             None => {}

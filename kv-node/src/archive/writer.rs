@@ -23,7 +23,7 @@ use tracing::{debug, info, warn};
 
 use super::format::{Piece, short_hash};
 use super::names::{CopyName, HistoryId, Object, PieceName};
-use super::place::{Place, PlaceError, reason};
+use super::place::{Location, PlaceError, reason};
 use super::survey::Survey;
 use super::turns::{Position, REPORT_PAUSE};
 use super::upkeep::Upkeep;
@@ -50,7 +50,7 @@ const COPY_PAUSE_MAX: Duration = Duration::from_secs(3600);
 #[derive(Debug, Error)]
 pub(crate) enum WriteError {
     #[error("{0}")]
-    Place(#[from] PlaceError),
+    Location(#[from] PlaceError),
     #[error("{}", reason(.0))]
     Store(#[from] object_store::Error),
     #[error("{0}")]
@@ -174,7 +174,7 @@ async fn write_in_turn(
 
 /// Uploads the entries that follow `before`, and returns the last of them.
 pub(super) async fn put_piece(
-    place: &Place,
+    place: &Location,
     history: HistoryId,
     before: EntryId,
     entries: Vec<Entry>,
@@ -190,7 +190,7 @@ pub(super) async fn put_piece(
 /// Whether the log has another entry than the archive at `last`, where an object ends. Its whole
 /// bytes count: a cluster that was set back may reach the same term and index again.
 pub(super) async fn differs(
-    place: &Place,
+    place: &Location,
     replica: &Replica<Store>,
     survey: &Survey,
     last: EntryId,
@@ -289,7 +289,7 @@ fn note_loss(archive: &Archive, expected: Position, restorable: Option<EntryId>)
 struct Writer<'a> {
     archive: &'a Archive,
     replica: &'a Replica<Store>,
-    place: Place,
+    place: Location,
     history: HistoryId,
     /// The last entry in the archive, or in the copy that is being made.
     last: EntryId,
@@ -307,7 +307,7 @@ impl<'a> Writer<'a> {
     async fn look(
         archive: &'a Archive,
         replica: &'a Replica<Store>,
-        place: Place,
+        place: Location,
         copying: &'a mut Copying,
     ) -> Result<Self, WriteError> {
         // A copy may have ended long ago. The archive itself shows whether it still counts.

@@ -12,11 +12,11 @@ use crate::resp::Frame;
 #[derive(Debug, Args)]
 pub(super) struct LeaderArgs {
     #[command(subcommand)]
-    change: Change,
+    change: LeaderCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Change {
+enum LeaderCommand {
     /// Transfer leadership to another node, for example before maintenance on the leader's machine
     Transfer {
         /// Id of the new leader. Defaults to the most up-to-date follower
@@ -31,7 +31,7 @@ enum Change {
 }
 
 pub(super) fn run(args: &LeaderArgs) -> ExitCode {
-    let Change::Transfer { id, addr, access } = &args.change;
+    let LeaderCommand::Transfer { id, addr, access } = &args.change;
     let request: Vec<String> =
         std::iter::once("KV.TRANSFERLEADER".to_owned()).chain(id.map(|id| id.to_string())).collect();
     match ask_the_leader(addr, access, &request) {

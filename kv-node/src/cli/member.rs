@@ -26,11 +26,11 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 pub(super) struct MemberArgs {
     #[command(subcommand)]
-    change: Change,
+    change: MemberCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Change {
+enum MemberCommand {
     /// List the nodes of the cluster, and whether they vote
     List {
         /// Client address of any node of the cluster, or a comma-separated list
@@ -82,14 +82,14 @@ pub(super) enum LeaderError {
 
 pub(super) fn run(args: &MemberArgs) -> ExitCode {
     let (addr, access, request, done) = match &args.change {
-        Change::List { addr, json, access } => return list(addr, access, *json),
-        Change::Add { node: (id, address), addr, learner, access } => {
+        MemberCommand::List { addr, json, access } => return list(addr, access, *json),
+        MemberCommand::Add { node: (id, address), addr, learner, access } => {
             let mut request = vec!["KV.ADDMEMBER".to_owned(), id.to_string(), address.clone()];
             request.extend(learner.then(|| "LEARNER".to_owned()));
             let role = if *learner { "learner" } else { "voter" };
             (addr, access, request, format!("node {id} is a {role} in the cluster"))
         }
-        Change::Remove { id, addr, access } => {
+        MemberCommand::Remove { id, addr, access } => {
             let request = vec!["KV.REMOVEMEMBER".to_owned(), id.to_string()];
             (addr, access, request, format!("node {id} was removed from the cluster: stop it now"))
         }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{catalog, check_rights};
 use crate::node::Node;
-use crate::node::blocking::waiters::{Place, Wanted};
+use crate::node::blocking::waiters::{QueuePosition, Wanted};
 use crate::node::client::Client;
 use crate::node::clients::connections::{Connection, UNBLOCKED, Unblocked};
 use crate::node::pubsub::tracking::{Cache, OwnWrites};
@@ -77,7 +77,7 @@ impl Blocked {
         let node = self.node();
         // Taking needs no barrier, because the log decides. Finding nothing does.
         let mut is_current = wanted.kind != Kind::Stream && wanted.first_kind(&node.replication).is_none();
-        let mut place = Place::new(&node.waiters, wanted);
+        let mut place = QueuePosition::new(&node.waiters, wanted);
         if is_current {
             place.show();
             self.catch_up().await?;
@@ -159,7 +159,7 @@ impl Blocked {
     /// An error unless the user may still send the request, by the users that this node knows.
     pub(super) fn check_permissions(&mut self) -> Result<(), Frame> {
         self.client.follow_users();
-        if self.client.is_locked || self.client.is_removed() {
+        if self.client.needs_auth || self.client.is_removed() {
             return Err(CommandError::NoPassword.into_frame());
         }
         check_rights(&self.client, catalog().resolve(&self.request)).map_err(CommandError::into_frame)
@@ -172,11 +172,14 @@ impl Blocked {
         loop {
             let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node.pubsub, cache));
             let entries = own.as_mut().map(|own| &mut own.entries);
-            let outcome =
-                node.replication.submit_noting(vec![op.clone()], self.client.users.version, entries).await.remove(0);
+            let outcome = node
+                .replication
+                .submit_with_entries(vec![op.clone()], self.client.users.version, entries)
+                .await
+                .remove(0);
             drop(own);
             match outcome? {
-                Outcome::OtherRules => node.access.learn_users().await,
+                Outcome::OtherRules => node.access.fetch_users().await,
                 Outcome::NotDone => break,
                 Outcome::Stream(StreamOutcome::Delivered { streams, .. }) if streams.iter().all(Vec::is_empty) => break,
                 outcome => return Ok(Some(outcome)),

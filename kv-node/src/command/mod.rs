@@ -61,7 +61,7 @@ type Handler = fn(&mut Client, &[Bytes]) -> Result<Action, CommandError>;
 /// Handles a request as it comes from a client: one of a Redis Cluster may have to send it to
 /// another node.
 pub(crate) fn receive(client: &mut Client, request: Request<'_>) -> Action {
-    if client.is_locked {
+    if client.needs_auth {
         return receive_locked(client, request);
     }
     match cluster::redirect(client, request) {
@@ -83,7 +83,7 @@ pub(crate) fn is_refused(client: &Client, request: Request<'_>) -> bool {
         return needs_none || !client.node.access.accepts_password(&client.users, user, password);
     }
     let is_denied = |command| client.users.check(&client.login.user, command, request.args).is_err();
-    !client.is_locked && client.has_rules() && request.command.is_some_and(is_denied)
+    !client.needs_auth && client.has_rules() && request.command.is_some_and(is_denied)
 }
 
 /// Whether a client may send a request before the node knows whether it will serve it: the request
@@ -275,7 +275,7 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     }
     // The commands of a refused `MULTI` would run one by one. They are refused themselves.
     let is_bracket = command.group == Group::Transactions && command.keys.is_none();
-    if client.is_undecided && !is_about_node(command) && !is_bracket {
+    if client.admission_pending && !is_about_node(command) && !is_bracket {
         return Err(CommandError::Other(errors::obstacle(&client.node.replication)));
     }
     let backend = &client.node.backend;

@@ -219,7 +219,7 @@ fn listening_requests(client: &Client) -> Vec<Vec<Bytes>> {
 
 fn permits(client: &Client, requests: &[Vec<Bytes>]) -> bool {
     let is_permitted = |request: &Vec<Bytes>| may_send(client, catalog().resolve(request)) == Some(true);
-    !client.is_locked && !client.is_removed() && requests.iter().all(is_permitted)
+    !client.needs_auth && !client.is_removed() && requests.iter().all(is_permitted)
 }
 
 /// Answers [`may_listen`] for a client that is busy with a request.
@@ -312,7 +312,7 @@ pub(crate) fn is_confirmed_by_mail(client: &Client, request: Request<'_>) -> boo
         |command: &Spec| command.group == Group::PubSub && command.handling.contains(Handling::WHILE_SUBSCRIBED);
     let is_valid =
         request.command.is_some_and(|command| is_subscription(command) && command.accepts(request.args.len()));
-    is_valid && !client.is_locked && may_send(client, request) == Some(true)
+    is_valid && !client.needs_auth && may_send(client, request) == Some(true)
 }
 
 fn publish(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {

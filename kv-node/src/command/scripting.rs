@@ -18,7 +18,7 @@ use crate::node::jobs::{Work, keys_count};
 use crate::node::replication::errors::reply_to_write;
 use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
-use crate::script::{Digest, Texts};
+use crate::script::{Digest, ScriptCache};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request};
 
@@ -215,7 +215,7 @@ pub(crate) const NOT_IN_SCRIPT: &str = "ERR This Redis command is not allowed fr
 
 fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (node, text) = (Arc::clone(&client.node), request[2].clone());
-    let digest = Texts::check(&text, node.options.script_time_max).map_err(CommandError::other)?;
+    let digest = ScriptCache::check(&text, node.options.script_time_max).map_err(CommandError::other)?;
     let name = Frame::text(digest.to_string());
     let mut is_full = false;
     node.backend.read(&mut |state| {

@@ -58,7 +58,7 @@ impl Runner {
         }
         let login = Login::known(job.user.clone(), job.user_since);
         let mut client = Client::in_name_of(login, Arc::clone(users), Arc::clone(node));
-        if client.is_locked {
+        if client.needs_auth {
             return Ok((draft, CommandError::NoPassword.into_frame()));
         }
         client.protocol = job.protocol;

@@ -28,7 +28,7 @@ pub(super) struct Returning {
 }
 
 impl Returning {
-    /// A round has ended, and took this long. With its clients there would be so many tasks.
+    /// A round has ended, and took this long. `tasks` is the expected queue length.
     pub(super) fn expect(&mut self, tasks: usize, round: Duration) {
         self.rounds_left = self.rounds_left.saturating_sub(1);
         self.expected = (self.rounds_left == 0).then(|| (tasks, Instant::now() + WAIT_MAX.min(round)));

@@ -10,7 +10,7 @@ use kv_store::Term;
 use tokio::sync::oneshot;
 
 use super::draft::Draft;
-use crate::node::jobs::{Done, Job, Order, Place, Rest};
+use crate::node::jobs::{Done, Job, Order, Rest, RunAt};
 use crate::resp::Frame;
 
 /// What is kept of a job whose round did not count, so that it need not run again.
@@ -28,7 +28,7 @@ pub(super) enum Kept {
 pub(super) struct Task {
     jobs: Arc<[Job]>,
     first: usize,
-    pub(super) place: Place,
+    pub(super) place: RunAt,
     pub(super) arrived: Instant,
     /// The confirmed replies.
     pub(super) replies: Vec<Frame>,
@@ -70,7 +70,7 @@ impl Task {
     }
 
     pub(super) fn receipts(&self) -> Option<ReceiptId> {
-        if let Place::LogEnd(receipts) = self.place { receipts } else { None }
+        if let RunAt::LogEnd(receipts) = self.place { receipts } else { None }
     }
 
     pub(super) fn jobs(&self) -> &[Job] {
@@ -165,9 +165,9 @@ impl Queues {
 
     fn add(&mut self, task: Task) {
         match task.place {
-            Place::LogEnd(Some(id)) if self.cancelled.contains(&id) => task.end(Rest::NotExecuted),
-            Place::LogEnd(_) => self.at_log_end.push_back(task),
-            Place::OwnState => self.on_own_state.push_back(task),
+            RunAt::LogEnd(Some(id)) if self.cancelled.contains(&id) => task.end(Rest::NotExecuted),
+            RunAt::LogEnd(_) => self.at_log_end.push_back(task),
+            RunAt::OwnState => self.on_own_state.push_back(task),
         }
     }
 }

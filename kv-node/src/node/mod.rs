@@ -64,7 +64,7 @@ use crate::backend::{Backend, wall_clock_ms};
 use crate::monitor::counters::Counters;
 use crate::monitor::latencies::Latencies;
 use crate::monitor::slow::Slow;
-use crate::script::{KillSwitch, Limits, Texts};
+use crate::script::{KillSwitch, Limits, ScriptCache};
 use crate::spec::Catalog;
 
 /// A node: its replicated store, how it was started, and what its client connections share.
@@ -102,7 +102,7 @@ pub struct Node {
     pub(crate) presence: Presence,
     pub(crate) replicas: Replicas,
     /// The scripts that clients of this node have sent.
-    pub(crate) scripts: Texts,
+    pub(crate) scripts: ScriptCache,
     /// Which node writes the archive, if this one leads.
     pub(crate) turns: Arc<Turns>,
 
@@ -158,7 +158,7 @@ impl Node {
                 eviction: Arc::new(Eviction::new(replication.clone(), access.clone())),
                 sentinel: Sentinel::new(replication.clone(), pubsub.clone(), &options, client_address),
                 replicas: Replicas::default(),
-                scripts: Texts::default(),
+                scripts: ScriptCache::default(),
                 turns: Arc::default(),
                 buffers: Arc::new(Buffers::new(connections.clone(), &options)),
                 monitors: Arc::new(Monitors::new(connections.clone())),

@@ -1,4 +1,4 @@
-//! What a node tells and controls of its own run, from one start to the next stop.
+//! Facts about the running process, and its shutdown.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;

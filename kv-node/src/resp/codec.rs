@@ -123,10 +123,10 @@ impl Default for Limits {
 impl RequestDecoder {
     /// Sets whether the client still has to give a password. Until then its requests must be short,
     /// so that it takes little memory.
-    pub(crate) fn lock(&mut self, is_locked: bool) {
+    pub(crate) fn lock(&mut self, needs_auth: bool) {
         let locked =
             Limits { arguments_count_max: LOCKED_ARGUMENTS_COUNT_MAX, request_bytes_max: LOCKED_REQUEST_BYTES_MAX };
-        self.limits = if is_locked { locked } else { Limits::default() };
+        self.limits = if needs_auth { locked } else { Limits::default() };
     }
 
     /// Whether it has taken a part of a request.

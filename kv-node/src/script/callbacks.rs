@@ -9,7 +9,7 @@ use std::rc::Rc;
 use mlua::{Error, Function, IntoLuaMulti, Lua, Result, Table, Value};
 
 use super::arguments::{Arguments, native};
-use super::error::{Place, Raised, place_of_error, raise};
+use super::error::{Raised, SourceLine, place_of_error, raise};
 use super::machine::PRELUDE_NAME;
 use super::run::Run;
 use super::strings;
@@ -21,7 +21,7 @@ const INVALID_ORDER: &str = "invalid order function for sorting";
 #[derive(Default)]
 pub(super) struct Thrown {
     value: Value,
-    place: Option<Place>,
+    place: Option<SourceLine>,
 }
 
 /// The functions of `callbacks.lua`. The interpreter must still have its original globals.
@@ -65,7 +65,7 @@ pub(super) fn call(caller: &Arguments<'_>, helper: &Function, values: impl IntoL
 }
 
 /// The original of a caught error, and where it was raised if the stack no longer shows that.
-pub(super) fn recover(run: &Run, caught: Value) -> (Value, Option<Place>) {
+pub(super) fn recover(run: &Run, caught: Value) -> (Value, Option<SourceLine>) {
     let Thrown { value, place } = run.thrown.take();
     if is_thrown(&caught) { (value, place) } else { (caught, None) }
 }

@@ -98,14 +98,14 @@ pub(super) fn plain_text(error: &Error) -> String {
 /// The first uncaught error of a script.
 pub(super) struct Failure {
     pub(super) text: String,
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<SourceLine>,
 }
 
 /// A chunk and a line.
-pub(super) type Place = (String, usize);
+pub(super) type SourceLine = (String, usize);
 
 /// Where an error has happened. Called by a message handler, which runs on top of its stack.
-pub(super) fn place_of_error(lua: &Lua) -> Option<Place> {
+pub(super) fn place_of_error(lua: &Lua) -> Option<SourceLine> {
     // The functions in between are native, or the prelude's.
     (1..12).find_map(|level| {
         lua.inspect_stack(level, |function| {

@@ -57,7 +57,7 @@ pub(crate) use library::{Declaration, Library, LoadError};
 use machine::Machine;
 pub(crate) use options::Options;
 pub(crate) use run::KillSwitch;
-pub(crate) use texts::Texts;
+pub(crate) use texts::ScriptCache;
 
 /// Limits of a script.
 #[derive(Clone, Copy, Debug)]

@@ -26,18 +26,18 @@ const DEPTH_MAX: usize = 200;
 
 /// Where a value stands in a reply.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct ReplyPosition<'a> {
     run: &'a Run,
     depth: usize,
     /// The length of the reply so far, as it is in memory.
     bytes: &'a Cell<usize>,
 }
 
-impl Place<'_> {
+impl ReplyPosition<'_> {
     /// Within a table at this place.
     fn inner(self) -> Result<Self> {
         self.run.check()?;
-        Ok(Place { depth: self.depth + 1, ..self })
+        Ok(ReplyPosition { depth: self.depth + 1, ..self })
     }
 
     /// The reply grows by so many bytes.
@@ -155,10 +155,10 @@ impl Names {
 
     /// What a script has returned, as the reply to its client.
     pub(super) fn to_reply(&self, value: &Value, run: &Run) -> Result<Frame> {
-        self.to_frame(value, Place { run, depth: 0, bytes: &Cell::new(0) })
+        self.to_frame(value, ReplyPosition { run, depth: 0, bytes: &Cell::new(0) })
     }
 
-    fn to_frame(&self, value: &Value, at: Place<'_>) -> Result<Frame> {
+    fn to_frame(&self, value: &Value, at: ReplyPosition<'_>) -> Result<Frame> {
         at.add(size_of::<Frame>())?;
         Ok(match value {
             Value::String(text) => Frame::Bulk(at.copy(text)?),
@@ -179,7 +179,7 @@ impl Names {
     }
 
     /// The items up to the first that is missing.
-    fn list(&self, table: &Table, at: Place<'_>) -> Result<Frame> {
+    fn list(&self, table: &Table, at: ReplyPosition<'_>) -> Result<Frame> {
         let mut items = Vec::new();
         loop {
             match table.raw_get::<Value>(items.len() + 1)? {
@@ -190,7 +190,7 @@ impl Names {
     }
 
     /// The reply for a table that is no list.
-    fn special(&self, table: &Table, at: Place<'_>) -> Result<Option<Frame>> {
+    fn special(&self, table: &Table, at: ReplyPosition<'_>) -> Result<Option<Frame>> {
         let text = |name: &LuaString| match table.raw_get::<Value>(name) {
             Ok(Value::String(text)) => Some(text),
             _ => None,

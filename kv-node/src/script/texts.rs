@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 64 << 20;
 
 /// The texts of scripts, for `EVALSHA`. The oldest are forgotten when there are too many.
 #[derive(Default)]
-pub(crate) struct Texts(Mutex<Known>);
+pub(crate) struct ScriptCache(Mutex<Known>);
 
 #[derive(Default)]
 struct Known {
@@ -27,7 +27,7 @@ struct Known {
     bytes: usize,
 }
 
-impl Texts {
+impl ScriptCache {
     pub(crate) fn get(&self, digest: Digest) -> Option<Bytes> {
         self.0.lock().texts.get(&digest).cloned()
     }

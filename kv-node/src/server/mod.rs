@@ -27,7 +27,7 @@ use tracing::{debug, info, warn};
 use crate::auth::client_tls::ClientTls;
 use crate::monitor::counters::increment;
 use crate::node::Node;
-use crate::node::access::in_force::LOOK_INTERVAL;
+use crate::node::access::current_acl::LOOK_INTERVAL;
 use crate::node::access::protection::is_loopback;
 use crate::node::client::Client;
 use crate::node::clients::connections::{Endpoints, PROBE_AFTER, Port};
@@ -79,7 +79,7 @@ pub(crate) async fn run_port(listener: TcpListener, port: Port, node: Arc<Node>,
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             _ = look.tick() => {
-                node.access.renew_users();
+                node.access.reload_users();
                 continue;
             }
             Some(ended) = sessions.join_next() => {
@@ -156,7 +156,7 @@ async fn serve(stream: TcpStream, port: Port, node: Arc<Node>, stop: Cancellatio
     let mut client = Client::with_endpoints(id, endpoints(&stream, port), Arc::clone(&node));
     // A client that has disconnected has no address, and counts as one from elsewhere.
     let is_local = stream.peer_addr().is_ok_and(|address| is_loopback(&address));
-    client.is_undecided = !is_local && !node.access.always_authenticates();
+    client.admission_pending = !is_local && !node.access.always_authenticates();
     match &node.options.tls {
         None => session::serve(stream, client, stop).await,
         // In a box, so that other connections take no memory for it.

@@ -55,7 +55,7 @@ bitflags! {
         const NEVER_WAITS = 1 << 6;
         /// `CLIENT PAUSE` does not hold it up, so that a pause can be ended.
         const NOT_PAUSED = 1 << 7;
-        /// It runs before the node knows whom it serves, even if it is for operators.
+        /// Allowed before the protected-mode check completes.
         const ABOUT_NODE = 1 << 8;
         /// It would do less below the newest feature level, so it waits until a new cluster has
         /// that.

@@ -89,7 +89,7 @@ pub(crate) struct Keys([Option<KeyGroup>; 3]);
 #[derive(Clone, Copy)]
 pub(crate) struct KeyGroup {
     pub(crate) used: KeyFlags,
-    pub(crate) place: Place,
+    pub(crate) place: KeyPositions,
 }
 
 /// Finds the place of a key in a request.
@@ -97,7 +97,7 @@ type Find = fn(&[Bytes]) -> Option<usize>;
 
 /// The items of a request that are keys.
 #[derive(Clone, Copy)]
-pub(crate) enum Place {
+pub(crate) enum KeyPositions {
     /// Every `step`-th item from `first` to `last`. A negative `last` counts from the end.
     Fixed { first: usize, last: i64, step: usize },
     /// The item at `count_at` is the number of keys that follow it. Each is the first of `step`
@@ -119,7 +119,7 @@ impl Keys {
     pub(crate) const ONE: Keys = Keys::one(READ);
 
     const fn fixed(used: KeyFlags, first: usize, last: i64, step: usize) -> Keys {
-        Keys([Some(KeyGroup { used, place: Place::Fixed { first, last, step } }), None, None])
+        Keys([Some(KeyGroup { used, place: KeyPositions::Fixed { first, last, step } }), None, None])
     }
 
     /// The first argument.
@@ -149,17 +149,17 @@ impl Keys {
 
     /// So many keys as the item at `count_at` says, and after it.
     pub(crate) const fn counted(used: KeyFlags, count_at: usize) -> Keys {
-        Keys([Some(KeyGroup { used, place: Place::Counted { count_at, step: 1 } }), None, None])
+        Keys([Some(KeyGroup { used, place: KeyPositions::Counted { count_at, step: 1 } }), None, None])
     }
 
     /// The same, with a value after each key.
     pub(crate) const fn counted_pairs(used: KeyFlags, count_at: usize) -> Keys {
-        Keys([Some(KeyGroup { used, place: Place::Counted { count_at, step: 2 } }), None, None])
+        Keys([Some(KeyGroup { used, place: KeyPositions::Counted { count_at, step: 2 } }), None, None])
     }
 
     /// Also those from `first` to `last`, which are used in another way.
     pub(crate) const fn then(self, used: KeyFlags, first: usize, last: i64) -> Keys {
-        Keys([self.0[0], Some(KeyGroup { used, place: Place::Fixed { first, last, step: 1 } }), None])
+        Keys([self.0[0], Some(KeyGroup { used, place: KeyPositions::Fixed { first, last, step: 1 } }), None])
     }
 
     /// Also so many as the item at `count_at` says, which are used in another way.
@@ -168,27 +168,27 @@ impl Keys {
     }
 
     pub(crate) const fn streams(used: KeyFlags, from: usize) -> Keys {
-        Keys([Some(KeyGroup { used, place: Place::Streams { from } }), None, None])
+        Keys([Some(KeyGroup { used, place: KeyPositions::Streams { from } }), None, None])
     }
 
     /// Also the one that `find` finds.
     pub(crate) const fn then_found(self, used: KeyFlags, find: Find) -> Keys {
-        self.then_at(used, Place::Found(find))
+        self.then_at(used, KeyPositions::Found(find))
     }
 
     /// The same for the value of an option.
     pub(crate) const fn then_option(self, used: KeyFlags, word: &'static str, from: usize, find: Find) -> Keys {
-        self.then_at(used, Place::Option { word, from, find })
+        self.then_at(used, KeyPositions::Option { word, from, find })
     }
 
-    const fn then_at(mut self, used: KeyFlags, place: Place) -> Keys {
+    const fn then_at(mut self, used: KeyFlags, place: KeyPositions) -> Keys {
         self.0[if self.0[1].is_none() { 1 } else { 2 }] = Some(KeyGroup { used, place });
         self
     }
 
     /// Or else all from the place that `find` finds.
     pub(crate) const fn or_rest(self, used: KeyFlags, find: fn(&[Bytes]) -> Option<usize>) -> Keys {
-        Keys([self.0[0], Some(KeyGroup { used, place: Place::Rest(find) }), None])
+        Keys([self.0[0], Some(KeyGroup { used, place: KeyPositions::Rest(find) }), None])
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = &KeyGroup> {
@@ -201,17 +201,19 @@ impl Keys {
 
     /// Whether their places depend on the arguments.
     pub(crate) fn are_movable(&self) -> bool {
-        self.groups().any(|group| !matches!(group.place, Place::Fixed { .. }))
+        self.groups().any(|group| !matches!(group.place, KeyPositions::Fixed { .. }))
     }
 
     /// First, last and step of all keys together, as clients know them. All are 0 if there are no
     /// keys at fixed places.
     pub(crate) fn range(&self) -> (usize, i64, usize) {
         let fixed = self.groups().filter_map(|group| match group.place {
-            Place::Fixed { first, last, step } => Some((first, last, step)),
-            Place::Counted { .. } | Place::Streams { .. } | Place::Found(_) | Place::Rest(_) | Place::Option { .. } => {
-                None
-            }
+            KeyPositions::Fixed { first, last, step } => Some((first, last, step)),
+            KeyPositions::Counted { .. }
+            | KeyPositions::Streams { .. }
+            | KeyPositions::Found(_)
+            | KeyPositions::Rest(_)
+            | KeyPositions::Option { .. } => None,
         });
         fixed.reduce(|(first, _, step), (_, last, _)| (first, last, step)).unwrap_or_default()
     }
@@ -221,26 +223,26 @@ impl Keys {
         let mut found = Vec::new();
         for KeyGroup { used, place } in self.groups().filter(|group| group.used != KeyFlags::NOT_KEY) {
             let (first, end, step) = match *place {
-                Place::Fixed { first, last, step } => {
+                KeyPositions::Fixed { first, last, step } => {
                     let last = if last < 0 { request.len() as i64 + last } else { last };
                     (first, usize::try_from(last + 1).unwrap_or(0), step)
                 }
-                Place::Counted { count_at, step } => {
+                KeyPositions::Counted { count_at, step } => {
                     let count = request.get(count_at).and_then(|count| parse_integer(count));
                     let count = count.and_then(|count| usize::try_from(count).ok());
                     let end = count.and_then(|count| count.checked_mul(step)?.checked_add(count_at + 1));
                     let end = end.filter(|end| *end <= request.len()).ok_or(CommandError::NoSuchKeys)?;
                     (count_at + 1, end, step)
                 }
-                Place::Streams { .. } => {
+                KeyPositions::Streams { .. } => {
                     let first = after_streams(request).filter(|first| (request.len() - first).is_multiple_of(2));
                     let first = first.ok_or(CommandError::NoSuchKeys)?;
                     (first, first.midpoint(request.len()), 1)
                 }
-                Place::Found(find) | Place::Option { find, .. } => {
+                KeyPositions::Found(find) | KeyPositions::Option { find, .. } => {
                     find(request).map_or((0, 0, 1), |at| (at, at + 1, 1))
                 }
-                Place::Rest(find) => {
+                KeyPositions::Rest(find) => {
                     let Some(first) = find(request) else { continue };
                     found.clear();
                     (first, request.len(), 1)

@@ -43,7 +43,7 @@ impl Mutex {
         if self.queue.first(&self.lease.store().view().await?).is_some() {
             return Ok(None);
         }
-        let place = Place::enqueue(&self.lease, &self.queue, Bytes::new()).await?;
+        let place = QueueKey::enqueue(&self.lease, &self.queue, Bytes::new()).await?;
         match place.turn(&self.queue)? {
             Turn::First { token } => Ok(Some(MutexGuard { place, token })),
             Turn::After(_) => place.leave().await.map(|()| None),
@@ -56,13 +56,13 @@ impl Mutex {
 #[derive(Debug)]
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct MutexGuard {
-    place: Place,
+    place: QueueKey,
     token: u64,
 }
 
 impl MutexGuard {
     pub(super) async fn acquire(lease: &Lease, queue: &Queue, value: Bytes) -> Result<MutexGuard, LeaseError> {
-        let place = Place::enqueue(lease, queue, value).await?;
+        let place = QueueKey::enqueue(lease, queue, value).await?;
         loop {
             match place.turn(queue)? {
                 Turn::First { token } => return Ok(MutexGuard { place, token }),
@@ -113,7 +113,7 @@ impl MutexGuard {
     }
 
     pub(super) async fn set_value(&self, value: Bytes) -> Result<(), LeaseError> {
-        let Place { lease, key, .. } = &self.place;
+        let QueueKey { lease, key, .. } = &self.place;
         let (admitted, result) = lease.request(|session, reply| session.replace(key.clone(), value, reply));
         admitted?;
         lease.result(result).await
@@ -122,16 +122,16 @@ impl MutexGuard {
 
 /// A key in a queue. It is deleted when this is dropped, also if it is still being written.
 #[derive(Debug)]
-struct Place {
+struct QueueKey {
     lease: Lease,
     key: Bytes,
     has_left: bool,
 }
 
-impl Place {
-    async fn enqueue(lease: &Lease, queue: &Queue, value: Bytes) -> Result<Place, LeaseError> {
+impl QueueKey {
+    async fn enqueue(lease: &Lease, queue: &Queue, value: Bytes) -> Result<QueueKey, LeaseError> {
         let (key, result) = lease.request(|session, reply| session.enqueue(queue, value, reply));
-        let place = Place { lease: lease.clone(), key: key?, has_left: false };
+        let place = QueueKey { lease: lease.clone(), key: key?, has_left: false };
         lease.result(result).await?;
         Ok(place)
     }
@@ -167,7 +167,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueKey {
     fn drop(&mut self) {
         if !self.has_left {
             self.lease.request(|session, reply| session.remove(self.key.clone(), reply));

@@ -37,14 +37,14 @@ use crate::ReplicatedStore;
 pub struct TypedTransaction {
     /// The store of the collections.
     store: Option<ReplicatedStore>,
-    steps: Vec<(Vec<u8>, Step)>,
+    steps: Vec<(Vec<u8>, KeyAction)>,
     /// The first step that could not be added.
     error: Option<TypedError>,
 }
 
 /// What a transaction does with a key.
 #[derive(Debug)]
-enum Step {
+enum KeyAction {
     IfVersion(Version),
     IfPresent,
     IfAbsent,
@@ -68,27 +68,27 @@ impl TypedTransaction {
     /// Requires that the key has this [version](TypedStore::get_versioned). An absent key has
     /// version 0.0, the default.
     pub fn if_version<K: Stored, V: Stored>(self, collection: &TypedStore<K, V>, key: &K, version: Version) -> Self {
-        self.with(collection, key, Ok(Step::IfVersion(version)))
+        self.with(collection, key, Ok(KeyAction::IfVersion(version)))
     }
 
     /// Requires that the key is present.
     pub fn if_present<K: Stored, V: Stored>(self, collection: &TypedStore<K, V>, key: &K) -> Self {
-        self.with(collection, key, Ok(Step::IfPresent))
+        self.with(collection, key, Ok(KeyAction::IfPresent))
     }
 
     /// Requires that the key is absent.
     pub fn if_absent<K: Stored, V: Stored>(self, collection: &TypedStore<K, V>, key: &K) -> Self {
-        self.with(collection, key, Ok(Step::IfAbsent))
+        self.with(collection, key, Ok(KeyAction::IfAbsent))
     }
 
     /// Sets a key, and removes its TTL if it had one.
     pub fn put<K: Stored, V: Stored>(self, collection: &TypedStore<K, V>, key: &K, value: &V) -> Self {
-        self.with(collection, key, stored::to_vec(value).map(Step::Put))
+        self.with(collection, key, stored::to_vec(value).map(KeyAction::Put))
     }
 
     /// Sets a key, which expires when it would have before.
     pub fn put_keeping_ttl<K: Stored, V: Stored>(self, collection: &TypedStore<K, V>, key: &K, value: &V) -> Self {
-        self.with(collection, key, stored::to_vec(value).map(Step::PutKeepingTtl))
+        self.with(collection, key, stored::to_vec(value).map(KeyAction::PutKeepingTtl))
     }
 
     /// Sets a key that is absent again after this time.
@@ -99,22 +99,22 @@ impl TypedTransaction {
         value: &V,
         ttl: Duration,
     ) -> Self {
-        self.with(collection, key, stored::to_vec(value).map(|value| Step::PutWithTtl(value, ttl)))
+        self.with(collection, key, stored::to_vec(value).map(|value| KeyAction::PutWithTtl(value, ttl)))
     }
 
     /// Removes a key.
     pub fn delete<K: Stored, V: Stored>(self, collection: &TypedStore<K, V>, key: &K) -> Self {
-        self.with(collection, key, Ok(Step::Delete))
+        self.with(collection, key, Ok(KeyAction::Delete))
     }
 
     fn with<K: Stored, V: Stored>(
         mut self,
         collection: &TypedStore<K, V>,
         key: &K,
-        step: Result<Step, serde_json::Error>,
+        step: Result<KeyAction, serde_json::Error>,
     ) -> Self {
         let key = match step {
-            Ok(Step::Put(_) | Step::PutKeepingTtl(_) | Step::PutWithTtl(..)) => collection.new_key(key),
+            Ok(KeyAction::Put(_) | KeyAction::PutKeepingTtl(_) | KeyAction::PutWithTtl(..)) => collection.new_key(key),
             _ => collection.key(key),
         };
         match self.use_store(&collection.store).and_then(|()| Ok((key?, step?))) {
@@ -131,13 +131,13 @@ impl TypedTransaction {
 
     fn untyped(&self) -> Transaction<'_> {
         self.steps.iter().fold(Transaction::new(), |transaction, (key, step)| match step {
-            Step::IfVersion(version) => transaction.if_version(key, *version),
-            Step::IfPresent => transaction.if_present(key),
-            Step::IfAbsent => transaction.if_absent(key),
-            Step::Put(value) => transaction.put(key, value),
-            Step::PutKeepingTtl(value) => transaction.put_keeping_ttl(key, value),
-            Step::PutWithTtl(value, ttl) => transaction.put_with_ttl(key, value, *ttl),
-            Step::Delete => transaction.delete(key),
+            KeyAction::IfVersion(version) => transaction.if_version(key, *version),
+            KeyAction::IfPresent => transaction.if_present(key),
+            KeyAction::IfAbsent => transaction.if_absent(key),
+            KeyAction::Put(value) => transaction.put(key, value),
+            KeyAction::PutKeepingTtl(value) => transaction.put_keeping_ttl(key, value),
+            KeyAction::PutWithTtl(value, ttl) => transaction.put_with_ttl(key, value, *ttl),
+            KeyAction::Delete => transaction.delete(key),
         })
     }
 }

@@ -50,16 +50,16 @@ mod candidate;
 mod cause;
 mod configurations;
 mod connections;
-mod damage;
+mod divergence;
+mod entry_repair;
 mod failover;
 mod follower;
-mod heal;
 mod io;
 mod leader;
 mod lease;
 mod log;
+mod log_repair;
 mod membership;
-mod mend;
 mod options;
 mod pace;
 mod progress;
@@ -95,12 +95,12 @@ pub use self::transfer::TransferRefused;
 
 use self::candidate::{Candidate, PreCandidate};
 use self::configurations::Configurations;
-use self::damage::{Damage, Fetching};
+use self::entry_repair::EntryRepair;
 use self::failover::Failover;
 use self::follower::Follower;
 use self::leader::Leader;
 use self::log::Log;
-use self::mend::Mending;
+use self::log_repair::{Damage, Fetching};
 use self::quiet::Quiet;
 use self::rng::Rng;
 use self::writes::Writes;
@@ -171,7 +171,7 @@ pub struct Raft {
     marked: Option<Agreed>,
     /// The lost entries of this node's log; `None` if the log is whole.
     damage: Option<Damage>,
-    mending: Option<Mending>,
+    mending: Option<EntryRepair>,
     /// Requests of other nodes for entries that they have lost, which wait for this node's disk.
     fetching: Vec<Fetching>,
     outputs: VecDeque<Output>,
@@ -401,7 +401,7 @@ impl Raft {
             State::PreCandidate(_) | State::Candidate(_) => self.election_deadline(),
         };
         let watch = self.failover.deadline().filter(|_| self.quiet.until.is_none());
-        of_role.into_iter().chain(self.mending_deadline()).chain(watch).min()
+        of_role.into_iter().chain(self.entry_repair_deadline()).chain(watch).min()
     }
 
     /// Decides what to write, send and apply, now that all inputs are in. A leader sends before it
@@ -409,7 +409,7 @@ impl Raft {
     fn flush(&mut self) {
         self.advance_membership();
         self.advance_repair();
-        self.advance_mending();
+        self.advance_entry_repair();
         let write = self.writes.take(self.now, self.log.take_unwritten());
         self.flush_leader();
         if let Some(write) = write {

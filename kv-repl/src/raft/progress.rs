@@ -22,7 +22,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::heal::Healing;
+use super::divergence::Resync;
 use super::log::Log;
 use super::options::Options;
 use crate::types::{EntryId, Index};
@@ -50,7 +50,7 @@ pub(super) struct Peer {
     /// When a newer commit index is sent, if there are no entries to send before.
     pub(super) tell_commit_at: Option<Duration>,
     /// If its state differs from the majority's, or did.
-    pub(super) healing: Option<Healing>,
+    pub(super) healing: Option<Resync>,
     catch_up: CatchUp,
 }
 

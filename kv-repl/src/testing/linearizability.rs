@@ -229,7 +229,7 @@ impl Done {
 
 /// A step of an attempt: the operations so far, the state after them, and the candidates for the
 /// next one. Places are positions in the order of calls.
-struct Step<M: Model> {
+struct SearchFrame<M: Model> {
     done: Done,
     state: M::State,
     candidates: Vec<usize>,
@@ -261,7 +261,7 @@ impl<M: Model> Search<'_, M> {
 
     /// The next step. Its candidates are the remaining operations that were called before any of
     /// them returned.
-    fn step(&self, done: Done, state: M::State, recent: Vec<usize>, state_before: M::State) -> Step<M> {
+    fn step(&self, done: Done, state: M::State, recent: Vec<usize>, state_before: M::State) -> SearchFrame<M> {
         let mut first_return = u64::MAX;
         let mut candidates = Vec::new();
         for place in (0..self.history.len()).filter(|place| !done.has(*place)) {
@@ -275,7 +275,7 @@ impl<M: Model> Search<'_, M> {
                     if M::is_read(&operation.input)
                         && M::explain(&state, &operation.input, output).as_ref() == Some(&state) =>
                 {
-                    return Step { done, state, candidates: vec![place], taken: 0, recent, state_before };
+                    return SearchFrame { done, state, candidates: vec![place], taken: 0, recent, state_before };
                 }
                 Some((at, _)) => first_return = first_return.min(*at),
                 None if candidates.iter().any(|other| self.is_same_unknown(*other, operation)) => continue,
@@ -290,7 +290,7 @@ impl<M: Model> Search<'_, M> {
         // last.
         candidates.reverse();
         candidates.sort_by_key(|place| self.at(*place).returned.is_some());
-        Step { done, state, candidates, taken: 0, recent, state_before }
+        SearchFrame { done, state, candidates, taken: 0, recent, state_before }
     }
 
     fn time(&self, place: usize) -> Option<u64> {
@@ -314,7 +314,7 @@ impl<M: Model> Search<'_, M> {
 
     /// Lets an operation take effect. `None` if the client saw another answer, or an earlier
     /// attempt covers this one.
-    fn take(&mut self, step: &Step<M>, place: usize) -> Option<Step<M>> {
+    fn take(&mut self, step: &SearchFrame<M>, place: usize) -> Option<SearchFrame<M>> {
         let state = self.effect(&step.state, place)?;
         let is_returned = self.at(place).returned.is_some();
         let mut done = step.done.clone();
@@ -338,7 +338,7 @@ impl<M: Model> Search<'_, M> {
 
     /// Whether state and answer after the operation at `place` would be the same without this
     /// recent unknown operation.
-    fn leaves_no_trace(&self, step: &Step<M>, unknown: usize, place: usize, after: &M::State) -> bool {
+    fn leaves_no_trace(&self, step: &SearchFrame<M>, unknown: usize, place: usize, after: &M::State) -> bool {
         let others = step.recent.iter().filter(|other| **other != unknown);
         let before = others.fold(step.state_before.clone(), |state, at| M::apply(&state, &self.at(*at).input).0);
         self.effect(&before, place).as_ref() == Some(after)

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, TestRng, TestRunner};
 
-use super::model::{Step, step};
+use super::model::{HistoryStep, step};
 use super::{damage, new_file, power, scrub, torn};
 use crate::format::{BatchHeader, SECTOR_BYTES};
 use crate::planted::{Mistake, plant};
@@ -41,8 +41,8 @@ fn life(seed: u64) {
 
 /// The same with a history that fills and purges segments all the time.
 fn recycling_life(seed: u64) {
-    let append = Step::Append { count: 3, payload_bytes: 9000, state: Some(1) };
-    let round = [append, Step::TruncatePrefix { ahead: 19 }, Step::Sync];
+    let append = HistoryStep::Append { count: 3, payload_bytes: 9000, state: Some(1) };
+    let round = [append, HistoryStep::TruncatePrefix { ahead: 19 }, HistoryStep::Sync];
     power::Life::new(seed, 0).run(&round.repeat(20));
 }
 

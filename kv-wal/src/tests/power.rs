@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::model::{Step, apply, step};
+use super::model::{HistoryStep, apply, step};
 use super::{SMALL, View};
 use crate::testing::{SimFs, random};
 use crate::{Log, Options, Report, Verdict, scan_with};
@@ -80,14 +80,14 @@ impl Life {
         }
     }
 
-    pub(super) fn run(&mut self, steps: &[Step]) {
+    pub(super) fn run(&mut self, steps: &[HistoryStep]) {
         let mut log = self.open();
         self.arm();
         for (term, step) in steps.iter().enumerate() {
             let mut view = self.possible.last().unwrap().clone();
             let result = match step {
-                Step::Sync => log.sync().map(|_| self.possible = vec![view]),
-                Step::Reopen => Err(crate::Error::Closed),
+                HistoryStep::Sync => log.sync().map(|_| self.possible = vec![view]),
+                HistoryStep::Reopen => Err(crate::Error::Closed),
                 change => apply(change, term as u64, &mut log, &mut view).map(|()| self.possible.push(view)),
             };
             if result.is_err() {
@@ -121,13 +121,13 @@ fn heavy_power_loss_at_every_operation_of_a_rotation_and_of_the_opening_after_it
         let Ok((mut log, _)) = Log::open_with(Arc::new(fs.clone()), dir, SMALL) else { return (possible, false) };
         for term in 0..6 {
             for step in [
-                Step::Append { count: 3, payload_bytes: 9000, state: Some(term as u8) },
-                Step::Override { back: 2, count: 1 },
-                Step::Sync,
+                HistoryStep::Append { count: 3, payload_bytes: 9000, state: Some(term as u8) },
+                HistoryStep::Override { back: 2, count: 1 },
+                HistoryStep::Sync,
             ] {
                 let mut view = possible.last().unwrap().clone();
                 let result = match step {
-                    Step::Sync => log.sync().map(|_| possible = vec![view]),
+                    HistoryStep::Sync => log.sync().map(|_| possible = vec![view]),
                     change => apply(&change, term, &mut log, &mut view).map(|()| possible.push(view)),
                 };
                 if result.is_err() {

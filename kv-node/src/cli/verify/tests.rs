@@ -21,14 +21,14 @@ struct Nodes {
     index: Index,
 }
 
-type Change = fn(usize) -> Option<(String, &'static str)>;
+type Tampering = fn(usize) -> Option<(String, &'static str)>;
 
-fn nodes(parts: &[(Change, [u8; 32])]) -> Nodes {
+fn nodes(parts: &[(Tampering, [u8; 32])]) -> Nodes {
     nodes_with_clock_ahead(parts, None)
 }
 
 /// The same, with the replicated clock of one of them ahead.
-fn nodes_with_clock_ahead(parts: &[(Change, [u8; 32])], ahead: Option<u64>) -> Nodes {
+fn nodes_with_clock_ahead(parts: &[(Tampering, [u8; 32])], ahead: Option<u64>) -> Nodes {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let index = Index::new(201);
     let reports = (1..).zip(parts).map(|(id, (change, replication))| {
@@ -59,7 +59,7 @@ fn serve(runtime: &Runtime, backend: TestBackend) -> String {
     address
 }
 
-const SAME: Change = |_| None;
+const SAME: Tampering = |_| None;
 
 #[test]
 fn equal_nodes_match() {
@@ -70,7 +70,7 @@ fn equal_nodes_match() {
 
 #[test]
 fn every_differing_key_is_named_against_the_majority() {
-    let change: Change = |number| match number {
+    let change: Tampering = |number| match number {
         5 => Some(("key005".to_owned(), "other")),
         9 => Some(("only\0".to_owned(), "value")),
         _ => None,

@@ -12,7 +12,7 @@ use crate::command::blocked::{Blocked, copies, deadline};
 use crate::command::table::Command;
 use crate::node::blocking::waiters::Wanted;
 use crate::node::client::Client;
-use crate::node::clients::lease::Lease;
+use crate::node::clients::lease::PopLease;
 use crate::resp::Frame;
 use crate::spec::flags::{REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys};
@@ -173,7 +173,7 @@ fn wait(
             (Ok(Outcome::Popped { .. }), lease) => *blocked.connection.lease.lock() = lease,
             // If the pop is executed after all, its elements return.
             (Err(refusal), _) if refusal.is_unknown() => {}
-            (_, lease) => lease.into_iter().for_each(Lease::discard),
+            (_, lease) => lease.into_iter().for_each(PopLease::discard),
         }
         Ok(match taken {
             Ok(Outcome::NotDone) => Frame::NullArray,

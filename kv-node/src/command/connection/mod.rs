@@ -192,7 +192,7 @@ fn hello(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
             _ => return Err(wrong()),
         }
     }
-    if client.is_locked && login.is_none() {
+    if client.needs_auth && login.is_none() {
         return Err(CommandError::other(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
              <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \

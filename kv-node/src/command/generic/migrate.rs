@@ -183,7 +183,7 @@ impl Migration {
             let view = view.expect("the backend has called the closure");
             if view.rules() != self.users {
                 // The next attempt is checked against the new ones.
-                self.node.access.renew_users();
+                self.node.access.reload_users();
                 return Err(Frame::error("TRYAGAIN the ACL users have changed meanwhile: send it again"));
             }
             work(&view).map_err(CommandError::into_frame)

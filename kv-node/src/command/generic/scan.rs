@@ -26,7 +26,7 @@ const REPLY_BYTES_MAX: usize = 1 << 20;
 pub(crate) const COUNT_DEFAULT: usize = 10;
 
 /// The arguments of one call.
-struct Step {
+struct ScanCall {
     pattern: Option<Bytes>,
     count: usize,
     /// The name of the only type that is wanted.
@@ -35,7 +35,7 @@ struct Step {
 
 pub(crate) fn scan(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let cursor = parse_cursor(&request[1])?;
-    let (step, node) = (Step::read(&request[2..])?, Arc::clone(&client.node));
+    let (step, node) = (ScanCall::read(&request[2..])?, Arc::clone(&client.node));
     let known = if cursor == 0 { Some(Bytes::new()) } else { node.cursors.next_key(cursor) };
     let from = Arc::new(known.map_or_else(OnceLock::new, OnceLock::from));
     let preparation = from.get().is_none().then(|| {
@@ -64,9 +64,9 @@ pub(crate) fn parse_count(argument: &[u8]) -> Result<usize, CommandError> {
     Ok(count.ok_or(CommandError::Syntax)?.min(VISITED_COUNT_MAX))
 }
 
-impl Step {
-    fn read(options: &[Bytes]) -> Result<Step, CommandError> {
-        let mut step = Step { pattern: None, count: COUNT_DEFAULT, kind: None };
+impl ScanCall {
+    fn read(options: &[Bytes]) -> Result<ScanCall, CommandError> {
+        let mut step = ScanCall { pattern: None, count: COUNT_DEFAULT, kind: None };
         let mut options = Arguments::new(options);
         while let Some(option) = options.keyword() {
             let value = options.value()?;
@@ -134,7 +134,7 @@ mod tests {
             let mut seen: BTreeMap<Bytes, usize> = BTreeMap::new();
             let mut from = Bytes::new();
             loop {
-                let (keys, next_key) = Step { pattern: None, count, kind: None }.take(&store, &from);
+                let (keys, next_key) = ScanCall { pattern: None, count, kind: None }.take(&store, &from);
                 keys.into_iter().for_each(|key| *seen.entry(key).or_default() += 1);
                 let Some(next_key) = next_key else { break };
                 from = next_key;

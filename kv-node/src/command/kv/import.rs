@@ -163,7 +163,7 @@ fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandE
     let op = Op::decode(encoded)?;
     let may = |request: &[Bytes]| check_rights(client, catalog().resolve(request));
     if op == hold_clock()
-        && client.node.replication.look_at_store(|store| Feature::HeldClock.exists_at(store.level())) == Some(true)
+        && client.node.replication.with_store(|store| Feature::HeldClock.exists_at(store.level())) == Some(true)
     {
         return may(&["flushall".into()]).map(|()| op);
     }
@@ -229,7 +229,7 @@ fn held(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let (space, from) = (database(client, &request[1])?, request[2].clone());
     let mut cursor = u32::try_from(integer(&request[3])?).map_err(|_| CommandError::NotAnInteger)?;
     let read = Read::new(LONG, move |view| {
-        let (keys, mut step) = (view.state().space(space), Step { space, ops: Vec::new(), count: 0, bytes: 0 });
+        let (keys, mut step) = (view.state().space(space), SearchPage { space, ops: Vec::new(), count: 0, bytes: 0 });
         let next = keys.range(&from, None).find_map(|(key, pair)| {
             step.search(key, pair, std::mem::take(&mut cursor)).map(|cursor| (Bytes::copy_from_slice(key), cursor))
         });
@@ -240,14 +240,14 @@ fn held(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
 }
 
 /// A step of the search for held deadlines.
-struct Step {
+struct SearchPage {
     space: Space,
     ops: Vec<Frame>,
     count: usize,
     bytes: usize,
 }
 
-impl Step {
+impl SearchPage {
     /// Searches a key from this field on. Returns where to go on within it, if the step is full.
     fn search(&mut self, key: &[u8], pair: PairRef<'_>, mut cursor: u32) -> Option<u32> {
         let (hash, condition) = (pair.next_expiry_ms().and(HashRef::of(Some(pair)).ok()), DeadlineCondition::Always);

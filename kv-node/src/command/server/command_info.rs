@@ -8,7 +8,7 @@ use crate::command::{Action, catalog};
 use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::flags::ANY_TIME;
-use crate::spec::keys::{KeyFlags, KeyGroup, Place};
+use crate::spec::keys::{KeyFlags, KeyGroup, KeyPositions};
 use crate::spec::{Argument, ArgumentKind, Category, CommandError, Group, Spec};
 use crate::util::glob;
 
@@ -151,16 +151,18 @@ fn key_group(group: &KeyGroup) -> Frame {
         typed("range", Frame::map(fields))
     };
     let (begin, find) = match group.place {
-        Place::Fixed { first, last, step } => {
+        KeyPositions::Fixed { first, last, step } => {
             (index(first), range(if last < 0 { last } else { last - first as i64 }, step, 0))
         }
-        Place::Counted { count_at, step } => {
+        KeyPositions::Counted { count_at, step } => {
             let fields = [("keynumidx", 0), ("firstkey", 1), ("keystep", step)];
             (index(count_at), typed("keynum", Frame::map(fields.map(|(name, number)| (name, Frame::count(number))))))
         }
-        Place::Streams { from } => (keyword("STREAMS", from), range(-1, 1, 2)),
-        Place::Option { word, from, .. } => (keyword(word, from), range(0, 1, 0)),
-        Place::Found(_) | Place::Rest(_) => (typed("unknown", Frame::map([])), typed("unknown", Frame::map([]))),
+        KeyPositions::Streams { from } => (keyword("STREAMS", from), range(-1, 1, 2)),
+        KeyPositions::Option { word, from, .. } => (keyword(word, from), range(0, 1, 0)),
+        KeyPositions::Found(_) | KeyPositions::Rest(_) => {
+            (typed("unknown", Frame::map([])), typed("unknown", Frame::map([])))
+        }
     };
     Frame::map([("flags", words(group.used.names())), ("begin_search", begin), ("find_keys", find)])
 }

@@ -126,7 +126,7 @@ const NOTIFICATIONS: &str = "notify-keyspace-events";
 const NEWEST_WITHIN: Duration = Duration::from_secs(1);
 
 /// What a pair of `CONFIG SET` changes.
-enum Change {
+enum NewSetting {
     /// The setting has this value in any case.
     None,
     Live(&'static Live, i64),
@@ -214,22 +214,22 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             return Err(refused(name, "duplicate parameter"));
         }
         match change(&client.node, name, value)? {
-            Change::None => {}
-            Change::Policy(policy) if allows_no_policy && policy == client.node.eviction.policy() => {}
-            Change::Live(setting, value) => live.push((setting, value)),
-            Change::MemoryLimit(bytes) => ops.push(Op::SetMemoryLimit { bytes }.encode()?),
+            NewSetting::None => {}
+            NewSetting::Policy(policy) if allows_no_policy && policy == client.node.eviction.policy() => {}
+            NewSetting::Live(setting, value) => live.push((setting, value)),
+            NewSetting::MemoryLimit(bytes) => ops.push(Op::SetMemoryLimit { bytes }.encode()?),
             // First, so that a new limit never evicts by the old policy.
-            Change::Policy(policy) => {
+            NewSetting::Policy(policy) => {
                 let value = Some(policy.name().as_bytes()).filter(|_| policy != EvictionPolicy::NoEviction);
                 ops.insert(0, Op::SetSetting { name: EVICTION_SETTING, value, is_rule: false }.encode()?);
             }
-            Change::ProtectedMode(is_on) => ops.push(protection::op(is_on).encode()?),
-            Change::ScriptTimeout(ms) => {
+            NewSetting::ProtectedMode(is_on) => ops.push(protection::op(is_on).encode()?),
+            NewSetting::ScriptTimeout(ms) => {
                 let text = ms.to_string();
                 let value = Some(text.as_bytes()).filter(|_| ms > 0);
                 ops.push(Op::SetSetting { name: SCRIPT_TIMEOUT.as_bytes(), value, is_rule: false }.encode()?);
             }
-            Change::Notifications(classes) => {
+            NewSetting::Notifications(classes) => {
                 let value = Some(classes.as_bytes()).filter(|classes| !classes.is_empty());
                 ops.push(Op::SetSetting { name: NOTICES_SETTING, value, is_rule: false }.encode()?);
             }
@@ -263,26 +263,26 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     }
 }
 
-fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError> {
+fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandError> {
     if name.eq_ignore_ascii_case(MAX_MEMORY.as_bytes()) {
         let bytes = std::str::from_utf8(value).ok().and_then(parse_bytes);
         let bytes = bytes.ok_or_else(|| refused(name, "argument must be a memory value"))?;
-        return Ok(Change::MemoryLimit(Some(bytes).filter(|bytes| *bytes > 0)));
+        return Ok(NewSetting::MemoryLimit(Some(bytes).filter(|bytes| *bytes > 0)));
     }
     if name.eq_ignore_ascii_case(POLICY.as_bytes()) {
         let names: Vec<_> = EvictionPolicy::ALL.iter().map(|policy| policy.name()).collect();
         let invalid = || refused(name, &format!("argument(s) must be one of the following: {}", names.join(", ")));
         return match EvictionPolicy::of_name(value).ok_or_else(invalid)? {
-            EvictionPolicy::NoEviction if !node.replication.has(Feature::Eviction) => Ok(Change::None),
-            policy => node.replication.require(Feature::Eviction).map(|()| Change::Policy(policy)),
+            EvictionPolicy::NoEviction if !node.replication.has(Feature::Eviction) => Ok(NewSetting::None),
+            policy => node.replication.require(Feature::Eviction).map(|()| NewSetting::Policy(policy)),
         };
     }
     if name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()) {
         let invalid = || refused(name, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
-        return Ok(Change::Notifications(Classes::parse(value).ok_or_else(invalid)?.text()));
+        return Ok(NewSetting::Notifications(Classes::parse(value).ok_or_else(invalid)?.text()));
     }
     if name.eq_ignore_ascii_case(SCRIPT_TIMEOUT.as_bytes()) {
-        return number_within(name, value, 0, SCRIPT_TIMEOUT_MS_MAX).map(Change::ScriptTimeout);
+        return number_within(name, value, 0, SCRIPT_TIMEOUT_MS_MAX).map(NewSetting::ScriptTimeout);
     }
     if name.eq_ignore_ascii_case(protection::SETTING.as_bytes()) {
         let is_on = match &value.to_ascii_lowercase()[..] {
@@ -292,10 +292,10 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError
         };
         // A store that has no settings yet cannot have another one than this node knows.
         let is_so = !node.replication.has(Feature::Settings) && node.access.protected_mode() == Some(is_on);
-        return Ok(if is_so { Change::None } else { Change::ProtectedMode(is_on) });
+        return Ok(if is_so { NewSetting::None } else { NewSetting::ProtectedMode(is_on) });
     }
     if let Some(live) = LIVE.iter().find(|live| live.name.as_bytes().eq_ignore_ascii_case(name)) {
-        return number_within(name, value, live.least, i64::MAX).map(|number| Change::Live(live, number));
+        return number_within(name, value, live.least, i64::MAX).map(|number| NewSetting::Live(live, number));
     }
     let Some((_, present)) = fixed(node).into_iter().find(|(other, _)| other.as_bytes().eq_ignore_ascii_case(name))
     else {
@@ -305,7 +305,7 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<Change, CommandError
     };
     // Many programs set what they need without reading the present value.
     if present.as_bytes().eq_ignore_ascii_case(value) {
-        Ok(Change::None)
+        Ok(NewSetting::None)
     } else {
         Err(refused(name, "can't set immutable config"))
     }

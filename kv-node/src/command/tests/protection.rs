@@ -21,7 +21,7 @@ impl Connected {
     fn from_elsewhere(node: &Arc<Node>) -> Connected {
         let (near, far) = duplex(1 << 20);
         let mut client = Client::new(7, Arc::clone(node));
-        client.is_undecided = !node.access.always_authenticates();
+        client.admission_pending = !node.access.always_authenticates();
         tokio::spawn(session::serve(far, client, CancellationToken::new()));
         Connected(near)
     }

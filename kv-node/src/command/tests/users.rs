@@ -233,7 +233,7 @@ async fn a_password_that_was_removed_opens_nothing() {
         late.check(request, REQUIRED).await;
         late.check("AUTH ada old", WRONG).await;
         set_user(&two.first, "ada >old").await;
-        two.second.access.renew_users();
+        two.second.access.reload_users();
         set_user(&two.first, "ada <old").await;
     }
     before.check("GET a", "$1\r\n1\r\n").await;
@@ -250,7 +250,7 @@ async fn connections_of_a_removed_user_end() {
     own.check("AUTH ada pw", OK).await;
     own.check("ACL DELUSER ada", ":1\r\n").await;
     own.expect_end().await;
-    two.second.access.renew_users();
+    two.second.access.reload_users();
     idle.expect_end().await;
     other.check("PING", "+PONG\r\n").await;
 }
@@ -269,7 +269,7 @@ async fn connections_of_a_removed_user_are_not_those_of_the_next_one() {
         if !request.is_empty() {
             ada.check(request, REQUIRED).await;
         }
-        two.second.access.renew_users();
+        two.second.access.reload_users();
         ada.expect_end().await;
     }
 }

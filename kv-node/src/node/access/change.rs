@@ -11,7 +11,7 @@ use crate::node::replication::errors::{self, reply_to_write};
 use crate::resp::Frame;
 use crate::spec::{Catalog, CommandError};
 
-/// What a change returns: the reply.
+/// The reply to a change of users.
 pub(crate) type Changed = Result<Frame, CommandError>;
 
 const NO_ADMIN: &str = "ERR this would leave no user who can manage users: first give another user who can log in \
@@ -43,7 +43,7 @@ async fn replicate(access: &Access, by: &[u8], change: impl Fn(&mut Users) -> Ch
         if let Err(error) = access.replication.backend.barrier().await {
             return errors::read_error(&access.replication, error);
         }
-        let users = access.renew_users();
+        let users = access.reload_users();
         match attempt(access, &users, by, &change).await {
             Ok(Some(reply)) => return reply,
             Ok(None) => {}
@@ -80,7 +80,7 @@ async fn attempt(
     }
     match outcome? {
         Outcome::Done => {
-            access.renew_users();
+            access.reload_users();
             log_change(users, &changed, by, true);
             Ok(Some(reply))
         }

@@ -2,9 +2,9 @@
 //!
 //! A node that lags may accept a password that is not valid any more. So a login counts as
 //! unproven until a read or a write of the connection has shown that the users which the node knew
-//! were still in force; for an idle connection, [`proofs`](super::proofs) shows it. If they were
-//! not, the login is checked again. Later changes of the password leave the connection as it is, as
-//! in Redis.
+//! were still in force; for an idle connection, [`login_checks`](super::login_checks) shows it. If
+//! they were not, the login is checked again. Later changes of the password leave the connection as
+//! it is, as in Redis.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use kv_store::Index;
 
 use super::Access;
 use crate::auth::users::{DEFAULT_USER, User, Users, hash_of};
-use crate::node::access::proofs::Round;
+use crate::node::access::login_checks::Round;
 use crate::node::clients::connections::Connection;
 use crate::node::clients::list::connection_line;
 use crate::spec::CommandError;
@@ -60,10 +60,10 @@ impl Login {
         let (Some(Proof::Password(hash)), Some((known, round))) = (self.unproven, &self.checked) else {
             return self.unproven.is_none();
         };
-        let Some(in_force) = round.get() else { return false };
+        let Some(current_acl) = round.get() else { return false };
         // A change between the login and its round may have nothing to do with this password.
         let agrees = |user: &User| user.is_on && user.has_password(&hash) || known.get(&self.user) == Some(user);
-        in_force.version == known.version || in_force.get(&self.user).is_some_and(agrees)
+        current_acl.version == known.version || current_acl.get(&self.user).is_some_and(agrees)
     }
 
     /// Whether it is valid, as far as this node knows.
@@ -118,7 +118,7 @@ impl Access {
         }
         let since = users.get(user).map_or(Index::ZERO, |user| user.since);
         let unproven = Some(Proof::Password(hash_of(password)));
-        let checked = Some((Arc::clone(users), self.proofs.request()));
+        let checked = Some((Arc::clone(users), self.login_checks.request()));
         Ok(Login { user: Bytes::copy_from_slice(user), since, unproven, checked })
     }
 

@@ -2,17 +2,17 @@
 
 pub(crate) mod audit;
 pub(crate) mod change;
-pub(crate) mod in_force;
+pub(crate) mod current_acl;
 pub(crate) mod login;
-pub(crate) mod proofs;
+pub(crate) mod login_checks;
 pub(crate) mod protection;
 pub(crate) mod reset;
 
 use std::sync::Arc;
 
 use self::audit::FailedLogins;
-use self::in_force::InForce;
-use self::proofs::Proofs;
+use self::current_acl::CurrentAcl;
+use self::login_checks::LoginChecks;
 use self::protection::Protection;
 use crate::auth::client_tls::ClientTls;
 use crate::auth::passwords::Passwords;
@@ -29,12 +29,12 @@ pub(crate) struct Access {
     /// The password file of the user `default`.
     passwords: Option<Passwords>,
     tls: Option<ClientTls>,
-    pub(crate) users: InForce,
+    pub(crate) users: CurrentAcl,
     /// The entries of `ACL LOG`.
     pub(crate) refusals: Refusals,
     pub(crate) failed_logins: FailedLogins,
     protection: Protection,
-    proofs: Proofs,
+    login_checks: LoginChecks,
 }
 
 impl Access {
@@ -50,11 +50,11 @@ impl Access {
             catalog,
             passwords: options.passwords.clone(),
             tls: options.tls.clone(),
-            users: InForce::default(),
+            users: CurrentAcl::default(),
             refusals: Refusals::default(),
             failed_logins: FailedLogins::default(),
             protection: Protection::default(),
-            proofs: Proofs::default(),
+            login_checks: LoginChecks::default(),
         }
     }
 }

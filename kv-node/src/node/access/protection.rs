@@ -50,7 +50,7 @@ pub(crate) struct Protection {
     is_logged: AtomicBool,
 }
 
-/// What becomes of a client from another machine.
+/// The verdict on a client from another machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     Admitted,
@@ -119,7 +119,7 @@ impl Access {
             return Some(OpenTo::Nobody);
         }
         Some(match self.protected_mode()? {
-            _ if !self.accepts_anyone(&self.renew_users()) => OpenTo::Nobody,
+            _ if !self.accepts_anyone(&self.reload_users()) => OpenTo::Nobody,
             true => OpenTo::Loopback,
             false => OpenTo::Anyone,
         })

@@ -1,8 +1,9 @@
 //! Returns the elements of blocking pops that their clients did not get.
 //!
-//! A pop [parks](ParkOp) a copy of its elements under a name that a [`Lease`] holds. When the reply
-//! has been written, the node deletes the copy. A copy that no lease holds returns to its queue.
-//! The two kinds of delivery differ in what counts as written, and in what happens after a crash:
+//! A pop [parks](ParkOp) a copy of its elements under a name that a [`PopLease`] holds. When the
+//! reply has been written, the node deletes the copy. A copy that no lease holds returns to its
+//! queue. The two kinds of delivery differ in what counts as written, and in what happens after a
+//! crash:
 //!
 //! | delivery | name | written | the copy of a dead process |
 //! |---|---|---|---|
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::node::access::Access;
-use crate::node::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, Lease, Leases};
+use crate::node::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, PopLease, PopLeases};
 use crate::node::replication::Replication;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,7 +35,7 @@ const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct Parking {
     replication: Arc<Replication>,
     access: Arc<Access>,
-    leases: Arc<Leases>,
+    leases: Arc<PopLeases>,
     /// Distinguishes this run of the node from earlier ones.
     process: u64,
     is_at_least_once: bool,
@@ -46,13 +47,13 @@ impl Parking {
     }
 
     /// A lease for one pop.
-    pub(crate) fn lease(&self) -> Lease {
+    pub(crate) fn lease(&self) -> PopLease {
         let (node, random) = (self.replication.id().get().to_be_bytes(), fastrand::u128(..).to_be_bytes());
         let name = Bytes::from(match self.is_at_least_once {
             true => [AT_LEAST_ONCE, &node, &random].concat(),
             false => [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat(),
         });
-        Lease::new(&self.leases, name)
+        PopLease::new(&self.leases, name)
     }
 
     /// Deletes the copies that were delivered, and returns those that were not, for ever.
@@ -82,7 +83,7 @@ impl Parking {
         self.release(&self.delivered()).await;
         // This write follows all earlier pops of this node.
         if self.leases.has_abandoned.load(Relaxed)
-            && self.replication.advance_clock(self.access.renew_users().version).await.is_ok()
+            && self.replication.advance_clock(self.access.reload_users().version).await.is_ok()
         {
             self.sweep(&mut HashMap::new()).await;
         }
@@ -95,9 +96,9 @@ impl Parking {
     /// Returns whether it has deleted these delivered copies. If not, those that may be delivered
     /// again are left to return.
     async fn release(&self, names: &[Bytes]) -> bool {
-        let Leases { held, delivered, .. } = &*self.leases;
+        let PopLeases { held, delivered, .. } = &*self.leases;
         let outcomes = loop {
-            let outcomes = self.replication.submit(deletions(names), self.access.renew_users().version).await;
+            let outcomes = self.replication.submit(deletions(names), self.access.reload_users().version).await;
             if !outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::OtherRules))) {
                 break outcomes;
             }
@@ -135,7 +136,7 @@ impl Parking {
         *first_seen = seen;
         drop(copies);
         let outcomes =
-            self.replication.submit([returns, deletions(&dead)].concat(), self.access.renew_users().version).await;
+            self.replication.submit([returns, deletions(&dead)].concat(), self.access.reload_users().version).await;
         let count = outcomes.iter().filter(|outcome| matches!(outcome, Ok(Outcome::Done))).count();
         if count > 0 {
             info!(pops = count, "returned the elements of undelivered pops to their queues");

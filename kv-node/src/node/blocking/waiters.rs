@@ -72,7 +72,7 @@ struct Queue {
 }
 
 /// The place of a client in the queues of its keys. It keeps it if another client was faster.
-pub(crate) struct Place<'a> {
+pub(crate) struct QueuePosition<'a> {
     waiters: &'a Waiters,
     wanted: &'a Wanted,
     number: u64,
@@ -152,12 +152,12 @@ impl Wanted {
     }
 }
 
-impl<'a> Place<'a> {
-    pub(crate) fn new(waiters: &'a Waiters, wanted: &'a Wanted) -> Place<'a> {
+impl<'a> QueuePosition<'a> {
+    pub(crate) fn new(waiters: &'a Waiters, wanted: &'a Wanted) -> QueuePosition<'a> {
         let names = wanted.queue_names();
         let (since_ms, mut queues) = (waiters.replication.backend.clock_ms(), waiters.queues.lock());
         queues.places_count += wanted.keys.len() as u64;
-        Place { waiters, wanted, number: queues.places_count, since_ms, names, shown: Vec::new() }
+        QueuePosition { waiters, wanted, number: queues.places_count, since_ms, names, shown: Vec::new() }
     }
 
     /// Tells the other nodes that this client waits, unless it has done so.
@@ -178,7 +178,7 @@ impl<'a> Place<'a> {
     }
 
     async fn turn_at(&self, at: usize) -> Claim<'_> {
-        let (Place { waiters, wanted, .. }, name, key) = (self, &self.names[at], &self.wanted.keys[at]);
+        let (QueuePosition { waiters, wanted, .. }, name, key) = (self, &self.names[at], &self.wanted.keys[at]);
         // A key may be named twice.
         let (number, woken) = (self.number - at as u64, Arc::<Notify>::default());
         waiters.queues.lock().by_name.entry(name.clone()).or_default().waiting.insert(number, Arc::clone(&woken));

@@ -16,7 +16,7 @@ impl Client {
             return;
         }
         self.users = self.node.access.users.current();
-        self.is_locked |= !self.login.is_valid(&self.node.access, &self.users);
+        self.needs_auth |= !self.login.is_valid(&self.node.access, &self.users);
     }
 
     /// Whether its user was removed, so that the connection has to end. Another one may have the
@@ -43,13 +43,13 @@ impl Client {
     /// Makes the connection that of a user.
     pub(crate) fn log_in(&mut self, login: Login) {
         self.set_login(login);
-        self.is_locked = false;
+        self.needs_auth = false;
     }
 
     /// Makes the connection like a new one.
     pub(crate) fn log_out(&mut self) {
         self.set_login(Login::anonymous());
-        self.is_locked = !self.login.is_valid(&self.node.access, &self.users);
+        self.needs_auth = !self.login.is_valid(&self.node.access, &self.users);
     }
 
     fn set_login(&mut self, login: Login) {
@@ -62,7 +62,7 @@ impl Client {
     /// A connection in whose name a request is handled once more, or by another node.
     pub(crate) fn in_name_of(login: Login, users: Arc<Users>, node: Arc<Node>) -> Client {
         let mut client = Client::new(0, node);
-        client.is_locked = !login.is_valid(&client.node.access, &users);
+        client.needs_auth = !login.is_valid(&client.node.access, &users);
         (client.login, client.users, client.in_transaction_or_script) = (login, users, true);
         client
     }

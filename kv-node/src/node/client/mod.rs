@@ -32,10 +32,10 @@ pub(crate) struct Client {
     /// What other connections can see of this one.
     pub(crate) connection: Arc<Connection>,
     /// Whether the client has to give a password before it can do anything else.
-    pub(crate) is_locked: bool,
+    pub(crate) needs_auth: bool,
     /// Whether it runs on another machine, and the node does not know yet whether it may serve it:
     /// see [`protection`](crate::node::access::protection).
-    pub(crate) is_undecided: bool,
+    pub(crate) admission_pending: bool,
     /// The user of the connection.
     pub(crate) login: Login,
     /// The users that its requests are checked against.
@@ -64,14 +64,14 @@ pub(crate) struct Client {
     pub(crate) executed: Option<Box<Executed>>,
     /// Whether its requests run together with others, so that none can wait.
     pub(crate) in_transaction_or_script: bool,
-    /// The changed keys that it is told of.
+    /// Its running `KV.WATCH`.
     pub(crate) key_watch: Option<KeyWatch>,
-    /// The request that has begun it.
+    /// The `KV.WATCH` request.
     pub(crate) watch_request: Vec<Bytes>,
     pub(crate) monitor: Option<crate::node::clients::monitors::Monitor>,
     /// The backup that it reads.
     pub(crate) backup: Option<Arc<OpenBackup>>,
-    /// What it has said as a replica.
+    /// Its `REPLCONF` options.
     pub(crate) handshake: Handshake,
     /// The node it is connected to.
     pub(crate) node: Arc<Node>,
@@ -105,8 +105,8 @@ impl Client {
         let users = node.access.users.current();
         Client {
             connection: Arc::new(Connection::new(id, endpoints)),
-            is_locked: !node.access.accepts_anyone(&users),
-            is_undecided: false,
+            needs_auth: !node.access.accepts_anyone(&users),
+            admission_pending: false,
             login: Login::anonymous(),
             users,
             protocol: Protocol::default(),

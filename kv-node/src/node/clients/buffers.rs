@@ -42,7 +42,7 @@ pub(crate) struct Buffers {
     pub(crate) evicted_count: AtomicU64,
 }
 
-/// What a connection holds.
+/// A kind of memory that a connection holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Buffer {
     Requests,

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::lease::Lease;
+use super::lease::PopLease;
 use super::mailbox::{Gate, Letter, MAILBOX_BYTES_MAX};
 use crate::auth::users::DEFAULT_USER;
 use crate::node::clients::mailbox::Mailbox;
@@ -163,8 +163,8 @@ pub(crate) struct Connection {
     /// Whether requests have arrived behind the present batch.
     has_more_input: AtomicBool,
     more_input: Notify,
-    /// That of the pop whose reply the session has not taken yet.
-    pub(crate) lease: Mutex<Option<Lease>>,
+    /// The lease of the pop whose reply the session has not taken yet.
+    pub(crate) lease: Mutex<Option<PopLease>>,
 }
 
 /// What a session is doing. Only the session itself writes it.

@@ -15,7 +15,7 @@ pub(crate) const AT_MOST_ONCE: &[u8] = b"popped:";
 
 /// The leases of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Leases {
+pub(crate) struct PopLeases {
     /// The names of leases, until their copies are deleted.
     pub(crate) held: Mutex<HashSet<Bytes>>,
     /// Those whose replies have been written.
@@ -28,16 +28,16 @@ pub(crate) struct Leases {
 
 /// Keeps parked elements from returning while their reply is on its way.
 #[derive(Debug)]
-pub(crate) struct Lease {
-    leases: Arc<Leases>,
+pub(crate) struct PopLease {
+    leases: Arc<PopLeases>,
     /// Empty once the lease is over.
     pub(crate) name: Bytes,
 }
 
-impl Lease {
-    pub(crate) fn new(leases: &Arc<Leases>, name: Bytes) -> Lease {
+impl PopLease {
+    pub(crate) fn new(leases: &Arc<PopLeases>, name: Bytes) -> PopLease {
         leases.held.lock().insert(name.clone());
-        Lease { leases: Arc::clone(leases), name }
+        PopLease { leases: Arc::clone(leases), name }
     }
 
     pub(crate) fn is_at_least_once(&self) -> bool {
@@ -56,7 +56,7 @@ impl Lease {
     }
 }
 
-impl Drop for Lease {
+impl Drop for PopLease {
     fn drop(&mut self) {
         if !self.name.is_empty() {
             self.leases.held.lock().remove(&self.name);

@@ -106,11 +106,11 @@ impl Eviction {
 
     /// The policy, as this node knows it.
     pub(crate) fn policy(&self) -> EvictionPolicy {
-        self.replication.look_at_store(Store::eviction_policy).unwrap_or_default()
+        self.replication.with_store(Store::eviction_policy).unwrap_or_default()
     }
 
     pub(crate) fn evicted_count(&self) -> u64 {
-        self.replication.look_at_store(Store::evicted_count).unwrap_or(0)
+        self.replication.with_store(Store::evicted_count).unwrap_or(0)
     }
 
     /// Whether the data have taken more than half of the room between limit and ceiling.
@@ -119,7 +119,7 @@ impl Eviction {
             let halfway = store.memory_limit_bytes()?.midpoint(store.memory_ceiling_bytes()?);
             Some(store.memory_bytes() > halfway && store.writes_evict())
         };
-        self.uses.is_cache.load(Relaxed) && self.replication.look_at_store(is_behind).flatten() == Some(true)
+        self.uses.is_cache.load(Relaxed) && self.replication.with_store(is_behind).flatten() == Some(true)
     }
 
     /// Gives the leader time to choose the keys that make room for a write.
@@ -141,7 +141,7 @@ impl Eviction {
                 let policy = Some(store.eviction_policy()).filter(|policy| *policy != EvictionPolicy::NoEviction)?;
                 Some((policy, store.total_len_and_bytes().0, store.excess_bytes() > 0))
             };
-            let found = self.replication.look_at_store(look).flatten();
+            let found = self.replication.with_store(look).flatten();
             let measure = found.and_then(|(policy, ..)| measure_of(policy));
             self.uses.is_cache.store(found.is_some(), Relaxed);
             self.uses.are_wanted.store(measure.is_some(), Relaxed);
@@ -180,7 +180,7 @@ impl Eviction {
         let Some((store, _)) = self.replication.backend.fork() else { return false };
         let count = victims_count(&store);
         let ops = block_if(count * SAMPLES_PER_KEY > SAMPLES_IN_PLACE_MAX, move || eviction_ops(&store, usage, count));
-        let outcomes = self.replication.submit(ops, self.access.renew_users().version).await;
+        let outcomes = self.replication.submit(ops, self.access.reload_users().version).await;
         outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::Count(1..))))
     }
 }

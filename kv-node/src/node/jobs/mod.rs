@@ -17,7 +17,7 @@ use crate::resp::{Protocol, parse_integer};
 use crate::script::Call;
 use crate::spec::CommandError;
 
-pub(crate) use self::queue::{Done, Order, Place, Rest};
+pub(crate) use self::queue::{Done, Order, Rest, RunAt};
 pub(crate) use self::route::Jobs;
 
 /// Once the replies to a client's jobs take this much memory, they are sent before more jobs run.

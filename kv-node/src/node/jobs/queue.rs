@@ -27,7 +27,7 @@ pub(crate) struct Order {
     pub(crate) first: usize,
     /// The memory of those replies.
     pub(crate) replies_bytes: usize,
-    pub(crate) place: Place,
+    pub(crate) place: RunAt,
     pub(crate) arrived: Instant,
     pub(crate) done: oneshot::Sender<Done>,
 }
@@ -43,7 +43,7 @@ impl JobQueue {
 
     /// Runs consecutive jobs of one client, but for the first ones, which have the `earlier`
     /// replies.
-    pub(super) async fn run(&self, jobs: &Arc<[Job]>, earlier: &[Frame], place: Place) -> Done {
+    pub(super) async fn run(&self, jobs: &Arc<[Job]>, earlier: &[Frame], place: RunAt) -> Done {
         let (done, result) = oneshot::channel();
         let (first, replies_bytes) = (earlier.len(), earlier.iter().map(Frame::size_bytes).sum());
         let order = Order { jobs: Arc::clone(jobs), first, replies_bytes, place, arrived: Instant::now(), done };
@@ -54,19 +54,19 @@ impl JobQueue {
 
 /// On which state jobs run.
 #[derive(Clone, Copy)]
-pub(crate) enum Place {
+pub(crate) enum RunAt {
     /// At the end of this leader's log. Another node may expect receipts.
     LogEnd(Option<ReceiptId>),
     /// On the applied state of this node.
     OwnState,
 }
 
-/// The result of a task.
+/// The result of an order.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Done {
     /// The replies to its first jobs.
     pub(crate) replies: Vec<Frame>,
-    /// What holds for the jobs without a reply.
+    /// The fate of the jobs without a reply.
     pub(crate) rest: Rest,
 }
 

@@ -21,7 +21,7 @@ use super::queue::{JobQueue, StartExecutor};
 use crate::backend::CallRefused;
 use crate::monitor::counters::Counters;
 use crate::node::calls;
-use crate::node::jobs::{Done, Job, Place, REPLIES_BYTES_MAX, Rest, wire};
+use crate::node::jobs::{Done, Job, REPLIES_BYTES_MAX, Rest, RunAt, wire};
 use crate::node::replication::levels::{Feature, TOO_NEW};
 use crate::node::replication::{Replication, errors};
 use crate::resp::Frame;
@@ -120,7 +120,7 @@ impl Jobs {
             None => self.call_without_receipts(left).await,
             Some(replica) => match replica.summary() {
                 now if now.role == Role::Leader => {
-                    return self.executor().run(jobs, replies, Place::LogEnd(None)).await;
+                    return self.executor().run(jobs, replies, RunAt::LogEnd(None)).await;
                 }
                 now if now.leader.is_none() => return Done::without_replies(Rest::NotExecuted),
                 _ => match replica.expect_receipts() {
@@ -141,7 +141,7 @@ impl Jobs {
                 },
             },
         };
-        let Some(done) = called else { return self.executor().run(jobs, replies, Place::OwnState).await };
+        let Some(done) = called else { return self.executor().run(jobs, replies, RunAt::OwnState).await };
         self.counters.jobs_forwarded.fetch_add(done.replies.len() as u64, Relaxed);
         if done.rest == Rest::Unknown {
             let unanswered = left.len().saturating_sub(done.replies.len()) as u64;
@@ -259,7 +259,7 @@ impl Jobs {
         let jobs: Arc<[Job]> = jobs.into();
         match receipts {
             Some(_) if self.replication.backend.replica().is_none() => Bytes::new(),
-            Some(_) => wire::encode_done(&self.executor().run(&jobs, &[], Place::LogEnd(receipts)).await, &jobs),
+            Some(_) => wire::encode_done(&self.executor().run(&jobs, &[], RunAt::LogEnd(receipts)).await, &jobs),
             None => wire::encode_replies(self.execute(Arc::clone(&jobs)).await.iter().zip(&*jobs), CALL_BYTES_MAX),
         }
     }

@@ -32,9 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Listeners {
     registry: Mutex<Registry>,
-    /// Whoever takes from the feed holds it, so messages stay in order.
+    /// Held while taking from the feed, so that messages stay in order.
     turn: Mutex<()>,
-    /// It begins with the first listener.
+    /// Opened for the first listener.
     feed: OnceLock<Feed>,
     begun: Notify,
 }
@@ -132,7 +132,7 @@ impl PubSub {
         if items.is_empty() {
             return;
         }
-        self.access.renew_users();
+        self.access.reload_users();
         let registry = &mut *self.listeners.lock();
         for (index, item, cause) in items {
             let deliver = |kind, channel: &Bytes, text: &Bytes| {

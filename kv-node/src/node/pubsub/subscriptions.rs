@@ -19,7 +19,7 @@ use crate::util::glob;
 /// The channel on which a Sentinel announces a new leader.
 pub(crate) const SWITCH_CHANNEL: &str = "+switch-master";
 
-/// What a name stands for. It is also the first byte of its
+/// The kind of a subscription. It is also the first byte of its
 /// [topic](crate::node::replication::presence).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {

@@ -62,7 +62,7 @@ impl Replication {
     }
 
     /// Briefly reads the local store, if the backend is a replica.
-    pub(crate) fn look_at_store<T>(&self, look: impl FnOnce(&Store) -> T) -> Option<T> {
+    pub(crate) fn with_store<T>(&self, look: impl FnOnce(&Store) -> T) -> Option<T> {
         self.backend.replica().map(|replica| replica.local(|store, _| look(store)))
     }
 

@@ -45,7 +45,7 @@ impl Default for Preparations {
 impl Replication {
     /// Only the first op of a batch is prepared, because earlier ones could change its sources.
     pub(crate) fn is_worth_preparing(&self, op: &[u8]) -> bool {
-        let is_huge = |op| self.look_at_store(|store| store.combined_count(&op)) >= Some(ELEMENTS_COUNT_MIN);
+        let is_huge = |op| self.with_store(|store| store.combined_count(&op)) >= Some(ELEMENTS_COUNT_MIN);
         op.len() <= OP_BYTES_MAX && Op::may_combine(op) && Op::decode(op).is_ok_and(is_huge)
     }
 

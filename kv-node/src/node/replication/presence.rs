@@ -58,19 +58,19 @@ struct Tables {
     own: Counts,
     /// Counts the changes of `own`.
     version: u64,
-    others: BTreeMap<NodeId, Heard>,
+    others: BTreeMap<NodeId, PeerCounts>,
     links: BTreeMap<NodeId, Link>,
 }
 
-/// What a peer has told.
-struct Heard {
+/// The counts received from a peer.
+struct PeerCounts {
     counts: Counts,
     /// Its run, and the number of its last call.
     last: (u64, u64),
     at: Instant,
 }
 
-/// What a peer has been told.
+/// The progress of sending counts to a peer.
 #[derive(Default)]
 struct Link {
     /// The number of the next call.
@@ -79,7 +79,7 @@ struct Link {
     /// It knows all changes up to this one.
     known_version: u64,
     /// Whether it does not answer, or has a release that knows no such calls.
-    is_deaf: bool,
+    is_unresponsive: bool,
     /// Whether its last answer took longer than [`SLOW_TIME`].
     is_slow: bool,
 }
@@ -153,7 +153,7 @@ impl Presence {
                 let links = &mut self.0.tables.lock().links;
                 let nodes_count = links.len() + 1;
                 let mut behind: Vec<_> =
-                    links.values_mut().filter(|one| !one.is_deaf && one.known_version < version).collect();
+                    links.values_mut().filter(|one| !one.is_unresponsive && one.known_version < version).collect();
                 behind.iter_mut().for_each(|link| link.is_slow |= is_overdue);
                 if 2 * behind.len() < nodes_count && behind.iter().all(|link| link.is_slow) {
                     return;
@@ -173,20 +173,20 @@ impl Presence {
     fn hear(&self, mut call: &[u8]) -> Option<()> {
         let [node, run, number] = [(); 3].map(|()| call.try_get_u64_le().ok());
         let (node, last, others) = (NodeId::new(node?), (run?, number?), &mut self.0.tables.lock().others);
-        let follows = |heard: &Heard| last.1.checked_sub(1).is_some_and(|before| heard.last == (last.0, before));
+        let follows = |heard: &PeerCounts| last.1.checked_sub(1).is_some_and(|before| heard.last == (last.0, before));
         let earlier = others.remove(&node).filter(follows).map(|heard| heard.counts);
         let mut counts = earlier.or((last.1 == 0).then(Counts::new))?;
         while !call.is_empty() {
             let (count, length) = (call.try_get_u64_le().ok()?, call.try_get_u32_le().ok()?);
             set(&mut counts, Bytes::copy_from_slice(call.split_off(..length as usize)?), count);
         }
-        others.insert(node, Heard { counts, last, at: Instant::now() });
+        others.insert(node, PeerCounts { counts, last, at: Instant::now() });
         Some(())
     }
 
     /// Exchanges counts with the peers, for ever.
     pub(crate) async fn run(&self, replication: &Replication) {
-        // However this ends, nobody may wait for a link any longer.
+        // However this ends, no client may go on waiting for a link.
         let _links = Unlink(self);
         let (mut links, mut ticks) = (FuturesUnordered::new(), interval(PEERS_INTERVAL));
         loop {
@@ -220,21 +220,21 @@ impl Presence {
             is_heartbeat = false;
             let called_at = Instant::now();
             let answer = timeout(CALL_TIME_MAX, replication.backend.call_node(peer, call.into())).await;
-            let is_deaf = {
+            let is_unresponsive = {
                 let links = &mut self.0.tables.lock().links;
                 let link = links.get_mut(&peer).expect("only this removes it");
                 match answer {
-                    Ok(Ok(answer)) if answer == ACCEPTED && link.is_deaf => *link = Link::default(),
+                    Ok(Ok(answer)) if answer == ACCEPTED && link.is_unresponsive => *link = Link::default(),
                     Ok(Ok(answer)) if answer == ACCEPTED => link.known_version = version,
                     // It has forgotten the earlier calls.
                     Ok(Ok(_)) if link.number > 1 => *link = Link::default(),
-                    _ => *link = Link { is_deaf: true, ..Link::default() },
+                    _ => *link = Link { is_unresponsive: true, ..Link::default() },
                 }
                 link.is_slow = called_at.elapsed() >= SLOW_TIME;
-                link.is_deaf
+                link.is_unresponsive
             };
             self.0.answered.notify_waiters();
-            if is_deaf {
+            if is_unresponsive {
                 sleep(PEERS_INTERVAL).await;
                 if !replication.backend.status().peers.iter().any(|other| other.id == peer && other.connected) {
                     self.0.tables.lock().links.remove(&peer);
@@ -256,7 +256,7 @@ impl Presence {
     ) -> Option<u64> {
         let Tables { own, version, links, .. } = &mut *self.0.tables.lock();
         let link = links.get_mut(&peer).expect("only its task removes it");
-        if link.is_deaf {
+        if link.is_unresponsive {
             // An empty call finds out whether it listens.
         } else if link.number == 0 && *version > 0 {
             (link.unsent, *run) = (own.keys().cloned().collect(), fastrand::u64(..));

@@ -11,7 +11,7 @@ use kv_repl::{Obstacle, ReadError};
 
 use super::Replication;
 
-/// What a connection accepts.
+/// The staleness that a connection accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Staleness {
     /// Reads see every write that was confirmed before them.

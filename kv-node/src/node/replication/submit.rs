@@ -13,11 +13,11 @@ impl Replication {
     /// an outcome or an error reply for each. The outcome is [`Outcome::OtherRules`] if others were
     /// in force: then this is that of all later ones too.
     pub(crate) async fn submit(&self, ops: Vec<Bytes>, users: Index) -> Vec<Result<Outcome, Frame>> {
-        self.submit_noting(ops, users, None).await
+        self.submit_with_entries(ops, users, None).await
     }
 
     /// The same, and adds the indexes of their entries to `entries`.
-    pub(crate) async fn submit_noting(
+    pub(crate) async fn submit_with_entries(
         &self,
         mut ops: Vec<Bytes>,
         users: Index,

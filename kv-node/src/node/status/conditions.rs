@@ -115,17 +115,13 @@ impl Facts {
         let limited = |store: &Store| {
             Some((store.memory_bytes(), store.memory_ceiling_bytes().filter(|_| !store.writes_evict())?))
         };
-        let memory = node.replication.look_at_store(limited).flatten();
+        let memory = node.replication.with_store(limited).flatten();
         let refusals = node.counters.errors().get("OOM").copied().unwrap_or(0);
         let (seen, flaws) = (&node.incidents, stats.scrub_flaws + stats.entries_repaired + stats.checkpoints_skipped);
         Facts {
             id: status.me.id,
             high_memory: memory.filter(|(used, limit)| is_near(*used, *limit)),
-            memory_limit_bytes: node
-                .replication
-                .look_at_store(|store| store.memory_limit_bytes())
-                .flatten()
-                .unwrap_or(0),
+            memory_limit_bytes: node.replication.with_store(|store| store.memory_limit_bytes()).flatten().unwrap_or(0),
             has_refused_write: seen.refusals.has_grown(refusals, now, REFUSAL_TIME),
             is_disk_full: is_disk_full(node, &status),
             had_disk_corruption: seen.disk.has_grown(flaws, now, CORRUPTION_TIME),

@@ -22,7 +22,7 @@ use crate::util::hex::hex;
 /// How long another node may take to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// What a node tells of itself.
+/// One node's part of the status page.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Overview {
     status: NodeStatus,

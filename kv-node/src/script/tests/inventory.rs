@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Echo, PATIENT};
 use crate::resp::Frame;
-use crate::script::{Limits, Texts};
+use crate::script::{Limits, ScriptCache};
 
 /// These take constant time, or convert at most two strings to numbers.
 const CONSTANT: &str = "
@@ -187,12 +187,12 @@ fn heavy_slow_instructions_do_not_outlast_the_time_limit() {
 fn a_source_that_is_slow_to_compile_is_refused() {
     let script = format!("return {}a", "a or ".repeat(1 << 20));
     expect_error(&script, TIME);
-    let refusal = Texts::default().add(script.as_bytes(), Duration::from_millis(20));
+    let refusal = ScriptCache::default().add(script.as_bytes(), Duration::from_millis(20));
     assert_eq!(refusal.unwrap_err(), "ERR Error compiling script (new function): timed out after 20 ms");
 
     let long = format!("local sum = 0 {}", "sum = sum + 1\n".repeat(2000));
     Echo::new(PATIENT).check(&format!("{long} return sum"), Frame::Integer(2000));
-    let refusal = Texts::default().add(format!("{long} end").as_bytes(), PATIENT.time_max).unwrap_err();
+    let refusal = ScriptCache::default().add(format!("{long} end").as_bytes(), PATIENT.time_max).unwrap_err();
     assert!(refusal.ends_with("user_script:2001: '<eof>' expected near 'end'"), "{refusal}");
 }
 

@@ -36,7 +36,7 @@ pub(super) struct Input {
 impl Input {
     pub(super) fn new(client: &Client) -> Input {
         let mut decoder = RequestDecoder::default();
-        decoder.lock(client.is_locked);
+        decoder.lock(client.needs_auth);
         let share = Share::new(&client.node.buffers, &client.connection, Buffer::Requests);
         Input { decoder, share, held_bytes: 0, wire_bytes: 0 }
     }

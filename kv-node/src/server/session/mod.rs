@@ -106,7 +106,7 @@ struct Session<S> {
     input_ended: bool,
     /// Whether the client has to give a password. Then only short requests are accepted, and each
     /// is run before the next one is decoded.
-    is_locked: bool,
+    needs_auth: bool,
     /// Batches that have not been run, in order. There is more than one only while too many replies
     /// wait, or a request does.
     waiting: VecDeque<Received>,
@@ -122,7 +122,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         Session {
             requests: FramedRead::with_capacity(input, Input::new(&client), READ_BUFFER_BYTES),
             input_ended: false,
-            is_locked: client.is_locked,
+            needs_auth: client.needs_auth,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             outbox: Outbox::new(output, &client),
@@ -146,11 +146,11 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
 
     /// Whether protected mode refuses the client. Then it has been told.
     async fn is_refused(&mut self) -> bool {
-        if !self.client.is_undecided {
+        if !self.client.admission_pending {
             return false;
         }
         match self.client.node.access.admit().await {
-            Admission::Admitted => self.client.is_undecided = false,
+            Admission::Admitted => self.client.admission_pending = false,
             Admission::Undecided => {}
             Admission::Refused => {
                 let (node, refusal) = (&self.client.node, Reply::refusal(&self.client));
@@ -179,8 +179,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 rewind(self.requests.read_buffer_mut());
                 self.client.transaction.iter_mut().for_each(|transaction| transaction.held_bytes += held_bytes);
                 hold(&mut self.requests, self.waiting_bytes + self.client.held_bytes());
-                if self.is_locked && !self.client.is_locked {
-                    self.is_locked = false;
+                if self.needs_auth && !self.client.needs_auth {
+                    self.needs_auth = false;
                     self.requests.decoder_mut().decoder.lock(false);
                 }
                 self.connection.activity.unread_bytes.store(self.outbox.bytes(), Relaxed);
@@ -189,7 +189,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 }
                 continue;
             }
-            let count_max = if self.is_locked { 1 } else { BATCH_REQUESTS_MAX };
+            let count_max = if self.needs_auth { 1 } else { BATCH_REQUESTS_MAX };
             let is_listening = self.client.protocol == Protocol::Resp3
                 || !self.client.subscriptions.is_empty()
                 || self.client.monitor.is_some()
@@ -281,7 +281,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
     /// that. A pipeline that is too long for this ends the connection.
     async fn fence_pipeline(&mut self, refusal: Frame) {
         let (started, bytes_max) = (Instant::now(), self.client.node.options.unread_bytes_max / 4);
-        while !self.input_ended && !self.is_locked {
+        while !self.input_ended && !self.needs_auth {
             match timeout(PIPELINE_PAUSE, receive(&mut self.requests, false, BATCH_REQUESTS_MAX)).await {
                 Ok(received) => self.queue(received),
                 Err(_) => break,
@@ -423,7 +423,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         });
         let (mut is_ending, mut has_hung_up) = (false, false);
         loop {
-            let may_read = (is_waiting || is_subscriber) && !self.is_locked && self.waiting_bytes < WAITING_BYTES_MAX;
+            let may_read = (is_waiting || is_subscriber) && !self.needs_auth && self.waiting_bytes < WAITING_BYTES_MAX;
             tokio::select! {
                 biased;
                 result = &mut running => return Some(result),

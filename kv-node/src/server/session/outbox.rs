@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::node::access::protection::REFUSAL;
 use crate::node::client::Client;
 use crate::node::clients::buffers::{Buffer, Share};
-use crate::node::clients::lease::Lease;
+use crate::node::clients::lease::PopLease;
 use crate::resp::{Frame, Protocol};
 
 /// The reply to a request.
@@ -112,7 +112,7 @@ pub(super) struct Outbox<W> {
     sent_bytes: u64,
     /// The leases of the pops whose replies wait, each with the bytes that are left to send before
     /// its reply counts as written.
-    leases: Vec<(Lease, usize)>,
+    leases: Vec<(PopLease, usize)>,
     bytes_max: usize,
     total_bytes_max: usize,
 }
@@ -179,7 +179,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
 
     /// The same for replies of which the first is that to a pop with this lease. The lease is
     /// confirmed in the same step as the write, so no error or cancellation can come between them.
-    pub(super) fn put_popped(&mut self, replies: Vec<Reply>, lease: Lease) -> io::Result<()> {
+    pub(super) fn put_popped(&mut self, replies: Vec<Reply>, lease: PopLease) -> io::Result<()> {
         if !lease.is_at_least_once() {
             self.leases.push((lease, self.bytes() + 1));
             return self.put(replies);

@@ -123,9 +123,9 @@ pub(super) async fn serve<S: AsyncRead>(
 
 /// An error unless the user may send the request, by the newest users that this node has.
 fn check_rights(client: &mut Client, request: &[Bytes]) -> Result<(), CommandError> {
-    client.node.access.renew_users();
+    client.node.access.reload_users();
     client.follow_users();
-    if client.is_locked || client.is_removed() {
+    if client.needs_auth || client.is_removed() {
         return Err(CommandError::NoPassword);
     }
     command::check_rights(client, client.node.catalog.resolve(request))

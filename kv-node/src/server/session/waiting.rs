@@ -15,7 +15,7 @@ use crate::spec::{CommandError, Flags, Request};
 /// Waits for a reply, if the user may still have it.
 pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: BoxFuture<'static, Frame>) -> Frame {
     if command::waits_for_rights(client, request) {
-        client.node.access.learn_users().await;
+        client.node.access.fetch_users().await;
         client.follow_users();
         if let Err(error) = check_again(client, request) {
             return error.into_frame();
@@ -36,7 +36,7 @@ pub(super) fn is_pop(request: Request<'_>) -> bool {
 }
 
 fn check_again(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
-    if client.is_locked { Err(CommandError::NoPassword) } else { command::check_rights(client, request) }
+    if client.needs_auth { Err(CommandError::NoPassword) } else { command::check_rights(client, request) }
 }
 
 /// Remembers the versions of the keys of a request.
@@ -46,7 +46,7 @@ pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
         return errors::read_error(&client.node.replication, error);
     }
     let node = Arc::clone(&client.node);
-    node.access.renew_users();
+    node.access.reload_users();
     client.follow_users();
     if let Err(error) = check_again(client, request) {
         return error.into_frame();
@@ -58,7 +58,7 @@ pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
 /// Whether protected mode lets a client of another machine in, or the node does not know it yet.
 pub(super) async fn admit(client: &mut Client) -> bool {
     match client.node.access.admit_for_certain().await {
-        Admission::Admitted => client.is_undecided = false,
+        Admission::Admitted => client.admission_pending = false,
         // The request is refused, and the connection stays.
         Admission::Undecided => {}
         Admission::Refused => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_store::{KEY_BYTES_MAX, OpError, Outcome, Pair};
 
-use super::step::{self, Change, Record, Request, Step};
+use super::step::{self, KeyEdit, LockWrite, Record, Request};
 use super::{LEASE_BYTES_MAX, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, Queue};
 use crate::StoreError;
 use crate::concurrency::LeaseError;
@@ -111,7 +111,7 @@ struct Attached {
 }
 
 struct Pending<R> {
-    step: Step<R>,
+    step: LockWrite<R>,
     keys: Vec<(Bytes, Index)>,
     /// The first attempt.
     write: Write,
@@ -186,12 +186,12 @@ impl<R> Session<R> {
 
     /// Requests that a key is set and attached.
     pub fn put(&mut self, key: Bytes, value: Bytes, reply: R) -> Result<(), LeaseError> {
-        self.admit(Request { key, change: Change::Put(value), reply })
+        self.admit(Request { key, change: KeyEdit::Put(value), reply })
     }
 
     /// Requests a new value for an attached key.
     pub fn replace(&mut self, key: Bytes, value: Bytes, reply: R) -> Result<(), LeaseError> {
-        self.admit(Request { key, change: Change::Replace(value), reply })
+        self.admit(Request { key, change: KeyEdit::Replace(value), reply })
     }
 
     /// Requests that an attached key is deleted, and cancels its requests that were not sent.
@@ -199,7 +199,7 @@ impl<R> Session<R> {
         self.requests.retain(|request| request.key != key);
         let may_exist = self.keys.contains_key(&key) || self.pending_request().is_some_and(|sent| sent.key == key);
         if may_exist && matches!(self.phase, Phase::Live) {
-            self.requests.push_back(Request { key, change: Change::Remove, reply });
+            self.requests.push_back(Request { key, change: KeyEdit::Remove, reply });
         }
     }
 
@@ -263,15 +263,15 @@ impl<R> Session<R> {
         }
         let renew_at = self.renewed_at + self.ttl() / RENEWALS_PER_TTL;
         let step = if matches!(self.phase, Phase::Revoking) {
-            Step::Revoke
+            LockWrite::Revoke
         } else if let Some(request) = self.is_slow.then(|| self.next_request()).flatten() {
             // If the request fails, so does this renewal. Then the next one must go alone.
             self.is_slow = false;
-            Step::RenewWith(request)
+            LockWrite::RenewWith(request)
         } else if now >= renew_at {
-            Step::Renew
+            LockWrite::Renew
         } else if let Some(request) = self.next_request() {
-            Step::Request(request)
+            LockWrite::Request(request)
         } else {
             return Next::WaitUntil(renew_at);
         };
@@ -280,15 +280,15 @@ impl<R> Session<R> {
 
     fn next_request(&mut self) -> Option<Request<R>> {
         std::iter::from_fn(|| self.requests.pop_front())
-            .find(|request| matches!(request.change, Change::Put(_)) || self.keys.contains_key(&request.key))
+            .find(|request| matches!(request.change, KeyEdit::Put(_)) || self.keys.contains_key(&request.key))
     }
 
-    fn begin(&mut self, step: Step<R>, now: Duration) -> Write {
+    fn begin(&mut self, step: LockWrite<R>, now: Duration) -> Write {
         let written = |key: &Bytes| (key.clone(), self.keys.get(key).map_or(Index::ZERO, |attached| attached.written));
         let keys: Vec<_> = match &step {
-            Step::Renew | Step::Revoke => self.keys.keys().map(written).collect(),
-            Step::Request(request) => vec![written(&request.key)],
-            Step::RenewWith(request) => {
+            LockWrite::Renew | LockWrite::Revoke => self.keys.keys().map(written).collect(),
+            LockWrite::Request(request) => vec![written(&request.key)],
+            LockWrite::RenewWith(request) => {
                 let others = self.keys.keys().filter(|key| **key != request.key);
                 std::iter::once(&request.key).chain(others).map(written).collect()
             }
@@ -320,21 +320,21 @@ impl<R> Session<R> {
         for ((key, _), outcome) in pending.keys.iter().zip(&outcomes) {
             self.detach_if_taken(key, outcome);
         }
-        let (Step::Request(request) | Step::RenewWith(request)) = pending.step else { return None };
+        let (LockWrite::Request(request) | LockWrite::RenewWith(request)) = pending.step else { return None };
         if !is_executed {
             self.requests.push_front(request);
             return None;
         }
         // The outcome of a retry has only a read of the key, which has detached it if it is gone.
         let is_removed = outcomes.first().is_some_and(was_absent)
-            || (matches!(request.change, Change::Replace(_)) && !self.keys.contains_key(&request.key));
+            || (matches!(request.change, KeyEdit::Replace(_)) && !self.keys.contains_key(&request.key));
         Some((request.reply, if is_removed { Err(LeaseError::KeyRemoved) } else { Ok(()) }))
     }
 
     /// Only a write that needs memory can fail while the lease goes on.
-    fn fail(&mut self, step: Step<R>, error: LeaseError) -> Option<(R, Result<(), LeaseError>)> {
+    fn fail(&mut self, step: LockWrite<R>, error: LeaseError) -> Option<(R, Result<(), LeaseError>)> {
         match step {
-            Step::Request(request) | Step::RenewWith(request) if request.bytes().is_some() => {
+            LockWrite::Request(request) | LockWrite::RenewWith(request) if request.bytes().is_some() => {
                 Some((request.reply, Err(error)))
             }
             _ => {

@@ -16,7 +16,7 @@ use kv_store::{Compare, Condition, Deadline, DeadlineCondition, Failure, Op, Rel
 use crate::types::Index;
 
 /// What one write does. `R` identifies the caller that waits for it.
-pub(super) enum Step<R> {
+pub(super) enum LockWrite<R> {
     Renew,
     Revoke,
     Request(Request<R>),
@@ -26,11 +26,11 @@ pub(super) enum Step<R> {
 
 pub(super) struct Request<R> {
     pub(super) key: Bytes,
-    pub(super) change: Change,
+    pub(super) change: KeyEdit,
     pub(super) reply: R,
 }
 
-pub(super) enum Change {
+pub(super) enum KeyEdit {
     /// Sets and attaches a key, whichever client has written it before.
     Put(Bytes),
     /// Sets an attached key, but never creates it again.
@@ -49,22 +49,22 @@ impl<R> Request<R> {
     /// The size of the pair that it stores, if it stores one.
     pub(super) fn bytes(&self) -> Option<usize> {
         match &self.change {
-            Change::Put(value) | Change::Replace(value) => Some(self.key.len() + value.len()),
-            Change::Remove => None,
+            KeyEdit::Put(value) | KeyEdit::Replace(value) => Some(self.key.len() + value.len()),
+            KeyEdit::Remove => None,
         }
     }
 }
 
-impl<R> Step<R> {
+impl<R> LockWrite<R> {
     pub(super) fn renews(&self) -> bool {
-        matches!(self, Step::Renew | Step::RenewWith(_))
+        matches!(self, LockWrite::Renew | LockWrite::RenewWith(_))
     }
 
     pub(super) fn request(&self) -> Option<&Request<R>> {
-        if let Step::Request(request) | Step::RenewWith(request) = self { Some(request) } else { None }
+        if let LockWrite::Request(request) | LockWrite::RenewWith(request) = self { Some(request) } else { None }
     }
 
-    fn change_of(&self, key: &[u8]) -> Option<&Change> {
+    fn change_of(&self, key: &[u8]) -> Option<&KeyEdit> {
         self.request().filter(|request| request.key == key).map(|request| &request.change)
     }
 
@@ -73,13 +73,15 @@ impl<R> Step<R> {
         let is_current =
             Compare { key: &record.key, target: Target::Version(record.version), relation: Relation::Equal };
         let mut conditions = vec![is_current];
-        let guarded = keys.iter().filter(|(key, _)| !matches!(self.change_of(key), Some(Change::Put(_))));
+        let guarded = keys.iter().filter(|(key, _)| !matches!(self.change_of(key), Some(KeyEdit::Put(_))));
         conditions.extend(guarded.map(|(key, written)| is_unwritten_after(key, *written)));
         let number = number.to_be_bytes();
         let on_record = match self {
-            Step::Renew | Step::RenewWith(_) => put(&record.key, &number, Condition::Always, Deadline::In(ttl_ms)),
-            Step::Revoke => Op::Delete { keys: vec![&record.key] },
-            Step::Request(_) => put(&record.key, &number, Condition::Always, Deadline::Keep),
+            LockWrite::Renew | LockWrite::RenewWith(_) => {
+                put(&record.key, &number, Condition::Always, Deadline::In(ttl_ms))
+            }
+            LockWrite::Revoke => Op::Delete { keys: vec![&record.key] },
+            LockWrite::Request(_) => put(&record.key, &number, Condition::Always, Deadline::Keep),
         };
         let changes = keys.iter().map(|(key, _)| self.op(key, record, ttl_ms));
         let reads = keys.iter().map(|(key, _)| Op::GetRange { key, first: 1, last: 0 });
@@ -91,12 +93,12 @@ impl<R> Step<R> {
     fn op<'a>(&'a self, key: &'a [u8], record: &Record, ttl_ms: u64) -> Op<'a> {
         let deadline = if self.renews() { Deadline::In(ttl_ms) } else { Deadline::At(record.deadline_ms) };
         match self.change_of(key) {
-            Some(Change::Put(value)) => put(key, value, Condition::Always, deadline),
-            Some(Change::Replace(value)) => put(key, value, Condition::IfPresent, deadline),
+            Some(KeyEdit::Put(value)) => put(key, value, Condition::Always, deadline),
+            Some(KeyEdit::Replace(value)) => put(key, value, Condition::IfPresent, deadline),
             None if self.renews() => {
                 Op::ExpireIn { key, after_ms: ttl_ms as i64, condition: DeadlineCondition::Always, want_value: false }
             }
-            Some(Change::Remove) | None => Op::Delete { keys: vec![key] },
+            Some(KeyEdit::Remove) | None => Op::Delete { keys: vec![key] },
         }
     }
 }

@@ -241,7 +241,7 @@ fn examine<L: Log>(log: &mut L, node: &NodeState, applied: EntryId) -> Result<Re
             // The log never had the checkpoint's last entry, which is committed.
             Some(next) if next.term < applied.term => restart(log, applied)?,
             // The log may have had it. If not, the other nodes lack the entries after it:
-            // `raft::damage` detects that.
+            // `raft::log_repair` detects that.
             Some(_) => {}
         },
     }

@@ -4,7 +4,7 @@
 //! | damaged | repair |
 //! |---|---|
 //! | entries that can still be read, for example from the page cache | the log stores them again |
-//! | other entries | the core gets them from memory or from other nodes: see `raft::mend` |
+//! | other entries | the core gets them from memory or from other nodes: see `raft::entry_repair` |
 //! | the same, if no other node has them | a new checkpoint, which covers them |
 //! | the newest vote | the log stores it again |
 //! | a checkpoint | a new one is written. The damaged one is renamed, unless it is the only one |

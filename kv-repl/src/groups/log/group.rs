@@ -20,7 +20,7 @@ pub(super) struct Group {
     pub(super) cuts: Cuts,
     /// The durable entries.
     pub(super) places: Arc<RwLock<Places>>,
-    pub(super) unsynced: Vec<Change>,
+    pub(super) unsynced: Vec<EntriesEdit>,
     /// There is a `GroupLog` for it.
     pub(super) is_used: bool,
     /// The newest record when the group could not be written again. Zero if that never failed.
@@ -28,7 +28,7 @@ pub(super) struct Group {
 }
 
 /// A change of a group's entries.
-pub(super) enum Change {
+pub(super) enum EntriesEdit {
     Push { id: EntryId, record: Index, bytes: u64 },
     Put { id: EntryId, record: Index, bytes: u64 },
     Rebase(EntryId),
@@ -56,18 +56,22 @@ impl Group {
         match content {
             Content::Entry(entry) => {
                 self.last = entry.id();
-                self.unsynced.push(Change::Push { id: entry.id(), record, bytes });
+                self.unsynced.push(EntriesEdit::Push { id: entry.id(), record, bytes });
             }
             Content::Copy(entry) => {
                 if entry.index() >= self.last.index {
                     self.last = entry.id();
                 }
-                self.unsynced.push(Change::Put { id: entry.id(), record, bytes });
+                self.unsynced.push(EntriesEdit::Put { id: entry.id(), record, bytes });
             }
             Content::State { state, is_reset, last } => {
                 let last = last.unwrap_or(self.last);
                 self.last = if is_reset || last.index <= state.base.index { state.base } else { last };
-                self.unsynced.push(if is_reset { Change::Reset(state.base) } else { Change::Rebase(state.base) });
+                self.unsynced.push(if is_reset {
+                    EntriesEdit::Reset(state.base)
+                } else {
+                    EntriesEdit::Rebase(state.base)
+                });
                 (self.state, self.state_record) = (state, record);
             }
             Content::Removed => {}
@@ -79,10 +83,10 @@ impl Group {
         let mut places = self.places.write();
         for change in self.unsynced.drain(..) {
             match change {
-                Change::Push { id, record, bytes } => places.push(id, record, bytes),
-                Change::Put { id, record, bytes } => places.put(id, record, bytes),
-                Change::Rebase(base) => places.rebase(base),
-                Change::Reset(base) => places.reset(base),
+                EntriesEdit::Push { id, record, bytes } => places.push(id, record, bytes),
+                EntriesEdit::Put { id, record, bytes } => places.put(id, record, bytes),
+                EntriesEdit::Rebase(base) => places.rebase(base),
+                EntriesEdit::Reset(base) => places.reset(base),
             }
         }
         places.end_with(self.last);

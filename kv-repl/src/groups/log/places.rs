@@ -206,20 +206,20 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Debug)]
-    enum Change {
+    enum EntriesEdit {
         Append { back: u64, count: u64, term: u64, skipped: u64 },
         Rebase { nth: u64 },
         Reset { index: u64 },
         Copy { nth: usize, count: usize },
     }
 
-    fn change() -> impl Strategy<Value = Change> {
+    fn change() -> impl Strategy<Value = EntriesEdit> {
         prop_oneof![
             6 => (0..4u64, 1..6u64, 0..2u64, 0..3u64)
-                .prop_map(|(back, count, term, skipped)| Change::Append { back, count, term, skipped }),
-            2 => (0..6u64).prop_map(|nth| Change::Rebase { nth }),
-            2 => (0..9usize, 1..4usize).prop_map(|(nth, count)| Change::Copy { nth, count }),
-            1 => (0..40u64).prop_map(|index| Change::Reset { index }),
+                .prop_map(|(back, count, term, skipped)| EntriesEdit::Append { back, count, term, skipped }),
+            2 => (0..6u64).prop_map(|nth| EntriesEdit::Rebase { nth }),
+            2 => (0..9usize, 1..4usize).prop_map(|(nth, count)| EntriesEdit::Copy { nth, count }),
+            1 => (0..40u64).prop_map(|index| EntriesEdit::Reset { index }),
         ]
     }
 
@@ -231,7 +231,7 @@ mod tests {
             for change in changes {
                 let last = map.last_key_value().map_or(base.index, |(last, _)| *last);
                 match change {
-                    Change::Append { back, count, term: newer, skipped } => {
+                    EntriesEdit::Append { back, count, term: newer, skipped } => {
                         (record, term) = (record + skipped, term + newer);
                         let first = Index::new((last.get() + 1).saturating_sub(back).max(base.index.get() + 1));
                         map.split_off(&first);
@@ -242,20 +242,20 @@ mod tests {
                             map.insert(id.index, (id.term, Index::new(record)));
                         }
                     }
-                    Change::Rebase { nth } => {
+                    EntriesEdit::Rebase { nth } => {
                         let Some((index, (term, _))) = map.iter().nth(nth as usize) else { continue };
                         base = EntryId::new(*term, *index);
                         map = map.split_off(&base.index.next());
                         places.rebase(base);
                     }
-                    Change::Copy { nth, count } => {
+                    EntriesEdit::Copy { nth, count } => {
                         for (index, (term, place)) in map.iter_mut().skip(nth).take(count) {
                             record += 1;
                             *place = Index::new(record);
                             places.put(EntryId::new(*term, *index), *place, 10);
                         }
                     }
-                    Change::Reset { index } => {
+                    EntriesEdit::Reset { index } => {
                         (base, map) = (EntryId::new(Term::new(term), Index::new(index)), BTreeMap::new());
                         places.reset(base);
                     }

@@ -22,7 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::group::{Change, Group};
+use super::group::{EntriesEdit, Group};
 use super::record::{Content, Recent, Record, Status};
 use crate::driver::traits::LogError;
 use crate::planted::{self, Mistake};
@@ -207,7 +207,7 @@ impl Found {
         }
         let group = &mut self.group;
         if let Some(state) = state {
-            group.unsynced.push(Change::Rebase(state.base));
+            group.unsynced.push(EntriesEdit::Rebase(state.base));
             group.state = state;
         }
         (group.last, group.state_record, group.cuts) = (last, state_record, cuts);

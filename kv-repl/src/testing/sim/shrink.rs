@@ -74,20 +74,20 @@ fn kind(said: &str) -> String {
     said[..end].chars().filter(|c| !c.is_ascii_digit()).collect()
 }
 
-type Step = Box<dyn Fn(&Settings) -> Option<Settings>>;
+type Reduction = Box<dyn Fn(&Settings) -> Option<Settings>>;
 
 /// The ways to make the settings smaller. A step returns `None` if its setting is at the minimum.
-fn steps(settings: &Settings) -> Vec<Step> {
+fn steps(settings: &Settings) -> Vec<Reduction> {
     let left = Fault::ALL.into_iter().filter(|fault| settings.allows(*fault));
     let without = left.map(|fault| {
-        let step: Step = Box::new(move |settings| {
+        let step: Reduction = Box::new(move |settings| {
             let mut smaller = settings.clone();
             smaller.without.push(fault);
             Some(smaller)
         });
         step
     });
-    let less: [Step; 6] = [
+    let less: [Reduction; 6] = [
         Box::new(|settings| settings.groups.then(|| Settings { groups: false, ..settings.clone() })),
         Box::new(|settings| settings.noise.then(|| Settings { noise: false, ..settings.clone() })),
         Box::new(|settings| (settings.nodes > 3).then(|| Settings { nodes: 3, ..settings.clone() })),

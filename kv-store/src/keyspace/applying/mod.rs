@@ -29,8 +29,8 @@ pub(crate) const OUTCOME_HEADER_BYTES_MAX: usize = 16;
 pub(crate) struct Applying<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) index: Index,
-    /// The number of changes that stand: pairs written, and pairs removed by an op that names their
-    /// key or range.
+    /// The number of changes that were not rolled back: pairs written, and pairs removed by an op
+    /// that names their key or range.
     pub(crate) changes: u32,
     /// How many pairs its range deletes have removed.
     pub(crate) ranged_pairs: u64,
@@ -49,7 +49,8 @@ pub(crate) struct Applying<'a> {
     /// How many bytes of large values it may have copied.
     pub(crate) copied_bytes: usize,
     pub(crate) limits: Limits,
-    /// Whether writes send no notices and record no mutations, because their op reports them as one.
+    /// Whether writes send no notices and record no mutations, because their op reports them as
+    /// one.
     pub(crate) is_muted: bool,
 }
 

@@ -30,7 +30,7 @@ use std::thread::{self, Thread};
 use kv_wal::{Entry, take_within};
 
 use super::DurableError;
-use super::journal::{Change, Journal};
+use super::journal::{Journal, WriteRequest};
 use super::shared::{Shared, lock, write};
 use crate::outcome::Outcome;
 
@@ -79,7 +79,7 @@ pub(super) struct Commit {
 /// A change and the caller that waits for it.
 #[derive(Debug)]
 struct Request {
-    change: Change,
+    change: WriteRequest,
     /// `None` once the request has been answered.
     slot: Option<Arc<Slot>>,
     /// A leader has taken it, so it may be in the log.
@@ -208,7 +208,7 @@ impl Commit {
 
 impl Shared {
     /// Commits a change, and returns when it is durable and applied.
-    pub(super) fn submit(&self, change: Change) -> Answer {
+    pub(super) fn submit(&self, change: WriteRequest) -> Answer {
         let slot = Arc::new(Slot { message: Mutex::default(), caller: thread::current() });
         let mut queue = lock(&self.commit.queue);
         queue.state.check()?;

@@ -28,7 +28,7 @@ pub(super) const fn id_of(index: Index) -> EntryId {
 
 /// The request of one caller. After a crash, all of it is there or nothing.
 #[derive(Debug)]
-pub(super) enum Change {
+pub(super) enum WriteRequest {
     Ops {
         encoded: Vec<Vec<u8>>,
         /// The highest feature level that the ops need for their newest effect.
@@ -41,11 +41,11 @@ pub(super) enum Change {
     },
 }
 
-impl Change {
+impl WriteRequest {
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Change::Ops { encoded, .. } => encoded.iter().map(|op| HEADER_BYTES + op.len()).sum(),
-            Change::Clock { .. } => HEADER_BYTES,
+            WriteRequest::Ops { encoded, .. } => encoded.iter().map(|op| HEADER_BYTES + op.len()).sum(),
+            WriteRequest::Clock { .. } => HEADER_BYTES,
         }
     }
 }
@@ -120,11 +120,11 @@ impl Journal {
     /// # Errors
     ///
     /// Nothing of the change is staged, and the log can still be used.
-    pub(super) fn stage(&mut self, change: &Change, now_ms: u64) -> Result<Vec<Entry>, DurableError> {
+    pub(super) fn stage(&mut self, change: &WriteRequest, now_ms: u64) -> Result<Vec<Entry>, DurableError> {
         // The machine's clock may be set back, but the log's clock never goes back.
         let stamp_ms = match change {
-            Change::Ops { .. } => self.stamp_ms.max(now_ms),
-            Change::Clock { until_ms } => self.stamp_ms.max(now_ms).max(*until_ms),
+            WriteRequest::Ops { .. } => self.stamp_ms.max(now_ms),
+            WriteRequest::Clock { until_ms } => self.stamp_ms.max(now_ms).max(*until_ms),
         };
         let mut buffer = BytesMut::with_capacity(change.bytes());
         let mut index = self.log.last().index;
@@ -133,15 +133,15 @@ impl Journal {
             Entry::encode(&mut buffer, id_of(index), stamp_ms, kind, payload)
         };
         let entries: Vec<Entry> = match change {
-            Change::Ops { encoded, level } => {
+            WriteRequest::Ops { encoded, level } => {
                 let kind = if *level > LEVEL_OF_KIND_OP { KIND_OP_5 } else { KIND_OP };
                 encoded.iter().map(|op| encode(kind, op)).collect()
             }
-            Change::Clock { .. } => vec![encode(KIND_CLOCK, b"")],
+            WriteRequest::Clock { .. } => vec![encode(KIND_CLOCK, b"")],
         };
         let identity = match change {
-            Change::Ops { level, .. } => self.identity.with_ops_of(*level),
-            Change::Clock { .. } => self.identity,
+            WriteRequest::Ops { level, .. } => self.identity.with_ops_of(*level),
+            WriteRequest::Clock { .. } => self.identity,
         };
         let changed = (identity != self.identity).then(|| identity.encode());
         self.log.append(&entries, changed.as_ref().map(|bytes| &bytes[..]))?;

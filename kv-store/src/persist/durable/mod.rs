@@ -33,7 +33,7 @@ use kv_wal::fs::{Fs, RealFs};
 use crate::keyspace::read_view::ReadView;
 use crate::op::Op;
 use crate::outcome::Outcome;
-use journal::Change;
+use journal::WriteRequest;
 use shared::{Clock, Shared, lock, read};
 
 pub use checkpoints::DamagedCheckpoint;
@@ -274,7 +274,7 @@ impl DurableStore {
     }
 
     fn submit_ops(&self, encoded: Vec<Vec<u8>>, level: u16) -> Result<Vec<Outcome>, DurableError> {
-        let change = Change::Ops { encoded, level };
+        let change = WriteRequest::Ops { encoded, level };
         let (bytes, bytes_max) = (change.bytes(), APPLY_MANY_BYTES_MAX);
         if bytes > bytes_max {
             return Err(DurableError::TooLarge { bytes, bytes_max });

@@ -11,7 +11,7 @@ use super::DurableError;
 use super::background::Schedule;
 use super::checkpoints::Checkpoints;
 use super::commit::{Commit, CommitState};
-use super::journal::{AppliedState, Change, Journal};
+use super::journal::{AppliedState, Journal, WriteRequest};
 use super::recovery::Opened;
 
 /// Returns the time in milliseconds since the Unix epoch.
@@ -139,7 +139,7 @@ impl Shared {
         let next = read(&self.applied).store.next_deadline_ms();
         let has_expired = next.is_some_and(|deadline_ms| deadline_ms <= until_ms);
         if has_expired {
-            self.submit(Change::Clock { until_ms })?;
+            self.submit(WriteRequest::Clock { until_ms })?;
         }
         Ok(has_expired)
     }

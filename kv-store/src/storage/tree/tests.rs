@@ -12,7 +12,7 @@ type Model = BTreeMap<Vec<u8>, u64>;
 
 /// One step of a random history. There are few keys, so that steps affect the same ones.
 #[derive(Clone, Debug)]
-enum Step {
+enum TreeEdit {
     Insert(Vec<u8>),
     Remove(Vec<u8>),
     /// Removes up to `count` keys in order, which empties whole subtrees.
@@ -25,12 +25,12 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
     vec(0u8..32, 0..3)
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<TreeEdit>> {
     let step = prop_oneof![
-        12 => key().prop_map(Step::Insert),
-        4 => key().prop_map(Step::Remove),
-        1 => (key(), 0usize..60).prop_map(|(key, count)| Step::RemoveRun(key, count)),
-        1 => Just(Step::View),
+        12 => key().prop_map(TreeEdit::Insert),
+        4 => key().prop_map(TreeEdit::Remove),
+        1 => (key(), 0usize..60).prop_map(|(key, count)| TreeEdit::RemoveRun(key, count)),
+        1 => Just(TreeEdit::View),
     ];
     vec(step, 0..600)
 }
@@ -55,18 +55,18 @@ fn tree_of(model: &Model) -> Tree {
     builder.finish()
 }
 
-fn run(tree: &mut Tree, model: &mut Model, number: u64, step: &Step) {
+fn run(tree: &mut Tree, model: &mut Model, number: u64, step: &TreeEdit) {
     match step {
-        Step::Insert(key) => {
+        TreeEdit::Insert(key) => {
             let replaced = tree.insert(key, pair(number)).map(|old| old.end_ms);
             assert_eq!(replaced, model.insert(key.clone(), number).map(|number| pair(number).deadline_ms));
         }
-        Step::Remove(key) => remove(tree, model, key),
-        Step::RemoveRun(from, count) => {
+        TreeEdit::Remove(key) => remove(tree, model, key),
+        TreeEdit::RemoveRun(from, count) => {
             let run: Vec<_> = model.range(from.clone()..).take(*count).map(|(key, _)| key.clone()).collect();
             run.iter().for_each(|key| remove(tree, model, key));
         }
-        Step::View => {}
+        TreeEdit::View => {}
     }
 }
 
@@ -107,7 +107,7 @@ proptest! {
         let mut views = Vec::new();
         for (number, step) in (0..).zip(&steps) {
             run(&mut tree, &mut model, number, step);
-            if matches!(step, Step::View) {
+            if matches!(step, TreeEdit::View) {
                 views.push((tree.clone(), model.clone()));
             }
             if number % 64 == 0 {
@@ -168,7 +168,7 @@ proptest! {
     }
 
     #[test]
-    fn built_trees_are_valid_and_can_change(model in model(), steps in vec(key().prop_map(Step::Remove), 0..100)) {
+    fn built_trees_are_valid_and_can_change(model in model(), steps in vec(key().prop_map(TreeEdit::Remove), 0..100)) {
         let (mut tree, mut model) = (tree_of(&model), model);
         check(&tree, &model);
         steps.iter().for_each(|step| run(&mut tree, &mut model, 0, step));

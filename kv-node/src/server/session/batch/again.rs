@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kv_store::Space;
 
 use super::plan::{Planned, plan};
-use super::{Batch, Outdated, Step};
+use super::{Batch, Outdated, PendingWork};
 use crate::node::client::Client;
 use crate::node::replication::staleness::Staleness;
 use crate::resp::{Frame, Protocol};
@@ -16,22 +16,22 @@ impl Batch<'_> {
     /// checked against. So were those that wait after them.
     pub(super) fn handle_again(&mut self, client: &mut Client, outdated: Vec<Outdated>) {
         let before = client.users.version;
-        client.node.access.renew_users();
+        client.node.access.reload_users();
         client.follow_users();
-        if client.users.version == before && outdated.is_empty() && !client.is_locked {
+        if client.users.version == before && outdated.is_empty() && !client.needs_auth {
             return;
         }
-        let mut steps: Vec<(usize, Result<Step<'_>, Outdated>)> =
+        let mut steps: Vec<(usize, Result<PendingWork<'_>, Outdated>)> =
             outdated.into_iter().map(|one| (one.slot, Err(one))).collect();
         steps.extend(self.steps.drain(..).map(|(slot, step)| match step {
-            Step::Execute(_) | Step::Answer { .. } => (slot, Ok(step)),
-            Step::Write { again, .. } => (slot, Err(Outdated { slot, again, staleness: Staleness::None })),
-            Step::Read { again, staleness, .. } => (slot, Err(Outdated { slot, again, staleness })),
+            PendingWork::Execute(_) | PendingWork::Answer { .. } => (slot, Ok(step)),
+            PendingWork::Write { again, .. } => (slot, Err(Outdated { slot, again, staleness: Staleness::None })),
+            PendingWork::Read { again, staleness, .. } => (slot, Err(Outdated { slot, again, staleness })),
         }));
         steps.sort_by_key(|(slot, _)| *slot);
         for (slot, waiting) in steps {
             let handled = match waiting {
-                Ok(Step::Execute(_)) if client.is_locked => Err(CommandError::NoPassword.into_frame()),
+                Ok(PendingWork::Execute(_)) if client.needs_auth => Err(CommandError::NoPassword.into_frame()),
                 // A job is checked where it runs.
                 Ok(step) => Ok(step),
                 Err(outdated) => {
@@ -55,7 +55,7 @@ fn once_more<'a>(
     request: Request<'a>,
     outdated: Outdated,
     (protocol, database): (Protocol, Space),
-) -> Result<Step<'a>, Frame> {
+) -> Result<PendingWork<'a>, Frame> {
     let (login, users) = (client.login.clone(), Arc::clone(&client.users));
     let mut then = Client::in_name_of(login, users, Arc::clone(&client.node));
     (then.protocol, then.database, then.in_transaction_or_script) = (protocol, database, false);
@@ -65,7 +65,7 @@ fn once_more<'a>(
     }
     match plan(&mut then, request) {
         Planned::Reply(frame) => Err(frame),
-        Planned::Step(step) => Ok(step),
+        Planned::PendingWork(step) => Ok(step),
         Planned::Session(_) => unreachable!("it was a write or a read"),
     }
 }

@@ -44,7 +44,7 @@ use crate::monitor::slow::Kind;
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::clients::buffers::{Buffer, Share};
-use crate::node::clients::lease::Lease;
+use crate::node::clients::lease::PopLease;
 use crate::node::clients::transaction::Executed;
 use crate::node::jobs::{REPLIES_BYTES_MAX, Work};
 use crate::node::replication::staleness::Staleness;
@@ -65,7 +65,7 @@ pub(super) enum Next {
 }
 
 /// The work for a request.
-enum Step<'a> {
+enum PendingWork<'a> {
     Write {
         write: Write,
         again: Again,
@@ -109,13 +109,13 @@ pub(super) struct Batch<'a> {
     taken: usize,
     /// The memory of the other replies, as far as it is not shared with the store.
     copied_bytes: usize,
-    /// Reports that, if it is much and the batch cannot stop.
+    /// Reports that memory, if it is large and the batch cannot stop.
     share: Option<Share>,
-    /// That of its last step, if this has read many elements. The session drops it once the replies
-    /// count in the outbox.
+    /// The permit of its last step, if this has read many elements. The session drops it once the
+    /// replies count in the outbox.
     pub(super) permit: Option<OwnedSemaphorePermit>,
     wait: Option<Wait>,
-    steps: VecDeque<(usize, Step<'a>)>,
+    steps: VecDeque<(usize, PendingWork<'a>)>,
     /// The places of replies that the client does not want.
     unwanted: Vec<usize>,
     /// The places of the requests that have selected another database, each with the one before.
@@ -212,7 +212,7 @@ impl<'a> Batch<'a> {
                 // The session sends them first.
                 return Next::Wait;
             }
-            if client.is_undecided && !command::is_for_anyone(request) && !admit(client).await {
+            if client.admission_pending && !command::is_for_anyone(request) && !admit(client).await {
                 self.finish(client, self.replies.len()).await;
                 self.replies.push(Reply::refusal(client));
                 return Next::Close;
@@ -248,7 +248,7 @@ impl<'a> Batch<'a> {
         let planned = plan(client, request);
         let slot = self.add_reply(client, request);
         match planned {
-            Planned::Step(step) => self.steps.push_back((slot, step)),
+            Planned::PendingWork(step) => self.steps.push_back((slot, step)),
             Planned::Reply(frame) => self.reply_at_once(client, slot, frame),
             Planned::Session(action) => return Box::pin(self.serve_session(client, slot, action)).await,
         }
@@ -291,8 +291,10 @@ impl<'a> Batch<'a> {
             Wait::Reply(answer) => self.await_reply(client, answer).await,
             // A pause may have begun since the writes were handled.
             Wait::Room => {
-                let has_writes =
-                    self.steps.iter().any(|(_, step)| matches!(step, Step::Write { .. } | Step::Execute(_)));
+                let has_writes = self
+                    .steps
+                    .iter()
+                    .any(|(_, step)| matches!(step, PendingWork::Write { .. } | PendingWork::Execute(_)));
                 while has_writes && client.node.pause.paused().is_some() {
                     client.node.pause.changed().await;
                 }
@@ -314,7 +316,7 @@ impl<'a> Batch<'a> {
         client.is_unsettled |= self.replies[slot].frame.is_unknown();
         self.see_refusals(&client.node, slot..slot + 1);
         if self.unwanted.contains(&slot) {
-            client.connection.lease.lock().take().into_iter().for_each(Lease::confirm);
+            client.connection.lease.lock().take().into_iter().for_each(PopLease::confirm);
         }
         // This client has given up, so the elements return. One that closes its sending side right
         // after its request still reads.
@@ -340,10 +342,10 @@ impl<'a> Batch<'a> {
     fn drop_fenced_steps(&mut self) {
         if !self.fence.is_open() {
             self.steps.retain(|(slot, step)| {
-                if let Step::Answer { .. } = step {
+                if let PendingWork::Answer { .. } = step {
                     return true;
                 }
-                let refusal = self.fence.refusal_of(*slot, !matches!(step, Step::Read { .. }));
+                let refusal = self.fence.refusal_of(*slot, !matches!(step, PendingWork::Read { .. }));
                 refusal.map(|refusal| self.replies[*slot].frame = refusal).is_none()
             });
         }
@@ -359,7 +361,7 @@ impl<'a> Batch<'a> {
         if request.has_handling(Handling::AWAITS_LEVEL) {
             node.replication.await_first_level().await;
         }
-        if request.has_handling(Handling::AWAITS_MESSAGES) && !client.is_locked {
+        if request.has_handling(Handling::AWAITS_MESSAGES) && !client.needs_auth {
             self.finish(client, self.replies.len()).await;
             if command::ends_subscriptions(client, request) && !mem::replace(&mut self.has_messages, true) {
                 self.await_last_messages(client).await;
@@ -372,7 +374,7 @@ impl<'a> Batch<'a> {
         if command::is_refused(client, request) {
             // Another node may have allowed it meanwhile.
             self.finish(client, self.replies.len()).await;
-            node.access.learn_users().await;
+            node.access.fetch_users().await;
             client.follow_users();
         }
     }
@@ -434,8 +436,8 @@ impl<'a> Batch<'a> {
             }
             self.permit = None;
             let (first, started) = (*first, Instant::now());
-            let is_stale_read = matches!(step, Step::Read { staleness, .. } if *staleness != Staleness::None);
-            if client.is_unsettled && !is_stale_read && !matches!(step, Step::Answer { .. }) {
+            let is_stale_read = matches!(step, PendingWork::Read { staleness, .. } if *staleness != Staleness::None);
+            if client.is_unsettled && !is_stale_read && !matches!(step, PendingWork::Answer { .. }) {
                 match Box::pin(order::settle(client)).await {
                     Ok(()) => client.is_unsettled = false,
                     Err(refusal) => {
@@ -446,21 +448,21 @@ impl<'a> Batch<'a> {
                 continue;
             }
             let kind = match step {
-                Step::Read { staleness, .. } => {
+                PendingWork::Read { staleness, .. } => {
                     let staleness = *staleness;
                     self.read(client, staleness).await;
                     Kind::Read
                 }
-                Step::Write { .. } => {
+                PendingWork::Write { .. } => {
                     self.write(client).await;
                     self.has_written = true;
                     Kind::Write
                 }
-                Step::Answer { .. } => {
+                PendingWork::Answer { .. } => {
                     self.make_answers(client).await;
                     Kind::Read
                 }
-                Step::Execute(_) => {
+                PendingWork::Execute(_) => {
                     self.execute(client).await;
                     (self.has_written, self.has_messages) = (true, false);
                     Kind::Update
@@ -500,7 +502,7 @@ async fn post_own_invalidations(client: &mut Client) {
 }
 
 fn is_paused(client: &Client, request: Request<'_>) -> bool {
-    !client.is_locked && client.node.pause.paused().is_some_and(|paused| command::is_paused(client, request, paused))
+    !client.needs_auth && client.node.pause.paused().is_some_and(|paused| command::is_paused(client, request, paused))
 }
 
 /// Whether nothing has to happen before a request is handled, as is usual.

@@ -1,6 +1,6 @@
 //! The [`Scope`] of a request in a pipeline: its action becomes a step of the batch.
 
-use super::{Again, Step};
+use super::{Again, PendingWork};
 use crate::command::{Read, Report, Scope, SessionAction, Write, receive};
 use crate::node::client::Client;
 use crate::node::jobs::Work;
@@ -11,7 +11,7 @@ use crate::spec::Request;
 
 pub(super) enum Planned<'a> {
     Reply(Frame),
-    Step(Step<'a>),
+    PendingWork(PendingWork<'a>),
     Session(SessionAction),
 }
 
@@ -43,15 +43,20 @@ impl<'a> Scope for Pipelined<'a> {
     }
 
     fn write(&mut self, write: Write) -> Planned<'a> {
-        Planned::Step(Step::Write { write, again: self.again.take() })
+        Planned::PendingWork(PendingWork::Write { write, again: self.again.take() })
     }
 
     fn read(&mut self, read: Read) -> Planned<'a> {
-        Planned::Step(Step::Read { read, request: self.request, staleness: self.staleness, again: self.again.take() })
+        Planned::PendingWork(PendingWork::Read {
+            read,
+            request: self.request,
+            staleness: self.staleness,
+            again: self.again.take(),
+        })
     }
 
     fn execute(&mut self, work: Work) -> Planned<'a> {
-        Planned::Step(Step::Execute(Work { trace: self.trace, ..work }))
+        Planned::PendingWork(PendingWork::Execute(Work { trace: self.trace, ..work }))
     }
 
     fn session(&mut self, action: SessionAction) -> Planned<'a> {

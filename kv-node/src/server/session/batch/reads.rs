@@ -5,7 +5,7 @@ use std::vec::IntoIter;
 
 use kv_store::{ReadView, Space};
 
-use super::{Again, Batch, Outdated, Step};
+use super::{Again, Batch, Outdated, PendingWork};
 use crate::command::read::needs_time;
 use crate::command::{CountedView, LONG, QUICK_COST_MAX, Read};
 use crate::node::client::Client;
@@ -19,12 +19,11 @@ impl<'a> Batch<'a> {
     /// Runs all reads up to the next work of another kind. All accept the same staleness.
     pub(super) async fn read(&mut self, client: &mut Client, accepted: Staleness) {
         let node = Arc::clone(&client.node);
-        let is_read =
-            |(_, step): &(usize, Step<'a>)| matches!(step, Step::Read { staleness, .. } if *staleness == accepted);
+        let is_read = |(_, step): &(usize, PendingWork<'a>)| matches!(step, PendingWork::Read { staleness, .. } if *staleness == accepted);
         let count = self.steps.iter().take_while(|step| is_read(step)).count();
         let mut reads = Vec::with_capacity(count);
         for (slot, step) in self.steps.drain(..count) {
-            if let Step::Read { read, request, again, .. } = step {
+            if let PendingWork::Read { read, request, again, .. } = step {
                 reads.push(Reading { slot, read, request, again });
             }
         }
@@ -59,7 +58,7 @@ impl<'a> Batch<'a> {
             return self.handle_again(client, outdated.collect());
         }
         for Reading { slot, read, request, again } in reads.rev() {
-            self.steps.push_front((slot, Step::Read { read, request, staleness: accepted, again }));
+            self.steps.push_front((slot, PendingWork::Read { read, request, staleness: accepted, again }));
         }
         if accepted == Staleness::None {
             client.confirm_login();

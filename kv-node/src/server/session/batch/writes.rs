@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kv_repl::Role;
 use kv_store::Outcome;
 
-use super::{Batch, Outdated, Step};
+use super::{Batch, Outdated, PendingWork};
 use crate::command::{LONG, LoggedRead, Read, Sharing, Write};
 use crate::node::Node;
 use crate::node::client::Client;
@@ -36,9 +36,9 @@ impl<'a> Batch<'a> {
         let (mut ops, mut replies) = (Vec::with_capacity(count), Vec::with_capacity(count));
         for (slot, step) in self.steps.drain(..count) {
             let (Write { op, reply, elements_cost }, again) = match step {
-                Step::Write { write, again } => (write, again),
-                Step::Read { read, request, again, .. } => (logged(read, request, &client.node), again),
-                Step::Execute(_) | Step::Answer { .. } => unreachable!("not among the writes"),
+                PendingWork::Write { write, again } => (write, again),
+                PendingWork::Read { read, request, again, .. } => (logged(read, request, &client.node), again),
+                PendingWork::Execute(_) | PendingWork::Answer { .. } => unreachable!("not among the writes"),
             };
             ops.push(op);
             replies.push((slot, reply, elements_cost, again));
@@ -47,7 +47,7 @@ impl<'a> Batch<'a> {
         let outcomes = client
             .node
             .replication
-            .submit_noting(ops, client.users.version, own.as_mut().map(|own| &mut own.entries))
+            .submit_with_entries(ops, client.users.version, own.as_mut().map(|own| &mut own.entries))
             .await;
         if let Some((own, tracking)) = own.zip(client.tracking.as_mut()) {
             tracking.end_writes(own);
@@ -60,7 +60,7 @@ impl<'a> Batch<'a> {
                 Ok(outcome) => {
                     client.confirm_login();
                     match elements_cost {
-                        Some(cost) => answers.push((slot, Step::Answer { reply, outcome, cost })),
+                        Some(cost) => answers.push((slot, PendingWork::Answer { reply, outcome, cost })),
                         None => self.replies[slot].frame = reply(outcome),
                     }
                 }
@@ -77,9 +77,9 @@ impl<'a> Batch<'a> {
     /// Makes the replies to logged reads of collections, until they have grown large.
     pub(super) async fn make_answers(&mut self, client: &Client) {
         let (node, bytes_max) = (&client.node, self.copied_bytes + REPLIES_BYTES_MAX);
-        let is_answer = |(_, step): &mut (usize, Step<'a>)| matches!(step, Step::Answer { .. });
+        let is_answer = |(_, step): &mut (usize, PendingWork<'a>)| matches!(step, PendingWork::Answer { .. });
         while self.copied_bytes <= bytes_max
-            && let Some((slot, Step::Answer { reply, outcome, cost })) = self.steps.pop_front_if(is_answer)
+            && let Some((slot, PendingWork::Answer { reply, outcome, cost })) = self.steps.pop_front_if(is_answer)
         {
             if cost > LOGGED_COST_MAX && self.permit.is_none() {
                 self.permit = Some(node.buffers.admit_read(cost >= LONG).await);
@@ -95,7 +95,7 @@ impl<'a> Batch<'a> {
         let (mut count, mut read_keys, mut read_cost, mut sharing) = (0, 0, 0usize, Sharing::default());
         for (position, (_, step)) in self.steps.iter().enumerate() {
             match step {
-                Step::Write { write, .. } => {
+                PendingWork::Write { write, .. } => {
                     if write.elements_cost.is_some() {
                         sharing.add_transaction(&write.op)
                     } else {
@@ -107,7 +107,7 @@ impl<'a> Batch<'a> {
                     (count, read_keys, read_cost) = (position + 1, 0, 0);
                 }
                 // Only a read between two writes has to be an op.
-                Step::Read { read, request, .. } => {
+                PendingWork::Read { read, request, .. } => {
                     let Some(keys) = read.keys(*request).filter(|_| read.can_be_logged(node)) else { return count };
                     (read_keys, read_cost) = (read_keys + keys.len(), read_cost.saturating_add(read.estimate(node)));
                     sharing.add_read(read, keys.len());
@@ -115,7 +115,7 @@ impl<'a> Batch<'a> {
                         return count;
                     }
                 }
-                Step::Execute(_) | Step::Answer { .. } => return count,
+                PendingWork::Execute(_) | PendingWork::Answer { .. } => return count,
             }
         }
         count
@@ -123,7 +123,7 @@ impl<'a> Batch<'a> {
 
     /// Gives consecutive work for the executor to it, until the replies have grown large.
     pub(super) async fn execute(&mut self, client: &mut Client) {
-        let is_work = |(_, step): &(usize, Step<'a>)| matches!(step, Step::Execute(_));
+        let is_work = |(_, step): &(usize, PendingWork<'a>)| matches!(step, PendingWork::Execute(_));
         let count = self.steps.iter().take_while(|step| is_work(step)).count();
         // The leader knows the rights of the user, but not how this connection has logged in.
         if !client.login.is_certain() && client.node.replication.has(Feature::Settings) {
@@ -133,7 +133,7 @@ impl<'a> Batch<'a> {
                 return;
             }
             self.handle_again(client, Vec::new());
-            if !client.is_locked {
+            if !client.needs_auth {
                 client.confirm_login();
             }
             return;
@@ -141,7 +141,7 @@ impl<'a> Batch<'a> {
         await_eviction(&client.node).await;
         let (mut slots, mut jobs) = (Vec::with_capacity(count), Vec::with_capacity(count));
         for (slot, step) in self.steps.drain(..count) {
-            if let Step::Execute(work) = step {
+            if let PendingWork::Execute(work) = step {
                 slots.push(slot);
                 let (protocol, login) = (self.replies[slot].protocol, &client.login);
                 jobs.push(Job { work, protocol, user: login.user.clone(), user_since: login.since });
@@ -165,7 +165,7 @@ impl<'a> Batch<'a> {
             own.into_iter().for_each(|own| tracking.end_writes(own));
         }
         for (slot, job) in slots.iter().zip(&*jobs).skip(frames.len()).rev() {
-            self.steps.push_front((*slot, Step::Execute(job.work.clone())));
+            self.steps.push_front((*slot, PendingWork::Execute(job.work.clone())));
         }
         for (slot, frame) in slots.into_iter().zip(frames) {
             self.copied_bytes += frame.size_bytes();

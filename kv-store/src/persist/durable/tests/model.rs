@@ -6,7 +6,7 @@ use super::*;
 use crate::base::deadline::DeadlineCondition;
 
 #[derive(Clone, Debug)]
-enum Step {
+enum HistoryStep {
     Call(Vec<Op<'static>>),
     Time(u64),
     Checkpoint,
@@ -38,17 +38,17 @@ fn op() -> impl Strategy<Value = Op<'static>> {
     ]
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = HistoryStep> {
     prop_oneof![
-        12 => proptest::collection::vec(op(), 1..4).prop_map(Step::Call),
-        3 => (0..200_u64).prop_map(Step::Time),
-        1 => Just(Step::Checkpoint),
-        1 => Just(Step::RemoveExpired),
-        2 => any::<bool>().prop_map(|closes| Step::Reopen { closes }),
+        12 => proptest::collection::vec(op(), 1..4).prop_map(HistoryStep::Call),
+        3 => (0..200_u64).prop_map(HistoryStep::Time),
+        1 => Just(HistoryStep::Checkpoint),
+        1 => Just(HistoryStep::RemoveExpired),
+        2 => any::<bool>().prop_map(|closes| HistoryStep::Reopen { closes }),
     ]
 }
 
-fn run(steps: &[Step]) {
+fn run(steps: &[HistoryStep]) {
     let fixture = Fixture::new();
     let options = DurableOptions { checkpoint_log_bytes: 24 << 10, ..SMALL };
     let (mut store, _) = fixture.open(options).unwrap();
@@ -56,20 +56,20 @@ fn run(steps: &[Step]) {
     let mut now_ms = 0;
     for step in steps {
         match step {
-            Step::Call(ops) => {
+            HistoryStep::Call(ops) => {
                 let made = Call { at_ms: now_ms, ops: ops.clone() };
                 twin.apply(&made);
                 assert_eq!(call(&fixture, &store, &made).unwrap(), *twin.outcomes.last().unwrap());
             }
             // The clock may also go back.
-            Step::Time(ahead) => now_ms = (now_ms + ahead).saturating_sub(40),
-            Step::Checkpoint => drop(store.checkpoint().unwrap()),
-            Step::RemoveExpired => {
+            HistoryStep::Time(ahead) => now_ms = (now_ms + ahead).saturating_sub(40),
+            HistoryStep::Checkpoint => drop(store.checkpoint().unwrap()),
+            HistoryStep::RemoveExpired => {
                 fixture.at(now_ms);
                 store.remove_expired().unwrap();
                 twin.remove_expired(now_ms);
             }
-            Step::Reopen { closes } => {
+            HistoryStep::Reopen { closes } => {
                 if *closes {
                     store.close().unwrap();
                 } else {

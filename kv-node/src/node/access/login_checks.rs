@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::Access;
 use crate::auth::users::Users;
+use crate::node::access::Access;
 
 /// Time between two attempts while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -20,13 +20,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(super) type Round = Arc<OnceLock<Arc<Users>>>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Proofs {
+pub(crate) struct LoginChecks {
     /// The round whose barrier has not begun.
     next: Mutex<Round>,
     wanted: Notify,
 }
 
-impl Proofs {
+impl LoginChecks {
     /// The round for a login that happens now.
     pub(super) fn request(&self) -> Round {
         let round = Arc::clone(&self.next.lock());
@@ -39,12 +39,12 @@ impl Access {
     /// Runs the rounds that logins request. It never returns.
     pub(crate) async fn prove_logins(&self) {
         loop {
-            self.proofs.wanted.notified().await;
-            let round = std::mem::take(&mut *self.proofs.next.lock());
+            self.login_checks.wanted.notified().await;
+            let round = std::mem::take(&mut *self.login_checks.next.lock());
             // Until no login waits for it any more.
             while Arc::strong_count(&round) > 1 {
                 if self.replication.backend.barrier().await.is_ok() {
-                    round.get_or_init(|| self.renew_users());
+                    round.get_or_init(|| self.reload_users());
                     break;
                 }
                 sleep(RETRY_PAUSE).await;

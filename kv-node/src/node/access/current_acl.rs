@@ -15,8 +15,8 @@ use parking_lot::RwLock;
 use tokio::time::timeout;
 use tracing::error;
 
-use super::Access;
 use crate::auth::users::{SETTING, Users};
+use crate::node::access::Access;
 use crate::node::replication::levels::Feature;
 use crate::spec::Catalog;
 
@@ -27,13 +27,13 @@ const NEWEST_WITHIN: Duration = Duration::from_secs(1);
 
 /// The newest users that a node knows.
 #[derive(Debug, Default)]
-pub(crate) struct InForce {
+pub(crate) struct CurrentAcl {
     users: RwLock<Arc<Users>>,
     /// Their version.
     version: AtomicU64,
 }
 
-impl InForce {
+impl CurrentAcl {
     pub(crate) fn version(&self) -> Index {
         Index::new(self.version.load(Acquire))
     }
@@ -56,7 +56,7 @@ fn users_of(catalog: &Catalog, version: Index, setting: Option<&Bytes>) -> Users
 
 impl Access {
     /// Reads the users of the local state, and ends the connections of those that were removed.
-    pub(crate) fn renew_users(&self) -> Arc<Users> {
+    pub(crate) fn reload_users(&self) -> Arc<Users> {
         // Without the lock first, because a slow command can keep this waiting.
         let mut rules = Index::ZERO;
         self.replication.backend.read(&mut |view| rules = view.rules());
@@ -99,12 +99,12 @@ impl Access {
 
     /// Reads the users that are in force now, anywhere, if that is known within a moment. A refusal
     /// waits for this: a node that lags may not know yet that the user may do it.
-    pub(crate) async fn learn_users(&self) -> Arc<Users> {
+    pub(crate) async fn fetch_users(&self) -> Arc<Users> {
         // In a new cluster, it may not even know that the feature level has risen.
         if self.replication.has(Feature::Settings) || self.replication.may_be_new() {
             // Without a leader, what this node knows has to do.
             let _ = timeout(NEWEST_WITHIN, self.replication.backend.barrier()).await;
         }
-        self.renew_users()
+        self.reload_users()
     }
 }

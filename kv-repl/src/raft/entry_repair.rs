@@ -31,12 +31,12 @@ use crate::types::{Entries, Entry, EntryId, Index, Member};
 const REFUSED_PAUSE: u32 = 60;
 
 /// The entries that are still lost, and which node to ask next.
-pub(super) struct Mending {
+pub(super) struct EntryRepair {
     /// As [`Raft::handle_unreadable`] last had them, in order.
     lost: Vec<Range<Index>>,
     /// Other entries that could not be read when a peer needed them. Perhaps they can be read now.
     failed: BTreeSet<Index>,
-    step: Step,
+    step: RepairPhase,
     /// How many requests have been sent. Each goes to another node than the one before.
     asked: usize,
     /// How many answers in a row were without the entries.
@@ -47,14 +47,14 @@ pub(super) struct Mending {
     token: Option<u64>,
 }
 
-enum Step {
+enum RepairPhase {
     /// At this time, another node is asked, or the same one again.
     Asking(Duration),
     /// These entries are being written. The disk may take long, so no others are fetched meanwhile.
     Writing(Entries),
 }
 
-impl Mending {
+impl EntryRepair {
     /// All lost entries. Those that could not be read once come last.
     fn parts(&self) -> impl Iterator<Item = Range<Index>> {
         let is_listed = |index: &Index| self.lost.iter().any(|range| range.contains(index));
@@ -71,19 +71,19 @@ impl Mending {
     }
 
     fn ask_at(&mut self, at: Duration) {
-        if let Step::Asking(before) = &mut self.step {
+        if let RepairPhase::Asking(before) = &mut self.step {
             *before = at;
         }
     }
 
     /// Returns the output that stores these entries again.
     fn write(&mut self, entries: Entries) -> Output {
-        (self.step, self.token, self.refused) = (Step::Writing(entries.clone()), None, 0);
+        (self.step, self.token, self.refused) = (RepairPhase::Writing(entries.clone()), None, 0);
         Output::StoreAgain(entries)
     }
 
     fn deadline(&self) -> Option<Duration> {
-        if let Step::Asking(at) = self.step { Some(at) } else { None }
+        if let RepairPhase::Asking(at) = self.step { Some(at) } else { None }
     }
 }
 
@@ -98,7 +98,7 @@ impl Raft {
         let (first, end) = (self.log.base().index.next(), self.log.last().index.next());
         let within = |range: &Range<Index>| range.start.max(first)..range.end.min(end);
         let lost: Vec<_> = lost.iter().map(within).filter(|range| range.start < range.end).collect();
-        self.begin_mending();
+        self.begin_entry_repair();
         self.change_lost(|mending| {
             if mending.lost != lost {
                 (mending.lost, mending.refused) = (lost, 0);
@@ -113,17 +113,17 @@ impl Raft {
     pub fn handle_read_failure(&mut self, now: Duration, index: Index) {
         self.note_input(now);
         if index > self.log.base().index && index <= self.log.last().index {
-            self.begin_mending();
+            self.begin_entry_repair();
             self.change_lost(|mending| _ = mending.failed.insert(index));
             self.lost_more();
         }
     }
 
-    fn begin_mending(&mut self) {
+    fn begin_entry_repair(&mut self) {
         // Entries that were lost before the start come first.
         if self.mending.is_none() && !self.is_damaged() {
-            let (lost, failed, step) = (Vec::new(), BTreeSet::new(), Step::Asking(self.now));
-            self.mending = Some(Mending { lost, failed, step, asked: 0, refused: 0, token: None });
+            let (lost, failed, step) = (Vec::new(), BTreeSet::new(), RepairPhase::Asking(self.now));
+            self.mending = Some(EntryRepair { lost, failed, step, asked: 0, refused: 0, token: None });
         }
     }
 
@@ -166,15 +166,15 @@ impl Raft {
 
     fn end_writing(&mut self, entries: &[Entry], ask_at: Duration) {
         if let Some(mending) = &mut self.mending
-            && matches!(&mending.step, Step::Writing(written) if written.last() == entries.last())
+            && matches!(&mending.step, RepairPhase::Writing(written) if written.last() == entries.last())
         {
-            mending.step = Step::Asking(ask_at);
+            mending.step = RepairPhase::Asking(ask_at);
         }
     }
 
     /// These entries are stored again, or others have taken their place.
     pub(super) fn no_longer_lost(&mut self, first: Index, end: Index) {
-        let is_concerned = |mending: &Mending| mending.parts().any(|lost| first < lost.end && lost.start < end);
+        let is_concerned = |mending: &EntryRepair| mending.parts().any(|lost| first < lost.end && lost.start < end);
         if self.mending.as_ref().is_some_and(is_concerned) {
             let now = self.now;
             self.change_lost(|mending| {
@@ -185,7 +185,7 @@ impl Raft {
         }
     }
 
-    fn change_lost(&mut self, change: impl FnOnce(&mut Mending)) {
+    fn change_lost(&mut self, change: impl FnOnce(&mut EntryRepair)) {
         let has_lacked = self.lacks_entry_to_apply().is_some();
         let Some(mending) = &mut self.mending else { return };
         change(mending);
@@ -200,7 +200,7 @@ impl Raft {
     /// The first lost entry that has not been given to the state machine.
     pub(super) fn first_unsound(&self) -> Option<Index> {
         let next = self.handed_out.next();
-        let lost = self.mending.iter().flat_map(Mending::parts);
+        let lost = self.mending.iter().flat_map(EntryRepair::parts);
         lost.filter(|range| range.end > next).map(|range| range.start.max(next)).min()
     }
 
@@ -218,14 +218,14 @@ impl Raft {
         }
     }
 
-    pub(super) fn mending_deadline(&self) -> Option<Duration> {
-        self.mending.as_ref().and_then(Mending::deadline)
+    pub(super) fn entry_repair_deadline(&self) -> Option<Duration> {
+        self.mending.as_ref().and_then(EntryRepair::deadline)
     }
 
     /// Takes a part of the lost entries from memory, or asks another node for it, if it is time to.
-    pub(super) fn advance_mending(&mut self) {
+    pub(super) fn advance_entry_repair(&mut self) {
         let (now, leader) = (self.now, self.followed());
-        let is_due = |mending: &&mut Mending| mending.deadline().is_some_and(|at| now >= at);
+        let is_due = |mending: &&mut EntryRepair| mending.deadline().is_some_and(|at| now >= at);
         let Some(mending) = self.mending.as_mut().filter(is_due) else { return };
         mending.ask_at(now + self.options.election_timeout_max);
         let mut others: Vec<Member> = self.connections.keys().copied().collect();
@@ -259,7 +259,7 @@ impl Raft {
         }
     }
 
-    /// Takes the answer to a request of [`Raft::advance_mending`]. Returns any other answer.
+    /// Takes the answer to a request of [`Raft::advance_entry_repair`]. Returns any other answer.
     pub(super) fn take_fetched(&mut self, reply: FetchEntriesReply) -> Option<FetchEntriesReply> {
         let (soon, others) = (self.now + self.options.heartbeat_interval, self.connections.len());
         let is_applied = self.lacks_entry_to_apply().is_none();

@@ -38,15 +38,15 @@ const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// A replica's way to the majority's state, as the leader sees it.
-pub(super) struct Healing {
-    step: Step,
+pub(super) struct Resync {
+    step: ResyncPhase,
     /// The pause before the present or last transfer.
     pause: Duration,
     /// When the present or last transfer begins, or began.
     began_at: Duration,
 }
 
-enum Step {
+enum ResyncPhase {
     /// It is sent a checkpoint.
     Sending(SnapshotTransfer),
     /// It has loaded the checkpoint. The next mark shows whether its state is right.
@@ -55,24 +55,24 @@ enum Step {
     Equal,
 }
 
-impl Healing {
+impl Resync {
     /// The first transfer begins at `at`.
-    fn begin(mark: Index, at: Duration) -> Healing {
-        Healing { step: Step::Sending(SnapshotTransfer::new(mark, at)), pause: Duration::ZERO, began_at: at }
+    fn begin(mark: Index, at: Duration) -> Resync {
+        Resync { step: ResyncPhase::Sending(SnapshotTransfer::new(mark, at)), pause: Duration::ZERO, began_at: at }
     }
 
     /// Begins another transfer, not before `at`.
     fn again(&mut self, mark: Index, at: Duration) {
-        let is_soon = !matches!(self.step, Step::Equal) || at < self.began_at + PAUSE_MAX;
+        let is_soon = !matches!(self.step, ResyncPhase::Equal) || at < self.began_at + PAUSE_MAX;
         self.pause = if is_soon { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) } else { Duration::ZERO };
         self.began_at = at + self.pause;
-        self.step = Step::Sending(SnapshotTransfer::new(mark, self.began_at));
+        self.step = ResyncPhase::Sending(SnapshotTransfer::new(mark, self.began_at));
     }
 
     /// The transfer, if it has begun. Late answers to the one before it must not shorten the pause.
     pub(super) fn transfer(&mut self, now: Duration) -> Option<&mut SnapshotTransfer> {
         match &mut self.step {
-            Step::Sending(transfer) if now >= self.began_at => Some(transfer),
+            ResyncPhase::Sending(transfer) if now >= self.began_at => Some(transfer),
             _ => None,
         }
     }
@@ -80,7 +80,7 @@ impl Healing {
     /// The replica has answered that it has the checkpoint, or does not need it.
     pub(super) fn installed(&mut self, now: Duration) {
         if self.transfer(now).is_some() {
-            self.step = Step::Loaded;
+            self.step = ResyncPhase::Loaded;
         }
     }
 
@@ -93,23 +93,23 @@ impl Healing {
 
     /// Whether the last comparison has shown that the replica's state is right.
     pub(super) fn is_over(&self) -> bool {
-        matches!(self.step, Step::Equal)
+        matches!(self.step, ResyncPhase::Equal)
     }
 }
 
 impl Peer {
     /// Whether its state is not known to differ from the majority's.
     pub(super) fn may_be_right(&self) -> bool {
-        self.healing.as_ref().is_none_or(Healing::is_over)
+        self.healing.as_ref().is_none_or(Resync::is_over)
     }
 
     /// The majority had a hash at `mark`, and this replica has reported the same or another one.
     pub(super) fn compared(&mut self, mark: Index, is_equal: bool, soon: Duration) {
         match &mut self.healing {
             None if is_equal => {}
-            None => self.healing = Some(Healing::begin(mark, soon)),
-            Some(healing) if is_equal => healing.step = Step::Equal,
-            Some(Healing { step: Step::Sending(_), .. }) => {}
+            None => self.healing = Some(Resync::begin(mark, soon)),
+            Some(healing) if is_equal => healing.step = ResyncPhase::Equal,
+            Some(Resync { step: ResyncPhase::Sending(_), .. }) => {}
             Some(healing) => healing.again(mark, soon),
         }
     }
@@ -120,7 +120,7 @@ impl Raft {
     /// [`kind::MARK`](crate::types::kind::MARK) then, even if nothing else was written.
     pub fn wants_mark(&self) -> bool {
         let State::Leader(leader) = &self.state else { return false };
-        let waits = |peer: &Peer| matches!(&peer.healing, Some(Healing { step: Step::Loaded, .. }));
+        let waits = |peer: &Peer| matches!(&peer.healing, Some(Resync { step: ResyncPhase::Loaded, .. }));
         leader.peers.values().any(|peer| peer.connection.is_some() && waits(peer))
     }
 

@@ -43,7 +43,7 @@ use crate::types::{Configuration, Entries, Entry, EntryId, Index, Member};
 pub(super) struct Damage {
     /// In order. The first range is being repaired, from its front.
     lost: Vec<Lost>,
-    step: Step,
+    step: RepairPhase,
     /// How many requests have been sent. Each goes to another node than the one before.
     asked: usize,
     /// Token of the present request. All nodes that are asked get the same one until a reply is
@@ -52,7 +52,7 @@ pub(super) struct Damage {
     token: Option<u64>,
 }
 
-enum Step {
+enum RepairPhase {
     /// Another node has been asked. The next one is asked at this time.
     Asking(Duration),
     /// These entries are being written in the place of lost ones.
@@ -71,7 +71,7 @@ pub(super) struct Fetching {
 impl Damage {
     /// `None` if no entry is lost.
     pub(super) fn new(lost: Vec<Lost>, now: Duration) -> Option<Damage> {
-        let step = Step::Asking(now);
+        let step = RepairPhase::Asking(now);
         (!lost.is_empty()).then_some(Damage { lost, step, asked: 0, token: None })
     }
 
@@ -90,7 +90,7 @@ impl Damage {
 
     /// The last entry up to `index` among those that are being written.
     fn written_up_to(&self, index: Index) -> Option<EntryId> {
-        let Step::Writing(repair) = &self.step else { return None };
+        let RepairPhase::Writing(repair) = &self.step else { return None };
         repair.iter().rev().map(Entry::id).find(|entry| entry.index <= index)
     }
 
@@ -105,8 +105,8 @@ impl Damage {
 
     pub(super) fn deadline(&self) -> Option<Duration> {
         match self.step {
-            Step::Asking(at) => Some(at),
-            Step::Writing(_) | Step::GivenUp => None,
+            RepairPhase::Asking(at) => Some(at),
+            RepairPhase::Writing(_) | RepairPhase::GivenUp => None,
         }
     }
 }
@@ -132,12 +132,12 @@ impl Raft {
         let in_turn = others.get((damage.asked / 2) % others.len().max(1)).copied();
         damage.asked += 1;
         let Some(member) = leader.or(in_turn) else {
-            damage.step = Step::Asking(now + self.options.heartbeat_interval);
+            damage.step = RepairPhase::Asking(now + self.options.heartbeat_interval);
             return;
         };
         self.last_token += 1;
         let token = *damage.token.get_or_insert(self.last_token);
-        damage.step = Step::Asking(now + self.options.election_timeout_max);
+        damage.step = RepairPhase::Asking(now + self.options.election_timeout_max);
         let Lost { first, next } = damage.first();
         let request = FetchEntries { term: self.hard_state.term, token, first, next };
         self.send(member, Message::FetchEntries(request));
@@ -229,18 +229,18 @@ impl Raft {
         let pause = self.now + self.options.heartbeat_interval;
         let is_of_this_term = reply.term == self.hard_state.term;
         let Some(damage) = self.damage.as_mut().filter(|damage| damage.token == Some(reply.token)) else { return };
-        let Step::Asking(at) = &mut damage.step else { return };
+        let RepairPhase::Asking(at) = &mut damage.step else { return };
         *at = pause.min(*at);
         let Lost { first, next } = damage.first();
         let before = EntryId::new(self.log.term(first.prev()).expect("the entry before a hole is known"), first.prev());
         match reply.result {
             FetchResult::Entries(entries) if are_between(before, next, &entries) => {
                 damage.token = None;
-                damage.step = Step::Writing(entries.clone());
+                damage.step = RepairPhase::Writing(entries.clone());
                 self.outputs.push_back(Output::Repair(entries));
             }
             FetchResult::Needless if is_of_this_term => {
-                damage.step = Step::GivenUp;
+                damage.step = RepairPhase::GivenUp;
                 self.outputs.push_back(Output::LogLost { first });
             }
             // Another node may have the entries.
@@ -285,9 +285,9 @@ impl Raft {
     pub fn handle_repaired(&mut self, now: Duration, entries: &[Entry]) {
         self.note_input(now);
         let (Some(damage), Some(last)) = (&mut self.damage, entries.last()) else { return };
-        let is_expected = matches!(&damage.step, Step::Writing(repair) if repair.last() == Some(last));
+        let is_expected = matches!(&damage.step, RepairPhase::Writing(repair) if repair.last() == Some(last));
         assert!(is_expected, "only the entries of the last Output::Repair are repaired");
-        damage.step = Step::Asking(self.now);
+        damage.step = RepairPhase::Asking(self.now);
         // A checkpoint may have covered some of them meanwhile.
         let is_missed = |entry: &&Entry| entry.index() > self.log.base().index;
         let missed: Vec<Entry> = entries.iter().filter(is_missed).cloned().collect();
