@@ -120,7 +120,7 @@ async fn run(node: usize, tenants: &Tenants, guard: &MutexGuard, report: &Unboun
 async fn fenced_put(store: &ReplicatedStore, token: u64, key: &[u8]) -> Result<bool> {
     let text = token.to_string();
     loop {
-        let (highest, version) = match store.get_pair(b"fence").await? {
+        let (highest, version) = match store.get_stored(b"fence").await? {
             Some(pair) => (parse(&pair.value)?, pair.version),
             None => (0, Version::default()),
         };

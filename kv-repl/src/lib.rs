@@ -49,7 +49,7 @@ pub use driver::state::replay::{Replay, ReplayError};
 pub use driver::stats::Stats;
 pub use driver::status::{DiskSpace, PeerProblem, PeerStatus, ReplicaStatus, StatusSummary};
 pub use driver::traits::{
-    BoxError, Log, LogDamage, LogError, LogReader, LogScrubber, ScrubbedPart, StateMachine, SuspectEntries,
+    BoxError, Log, LogCorruption, LogError, LogReader, LogScrubber, ScrubbedPart, StateMachine, SuspectEntries,
 };
 pub use driver::{Mark, state_hash};
 pub use groups::Groups;
@@ -59,8 +59,8 @@ pub use kv_store;
 #[cfg(feature = "store")]
 #[doc(no_inline)]
 pub use kv_store::{
-    Condition, Deadline, KeyChange, Op, Outcome, Page, Pair, ReadView, Space, Store, Transaction, TransactionOutcome,
-    Version, VersionError, end_of_prefix,
+    Condition, Expiry, KeyChange, Op, Outcome, Page, ReadView, Space, Store, StoredValue, Transaction,
+    TransactionOutcome, Version, VersionError, end_of_prefix,
 };
 pub use message::CALL_BYTES_MAX;
 pub use raft::Role;
@@ -80,3 +80,8 @@ pub type Standing = StatusSummary;
 /// The former name of [`ReplicaCheckpointError`].
 #[deprecated(note = "use `ReplicaCheckpointError`")]
 pub type CheckpointError = ReplicaCheckpointError;
+
+// The names of earlier releases.
+pub use LogCorruption as LogDamage;
+#[cfg(feature = "store")]
+pub use {Expiry as Deadline, StoredValue as Pair};

@@ -36,7 +36,7 @@ pub enum Mistake {
     QuorumOffByOne,
     /// The log keeps entries after a checkpoint that contradicts them.
     ConflictingSuffixKept,
-    /// A node with a damaged log acknowledges entries.
+    /// A node with a corrupt log acknowledges entries.
     DamagedAcknowledges,
     /// A configuration stays in force when its entry is replaced (openraft #1808).
     ConfigurationNotReverted,

@@ -8,7 +8,7 @@ use std::error::Error;
 
 use bytes::Bytes;
 use kv_store::diff::diff;
-use kv_store::{CheckpointMeta, Condition, Deadline, EntryId, Index, Op, PutManyCondition, Store, Term, checkpoint};
+use kv_store::{CheckpointMeta, Condition, EntryId, Expiry, Index, Op, PutManyCondition, Store, Term, checkpoint};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut store = Store::new(*b"32 bytes that clients don't know");
@@ -19,7 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         Ok(())
     };
 
-    let (condition, deadline) = (Condition::IfAbsent, Deadline::None);
+    let (condition, deadline) = (Condition::IfAbsent, Expiry::None);
     run(&mut store, Op::Put { key: b"user:1", value: b"ada", condition, deadline, want_previous: false })?;
     let pairs = vec![(&b"user:2"[..], &b"grace"[..]), (b"visits", b"41")];
     run(&mut store, Op::PutMany { pairs, condition: PutManyCondition::Always })?;

@@ -10,7 +10,7 @@ pub mod random;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use kv_store::{CheckpointMeta, Condition, Deadline, Index, Op, Store, checkpoint};
+use kv_store::{CheckpointMeta, Condition, Expiry, Index, Op, Store, checkpoint};
 
 use self::random::Random;
 
@@ -18,10 +18,10 @@ const VALUE: [u8; 128] = [b'v'; 128];
 const ROUND: u64 = 1_000_000;
 
 fn put(number: u64) -> Vec<u8> {
-    put_until(number, Deadline::None)
+    put_until(number, Expiry::None)
 }
 
-fn put_until(number: u64, deadline: Deadline) -> Vec<u8> {
+fn put_until(number: u64, deadline: Expiry) -> Vec<u8> {
     let key = format!("key:{number:012}");
     let condition = Condition::Always;
     let op = Op::Put { key: key.as_bytes(), value: &VALUE, condition, deadline, want_previous: false };
@@ -91,8 +91,7 @@ fn main() {
     black_box(checkpoint::read(&mut &file[..]).expect("what was just written"));
     report("read a checkpoint", keys, start.elapsed());
 
-    let expiring: Vec<_> =
-        order.iter().map(|number| put_until(*number, Deadline::At(1 + random.below(keys)))).collect();
+    let expiring: Vec<_> = order.iter().map(|number| put_until(*number, Expiry::At(1 + random.below(keys)))).collect();
     measure("overwrite, random order, with a deadline", &expiring, |index, command| {
         black_box(store.apply(Index::new(keys + 2 * ROUND + index), 0, command));
     });

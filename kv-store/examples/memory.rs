@@ -10,7 +10,7 @@ pub mod random;
 
 use std::fs;
 
-use kv_store::{Condition, Deadline, Index, Op, Store};
+use kv_store::{Condition, Expiry, Index, Op, Store};
 
 use self::random::Random;
 
@@ -32,7 +32,7 @@ fn main() {
     let mut random = Random(1);
     for number in 0..keys {
         let key = [random.below(u64::MAX).to_be_bytes(), *b"suffix!!"].concat();
-        let (condition, deadline) = (Condition::Always, Deadline::None);
+        let (condition, deadline) = (Condition::Always, Expiry::None);
         let op = Op::Put { key: &key, value: &value, condition, deadline, want_previous: false };
         store.apply(Index::new(number + 1), 0, &op.encode().expect("within the limits"));
     }

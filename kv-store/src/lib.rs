@@ -12,11 +12,11 @@ mod storage;
 pub mod testing;
 mod types;
 
-pub use base::deadline::{Deadline, DeadlineCondition};
 pub use base::decimal::{DECIMAL_SCALE_MAX, DECIMAL_TEXT_BYTES_MAX, Decimal, DecimalError};
+pub use base::expiry::{Expiry, ExpiryCondition};
 pub use base::kind::{Kind, WrongType};
 pub use base::limits::{
-    DELETE_RANGE_MAX, KEY_BYTES_MAX, OP_BYTES_MAX, OP_KEYS_MAX, OUTCOME_BYTES_MAX, OpError, SCAN_PAIRS_MAX,
+    DELETE_RANGE_MAX, KEY_BYTES_MAX, OP_BYTES_MAX, OP_KEYS_MAX, OUTCOME_BYTES_MAX, OpError, SCAN_KEYS_MAX,
     TRANSACTION_CONDITIONS_MAX, TRANSACTION_COPIED_BYTES_MAX, TRANSACTION_OPS_MAX, TRANSACTION_RANGES_MAX,
     TRANSACTION_VALUE_BYTES_MAX, TRANSACTION_WEIGHT_MAX, VALUE_BYTES_MAX,
 };
@@ -45,7 +45,7 @@ pub use op::changes::KeyChange;
 pub use op::collection::CollectionOp;
 pub use op::condition::Origin;
 pub use op::condition::{Compare, Failure, Relation, Target};
-pub use op::effects::{Effect, NewDeadline};
+pub use op::effects::{Effect, NewExpiry};
 pub use outcome::HyperLogLogError;
 pub use outcome::stream::{Delivery, StreamEntry, StreamError, StreamOutcome};
 pub use outcome::{Outcome, OutcomeError};
@@ -53,15 +53,15 @@ pub use persist::backup::{Backup, BackupError, BackupSummary};
 pub use persist::checkpoint::{CheckpointError, CheckpointMeta};
 #[cfg(feature = "durable")]
 pub use persist::durable::{
-    APPLY_MANY_BYTES_MAX, DamagedCheckpoint, DurableError, DurableOptions, DurableStore, Recovered, StoreStatus,
+    APPLY_MANY_BYTES_MAX, CorruptCheckpoint, DurableError, DurableOptions, DurableStore, Recovered, StoreStatus,
 };
 pub use persist::{backup, checkpoint};
 pub use storage::corruption::{AuditedSlice, Corruption};
 pub use storage::digest::{RangeDigest, Sum};
-pub use storage::pair::PAIR_OVERHEAD_BYTES;
-pub use storage::pair::{Pair, PairRef};
 pub use storage::stream_records::{Consumer, Group, Pending};
 pub use storage::tree::Range;
+pub use storage::value::KEY_OVERHEAD_BYTES;
+pub use storage::value::{StoredValue, StoredValueRef};
 pub use types::hash::HashRef;
 pub use types::hash::op::HashOp;
 pub use types::hyperloglog::estimate_cardinality;
@@ -77,6 +77,14 @@ pub use types::sorted_set::{
 pub use types::stream::{Claim, GroupOp, NewId, StreamOp, StreamRef, Trim, TrimBy};
 pub use types::string::bit_field::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
 pub use types::string::put::{Condition, PutManyCondition};
+
+// The names of earlier releases.
+#[cfg(feature = "durable")]
+pub use CorruptCheckpoint as DamagedCheckpoint;
+pub use {
+    Expiry as Deadline, ExpiryCondition as DeadlineCondition, KEY_OVERHEAD_BYTES as PAIR_OVERHEAD_BYTES,
+    NewExpiry as NewDeadline, SCAN_KEYS_MAX as SCAN_PAIRS_MAX, StoredValue as Pair, StoredValueRef as PairRef,
+};
 
 /// The old name of [`StoreStatus`].
 #[cfg(feature = "durable")]

@@ -2,7 +2,7 @@
 //! entry.
 //!
 //! A span is a run of consecutive entries in one segment, with the offset of each. Batches are not
-//! recorded, since each entry contains its own length. Spans are sorted by index. Damaged ranges
+//! recorded, since each entry contains its own length. Spans are sorted by index. Corrupt ranges
 //! are gaps between spans, and a repair fills a gap with a span in a newer segment.
 //!
 //! A reader holds the read lock only while it copies offsets, and touches the map after releasing
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::damage::DamageList;
+use crate::damage::CorruptRanges;
 use crate::error::{Damage, Error};
 use crate::format::{PAGE_BYTES, SECTOR_BYTES};
 use crate::record::{EntryId, HEADER_BYTES, Index, Term};
@@ -33,11 +33,11 @@ pub(crate) struct Catalog {
     spans: VecDeque<Span>,
     /// The first entry of each run of equal terms.
     runs: VecDeque<EntryId>,
-    damage: DamageList,
+    damage: CorruptRanges,
     /// All segments of the log, oldest first.
     segments: VecDeque<Arc<Segment>>,
     /// Stored entries that the next opening would report as lost.
-    suspects: DamageList,
+    suspects: CorruptRanges,
 }
 
 #[derive(Debug)]
@@ -128,12 +128,12 @@ impl Catalog {
         !self.damage.is_empty()
     }
 
-    pub(crate) fn set_damage(&mut self, damage: DamageList) {
+    pub(crate) fn set_corruption(&mut self, damage: CorruptRanges) {
         self.damage = damage;
     }
 
     /// Removes stored entries that count as lost.
-    pub(crate) fn remove_lost(&mut self, damage: &DamageList) {
+    pub(crate) fn remove_lost(&mut self, damage: &CorruptRanges) {
         for range in damage.ranges() {
             let end = range.last.map_or(Index::new(u64::MAX), Index::next);
             if self.spans.iter().any(|span| span.first < end && range.first < span.end()) {
@@ -142,7 +142,7 @@ impl Catalog {
                 self.put_back(after);
             }
         }
-        self.set_damage(damage.clone());
+        self.set_corruption(damage.clone());
     }
 
     pub(crate) fn cuts(&self) -> u32 {
@@ -153,7 +153,7 @@ impl Catalog {
         self.cuts = cuts;
     }
 
-    pub(crate) fn suspects(&self) -> &DamageList {
+    pub(crate) fn suspects(&self) -> &CorruptRanges {
         &self.suspects
     }
 
@@ -214,8 +214,8 @@ impl Catalog {
 
     /// Marks all entries before `end` as suspect that are stored before an offset in segment `seq`.
     /// Returns them.
-    pub(crate) fn suspect_before(&mut self, end: Index, (seq, offset): (u64, usize)) -> DamageList {
-        let mut found = DamageList::default();
+    pub(crate) fn suspect_before(&mut self, end: Index, (seq, offset): (u64, usize)) -> CorruptRanges {
+        let mut found = CorruptRanges::default();
         for span in self.spans.iter().filter(|span| span.segment.seq <= seq) {
             let is_all = span.segment.seq < seq;
             let written = span.offsets.partition_point(|&at| is_all || (at as usize) < offset);
@@ -227,8 +227,8 @@ impl Catalog {
     }
 
     /// Marks entries as suspect that are still stored at these offsets of a segment. Returns them.
-    pub(crate) fn suspect(&mut self, segment: &Arc<Segment>, entries: &[(Index, u32)]) -> DamageList {
-        let mut found = DamageList::default();
+    pub(crate) fn suspect(&mut self, segment: &Arc<Segment>, entries: &[(Index, u32)]) -> CorruptRanges {
+        let mut found = CorruptRanges::default();
         for &(index, offset) in entries {
             if self.place_of(index).is_ok_and(|place| Arc::ptr_eq(place.0, segment) && place.1 == offset) {
                 found.add(index, index.next());
@@ -357,7 +357,7 @@ impl Catalog {
     }
 
     /// Positions of the entries of `range`, as many as can fit in `bytes_max` bytes, but at least
-    /// one. Stops at damage.
+    /// one. Stops at corruption.
     pub(crate) fn locate(&self, range: Range<Index>, bytes_max: usize) -> Result<Vec<Located>, Error> {
         let (start, end) = (range.start, range.end.min(self.last.index.next()));
         self.place_of(start)?;

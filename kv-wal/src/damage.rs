@@ -5,7 +5,7 @@ use crate::record::Index;
 
 /// Lost ranges in order, with gaps between them. Only the last one can have an unknown end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DamageList {
+pub(crate) struct CorruptRanges {
     ranges: Vec<Damage>,
 }
 
@@ -20,7 +20,7 @@ impl Damage {
     }
 }
 
-impl DamageList {
+impl CorruptRanges {
     pub(crate) fn ranges(&self) -> &[Damage] {
         &self.ranges
     }
@@ -66,7 +66,7 @@ impl DamageList {
         self.add(first, Index::new(u64::MAX));
     }
 
-    pub(crate) fn add_all(&mut self, other: &DamageList) {
+    pub(crate) fn add_all(&mut self, other: &CorruptRanges) {
         other.ranges.iter().for_each(|range| self.add(range.first, range.end()));
     }
 
@@ -96,7 +96,7 @@ impl DamageList {
 
     /// A list of at most `count` ranges that covers this one. The last ranges are merged, with the
     /// entries between them.
-    pub(crate) fn coarse(&self, count: usize) -> DamageList {
+    pub(crate) fn coarse(&self, count: usize) -> CorruptRanges {
         let mut list = self.clone();
         if let (Some(&at), Some(&last)) = (self.ranges.get(count - 1), self.ranges.last()) {
             list.add(at.first, last.end());
@@ -105,9 +105,9 @@ impl DamageList {
     }
 }
 
-impl FromIterator<Damage> for DamageList {
+impl FromIterator<Damage> for CorruptRanges {
     fn from_iter<T: IntoIterator<Item = Damage>>(ranges: T) -> Self {
-        let mut list = DamageList::default();
+        let mut list = CorruptRanges::default();
         ranges.into_iter().for_each(|range| list.add(range.first, range.end()));
         list
     }
@@ -119,7 +119,7 @@ mod tests {
     use proptest::prelude::*;
 
     /// Applies a change to the list and to a set of lost indexes below 64.
-    fn change(list: &mut DamageList, lost: &mut u64, kind: u8, first: u64, count: u64) {
+    fn change(list: &mut CorruptRanges, lost: &mut u64, kind: u8, first: u64, count: u64) {
         let (from, to) = (Index::new(first), Index::new(first + count));
         let mask = |from: u64, to: u64| (from..to.min(64)).fold(0, |mask, bit| mask | 1 << bit);
         match kind {
@@ -133,7 +133,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_damage_list_behaves_like_a_set(changes in proptest::collection::vec((0..5u8, 0..50u64, 0..14u64), 0..20)) {
-            let (mut list, mut lost) = (DamageList::default(), 0);
+            let (mut list, mut lost) = (CorruptRanges::default(), 0);
             for (kind, first, count) in changes {
                 change(&mut list, &mut lost, kind, first, count);
                 for index in 0..64 {
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_range_without_end_shrinks_as_it_is_filled() {
-        let mut list = DamageList::default();
+        let mut list = CorruptRanges::default();
         list.add_open(Index::new(10));
         list.remove(Index::new(10), Index::new(13));
         assert_eq!(list.ranges(), [Damage { first: Index::new(13), last: None }]);

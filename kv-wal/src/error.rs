@@ -1,9 +1,8 @@
 //! Errors of the log. Each says who must act.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fmt, io};
 
 use rustix::io::Errno;
 use thiserror::Error;
@@ -19,8 +18,8 @@ pub struct LogId(pub [u8; 16]);
 pub struct Damage {
     /// The first lost index.
     pub first: Index,
-    /// The last lost index. `None` if nothing after the damage tells where it ends. Then the lost
-    /// batch may also have replaced entries before `first`.
+    /// The last lost index. `None` if nothing after the corruption tells where it ends. Then the
+    /// lost batch may also have replaced entries before `first`.
     pub last: Option<Index>,
 }
 
@@ -100,7 +99,7 @@ pub enum Error {
     /// entries until they are repaired or truncated.
     #[error("the log is corrupt: {damage}; repair or truncate it before appending")]
     Damaged {
-        /// The first damaged range.
+        /// The first corrupt range.
         damage: Damage,
     },
     /// The caller: an entry to repair is not lost.

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use crate::damage::DamageList;
+use crate::damage::CorruptRanges;
 use crate::error::{Damage, LogId};
 use crate::planted::{self, Mistake};
 use crate::record::{EntryId, Index, Term};
@@ -48,7 +48,7 @@ const SEGMENT_BYTES_MAX: u64 = 1 << 32;
 /// overflow.
 pub(crate) const SEQ_MAX: u64 = u64::MAX / 2;
 /// How many ranges of lost entries fit in a segment header.
-pub(crate) const DAMAGE_COUNT_MAX: usize = (PAGE_BYTES - segment::DAMAGE) / 16;
+pub(crate) const CORRUPT_RANGES_MAX: usize = (PAGE_BYTES - segment::DAMAGE) / 16;
 /// The greatest index of an entry.
 pub(crate) const INDEX_MAX: Index = Index::new(u64::MAX - 2);
 /// Takes the place of the length if there is no state blob.
@@ -108,7 +108,7 @@ const _: () = assert!(summary::BASE + 16 == SUMMARY_BYTES);
 const _: () = assert!(batch::BITMAP == 96 && STATE == 352 && STATE_BYTES_MAX == 160);
 const _: () = assert!(segment::RESERVED <= STATE);
 const _: () = assert!(STATE_BYTES_MAX < NO_STATE as usize);
-const _: () = assert!(DAMAGE_COUNT_MAX == 224);
+const _: () = assert!(CORRUPT_RANGES_MAX == 224);
 const _: () = assert!(BATCH_BYTES_MAX < (u32::MAX as usize) / 2);
 
 /// The log as a whole at one point of its history.
@@ -148,7 +148,7 @@ pub(crate) struct SegmentHeader {
     /// The log after batch `next_batch - 1`.
     pub(crate) summary: LogSummary,
     /// The entries that were known to be lost after that batch.
-    pub(crate) damage: DamageList,
+    pub(crate) damage: CorruptRanges,
 }
 
 /// The header of a batch.
@@ -275,7 +275,7 @@ impl LogSummary {
 }
 
 impl SegmentHeader {
-    /// One header page. Its first sector makes it a header. The damaged ranges are in later
+    /// One header page. Its first sector makes it a header. The corrupt ranges are in later
     /// sectors, and must be durable before the first one is written.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut page = vec![0; PAGE_BYTES];
@@ -289,7 +289,7 @@ impl SegmentHeader {
         put_u32(&mut page, segment::CHAIN, self.chain);
         self.summary.encode(&mut page, segment::SUMMARY);
         let ranges = self.damage.ranges();
-        assert!(ranges.len() <= DAMAGE_COUNT_MAX, "the caller has merged the ranges");
+        assert!(ranges.len() <= CORRUPT_RANGES_MAX, "the caller has merged the ranges");
         put_u32(&mut page, segment::DAMAGE_COUNT, ranges.len() as u32);
         for (at, range) in ranges.iter().enumerate() {
             put_u64(&mut page, segment::DAMAGE + 16 * at, range.first.get());
@@ -322,7 +322,7 @@ impl SegmentHeader {
         let damage_count = get_u32(page, segment::DAMAGE_COUNT) as usize;
         let next_batch = get_u64(page, segment::NEXT_BATCH);
         let bytes = get_u64(page, segment::BYTES);
-        let is_valid = damage_count <= DAMAGE_COUNT_MAX
+        let is_valid = damage_count <= CORRUPT_RANGES_MAX
             && (1..=SEQ_MAX).contains(&next_batch)
             && get_u64(page, segment::SEQ) <= SEQ_MAX
             && (BATCHES_AT as u64..=SEGMENT_BYTES_MAX).contains(&bytes)
@@ -381,7 +381,7 @@ impl BatchHeader {
             return has_unwritten_sector(&self.bitmap, entries);
         }
         maps.chunks(SECTOR_BYTES).zip(map_groups(entries, body_bytes)).any(|(map, entries)| {
-            // A map sector is never zeros. A damaged one proves nothing.
+            // A map sector is never zeros. A corrupt one proves nothing.
             is_zero(map) || (check(map, &MAP_MAGIC, 4).is_ok() && has_unwritten_sector(&map[MAP_BITS_AT..], entries))
         })
     }

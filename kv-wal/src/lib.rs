@@ -100,9 +100,13 @@ pub use crate::{
     reader::Reader,
     recovery::{Recovery, Report, Verdict},
     scan::{Scan, ScannedBatch, ScannedBatchHeader, ScannedHeader, ScannedSegment, scan, scan_with},
-    scrub::{Flaw, Scrubbed, Scrubber},
+    scrub::{CorruptRegion, Scrubbed, Scrubber},
     stats::Stats,
     ticket::{Receipt, Ticket},
     wal::{Handle, QUEUE_BYTES_MAX, Wal},
     writer::Durable,
 };
+
+// Other names of the same types.
+#[cfg(feature = "file")]
+pub use {CorruptRegion as Flaw, Damage as CorruptEntries};

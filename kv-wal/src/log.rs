@@ -67,14 +67,14 @@ impl Log {
     /// missing.
     ///
     /// Everything that was durable is there again. Of the changes that were written but not synced,
-    /// a prefix may be there; from now on it is durable too. Damage removes nothing: sound entries
-    /// can be read and state can be appended. New entries are accepted after the lost ones have
-    /// been repaired or given up (see [`Recovery::is_damaged`]).
+    /// a prefix may be there; from now on it is durable too. Corruption removes nothing: sound
+    /// entries can be read and state can be appended. New entries are accepted after the lost ones
+    /// have been repaired or given up (see [`Recovery::is_damaged`]).
     ///
     /// # Errors
     ///
     /// The directory is locked, its files belong to another log or a newer version, an option is
-    /// out of range, the disk is full, or an operation fails. Damage is not an error: the
+    /// out of range, the disk is full, or an operation fails. Corruption is not an error: the
     /// [`Recovery`] reports it.
     pub fn open(dir: &Path, options: Options) -> Result<(Log, Recovery), Error> {
         Log::open_with(Arc::new(RealFs), dir, options)

@@ -17,7 +17,7 @@ use crate::planted::{self, Mistake};
 const SYNC_BYTES: usize = 8 << 20;
 
 /// A file that is written under a temporary name, and renamed when it is complete and synced. So a
-/// file with its final name is whole, unless the disk has damaged it. It is deleted when this is
+/// file with its final name is whole, unless the disk has corrupted it. It is deleted when this is
 /// dropped before that, because it may be what fills the disk.
 ///
 /// ```

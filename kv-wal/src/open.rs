@@ -11,7 +11,7 @@
 //!    that no later header marks as durable: a failed sync may have left them only in the page
 //!    cache. Erase a torn batch and everything after it. Sync. Now everything accepted is durable,
 //!    and a later opening finds nothing else.
-//! 6. Continue writing at the end of the newest segment. If something in it is damaged, start a new
+//! 6. Continue writing at the end of the newest segment. If something in it is corrupt, start a new
 //!    segment, whose header records the lost entries.
 
 use std::io;
@@ -60,8 +60,8 @@ pub(crate) fn open(fs: Arc<dyn Fs>, dir: &Path, options: Options) -> Result<Open
     }
     let writer = start_writer(fs, dir, options, &mut log, prepared)?;
     if !can_continue {
-        // The torn part may hold the only proof that a damaged batch was durable. Erase it after
-        // the header of the new segment has recorded the damage.
+        // The torn part may hold the only proof that a corrupt batch was durable. Erase it after
+        // the header of the new segment has recorded the corruption.
         erase(log.leftover.as_ref())?;
     }
     Ok(Opened { writer, lock, recovery })

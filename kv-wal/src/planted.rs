@@ -26,11 +26,11 @@ pub enum Mistake {
     ErasedByZeros,
     /// Opening leaves cut batches in place.
     CutButNotErased,
-    /// A damaged last batch counts as torn.
+    /// A corrupt last batch counts as torn.
     DamagedTakenForTorn,
-    /// A damaged batch that was durable ends the log without a report.
+    /// A corrupt batch that was durable ends the log without a report.
     DamagedTakenForTheEnd,
-    /// A damaged entry is repaired with a copy of the entry that it has replaced.
+    /// A corrupt entry is repaired with a copy of the entry that it has replaced.
     RepairedByReplacedEntry,
     /// A new file gets its name before it is durable.
     NewFileNotSynced,

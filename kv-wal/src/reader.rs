@@ -58,7 +58,7 @@ impl Reader {
     ///
     /// # Errors
     ///
-    /// The first entry was truncated, is outside the log, or is damaged. A damaged entry later in
+    /// The first entry was truncated, is outside the log, or is corrupt. A corrupt entry later in
     /// the range ends the result before it.
     pub fn read(&self, range: Range<Index>, bytes_max: usize) -> Result<Vec<Entry>, Error> {
         if range.is_empty() {
@@ -92,7 +92,7 @@ impl Reader {
     ///
     /// # Errors
     ///
-    /// The entry was truncated, is outside the log, or is damaged.
+    /// The entry was truncated, is outside the log, or is corrupt.
     pub fn get(&self, index: Index) -> Result<Entry, Error> {
         let bytes = self.catalog().find(index)?;
         Entry::expect_first(bytes, index).map_err(|source| Error::Unreadable { index, source })
@@ -178,7 +178,7 @@ impl Reader {
         Entries { reader: self.clone(), range, chunk: Vec::new().into_iter() }
     }
 
-    /// The term of an entry, or of the base; `None` if the entry is damaged or not in the log.
+    /// The term of an entry, or of the base; `None` if the entry is corrupt or not in the log.
     pub fn term(&self, index: Index) -> Option<Term> {
         self.catalog().term(index)
     }

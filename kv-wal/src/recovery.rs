@@ -1,11 +1,11 @@
 //! Decides which batches count after a crash. Pure: findings in, the log out.
 //!
-//! A batch that is not intact is either torn or damaged. Confusing the two loses data or
+//! A batch that is not intact is either torn or corrupt. Confusing the two loses data or
 //! availability:
 //!
 //! - *Torn*: the machine stopped while the batch was written. No caller was told that it is
 //!   durable, so it is cut.
-//! - *Damaged*: the batch was durable once. It counts as acknowledged, so its entries are reported
+//! - *Corrupt*: the batch was durable once. It counts as acknowledged, so its entries are reported
 //!   as lost.
 //!
 //! [`judge`] implements this table. A1 to A8 are the assumptions about disks in `FORMAT.md`.
@@ -14,8 +14,8 @@
 //! |-----------|----------------------------------|---------|
 //! | intact    | any                              | accept  |
 //! | unwritten | no                               | torn    |
-//! | unwritten | yes                              | damaged |
-//! | corrupt   | any                              | damaged |
+//! | unwritten | yes                              | corrupt |
+//! | corrupt   | any                              | corrupt |
 //!
 //! - Unwritten, not marked: a sync that covered the batch would have written the sector (A2), and
 //!   no disk turns a written sector into zeros (A5).
@@ -27,9 +27,9 @@
 //! everything after it belongs to the same sync, which did not return. Only the newest segment can
 //! contain one, because a segment is started only when everything before it is durable.
 //!
-//! After damaged batches, the next sound header describes the log at that point: its base, its last
+//! After corrupt batches, the next sound header describes the log at that point: its base, its last
 //! entry, and how often its end had been cut. This bounds what the lost batches can have contained.
-//! If the header of a damaged batch is sound and a later header marks the batch as durable, its
+//! If the header of a corrupt batch is sound and a later header marks the batch as durable, its
 //! entries with matching checksums are kept.
 
 use std::fmt;
@@ -37,9 +37,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::catalog::{Catalog, Placed};
-use crate::damage::DamageList;
+use crate::damage::CorruptRanges;
 use crate::error::Damage;
-use crate::format::{DAMAGE_COUNT_MAX, LogSummary, SegmentHeader};
+use crate::format::{CORRUPT_RANGES_MAX, LogSummary, SegmentHeader};
 use crate::planted::{self, Mistake};
 use crate::record::{EntryId, Index};
 use crate::segment::Segment;
@@ -115,7 +115,7 @@ fn judge(evidence: Evidence, marked_durable: bool) -> Verdict {
 pub(crate) struct Replay {
     pub(crate) catalog: Catalog,
     pub(crate) summary: LogSummary,
-    pub(crate) damage: DamageList,
+    pub(crate) damage: CorruptRanges,
     /// Sequence number of the last accepted batch.
     pub(crate) seq: u64,
     /// Checksum of its header.
@@ -135,7 +135,7 @@ pub(crate) struct TailFound {
     pub(crate) unmarked_entries: u64,
     /// Start of a torn batch.
     pub(crate) torn_at: Option<usize>,
-    /// Whether the segment has damage, or could not be read at all.
+    /// Whether the segment has corruption, or could not be read at all.
     pub(crate) damaged: bool,
 }
 
@@ -145,7 +145,7 @@ impl Replay {
     /// passes them.
     pub(crate) fn starting_at(first: &SegmentHeader) -> Self {
         let summary = &first.summary;
-        let mut damage = DamageList::default();
+        let mut damage = CorruptRanges::default();
         damage.add(summary.base.index.next(), summary.last.index.next());
         Replay {
             catalog: Catalog::starting_at(summary.base, summary.last),
@@ -286,9 +286,9 @@ impl Replay {
         self.catalog.set_cuts(self.summary.cuts);
     }
 
-    /// Merges damaged ranges until the header of a new segment has room for them.
+    /// Merges corrupt ranges until the header of a new segment has room for them.
     pub(crate) fn make_coarse(&mut self) {
-        self.damage = self.damage.coarse(DAMAGE_COUNT_MAX);
+        self.damage = self.damage.coarse(CORRUPT_RANGES_MAX);
         self.catalog.remove_lost(&self.damage);
     }
 

@@ -1,7 +1,7 @@
 //! Examines a log without opening it: lists the contents of each file, and predicts what opening
 //! would find.
 //!
-//! It takes no lock, maps nothing, and opens every file read-only. So it never changes a damaged
+//! It takes no lock, maps nothing, and opens every file read-only. So it never changes a corrupt
 //! directory.
 
 use std::path::{Path, PathBuf};
@@ -139,7 +139,7 @@ pub struct ScannedBatchHeader {
     pub state: Option<Bytes>,
 }
 
-/// Examines the log in `dir`, which may be damaged, without changing it. See [`Scan`] for an
+/// Examines the log in `dir`, which may be corrupt, without changing it. See [`Scan`] for an
 /// example.
 ///
 /// If another process has the log open, the result may include a half-written batch or a segment
@@ -148,7 +148,7 @@ pub struct ScannedBatchHeader {
 /// # Errors
 ///
 /// The directory or one of its files cannot be opened. Unreadable data is not an error: it is
-/// reported as damage.
+/// reported as corruption.
 pub fn scan(dir: &Path) -> Result<Scan, Error> {
     scan_with(&RealFs, dir)
 }

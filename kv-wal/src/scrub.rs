@@ -37,7 +37,7 @@ const STEP_BYTES: usize = 1 << 20;
 /// Shortest time between two passes of a thread.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// For programs that embed this crate: finds damage in a log before the data is needed.
+/// For programs that embed this crate: finds corruption in a log before the data is needed.
 ///
 /// Verifies the log pass by pass, in steps, on the thread that calls [`step`](Scrubber::step).
 /// Created by [`Log::scrubber`](crate::Log::scrubber) or [`Wal::scrubber`](crate::Wal::scrubber).
@@ -82,8 +82,8 @@ pub struct Scrubber {
 pub struct Scrubbed {
     /// Bytes read.
     pub bytes: u64,
-    /// Damaged batches and header pages, even if their contents no longer count.
-    pub flaws: Vec<Flaw>,
+    /// Corrupt batches and header pages, even if their contents no longer count.
+    pub flaws: Vec<CorruptRegion>,
     /// Entries that the next opening would lose because of these flaws: repair them. See
     /// [`Reader::suspects`].
     pub suspects: Vec<Damage>,
@@ -93,13 +93,13 @@ pub struct Scrubbed {
     pub finished: bool,
 }
 
-/// A damaged batch or header page.
+/// A corrupt batch or header page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Flaw {
+pub struct CorruptRegion {
     /// The segment file.
     pub path: PathBuf,
-    /// Offset of the damaged batch or page in the file.
+    /// Offset of the corrupt batch or page in the file.
     pub offset: u64,
 }
 
@@ -186,8 +186,8 @@ impl Scrubber {
         let header = bytes.ok().and_then(|page| SegmentHeader::decode_page(page).ok());
         let header = header.filter(|header| header.seq == segment.seq);
         if header.is_none() {
-            segment.report_damaged_header();
-            scrubbed.flaws.push(Flaw { path: segment.path.clone(), offset: (page * PAGE_BYTES) as u64 });
+            segment.report_corrupt_header();
+            scrubbed.flaws.push(CorruptRegion { path: segment.path.clone(), offset: (page * PAGE_BYTES) as u64 });
         }
         header
     }
@@ -213,7 +213,7 @@ impl Scrubber {
     /// Verifies the next batch, or skips the part without a readable header.
     fn batch(&mut self, cursor: &mut Cursor, end: usize, scrubbed: &mut Scrubbed) {
         let (start, segment) = (cursor.offset, cursor.segment.clone());
-        let flaw = || Flaw { path: segment.path.clone(), offset: start as u64 };
+        let flaw = || CorruptRegion { path: segment.path.clone(), offset: start as u64 };
         let Some(header) = self.batch_header(cursor, end) else {
             // As in recovery, the next header of this segment ends the lost part.
             cursor.offset += PAGE_BYTES;
@@ -238,14 +238,14 @@ impl Scrubber {
             scrubbed.flaws.push(flaw());
             let next = self.batch_header(cursor, end);
             let is_marked = !cursor.newest || next.is_some_and(|next| next.durable_batch >= header.seq);
-            // Recovery keeps nothing of a damaged batch unless a later header marks it as durable.
+            // Recovery keeps nothing of a corrupt batch unless a later header marks it as durable.
             let kept = if is_marked { self.kept(cursor, start, &header) } else { Vec::new() };
             let is_lost = |_, offset: usize| kept.binary_search(&offset).is_err();
             scrubbed.suspects.extend(self.reader.suspect(&segment, &(start..cursor.offset), is_lost));
         }
     }
 
-    /// Offsets of the entries of a damaged batch that recovery would keep, in order.
+    /// Offsets of the entries of a corrupt batch that recovery would keep, in order.
     fn kept(&mut self, cursor: &Cursor, start: usize, header: &BatchHeader) -> Vec<usize> {
         let mut body = Vec::with_capacity(header.total_bytes() - SECTOR_BYTES);
         let end = start + header.total_bytes();
@@ -365,8 +365,8 @@ impl Stop {
 }
 
 impl BackgroundScrub {
-    /// Reads at most `bytes_per_second`. Calls `report` for each step that finds damage or ends a
-    /// pass.
+    /// Reads at most `bytes_per_second`. Calls `report` for each step that finds corruption or ends
+    /// a pass.
     pub(crate) fn start(
         mut scrubber: Scrubber,
         bytes_per_second: u64,

@@ -5,13 +5,11 @@
 //! on disk, and writing a batch cannot fail on a full disk. `fallocate` is not enough: it leaves
 //! unwritten extents, and the first write to each of them adds a metadata write to the next sync.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fmt, io, thread};
 
 use bytes::Bytes;
 
@@ -52,8 +50,8 @@ pub(crate) struct Segment {
     map: Bytes,
     /// Bytes before this offset are durable and never change again.
     published: AtomicUsize,
-    /// A header page is damaged on disk: the next write to the segment repairs it.
-    header_damaged: AtomicBool,
+    /// A header page is corrupt on disk: the next write to the segment repairs it.
+    header_corrupt: AtomicBool,
 }
 
 /// Keeps the region alive for slices of the map.
@@ -225,7 +223,7 @@ impl Segment {
             region,
             map,
             published: AtomicUsize::new(0),
-            header_damaged: AtomicBool::new(false),
+            header_corrupt: AtomicBool::new(false),
         }))
     }
 
@@ -242,7 +240,7 @@ impl Segment {
             region,
             map,
             published: AtomicUsize::new(0),
-            header_damaged: AtomicBool::new(false),
+            header_corrupt: AtomicBool::new(false),
         }))
     }
 
@@ -259,14 +257,14 @@ impl Segment {
         self.published.fetch_max(end, Ordering::Release);
     }
 
-    /// Records that a header page is damaged on disk.
-    pub(crate) fn report_damaged_header(&self) {
-        self.header_damaged.store(true, Ordering::Release);
+    /// Records that a header page is corrupt on disk.
+    pub(crate) fn report_corrupt_header(&self) {
+        self.header_corrupt.store(true, Ordering::Release);
     }
 
-    /// Whether damage was recorded since the last call.
+    /// Whether corruption was recorded since the last call.
     pub(crate) fn take_damage_report(&self) -> bool {
-        self.header_damaged.load(Ordering::Acquire) && self.header_damaged.swap(false, Ordering::AcqRel)
+        self.header_corrupt.load(Ordering::Acquire) && self.header_corrupt.swap(false, Ordering::AcqRel)
     }
 
     /// End of the published part.
@@ -296,7 +294,7 @@ impl Segment {
 
     /// Reads the bytes from `offset` on with system calls. Bytes that the disk cannot read, or that
     /// are beyond the end of the file, become [`UNREADABLE_BYTE`]. Their checksum then shows the
-    /// damage.
+    /// corruption.
     pub(crate) fn read_lossy(&self, buffer: &mut [u8], offset: u64) {
         let present = self.bytes.saturating_sub(offset).min(buffer.len() as u64) as usize;
         let (present, absent) = buffer.split_at_mut(present);

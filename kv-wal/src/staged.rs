@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::damage::DamageList;
+use crate::damage::CorruptRanges;
 use crate::format::{BatchHeader, LogSummary, NO_BITMAP, PAGE_BYTES, SECTOR_BYTES, batch_bytes};
 use crate::record::{Entry, EntryId, Index, Term};
 use crate::segment::Segment;
@@ -151,7 +151,7 @@ impl Staged {
     }
 
     /// Removes from `damage` what this batch repairs or truncates.
-    pub(crate) fn update_damage(&self, damage: &mut DamageList) {
+    pub(crate) fn update_corruption(&self, damage: &mut CorruptRanges) {
         let first = self.first();
         if self.fills.is_some() {
             damage.remove(first, first.plus(self.offsets.len() as u64));

@@ -195,8 +195,8 @@ impl Wal {
     }
 
     /// Verifies the log in the background, over and over, at a rate of at most `bytes_per_second`.
-    /// Calls `report` for each step that finds damage and at the end of each pass. Replaces a scrub
-    /// started earlier.
+    /// Calls `report` for each step that finds corruption and at the end of each pass. Replaces a
+    /// scrub started earlier.
     ///
     /// # Errors
     ///

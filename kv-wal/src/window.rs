@@ -32,7 +32,7 @@ impl<'a> Window<'a> {
         self.bytes
     }
 
-    /// The bytes of a range. Unreadable bytes look like damage.
+    /// The bytes of a range. Unreadable bytes look like corruption.
     pub(crate) fn get(&mut self, range: Range<usize>) -> &[u8] {
         assert!(range.end <= self.bytes, "the range is within the segment");
         if range.start < self.start || range.start > self.start + self.buffer.len() {

@@ -16,9 +16,9 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::catalog::{Catalog, Placed};
-use crate::damage::DamageList;
+use crate::damage::CorruptRanges;
 use crate::error::{Error, LogId};
-use crate::format::{BATCHES_AT, DAMAGE_COUNT_MAX, LogSummary, PAGE_BYTES, SECTOR_BYTES, SegmentHeader, batch_bytes};
+use crate::format::{BATCHES_AT, CORRUPT_RANGES_MAX, LogSummary, PAGE_BYTES, SECTOR_BYTES, SegmentHeader, batch_bytes};
 use crate::fs::Fs;
 use crate::planted::{self, Mistake};
 use crate::pool::Pool;
@@ -60,7 +60,7 @@ pub(crate) struct Writer {
     /// The log after the last written batch.
     pub(crate) written: LogSummary,
     /// The lost entries after that batch.
-    pub(crate) damage: DamageList,
+    pub(crate) damage: CorruptRanges,
     /// Sequence number of the last written batch.
     pub(crate) seq: u64,
     /// Checksum of its header.
@@ -97,7 +97,7 @@ pub(crate) struct Position<'a> {
     pub(crate) seq: u64,
     pub(crate) chain: u32,
     pub(crate) summary: &'a LogSummary,
-    pub(crate) damage: &'a DamageList,
+    pub(crate) damage: &'a CorruptRanges,
 }
 
 /// Bytes at the end of a segment that are reserved for batches without entries.
@@ -142,7 +142,7 @@ impl Tail {
         };
         let page = header.encode();
         if !header.damage.is_empty() {
-            // The first sector makes the page a header. The damaged ranges in the later sectors
+            // The first sector makes the page a header. The corrupt ranges in the later sectors
             // must be durable before it.
             let mut ranges = page.clone();
             ranges[..SECTOR_BYTES].fill(0);
@@ -171,10 +171,10 @@ impl Writer {
     }
 
     /// The lost entries, including all staged changes.
-    pub(crate) fn damage(&self) -> DamageList {
+    pub(crate) fn damage(&self) -> CorruptRanges {
         let mut damage = self.damage.clone();
         if !damage.is_empty() {
-            self.staged.iter().for_each(|batch| batch.update_damage(&mut damage));
+            self.staged.iter().for_each(|batch| batch.update_corruption(&mut damage));
         }
         damage
     }
@@ -306,7 +306,7 @@ impl Writer {
         if let Some(segment) = batch.opens.take() {
             self.rotate(segment)?;
         }
-        batch.update_damage(&mut self.damage);
+        batch.update_corruption(&mut self.damage);
         let (salt, durable_batch, chain) = (self.tail.salt, self.durable_batch, self.chain);
         self.unmarked = !batch.offsets.is_empty() || (self.unmarked && durable_batch < self.seq);
         self.chain = batch.seal(&mut self.written, &Seal { salt, seq: self.seq + 1, durable_batch, chain });
@@ -324,9 +324,9 @@ impl Writer {
         if !planted::is(Mistake::SealedSegmentNotSynced) {
             self.sync_tail()?;
         }
-        if self.damage.ranges().len() > DAMAGE_COUNT_MAX {
+        if self.damage.ranges().len() > CORRUPT_RANGES_MAX {
             // The header has no room for more. The next opening knows only what the header says.
-            self.damage = self.damage.coarse(DAMAGE_COUNT_MAX);
+            self.damage = self.damage.coarse(CORRUPT_RANGES_MAX);
             self.catalog.write().unwrap_or_else(PoisonError::into_inner).remove_lost(&self.damage);
         }
         let (summary, damage) = (&self.written, &self.damage);
@@ -368,7 +368,7 @@ impl Writer {
         }
         catalog.set_cuts(self.written.cuts);
         if catalog.is_damaged() || !self.damage.is_empty() {
-            catalog.set_damage(self.damage.clone());
+            catalog.set_corruption(self.damage.clone());
         }
     }
 

@@ -513,7 +513,7 @@ impl Workload for StoreWorkload {
     fn look(store: &Store, object: u64, read: &Input) -> Output {
         let view = store.view();
         let of_key = |nth| {
-            let pair = view.get(&key(object, nth))?.to_pair();
+            let pair = view.get(&key(object, nth))?.to_stored();
             let value = String::from_utf8(pair.value.to_vec()).expect("text");
             Some(SeenPair { value, deadline_ms: pair.deadline_ms, version: pair.version })
         };

@@ -155,7 +155,7 @@ pub(crate) mod tests {
         EntryId::new(Term::new(1), Index::new(index))
     }
 
-    /// A history with copies at these indexes, and pieces from the first to the last of each pair.
+    /// A history with copies at these indexes, and pieces from the first to the last of each key.
     /// The clock is ten times the index.
     pub(crate) fn history(copies: &[u64], pieces: &[(u64, u64)]) -> History {
         let copies = copies.iter().map(|index| CopyName { last: id(*index), clock_ms: index * 10, run: *index });

@@ -17,7 +17,7 @@ use super::writer::{WriteError, read};
 
 /// Size of all parts but the last. One of them is in memory at a time.
 const PART_BYTES: usize = 8 << 20;
-/// How long it looks for a moment at which no expired pair is stored.
+/// How long it looks for a moment at which no expired key is stored.
 const MOMENT_TIME_MAX: Duration = Duration::from_secs(60);
 const MOMENT_PAUSE: Duration = Duration::from_millis(10);
 /// How long the nodes may take to compare their states. A comparison can be lost, so it is
@@ -37,7 +37,7 @@ pub(super) struct Frozen {
     faults: u64,
 }
 
-/// Takes a read view of the present state. Waits for a moment at which no expired pair is stored.
+/// Takes a read view of the present state. Waits for a moment at which no expired key is stored.
 pub(super) async fn freeze(replica: &Replica<Store>, cluster: [u8; 32]) -> Result<Frozen, WriteError> {
     for _ in 0..MOMENT_TIME_MAX.as_millis() / MOMENT_PAUSE.as_millis() {
         if let Some(frozen) = try_freeze(replica, cluster) {

@@ -139,7 +139,7 @@ impl Settings {
     }
 
     fn client_options(&self) -> Result<ClientOptions, CredentialsError> {
-        // A deadline for a whole request would end each large transfer on a slow link.
+        // An expiry time for a whole request would end each large transfer on a slow link.
         let options = ClientOptions::new().with_timeout_disabled();
         let name = "AWS_CA_BUNDLE";
         let Some(path) = self.get(name) else { return Ok(options) };

@@ -185,7 +185,7 @@ fn open(magic: &[u8; 8], mut object: Bytes) -> Result<Bytes, FormatError> {
     let is_whole = hash_of(FORMAT_VERSION, &object)[..] == object[12..HEADER_BYTES];
     match version {
         FORMAT_VERSION if is_whole => Ok(object.split_off(HEADER_BYTES)),
-        // If only the version differs, the version is damaged. It is not another format.
+        // If only the version differs, the version is corrupt. It is not another format.
         _ if is_whole || version == FORMAT_VERSION => Err(FormatError::Damaged),
         found => Err(FormatError::Newer { found }),
     }

@@ -1,6 +1,6 @@
 //! Records hashes of the state in the archive, so that a restore can check itself.
 //!
-//! The hash needs no secret, so it is computed from every pair. That takes at most one part in
+//! The hash needs no secret, so it is computed from every key. That takes at most one part in
 //! [`PAUSE_FACTOR`] of a processor.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::names::{HashName, HistoryId, Object};
 use super::place::Location;
 use super::writer::WriteError;
 
-/// A hash is recorded after this many upload intervals, if pairs have changed.
+/// A hash is recorded after this many upload intervals, if keys have changed.
 const HASH_INTERVALS: u32 = 6;
 /// The pause after a hash is at least this many times longer than its computation.
 const PAUSE_FACTOR: u32 = 50;

@@ -52,9 +52,9 @@ pub(crate) struct Undecided {
 pub(super) struct Machine {
     pub(super) store: Store,
     hints: Hints,
-    /// No pair was written after this entry.
+    /// No key was written after this entry.
     last_write: Index,
-    /// The last entry that may have swapped older pairs into space 0.
+    /// The last entry that may have swapped older keys into space 0.
     last_swap: Index,
     pub(super) undecided: BTreeMap<Index, Undecided>,
     /// What the last entry with a command has changed, if that is wanted.
@@ -106,7 +106,7 @@ impl Machine {
             })
             .peekable();
         ranges.peek()?;
-        // Conditions see the state after the entry has removed expired pairs.
+        // Conditions see the state after the entry has removed expired keys.
         let mut state = self.store.fork();
         state.advance_clock(stamp_ms);
         let (witness, mut is_certain) = (Witness::among(otherwise), true);
@@ -116,7 +116,7 @@ impl Machine {
                 continue;
             }
             let is_unchanged = witness.as_ref().and_then(|witness| match *witness.counts.get(number)? == now.count {
-                true => self.has_only_pairs_of(witness, &state, from, to),
+                true => self.has_only_keys_of(witness, &state, from, to),
                 false => Some(false),
             });
             is_certain &= is_unchanged.is_some();
@@ -127,18 +127,18 @@ impl Machine {
         Some((op.encode().ok()?, is_certain))
     }
 
-    /// Whether the state of the witness had every pair that this range has now. That is unknown for
-    /// a pair that had expired by the clock of the witness, but not by that of the log.
-    fn has_only_pairs_of(&self, witness: &Witness, state: &Store, from: &[u8], to: Option<&[u8]>) -> Option<bool> {
-        let pairs = || state.stored_range(from, to).map(|(_, pair)| pair);
-        if self.last_write > witness.applied && pairs().any(|pair| pair.version.index > witness.applied) {
+    /// Whether the state of the witness had every key that this range has now. That is unknown for
+    /// a key that had expired by the clock of the witness, but not by that of the log.
+    fn has_only_keys_of(&self, witness: &Witness, state: &Store, from: &[u8], to: Option<&[u8]>) -> Option<bool> {
+        let pairs = || state.stored_range(from, to).map(|(_, stored)| stored);
+        if self.last_write > witness.applied && pairs().any(|stored| stored.version.index > witness.applied) {
             return Some(false);
         }
         if self.last_swap > witness.applied {
             return None;
         }
-        let may_have_expired = state.next_deadline_ms().is_some_and(|first_ms| first_ms <= witness.clock_ms);
-        (!may_have_expired || !pairs().any(|pair| pair.is_expired(witness.clock_ms))).then_some(true)
+        let may_have_expired = state.next_expiry_ms().is_some_and(|first_ms| first_ms <= witness.clock_ms);
+        (!may_have_expired || !pairs().any(|stored| stored.is_expired(witness.clock_ms))).then_some(true)
     }
 
     fn settle_by(&mut self, compare: &Compare<'_>) {
@@ -177,7 +177,7 @@ fn ops_of<'a>(command: &'a [u8], parts: Option<&'a Parts>) -> impl Iterator<Item
     parts.into_iter().flat_map(Parts::ops).chain(own)
 }
 
-/// Notes that the cluster had a pair which this entry has written.
+/// Notes that the cluster had a key which this entry has written.
 pub(super) fn settle(undecided: &mut BTreeMap<Index, Undecided>, written_by: Index) {
     if undecided.get(&written_by).is_some_and(|entry| !entry.is_skipped) {
         undecided.remove(&written_by);
@@ -239,7 +239,7 @@ impl fmt::Display for Undecided {
 
 #[cfg(test)]
 mod tests {
-    use kv_store::{Condition, Deadline, Failure, Relation, Version};
+    use kv_store::{Condition, Expiry, Failure, Relation, Version};
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -256,7 +256,7 @@ mod tests {
     /// The state that a transaction was computed from.
     struct Base(Store, Index);
 
-    fn put(key: &[u8], deadline: Deadline) -> Op<'_> {
+    fn put(key: &[u8], deadline: Expiry) -> Op<'_> {
         Op::Put { key, value: b"v", condition: Condition::Always, deadline, want_previous: false }
     }
 
@@ -289,7 +289,7 @@ mod tests {
             let target = Target::Range { to: None, sum: range.sum };
             self.run(&Op::Transaction {
                 conditions: vec![Compare { key: from, target, relation: Relation::Equal }],
-                then: vec![put(key, Deadline::None)],
+                then: vec![put(key, Expiry::None)],
                 otherwise: has_witness.then_some(Op::Get { key: &witness }).into_iter().collect(),
                 failure: Failure::Undo,
             });
@@ -307,10 +307,10 @@ mod tests {
     /// Entry 2 holds, and entry 4 does not.
     fn one_holds_and_one_does_not(hints: Hints) -> Both {
         let mut both = Both::new(hints);
-        both.run(&put(b"a", Deadline::None));
+        both.run(&put(b"a", Expiry::None));
         both.put_if_unchanged(b"held", &both.base(), b"", false);
         let stale = both.base();
-        both.run(&put(b"a", Deadline::None));
+        both.run(&put(b"a", Expiry::None));
         both.put_if_unchanged(b"not held", &stale, b"", false);
         both
     }
@@ -351,8 +351,8 @@ mod tests {
             let mut base = both.base();
             for (step, key, number) in steps {
                 match step {
-                    0 => both.run(&put(&[key], Deadline::None)),
-                    1 => both.run(&put(&[key], Deadline::In(u64::from(number) + 1))),
+                    0 => both.run(&put(&[key], Expiry::None)),
+                    1 => both.run(&put(&[key], Expiry::In(u64::from(number) + 1))),
                     2 => both.run(&Op::Delete { keys: vec![&[key]] }),
                     3 => both.clock_ms += u64::from(number),
                     4 => base = both.base(),

@@ -111,7 +111,7 @@ impl Reader {
         Ok(History::of_names(names.iter().map(String::as_str)))
     }
 
-    /// Computes a state. The secret is that of the new cluster. `seen` gets each damaged object
+    /// Computes a state. The secret is that of the new cluster. `seen` gets each corrupt object
     /// that was not needed, because another one has the same.
     pub(crate) fn restore(
         &self,
@@ -236,7 +236,7 @@ impl Reader {
         Ok(verified)
     }
 
-    /// Applies the entries after a state, up to the target or the first gap. Damaged objects must
+    /// Applies the entries after a state, up to the target or the first gap. Corrupt objects must
     /// not end it sooner.
     fn follow(
         &self,
@@ -398,7 +398,7 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    /// Notes damage. Any other error ends the reading.
+    /// Notes corruption. Any other error ends the reading.
     fn note<T>(&mut self, read: Result<T, ReadError>) -> Result<Option<T>, ReadError> {
         match read {
             Err(problem) if problem.is_damage() || matches!(problem, ReadError::Replay(..)) => {

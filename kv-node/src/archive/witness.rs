@@ -2,7 +2,7 @@
 //!
 //! A range condition compares a sum that is keyed by the secret, and no archive has the secret. So
 //! the transaction also says which state the sum was taken from. A range is unchanged exactly if it
-//! has as many pairs as then, and none was written later. Replicas go on comparing sums, which
+//! has as many keys as then, and none was written later. Replicas go on comparing sums, which
 //! takes O(log n).
 //!
 //! The witness is the key of a read in the `otherwise` branch. That is valid at every feature
@@ -24,7 +24,7 @@ pub(crate) struct Witness {
     pub(crate) applied: Index,
     /// The time to which its clock was advanced.
     pub(crate) clock_ms: u64,
-    /// The number of pairs in each range, in the order of the conditions.
+    /// The number of keys in each range, in the order of the conditions.
     pub(crate) counts: Vec<u64>,
 }
 

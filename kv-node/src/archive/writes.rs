@@ -41,7 +41,7 @@ impl WriteKind {
 
 /// What a command may change, noted before it is applied.
 pub(super) struct Expected<'a> {
-    /// Each effect. For a key: its version and deadline, if it is there.
+    /// Each effect. For a key: its version and expiry time, if it is there.
     effects: Vec<(Effect<'a>, Option<Mark>)>,
     changes_count: u64,
 }
@@ -49,7 +49,7 @@ pub(super) struct Expected<'a> {
 type Mark = (kv_store::Version, Option<u64>);
 
 fn mark(store: &Store, space: Space, key: &[u8]) -> Option<Mark> {
-    store.get_in(space, key).map(|pair| (pair.version, pair.deadline_ms))
+    store.get_in(space, key).map(|stored| (stored.version, stored.deadline_ms))
 }
 
 impl<'a> Expected<'a> {

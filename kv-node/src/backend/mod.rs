@@ -72,12 +72,12 @@ pub trait Backend: Send + Sync + 'static {
         Stats::default()
     }
 
-    /// How many pairs have a deadline.
-    fn deadlines_count(&self) -> u64 {
+    /// How many keys have an expiry time.
+    fn expiring_count(&self) -> u64 {
         0
     }
 
-    /// How many pairs it has removed because they had expired.
+    /// How many keys it has removed because they had expired.
     fn expired_count(&self) -> u64 {
         0
     }
@@ -121,7 +121,7 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// The earliest deadline of all pairs, in milliseconds of the replicated clock.
+    /// The earliest expiry time of all keys, in milliseconds of the replicated clock.
     fn next_deadline_ms(&self) -> Option<u64> {
         None
     }
@@ -156,8 +156,8 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
-    /// The [mark](kv_repl::ReplicaConfig::founding_mark) with which the cluster was founded; `None`
-    /// while there is no state of a cluster.
+    /// The [mark](kv_repl::ReplicaConfig::founding_mark) with which the cluster was bootstrapped;
+    /// `None` while there is no state of a cluster.
     fn founding_mark(&self) -> Option<[u8; 8]> {
         Some([0; 8])
     }
@@ -293,11 +293,11 @@ impl Backend for Replica<Store> {
     }
 
     fn founding_mark(&self) -> Option<[u8; 8]> {
-        Replica::founding_mark(self)
+        Replica::bootstrap_mark(self)
     }
 
-    fn deadlines_count(&self) -> u64 {
-        self.local(|store, _| store.deadlines_count())
+    fn expiring_count(&self) -> u64 {
+        self.local(|store, _| store.expiring_count())
     }
 
     fn expired_count(&self) -> u64 {
@@ -333,7 +333,7 @@ impl Backend for Replica<Store> {
     }
 
     fn next_deadline_ms(&self) -> Option<u64> {
-        self.local(|store, _| store.next_deadline_ms())
+        self.local(|store, _| store.next_expiry_ms())
     }
 
     fn clock_ms(&self) -> u64 {

@@ -106,8 +106,8 @@ impl Backend for Starting {
         self.replica.get().map(Backend::stats).unwrap_or_default()
     }
 
-    fn deadlines_count(&self) -> u64 {
-        self.replica.get().map_or(0, Backend::deadlines_count)
+    fn expiring_count(&self) -> u64 {
+        self.replica.get().map_or(0, Backend::expiring_count)
     }
 
     fn expired_count(&self) -> u64 {

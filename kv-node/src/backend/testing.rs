@@ -4,7 +4,8 @@
 //! Every request goes through the replica's event loop, on another thread. A test can add a fault
 //! that is hard to cause in one node, such as a refusal or a full disk.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Duration;
 
@@ -278,8 +279,8 @@ impl Backend for TestBackend {
         self.replica.next_deadline_ms()
     }
 
-    fn deadlines_count(&self) -> u64 {
-        self.replica.deadlines_count()
+    fn expiring_count(&self) -> u64 {
+        self.replica.expiring_count()
     }
 
     fn expired_count(&self) -> u64 {

@@ -59,12 +59,12 @@ enum Difference {
     Key { node: u64, reference: u64, db: u32, key: String, how: &'static str },
     /// There may be more keys than are listed.
     MoreKeys { node: u64, listed: usize },
-    /// The pairs are equal, and what the store keeps beside them differs: settings, such as the
+    /// The keys are equal, and what the store keeps beside them differs: settings, such as the
     /// users, the memory limit or the clock.
     Settings { node: u64, reference: u64 },
     /// The state of replication, such as members and sessions, differs.
     ReplicationState { node: u64, reference: u64 },
-    /// The stored pairs do not match the digest that the node keeps of them.
+    /// The stored keys do not match the digest that the node keeps of them.
     Audit { node: u64 },
     /// The node's digests do not combine to the state hash that it recorded.
     Hash { node: u64 },

@@ -16,7 +16,7 @@
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
-use kv_store::{KEY_BYTES_MAX, Op, Origin, Outcome, PairRef, Space, VALUE_BYTES_MAX};
+use kv_store::{KEY_BYTES_MAX, Op, Origin, Outcome, Space, StoredValueRef, VALUE_BYTES_MAX};
 
 use super::read::CountedView;
 use crate::command::Read;
@@ -215,7 +215,10 @@ impl Action {
     }
 
     /// Reads the string of a key.
-    pub(super) fn read_string(key: &Bytes, run: impl FnOnce(Option<PairRef<'_>>) -> Frame + Send + 'static) -> Action {
+    pub(super) fn read_string(
+        key: &Bytes,
+        run: impl FnOnce(Option<StoredValueRef<'_>>) -> Frame + Send + 'static,
+    ) -> Action {
         let key = key.clone();
         Action::Read(Read::typed(1, move |view| view.string(&key).map(run)))
     }

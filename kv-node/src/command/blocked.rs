@@ -13,7 +13,7 @@ use futures::FutureExt;
 use kv_store::{Kind, Outcome, StreamOutcome};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{catalog, check_rights};
+use super::{catalog, check_permissions};
 use crate::node::Node;
 use crate::node::blocking::waiters::{QueuePosition, Wanted};
 use crate::node::client::Client;
@@ -162,7 +162,7 @@ impl Blocked {
         if self.client.needs_auth || self.client.is_removed() {
             return Err(CommandError::NoPassword.into_frame());
         }
-        check_rights(&self.client, catalog().resolve(&self.request)).map_err(CommandError::into_frame)
+        check_permissions(&self.client, catalog().resolve(&self.request)).map_err(CommandError::into_frame)
     }
 
     /// Submits the op, if the user may still send it. `None` if it has found no element: this node

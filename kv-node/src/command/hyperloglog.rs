@@ -67,7 +67,7 @@ fn count(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     Ok(Action::Read(Read::typed(keys.len() * COUNT_COST, move |view| {
         let mut values = Vec::with_capacity(keys.len());
         for key in &keys {
-            values.extend(view.string(key)?.map(|pair| pair.value));
+            values.extend(view.string(key)?.map(|stored| stored.value));
         }
         Ok(estimate_cardinality(&values).map_or_else(|error| reply_to_write(error.into()), Frame::Integer))
     })))

@@ -83,7 +83,7 @@ pub(crate) fn is_refused(client: &Client, request: Request<'_>) -> bool {
         return needs_none || !client.node.access.accepts_password(&client.users, user, password);
     }
     let is_denied = |command| client.users.check(&client.login.user, command, request.args).is_err();
-    !client.needs_auth && client.has_rules() && request.command.is_some_and(is_denied)
+    !client.needs_auth && client.has_acl() && request.command.is_some_and(is_denied)
 }
 
 /// Whether a client may send a request before the node knows whether it will serve it: the request
@@ -99,24 +99,24 @@ fn is_about_node(command: &Spec) -> bool {
     command.handling.contains(Handling::ABOUT_NODE) || command.flags.contains(Flags::LOADING) && !is_closed
 }
 
-/// Whether a request has to wait until the rights of its user are certain, although it is neither a
-/// read nor a write. Commands about the node itself do not wait, nor does the rest of a backup.
-/// Changes of the members see to it themselves.
-pub(crate) fn waits_for_rights(client: &Client, request: Request<'_>) -> bool {
+/// Whether a request has to wait until the permissions of its user are certain, although it is
+/// neither a read nor a write. Commands about the node itself do not wait, nor does the rest of a
+/// backup. Changes of the members see to it themselves.
+pub(crate) fn waits_for_permissions(client: &Client, request: Request<'_>) -> bool {
     request.command.is_some_and(|command| {
-        let needs_rights = client.has_rules() || command.flags.contains(Flags::ADMIN);
+        let needs_permissions = client.has_acl() || command.flags.contains(Flags::ADMIN);
         let never_waits = command.handling.contains(Handling::NEVER_WAITS);
-        needs_rights && !command.flags.contains(Flags::LOADING) && !never_waits
+        needs_permissions && !command.flags.contains(Flags::LOADING) && !never_waits
     })
 }
 
 /// An error if the user of the connection may not send this request.
-pub(crate) fn check_rights(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
-    check_rights_to(client, request.known()?, request)
+pub(crate) fn check_permissions(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
+    check_permissions_to(client, request.known()?, request)
 }
 
-fn check_rights_to(client: &Client, command: &'static Spec, request: Request<'_>) -> Result<(), CommandError> {
-    if !client.has_rules() {
+fn check_permissions_to(client: &Client, command: &'static Spec, request: Request<'_>) -> Result<(), CommandError> {
+    if !client.has_acl() {
         return Ok(());
     }
     let user = &client.login.user;
@@ -131,12 +131,12 @@ fn check_rights_to(client: &Client, command: &'static Spec, request: Request<'_>
 /// such command.
 pub(crate) fn may_send(client: &Client, request: Request<'_>) -> Option<bool> {
     let command = request.command?;
-    Some(!client.has_rules() || client.users.check(&client.login.user, command, request.args).is_ok())
+    Some(!client.has_acl() || client.users.check(&client.login.user, command, request.args).is_ok())
 }
 
 /// An error if the user may not run this script. Clients have sent it by its text or by its name,
 /// and the right to either will do, also if it is the right to this script only.
-pub(crate) fn check_rights_to_script(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
+pub(crate) fn check_permissions_to_script(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
     let by_name =
         request.args[0].to_ascii_lowercase().iter().position(|byte| *byte == b'_').map_or("evalsha", |_| "evalsha_ro");
     let by_name = catalog().find(by_name.as_bytes()).ok_or(CommandError::Syntax)?;
@@ -146,13 +146,13 @@ pub(crate) fn check_rights_to_script(client: &Client, request: Request<'_>) -> R
         request[1] = Digest::of(&request[1]).to_string().into();
         request
     };
-    if may(request.args) || may(&with_name()) { Ok(()) } else { check_rights(client, request) }
+    if may(request.args) || may(&with_name()) { Ok(()) } else { check_permissions(client, request) }
 }
 
 /// The same for a request of a script. An error has the text that the script gets.
-pub(crate) fn check_rights_in_script(client: &Client, request: Request<'_>) -> Result<(), String> {
+pub(crate) fn check_permissions_in_script(client: &Client, request: Request<'_>) -> Result<(), String> {
     let Some(command) = request.command else { return Ok(()) };
-    if !client.has_rules() {
+    if !client.has_acl() {
         return Ok(());
     }
     let user = &client.login.user;
@@ -268,7 +268,7 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     if !command.accepts(request.args.len()) {
         return Err(CommandError::Arity(command.name));
     }
-    check_rights_to(client, command, request)?;
+    check_permissions_to(client, command, request)?;
     cluster::check(&client.node, command)?;
     if client.node.backend.is_loading() && !command.flags.contains(Flags::LOADING) {
         return Err(CommandError::Loading);

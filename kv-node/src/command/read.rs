@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{Failure, Kind, Op, Outcome, PairRef, ReadView, Space, WrongType};
+use kv_store::{Failure, Kind, Op, Outcome, ReadView, Space, StoredValueRef, WrongType};
 
 use crate::backend::Backend;
 use crate::monitor::counters::Lookups;
@@ -65,17 +65,17 @@ impl<'a> CountedView<'a> {
         self.copied_bytes.get()
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<PairRef<'_>> {
-        let pair = self.state.get_in(self.space.get(), key);
-        let count = if pair.is_some() { &self.found } else { &self.missed };
+    pub(super) fn get(&self, key: &[u8]) -> Option<StoredValueRef<'_>> {
+        let stored = self.state.get_in(self.space.get(), key);
+        let count = if stored.is_some() { &self.found } else { &self.missed };
         count.set(count.get() + 1);
-        pair
+        stored
     }
 
     /// The same, for a command on strings.
-    pub(super) fn string(&self, key: &[u8]) -> Result<Option<PairRef<'_>>, WrongType> {
+    pub(super) fn string(&self, key: &[u8]) -> Result<Option<StoredValueRef<'_>>, WrongType> {
         match self.get(key) {
-            Some(pair) if pair.kind() != Kind::String => Err(WrongType),
+            Some(stored) if stored.kind() != Kind::String => Err(WrongType),
             present => Ok(present),
         }
     }
@@ -176,10 +176,10 @@ impl Read {
     pub(super) fn of_part(
         key: Bytes,
         (first, last): (i64, i64),
-        run: impl FnOnce(Option<PairRef<'_>>) -> Frame + Send + 'static,
+        run: impl FnOnce(Option<StoredValueRef<'_>>) -> Frame + Send + 'static,
     ) -> Read {
         let read = Read::typed(1, move |view| {
-            Ok(run(view.string(&key)?.map(|pair| if view.has_parts { pair } else { pair.part(first, last) })))
+            Ok(run(view.string(&key)?.map(|stored| if view.has_parts { stored } else { stored.part(first, last) })))
         });
         Read { extent: Extent::Part(first, last), ..read }
     }
@@ -303,7 +303,7 @@ impl LoggedRead {
         let mut pairs = Vec::with_capacity(self.keys.len());
         for key in &self.keys {
             match outcomes.next() {
-                Some(Outcome::Value(pair)) => pairs.extend(pair.map(|pair| (key.clone(), pair))),
+                Some(Outcome::Value(stored)) => pairs.extend(stored.map(|stored| (key.clone(), stored))),
                 refused => return reply_to_write(refused.unwrap_or(Outcome::Invalid)),
             }
         }

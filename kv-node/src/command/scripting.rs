@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{Condition, Deadline, Op, Outcome, ReadView, Space, VALUE_BYTES_MAX, end_of_prefix};
+use kv_store::{Condition, Expiry, Op, Outcome, ReadView, Space, VALUE_BYTES_MAX, end_of_prefix};
 
 use super::table::{Command, help};
 use super::{Action, Read};
@@ -175,7 +175,7 @@ fn known_text(node: &Node, digest: Digest) -> Option<Bytes> {
     let mut text = node.scripts.get(digest);
     if text.is_none() && !node.replication.has(Feature::Databases) {
         let key = key_of(digest);
-        node.backend.read(&mut |state| text = state.get_in(Space::SYSTEM, &key).map(|pair| pair.value_bytes()));
+        node.backend.read(&mut |state| text = state.get_in(Space::SYSTEM, &key).map(|stored| stored.value_bytes()));
     }
     text
 }
@@ -189,7 +189,7 @@ pub(crate) fn with_loaded_script(state: &ReadView, request: &[Bytes]) -> Option<
     let names = [("evalsha", "EVAL"), ("evalsha_ro", "EVAL_RO")];
     let (_, name) = names.into_iter().find(|(by_digest, _)| request[0].eq_ignore_ascii_case(by_digest.as_bytes()))?;
     let loaded = Digest::parse(request.get(1)?).and_then(|digest| state.get_in(Space::SYSTEM, &key_of(digest)));
-    Some(loaded.map(|pair| with_text(request, name, pair.value_bytes())).ok_or(Frame::error(NO_SCRIPT)))
+    Some(loaded.map(|stored| with_text(request, name, stored.value_bytes())).ok_or(Frame::error(NO_SCRIPT)))
 }
 
 fn key_of(digest: Digest) -> Vec<u8> {
@@ -232,7 +232,7 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     if stays_here {
         return Ok(Action::Reply(name));
     }
-    let (key, condition, deadline) = (&key_of(digest), Condition::IfAbsent, Deadline::None);
+    let (key, condition, deadline) = (&key_of(digest), Condition::IfAbsent, Expiry::None);
     let op = Op::Put { key, value: &request[2], condition, deadline, want_previous: false };
     Action::write(&op.in_space(Space::SYSTEM), move |outcome| match outcome {
         Outcome::Done | Outcome::NotDone => name,

@@ -167,10 +167,10 @@ fn measure_elements(parts: &[(Space, Part)], node: &Node) -> Result<Option<usize
                 node.backend.read(&mut |state| {
                     let cost = read.cost_in(state);
                     total_cost = Some(total_cost.unwrap_or(0usize).saturating_add(cost));
-                    for pair in keys.iter().filter_map(|key| state.get_in(read.space, key)) {
-                        let each_bytes = pair.size_bytes().div_ceil(pair.elements_count().max(1));
+                    for stored in keys.iter().filter_map(|key| state.get_in(read.space, key)) {
+                        let each_bytes = stored.size_bytes().div_ceil(stored.elements_count().max(1));
                         // A fixed cost counts elements that are named, maybe many times.
-                        let most_bytes = if read.fixed_cost().is_some() { u64::MAX } else { pair.size_bytes() };
+                        let most_bytes = if read.fixed_cost().is_some() { u64::MAX } else { stored.size_bytes() };
                         reply_bytes =
                             reply_bytes.saturating_add(each_bytes.saturating_mul(cost as u64).min(most_bytes));
                     }

@@ -36,7 +36,7 @@ pub(super) struct Draft {
     state: Store,
     /// The index of the last op. It means nothing outside of this copy.
     index: Index,
-    /// The keys on whose earlier pairs the job depends.
+    /// The keys on whose earlier values the job depends.
     read_keys: HashSet<(Space, Bytes)>,
     /// What these take.
     read_bytes: usize,
@@ -274,7 +274,7 @@ impl Draft {
             version.index <= self.applied && version == version_of(now, *space, key)
         };
         let is_all_same = |space: &Space| {
-            let has_expired = now.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now.clock_ms());
+            let has_expired = now.next_expiry_ms().is_some_and(|deadline_ms| deadline_ms <= now.clock_ms());
             let sum = |state: &ReadView| state.space(*space).range_digest(b"", None).sum;
             !has_expired && sum(&self.before) == sum(now)
         };
@@ -299,7 +299,7 @@ impl Draft {
         keys.sort_unstable();
         let is_same = |(space, key)| unchanged(space, key, version_of(&self.before, space, key));
         let mut conditions = match keys[..] {
-            // So many keys have one condition together: no pair from the first to the last has
+            // So many keys have one condition together: no key from the first to the last has
             // changed.
             [(_, first), .., (Space::ZERO, last)] if keys.len() >= TRANSACTION_CONDITIONS_MAX => {
                 vec![range(first, Some(last)), is_same((Space::ZERO, last))]
@@ -316,7 +316,7 @@ impl Draft {
     /// The encoded ops that have changed something; `None` if the log cannot take them.
     ///
     /// `latest_ms` is the latest time of the entry, if that is later than the job's. A fixed
-    /// deadline may have passed by then, and a second op would create the key anew. Such ops are
+    /// expiry time may have passed by then, and a second op would create the key anew. Such ops are
     /// not returned either.
     pub(super) fn ops(&self, latest_ms: Option<u64>) -> Option<&[Bytes]> {
         let may_differ = self.ops_count() > 1

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_store::{
-    Condition, Deadline, Edit, ExpirySource, HashRef, Kind, Mutation, Op, OpError, PairRef, PutManyCondition, ReadView,
-    SetRef, SortedSetRef, Space, Store,
+    Condition, Edit, Expiry, ExpirySource, HashRef, Kind, Mutation, Op, OpError, PutManyCondition, ReadView, SetRef,
+    SortedSetRef, Space, Store, StoredValueRef,
 };
 
 use super::writes::{Elements, Writes, Written};
@@ -40,7 +40,7 @@ pub(super) fn final_values(
     for (place @ (space, key), written) in written {
         let (old, new) = (before.get_in(*space, key), after.get_in(*space, key));
         let is_known = writes.wide.is_empty() && is_read(place);
-        if is_known && old.map(|pair| pair.version) == new.map(|pair| pair.version) {
+        if is_known && old.map(|stored| stored.version) == new.map(|stored| stored.version) {
             continue;
         }
         match new {
@@ -85,47 +85,51 @@ impl Encoded {
 
 /// The edits that leave a collection as `pair` is. Expiry times come last, because one that has
 /// passed removes what it is for.
-fn edits_of_collection(pair: PairRef<'_>, written: &Written) -> Vec<Edit> {
+fn edits_of_collection(stored: StoredValueRef<'_>, written: &Written) -> Vec<Edit> {
     let source = written.expiry.unwrap_or(ExpirySource::Kept);
     // The whole value also keeps the order of a small collection.
-    let is_small = pair.is_packed() || pair.size_bytes() <= written.elements_bytes as u64;
+    let is_small = stored.is_packed() || stored.size_bytes() <= written.elements_bytes as u64;
     let mut edits = match &written.elements {
         Elements::None => Vec::new(),
-        Elements::Named(names) if !is_small => edits_of_names(pair, names, &written.fields_with_ttl),
+        Elements::Named(names) if !is_small => edits_of_names(stored, names, &written.fields_with_ttl),
         Elements::Edited(edits) if !is_small => edits.clone(),
         _ => {
             let ttls =
-                written.fields_with_ttl.iter().filter_map(|name| expiry_of_field(pair, name, ExpirySource::Relative));
-            return [Edit::Replaced(pair.to_pair_with_elements(), source)].into_iter().chain(ttls).collect();
+                written.fields_with_ttl.iter().filter_map(|name| expiry_of_field(stored, name, ExpirySource::Relative));
+            return [Edit::Replaced(stored.to_stored_with_elements(), source)].into_iter().chain(ttls).collect();
         }
     };
-    edits.extend(written.expiry.map(|source| Edit::Expiry(pair.deadline_ms, source)));
+    edits.extend(written.expiry.map(|source| Edit::Expiry(stored.deadline_ms, source)));
     edits
 }
 
 /// Removals follow additions, so the collection is never empty in between.
-fn edits_of_names(pair: PairRef<'_>, names: &BTreeSet<Bytes>, with_ttl: &BTreeSet<Bytes>) -> Vec<Edit> {
+fn edits_of_names(stored: StoredValueRef<'_>, names: &BTreeSet<Bytes>, with_ttl: &BTreeSet<Bytes>) -> Vec<Edit> {
     let (mut fields, mut members, mut scores, mut removed) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for name in names.iter().cloned() {
-        if let Some(value) = HashRef::of(Some(pair)).ok().and_then(|hash| hash.get(&name)) {
+        if let Some(value) = HashRef::of(Some(stored)).ok().and_then(|hash| hash.get(&name)) {
             fields.push((name, Bytes::copy_from_slice(value)));
-        } else if let Some(score) = SortedSetRef::of(Some(pair)).ok().and_then(|set| set.score(&name)) {
+        } else if let Some(score) = SortedSetRef::of(Some(stored)).ok().and_then(|set| set.score(&name)) {
             scores.push((name, score));
-        } else if SetRef::of(Some(pair)).is_ok_and(|set| set.contains(&name)) {
+        } else if SetRef::of(Some(stored)).is_ok_and(|set| set.contains(&name)) {
             members.push(name);
         } else {
             removed.push(name);
         }
     }
     let source = |name| if with_ttl.contains(name) { ExpirySource::Relative } else { ExpirySource::Fixed };
-    let expiries = names.iter().filter_map(|name| expiry_of_field(pair, name, source(name)));
-    let values =
-        [Edit::Fields(fields), Edit::Members(members), Edit::Scores(scores), Edit::NamesRemoved(pair.kind(), removed)];
+    let expiries = names.iter().filter_map(|name| expiry_of_field(stored, name, source(name)));
+    let values = [
+        Edit::Fields(fields),
+        Edit::Members(members),
+        Edit::Scores(scores),
+        Edit::NamesRemoved(stored.kind(), removed),
+    ];
     values.into_iter().chain(expiries).collect()
 }
 
-fn expiry_of_field(pair: PairRef<'_>, name: &Bytes, source: ExpirySource) -> Option<Edit> {
-    let (_, at_ms) = HashRef::of(Some(pair)).ok()?.get_with_deadline(name)?;
+fn expiry_of_field(stored: StoredValueRef<'_>, name: &Bytes, source: ExpirySource) -> Option<Edit> {
+    let (_, at_ms) = HashRef::of(Some(stored)).ok()?.get_with_expiry(name)?;
     at_ms.map(|at_ms| Edit::FieldExpiry(name.clone(), Some(at_ms), source))
 }
 
@@ -143,7 +147,7 @@ impl<'a> Strings<'a> {
     fn add(
         &mut self,
         key: &'a [u8],
-        (old, new): (Option<PairRef<'_>>, Option<PairRef<'a>>),
+        (old, new): (Option<StoredValueRef<'_>>, Option<StoredValueRef<'a>>),
         is_known: bool,
         now_ms: Option<u64>,
     ) {
@@ -156,12 +160,12 @@ impl<'a> Strings<'a> {
         if new.is_none_or(|new| old.is_some_and(|old| old.created != new.created)) {
             self.removed.push(key);
         }
-        let Some(PairRef { value, deadline_ms, .. }) = new else { return };
+        let Some(StoredValueRef { value, deadline_ms, .. }) = new else { return };
         self.bytes += value.len();
         let deadline = match (deadline_ms, now_ms) {
             (None, _) => return self.without_expiry.push((key, value)),
-            (Some(at_ms), Some(now_ms)) => Deadline::In(at_ms.saturating_sub(now_ms)),
-            (Some(at_ms), None) => Deadline::At(at_ms),
+            (Some(at_ms), Some(now_ms)) => Expiry::In(at_ms.saturating_sub(now_ms)),
+            (Some(at_ms), None) => Expiry::At(at_ms),
         };
         self.others.push(Op::Put { key, value, condition: Condition::Always, deadline, want_previous: false });
     }
@@ -174,11 +178,11 @@ impl<'a> Strings<'a> {
     }
 }
 
-/// The offset and the bytes that turn one value into the other, if nothing else of the pair
+/// The offset and the bytes that turn one value into the other, if nothing else of the key
 /// differs.
-fn changed_part<'a>(old: PairRef<'_>, new: PairRef<'a>) -> Option<(u64, &'a [u8])> {
-    let is_same_pair = (old.created, old.deadline_ms) == (new.created, new.deadline_ms);
-    if !is_same_pair || !(PATCHED_BYTES_MIN..=new.value.len()).contains(&old.value.len()) {
+fn changed_part<'a>(old: StoredValueRef<'_>, new: StoredValueRef<'a>) -> Option<(u64, &'a [u8])> {
+    let is_same_value = (old.created, old.deadline_ms) == (new.created, new.deadline_ms);
+    if !is_same_value || !(PATCHED_BYTES_MIN..=new.value.len()).contains(&old.value.len()) {
         return None;
     }
     let mut changed = (0..new.value.len()).filter(|at| old.value.get(*at) != Some(&new.value[*at]));

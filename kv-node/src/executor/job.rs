@@ -109,7 +109,7 @@ impl Runner {
     fn run_request(&mut self, running: &Rc<RefCell<Running>>, request: &[Bytes]) -> Result<Frame, Frame> {
         let request = running.borrow().client.node.catalog.resolve(request);
         if let Some(script) = script_of(request.args) {
-            let permitted = command::check_rights_to_script(&running.borrow().client, request);
+            let permitted = command::check_permissions_to_script(&running.borrow().client, request);
             return permitted.map_or_else(|error| Ok(error.into_frame()), |()| self.run_script(running, &script));
         }
         if request
@@ -132,7 +132,7 @@ impl Runner {
     fn run_function(&mut self, running: &Rc<RefCell<Running>>, request: Request<'_>) -> Result<Frame, Frame> {
         let (node, function) = {
             let Running { client, unit, .. } = &mut *running.borrow_mut();
-            if let Err(error) = command::check_rights(client, request) {
+            if let Err(error) = command::check_permissions(client, request) {
                 return Ok(error.into_frame());
             }
             let Some(function) = Libraries::of(unit.draft.state()).find(&request.args[1]) else {
@@ -185,7 +185,7 @@ impl Host for Running {
     fn call(&mut self, request: &[Bytes], is_read_only: bool) -> Result<Frame, &'static str> {
         let request = self.client.node.catalog.resolve(request);
         let checked = command::check_in_script(request, is_read_only).map_err(str::to_owned);
-        if let Err(refusal) = checked.and_then(|()| command::check_rights_in_script(&self.client, request)) {
+        if let Err(refusal) = checked.and_then(|()| command::check_permissions_in_script(&self.client, request)) {
             return Ok(Frame::error(refusal));
         }
         if self.client.node.monitors.has_any() {

@@ -12,8 +12,8 @@ use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::Levels;
 use kv_repl::{COMMAND_BYTES_MAX, Replica, ReplicaConfig, Role};
 use kv_store::{
-    BitField, BitStep, Condition, Deadline, DeadlineCondition, FieldChange, FieldOverflow, Index, Op, Outcome, PairRef,
-    Space, Store,
+    BitField, BitStep, Condition, Expiry, ExpiryCondition, FieldChange, FieldOverflow, Index, Op, Outcome, Space,
+    Store, StoredValueRef,
 };
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -311,7 +311,7 @@ async fn heavy_slow_scripts_end_beside_writes_and_a_looping_one_delays_none() {
     cluster.stop().await;
 }
 
-fn put(key: &[u8], deadline: Deadline) -> Op<'_> {
+fn put(key: &[u8], deadline: Expiry) -> Op<'_> {
     Op::Put { key, value: b"1", condition: Condition::Always, deadline, want_previous: false }
 }
 
@@ -337,7 +337,7 @@ fn heavy_ops_that_no_entry_can_hold_become_final_values_or_are_refused() {
     for (keys, is_refused) in [(&["a", "a", "a"][..], false), (&["a", "b"], true)] {
         let mut draft = tip.draft(512 << 20);
         for key in keys {
-            let (condition, deadline) = (Condition::Always, Deadline::None);
+            let (condition, deadline) = (Condition::Always, Expiry::None);
             let op = Op::Put { key: key.as_bytes(), value: &value, condition, deadline, want_previous: false };
             write(&mut draft, &op, &[key]);
         }
@@ -372,22 +372,22 @@ fn a_deadline_that_passes_before_a_late_entry_removes_what_later_ops_have_writte
     let until = |deadline| Op::SetDeadline {
         key: b"k",
         deadline: Some(deadline),
-        condition: DeadlineCondition::Always,
+        condition: ExpiryCondition::Always,
         want_value: false,
     };
     for (first, is_left) in [
-        (put(b"k", Deadline::At(1200)), false),
-        (put(b"k", Deadline::At(1400)), true),
+        (put(b"k", Expiry::At(1200)), false),
+        (put(b"k", Expiry::At(1400)), true),
         (until(1200), false),
         (until(1400), true),
     ] {
-        let mut store = store_with(&put(b"k", Deadline::None));
+        let mut store = store_with(&put(b"k", Expiry::None));
         let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
         let mut draft = tip.draft(512 << 20);
         write(&mut draft, &first, &["k"]);
         write(&mut draft, &Op::Increment { key: b"k", by: 1 }, &["k"]);
         store.apply(Index::new(2), 1300, &tip.add(&draft, Guard::Conditions).expect("it fits").last);
-        let left = store.get(b"k").map(|pair| pair.value.to_vec());
+        let left = store.get(b"k").map(|stored| stored.value.to_vec());
         assert_eq!(left, is_left.then(|| b"2".to_vec()), "{first:?}");
     }
 }
@@ -400,7 +400,7 @@ fn conditions_may_need_a_higher_level_than_the_state_has() {
     let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
     let mut draft = tip.draft(512 << 20);
     draft.read_all(Space::ZERO);
-    write(&mut draft, &put(b"k", Deadline::None), &["k"]);
+    write(&mut draft, &put(b"k", Expiry::None), &["k"]);
     let command = tip.add(&draft, Guard::Conditions).expect("it fits").last;
     store.set_level(2);
     assert!(matches!(store.apply(Index::new(2), 1000, &command), Outcome::Transaction { held: true, .. }));
@@ -409,10 +409,10 @@ fn conditions_may_need_a_higher_level_than_the_state_has() {
 /// The entry comes 300 ms after the job.
 #[test]
 fn ttls_in_final_values_count_from_the_time_of_the_entry() {
-    let mut store = store_with(&put(b"old", Deadline::At(9000)));
+    let mut store = store_with(&put(b"old", Expiry::At(9000)));
     let mut draft = Tip::new(store.fork(), Index::new(1), 1000).draft(512 << 20);
-    write(&mut draft, &put(b"in", Deadline::In(500)), &["in"]);
-    write(&mut draft, &put(b"at", Deadline::At(5000)), &["at"]);
+    write(&mut draft, &put(b"in", Expiry::In(500)), &["in"]);
+    write(&mut draft, &put(b"at", Expiry::At(5000)), &["at"]);
     write(&mut draft, &Op::Increment { key: b"old", by: 1 }, &["old"]);
     write(&mut draft, &Op::Copy { from: b"in", to: b"copy", if_absent: false, remove_source: false }, &["in", "copy"]);
     let command = Tip::new(store.fork(), Index::new(1), 1300).add(&draft, Guard::LaterLock).expect("it fits").last;
@@ -423,7 +423,7 @@ fn ttls_in_final_values_count_from_the_time_of_the_entry() {
 
 #[test]
 fn a_slow_job_is_valid_until_something_that_it_has_read_changes() {
-    let store = store_with(&put(b"read", Deadline::At(2000)));
+    let store = store_with(&put(b"read", Expiry::At(2000)));
     let later = |op: Op<'_>, now_ms| {
         let mut later = store.fork();
         later.apply(Index::new(2), now_ms, &op.encode().expect("short"));
@@ -432,17 +432,17 @@ fn a_slow_job_is_valid_until_something_that_it_has_read_changes() {
     let mut tip = Tip::new(store.fork(), Index::new(1), 1000);
     let mut draft = tip.draft(512 << 20);
     ["read", "absent"].into_iter().for_each(|key| draft.read(Space::ZERO, key.into()));
-    assert!(draft.is_valid_in(&later(put(b"other", Deadline::None), 1999)));
-    assert!(!draft.is_valid_in(&later(put(b"other", Deadline::None), 2000)), "the key has expired");
-    assert!(!draft.is_valid_in(&later(put(b"read", Deadline::None), 1000)));
-    assert!(!draft.is_valid_in(&later(put(b"absent", Deadline::None), 1000)));
+    assert!(draft.is_valid_in(&later(put(b"other", Expiry::None), 1999)));
+    assert!(!draft.is_valid_in(&later(put(b"other", Expiry::None), 2000)), "the key has expired");
+    assert!(!draft.is_valid_in(&later(put(b"read", Expiry::None), 1000)));
+    assert!(!draft.is_valid_in(&later(put(b"absent", Expiry::None), 1000)));
     draft.read_all(Space::ZERO);
     assert!(draft.is_valid_in(&store));
-    assert!(!draft.is_valid_in(&later(put(b"other", Deadline::None), 1000)));
+    assert!(!draft.is_valid_in(&later(put(b"other", Expiry::None), 1000)));
 
     // Another entry has the index that an earlier job of the round would have had.
     let mut earlier = tip.draft(512 << 20);
-    write(&mut earlier, &put(b"read", Deadline::None), &["read"]);
+    write(&mut earlier, &put(b"read", Expiry::None), &["read"]);
     tip.add(&earlier, Guard::Lock).expect("it fits");
     let mut draft = tip.draft(512 << 20);
     draft.read(Space::ZERO, "read".into());
@@ -455,24 +455,26 @@ fn final_values_follow_keys_through_swaps_and_flushes() {
     let (one, two) = (Space::new(1), Space::new(2));
     let moved = Op::CopyToSpace { from: b"a", space: two, to: b"m", if_absent: false, remove_source: true };
     let ops = [
-        put(b"b", Deadline::In(500)),
-        put(b"a", Deadline::None).in_space(one),
+        put(b"b", Expiry::In(500)),
+        put(b"a", Expiry::None).in_space(one),
         Op::SwapSpaces { a: Space::ZERO, b: one },
         Op::Append { key: b"a", value: b"x" },
         moved,
         Op::Clear.in_space(one),
-        put(b"s", Deadline::None).in_space(Space::SYSTEM),
+        put(b"s", Expiry::None).in_space(Space::SYSTEM),
         Op::ClearAll,
     ];
     let contents = |store: &Store| {
         let pairs = |(space, _)| {
-            let pair = |(key, pair): (&[u8], PairRef<'_>)| (space, key.to_vec(), pair.value.to_vec(), pair.deadline_ms);
-            store.space(space).iter().map(pair).collect::<Vec<_>>()
+            let stored = |(key, stored): (&[u8], StoredValueRef<'_>)| {
+                (space, key.to_vec(), stored.value.to_vec(), stored.deadline_ms)
+            };
+            store.space(space).iter().map(stored).collect::<Vec<_>>()
         };
         store.spaces().flat_map(pairs).collect::<Vec<_>>()
     };
     for chosen in 0..1 << ops.len() {
-        let mut store = store_with(&put(b"a", Deadline::At(9000)));
+        let mut store = store_with(&put(b"a", Expiry::At(9000)));
         let mut draft = Tip::new(store.fork(), Index::new(1), 1000).draft(512 << 20);
         for (_, op) in ops.iter().enumerate().filter(|(at, _)| chosen >> at & 1 == 1) {
             draft.apply(op.encode().expect("short").into(), Space::ZERO, || None);

@@ -71,7 +71,7 @@ pub(super) enum Guard {
 impl Tip {
     /// Begins with this copy of the state, at this time.
     pub(super) fn new(mut state: Store, applied: Index, now_ms: u64) -> Tip {
-        let has_expired = state.next_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
+        let has_expired = state.next_expiry_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
         let before_expiry = has_expired.then(|| state.view());
         state.advance_clock(now_ms);
         // Permissions are checked for each request, against the users of this state.

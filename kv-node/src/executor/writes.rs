@@ -1,5 +1,5 @@
-//! What a job has written, summed up from the [mutations](Mutation) of its ops. A key, field or member
-//! that it writes many times is noted once.
+//! What a job has written, summed up from the [mutations](Mutation) of its ops. A key, field or
+//! member that it writes many times is noted once.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -7,8 +7,8 @@ use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{Edit, ExpirySource, Kind, ListEdit, Mutation, Space};
 
-/// Most memory for the elements of all keys. More would not fit into an entry, so beyond that each key
-/// counts as replaced.
+/// Most memory for the elements of all keys. More would not fit into an entry, so beyond that each
+/// key counts as replaced.
 const ELEMENTS_BYTES_MAX: usize = 2 * COMMAND_BYTES_MAX;
 /// About what a noted name takes, beside its bytes.
 const NAME_BYTES: usize = 64;
@@ -78,8 +78,8 @@ impl Writes {
     fn add_edit(&mut self, space: Space, key: Bytes, edit: Edit) {
         let fixed_ms = match &edit {
             Edit::Expiry(at_ms, ExpirySource::Fixed) | Edit::FieldExpiry(_, at_ms, ExpirySource::Fixed) => *at_ms,
-            Edit::Replaced(pair, source) if *source == ExpirySource::Fixed || pair.kind == Kind::Hash => {
-                pair.as_ref().next_expiry_ms()
+            Edit::Replaced(stored, source) if *source == ExpirySource::Fixed || stored.kind == Kind::Hash => {
+                stored.as_ref().next_expiry_ms()
             }
             _ => None,
         };

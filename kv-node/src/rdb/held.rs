@@ -1,11 +1,11 @@
-//! Deadlines that an import holds back.
+//! Expiry times that an import holds back.
 //!
-//! An import replays the past. If a key expired here by its deadline, a later command that renews
-//! it would find nothing. There are two ways to prevent that: see [`Hold`].
+//! An import replays the past. If a key expired here by its expiry time, a later command that
+//! renews it would find nothing. There are two ways to prevent that: see [`Hold`].
 
 use std::ops::Range;
 
-/// The years 3084 to 3642. Hash fields cannot have a deadline after 2^46.
+/// The years 3084 to 3642. Hash fields cannot have an expiry time after 2^46.
 const HELD: Range<u64> = 1 << 45..(1 << 45) + (1 << 44);
 
 /// How an import keeps keys from expiring.
@@ -14,16 +14,16 @@ pub(crate) enum Hold {
     /// Not at all, because no commands follow.
     #[default]
     None,
-    /// Deadlines are moved some thousand years ahead, which keeps their order and lets them follow
-    /// their keys through `RENAME`. The end of the import has to move each one back.
+    /// Expiry times are moved some thousand years ahead, which keeps their order and lets them
+    /// follow their keys through `RENAME`. The end of the import has to move each one back.
     Shift,
     /// The cluster's clock [stands still](kv_store::CLOCK_HOLD_KEY) at this time, which ends in one
-    /// step. Earlier deadlines come just after it.
+    /// step. Earlier expiry times come just after it.
     Clock(u64),
 }
 
 impl Hold {
-    /// What is stored for a deadline.
+    /// What is stored for an expiry time.
     pub(crate) fn stored(self, deadline_ms: u64) -> u64 {
         match self {
             Hold::None => deadline_ms,
@@ -33,7 +33,7 @@ impl Hold {
     }
 }
 
-/// A shifted deadline. One after the year 2527 needs no holding; if it
+/// A shifted expiry time. One after the year 2527 needs no holding; if it
 /// looks like a held one, it becomes the end of their range.
 fn hold(deadline_ms: u64) -> u64 {
     match deadline_ms.saturating_add(HELD.start) {
@@ -43,7 +43,7 @@ fn hold(deadline_ms: u64) -> u64 {
     }
 }
 
-/// The deadline for which a held one stands; `None` if it is not held.
+/// The expiry time for which a held one stands; `None` if it is not held.
 pub(crate) fn release(stored_ms: u64) -> Option<u64> {
     HELD.contains(&stored_ms).then(|| stored_ms - HELD.start)
 }

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use kv_store::{
-    Condition, Deadline, DeadlineCondition, End, GroupOp, HashOp, ListOp, NewId, Op, OpError, PAIR_OVERHEAD_BYTES,
-    Score, ScoreCondition, SetOp, SortedSetOp, Space, StreamId, StreamOp, Trim, TrimBy, VALUE_BYTES_MAX,
+    Condition, End, Expiry, ExpiryCondition, GroupOp, HashOp, KEY_OVERHEAD_BYTES, ListOp, NewId, Op, OpError, Score,
+    ScoreCondition, SetOp, SortedSetOp, Space, StreamId, StreamOp, Trim, TrimBy, VALUE_BYTES_MAX,
 };
 use thiserror::Error;
 
@@ -33,13 +33,13 @@ pub(crate) enum Unfit {
 pub(crate) struct Builder {
     space: Space,
     key: Vec<u8>,
-    deadline: Deadline,
+    deadline: Expiry,
     hold: Hold,
     /// The bytes of the gathered elements.
     bytes: Vec<u8>,
     gathered: Vec<Gathered>,
     has_entries: bool,
-    has_deadline: bool,
+    has_expiry: bool,
     ops: Vec<Vec<u8>>,
 }
 
@@ -52,15 +52,15 @@ enum Gathered {
 }
 
 impl Builder {
-    pub(crate) fn new(space: Space, key: &[u8], deadline: Deadline) -> Builder {
+    pub(crate) fn new(space: Space, key: &[u8], deadline: Expiry) -> Builder {
         let (bytes, gathered, ops) = Default::default();
-        let (key, has_deadline) = (key.to_vec(), deadline == Deadline::None);
-        Builder { space, key, deadline, hold: Hold::None, bytes, gathered, has_entries: false, has_deadline, ops }
+        let (key, has_expiry) = (key.to_vec(), deadline == Expiry::None);
+        Builder { space, key, deadline, hold: Hold::None, bytes, gathered, has_entries: false, has_expiry, ops }
     }
 
-    /// The same with all deadlines [held](super::held).
+    /// The same with all expiry times [held](super::held).
     pub(crate) fn holding(space: Space, key: &[u8], deadline_ms: Option<u64>, hold: Hold) -> Builder {
-        let deadline = deadline_ms.map_or(Deadline::None, |ms| Deadline::At(hold.stored(ms)));
+        let deadline = deadline_ms.map_or(Expiry::None, |ms| Expiry::At(hold.stored(ms)));
         Builder { hold, ..Builder::new(space, key, deadline) }
     }
 
@@ -96,7 +96,7 @@ impl Builder {
             Part::String(value) => {
                 let (key, condition, deadline) = (&self.key, Condition::Always, self.deadline);
                 self.ops.push(self.encode(Op::Put { key, value, condition, deadline, want_previous: false })?);
-                self.has_deadline = true;
+                self.has_expiry = true;
                 return Ok(());
             }
             Part::Unsupported(what) => return Err(Unfit::Unsupported(what.to_owned())),
@@ -106,14 +106,14 @@ impl Builder {
         Ok(())
     }
 
-    /// Adds the last ops. The deadline is last, because one that has passed removes the key.
+    /// Adds the last ops. The expiry time is last, because one that has passed removes the key.
     pub(crate) fn finish(&mut self) -> Result<(), Unfit> {
         self.encode_gathered()?;
-        let (key, condition) = (&self.key[..], DeadlineCondition::Always);
+        let (key, condition) = (&self.key[..], ExpiryCondition::Always);
         let op = match self.deadline {
-            _ if self.has_deadline => return Ok(()),
-            Deadline::At(at_ms) => Op::SetDeadline { key, deadline: Some(at_ms), condition, want_value: false },
-            Deadline::In(ms) => Op::ExpireIn { key, after_ms: ms.cast_signed(), condition, want_value: false },
+            _ if self.has_expiry => return Ok(()),
+            Expiry::At(at_ms) => Op::SetDeadline { key, deadline: Some(at_ms), condition, want_value: false },
+            Expiry::In(ms) => Op::ExpireIn { key, after_ms: ms.cast_signed(), condition, want_value: false },
             _ => return Ok(()),
         };
         self.ops.push(self.encode(op)?);
@@ -139,9 +139,9 @@ impl Builder {
                 Gathered::SetMember(member) => members.push(&bytes[member]),
                 Gathered::Scored(member, score) => scored.push((&bytes[member], score)),
                 Gathered::Field(name, value, deadline_ms) => {
-                    let (name, condition) = (&bytes[name], DeadlineCondition::Always);
+                    let (name, condition) = (&bytes[name], ExpiryCondition::Always);
                     fields.push((name, &bytes[value]));
-                    let expire = |ms| HashOp::Expire { fields: vec![name], deadline: Deadline::At(ms), condition };
+                    let expire = |ms| HashOp::Expire { fields: vec![name], deadline: Expiry::At(ms), condition };
                     deadlines.extend(deadline_ms.map(|ms| expire(ms).on(key)));
                 }
             }
@@ -207,7 +207,7 @@ impl Builder {
 /// About what a consumer with so many pending entries takes in the store. That can be hundreds of
 /// times the size of its op, because each entry is stored twice, with the names.
 pub(crate) fn pending_bytes(group: &[u8], consumer: &[u8], pending_count: usize) -> usize {
-    (1 + pending_count) * 2 * (group.len() + consumer.len() + PAIR_OVERHEAD_BYTES as usize)
+    (1 + pending_count) * 2 * (group.len() + consumer.len() + KEY_OVERHEAD_BYTES as usize)
 }
 
 fn stream_id((ms, sequence): Id) -> StreamId {

@@ -31,14 +31,14 @@ pub(crate) enum Stage {
         items_count: u64,
     },
     Replicating(Replication),
-    /// Release 0.1.2 wrote this for a replication with one stream and shifted deadlines.
+    /// Release 0.1.2 wrote this for a replication with one stream and shifted expiry times.
     Following(Stream),
     /// Keys are copied one by one. Only a comparison tells which of them are current.
     Copying {
         /// For each shard, the ids by which its server is known again.
         origins: Vec<Vec<String>>,
     },
-    /// All data is there. Shifted deadlines are being moved back.
+    /// All data is there. Shifted expiry times are being moved back.
     Releasing,
     /// The data may differ from that of Redis, for example because a command has failed.
     Failed,
@@ -46,7 +46,7 @@ pub(crate) enum Stage {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Replication {
-    /// The time at which the cluster's clock is held; `None` if deadlines are shifted.
+    /// The time at which the cluster's clock is held; `None` if expiry times are shifted.
     pub(crate) clock_ms: Option<u64>,
     pub(crate) shards_count: usize,
     /// Those of the shards whose snapshots have begun.

@@ -112,8 +112,8 @@ fn put_table(run: &Run, out: &mut Buffer<'_>, table: &Table, depth: usize) -> Re
         return (1..=max).try_for_each(|place| put(run, out, &table.raw_get::<Value>(place)?, depth));
     }
     header(out, 0x80, [0xDE, 0xDF])?;
-    table.pairs::<Value, Value>().try_for_each(|pair| {
-        let (key, value) = pair?;
+    table.pairs::<Value, Value>().try_for_each(|stored| {
+        let (key, value) = stored?;
         put(run, out, &key, depth)?;
         put(run, out, &value, depth)
     })

@@ -122,10 +122,10 @@ impl Names {
                 self.wrap(lua, &self.map, map)
             }
             Frame::Pairs(pairs) if is_new => {
-                list(pairs.into_iter().map(|pair| Frame::Array(<[_; 2]>::from(pair).into())).collect())
+                list(pairs.into_iter().map(|stored| Frame::Array(<[_; 2]>::from(stored).into())).collect())
             }
             Frame::Named(pairs) => {
-                list(pairs.into_iter().map(|pair| Frame::Array(<[_; 2]>::from(pair).into())).collect())
+                list(pairs.into_iter().map(|stored| Frame::Array(<[_; 2]>::from(stored).into())).collect())
             }
             Frame::Map(pairs) | Frame::Pairs(pairs) => {
                 list(pairs.into_iter().flat_map(|(key, value)| [key, value]).collect())
@@ -211,14 +211,14 @@ impl Names {
         }
         if let Some(map) = inner(&self.map) {
             let mut pairs = Vec::new();
-            for pair in map.pairs::<Value, Value>() {
-                let (key, value) = pair?;
+            for stored in map.pairs::<Value, Value>() {
+                let (key, value) = stored?;
                 pairs.push((self.to_frame(&key, at)?, self.to_frame(&value, at)?));
             }
             return Ok(Some(Frame::Map(pairs)));
         }
         if let Some(set) = inner(&self.set) {
-            let items = set.pairs::<Value, Value>().map(|pair| self.to_frame(&pair?.0, at));
+            let items = set.pairs::<Value, Value>().map(|stored| self.to_frame(&stored?.0, at));
             return Ok(Some(Frame::Set(items.collect::<Result<_>>()?)));
         }
         if let Some(number) = text(&self.big_number) {

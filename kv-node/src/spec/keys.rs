@@ -16,7 +16,7 @@ pub(crate) const REPLACE: KeyFlags = KeyFlags::OW.union(KeyFlags::UPDATE);
 pub(crate) const CREATE: KeyFlags = KeyFlags::OW.union(KeyFlags::INSERT);
 /// The command adds to the value.
 pub(crate) const INSERT: KeyFlags = KeyFlags::RW.union(KeyFlags::INSERT);
-/// The command changes the value or the deadline, and returns none of the value.
+/// The command changes the value or the expiry time, and returns none of the value.
 pub(crate) const CHANGE: KeyFlags = KeyFlags::RW.union(KeyFlags::UPDATE);
 /// The command changes the value, and returns some of it.
 pub(crate) const READ_AND_CHANGE: KeyFlags = KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE);
@@ -153,7 +153,7 @@ impl Keys {
     }
 
     /// The same, with a value after each key.
-    pub(crate) const fn counted_pairs(used: KeyFlags, count_at: usize) -> Keys {
+    pub(crate) const fn counted_keys(used: KeyFlags, count_at: usize) -> Keys {
         Keys([Some(KeyGroup { used, place: KeyPositions::Counted { count_at, step: 2 } }), None, None])
     }
 
@@ -292,10 +292,10 @@ mod tests {
         let counted = Keys::counted(READ_AND_CHANGE, 2);
         check(counted, "eval x 2 a b c", Some("a b"));
         check(counted, "eval x 0 a", Some(""));
-        let counted_pairs = Keys::counted_pairs(REPLACE, 1);
-        check(counted_pairs, "msetex 2 a 1 b 2 nx", Some("a b"));
-        check(counted_pairs, "msetex 2 a 1 b", None);
-        check(counted_pairs, "msetex 9223372036854775807 a 1", None);
+        let counted_keys = Keys::counted_keys(REPLACE, 1);
+        check(counted_keys, "msetex 2 a 1 b 2 nx", Some("a b"));
+        check(counted_keys, "msetex 2 a 1 b", None);
+        check(counted_keys, "msetex 9223372036854775807 a 1", None);
         for wrong in ["eval x 4 a b c", "eval x -1 a", "eval x y", "eval x", "eval x 9223372036854775807"] {
             check(counted, wrong, None);
         }

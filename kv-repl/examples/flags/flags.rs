@@ -75,8 +75,9 @@ impl Flags {
             if let Position::Next(mut watch) = position {
                 match watch.next().await? {
                     Ok(update) => {
-                        let change =
-                            |pair: Option<kv_repl::Pair>| pair.map_or_else(String::new, |pair| text(&pair.value));
+                        let change = |pair: Option<kv_repl::StoredValue>| {
+                            pair.map_or_else(String::new, |pair| text(&pair.value))
+                        };
                         let flags = update.changes.into_iter().map(|one| (name(&one.key), change(one.new))).collect();
                         let news = News { index: update.index, are_all: false, flags };
                         return Some((news, (store, Position::Next(watch))));

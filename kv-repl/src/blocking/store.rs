@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::{
-    Backup, BackupSummary, Condition, Op, Outcome, Page, Pair, ReadView, Space, Store, Transaction, TransactionOutcome,
-    Version,
+    Backup, BackupSummary, Condition, Op, Outcome, Page, ReadView, Space, Store, StoredValue, Transaction,
+    TransactionOutcome, Version,
 };
 
 use super::Replica;
@@ -69,9 +69,19 @@ impl ReplicatedStore {
         self.wait(self.store.get(key))
     }
 
-    /// See [`crate::ReplicatedStore::get_pair`].
-    pub fn get_pair(&self, key: &[u8]) -> Result<Option<Pair>> {
-        self.wait(self.store.get_pair(key))
+    /// See [`crate::ReplicatedStore::get_stored`].
+    pub fn get_stored(&self, key: &[u8]) -> Result<Option<StoredValue>> {
+        self.wait(self.store.get_stored(key))
+    }
+
+    /// The old name of [`Self::get_stored`].
+    ///
+    /// # Errors
+    ///
+    /// Those of the new name.
+    #[deprecated(note = "use `get_stored`")]
+    pub fn get_pair(&self, key: &[u8]) -> Result<Option<StoredValue>> {
+        self.get_stored(key)
     }
 
     /// See [`crate::ReplicatedStore::put`].

@@ -38,7 +38,7 @@ pub enum Frame {
     Hello(Hello),
     /// Ends a connection. Says why, and what to do.
     Refused(String),
-    /// The founding record for a node that has none.
+    /// The bootstrap record for a node that has none.
     Found(Bytes),
     /// A message of the Raft core.
     Message(Message),

@@ -68,7 +68,7 @@ pub enum WireError {
         /// The frame's tag.
         tag: u8,
     },
-    /// A log entry in the frame is damaged.
+    /// A log entry in the frame is corrupt.
     #[error("corrupt log entry in a frame: {0}")]
     Entry(#[from] kv_wal::record::DecodeError),
 }

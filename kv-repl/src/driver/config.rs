@@ -79,7 +79,7 @@ pub struct ReplicaConfig {
     /// act like 1 MiB/s.
     pub checkpoint_bytes_per_second: u64,
     /// How fast a node verifies its log and its checkpoints on the disk while it runs. It reads
-    /// them over and over, so that damage is found and repaired while other copies exist. Zero
+    /// them over and over, so that corruption is found and repaired while other copies exist. Zero
     /// turns this off. The groups of a process share the rate of
     /// [`Groups::open`](crate::Groups::open).
     pub scrub_bytes_per_second: u64,
@@ -143,7 +143,7 @@ pub struct ReplicaConfig {
     /// writes that the other never sees.
     pub ignores_other_clusters: bool,
     /// Bytes that a cluster keeps for ever if this node founds it. They tell your program later, on
-    /// every node, how it was founded: see
+    /// every node, how it was bootstrapped: see
     /// [`Replica::founding_mark`](crate::Replica::founding_mark).
     pub founding_mark: Option<[u8; 8]>,
     /// The highest replication level that this node supports.
@@ -232,7 +232,7 @@ impl ReplicaConfig {
     }
 }
 
-/// Why a node did not start. Its data is still on disk: at most, a damaged log has been renamed.
+/// Why a node did not start. Its data is still on disk: at most, a corrupt log has been renamed.
 ///
 /// ```
 #[doc = include_str!("../doc/ledger.md")]
@@ -277,7 +277,7 @@ pub enum StartError {
         /// The part that this version cannot read.
         what: String,
     },
-    /// This version of the state machine cannot load a checkpoint that is not damaged.
+    /// This version of the state machine cannot load a checkpoint that is not corrupt.
     #[error(
         "checkpoints in {path}: {source}. Start this node with the version that wrote them; nothing was changed",
         path = path.display()

@@ -6,8 +6,7 @@ use crate::driver::config::{COMMAND_BYTES_MAX, VOTERS_MAX};
 use crate::driver::obstacle::Obstacle;
 use crate::message::{CALL_BYTES_MAX, CallRefusal};
 use crate::raft;
-use crate::types::ADDRESS_BYTES_MAX;
-use crate::types::{Index, MEMBERS_MAX, NodeId};
+use crate::types::{ADDRESS_BYTES_MAX, Index, MEMBERS_MAX, NodeId};
 
 /// Why a write has no outcome. Treat a variant that you do not know like [`WriteError::Unknown`].
 ///
@@ -220,8 +219,8 @@ pub enum MembershipError {
     /// The node id is 0, or the address is too long.
     #[error("node ids start at 1, and addresses have at most {ADDRESS_BYTES_MAX} bytes")]
     Invalid,
-    /// This node has stopped, or its cluster has not been founded. If the request was committed
-    /// before, the next leader carries it out.
+    /// This node has stopped, or its cluster has not been bootstrapped. If the request was
+    /// committed before, the next leader carries it out.
     #[error("this node is not running")]
     Stopped,
 }
@@ -251,7 +250,7 @@ pub enum LevelError {
         /// The members that hold the level back.
         by: Vec<NodeId>,
     },
-    /// This node has stopped, or its cluster has not been founded.
+    /// This node has stopped, or its cluster has not been bootstrapped.
     #[error("this node is not running")]
     NotRunning,
 }
@@ -342,7 +341,7 @@ pub enum EntriesError {
         /// The first entry that the log still has.
         oldest: Index,
     },
-    /// The entry is damaged. Other nodes have it too.
+    /// The entry is corrupt. Other nodes have it too.
     #[error("cannot read entry {from}: {reason}")]
     Unreadable {
         /// The first entry that was asked for.
@@ -368,7 +367,7 @@ pub enum ReplicaCheckpointError {
     /// unaffected.
     #[error("could not write a checkpoint: {0}")]
     Failed(String),
-    /// This node has stopped, or its cluster has not been founded.
+    /// This node has stopped, or its cluster has not been bootstrapped.
     #[error("this node is not running")]
     NotRunning,
 }

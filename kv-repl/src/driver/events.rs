@@ -87,7 +87,7 @@ pub(crate) enum NodeEvent {
     /// Commands of this process were answered while the event loop waited for that.
     Answered,
     /// The next deadline of the state machine has changed, or expired data is left.
-    Deadline,
+    Expiry,
     /// Checkpoints cover the log up to this entry.
     Checkpointed(EntryId),
     /// This node's program has answered a call from that of another node.

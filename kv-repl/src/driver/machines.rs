@@ -3,7 +3,7 @@
 //!
 //! Each state machine that a factory makes gets a new directory: one for the state of a new
 //! cluster, one for each loaded checkpoint. So a checkpoint can be loaded while the present state
-//! is in use, and one that turns out to be damaged leaves nothing behind.
+//! is in use, and one that turns out to be corrupt leaves nothing behind.
 //!
 //! ```text
 //!   <machines>/1   replaced by a received checkpoint: removed
@@ -13,12 +13,11 @@
 //!
 //! `start::resume` decides after a restart whether the present state can be used again.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fs, io};
 
 use bytes::Bytes;
 use tracing::warn;

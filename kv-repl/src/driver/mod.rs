@@ -3,7 +3,7 @@
 //!
 //! | folder | contents |
 //! |---|---|
-//! | `state` | the replicated state and the node's own state: sessions, members, epochs, founding |
+//! | `state` | the replicated state and the node's own state: sessions, members, epochs, bootstrap |
 //! | `checkpoint` | checkpoint files: writing, loading, sending and receiving them |
 //! | `workers` | the threads that write the log, apply entries and verify the disk |
 //! | `halt` | entries that end the process, and how a log drops one |

@@ -38,7 +38,7 @@ pub struct NotReady {
 pub(crate) enum LevelRise {
     /// An older node holds it back, or it is raised on request.
     Held,
-    /// Some members are not connected. Right after the founding, they may be in a moment.
+    /// Some members are not connected. Right after the bootstrap, they may be in a moment.
     Possible,
     /// All members know the level of this release.
     Expected,

@@ -19,7 +19,6 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::block_in_place;
 
 use self::pending::PendingWrites;
-pub(crate) use self::pending::{Answer, LARGE_OUTCOME_BYTES};
 use self::time::SharedTime;
 use crate::driver::changes::Changes;
 use crate::driver::halt::Halting;
@@ -36,6 +35,8 @@ use crate::driver::traits::StateMachine;
 use crate::planted::{self, Mistake};
 use crate::raft::{Cause, Role};
 use crate::types::{Configuration, EntryId, Index, NodeId, Term};
+
+pub(crate) use self::pending::{Answer, LARGE_OUTCOME_BYTES};
 
 /// The number of marks that are kept with their states.
 const MARKS_KEPT: usize = 8;
@@ -71,8 +72,8 @@ pub(crate) struct Shared<S: StateMachine> {
     pub(crate) is_diverged: AtomicBool,
     /// Whether this node was restored, and its new cluster is not complete.
     pub(crate) is_forming: AtomicBool,
-    /// Whether this node has founded its cluster since it was started.
-    pub(crate) has_founded: AtomicBool,
+    /// Whether this node has bootstrapped its cluster since it was started.
+    pub(crate) has_bootstrapped: AtomicBool,
     /// Whether this node was removed from the cluster, as far as it knows.
     pub(crate) is_removed: AtomicBool,
     /// See [`Replica::allow_block_in_place`](crate::Replica::allow_block_in_place).
@@ -234,7 +235,7 @@ impl<S: StateMachine> Shared<S> {
             marks: Mutex::new(VecDeque::new()),
             is_diverged: AtomicBool::new(false),
             is_forming: AtomicBool::new(false),
-            has_founded: AtomicBool::new(false),
+            has_bootstrapped: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             may_block_in_place: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),

@@ -65,7 +65,7 @@ pub struct Stats {
     pub scrubs: u64,
     /// Bytes that were read for that. A group does not count those of the shared log.
     pub scrub_bytes: u64,
-    /// Damaged places that this has found.
+    /// Corrupt places that this has found.
     pub scrub_flaws: u64,
     /// Entries that were stored again because of that.
     pub scrub_repairs: u64,

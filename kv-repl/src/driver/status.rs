@@ -49,7 +49,7 @@ pub struct ReplicaStatus {
     pub hash_index: Index,
     /// The hash of the replicated state.
     pub state_hash: [u8; 32],
-    /// The id of its cluster; `None` before the cluster is founded.
+    /// The id of its cluster; `None` before the cluster is bootstrapped.
     pub cluster: Option<[u8; 32]>,
     /// The members of the cluster: the configuration in force on this node.
     pub configuration: Arc<Configuration>,

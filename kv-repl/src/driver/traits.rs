@@ -2,9 +2,8 @@
 //! The transport is in [`crate::transport`].
 
 use std::error::Error;
-use std::fmt;
-use std::io;
 use std::ops::Range;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -293,10 +292,10 @@ pub trait Log: Send + 'static {
     /// The newest state blob.
     fn state(&self) -> Option<Bytes>;
 
-    /// Durable data that can no longer be read. The default is for a log that cannot detect damage.
-    /// A damaged log accepts only state blobs and [`Log::repair`], no new entries.
-    fn damage(&self) -> LogDamage {
-        LogDamage::default()
+    /// Durable data that can no longer be read. The default is for a log that cannot detect
+    /// corruption. A corrupt log accepts only state blobs and [`Log::repair`], no new entries.
+    fn damage(&self) -> LogCorruption {
+        LogCorruption::default()
     }
 
     /// Replaces lost entries with correct ones from another node, and returns when they are
@@ -316,7 +315,7 @@ pub trait Log: Send + 'static {
         None
     }
 
-    /// Stores copies of entries again whose stored bytes are damaged, and returns when they are
+    /// Stores copies of entries again whose stored bytes are corrupt, and returns when they are
     /// durable. Leaves out those that are intact, and those that were replaced or removed
     /// meanwhile. Returns how many it has stored. A log with a [`LogScrubber`] needs this.
     ///
@@ -332,7 +331,7 @@ pub trait Log: Send + 'static {
     fn reader(&self) -> Self::Reader;
 }
 
-/// Finds damage in a log before the data is needed. [`Log::scrubber`] makes it.
+/// Finds corruption in a log before the data is needed. [`Log::scrubber`] makes it.
 ///
 /// ```
 /// use kv_repl::Log;
@@ -350,11 +349,11 @@ pub trait LogScrubber: Send + 'static {
     ///
     /// # Errors
     ///
-    /// The part could not be verified. The next call tries again. Damage is not an error.
+    /// The part could not be verified. The next call tries again. Corruption is not an error.
     fn step(&mut self, bytes_max: usize) -> Result<ScrubbedPart, LogError>;
 
-    /// The entries that the next start would lose because of the damage that was found, and that
-    /// have not been repaired since: the first ones of them, with about `bytes_max` bytes.
+    /// The entries that the next start would lose because of the corruption that was found, and
+    /// that have not been repaired since: the first ones of them, with about `bytes_max` bytes.
     fn suspects(&self, bytes_max: usize) -> SuspectEntries;
 }
 
@@ -363,7 +362,7 @@ pub trait LogScrubber: Send + 'static {
 pub struct ScrubbedPart {
     /// Bytes verified.
     pub bytes: u64,
-    /// The damaged places, for the log of the node.
+    /// The corrupt places, for the log of the node.
     pub flaws: Vec<String>,
     /// Whether the next start could miss the newest state blob.
     pub is_state_suspect: bool,
@@ -371,11 +370,11 @@ pub struct ScrubbedPart {
     pub is_finished: bool,
 }
 
-/// Entries whose stored bytes are damaged.
+/// Entries whose stored bytes are corrupt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SuspectEntries {
     /// Copies of those that can still be read, for example because only their surroundings are
-    /// damaged, or because the system still has them in memory.
+    /// corrupt, or because the system still has them in memory.
     pub readable: Vec<Entry>,
     /// The others, in ascending ranges.
     pub unreadable: Vec<Range<Index>>,
@@ -391,15 +390,15 @@ impl SuspectEntries {
 /// The data that a log has lost.
 ///
 /// ```
-/// use kv_repl::LogDamage;
+/// use kv_repl::LogCorruption;
 /// use kv_repl::types::Index;
 ///
 /// let ranges = vec![(Index::new(4), Some(Index::new(6))), (Index::new(9), None)];
-/// let damage = LogDamage { ranges, is_state_in_doubt: false }; // entries 4 to 6, and from 9 on
+/// let damage = LogCorruption { ranges, is_state_in_doubt: false }; // entries 4 to 6, and from 9 on
 /// assert!(!damage.is_none());
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogDamage {
+pub struct LogCorruption {
     /// Lost ranges of entries in ascending order, each as its first and last entry. The end of the
     /// last range may be unknown.
     pub ranges: Vec<(Index, Option<Index>)>,
@@ -407,7 +406,7 @@ pub struct LogDamage {
     pub is_state_in_doubt: bool,
 }
 
-impl LogDamage {
+impl LogCorruption {
     /// Whether nothing is lost.
     pub fn is_none(&self) -> bool {
         self.ranges.is_empty() && !self.is_state_in_doubt
@@ -430,7 +429,7 @@ pub trait LogReader: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// The log does not have the range, or an entry is damaged.
+    /// The log does not have the range, or an entry is corrupt.
     fn read(&self, range: Range<Index>, bytes_max: usize) -> Result<Vec<Entry>, LogError>;
 
     /// The entry before the first one in the log.
@@ -576,7 +575,7 @@ mod tests {
 
     #[test]
     fn a_log_in_doubt_about_its_state_is_damaged() {
-        assert!(LogDamage::default().is_none());
-        assert!(!LogDamage { ranges: Vec::new(), is_state_in_doubt: true }.is_none());
+        assert!(LogCorruption::default().is_none());
+        assert!(!LogCorruption { ranges: Vec::new(), is_state_in_doubt: true }.is_none());
     }
 }

@@ -6,13 +6,12 @@ mod home;
 pub(crate) mod log;
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::marker::PhantomData;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
@@ -25,9 +24,9 @@ use crate::driver::checkpoint::backup::BackupInfo;
 use crate::driver::config::{ReplicaConfig, StartError};
 use crate::driver::handle::replica::Replica;
 use crate::driver::machines::{MachineFactory, Machines};
-use crate::driver::start::group::{Common, FoundingRules, wait_for_end};
+use crate::driver::start::group::{BootstrapRules, Common, wait_for_end};
 use crate::driver::start::restore::RestoreError;
-use crate::driver::state::founding::hex;
+use crate::driver::state::bootstrap::hex;
 use crate::driver::traits::{Log, LogError, StateMachine};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
@@ -66,7 +65,7 @@ const LOG_ENDS_WITHIN: Duration = Duration::from_secs(10);
 /// Each call acts on this node only. Your program tells the other nodes, for example through a
 /// group that lists the others.
 ///
-/// # Damaged disks
+/// # Corrupt disks
 ///
 /// Each group repairs its part of the log as a [single node](Replica::open) does, at its start or
 /// when scrubbing finds the corruption. Lost entries come back from the other nodes, even if each
@@ -175,7 +174,7 @@ impl<T: Transport> Groups<T> {
     ///
     /// # Errors
     ///
-    /// As for [`Replica::open`], or the group runs already. If its log is damaged beyond repair,
+    /// As for [`Replica::open`], or the group runs already. If its log is corrupt beyond repair,
     /// [remove](Groups::remove) the group from this node and start it again: it then joins as a new
     /// member.
     pub async fn start<S: StateMachine>(&self, group: u64, config: ReplicaConfig) -> Result<Replica<S>, StartError> {
@@ -271,7 +270,7 @@ impl<T: Transport> Groups<T> {
         let port = self.port.clone();
         let transport = move || port.group(group);
         let refused = self.home.destroyed(group);
-        let rules = || FoundingRules::new(creates, self.home.destroyed(group));
+        let rules = || BootstrapRules::new(creates, self.home.destroyed(group));
         let replica = Replica::open_group(config, open, transport, machines, rules, self.common.clone()).await?;
         let node = Arc::downgrade(&replica.inner);
         let own = replica.inner.cluster.clone();
@@ -364,7 +363,7 @@ impl<T: Transport> Groups<T> {
     /// # Errors
     ///
     /// As for [`Groups::remove`]. Also if the group has data here whose id cannot be read from a
-    /// damaged disk. Then the cluster is banned, but the data stay until you call `remove`.
+    /// corrupt disk. Then the cluster is banned, but the data stay until you call `remove`.
     pub async fn destroy(&self, group: u64, cluster: [u8; 32]) -> io::Result<()> {
         let home = self.home.clone();
         spawn_blocking(move || home.ban(group, &hex(&cluster))).await?.map_err(io_error)?;

@@ -7,7 +7,7 @@
 
 use std::iter;
 
-use kv_store::{LiveRange, PairRef, ReadView, end_of_prefix};
+use kv_store::{LiveRange, ReadView, StoredValueRef, end_of_prefix};
 
 /// The keys of a run. The variants and their values are in the order of reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,7 @@ impl Run {
     }
 }
 
-type Pairs<'a> = Box<dyn Iterator<Item = (&'a [u8], PairRef<'a>)> + 'a>;
+type Pairs<'a> = Box<dyn Iterator<Item = (&'a [u8], StoredValueRef<'a>)> + 'a>;
 
 /// The pairs of a collection at one moment.
 #[derive(Clone, Copy)]
@@ -35,8 +35,8 @@ pub(super) struct Collection<'a> {
 }
 
 impl<'a> Collection<'a> {
-    /// The pairs in order, from the key with the JSON `from` on.
-    pub(super) fn pairs(self, from: Option<&[u8]>) -> impl Iterator<Item = (&'a [u8], PairRef<'a>)> + use<'a> {
+    /// The entries in order, from the key with the JSON `from` on.
+    pub(super) fn pairs(self, from: Option<&[u8]>) -> impl Iterator<Item = (&'a [u8], StoredValueRef<'a>)> + use<'a> {
         let first = from.map(|from| self.read(Run::of(from), Some(from)));
         let mut last = from.map_or(Run::Integers(isize::MIN), Run::of);
         let later = iter::from_fn(move || {
@@ -65,7 +65,7 @@ impl<'a> Collection<'a> {
     }
 
     fn read(self, run: Run, from: Option<&[u8]>) -> Pairs<'a> {
-        let is_in_run = move |(key, _): &(&[u8], PairRef<'_>)| self.run_of(key) == run;
+        let is_in_run = move |(key, _): &(&[u8], StoredValueRef<'_>)| self.run_of(key) == run;
         match run {
             Run::Integers(..0) => {
                 let end = from.map_or_else(|| b".".to_vec(), |from| [from, b"\0"].concat());
@@ -86,10 +86,10 @@ impl<'a> Collection<'a> {
         let mut rest = self.range(from, b":");
         Box::new(iter::from_fn(move || {
             loop {
-                let (key, pair) = rest.next()?;
+                let (key, stored) = rest.next()?;
                 let json = &key[self.prefix.len()..];
                 if json.len() <= bytes_max {
-                    return Some((key, pair));
+                    return Some((key, stored));
                 }
                 // All further keys with this beginning are longer too.
                 rest = self.range(&end_of_prefix(&json[..bytes_max])?, b":");

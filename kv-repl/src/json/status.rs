@@ -2,7 +2,7 @@
 
 use serde::{Serialize, Serializer};
 
-use crate::driver::state::founding::hex;
+use crate::driver::state::bootstrap::hex;
 use crate::types::{Configuration, Levels, NodeId};
 use crate::{NotReady, PeerStatus, ReplicaStatus, Role, StatusSummary};
 

@@ -124,7 +124,7 @@ impl<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> TypedStor
     ///
     /// See [`TypedError`].
     pub async fn get_versioned(&self, key: &K) -> Result<Option<(V, Version)>, TypedError> {
-        let Some(pair) = self.store.get_pair(&self.key(key)?).await? else { return Ok(None) };
+        let Some(pair) = self.store.get_stored(&self.key(key)?).await? else { return Ok(None) };
         Ok(Some((stored::read(&pair.value)?, pair.version)))
     }
 
@@ -162,7 +162,7 @@ impl<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> TypedStor
     ) -> Result<Option<V>, TypedError> {
         let key = self.new_key(key)?;
         loop {
-            let pair = self.store.get_pair(&key).await?;
+            let pair = self.store.get_stored(&key).await?;
             let version = pair.as_ref().map_or(Version::default(), |pair| pair.version);
             let before = pair.map(|pair| stored::read(&pair.value)).transpose()?;
             let Some(after) = change(before) else { return Ok(None) };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use kv_store::{KeyChange, Pair, Version};
+use kv_store::{KeyChange, StoredValue, Version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -118,7 +118,7 @@ impl<K: DeserializeOwned, V: DeserializeOwned> TypedWatch<K, V> {
     }
 
     fn read_change(&self, change: &KeyChange) -> Result<TypedChange<K, V>, serde_json::Error> {
-        let value = |pair: &Pair| stored::read::<V>(&pair.value);
+        let value = |pair: &StoredValue| stored::read::<V>(&pair.value);
         Ok(TypedChange {
             key: stored::read(&change.key[self.prefix_bytes..])?,
             old: change.old.as_ref().and_then(|pair| value(pair).ok()),

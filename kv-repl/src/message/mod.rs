@@ -9,7 +9,7 @@
 //! | InstallSnapshot | leader | a member that is far behind | a piece of a checkpoint |
 //! | HeldBlocks | a member that is far behind | leader | blocks that I have already |
 //! | Marked | follower | leader | my state hash at a mark |
-//! | FetchEntries | a node with a damaged log | any node | entries that my log has lost |
+//! | FetchEntries | a node with a corrupt log | any node | entries that my log has lost |
 //! | ReadIndex | follower | leader | which index must I apply before I read? |
 //! | Forward | follower | leader | propose these commands |
 //! | Introduce | any node | any node | my state machine's level; what do you know of my disk? |
@@ -29,12 +29,13 @@ mod waiver;
 
 use bytes::Bytes;
 
+use crate::types::{Entries, EntryId, Index, Kind, Term};
+
 pub use self::driver::{
     CALL_BYTES_MAX, Call, CallRefusal, CallReply, HeldBlocks, Introduce, IntroduceReply, ReadClock, ReadClockReply,
     Removed, WallClock,
 };
 pub use self::waiver::LeaseWaiver;
-use crate::types::{Entries, EntryId, Index, Kind, Term};
 
 /// Longest payload of one proposal, in bytes. Also the most bytes of entries in one message, unless
 /// it has a single entry. A frame can hold any message within this limit.
@@ -348,7 +349,7 @@ pub enum SnapshotResult {
     },
     /// The follower has everything up to the checkpoint's last entry durably.
     Installed,
-    /// The file was damaged or could not be written. Begin again.
+    /// The file was corrupt or could not be written. Begin again.
     Failed,
     /// The follower's term is later, so the sender is no longer the leader.
     StaleTerm,

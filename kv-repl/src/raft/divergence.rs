@@ -24,7 +24,7 @@
 //! that they have its entries, and still differ at the next mark.
 //!
 //! A replica that differs again soon after it was given the state has a fault that copies do not
-//! repair, such as damaged memory. The growing pauses keep it from being sent the state over and
+//! repair, such as corrupt memory. The growing pauses keep it from being sent the state over and
 //! over.
 
 use std::time::Duration;

@@ -172,7 +172,7 @@ pub enum Output {
     ForgetPrefix(EntryId),
     /// Send a piece of a checkpoint.
     SendSnapshot(SendSnapshot),
-    /// A follower could not use the checkpoint that ends with `last`. The file may be damaged on
+    /// A follower could not use the checkpoint that ends with `last`. The file may be corrupt on
     /// this node: verify it, and if it is, send it no more.
     VerifySnapshot {
         /// Last entry that the checkpoint covers.
@@ -437,7 +437,7 @@ pub enum SnapshotProgress {
         /// Offset of the next piece.
         offset: u64,
     },
-    /// The file is damaged or could not be stored. The transfer begins again.
+    /// The file is corrupt or could not be stored. The transfer begins again.
     Failed {
         /// The checkpoint's last entry.
         last: EntryId,

@@ -1,6 +1,6 @@
 //! Repairs a log that has lost entries, with the help of other nodes' logs.
 //!
-//! A node with a damaged log votes as before, but acknowledges nothing and does not stand for
+//! A node with a corrupt log votes as before, but acknowledges nothing and does not stand for
 //! election. The lost entries may be committed because this node acknowledged them, so it must not
 //! forget that it had them. Its votes keep their worth, since it still knows its term, its vote and
 //! its last entry (Raft paper, section 5.4.1). It cannot lead, since it could not send its log. It
@@ -251,7 +251,7 @@ impl Raft {
     /// A checkpoint of committed entries has been received, so lost entries up to its end are no
     /// longer missing. Returns whether the log keeps the entries after it. It does unless they
     /// certainly contradict the checkpoint.
-    pub(super) fn cover_damage(&mut self, checkpoint: EntryId, configuration: &Configuration) -> bool {
+    pub(super) fn cover_corruption(&mut self, checkpoint: EntryId, configuration: &Configuration) -> bool {
         let Some(damage) = &mut self.damage else { return self.log.contains(checkpoint) };
         let hole = damage.range_of(checkpoint.index);
         let may_fit = hole.map_or(self.log.contains(checkpoint), |hole| may_be_in(&self.log, damage, hole, checkpoint));
@@ -266,11 +266,11 @@ impl Raft {
         } else {
             damage.lost.clear();
         }
-        self.end_damage();
+        self.end_corruption();
         may_fit
     }
 
-    fn end_damage(&mut self) {
+    fn end_corruption(&mut self) {
         if self.damage.as_ref().is_some_and(|damage| damage.lost.is_empty()) {
             self.damage = None;
             self.reset_election_timer();
@@ -298,7 +298,7 @@ impl Raft {
         self.configurations.insert(&missed);
         self.log.fill(first, &runs, damage.first().next);
         damage.forget(last.index());
-        self.end_damage();
+        self.end_corruption();
     }
 }
 

@@ -152,7 +152,7 @@ impl Raft {
     }
 
     /// Whether a member could help to commit the next entry: it answers, and keeps up with the log.
-    /// A member with a damaged log only answers.
+    /// A member with a corrupt log only answers.
     pub(super) fn is_available(&self, leader: &Leader, member: Member) -> bool {
         let is_heard = |peer: &Peer| peer.is_heard(self.now, &self.options);
         member == self.me

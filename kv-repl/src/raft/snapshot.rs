@@ -69,7 +69,7 @@ impl Raft {
     /// Installs a durable checkpoint of committed entries; see the table above.
     fn install(&mut self, last: EntryId, stamp_ms: u64, configuration: Configuration, connection: Option<u64>) {
         if last.index > self.committed {
-            let is_kept = self.cover_damage(last, &configuration);
+            let is_kept = self.cover_corruption(last, &configuration);
             let is_kept = is_kept || planted::is(Mistake::ConflictingSuffixKept) && last.index <= self.log.last().index;
             if !is_kept {
                 self.log.reset(last);

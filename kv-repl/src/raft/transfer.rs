@@ -120,7 +120,7 @@ impl Raft {
         let voters = self.configurations.effective().voters().iter().filter(|voter| is_fit(**voter));
         let connected = voters.filter_map(|voter| leader.peers.get_key_value(voter));
         let connected = connected.filter(|(_, peer)| peer.connection.is_some());
-        // A voter that has come back with a damaged log keeps its old match index, but does not
+        // A voter that has come back with a corrupt log keeps its old match index, but does not
         // catch up, and cannot lead. Neither can one whose state differs.
         connected
             .max_by_key(|(_, peer)| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::{
-    Condition, Deadline, Kind, Op, Outcome, Page, Pair, ReadView, Store, Transaction, TransactionOutcome, Version,
+    Condition, Expiry, Kind, Op, Outcome, Page, ReadView, Store, StoredValue, Transaction, TransactionOutcome, Version,
     end_of_prefix,
 };
 
@@ -46,7 +46,7 @@ impl ReplicatedStore {
         needed > seen.load(Relaxed)
     }
 
-    /// Sets the value of a key, and removes its deadline if it had one: it never expires then.
+    /// Sets the value of a key, and removes its expiry time if it had one: it never expires then.
     ///
     /// # Errors
     ///
@@ -55,8 +55,8 @@ impl ReplicatedStore {
         self.put_if(key, value, Condition::Always).await.map(drop)
     }
 
-    /// Sets a key if the condition holds, and removes its deadline if it had one. Returns whether
-    /// it did.
+    /// Sets a key if the condition holds, and removes its expiry time if it had one. Returns
+    /// whether it did.
     ///
     /// If several clients try at the same time with [`Condition::IfAbsent`], [`Condition::IfValue`]
     /// or [`Condition::IfVersion`], exactly one of them succeeds.
@@ -65,7 +65,7 @@ impl ReplicatedStore {
     ///
     /// As for [`ReplicatedStore::put`].
     pub async fn put_if(&self, key: &[u8], value: &[u8], condition: Condition<'_>) -> Result<bool, StoreError> {
-        let op = Op::Put { key, value, condition, deadline: Deadline::None, want_previous: false };
+        let op = Op::Put { key, value, condition, deadline: Expiry::None, want_previous: false };
         match self.apply(&op).await? {
             Outcome::Done => Ok(true),
             Outcome::NotDone => Ok(false),
@@ -73,7 +73,7 @@ impl ReplicatedStore {
         }
     }
 
-    /// Sets a key, removes its deadline if it had one, and returns its new version.
+    /// Sets a key, removes its expiry time if it had one, and returns its new version.
     ///
     /// # Errors
     ///
@@ -99,17 +99,18 @@ impl ReplicatedStore {
 
     /// Sets a key if it still has the version `expected`. An absent key has version 0.0, the
     /// default. Returns the new version, or `None` if the key had another one: then read it again
-    /// with [`ReplicatedStore::get_pair`].
+    /// with [`ReplicatedStore::get_stored`].
     ///
-    /// **The key never expires then,** even if it had a deadline. To keep that, use a transaction:
+    /// **The key never expires then,** even if it had an expiry time. To keep that, use a
+    /// transaction:
     ///
     /// ```
     #[doc = include_str!("../doc/store.md")]
     /// store.put_with_ttl(b"session", b"cart: 1", Duration::from_secs(60)).await?;
-    /// let seen = store.get_pair(b"session").await?.expect("it has not expired");
+    /// let seen = store.get_stored(b"session").await?.expect("it has not expired");
     /// let change = Transaction::new().if_version(b"session", seen.version).put_keeping_ttl(b"session", b"cart: 2");
     /// assert!(store.transact(&change).await?.is_done()); // otherwise read it again
-    /// assert_eq!(store.get_pair(b"session").await?.unwrap().deadline_ms, seen.deadline_ms);
+    /// assert_eq!(store.get_stored(b"session").await?.unwrap().deadline_ms, seen.deadline_ms);
     #[doc = include_str!("../doc/store_end.md")]
     /// ```
     ///
@@ -170,7 +171,7 @@ impl ReplicatedStore {
     /// ```
     #[doc = include_str!("../doc/store.md")]
     /// store.put(b"stock", b"1").await?;
-    /// let seen = store.get_pair(b"stock").await?.expect("present").version;
+    /// let seen = store.get_stored(b"stock").await?.expect("present").version;
     /// let order = Transaction::new()
     ///     .if_version(b"stock", seen)
     ///     .if_absent(b"order:7")
@@ -186,14 +187,14 @@ impl ReplicatedStore {
     ///
     /// # Keys that expire together
     ///
-    /// A list and its items: a new item gets the deadline of the list. To let all of them live
+    /// A list and its items: a new item gets the expiry time of the list. To let all of them live
     /// longer, one transaction gives each key the same time from now on:
     ///
     /// ```
     #[doc = include_str!("../doc/store.md")]
     /// store.put_with_ttl(b"list:7/", b"shopping", Duration::from_secs(3600)).await?;
     ///
-    /// let list = store.get_pair(b"list:7/").await?.expect("it has not expired");
+    /// let list = store.get_stored(b"list:7/").await?.expect("it has not expired");
     /// let add = Transaction::new()
     ///     .if_version(b"list:7/", list.version) // it is still the same list
     ///     .put_until(b"list:7/tea", b"2 boxes", list.deadline_ms);
@@ -223,7 +224,7 @@ impl ReplicatedStore {
             self.replica.barrier(Consistency::Linearizable).await?;
         }
         if self.is_too_new(&op) {
-            use_absolute_deadlines(&mut op, self.replica.latest_clock_ms());
+            use_absolute_expiry(&mut op, self.replica.latest_clock_ms());
         }
         transaction.outcome(self.apply(&op).await?).map_err(StoreError::Refused)
     }
@@ -235,22 +236,33 @@ impl ReplicatedStore {
     ///
     /// No leader could confirm in time that this node's state is recent enough.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value =
-            |store: &Store| store.get(key).filter(|pair| pair.kind() == Kind::String).map(|pair| pair.value_bytes());
+        let value = |store: &Store| {
+            store.get(key).filter(|stored| stored.kind() == Kind::String).map(|stored| stored.value_bytes())
+        };
         Ok(self.replica.read(Consistency::Linearizable, value).await?)
     }
 
-    /// The value of a key with its version and deadline, if it is present.
+    /// The value of a key with its version and expiry time, if it is present.
     ///
     /// # Errors
     ///
     /// As for [`ReplicatedStore::get`].
-    pub async fn get_pair(&self, key: &[u8]) -> Result<Option<Pair>, StoreError> {
-        let pair = |store: &Store| store.get(key).map(|pair| pair.to_pair());
-        Ok(self.replica.read(Consistency::Linearizable, pair).await?)
+    pub async fn get_stored(&self, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
+        let stored = |store: &Store| store.get(key).map(|stored| stored.to_stored());
+        Ok(self.replica.read(Consistency::Linearizable, stored).await?)
     }
 
-    /// A page of the pairs whose keys begin with `prefix`: see [`ReadView::page`]. Each call sees
+    /// The old name of [`Self::get_stored`].
+    ///
+    /// # Errors
+    ///
+    /// Those of the new name.
+    #[deprecated(note = "use `get_stored`")]
+    pub async fn get_pair(&self, key: &[u8]) -> Result<Option<StoredValue>, StoreError> {
+        self.get_stored(key).await
+    }
+
+    /// A page of the keys that begin with `prefix`: see [`ReadView::page`]. Each call sees
     /// the state at that time. To read all pages of one moment, take a
     /// [`view`](ReplicatedStore::view).
     ///
@@ -282,20 +294,20 @@ fn unsent(not_ready: NotReady) -> WriteError {
     }
 }
 
-/// Replaces deadlines that count from the time of the entry. Older releases do not know them, and a
-/// new cluster refuses them until it knows the release of every node.
-fn use_absolute_deadlines(op: &mut Op<'_>, now_ms: u64) {
+/// Replaces expiry times that count from the time of the entry. Older releases do not know them,
+/// and a new cluster refuses them until it knows the release of every node.
+fn use_absolute_expiry(op: &mut Op<'_>, now_ms: u64) {
     match op {
         Op::Put { deadline, .. } => {
-            if let Deadline::In(after_ms) = *deadline {
-                *deadline = Deadline::At(now_ms.saturating_add(after_ms));
+            if let Expiry::In(after_ms) = *deadline {
+                *deadline = Expiry::At(now_ms.saturating_add(after_ms));
             }
         }
         &mut Op::ExpireIn { key, after_ms, condition, want_value } => {
             let deadline = Some(now_ms.saturating_add_signed(after_ms));
             *op = Op::SetDeadline { key, deadline, condition, want_value };
         }
-        Op::Transaction { then, .. } => then.iter_mut().for_each(|op| use_absolute_deadlines(op, now_ms)),
+        Op::Transaction { then, .. } => then.iter_mut().for_each(|op| use_absolute_expiry(op, now_ms)),
         _ => {}
     }
 }
@@ -310,11 +322,11 @@ mod tests {
         let puts = Transaction::new().put(b"k", b"v").put_with_ttl(b"lock", b"", ttl).put(b"later", b"");
         let mut op = puts.expire_in(b"later", ttl).to_op();
         assert_eq!(op.level(), 2);
-        use_absolute_deadlines(&mut op, 5_000);
+        use_absolute_expiry(&mut op, 5_000);
         assert_eq!(op.level(), 1);
         let mut store = Store::new([7; 32]);
         store.apply(crate::types::Index::new(1), 5_000, &op.encode().expect("within the limits"));
-        let deadline_ms = |key: &str| store.get(key.as_bytes()).map(|pair| pair.deadline_ms);
+        let deadline_ms = |key: &str| store.get(key.as_bytes()).map(|stored| stored.deadline_ms);
         assert_eq!(["k", "lock", "later"].map(deadline_ms), [Some(None), Some(Some(7_000)), Some(Some(7_000))]);
     }
 }

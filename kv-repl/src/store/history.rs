@@ -112,7 +112,7 @@ impl Kept {
 
     /// The prefixes of the keys whose large values a watch may ask for.
     fn watched(&mut self) -> Arc<[(Space, Bytes)]> {
-        let live = self.subscribers.iter_mut().filter(|one| one.wants_pairs).map(|one| &one.selection);
+        let live = self.subscribers.iter_mut().filter(|one| one.wants_values).map(|one| &one.selection);
         let all = live.chain(self.ended.iter().map(|(selection, _)| selection));
         let distinct: BTreeSet<_> = all.map(|selection| (selection.space, selection.key.clone())).collect();
         distinct.into_iter().collect()
@@ -199,14 +199,14 @@ impl History {
     }
 
     /// Subscribes to the entries that are not applied yet.
-    pub(super) fn subscribe(self: &Arc<History>, selection: Selection, wants_pairs: bool) -> Subscription {
+    pub(super) fn subscribe(self: &Arc<History>, selection: Selection, wants_values: bool) -> Subscription {
         let (mut kept, news) = (self.kept.lock(), Arc::<Notify>::default());
-        kept.is_outdated |= wants_pairs;
+        kept.is_outdated |= wants_values;
         let unread_from = kept.next.filter(|next| kept.check(*next).is_err());
         let id = kept.subscribers.add(Subscriber {
             selection,
-            wants_pairs,
-            wants_removals: wants_pairs,
+            wants_values,
+            wants_removals: wants_values,
             unread_from,
             news: news.clone(),
         });
@@ -287,8 +287,8 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         let kept = &mut *self.history.kept.lock();
-        let Subscriber { selection, wants_pairs, .. } = kept.subscribers.remove(self.id);
-        if wants_pairs {
+        let Subscriber { selection, wants_values, .. } = kept.subscribers.remove(self.id);
+        if wants_values {
             kept.ended.push_back((selection, kept.added_bytes));
             kept.ended.drain(..kept.ended.len().saturating_sub(ENDED_COUNT_MAX));
         }
@@ -307,11 +307,11 @@ fn changes<'a>(events: impl Iterator<Item = Event<'a>>, selection: &Selection) -
             _ => {}
         }
     }
-    let pair = |side: Recorded<'_>| if side.is_absent() { Some(None) } else { side.to_pair().map(Some) };
+    let stored = |side: Recorded<'_>| if side.is_absent() { Some(None) } else { side.to_stored().map(Some) };
     let mut changes = Vec::new();
     for (key, [old, new]) in sides {
-        let (old, new) = (pair(old)?, pair(new)?);
-        if old.as_ref().map(|pair| pair.version) != new.as_ref().map(|pair| pair.version) {
+        let (old, new) = (stored(old)?, stored(new)?);
+        if old.as_ref().map(|stored| stored.version) != new.as_ref().map(|stored| stored.version) {
             changes.push(KeyChange::new(Bytes::copy_from_slice(key), old, new));
         }
     }

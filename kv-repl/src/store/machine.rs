@@ -50,7 +50,7 @@ impl StateMachine for Store {
     }
 
     fn next_deadline_ms(&self) -> Option<u64> {
-        Store::next_deadline_ms(self)
+        Store::next_expiry_ms(self)
     }
 
     fn extend_ttls(command: &[u8], extend: &mut dyn FnMut(u64) -> u64) -> Option<Bytes> {
@@ -100,7 +100,7 @@ impl StateMachine for Store {
     }
 
     fn saved_bytes(view: &ReadView) -> Option<u64> {
-        // What it counts for each pair is a little more than the format needs.
+        // What it counts for each key is a little more than the format needs.
         Some(view.memory_bytes())
     }
 
@@ -117,7 +117,7 @@ impl StateMachine for Store {
 
 #[cfg(test)]
 mod tests {
-    use kv_store::{Condition, Deadline, DeadlineCondition, Failure};
+    use kv_store::{Condition, Expiry, ExpiryCondition, Failure};
 
     use super::*;
 
@@ -140,17 +140,17 @@ mod tests {
 
     #[test]
     fn every_ttl_of_an_op_is_extended_and_nothing_else() {
-        let (key, condition) = (&b"k"[..], DeadlineCondition::IfAny);
+        let (key, condition) = (&b"k"[..], ExpiryCondition::IfAny);
         let put =
             |deadline| Op::Put { key, value: b"v", condition: Condition::IfAbsent, deadline, want_previous: true };
         let expire = |after_ms| Op::ExpireIn { key, after_ms, condition, want_value: true };
-        let others = [put(Deadline::At(100)), put(Deadline::Keep), expire(0), expire(-5), Op::Get { key }];
+        let others = [put(Expiry::At(100)), put(Expiry::Keep), expire(0), expire(-5), Op::Get { key }];
         let with_ttl = |ms: u64| {
-            let then = others.iter().cloned().chain([put(Deadline::In(ms)), expire(ms as i64)]).collect();
-            let otherwise = vec![put(Deadline::In(ms))];
+            let then = others.iter().cloned().chain([put(Expiry::In(ms)), expire(ms as i64)]).collect();
+            let otherwise = vec![put(Expiry::In(ms))];
             let transaction = Op::Transaction { conditions: Vec::new(), then, otherwise, failure: Failure::Undo };
             let under_rules = Op::UnderRules { rules: Index::new(3), op: Box::new(transaction.clone()) };
-            [put(Deadline::In(ms)), expire(ms as i64).in_space(Space::new(1)), transaction, under_rules]
+            [put(Expiry::In(ms)), expire(ms as i64).in_space(Space::new(1)), transaction, under_rules]
         };
         let extended = |op: &Op<'_>| Store::extend_ttls(&op.encode().unwrap(), &mut |ms| ms + 50);
         for (op, expected) in with_ttl(100).iter().zip(with_ttl(150)) {

@@ -135,12 +135,12 @@ impl ReplicatedStore {
     /// A [backup](ReplicatedStore::backup) to which later entries can be applied, with the
     /// replication state for [`Replay::begin`](crate::Replay::begin).
     ///
-    /// `None` while expired pairs are stored. A backup has none of them, but they count against the
+    /// `None` while expired keys are stored. A backup has none of them, but they count against the
     /// memory limit, so a replay without them could accept a write that the cluster refused. The
     /// next entries remove them: ask again after a moment.
     pub fn backup_for_replay(&self) -> Option<(Backup, bytes::Bytes)> {
         let cluster = self.replica.cluster().unwrap_or_default();
-        let has_expired = |store: &Store| store.next_deadline_ms().is_some_and(|next| next <= store.clock_ms());
+        let has_expired = |store: &Store| store.next_expiry_ms().is_some_and(|next| next <= store.clock_ms());
         let (view, last, state) = self.replica.copy_for_replay(|store| (!has_expired(store)).then(|| store.view()));
         Some((Backup::new(view?, last, cluster), state))
     }

@@ -29,8 +29,8 @@ pub(super) struct SubscriberId(u64);
 
 pub(super) struct Subscriber {
     pub(super) selection: Selection,
-    /// Whether it reads pairs, or only asks whether a key was written.
-    pub(super) wants_pairs: bool,
+    /// Whether it reads keys, or only asks whether a key was written.
+    pub(super) wants_values: bool,
     pub(super) wants_removals: bool,
     /// The first entry that may concern it and that it has not read; `None` if there is none.
     pub(super) unread_from: Option<Index>,

@@ -27,7 +27,7 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The changes of a key or of all keys with a prefix, entry by entry: see
 /// [`ReplicatedStore::watch_key`] and [`ReplicatedStore::watch_prefix`].
 ///
-/// There is an update for each entry that has changed a selected pair, also if the pair has
+/// There is an update for each entry that has changed a selected key, also if the key has
 /// expired. A write that was refused or changed nothing gives none. All nodes give the same
 /// updates.
 ///
@@ -112,7 +112,7 @@ impl Watch {
         Watch { leader_check: Some(LeaderCheck { patience, due_at: Instant::now(), missing_since: None }), ..self }
     }
 
-    /// The last entry that this watch covers, also if it changed no selected pair: the place to
+    /// The last entry that this watch covers, also if it changed no selected key: the place to
     /// [continue after](Watch::after).
     pub fn position(&self) -> Index {
         self.ready.front().map_or_else(|| self.subscription.next().0, |update| update.index).prev()

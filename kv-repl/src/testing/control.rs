@@ -19,7 +19,7 @@ pub use crate::driver::manual_clock::ManualClock;
 /// use_clock(&mut config, &clock);
 /// let store = ReplicatedStore::open(config, MemoryNetwork::new().transport("here")).await?;
 /// store.put_with_ttl(b"lock", b"", Duration::from_secs(60)).await?;
-/// assert_eq!(store.get_pair(b"lock").await?.unwrap().deadline_ms, Some(65_000));
+/// assert_eq!(store.get_stored(b"lock").await?.unwrap().deadline_ms, Some(65_000));
 ///
 /// clock.advance(60_000);
 /// store.put(b"other", b"").await?; // only an entry tells the store the time

@@ -159,7 +159,7 @@ pub mod kind {
     pub const NOOP: Kind = Kind(0);
     /// A command for the state machine, within a session.
     pub const COMMAND: Kind = Kind(1);
-    /// The first entry of every log: the founding members, and the secret that they share.
+    /// The first entry of every log: the bootstrap members, and the secret that they share.
     pub const FOUNDING: Kind = Kind(2);
     /// Opens the session of a node's process. An older session of the same node ends.
     pub const SESSION: Kind = Kind(3);

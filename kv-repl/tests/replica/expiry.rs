@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::*;
 
 fn put_until(key: &str, deadline_ms: u64) -> Bytes {
-    let deadline = Deadline::At(deadline_ms);
+    let deadline = Expiry::At(deadline_ms);
     let op = Op::Put { key: key.as_bytes(), value: b"v", condition: Condition::Always, deadline, want_previous: false };
     Bytes::from(op.encode().expect("within limits"))
 }

@@ -39,7 +39,7 @@ use bytes::Bytes;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::NodeId;
 use kv_repl::{Consistency, ReadError, Replica, ReplicaConfig, Role, StartError, TransferError, WriteError};
-use kv_store::{Condition, Deadline, Op, Outcome, Store};
+use kv_store::{Condition, Expiry, Op, Outcome, Store};
 use tempfile::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -174,7 +174,7 @@ async fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T 
 
 fn put(key: &str, value: &str) -> Bytes {
     let (key, value) = (key.as_bytes(), value.as_bytes());
-    let (condition, deadline) = (Condition::Always, Deadline::None);
+    let (condition, deadline) = (Condition::Always, Expiry::None);
     let op = Op::Put { key, value, condition, deadline, want_previous: false };
     Bytes::from(op.encode().expect("within limits"))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::types::NodeId;
 use kv_repl::{MembershipError, Obstacle, Op, Outcome, PeerProblem, ReplicaConfig, ReplicatedStore, Role};
-use kv_store::DeadlineCondition;
+use kv_store::ExpiryCondition;
 use tempfile::TempDir;
 
 use crate::{Cluster, PATIENCE, eventually, put, write};
@@ -89,7 +89,7 @@ async fn a_new_cluster_is_ready_when_it_knows_all_ops() {
     for id in 1..=3 {
         nodes.push(place.open(id, &[1, 2, 3]).await);
     }
-    let expire = Op::ExpireIn { key: b"key", after_ms: 1, condition: DeadlineCondition::Always, want_value: false };
+    let expire = Op::ExpireIn { key: b"key", after_ms: 1, condition: ExpiryCondition::Always, want_value: false };
     for node in &nodes {
         node.wait_ready(PATIENCE).await.expect("all are there");
         assert_eq!(node.apply(&expire).await, Ok(Outcome::NotDone), "the key is absent");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_repl::json::TypedStore;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{
-    Condition, Deadline, Op, Outcome, ReplicaConfig, ReplicatedStore, StoreError, Transaction, TransactionOutcome,
+    Condition, Expiry, Op, Outcome, ReplicaConfig, ReplicatedStore, StoreError, Transaction, TransactionOutcome,
     Version,
 };
 
@@ -32,7 +32,7 @@ async fn each_method_does_its_op() {
     assert_eq!(store.increment(b"visits", -1).await, Ok(1));
     assert_eq!(store.increment(b"greeting", 1).await, Err(StoreError::Refused(Outcome::NotAnInteger)));
 
-    let (key, value, condition, deadline) = (b"other", b"value", Condition::Always, Deadline::None);
+    let (key, value, condition, deadline) = (b"other", b"value", Condition::Always, Expiry::None);
     let op = Op::Put { key, value, condition, deadline, want_previous: true };
     assert_eq!(store.apply(&op).await, Ok(Outcome::Previous { value: None, done: true }));
 
@@ -49,7 +49,7 @@ async fn an_update_of_a_typed_value_keeps_its_deadline() {
     let store = ReplicatedStore::open(config, network.transport("here")).await.expect("it starts");
     let visits: TypedStore<u32, u64> = TypedStore::new(&store, "visits:");
     let version = visits.put_with_ttl(&7, &1, Duration::from_secs(3600)).await.expect("confirmed");
-    let stored = async || store.get_pair(b"visits:7").await.expect("confirmed").expect("present");
+    let stored = async || store.get_stored(b"visits:7").await.expect("confirmed").expect("present");
     let before = stored().await;
     assert_eq!(before.version, version);
     let next = |count: Option<u64>| Some(count.unwrap_or_default() + 1);
@@ -74,12 +74,12 @@ async fn the_everyday_calls_work_on_a_node_that_has_joined() {
     let joined = ReplicatedStore::join(config(2, &[(1, "one"), (2, "two")]), network.transport("two"));
     let store = joined.await.expect("it starts");
     first.add_member(2, "two").await.expect("it is added");
-    let deadline_ms = store.get_pair(b"early").await.expect("confirmed").expect("present").deadline_ms;
+    let deadline_ms = store.get_stored(b"early").await.expect("confirmed").expect("present").deadline_ms;
     assert!(deadline_ms.is_some_and(|deadline_ms| deadline_ms > store.clock_ms()), "{deadline_ms:?}");
 
     let created = store.compare_and_set(b"page", Version::default(), b"draft").await.expect("confirmed");
     let created = created.expect("it was absent");
-    assert_eq!(store.get_pair(b"page").await.expect("confirmed").expect("present").version, created);
+    assert_eq!(store.get_stored(b"page").await.expect("confirmed").expect("present").version, created);
     let written = store.put_versioned(b"page", b"final").await.expect("confirmed");
     assert!(written > created);
     assert_eq!(store.compare_and_set(b"page", created, b"late").await, Ok(None));

@@ -137,7 +137,7 @@ async fn a_transaction_changes_several_collections_or_none_and_a_watch_sees_it_w
     );
     assert_eq!(orders.all().await.expect("confirmed"), [(7, 'a')]);
     for key in [stock.key(&'a'), orders.key(&7)] {
-        let pair = store.get_pair(&key.expect("a valid key")).await.expect("confirmed");
+        let pair = store.get_stored(&key.expect("a valid key")).await.expect("confirmed");
         assert!(pair.expect("present").deadline_ms.is_some());
     }
 

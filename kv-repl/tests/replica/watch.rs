@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use kv_repl::types::Index;
-use kv_repl::{ChangesError, Pair, ReplicatedStore, StoreError, Transaction, Update, Version, Watch};
+use kv_repl::{ChangesError, ReplicatedStore, StoreError, StoredValue, Transaction, Update, Version, Watch};
 
 use super::*;
 
 /// A copy of the data, which only updates change.
 #[derive(Debug, Default, PartialEq)]
-struct Copied(BTreeMap<Bytes, Pair>);
+struct Copied(BTreeMap<Bytes, StoredValue>);
 
 impl Copied {
     /// The present state of a node, and its index.
     fn of(store: &ReplicatedStore) -> (Copied, Index) {
         store.local(|store, applied| {
-            let pairs = store.iter().map(|(key, pair)| (Bytes::copy_from_slice(key), pair.to_pair()));
+            let pairs = store.iter().map(|(key, pair)| (Bytes::copy_from_slice(key), pair.to_stored()));
             (Copied(pairs.collect()), applied)
         })
     }

@@ -17,19 +17,19 @@ pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// Most keys in one `Delete` or `PutMany`, and in all of them in a transaction together.
 pub const OP_KEYS_MAX: usize = 1 << 20;
 
-/// Most stored pairs that the range deletes of one entry remove. Those of a transaction count
+/// Most stored keys that the range deletes of one entry remove. Those of a transaction count
 /// together.
 pub const DELETE_RANGE_MAX: u64 = 1 << 20;
 
-/// Most stored pairs that the scans of one entry read. Those of a transaction count together, and
-/// expired pairs count too.
-pub const SCAN_PAIRS_MAX: u64 = 1 << 20;
+/// Most stored keys that the scans of one entry read. Those of a transaction count together, and
+/// expired keys count too.
+pub const SCAN_KEYS_MAX: u64 = 1 << 20;
 
 /// Most conditions of a transaction.
 pub const TRANSACTION_CONDITIONS_MAX: usize = 1 << 16;
 
 /// Most conditions of a transaction that look at a [range](crate::Target::Range). Each of them
-/// hashes some of the pairs at the ends of its range.
+/// hashes some of the keys at the ends of its range.
 pub const TRANSACTION_RANGES_MAX: usize = 1 << 10;
 
 /// Most ops in a transaction, both branches together. More than 65,536 need
@@ -48,7 +48,7 @@ pub const TRANSACTION_WEIGHT_MAX: u64 = 1 << 20;
 
 const _: () = assert!(
     TRANSACTION_WEIGHT_MAX <= DELETE_RANGE_MAX
-        && TRANSACTION_WEIGHT_MAX <= SCAN_PAIRS_MAX
+        && TRANSACTION_WEIGHT_MAX <= SCAN_KEYS_MAX
         && TRANSACTION_WEIGHT_MAX < OUTCOME_BYTES_MAX as u64
         && TRANSACTION_WEIGHT_MAX <= TRANSACTION_VALUE_BYTES_MAX as u64
         && TRANSACTION_WEIGHT_MAX <= TRANSACTION_COPIED_BYTES_MAX as u64

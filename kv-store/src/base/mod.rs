@@ -1,7 +1,7 @@
 //! Small types, limits and encodings that depend on nothing else in the crate.
 
-pub(crate) mod deadline;
 pub(crate) mod decimal;
+pub(crate) mod expiry;
 pub(crate) mod fields;
 pub(crate) mod integer;
 pub(crate) mod kind;

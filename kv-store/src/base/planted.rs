@@ -9,8 +9,8 @@ use std::cell::Cell;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "planted"), expect(unreachable_pub, reason = "public where tests can switch it on"))]
 pub enum Mistake {
-    /// A relative deadline counts whole seconds. So a lock can be taken while another client still
-    /// holds it.
+    /// A relative expiry time counts whole seconds. So a lock can be taken while another client
+    /// still holds it.
     DeadlineInWholeSeconds,
     /// A transaction that fails keeps the writes before the failure.
     FailedTransactionKept,

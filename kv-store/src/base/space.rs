@@ -29,7 +29,7 @@ impl Space {
     /// The default space.
     pub const ZERO: Space = Space(0);
     /// For the program's own data, such as scripts. [`Op::ClearAll`](crate::Op::ClearAll) leaves
-    /// it, and its pairs are not among the keys that a store or a backup counts.
+    /// it, and its keys are not among the keys that a store or a backup counts.
     pub const SYSTEM: Space = Space(u32::MAX);
 
     /// The space with this number.

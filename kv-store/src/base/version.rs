@@ -24,10 +24,10 @@ use super::wire::{Reader, Sink};
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
-    /// The index of the entry that wrote the pair.
+    /// The index of the entry that wrote the key.
     pub index: Index,
-    /// The position among the changes of that entry, from 0. Each pair that an op writes or removes
-    /// counts as one change, and so does a clear. The removal of expired pairs does not count. Each
+    /// The position among the changes of that entry, from 0. Each key that an op writes or removes
+    /// counts as one change, and so does a clear. The removal of expired keys does not count. Each
     /// field of a hash that has expired since adds one.
     pub op: u32,
 }

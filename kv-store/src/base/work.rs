@@ -9,7 +9,7 @@ thread_local! {
     static COPIED_NODES: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Counts bytes that were hashed for the contribution of a pair.
+/// Counts bytes that were hashed for the contribution of a key.
 pub(crate) fn note_hashed(bytes: usize) {
     HASHED_BYTES.set(HASHED_BYTES.get() + bytes as u64);
 }

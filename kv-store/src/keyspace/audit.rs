@@ -52,7 +52,7 @@ impl Store {
         }
         let Some(tree) = self.tree_of(space) else { return Ok(AuditedSlice { bytes: 0, next: None }) };
         let is_listed = |due, key: &[u8]| self.expiry_of(space).is_some_and(|all| all.has(due, key));
-        tree.audit(from, bytes_max, |key, pair| match pair.due() {
+        tree.audit(from, bytes_max, |key, stored| match stored.due() {
             due if due == Due::default() || is_listed(due, key) => Ok(()),
             _ => Err(Corruption::Deadlines),
         })
@@ -66,7 +66,7 @@ impl ReadView {
     }
 }
 
-/// Compares the digest of all pairs, as it was hashed from their bytes, with that of their tree.
+/// Compares the digest of all keys, as it was hashed from their bytes, with that of their tree.
 pub(crate) fn verify_total(hashed: RangeDigest, total: RangeDigest) -> Result<(), Corruption> {
     if hashed == total { Ok(()) } else { Err(Corruption::Pairs) }
 }
@@ -78,11 +78,11 @@ mod tests {
 
     use super::*;
     use crate::base::work;
-    use crate::{Backup, CheckpointMeta, Condition, Deadline, EntryId, Index, Op, Term, backup, checkpoint};
+    use crate::{Backup, CheckpointMeta, Condition, EntryId, Expiry, Index, Op, Term, backup, checkpoint};
 
     /// Lengths of values: in the leaf, there with its contribution, and in its own allocation.
     const LENGTHS: [usize; 3] = [10, 344, 5000];
-    const DEADLINE_MS: u64 = 1 << 40;
+    const EXPIRY_MS: u64 = 1 << 40;
 
     fn last() -> EntryId {
         EntryId::new(Term::new(1), Index::new(1))
@@ -96,7 +96,7 @@ mod tests {
         store.apply(Index::new(1), 0, &op.encode().expect("within limits"));
     }
 
-    fn put(store: &mut Store, number: usize, length: usize, deadline: Deadline) {
+    fn put(store: &mut Store, number: usize, length: usize, deadline: Expiry) {
         let (key, value) = (&key(number), &vec![7; length]);
         apply(store, &Op::Put { key, value, condition: Condition::Always, deadline, want_previous: false });
     }
@@ -104,7 +104,7 @@ mod tests {
     /// Key `n` has a value of `LENGTHS[n % 3]`.
     fn filled() -> Store {
         let mut store = Store::new([7; 32]);
-        (0..120).for_each(|number| put(&mut store, number, LENGTHS[number % 3], Deadline::None));
+        (0..120).for_each(|number| put(&mut store, number, LENGTHS[number % 3], Expiry::None));
         store
     }
 
@@ -162,9 +162,9 @@ mod tests {
             assert!(pass(&store, 1000).is_err(), "{from:?}");
         }
         let mut store = filled();
-        put(&mut store, 60, 10, Deadline::At(DEADLINE_MS));
+        put(&mut store, 60, 10, Expiry::At(EXPIRY_MS));
         assert!(pass(&store, 1000).is_ok());
-        store.expiry.change(&key(60), Due::at(Some(DEADLINE_MS)), Due::at(Some(DEADLINE_MS ^ 1)));
+        store.expiry.change(&key(60), Due::at(Some(EXPIRY_MS)), Due::at(Some(EXPIRY_MS ^ 1)));
         assert_eq!(pass(&store, 1000), Err(Corruption::Deadlines));
     }
 
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn expired_pairs_are_no_corruption_of_a_backup() {
         let mut store = filled();
-        (0..120).filter(|number| *number != 50).for_each(|number| put(&mut store, number, 5000, Deadline::At(9)));
+        (0..120).filter(|number| *number != 50).for_each(|number| put(&mut store, number, 5000, Expiry::At(9)));
         for (view, count) in [(store.view(), 120), (store.at(9), 1)] {
             let file = Backup::new(view, last(), [0; 32]).collect::<Vec<_>>().concat();
             assert_eq!(backup::verify(&mut &file[..]).expect("it is whole").pairs_count, count);
@@ -208,7 +208,7 @@ mod tests {
         ) {
             let (mut store, mut from) = (Store::new([7; 32]), Vec::new());
             for (number, kind, expires) in changes {
-                let deadline = if expires { Deadline::At(DEADLINE_MS) } else { Deadline::None };
+                let deadline = if expires { Expiry::At(EXPIRY_MS) } else { Expiry::None };
                 match LENGTHS.get(kind) {
                     Some(length) => put(&mut store, number, *length, deadline),
                     None => apply(&mut store, &Op::DeleteRange { from: &key(number), to: Some(&key(number + 9)) }),

@@ -2,11 +2,11 @@
 //!
 //! Two ranges with equal digests are equal. So only ranges with different digests are split, at the
 //! middle key by count. The search asks for the digest of the left half, and computes that of the
-//! right half as the difference. A range that is short on both sides is listed and compared pair by
-//! pair. This takes O(d log n) questions for d differing keys.
+//! right half as the difference. A range that is short on both sides is listed and compared key by
+//! key. This takes O(d log n) questions for d differing keys.
 //!
 //! Both sides must be fixed views of stores with the same secret, at the same index. The search
-//! compares stored pairs, including expired pairs that have not been removed yet. Two states may
+//! compares stored keys, including expired keys that have not been removed yet. Two states may
 //! also differ only in the clock or in the memory limit. Then the state hashes differ, but no key
 //! does.
 //!
@@ -25,7 +25,7 @@ use super::read_view::ReadView;
 use crate::base::version::Version;
 use crate::storage::digest::{RangeDigest, Sum};
 
-/// Most pairs in one answer of [`DigestSource::pairs_of`].
+/// Most keys in one answer of [`DigestSource::pairs_of`].
 pub const PAIRS_COUNT_MAX: usize = 32;
 
 /// The keys from `from`, inclusive, to `to`, exclusive. Without `to`, the range has no end.
@@ -37,14 +37,14 @@ pub struct KeyRange {
     pub to: Option<Bytes>,
 }
 
-/// Enough of a pair to tell whether two stores have the same one.
+/// Enough of a stored value to tell whether two stores have the same one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PairSummary {
+pub struct StoredValueSummary {
     /// The key.
     pub key: Bytes,
     /// The version of its last write.
     pub version: Version,
-    /// The share of the pair in the sum of a [`RangeDigest`], computed from its bytes.
+    /// The share of the key in the sum of a [`RangeDigest`], computed from its bytes.
     pub contribution: Sum,
 }
 
@@ -53,15 +53,15 @@ pub trait DigestSource {
     /// Why a question was not answered.
     type Error;
 
-    /// Returns the count, bytes and sum of the pairs in a range.
+    /// Returns the count, bytes and sum of the keys in a range.
     ///
     /// # Errors
     ///
     /// The side did not answer.
     fn digest_of(&mut self, range: &KeyRange) -> Result<RangeDigest, Self::Error>;
 
-    /// Returns the key in the middle of a range: half of the pairs are before it. Returns `None` if
-    /// the range has fewer than two pairs.
+    /// Returns the key in the middle of a range: half of the keys are before it. Returns `None` if
+    /// the range has fewer than two keys.
     ///
     /// # Errors
     ///
@@ -73,7 +73,7 @@ pub trait DigestSource {
     /// # Errors
     ///
     /// The side did not answer.
-    fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<PairSummary>, Self::Error>;
+    fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<StoredValueSummary>, Self::Error>;
 }
 
 /// How two stores differ in a key.
@@ -83,7 +83,7 @@ pub enum DifferenceKind {
     OnlyInA,
     /// Only the second store has the key.
     OnlyInB,
-    /// Both stores have the key, but the value, version, creation index or deadline differs.
+    /// Both stores have the key, but the value, version, creation index or expiry time differs.
     Differs,
 }
 
@@ -170,7 +170,7 @@ struct Span {
     b: RangeDigest,
 }
 
-/// Splits a range at the middle key of the side with more pairs, so that the greater count falls
+/// Splits a range at the middle key of the side with more keys, so that the greater count falls
 /// with each split.
 fn cut<A: DigestSource, B: DigestSource>(
     a: &mut A,
@@ -218,17 +218,17 @@ fn compare<A: DigestSource, B: DigestSource>(
     Ok(())
 }
 
-/// Whether these pairs can be the contents of a range with this digest.
-fn adds_up(pairs: &[PairSummary], range: &KeyRange, digest: &RangeDigest) -> bool {
-    let sum = pairs.iter().fold(Sum::ZERO, |sum, pair| sum + pair.contribution);
+/// Whether these keys can be the contents of a range with this digest.
+fn adds_up(pairs: &[StoredValueSummary], range: &KeyRange, digest: &RangeDigest) -> bool {
+    let sum = pairs.iter().fold(Sum::ZERO, |sum, stored| sum + stored.contribution);
     pairs.is_sorted_by(|left, right| left.key < right.key)
-        && pairs.iter().all(|pair| pair.key == range.from || range.has_inside(&pair.key))
+        && pairs.iter().all(|stored| stored.key == range.from || range.has_inside(&stored.key))
         && pairs.len() as u64 == digest.count
         && sum == digest.sum
 }
 
 /// Merges two sorted lists. The lesser of the two first keys is the next one.
-fn merge(mut a: &[PairSummary], mut b: &[PairSummary], found: &mut Vec<Difference>) {
+fn merge(mut a: &[StoredValueSummary], mut b: &[StoredValueSummary], found: &mut Vec<Difference>) {
     loop {
         let order = match (a.first(), b.first()) {
             (Some(left), Some(right)) => left.key.cmp(&right.key),
@@ -237,14 +237,14 @@ fn merge(mut a: &[PairSummary], mut b: &[PairSummary], found: &mut Vec<Differenc
         };
         let in_a = if order.is_le() { a.split_off_first() } else { None };
         let in_b = if order.is_ge() { b.split_off_first() } else { None };
-        let (pair, kind) = match (in_a, in_b) {
+        let (stored, kind) = match (in_a, in_b) {
             (None, None) => return,
             (Some(left), Some(right)) if left == right => continue,
             (Some(left), Some(_)) => (left, DifferenceKind::Differs),
             (Some(left), None) => (left, DifferenceKind::OnlyInA),
             (None, Some(right)) => (right, DifferenceKind::OnlyInB),
         };
-        found.push(Difference { key: pair.key.clone(), kind });
+        found.push(Difference { key: stored.key.clone(), kind });
     }
 }
 
@@ -272,17 +272,20 @@ impl DigestSource for ReadView {
         Ok(self.nth(middle).map(|(key, _)| Bytes::copy_from_slice(key)))
     }
 
-    fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<PairSummary>, Infallible> {
+    fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<StoredValueSummary>, Infallible> {
         let pairs = self.stored_range(&range.from, range.to.as_deref()).take(PAIRS_COUNT_MAX);
         Ok(pairs
-            .map(|(key, pair)| PairSummary {
+            .map(|(key, stored)| StoredValueSummary {
                 key: Bytes::copy_from_slice(key),
-                version: pair.version,
-                contribution: self.digest_of_one(key, &pair).sum,
+                version: stored.version,
+                contribution: self.digest_of_one(key, &stored).sum,
             })
             .collect())
     }
 }
+
+/// The name of earlier releases.
+pub use StoredValueSummary as PairSummary;
 
 #[cfg(test)]
 mod tests;

@@ -54,8 +54,8 @@ impl Editor {
         Editor { notices, edits: wants_edits.then(Vec::new), ..self }
     }
 
-    /// Describes the changes since the last call for the journal. The edit is built only if anything
-    /// listens.
+    /// Describes the changes since the last call for the journal. The edit is built only if
+    /// anything listens.
     pub(crate) fn note(&mut self, edit: impl FnOnce() -> Edit) {
         self.is_unreported = false;
         if let Some(edits) = &mut self.edits {
@@ -302,7 +302,7 @@ fn insert_with_new_labels(list: &mut Collection, rank: u64, value: &[u8]) {
     };
     let (ranks, from, step) =
         (0..u64::BITS - 1).find_map(|bit| room(1 << bit)).expect("all labels have room for a list");
-    let moved = list.elements().range_of_ranks(ranks.clone()).map(|(key, pair)| (key.to_vec(), pair.value_bytes()));
+    let moved = list.elements().range_of_ranks(ranks.clone()).map(|(key, stored)| (key.to_vec(), stored.value_bytes()));
     let (keys, mut values): (Vec<_>, Vec<_>) = moved.unzip();
     keys.iter().for_each(|key| list.remove(key));
     values.insert((rank - ranks.start) as usize, value.to_vec().into());

@@ -9,8 +9,8 @@
 use super::store::Store;
 use crate::base::ranks::split_mix;
 use crate::base::space::Space;
-use crate::storage::expiry::Expiry;
-use crate::storage::pair::PairRef;
+use crate::storage::expiry::ExpiryIndex;
+use crate::storage::value::StoredValueRef;
 
 /// The name of the [setting](crate::Op::SetSetting) whose value is the
 /// [name](EvictionPolicy::name) of the policy.
@@ -59,13 +59,13 @@ pub enum EvictionPolicy {
     AllKeysLfu,
     /// Any keys.
     AllKeysRandom,
-    /// The least recently used keys that have a deadline.
+    /// The least recently used keys that have an expiry time.
     VolatileLru,
-    /// The least frequently used keys that have a deadline.
+    /// The least frequently used keys that have an expiry time.
     VolatileLfu,
-    /// Any keys that have a deadline.
+    /// Any keys that have an expiry time.
     VolatileRandom,
-    /// The keys with the earliest deadlines.
+    /// The keys with the earliest expiry times.
     VolatileTtl,
 }
 
@@ -101,13 +101,13 @@ impl EvictionPolicy {
         Self::ALL.iter().copied().find(|policy| policy.name().as_bytes().eq_ignore_ascii_case(name))
     }
 
-    /// Whether it evicts only keys with a deadline.
+    /// Whether it evicts only keys with an expiry time.
     pub fn is_volatile(self) -> bool {
         matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
     }
 
-    pub(crate) fn may_evict(self, pair: &PairRef<'_>) -> bool {
-        self != Self::NoEviction && (!self.is_volatile() || pair.deadline_ms.is_some())
+    pub(crate) fn may_evict(self, stored: &StoredValueRef<'_>) -> bool {
+        self != Self::NoEviction && (!self.is_volatile() || stored.deadline_ms.is_some())
     }
 }
 
@@ -166,7 +166,7 @@ impl Store {
         &self,
         count: usize,
         mut seed: u64,
-    ) -> impl Iterator<Item = (Space, &[u8], PairRef<'_>)> {
+    ) -> impl Iterator<Item = (Space, &[u8], StoredValueRef<'_>)> {
         let policy = self.eviction_policy();
         let sizes: Vec<(Space, u64)> = match policy.is_volatile() {
             true => self.expiries().map(|(space, expiry)| (space, expiry.len())).collect(),
@@ -182,11 +182,11 @@ impl Store {
             let drawn = split_mix(&mut seed).checked_rem(total)?;
             let (space, end) = ends[ends.partition_point(|(_, end)| *end <= drawn)];
             let (tree, rank) = (self.tree_of(space)?, end - drawn - 1);
-            let (key, pair) = match policy.is_volatile() {
+            let (key, stored) = match policy.is_volatile() {
                 true => self.expiry_of(space)?.nth(rank).and_then(|key| Some((key, tree.get(key)?)))?,
                 false => tree.nth(rank)?,
             };
-            pair.seen_at(self.clock_ms()).filter(|pair| policy.may_evict(pair)).map(|pair| (space, key, pair))
+            stored.seen_at(self.clock_ms()).filter(|stored| policy.may_evict(stored)).map(|stored| (space, key, stored))
         })
     }
 
@@ -196,7 +196,7 @@ impl Store {
         self.evicted_count
     }
 
-    fn expiries(&self) -> impl Iterator<Item = (Space, &Expiry)> {
+    fn expiries(&self) -> impl Iterator<Item = (Space, &ExpiryIndex)> {
         [(self.state.selected, &self.expiry)].into_iter().chain(self.other_expiry.iter())
     }
 }

@@ -1,5 +1,5 @@
-//! The few ways in which pairs change. Each keeps the tree, the deadlines, the journal and the undo
-//! log in step.
+//! The few ways in which keys change. Each keeps the tree, the expiry times, the journal and the
+//! undo log in step.
 //!
 //! All of them work on the selected space. Selecting another one moves its tree out of the map of
 //! spaces, so ops in space 0 never touch that map.
@@ -15,10 +15,10 @@ use crate::base::space::Space;
 use crate::base::version::Version;
 use crate::storage::chunks::Chunks;
 use crate::storage::elements::Elements;
-use crate::storage::expiry::{Due, Expiry, Subject};
+use crate::storage::expiry::{Due, ExpiryIndex, Subject};
 use crate::storage::large::{Collection, NAME_HASH_BYTES};
-use crate::storage::pair::{Body, PAIR_OVERHEAD_BYTES, Pair, PairRef};
 use crate::storage::tree::{Observe, Tree};
+use crate::storage::value::{Body, KEY_OVERHEAD_BYTES, StoredValue, StoredValueRef};
 
 impl Store {
     /// Selects a space, and returns the one that was selected.
@@ -31,34 +31,34 @@ impl Store {
         before
     }
 
-    /// Does to the deadlines what [`ReadView::exchange`] does to the pairs.
+    /// Does to the expiry times what [`ReadView::exchange`] does to the keys.
     fn exchange_expiry(&mut self, from: Space, to: Space) {
         let taken = self.other_expiry.replace(from, None);
         if taken.is_some() || !self.expiry.is_empty() {
-            let expiry = std::mem::replace(&mut self.expiry, taken.unwrap_or_else(Expiry::new));
+            let expiry = std::mem::replace(&mut self.expiry, taken.unwrap_or_else(ExpiryIndex::new));
             self.other_expiry.replace(to, (!expiry.is_empty()).then_some(expiry));
         }
     }
 
-    pub(crate) fn expiry_of(&self, space: Space) -> Option<&Expiry> {
+    pub(crate) fn expiry_of(&self, space: Space) -> Option<&ExpiryIndex> {
         if space == self.state.selected { Some(&self.expiry) } else { self.other_expiry.get(space) }
     }
 
     /// Sets the pair of `key`. A key that is present keeps its creation index. Returns whether the
     /// key is new.
-    pub(crate) fn overwrite(&mut self, key: &[u8], pair: PairRef<'_>) -> bool {
+    pub(crate) fn overwrite(&mut self, key: &[u8], stored: StoredValueRef<'_>) -> bool {
         self.before_change_of(key);
         let ReadView { selected, clock_ms, .. } = self.state;
-        self.state.is_extended |= selected != Space::ZERO || pair.is_chunked() || pair.kind() != Kind::String;
+        self.state.is_extended |= selected != Space::ZERO || stored.is_chunked() || stored.kind() != Kind::String;
         let mut record = self.journal.recorder.as_mut().map(|recorder| {
-            move |old: Option<PairRef<'_>>, new: PairRef<'_>| {
+            move |old: Option<StoredValueRef<'_>>, new: StoredValueRef<'_>| {
                 recorder.changed(selected, key, old.and_then(|old| old.seen_at(clock_ms)), Some(new));
             }
         });
         let observe = record.as_mut().map(|record| record as Observe<'_>);
-        let replaced = self.state.tree.overwrite(key, pair, clock_ms, observe);
+        let replaced = self.state.tree.overwrite(key, stored, clock_ms, observe);
         let due = replaced.unwrap_or_default();
-        self.expiry.change(key, due, pair.due());
+        self.expiry.change(key, due, stored.due());
         self.report_if_expired(key, due) || replaced.is_none()
     }
 
@@ -105,14 +105,14 @@ impl Store {
     }
 
     /// Removes and returns the pair of `key`, even if it has expired. Also says whether it has not.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(Pair, bool)> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(StoredValue, bool)> {
         self.before_change_of(key);
         let stored = self.state.tree.get(key)?;
         let (due, live) = (stored.due(), stored.seen_at(self.state.clock_ms));
         if let (Some(recorder), Some(_)) = (&mut self.journal.recorder, live) {
             recorder.changed(self.state.selected, key, live, None);
         }
-        let removed = (stored.to_pair(), live.is_some());
+        let removed = (stored.to_stored(), live.is_some());
         self.expiry.change(key, due, Due::default());
         self.report_if_expired(key, due);
         self.state.tree.remove_present(key);
@@ -124,7 +124,7 @@ impl Store {
         self.before_change_of_all();
         self.record_all(self.state.selected, Recording::Removed);
         self.state.tree = Tree::new(self.state.tree.secret().cloned());
-        self.expiry = Expiry::new();
+        self.expiry = ExpiryIndex::new();
     }
 
     /// Exchanges the pairs of two spaces, in O(1) but for the events.
@@ -143,24 +143,24 @@ impl Store {
     fn record_all(&mut self, space: Space, recording: Recording) {
         let (Some(recorder), Some(tree)) = (&mut self.journal.recorder, self.state.tree_of(space)) else { return };
         let total = tree.total();
-        let bytes = total.bytes + total.count * PAIR_OVERHEAD_BYTES;
+        let bytes = total.bytes + total.count * KEY_OVERHEAD_BYTES;
         if bytes > 0 && !recorder.has_room(recorder.listed_bytes + bytes) {
             return recorder.unlisted(space, matches!(recording, Recording::Added));
         }
-        // Expired pairs take time too, although they have no events.
+        // Expired keys take time too, although they have no events.
         recorder.listed_bytes += total.count;
-        for (key, pair) in tree.range(b"", None).filter(|(_, pair)| !pair.is_expired(self.state.clock_ms)) {
+        for (key, stored) in tree.range(b"", None).filter(|(_, stored)| !stored.is_expired(self.state.clock_ms)) {
             match recording {
-                Recording::Removed => recorder.changed(space, key, Some(pair), None),
-                Recording::Added => recorder.changed(space, key, None, Some(pair)),
+                Recording::Removed => recorder.changed(space, key, Some(stored), None),
+                Recording::Added => recorder.changed(space, key, None, Some(stored)),
             }
         }
     }
 
-    /// Records the pairs that expire when the clock advances to `clock_ms`. They count as removed
+    /// Records the keys that expire when the clock advances to `clock_ms`. They count as removed
     /// then, even if later entries free their memory.
     pub(crate) fn record_expiry_until(&mut self, clock_ms: u64) {
-        if self.journal.recorder.is_none() || self.next_deadline_ms().is_none_or(|first_ms| first_ms > clock_ms) {
+        if self.journal.recorder.is_none() || self.next_expiry_ms().is_none_or(|first_ms| first_ms > clock_ms) {
             return;
         }
         let Store { journal: Journal { recorder: Some(recorder), .. }, state, expiry, other_expiry, .. } = self else {
@@ -198,18 +198,18 @@ impl Store {
         self.journal.record(|| Mutation::Key { space: self.state.selected, key: owned(key), edit });
     }
 
-    /// The earliest deadline, and the first space that has it.
-    pub(crate) fn first_deadline(&self) -> Option<(u64, Space)> {
+    /// The earliest expiry time, and the first space that has it.
+    pub(crate) fn first_expiry(&self) -> Option<(u64, Space)> {
         let own = self.expiry.first().map(|(deadline_ms, _)| (deadline_ms, self.state.selected));
         own.into_iter().chain(self.other_expiry.summary()).min()
     }
 
-    /// Removes up to `most` expired pairs and fields in order of deadline, space and key. Returns
+    /// Removes up to `most` expired keys and fields in order of expiry time, space and key. Returns
     /// how many.
     pub(crate) fn remove_expired(&mut self, most: usize) -> usize {
         let (selected, mut count) = (self.state.selected, 0);
         while count < most
-            && let Some((_, space)) = self.first_deadline().filter(|(first_ms, _)| *first_ms <= self.state.clock_ms)
+            && let Some((_, space)) = self.first_expiry().filter(|(first_ms, _)| *first_ms <= self.state.clock_ms)
         {
             self.select(space);
             let key = Bytes::copy_from_slice(self.expiry.first().expect("the space has a deadline").1);
@@ -233,7 +233,7 @@ impl Store {
         assert!(count > 0, "a live pair is due only for a field");
         let version = stored.version.after_expiry_of(count);
         let fields =
-            (0..count).filter_map(|rank| hash.nth_deadline(rank)).map(|(_, field)| owned(&field[NAME_HASH_BYTES..]));
+            (0..count).filter_map(|rank| hash.nth_expiry(rank)).map(|(_, field)| owned(&field[NAME_HASH_BYTES..]));
         let edit = self.journal.mutations.is_some().then(|| Edit::FieldsExpired(fields.collect()));
         let was_automatic = self.journal.set_automatic(true);
         self.change_collection(key, |mut hash| {

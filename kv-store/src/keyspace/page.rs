@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::read_view::ReadView;
-use crate::storage::pair::Pair;
+use crate::storage::value::StoredValue;
 
-/// A page ends after the pair with which its keys and values have this many bytes, even if it has
-/// fewer pairs than were asked for.
+/// A page ends after the key with which its keys and values have this many bytes, even if it has
+/// fewer keys than were asked for.
 pub const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Some of the pairs of a prefix. [`ReadView::page`] returns it.
@@ -31,15 +31,15 @@ pub const PAGE_BYTES_MAX: usize = 4 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page {
-    /// The keys and their pairs, in key order.
-    pub pairs: Vec<(Bytes, Pair)>,
+    /// The keys and their values, in key order.
+    pub pairs: Vec<(Bytes, StoredValue)>,
     /// The first key of the next page; `None` if this is the last one.
     pub next: Option<Bytes>,
 }
 
 impl ReadView {
-    /// The live pairs whose keys begin with `prefix`, from the key `from` on. Returns at most
-    /// `limit` pairs, but at least one if there is any, and about [`PAGE_BYTES_MAX`] bytes.
+    /// The live keys that begin with `prefix`, from the key `from` on. Returns at most
+    /// `limit` keys, but at least one if there is any, and about [`PAGE_BYTES_MAX`] bytes.
     ///
     /// Begin with an empty `from`, and continue with [`Page::next`]. All pages of one view show the
     /// same moment.
@@ -47,9 +47,9 @@ impl ReadView {
         let end = crate::end_of_prefix(prefix);
         let mut live = self.range(from.max(prefix), end.as_deref());
         let (mut pairs, mut bytes) = (Vec::new(), 0);
-        for (key, pair) in live.by_ref() {
-            bytes += key.len() + pair.value.len();
-            pairs.push((Bytes::copy_from_slice(key), pair.to_pair()));
+        for (key, stored) in live.by_ref() {
+            bytes += key.len() + stored.value.len();
+            pairs.push((Bytes::copy_from_slice(key), stored.to_stored()));
             if pairs.len() >= limit || bytes >= PAGE_BYTES_MAX {
                 break;
             }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
     use crate::{Index, Op, Store};
 
-    /// All pages of a prefix: how many pairs each has, and their keys.
+    /// All pages of a prefix: how many keys each has, and their names.
     fn pages(store: &Store, prefix: &[u8], limit: usize) -> (Vec<usize>, Vec<Bytes>) {
         let (mut counts, mut keys, mut from) = (Vec::new(), Vec::new(), Some(Bytes::new()));
         while let Some(key) = from {

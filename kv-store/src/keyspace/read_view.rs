@@ -12,8 +12,8 @@ use crate::base::kind::Kind;
 use crate::base::space::{Space, SpaceMap};
 use crate::storage::digest::{RangeDigest, Secret, spaces_hash, state_hash, with_spaces};
 use crate::storage::packed;
-use crate::storage::pair::{PAIR_OVERHEAD_BYTES, Pair, PairRef};
 use crate::storage::tree::{self, Range, Tree};
+use crate::storage::value::{KEY_OVERHEAD_BYTES, StoredValue, StoredValueRef};
 
 /// While the [system space](Space::SYSTEM) has this key, the replicated clock stands still, so
 /// nothing expires. This is for replaying the writes of another system, where a renewal may arrive
@@ -44,10 +44,10 @@ pub const CLOCK_HOLD_KEY: &[u8] = b"clock-hold";
 /// Ranges are half-open and in byte order: `from` is included, `to` is not, and `None` means no
 /// end. The next possible key after `key` is `key` with a zero byte appended.
 ///
-/// A pair has *expired* when its deadline is at or before [`clock_ms`](ReadView::clock_ms). Reads
-/// by key and iterators over live pairs skip it. Until an entry removes it, it is still *stored*:
+/// A key has *expired* when its expiry time is at or before [`clock_ms`](ReadView::clock_ms). Reads
+/// by key and iterators over live keys skip it. Until an entry removes it, it is still *stored*:
 /// [`len`](ReadView::len), [`bytes`](ReadView::bytes), [`nth`](ReadView::nth),
-/// [`rank`](ReadView::rank), [`stored`](ReadView::stored) and all digests cover the stored pairs,
+/// [`rank`](ReadView::rank), [`stored`](ReadView::stored) and all digests cover the stored keys,
 /// expired or not. That is why they are O(log n), and equal on all replicas at the same index.
 ///
 /// Reads and range digests cover one [`Space`]: space 0, unless the view comes from
@@ -57,7 +57,7 @@ pub struct ReadView {
     /// The pairs of the selected space.
     pub(crate) tree: Tree,
     pub(crate) selected: Space,
-    /// The other spaces that have pairs.
+    /// The other spaces that have keys.
     pub(crate) others: SpaceMap<Tree>,
     /// Whether it has ever had what only files of level 4 can hold: other spaces or chunked values.
     pub(crate) is_extended: bool,
@@ -68,9 +68,9 @@ pub struct ReadView {
 }
 
 impl ReadView {
-    /// A view of these pairs and no others, at this time of the replicated clock. With it, code
+    /// A view of these keys and no others, at this time of the replicated clock. With it, code
     /// that reads a view also works on the outcomes of [`Op::Get`](crate::Op::Get) and
-    /// [`Op::Scan`](crate::Op::Scan). If a key comes twice, the later pair counts. A collection
+    /// [`Op::Scan`](crate::Op::Scan). If a key comes twice, the later value counts. A collection
     /// has its elements only if it comes from [`Op::GetElements`](crate::Op::GetElements); the view
     /// is then not older than that read.
     ///
@@ -88,18 +88,18 @@ impl ReadView {
     /// assert_eq!(view.get(b"k"), store.get(b"k"));
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
-    pub fn of_pairs(mut clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, Pair)>) -> ReadView {
+    pub fn of_pairs(mut clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, StoredValue)>) -> ReadView {
         let mut tree = Tree::new(None);
-        for (key, pair) in pairs {
-            let (kind, pair) = (pair.kind, pair.as_ref());
-            let is_whole = kind == Kind::String || pair.elements().is_some();
-            clock_ms = clock_ms.max(pair.seen_ms());
-            tree.insert(&key, if is_whole { pair } else { pair.with_packed(packed::empty(kind)) });
+        for (key, stored) in pairs {
+            let (kind, stored) = (stored.kind, stored.as_ref());
+            let is_whole = kind == Kind::String || stored.elements().is_some();
+            clock_ms = clock_ms.max(stored.seen_ms());
+            tree.insert(&key, if is_whole { stored } else { stored.with_packed(packed::empty(kind)) });
         }
         ReadView::new(tree, clock_ms, None)
     }
 
-    /// A view with these pairs in space 0.
+    /// A view with these keys in space 0.
     pub(crate) fn new(tree: Tree, clock_ms: u64, memory_limit_bytes: Option<u64>) -> ReadView {
         let (selected, others) = (Space::ZERO, SpaceMap::EMPTY);
         ReadView { tree, selected, others, is_extended: false, clock_ms, memory_limit_bytes, settings: None }
@@ -113,16 +113,16 @@ impl ReadView {
     }
 
     /// Like [`get`](ReadView::get), in any space.
-    pub fn get_in(&self, space: Space, key: &[u8]) -> Option<PairRef<'_>> {
+    pub fn get_in(&self, space: Space, key: &[u8]) -> Option<StoredValueRef<'_>> {
         self.tree_of(space)?.get(key)?.seen_at(self.clock_ms)
     }
 
-    /// The spaces that have stored pairs, in order, each with the digest of its pairs.
+    /// The spaces that have stored keys, in order, each with the digest of its keys.
     pub fn spaces(&self) -> impl Iterator<Item = (Space, RangeDigest)> {
         self.trees().into_iter().map(|(space, tree)| (space, tree.total()))
     }
 
-    /// The number of stored pairs in all spaces but [`Space::SYSTEM`], and the size of their keys
+    /// The number of stored keys in all spaces but [`Space::SYSTEM`], and the size of their keys
     /// and values.
     pub fn total_len_and_bytes(&self) -> (u64, u64) {
         let (all, system) = (self.total(), self.tree_of(Space::SYSTEM).map(Tree::total).unwrap_or_default());
@@ -137,7 +137,7 @@ impl ReadView {
         if space == self.selected { Some(&self.tree) } else { self.others.get(space) }
     }
 
-    /// The spaces that have stored pairs, in order.
+    /// The spaces that have stored keys, in order.
     pub(crate) fn trees(&self) -> Vec<(Space, &Tree)> {
         let mut trees: Vec<_> = self.others.iter().collect();
         trees.extend((!self.is_empty()).then_some((self.selected, &self.tree)));
@@ -160,28 +160,28 @@ impl ReadView {
     }
 
     /// Returns the pair of `key`, unless it is absent or has expired.
-    pub fn get(&self, key: &[u8]) -> Option<PairRef<'_>> {
+    pub fn get(&self, key: &[u8]) -> Option<StoredValueRef<'_>> {
         self.tree.get(key)?.seen_at(self.clock_ms)
     }
 
     /// Begins to load the pairs of these keys into the processor's cache, all at the same time. In
     /// a large store, reading or writing them right afterwards is then faster. It has no other
-    /// effect. The cache has room for a few hundred pairs.
+    /// effect. The cache has room for a few hundred keys.
     pub fn prefetch<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) {
         self.tree.prefetch(&mut keys.into_iter());
     }
 
-    /// The number of stored pairs, including expired ones.
+    /// The number of stored keys, including expired ones.
     pub fn len(&self) -> u64 {
         self.tree.total().count
     }
 
-    /// Whether no pairs are stored. Expired pairs count as stored.
+    /// Whether no keys are stored. Expired keys count as stored.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The size of all stored keys and values in bytes, including expired pairs.
+    /// The size of all stored keys and values in bytes, including expired keys.
     pub fn bytes(&self) -> u64 {
         self.tree.total().bytes
     }
@@ -191,7 +191,7 @@ impl ReadView {
         self.clock_ms
     }
 
-    /// The same pairs at a later time: those that have expired by then are skipped. An earlier time
+    /// The same keys at a later time: those that have expired by then are skipped. An earlier time
     /// than [`clock_ms`](ReadView::clock_ms) has no effect.
     pub fn at(&self, clock_ms: u64) -> ReadView {
         let clock_ms = if self.is_clock_held() { self.clock_ms } else { self.clock_ms.max(clock_ms) };
@@ -204,11 +204,11 @@ impl ReadView {
     }
 
     /// The size that counts against the memory limit: [`bytes`](ReadView::bytes) plus
-    /// [`PAIR_OVERHEAD_BYTES`] for each stored pair, in all spaces. It is the same on every
+    /// [`KEY_OVERHEAD_BYTES`] for each stored key, in all spaces. It is the same on every
     /// replica.
     pub fn memory_bytes(&self) -> u64 {
         let (own, others) = (self.tree.total(), self.others.summary());
-        own.bytes + others.bytes + (own.count + others.count) * PAIR_OVERHEAD_BYTES
+        own.bytes + others.bytes + (own.count + others.count) * KEY_OVERHEAD_BYTES
     }
 
     /// The limit for [`memory_bytes`](ReadView::memory_bytes), above which writes that need more
@@ -234,7 +234,7 @@ impl ReadView {
         self.settings.as_ref().map_or_else(Bytes::new, |settings| settings.encode().into())
     }
 
-    /// All live pairs, in key order.
+    /// All live keys, in key order.
     pub fn iter(&self) -> LiveRange<'_> {
         self.range(b"", None)
     }
@@ -244,48 +244,48 @@ impl ReadView {
         LiveRange { stored: self.stored_range(from, to), clock_ms: self.clock_ms }
     }
 
-    /// The live pairs whose keys begin with `prefix`, in key order. The iterator works from both
+    /// The live keys that begin with `prefix`, in key order. The iterator works from both
     /// ends.
     pub fn prefix(&self, prefix: &[u8]) -> LiveRange<'_> {
         self.range(prefix, end_of_prefix(prefix).as_deref())
     }
 
-    /// All stored pairs, including expired ones, in key order. The digests cover these pairs.
+    /// All stored keys, including expired ones, in key order. The digests cover these keys.
     pub fn stored(&self) -> Range<'_> {
         self.stored_range(b"", None)
     }
 
     /// The stored pairs of a key range, including expired ones. The iterator works from both ends,
-    /// and knows how many pairs are left.
+    /// and knows how many keys are left.
     pub fn stored_range(&self, from: &[u8], to: Option<&[u8]>) -> Range<'_> {
         self.tree.range(from, to)
     }
 
-    /// The stored pair with `rank` pairs before it, and its key, in O(log n).
-    pub fn nth(&self, rank: u64) -> Option<(&[u8], PairRef<'_>)> {
+    /// The stored key with `rank` keys before it, and its value, in O(log n).
+    pub fn nth(&self, rank: u64) -> Option<(&[u8], StoredValueRef<'_>)> {
         self.tree.nth(rank)
     }
 
-    /// The number of stored pairs before `key`, in O(log n).
+    /// The number of stored keys before `key`, in O(log n).
     pub fn rank(&self, key: &[u8]) -> u64 {
         self.tree.rank(key)
     }
 
-    /// The count, bytes and sum of the stored pairs in a key range, in O(log n). The sum depends on
+    /// The count, bytes and sum of the stored keys in a key range, in O(log n). The sum depends on
     /// the secret of the store.
     pub fn range_digest(&self, from: &[u8], to: Option<&[u8]>) -> RangeDigest {
         self.tree.digest(from, to)
     }
 
     /// The state hash, in O(spaces). For two stores with the same secret it is equal if and only if
-    /// their clocks, memory limits, settings and stored pairs are equal, including versions,
-    /// creation indexes and deadlines.
+    /// their clocks, memory limits, settings and stored keys are equal, including versions,
+    /// creation indexes and expiry times.
     pub fn digest(&self) -> [u8; 32] {
         let settings = self.settings.as_ref().map(|settings| settings.hash());
         self.hash_with(settings, |_, tree| tree.total())
     }
 
-    /// The state hash of a state with these pairs in the space of this view, and with everything
+    /// The state hash of a state with these keys in the space of this view, and with everything
     /// else as in this view. Pass the result of [`audit`](ReadView::audit) to recompute it from the
     /// stored bytes of that space.
     pub fn digest_with(&self, pairs: &RangeDigest) -> [u8; 32] {
@@ -303,7 +303,7 @@ impl ReadView {
     pub(crate) fn digest_under(&self, secret: Option<&Secret>) -> [u8; 32] {
         let settings = self.settings.as_ref().map(|settings| settings.computed_hash());
         self.hash_with(settings, |_, tree| {
-            tree.range(b"", None).map(|(key, pair)| tree::digest_of(key, &pair, secret)).sum()
+            tree.range(b"", None).map(|(key, stored)| tree::digest_of(key, &stored, secret)).sum()
         })
     }
 
@@ -315,15 +315,15 @@ impl ReadView {
     }
 
     /// Recomputes the count, bytes and sum from every stored byte, without the sums that the tree
-    /// keeps. A result other than `range_digest(b"", None)` means that memory was damaged or that
+    /// keeps. A result other than `range_digest(b"", None)` means that memory was corrupted or that
     /// the tree has a bug. O(bytes).
     pub fn audit(&self) -> RangeDigest {
         self.stored().map(|(key, pair)| self.digest_of_one(key, &pair)).sum()
     }
 
-    /// The digest of one pair, computed from its bytes.
-    pub(crate) fn digest_of_one(&self, key: &[u8], pair: &PairRef<'_>) -> RangeDigest {
-        tree::digest_of(key, pair, self.tree.secret())
+    /// The digest of one key, computed from its bytes.
+    pub(crate) fn digest_of_one(&self, key: &[u8], stored: &StoredValueRef<'_>) -> RangeDigest {
+        tree::digest_of(key, stored, self.tree.secret())
     }
 
     /// The secret of a store's view.
@@ -358,7 +358,7 @@ pub struct LiveRange<'a> {
 }
 
 impl<'a> Iterator for LiveRange<'a> {
-    type Item = (&'a [u8], PairRef<'a>);
+    type Item = (&'a [u8], StoredValueRef<'a>);
 
     fn next(&mut self) -> Option<Self::Item> {
         self.stored.find_map(|(key, pair)| Some((key, pair.seen_at(self.clock_ms)?)))
@@ -378,7 +378,7 @@ impl DoubleEndedIterator for LiveRange<'_> {
 impl FusedIterator for LiveRange<'_> {}
 
 impl<'a> IntoIterator for &'a ReadView {
-    type Item = (&'a [u8], PairRef<'a>);
+    type Item = (&'a [u8], StoredValueRef<'a>);
     type IntoIter = LiveRange<'a>;
 
     fn into_iter(self) -> LiveRange<'a> {

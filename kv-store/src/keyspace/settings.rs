@@ -1,8 +1,8 @@
-//! Settings: small named texts beside the pairs, for the program that uses the store.
+//! Settings: small named texts beside the keys, for the program that uses the store.
 //!
 //! Some settings are *rules*: the program decides by them which ops it makes, as a server does that
-//! gives its users rights. Its nodes may lag behind each other, and one of them could still make an
-//! op that newer rules forbid. So each op names the rules that it was checked against
+//! gives its users permissions. Its nodes may lag behind each other, and one of them could still
+//! make an op that newer rules forbid. So each op names the rules that it was checked against
 //! ([`Op::UnderRules`]), and the store refuses it if others are in force.
 //!
 //! ```text

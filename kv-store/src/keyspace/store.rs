@@ -15,29 +15,29 @@ use super::undo::UndoLog;
 use crate::base::space::{Space, SpaceMap};
 use crate::storage::chunks::CHUNKED_SINCE;
 use crate::storage::digest::Secret;
-use crate::storage::expiry::Expiry;
+use crate::storage::expiry::ExpiryIndex;
 use crate::storage::tree::Tree;
 
-/// Most expired pairs that one entry removes in addition to one for each change that its op makes
-/// (see [`Store::apply`]). The limit keeps an entry fast when many pairs expire at once.
+/// Most expired keys that one entry removes in addition to one for each change that its op makes
+/// (see [`Store::apply`]). The limit keeps an entry fast when many keys expire at once.
 pub const EXPIRED_REMOVED_MAX: usize = 64;
 
-/// An ordered map from keys to pairs, changed by applying the entries of a log in order. Two stores
-/// that have the same secret and applied the same entries are equal to the last byte; compare them
-/// with [`ReadView::digest`].
+/// An ordered map from keys to values, changed by applying the entries of a log in order. Two
+/// stores that have the same secret and applied the same entries are equal to the last byte;
+/// compare them with [`ReadView::digest`].
 ///
 /// A store dereferences to its current [`ReadView`], so all methods of a view are methods of a
 /// store. It does no I/O; use `DurableStore` to keep one on disk.
 ///
 /// ```
-/// use kv_store::{Condition, Deadline, Index, Op, Outcome, Store};
+/// use kv_store::{Condition, Expiry, Index, Op, Outcome, Store};
 ///
 /// let mut store = Store::new([7; 32]);
 /// let put = Op::Put {
 ///     key: b"k",
 ///     value: b"v",
 ///     condition: Condition::Always,
-///     deadline: Deadline::At(1_500),
+///     deadline: Expiry::At(1_500),
 ///     want_previous: false,
 /// };
 /// assert_eq!(store.apply(Index::new(1), 1_000, &put.encode().unwrap()), Outcome::Done);
@@ -50,10 +50,10 @@ pub const EXPIRED_REMOVED_MAX: usize = 64;
 #[derive(Debug)]
 pub struct Store {
     pub(crate) state: ReadView,
-    /// The deadlines of the selected space. Between two entries that is space 0.
-    pub(crate) expiry: Expiry,
+    /// The expiry times of the selected space. Between two entries that is space 0.
+    pub(crate) expiry: ExpiryIndex,
     /// Those of the other spaces that have any.
-    pub(crate) other_expiry: SpaceMap<Expiry>,
+    pub(crate) other_expiry: SpaceMap<ExpiryIndex>,
     pub(crate) journal: Journal,
     level: u16,
     /// Whether ops need not name the rules in force.
@@ -79,11 +79,15 @@ impl Store {
     /// An empty store. `secret` is the key of the state hash (see [`ReadView::digest`]). All
     /// replicas need the same secret, and clients that choose keys and values must not know it.
     pub fn new(secret: [u8; 32]) -> Self {
-        Store::of_state(ReadView::new(Tree::new(Some(Secret::new(secret))), 0, None), Expiry::new(), SpaceMap::EMPTY)
+        Store::of_state(
+            ReadView::new(Tree::new(Some(Secret::new(secret))), 0, None),
+            ExpiryIndex::new(),
+            SpaceMap::EMPTY,
+        )
     }
 
-    /// A store with the given state, and the deadlines of space 0 and of the others.
-    pub(crate) fn of_state(state: ReadView, expiry: Expiry, other_expiry: SpaceMap<Expiry>) -> Self {
+    /// A store with the given state, and the expiry times of space 0 and of the others.
+    pub(crate) fn of_state(state: ReadView, expiry: ExpiryIndex, other_expiry: SpaceMap<ExpiryIndex>) -> Self {
         let (level, ignores_rules, may_chunk) = (1, false, true);
         Store {
             state,
@@ -225,11 +229,11 @@ impl Store {
     }
 
     /// Advances the replicated clock to the timestamp of an entry, unless the clock is later
-    /// already or is [held](crate::CLOCK_HOLD_KEY). Then removes expired pairs in order of
-    /// deadline, space and key, at most [`EXPIRED_REMOVED_MAX`]. Returns how many were removed.
+    /// already or is [held](crate::CLOCK_HOLD_KEY). Then removes expired keys in order of
+    /// expiry time, space and key, at most [`EXPIRED_REMOVED_MAX`]. Returns how many were removed.
     ///
     /// [`Store::apply`] does this first, so only entries without a command need this call. Only the
-    /// replicated clock decides whether a pair has expired, never the machine's clock.
+    /// replicated clock decides whether a key has expired, never the machine's clock.
     pub fn advance_clock(&mut self, stamp_ms: u64) -> usize {
         if stamp_ms > 0 {
             self.stamp_ms = stamp_ms;
@@ -241,12 +245,18 @@ impl Store {
         self.remove_expired(EXPIRED_REMOVED_MAX)
     }
 
-    /// The earliest deadline in any space, in milliseconds of the replicated clock. It may have
-    /// passed: expired pairs stay stored until an entry removes them. A
+    /// The earliest expiry time in any space, in milliseconds of the replicated clock. It may have
+    /// passed: expired keys stay stored until an entry removes them. A
     /// [held](crate::CLOCK_HOLD_KEY) clock reaches no later one.
-    pub fn next_deadline_ms(&self) -> Option<u64> {
-        let first_ms = self.first_deadline().map(|(deadline_ms, _)| deadline_ms);
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        let first_ms = self.first_expiry().map(|(deadline_ms, _)| deadline_ms);
         first_ms.filter(|deadline_ms| *deadline_ms <= self.state.clock_ms || !self.is_clock_held())
+    }
+
+    /// The old name of [`Self::next_expiry_ms`].
+    #[deprecated(note = "use `next_expiry_ms`")]
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        self.next_expiry_ms()
     }
 
     /// The time at which TTLs of keys begin, and that streams note. It is that of the clock, or of
@@ -255,18 +265,30 @@ impl Store {
         self.state.clock_ms.max(self.stamp_ms)
     }
 
-    /// The number of stored pairs of space 0 that have a deadline, including expired ones.
-    pub fn deadlines_count(&self) -> u64 {
+    /// The number of stored pairs of space 0 that have an expiry time, including expired ones.
+    pub fn expiring_count(&self) -> u64 {
         self.expiry.count()
     }
 
+    /// The old name of [`Self::expiring_count`].
+    #[deprecated(note = "use `expiring_count`")]
+    pub fn deadlines_count(&self) -> u64 {
+        self.expiring_count()
+    }
+
     /// The same for any space.
+    pub fn expiring_count_in(&self, space: Space) -> u64 {
+        self.expiry_of(space).map_or(0, ExpiryIndex::count)
+    }
+
+    /// The old name of [`Self::expiring_count_in`].
+    #[deprecated(note = "use `expiring_count_in`")]
     pub fn deadlines_count_in(&self, space: Space) -> u64 {
-        self.expiry_of(space).map_or(0, Expiry::count)
+        self.expiring_count_in(space)
     }
 
     /// How many changes its ops have made, as a [`Version`](crate::Version) counts them. If an
-    /// entry leaves this number as it is, its op has changed no pair. Each `Store` counts from
+    /// entry leaves this number as it is, its op has changed no key. Each `Store` counts from
     /// zero.
     pub fn changes_count(&self) -> u64 {
         self.changes_count
@@ -275,10 +297,10 @@ impl Store {
     /// Records [`Events`] from now on, which the caller must take after each entry. Calling it
     /// again changes only what is recorded.
     ///
-    /// While the events have more than `bytes_max`, further ones lack their pairs. If all keys of a
-    /// space change at once and do not fit, there is one [`Unlisted`](crate::Event::Unlisted)
-    /// event. A small change of a value of 16 KiB or more has its pairs only if the key begins with
-    /// one of the `watched` prefixes, because keeping them costs a copy of the value.
+    /// While the events have more than `bytes_max`, further ones lack their values. If all keys of
+    /// a space change at once and do not fit, there is one [`Unlisted`](crate::Event::Unlisted)
+    /// event. A small change of a value of 16 KiB or more has its values only if the key begins
+    /// with one of the `watched` prefixes, because keeping them costs a copy of the value.
     pub fn record_events(&mut self, bytes_max: usize, watched: Arc<[(Space, Bytes)]>) {
         let events = self.journal.recorder.take().map(|recorder| recorder.events).unwrap_or_default();
         self.journal.recorder = Some(Box::new(Recorder::new(events, bytes_max, watched)));
@@ -294,7 +316,7 @@ impl Store {
         self.journal.recorder.as_mut().map(|recorder| &mut recorder.events)
     }
 
-    /// How many pairs it has removed because they had expired. Each `Store` counts from zero, also
+    /// How many keys it has removed because they had expired. Each `Store` counts from zero, also
     /// if it comes from a checkpoint.
     pub fn expired_count(&self) -> u64 {
         self.expired_count
@@ -321,7 +343,7 @@ impl Store {
         assert_eq!(self.state.selected, Space::ZERO);
         for (space, tree) in self.state.trees() {
             tree.invariants();
-            self.expiry_of(space).unwrap_or(&Expiry::new()).check(tree);
+            self.expiry_of(space).unwrap_or(&ExpiryIndex::new()).check(tree);
         }
         self.expiry.check(&self.state.tree);
         assert!(self.other_expiry.iter().all(|(space, _)| self.state.others.get(space).is_some()));

@@ -1,7 +1,7 @@
 //! Undoes changes, and what they have added to the journal.
 //!
 //! A [`Savepoint`] shares the whole state. That takes O(1), but then each write copies its path of
-//! the tree. Most transactions change few keys, so their [`UndoLog`] copies only those pairs.
+//! the tree. Most transactions change few keys, so their [`UndoLog`] copies only those keys.
 
 use bytes::Bytes;
 
@@ -11,8 +11,8 @@ use super::store::Store;
 use crate::base::space::{Space, SpaceMap};
 use crate::storage::chunks::CHUNKED_BYTES_MIN;
 use crate::storage::elements::Elements;
-use crate::storage::expiry::{Due, Expiry};
-use crate::storage::pair::{Body, PairRef};
+use crate::storage::expiry::{Due, ExpiryIndex};
+use crate::storage::value::{Body, StoredValueRef};
 
 /// Most keys of an undo log, which is searched linearly. Unit tests also reach the limit.
 const KEYS_MAX: usize = if cfg!(test) { 4 } else { 32 };
@@ -37,14 +37,14 @@ pub(crate) struct UndoLog {
 #[derive(Debug)]
 struct Snapshot {
     state: ReadView,
-    expiry: Expiry,
-    other_expiry: SpaceMap<Expiry>,
+    expiry: ExpiryIndex,
+    other_expiry: SpaceMap<ExpiryIndex>,
 }
 
-/// A pair as it is stored, even if it has expired. A large collection is shared.
+/// A key as it is stored, even if it has expired. A large collection is shared.
 #[derive(Debug)]
 struct Stored {
-    metadata: PairRef<'static>,
+    metadata: StoredValueRef<'static>,
     value: Value,
 }
 
@@ -56,19 +56,19 @@ enum Value {
 }
 
 impl Stored {
-    fn new(pair: PairRef<'_>) -> Stored {
-        let value = match (pair.body(), pair.elements()) {
+    fn new(stored: StoredValueRef<'_>) -> Stored {
+        let value = match (stored.body(), stored.elements()) {
             (Some(body), _) => Value::Body(body),
             (None, Some(Elements::Packed(bytes))) => Value::Packed(bytes.into()),
-            (None, _) => Value::String(pair.value_bytes()),
+            (None, _) => Value::String(stored.value_bytes()),
         };
-        Stored { metadata: pair.metadata(), value }
+        Stored { metadata: stored.metadata(), value }
     }
 
-    fn pair(&self) -> PairRef<'_> {
-        let PairRef { version, created, deadline_ms, .. } = self.metadata;
+    fn stored(&self) -> StoredValueRef<'_> {
+        let StoredValueRef { version, created, deadline_ms, .. } = self.metadata;
         match &self.value {
-            Value::String(bytes) => PairRef::new(bytes, version, created, deadline_ms),
+            Value::String(bytes) => StoredValueRef::new(bytes, version, created, deadline_ms),
             Value::Packed(bytes) => self.metadata.with_packed(bytes),
             Value::Body(body) => self.metadata.with_body(body),
         }
@@ -105,7 +105,7 @@ impl Store {
         }
         for (space, key, stored) in log.keys {
             self.select(space);
-            self.put_back(&key, stored.as_ref().map(Stored::pair));
+            self.put_back(&key, stored.as_ref().map(Stored::stored));
         }
         self.select(selected);
         self.state.is_extended = log.is_extended;
@@ -142,11 +142,11 @@ impl Store {
         keys.push((selected, key.into(), stored.map(Stored::new)));
     }
 
-    fn put_back(&mut self, key: &[u8], pair: Option<PairRef<'_>>) {
+    fn put_back(&mut self, key: &[u8], stored: Option<StoredValueRef<'_>>) {
         let present = self.state.tree.get(key).map(|present| present.due());
-        self.expiry.change(key, present.unwrap_or_default(), pair.map_or_else(Due::default, |pair| pair.due()));
-        match pair {
-            Some(pair) => _ = self.state.tree.insert(key, pair),
+        self.expiry.change(key, present.unwrap_or_default(), stored.map_or_else(Due::default, |stored| stored.due()));
+        match stored {
+            Some(stored) => _ = self.state.tree.insert(key, stored),
             None if present.is_some() => self.state.tree.remove_present(key),
             None => {}
         }

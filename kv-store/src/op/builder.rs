@@ -8,11 +8,11 @@ use std::time::Duration;
 use super::Op;
 use super::apply::transaction::holds;
 use super::condition::{Compare, Failure, Relation, Target};
-use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::version::Version;
 use crate::outcome::Outcome;
 use crate::storage::digest::RangeDigest;
-use crate::storage::pair::Pair;
+use crate::storage::value::StoredValue;
 use crate::types::string::put::Condition;
 
 /// A transaction: if all conditions hold, its ops run in order, with no other op in between. If an
@@ -79,7 +79,7 @@ impl TransactionOutcome {
     pub fn last_version(&self) -> Option<Version> {
         match self {
             TransactionOutcome::Done { outcomes } => match outcomes.last() {
-                Some(Outcome::Value(pair)) => Some(version(pair.as_ref())),
+                Some(Outcome::Value(stored)) => Some(version(stored.as_ref())),
                 _ => None,
             },
             TransactionOutcome::Refused { .. } => None,
@@ -87,8 +87,8 @@ impl TransactionOutcome {
     }
 }
 
-fn version(pair: Option<&Pair>) -> Version {
-    pair.map_or_else(Version::default, |pair| pair.version)
+fn version(stored: Option<&StoredValue>) -> Version {
+    stored.map_or_else(Version::default, |stored| stored.version)
 }
 
 impl<'a> Transaction<'a> {
@@ -135,11 +135,11 @@ impl<'a> Transaction<'a> {
         self
     }
 
-    /// Sets a key that never expires, even if its pair had a deadline before. To keep the deadline,
-    /// use [`Transaction::put_keeping_ttl`].
+    /// Sets a key that never expires, even if it had an expiry time before. To keep the expiry
+    /// time, use [`Transaction::put_keeping_ttl`].
     #[must_use]
     pub fn put(self, key: &'a [u8], value: &'a [u8]) -> Self {
-        self.put_with(key, value, Deadline::None)
+        self.put_with(key, value, Expiry::None)
     }
 
     /// Replaces the value of a key, which expires when it would have expired before (Redis: SET
@@ -159,31 +159,31 @@ impl<'a> Transaction<'a> {
     /// ```
     #[must_use]
     pub fn put_keeping_ttl(self, key: &'a [u8], value: &'a [u8]) -> Self {
-        self.put_with(key, value, Deadline::Keep)
+        self.put_with(key, value, Expiry::Keep)
     }
 
     /// Sets a key that is absent again after this time, which is rounded up to milliseconds.
     #[must_use]
     pub fn put_with_ttl(self, key: &'a [u8], value: &'a [u8], ttl: Duration) -> Self {
-        self.put_with(key, value, Deadline::In(whole_ms(ttl)))
+        self.put_with(key, value, Expiry::In(whole_ms(ttl)))
     }
 
-    /// Sets a key with the deadline of another pair, as [`Pair::deadline_ms`] tells it: so both
-    /// expire together. `None`: the key never expires.
+    /// Sets a key with the expiry time of another one, as [`StoredValue::deadline_ms`] tells it: so
+    /// both expire together. `None`: the key never expires.
     #[must_use]
     pub fn put_until(self, key: &'a [u8], value: &'a [u8], deadline_ms: Option<u64>) -> Self {
-        self.put_with(key, value, deadline_ms.map_or(Deadline::None, Deadline::At))
+        self.put_with(key, value, deadline_ms.map_or(Expiry::None, Expiry::At))
     }
 
-    /// Lets a key expire after this time, which is rounded up to milliseconds, whatever deadline it
-    /// had. An absent key stays absent.
+    /// Lets a key expire after this time, which is rounded up to milliseconds, whatever expiry time
+    /// it had. An absent key stays absent.
     #[must_use]
     pub fn expire_in(self, key: &'a [u8], ttl: Duration) -> Self {
         let after_ms = i64::try_from(whole_ms(ttl)).unwrap_or(i64::MAX);
-        self.op(Op::ExpireIn { key, after_ms, condition: DeadlineCondition::Always, want_value: false })
+        self.op(Op::ExpireIn { key, after_ms, condition: ExpiryCondition::Always, want_value: false })
     }
 
-    fn put_with(self, key: &'a [u8], value: &'a [u8], deadline: Deadline) -> Self {
+    fn put_with(self, key: &'a [u8], value: &'a [u8], deadline: Expiry) -> Self {
         self.op(Op::Put { key, value, condition: Condition::Always, deadline, want_previous: false })
     }
 
@@ -200,7 +200,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Reads the version that a key has after the ops before this one. The outcome is
-    /// [`Outcome::Value`], whose pair has an empty value.
+    /// [`Outcome::Value`], whose key has an empty value.
     #[must_use]
     pub fn version_of(self, key: &'a [u8]) -> Self {
         self.op(without_value(key))
@@ -241,7 +241,9 @@ impl<'a> Transaction<'a> {
         let is_range = |compare: &Compare<'_>| matches!(compare.target, Target::Range { .. });
         let has_failed = |(compare, read): (&Compare<'_>, &Outcome)| match read {
             _ if is_range(compare) => None,
-            Outcome::Value(pair) if !holds(compare, pair.as_ref().map(Pair::as_ref)) => Some(version(pair.as_ref())),
+            Outcome::Value(stored) if !holds(compare, stored.as_ref().map(StoredValue::as_ref)) => {
+                Some(version(stored.as_ref()))
+            }
             _ => None,
         };
         let versions = self.conditions.iter().zip(&outcomes).map(has_failed);

@@ -1,7 +1,7 @@
-//! The pairs that one entry has changed: the difference of the states before and after it.
+//! The keys that one entry has changed: the difference of the states before and after it.
 //!
 //! An entry can only change the keys that its op names, the pairs of the ranges that it deletes,
-//! and the pairs whose deadline passes at its time. These are compared in both states. So it does
+//! and the keys whose expiry time passes at its time. These are compared in both states. So it does
 //! not matter how an op works, or whether a transaction was undone.
 
 use bytes::Bytes;
@@ -11,13 +11,13 @@ use super::apply::sequence::Parts;
 use super::effects::Effect;
 use crate::base::space::Space;
 use crate::keyspace::store::Store;
-use crate::storage::pair::{Pair, PairRef};
+use crate::storage::value::{StoredValue, StoredValueRef};
 
-/// What comparing one key costs besides the bytes of its pairs.
+/// What comparing one key costs besides the bytes of its values.
 const KEY_COST_BYTES: usize = size_of::<KeyChange>();
 
-/// A key whose pair has changed: it was written or removed, or has expired. A write of the same
-/// value and a new deadline are changes too, because the pair gets a new version.
+/// A key whose value has changed: it was written or removed, or has expired. A write of the same
+/// value and a new expiry time are changes too, because the key gets a new version.
 ///
 /// ```
 /// use kv_store::{Index, Op, Store};
@@ -37,21 +37,21 @@ const KEY_COST_BYTES: usize = size_of::<KeyChange>();
 pub struct KeyChange {
     /// The key.
     pub key: Bytes,
-    /// The pair before the entry; `None` if the key was absent.
-    pub old: Option<Pair>,
-    /// The pair after the entry; `None` if the key is absent now.
-    pub new: Option<Pair>,
+    /// The value before the entry; `None` if the key was absent.
+    pub old: Option<StoredValue>,
+    /// The value after the entry; `None` if the key is absent now.
+    pub new: Option<StoredValue>,
 }
 
 impl KeyChange {
-    /// The change of a key from one pair to another.
-    pub fn new(key: Bytes, old: Option<Pair>, new: Option<Pair>) -> KeyChange {
+    /// The change of a key from one value to another.
+    pub fn new(key: Bytes, old: Option<StoredValue>, new: Option<StoredValue>) -> KeyChange {
         KeyChange { key, old, new }
     }
 
     /// How many bytes it takes in memory. A large value may be shared with the store.
     pub fn bytes(&self) -> usize {
-        let value = |pair: &Option<Pair>| pair.as_ref().map_or(0, |pair| pair.value.len());
+        let value = |stored: &Option<StoredValue>| stored.as_ref().map_or(0, |stored| stored.value.len());
         KEY_COST_BYTES + self.key.len() + value(&self.old) + value(&self.new)
     }
 }
@@ -62,10 +62,10 @@ impl Store {
     /// or empty if it only advanced the clock. [`Events`](crate::Events) cost less than a fork for
     /// each entry.
     ///
-    /// A pair that has expired counts as removed by the entry that advanced the clock to its
-    /// deadline, even if a later entry frees its memory.
+    /// A key that has expired counts as removed by the entry that advanced the clock to its
+    /// expiry time, even if a later entry frees its memory.
     ///
-    /// Returns `None` if more than about `bytes_max` bytes of keys and pairs had to be compared.
+    /// Returns `None` if more than about `bytes_max` bytes of keys and values had to be compared.
     pub fn changes_since(&self, before: &Store, command: &[u8], bytes_max: usize) -> Option<Vec<KeyChange>> {
         let (mut keys, mut ranges) = (Vec::new(), Vec::new());
         let parts = before.parts_of(command);
@@ -99,9 +99,9 @@ impl Store {
         let mut changes = Vec::new();
         for key in keys {
             let (old, new) = (before.get(key), self.get(key));
-            if old.map(|pair| pair.version) != new.map(|pair| pair.version) {
-                spend(key.len() + [old, new].iter().flatten().map(|pair| pair.value.len()).sum::<usize>())?;
-                let [old, new] = [old, new].map(|pair| pair.as_ref().map(PairRef::to_pair));
+            if old.map(|stored| stored.version) != new.map(|stored| stored.version) {
+                spend(key.len() + [old, new].iter().flatten().map(|stored| stored.value.len()).sum::<usize>())?;
+                let [old, new] = [old, new].map(|stored| stored.as_ref().map(StoredValueRef::to_stored));
                 changes.push(KeyChange { key: Bytes::copy_from_slice(key), old, new });
             }
         }

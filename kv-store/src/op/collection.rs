@@ -9,7 +9,7 @@
 //! ```
 
 use super::Op;
-use super::effects::{Effect, NewDeadline};
+use super::effects::{Effect, NewExpiry};
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
 use crate::base::limits::OpError;
@@ -129,14 +129,14 @@ impl<'a> CollectionOp<'a> {
     pub(crate) fn for_each_effect(&self, space: Space, key: &'a [u8], visit: &mut dyn FnMut(Effect<'a>)) {
         let Reach { others, replaces, .. } = self.reach();
         let deadline = match self {
-            CollectionOp::Hash(op) if op.has_fixed_expiry() => NewDeadline::Fixed,
-            _ if replaces => NewDeadline::None,
-            _ => NewDeadline::Kept,
+            CollectionOp::Hash(op) if op.has_fixed_expiry() => NewExpiry::Fixed,
+            _ if replaces => NewExpiry::None,
+            _ => NewExpiry::Kept,
         };
         visit(Effect::Key(space, key, deadline));
-        others.iter().for_each(|other| visit(Effect::Key(space, other, NewDeadline::Kept)));
+        others.iter().for_each(|other| visit(Effect::Key(space, other, NewExpiry::Kept)));
         if let CollectionOp::Park(ParkOp::Pop { name, .. } | ParkOp::Return { name }) = self {
-            visit(Effect::Key(Space::SYSTEM, name, NewDeadline::None));
+            visit(Effect::Key(Space::SYSTEM, name, NewExpiry::None));
         }
     }
 

@@ -1,4 +1,4 @@
-//! The conditions of ops, and the deadlines that puts set.
+//! The conditions of ops, and the expiry times that puts set.
 
 use kv_wal::Index;
 
@@ -30,13 +30,13 @@ use crate::storage::digest::Sum;
 pub struct Compare<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// The part of the pair that is compared, and the operand.
+    /// The part of the key that is compared, and the operand.
     pub target: Target<'a>,
-    /// The relation of the pair to the operand that must hold.
+    /// The relation of the key to the operand that must hold.
     pub relation: Relation,
 }
 
-/// The part of a pair that a [`Compare`] looks at, with the operand. An absent key has version 0.0
+/// The part of a key that a [`Compare`] looks at, with the operand. An absent key has version 0.0
 /// and creation index 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -51,25 +51,25 @@ pub enum Target<'a> {
     /// Whether the key is present. `Equal` holds if it is present, `NotEqual` and `Less` if it is
     /// absent, and `Greater` never.
     Present,
-    /// All pairs of a key range that begins at the key. `Equal` holds if no pair in the range was
+    /// All pairs of a key range that begins at the key. `Equal` holds if no key in the range was
     /// written or removed and none has expired since
     /// [`range_digest`](crate::ReadView::range_digest) returned this sum. `NotEqual` holds if
     /// `Equal` does not. `Less` and `Greater` never hold.
     /// Since [level 2](crate::Op#levels).
     ///
-    /// If many pairs expire at once, several entries remove them. Until the last one is removed,
+    /// If many keys expire at once, several entries remove them. Until the last one is removed,
     /// `Equal` holds for no range.
     Range {
         /// The first key after the range; `None` means no end.
         to: Option<&'a [u8]>,
-        /// The [sum](crate::RangeDigest::sum) of the pairs.
+        /// The [sum](crate::RangeDigest::sum) of the keys.
         sum: Sum,
     },
     /// Like `Version`, for the key in this space. Since [level 4](crate::Op#levels).
     VersionIn(Space, Version),
 }
 
-/// The relation of a pair to an operand.
+/// The relation of a key to an operand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Relation {
@@ -77,9 +77,9 @@ pub enum Relation {
     Equal,
     /// They differ.
     NotEqual,
-    /// The pair is less.
+    /// The key is less.
     Less,
-    /// The pair is greater.
+    /// The key is greater.
     Greater,
 }
 

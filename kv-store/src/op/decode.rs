@@ -7,8 +7,8 @@ use super::collection::CollectionOp;
 use super::condition::{Compare, Failure, Origin, Relation, Target};
 use super::format::*;
 use super::limits::check_ranges;
-use crate::base::deadline::{Deadline, DeadlineCondition};
 use crate::base::decimal::Decimal;
+use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::fields::{Source, read_bytes, read_key, read_many, read_value, some};
 use crate::base::limits::{self, FORMAT_VERSION, OP_BYTES_MAX, OpError};
 use crate::base::space::Space;
@@ -83,9 +83,9 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
             Op::PutMany { pairs: read_pairs(reader)?, condition }
         }
         TAG_PUT_MANY_UNTIL => {
-            let flags = read_flags(reader, 0b11 | DEADLINE_BITS)?;
+            let flags = read_flags(reader, 0b11 | EXPIRY_BITS)?;
             let (condition, pairs) = (put_many_condition(flags)?, read_pairs(reader)?);
-            Op::PutManyUntil { pairs, condition, deadline: read_deadline(reader, flags)? }
+            Op::PutManyUntil { pairs, condition, deadline: read_expiry(reader, flags)? }
         }
         TAG_CHANGE_BITS => {
             Op::ChangeBits { key: read_key(reader)?, steps: read_many(reader, limits::check_key_count, read_step)? }
@@ -96,7 +96,7 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
             let is_sharded = read_flags(reader, 1)? != 0;
             Op::Publish { channel: read_key(reader)?, text: read_value(reader)?, is_sharded }
         }
-        TAG_SET_DEADLINE => read_set_deadline(reader)?,
+        TAG_SET_EXPIRY => read_set_expiry(reader)?,
         TAG_COPY | TAG_COPY_TO_SPACE => read_copy(reader, tag)?,
         TAG_GET_ELEMENTS => Op::GetElements { key: read_key(reader)? },
         TAG_REBUILD => read_rebuild(reader)?,
@@ -110,7 +110,7 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
         }
         TAG_EXPIRE_IN => {
             let flags = read_flags(reader, 0b0001_0111)?;
-            let condition = deadline_condition(flags)?;
+            let condition = expiry_condition(flags)?;
             let (key, after_ms) = (read_key(reader)?, some(reader.signed())?);
             Op::ExpireIn { key, after_ms, condition, want_value: flags >> 4 != 0 }
         }
@@ -132,7 +132,7 @@ fn read_simple<'a>(reader: &mut Reader<'a>, tag: u8) -> Result<Op<'a>, OpError> 
 fn read_put<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
     let flags = read_flags(reader, 0b0011_1111)?;
     let (key, value) = (read_key(reader)?, read_value(reader)?);
-    let deadline = read_deadline(reader, flags)?;
+    let deadline = read_expiry(reader, flags)?;
     let condition = match flags & 0b111 {
         0 => Condition::Always,
         1 => Condition::IfAbsent,
@@ -144,12 +144,12 @@ fn read_put<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
     Ok(Op::Put { key, value, condition, deadline, want_previous: flags >> 5 != 0 })
 }
 
-fn read_deadline(reader: &mut Reader<'_>, flags: u8) -> Result<Deadline, OpError> {
-    Ok(match (flags & DEADLINE_BITS) >> 3 {
-        0 => Deadline::None,
-        1 => Deadline::Keep,
-        2 => Deadline::At(some(reader.varint())?),
-        _ => Deadline::In(some(reader.varint())?),
+fn read_expiry(reader: &mut Reader<'_>, flags: u8) -> Result<Expiry, OpError> {
+    Ok(match (flags & EXPIRY_BITS) >> 3 {
+        0 => Expiry::None,
+        1 => Expiry::Keep,
+        2 => Expiry::At(some(reader.varint())?),
+        _ => Expiry::In(some(reader.varint())?),
     })
 }
 
@@ -199,22 +199,22 @@ pub(crate) fn read_space(reader: &mut Reader<'_>) -> Result<Space, OpError> {
     some(reader.varint_u32()).map(Space::new)
 }
 
-fn read_set_deadline<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
+fn read_set_expiry<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
     let flags = read_flags(reader, 0b0001_1111)?;
-    let condition = deadline_condition(flags)?;
+    let condition = expiry_condition(flags)?;
     let key = read_key(reader)?;
     let deadline = if flags & 0b1000 != 0 { Some(some(reader.varint())?) } else { None };
     Ok(Op::SetDeadline { key, deadline, condition, want_value: flags >> 4 != 0 })
 }
 
-fn deadline_condition(flags: u8) -> Result<DeadlineCondition, OpError> {
+fn expiry_condition(flags: u8) -> Result<ExpiryCondition, OpError> {
     Ok(match flags & 0b111 {
-        0 => DeadlineCondition::Always,
-        1 => DeadlineCondition::IfNone,
-        2 => DeadlineCondition::IfAny,
-        3 => DeadlineCondition::IfLater,
-        4 => DeadlineCondition::IfEarlier,
-        5 => DeadlineCondition::IfAnyAndEarlier,
+        0 => ExpiryCondition::Always,
+        1 => ExpiryCondition::IfNone,
+        2 => ExpiryCondition::IfAny,
+        3 => ExpiryCondition::IfLater,
+        4 => ExpiryCondition::IfEarlier,
+        5 => ExpiryCondition::IfAnyAndEarlier,
         _ => return Err(OpError::UnknownFlags { found: flags }),
     })
 }
@@ -258,7 +258,7 @@ fn read_rebuild<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
     let ops = read_many(reader, limits::check_op_count, |reader| {
         // The tag is checked first, so that ops cannot nest.
         let op = match some(reader.u8())? {
-            tag @ (TAG_PUT | TAG_SET_DEADLINE | TAG_EXPIRE_IN | TAG_COLLECTION) => read_simple(reader, tag)?,
+            tag @ (TAG_PUT | TAG_SET_EXPIRY | TAG_EXPIRE_IN | TAG_COLLECTION) => read_simple(reader, tag)?,
             tag => return Err(OpError::NotInTransaction { tag }),
         };
         keys_count += op.listed_keys();

@@ -3,7 +3,7 @@
 
 use super::Op;
 use super::collection::CollectionOp;
-use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::space::Space;
 use crate::outcome::Outcome;
 use crate::types::stream::StreamOp;
@@ -16,7 +16,7 @@ const SLOW_OFFSET_BYTES_MIN: u64 = 256 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect<'a> {
     /// It may write or remove this key.
-    Key(Space, &'a [u8], NewDeadline<'a>),
+    Key(Space, &'a [u8], NewExpiry<'a>),
     /// It removes the keys from the first one up to the second one; `None` means no end.
     Range(Space, &'a [u8], Option<&'a [u8]>),
     /// It exchanges the pairs of two spaces.
@@ -27,9 +27,9 @@ pub enum Effect<'a> {
     Message,
 }
 
-/// Where the deadline of a written key comes from.
+/// Where the expiry time of a written key comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NewDeadline<'a> {
+pub enum NewExpiry<'a> {
     /// The key has none afterwards.
     None,
     /// It stays.
@@ -42,13 +42,13 @@ pub enum NewDeadline<'a> {
     Copied(Space, &'a [u8]),
 }
 
-impl From<Deadline> for NewDeadline<'_> {
-    fn from(deadline: Deadline) -> Self {
+impl From<Expiry> for NewExpiry<'_> {
+    fn from(deadline: Expiry) -> Self {
         match deadline {
-            Deadline::None => NewDeadline::None,
-            Deadline::Keep => NewDeadline::Kept,
-            Deadline::At(_) => NewDeadline::Fixed,
-            Deadline::In(_) => NewDeadline::Relative,
+            Expiry::None => NewExpiry::None,
+            Expiry::Keep => NewExpiry::Kept,
+            Expiry::At(_) => NewExpiry::Fixed,
+            Expiry::In(_) => NewExpiry::Relative,
         }
     }
 }
@@ -64,11 +64,11 @@ impl<'a> Op<'a> {
     /// [earlier ones](crate::Store::parts_of), which it cannot name.
     ///
     /// ```
-    /// use kv_store::{Effect, NewDeadline, Op, Space};
+    /// use kv_store::{Effect, NewExpiry, Op, Space};
     ///
     /// let mut effects = Vec::new();
     /// Op::Take { key: b"k" }.for_each_effect(&mut |effect| effects.push(effect));
-    /// assert_eq!(effects, [Effect::Key(Space::ZERO, b"k", NewDeadline::None)]);
+    /// assert_eq!(effects, [Effect::Key(Space::ZERO, b"k", NewExpiry::None)]);
     /// ```
     pub fn for_each_effect(&self, visit: &mut dyn FnMut(Effect<'a>)) {
         self.effects_in(Space::ZERO, visit);
@@ -78,33 +78,33 @@ impl<'a> Op<'a> {
         let mut write = |key: &'a [u8], deadline| visit(Effect::Key(here, key, deadline));
         match self {
             Op::Put { key, deadline, .. } => write(key, (*deadline).into()),
-            Op::PutMany { pairs, .. } => pairs.iter().for_each(|(key, _)| write(key, NewDeadline::None)),
+            Op::PutMany { pairs, .. } => pairs.iter().for_each(|(key, _)| write(key, NewExpiry::None)),
             Op::PutManyUntil { pairs, deadline, .. } => {
                 pairs.iter().for_each(|(key, _)| write(key, (*deadline).into()));
             }
-            Op::Delete { keys } => keys.iter().for_each(|key| write(key, NewDeadline::None)),
-            Op::Evict { keys } => keys.iter().for_each(|(key, _)| write(key, NewDeadline::None)),
+            Op::Delete { keys } => keys.iter().for_each(|key| write(key, NewExpiry::None)),
+            Op::Evict { keys } => keys.iter().for_each(|(key, _)| write(key, NewExpiry::None)),
             Op::Take { key } | Op::SetDeadline { key, deadline: None, .. } | Op::CombineBits { key, .. } => {
-                write(key, NewDeadline::None);
+                write(key, NewExpiry::None);
             }
             Op::Increment { key, .. }
             | Op::IncrementDecimal { key, .. }
             | Op::Append { key, .. }
             | Op::SetRange { key, .. }
-            | Op::ChangeBits { key, .. } => write(key, NewDeadline::Kept),
+            | Op::ChangeBits { key, .. } => write(key, NewExpiry::Kept),
             Op::Collection { key, op } => op.for_each_effect(here, key, visit),
             Op::Rebuild { key, ops, .. } => {
-                write(key, NewDeadline::None);
+                write(key, NewExpiry::None);
                 ops.iter().for_each(|op| op.effects_in(here, visit));
             }
             Op::Publish { .. } => visit(Effect::Message),
-            Op::SetDeadline { key, .. } => write(key, NewDeadline::Fixed),
-            Op::ExpireIn { key, .. } => write(key, NewDeadline::Relative),
+            Op::SetDeadline { key, .. } => write(key, NewExpiry::Fixed),
+            Op::ExpireIn { key, .. } => write(key, NewExpiry::Relative),
             Op::Copy { from, to, remove_source, .. } | Op::CopyToSpace { from, to, remove_source, .. } => {
                 let target = if let Op::CopyToSpace { space, .. } = self { *space } else { here };
-                visit(Effect::Key(target, to, NewDeadline::Copied(here, from)));
+                visit(Effect::Key(target, to, NewExpiry::Copied(here, from)));
                 if *remove_source {
-                    visit(Effect::Key(here, from, NewDeadline::Kept));
+                    visit(Effect::Key(here, from, NewExpiry::Kept));
                 }
             }
             Op::DeleteRange { from, to } => visit(Effect::Range(here, from, *to)),
@@ -132,11 +132,11 @@ impl<'a> Op<'a> {
     pub fn is_blind(&self) -> bool {
         match self {
             Op::Put { condition, deadline, want_previous, .. } => {
-                *condition == Condition::Always && *deadline != Deadline::Keep && !want_previous
+                *condition == Condition::Always && *deadline != Expiry::Keep && !want_previous
             }
             Op::PutMany { condition, .. } => *condition == PutManyCondition::Always,
             Op::PutManyUntil { condition, deadline, .. } => {
-                *condition == PutManyCondition::Always && *deadline != Deadline::Keep
+                *condition == PutManyCondition::Always && *deadline != Expiry::Keep
             }
             Op::Clear | Op::ClearAll | Op::Publish { .. } => true,
             Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_blind(),
@@ -203,7 +203,7 @@ impl<'a> Op<'a> {
     /// whether it has any.
     pub fn change_ttls(&mut self, change: &mut dyn FnMut(u64) -> u64) -> bool {
         self.change_times(&mut |time| match time {
-            Time::Deadline(Deadline::In(after_ms)) => {
+            Time::Deadline(Expiry::In(after_ms)) => {
                 *after_ms = change(*after_ms);
                 true
             }
@@ -242,12 +242,13 @@ impl<'a> Op<'a> {
     }
 
     /// Rewrites an op that has changed something at `clock_ms`, with this outcome, so that it does
-    /// the same to the same keys at a later time, and with longer TTLs: it sets deadlines without
-    /// comparing them, and streams see the earlier time. Returns whether the op has changed.
+    /// the same to the same keys at a later time, and with longer TTLs: it sets expiry times
+    /// without comparing them, and streams see the earlier time. Returns whether the op has
+    /// changed.
     pub fn pin(&mut self, outcome: &Outcome, clock_ms: u64) -> bool {
         match self {
             Op::ExpireIn { condition, .. } | Op::SetDeadline { condition, .. } => {
-                std::mem::take(condition) != DeadlineCondition::Always
+                std::mem::take(condition) != ExpiryCondition::Always
             }
             Op::Collection { op, .. } => op.pin(outcome, clock_ms),
             Op::InSpace { op, .. } => op.pin(outcome, clock_ms),
@@ -284,8 +285,8 @@ impl<'a> Op<'a> {
 
 /// A part of an op that is about time.
 enum Time<'a> {
-    /// The deadline of a put, or of fields.
-    Deadline(&'a mut Deadline),
+    /// The expiry time of a put, or of fields.
+    Deadline(&'a mut Expiry),
     /// The TTL for a present key.
     Expiry(&'a mut i64),
 }

@@ -67,7 +67,7 @@ use kv_wal::Index;
 
 use super::Op;
 use super::condition::{Compare, Target};
-use crate::base::deadline::Deadline;
+use crate::base::expiry::Expiry;
 use crate::base::limits::{FORMAT_VERSION, OP_BYTES_MAX, OP_KEYS_MAX, OpError, TRANSACTION_OPS_MAX};
 use crate::base::space::Space;
 use crate::base::wire::{Counter, Sink};
@@ -84,7 +84,7 @@ pub(super) const TAG_TAKE: u8 = 7;
 pub(super) const TAG_DELETE_RANGE: u8 = 8;
 pub(super) const TAG_INCREMENT_DECIMAL: u8 = 9;
 pub(super) const TAG_SET_RANGE: u8 = 10;
-pub(super) const TAG_SET_DEADLINE: u8 = 11;
+pub(super) const TAG_SET_EXPIRY: u8 = 11;
 pub(super) const TAG_COPY: u8 = 12;
 pub(super) const TAG_GET: u8 = 13;
 pub(super) const TAG_SCAN: u8 = 14;
@@ -109,9 +109,9 @@ pub(super) const TAG_PART: u8 = 32;
 pub(super) const TAG_GET_ELEMENTS: u8 = 33;
 pub(super) const TAG_REBUILD: u8 = 34;
 
-/// The bits of `Put` that say what it does to the deadline, and their value for `Deadline::In`.
-pub(super) const DEADLINE_BITS: u8 = 0b11 << 3;
-pub(super) const DEADLINE_IN: u8 = 3 << 3;
+/// The bits of `Put` that say what it does to the expiry time, and their value for `Expiry::In`.
+pub(super) const EXPIRY_BITS: u8 = 0b11 << 3;
+pub(super) const EXPIRY_IN: u8 = 3 << 3;
 
 impl Op<'_> {
     /// Encodes the op as the bytes that replicas apply.
@@ -196,7 +196,7 @@ impl Op<'_> {
             Op::DeleteRange { .. } => TAG_DELETE_RANGE,
             Op::IncrementDecimal { .. } => TAG_INCREMENT_DECIMAL,
             Op::SetRange { .. } => TAG_SET_RANGE,
-            Op::SetDeadline { .. } => TAG_SET_DEADLINE,
+            Op::SetDeadline { .. } => TAG_SET_EXPIRY,
             Op::ExpireIn { .. } => TAG_EXPIRE_IN,
             Op::Copy { .. } => TAG_COPY,
             Op::Get { .. } => TAG_GET,
@@ -243,8 +243,8 @@ impl Op<'_> {
             Op::SetRange { key, offset, value } => out.key(key).number(*offset).bytes(value),
             Op::PutMany { pairs, condition } => write_pairs(out.flags(*condition as u8), pairs),
             Op::PutManyUntil { pairs, condition, deadline } => {
-                write_pairs(out.flags(*condition as u8 | deadline_bits(*deadline)), pairs);
-                write_deadline(out, *deadline);
+                write_pairs(out.flags(*condition as u8 | expiry_bits(*deadline)), pairs);
+                write_expiry(out, *deadline);
             }
             Op::ChangeBits { key, steps } => out.key(key).many(steps, write_step),
             Op::Collection { key, op } => op.write(out.key(key)),
@@ -346,17 +346,17 @@ fn write_step(out: &mut impl Sink, step: &BitStep) {
     number.into_iter().for_each(|number| out.signed(number));
 }
 
-fn deadline_bits(deadline: Deadline) -> u8 {
+fn expiry_bits(deadline: Expiry) -> u8 {
     match deadline {
-        Deadline::None => 0,
-        Deadline::Keep => 1 << 3,
-        Deadline::At(_) => 2 << 3,
-        Deadline::In(_) => DEADLINE_IN,
+        Expiry::None => 0,
+        Expiry::Keep => 1 << 3,
+        Expiry::At(_) => 2 << 3,
+        Expiry::In(_) => EXPIRY_IN,
     }
 }
 
-fn write_deadline(out: &mut impl Sink, deadline: Deadline) {
-    if let Deadline::At(ms) | Deadline::In(ms) = deadline {
+fn write_expiry(out: &mut impl Sink, deadline: Expiry) {
+    if let Expiry::At(ms) | Expiry::In(ms) = deadline {
         out.varint(ms);
     }
 }
@@ -366,7 +366,7 @@ fn write_put(
     key: &[u8],
     value: &[u8],
     condition: Condition<'_>,
-    deadline: Deadline,
+    deadline: Expiry,
     want_previous: bool,
 ) {
     let condition_bits = match condition {
@@ -376,8 +376,8 @@ fn write_put(
         Condition::IfValue(_) => 3,
         Condition::IfVersion(_) => 4,
     };
-    out.flags(condition_bits | deadline_bits(deadline) | flag(5, want_previous)).key(key).bytes(value);
-    write_deadline(out, deadline);
+    out.flags(condition_bits | expiry_bits(deadline) | flag(5, want_previous)).key(key).bytes(value);
+    write_expiry(out, deadline);
     match condition {
         Condition::IfValue(value) => out.bytes(value),
         Condition::IfVersion(version) => version.write(out),

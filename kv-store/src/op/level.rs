@@ -3,14 +3,14 @@
 //! | level | first in | what it brings |
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
-//! | 2 | 0.1.1 | `ExpireIn`, `Clock`, `Deadline::In`, `Target::Range` |
+//! | 2 | 0.1.1 | `ExpireIn`, `Clock`, `Expiry::In`, `Target::Range` |
 //! | 3 | 0.1.1 | `SetSetting`, `UnderRules` |
 //! | 4 | 0.1.2 | spaces; collections; `Publish`; eviction; chunked values; ops on bits; `PutManyUntil`; two `Failure`s; two conditions; transactions of more than 65,536 ops |
 //! | 5 | 0.1.3 | `Part`; `GetElements`; `Rebuild`; HyperLogLogs; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
 
 use super::Op;
 use super::condition::{Failure, Target};
-use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::types::string::put::PutManyCondition;
 
 /// Most ops of a transaction below level 4.
@@ -36,11 +36,11 @@ impl Op<'_> {
             Op::Publish { .. } | Op::Evict { .. } => 4,
             Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::PutManyUntil { .. } => 4,
             Op::PutMany { condition: PutManyCondition::IfAllPresent, .. }
-            | Op::ExpireIn { condition: DeadlineCondition::IfAnyAndEarlier, .. }
-            | Op::SetDeadline { condition: DeadlineCondition::IfAnyAndEarlier, .. } => 4,
+            | Op::ExpireIn { condition: ExpiryCondition::IfAnyAndEarlier, .. }
+            | Op::SetDeadline { condition: ExpiryCondition::IfAnyAndEarlier, .. } => 4,
             Op::UnderRules { op, .. } => op.level().max(3),
             Op::SetSetting { .. } => 3,
-            Op::ExpireIn { .. } | Op::Clock | Op::Put { deadline: Deadline::In(_), .. } => 2,
+            Op::ExpireIn { .. } | Op::Clock | Op::Put { deadline: Expiry::In(_), .. } => 2,
             Op::Transaction { conditions, then, otherwise, failure } => {
                 let is_long = then.len() + otherwise.len() > TRANSACTION_OPS_MAX_BEFORE;
                 let own = if is_long || matches!(failure, Failure::GoOnWithinLimits | Failure::UndoWithoutMemoryLimit) {

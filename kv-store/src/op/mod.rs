@@ -23,8 +23,8 @@ use kv_wal::Index;
 
 use self::collection::CollectionOp;
 use self::condition::{Compare, Failure, Origin};
-use crate::base::deadline::{Deadline, DeadlineCondition};
 use crate::base::decimal::Decimal;
+use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::space::Space;
 use crate::types::string::bit_field::{BitOperator, BitStep};
 use crate::types::string::put::{Condition, PutManyCondition};
@@ -32,7 +32,7 @@ use crate::types::string::put::{Condition, PutManyCondition};
 /// A mutation that all replicas apply, or a read at a fixed position in the log. It borrows its
 /// keys and values.
 ///
-/// To every op, an expired pair is absent. If there is a memory limit, any op that writes may have
+/// To every op, an expired key is absent. If there is a memory limit, any op that writes may have
 /// the outcome [`OutOfMemory`](crate::Outcome::OutOfMemory). An op whose condition does
 /// not hold, or that fails ([`is_failure`](crate::Outcome::is_failure)), changes nothing.
 ///
@@ -51,13 +51,13 @@ use crate::types::string::put::{Condition, PutManyCondition};
 /// So replay each entry of a log at the level at which it was first applied.
 ///
 /// ```
-/// use kv_store::{Condition, Deadline, Op};
+/// use kv_store::{Condition, Expiry, Op};
 ///
 /// let op = Op::Put {
 ///     key: b"greeting",
 ///     value: b"hello",
 ///     condition: Condition::IfAbsent,
-///     deadline: Deadline::None,
+///     deadline: Expiry::None,
 ///     want_previous: false,
 /// };
 /// let bytes = op.encode().unwrap();
@@ -75,8 +75,8 @@ pub enum Op<'a> {
         value: &'a [u8],
         /// When the put happens.
         condition: Condition<'a>,
-        /// The new deadline.
-        deadline: Deadline,
+        /// The new expiry time.
+        deadline: Expiry,
         /// Whether to return the previous value.
         want_previous: bool,
     },
@@ -92,7 +92,7 @@ pub enum Op<'a> {
         key: &'a [u8],
     },
     /// Removes all pairs of a key range, or none. Outcome `Count`: the number of keys that were
-    /// present. The outcome is `TooLarge` if more than [`DELETE_RANGE_MAX`] pairs are stored in the
+    /// present. The outcome is `TooLarge` if more than [`DELETE_RANGE_MAX`] keys are stored in the
     /// range, including expired ones. Then split the range at a key from
     /// [`nth`](crate::ReadView::nth).
     DeleteRange {
@@ -101,7 +101,7 @@ pub enum Op<'a> {
         /// The first key after the range; `None` means no end.
         to: Option<&'a [u8]>,
     },
-    /// Adds to an integer (Redis: INCRBY). An absent key counts as 0, and the deadline stays.
+    /// Adds to an integer (Redis: INCRBY). An absent key counts as 0, and the expiry time stays.
     /// Outcome `Integer` with the new number, or `NotAnInteger` or `Overflow`.
     Increment {
         /// The key.
@@ -110,7 +110,7 @@ pub enum Op<'a> {
         by: i64,
     },
     /// Adds to a decimal number exactly (Redis: INCRBYFLOAT, which rounds). An absent key counts as
-    /// 0, and the deadline stays. Outcome `Decimal` with the new number, or `NotANumber` or
+    /// 0, and the expiry time stays. Outcome `Decimal` with the new number, or `NotANumber` or
     /// `Overflow`.
     IncrementDecimal {
         /// The key.
@@ -118,8 +118,8 @@ pub enum Op<'a> {
         /// The number to add.
         by: Decimal,
     },
-    /// Appends to a value (Redis: APPEND). An absent key counts as empty, and the deadline stays.
-    /// Outcome `Length` with the new length, or `TooLarge`.
+    /// Appends to a value (Redis: APPEND). An absent key counts as empty, and the expiry time
+    /// stays. Outcome `Length` with the new length, or `TooLarge`.
     Append {
         /// The key.
         key: &'a [u8],
@@ -127,8 +127,8 @@ pub enum Op<'a> {
         value: &'a [u8],
     },
     /// Overwrites a part of a value (Redis: SETRANGE). If the value is shorter than `offset`, zeros
-    /// fill the gap. An absent key counts as empty, and the deadline stays. Outcome `Length` with
-    /// the new length, or `TooLarge`. An empty part changes nothing and is never too large.
+    /// fill the gap. An absent key counts as empty, and the expiry time stays. Outcome `Length`
+    /// with the new length, or `TooLarge`. An empty part changes nothing and is never too large.
     SetRange {
         /// The key.
         key: &'a [u8],
@@ -137,22 +137,23 @@ pub enum Op<'a> {
         /// The new bytes of the part.
         value: &'a [u8],
     },
-    /// Sets several keys, all or none (Redis: MSET, MSETNX), without deadlines. If a key is listed
-    /// twice, the later value wins. Outcome `Done` or `NotDone`.
+    /// Sets several keys, all or none (Redis: MSET, MSETNX), without expiry times. If a key is
+    /// listed twice, the later value wins. Outcome `Done` or `NotDone`.
     PutMany {
         /// The keys and their new values.
         pairs: Vec<(&'a [u8], &'a [u8])>,
         /// When the put happens.
         condition: PutManyCondition,
     },
-    /// Like `PutMany`, with a deadline for all keys (Redis: MSETEX). Since [level 4](Op#levels).
+    /// Like `PutMany`, with an expiry time for all keys (Redis: MSETEX). Since [level
+    /// 4](Op#levels).
     PutManyUntil {
         /// The keys and their new values.
         pairs: Vec<(&'a [u8], &'a [u8])>,
         /// When the put happens.
         condition: PutManyCondition,
-        /// The new deadline of each key.
-        deadline: Deadline,
+        /// The new expiry time of each key.
+        deadline: Expiry,
     },
     /// Reads and writes integers within a value, one step after the other (Redis: BITFIELD,
     /// SETBIT). The value grows to hold every field that a step sets or adds to. If no byte
@@ -164,9 +165,9 @@ pub enum Op<'a> {
         /// The steps; at most [`OP_KEYS_MAX`].
         steps: Vec<BitStep>,
     },
-    /// Sets a key to a bitwise combination of values, without a deadline (Redis: BITOP). Shorter
-    /// and absent values count as filled with zeros. An empty result removes the key. Outcome
-    /// `Length`. Since [level 4](Op#levels).
+    /// Sets a key to a bitwise combination of values, without an expiry time (Redis: BITOP).
+    /// Shorter and absent values count as filled with zeros. An empty result removes the key.
+    /// Outcome `Length`. Since [level 4](Op#levels).
     CombineBits {
         /// The key to set.
         key: &'a [u8],
@@ -201,34 +202,34 @@ pub enum Op<'a> {
         /// Whether it is a shard channel (Redis: SPUBLISH). Those have names of their own.
         is_sharded: bool,
     },
-    /// Sets or removes the deadline of a pair (Redis: the EXPIRE family, PERSIST, GETEX). Outcome
+    /// Sets or removes the expiry time of a key (Redis: the EXPIRE family, PERSIST, GETEX). Outcome
     /// `Done`, `NotDone` if the key is absent or the condition does not hold, or `Previous` if
-    /// `want_value` is set. A deadline that has passed already removes the pair. This counts as a
-    /// write, so the pair gets a new version.
+    /// `want_value` is set. An expiry time that has passed already removes the key. This counts as
+    /// a write, so the key gets a new version.
     SetDeadline {
         /// The key.
         key: &'a [u8],
-        /// The new deadline in milliseconds of the replicated clock; `None` removes it.
+        /// The new expiry time in milliseconds of the replicated clock; `None` removes it.
         deadline: Option<u64>,
         /// When it is set.
-        condition: DeadlineCondition,
+        condition: ExpiryCondition,
         /// Whether to return the value.
         want_value: bool,
     },
-    /// Like `SetDeadline`, but the new deadline is relative to the time of the entry (Redis:
+    /// Like `SetDeadline`, but the new expiry time is relative to the time of the entry (Redis:
     /// EXPIRE, PEXPIRE). Since [level 2](Op#levels).
     ExpireIn {
         /// The key.
         key: &'a [u8],
-        /// Milliseconds from the replicated clock to the new deadline. Zero and negative numbers
-        /// remove the pair.
+        /// Milliseconds from the replicated clock to the new expiry time. Zero and negative numbers
+        /// remove the key.
         after_ms: i64,
-        /// When the deadline is set.
-        condition: DeadlineCondition,
+        /// When the expiry time is set.
+        condition: ExpiryCondition,
         /// Whether to return the value.
         want_value: bool,
     },
-    /// Copies the value and the deadline of one key to another (Redis: COPY, RENAME, RENAMENX).
+    /// Copies the value and the expiry time of one key to another (Redis: COPY, RENAME, RENAMENX).
     /// Outcome `Done`, `NotDone` if `to` is present but must be absent, or `NoSource`. A key that
     /// is copied to itself does not change; the outcome is `Done` or `NotDone`.
     Copy {
@@ -260,16 +261,17 @@ pub enum Op<'a> {
         /// The key.
         key: &'a [u8],
     },
-    /// Like `Get`, but a collection comes [with its elements](crate::PairRef::to_pair_with_elements).
-    /// The encoded outcome does not have them. Since [level 5](Op#levels).
+    /// Like `Get`, but a collection comes [with its
+    /// elements](crate::StoredValueRef::to_stored_with_elements). The encoded outcome does not have
+    /// them. Since [level 5](Op#levels).
     GetElements {
         /// The key.
         key: &'a [u8],
     },
     /// Replaces a key, whatever its type, by the value that several ops build (Redis: RESTORE, and
     /// the commands that store a result). They take effect together or not at all, and are reported
-    /// as one change. Outcome `Done`, `NotDone` if the key is present but must be absent, or that of
-    /// the first op that fails. Since [level 5](Op#levels).
+    /// as one change. Outcome `Done`, `NotDone` if the key is present but must be absent, or that
+    /// of the first op that fails. Since [level 5](Op#levels).
     Rebuild {
         /// The key.
         key: &'a [u8],
@@ -281,8 +283,8 @@ pub enum Op<'a> {
         ops: Vec<Op<'a>>,
     },
     /// Reads a part of a value at this position in the log (Redis: GETRANGE). Outcome `Value`: the
-    /// pair with only that part of its value, as [`PairRef::part`](crate::PairRef::part) returns
-    /// it.
+    /// key with only that part of its value, as
+    /// [`StoredValueRef::part`](crate::StoredValueRef::part) returns it.
     GetRange {
         /// The key.
         key: &'a [u8],
@@ -293,13 +295,13 @@ pub enum Op<'a> {
     },
     /// Reads a key range at this position in the log, for transactions. Outcome `Pairs`. The
     /// outcome is `TooLarge` if it would exceed [`OUTCOME_BYTES_MAX`], or if the scan had to read
-    /// more than [`SCAN_PAIRS_MAX`] stored pairs.
+    /// more than [`SCAN_KEYS_MAX`] stored keys.
     Scan {
         /// The first key that may be in the range.
         from: &'a [u8],
         /// The first key after the range; `None` means no end.
         to: Option<&'a [u8]>,
-        /// Most pairs to return.
+        /// Most keys to return.
         limit: u32,
     },
     /// Reads the replicated clock at this position in the log (Redis: TIME). Outcome `Integer`, in
@@ -327,13 +329,13 @@ pub enum Op<'a> {
         op: Box<Op<'a>>,
     },
     /// Sets the limit for [`memory_bytes`](crate::ReadView::memory_bytes), above which writes that
-    /// need more memory are refused. Pairs that are stored already stay. Outcome `Done`.
+    /// need more memory are refused. Keys that are stored already stay. Outcome `Done`.
     SetMemoryLimit {
         /// The limit in bytes; `None` removes it.
         bytes: Option<u64>,
     },
-    /// Sets or removes a setting: a small text beside the pairs, which is in checkpoints and under
-    /// the state hash, but in backups only on request. No op on pairs changes it. Outcome `Done`,
+    /// Sets or removes a setting: a small text beside the keys, which is in checkpoints and under
+    /// the state hash, but in backups only on request. No op on keys changes it. Outcome `Done`,
     /// or `TooLarge` if all settings together would exceed
     /// [`SETTINGS_BYTES_MAX`](crate::SETTINGS_BYTES_MAX). Since [level 3](Op#levels).
     SetSetting {
@@ -377,7 +379,7 @@ pub enum Op<'a> {
     Transaction {
         /// The conditions on the state before the first op. All must hold.
         conditions: Vec<Compare<'a>>,
-        /// The ops to run if the conditions hold: any ops on pairs, and `Clock`.
+        /// The ops to run if the conditions hold: any ops on keys, and `Clock`.
         then: Vec<Op<'a>>,
         /// The ops to run if they do not hold.
         otherwise: Vec<Op<'a>>,

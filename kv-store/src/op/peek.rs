@@ -17,7 +17,7 @@ impl Op<'_> {
     /// most frequent ops. For any other bytes, the result has no meaning.
     pub fn level_of(encoded: &[u8]) -> u16 {
         match encoded {
-            [_, TAG_PUT, flags, ..] => 1 + u16::from(flags & DEADLINE_BITS == DEADLINE_IN),
+            [_, TAG_PUT, flags, ..] => 1 + u16::from(flags & EXPIRY_BITS == EXPIRY_IN),
             [_, TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET, ..] | [_, TAG_PUT_MANY, 0 | 1, ..] => 1,
             [_, TAG_PUBLISH, ..] => 4,
             _ => match unwrapped(encoded).filter(|(_, tag, _)| *tag == TAG_COLLECTION) {
@@ -33,7 +33,7 @@ impl Op<'_> {
         match unwrapped(encoded) {
             _ if encoded.len() >= SLOW_BYTES_MIN => true,
             Some((_, TAG_PUT | TAG_DELETE | TAG_INCREMENT | TAG_APPEND | TAG_GET | TAG_PUT_MANY, _)) => false,
-            Some((_, TAG_GET_ELEMENTS | TAG_GET_RANGE | TAG_EXPIRE_IN | TAG_SET_DEADLINE | TAG_PUBLISH, _)) => false,
+            Some((_, TAG_GET_ELEMENTS | TAG_GET_RANGE | TAG_EXPIRE_IN | TAG_SET_EXPIRY | TAG_PUBLISH, _)) => false,
             Some((_, TAG_COLLECTION, reader)) => head_of(reader).is_some_and(|(op, count)| op.is_slow(count)),
             _ => Op::decode(encoded).is_ok_and(|op| op.is_slow()),
         }
@@ -58,8 +58,9 @@ impl Op<'_> {
         let numbers_before = match tag {
             TAG_GET | TAG_GET_ELEMENTS | TAG_GET_RANGE | TAG_TAKE | TAG_APPEND | TAG_SET_RANGE => 0,
             TAG_INCREMENT | TAG_INCREMENT_DECIMAL | TAG_CHANGE_BITS | TAG_COLLECTION => 0,
-            TAG_PUT | TAG_DELETE | TAG_SET_DEADLINE | TAG_EXPIRE_IN | TAG_COPY | TAG_COPY_TO_SPACE
-            | TAG_COMBINE_BITS => 1,
+            TAG_PUT | TAG_DELETE | TAG_SET_EXPIRY | TAG_EXPIRE_IN | TAG_COPY | TAG_COPY_TO_SPACE | TAG_COMBINE_BITS => {
+                1
+            }
             TAG_PUT_MANY | TAG_PUT_MANY_UNTIL => 2,
             _ => return None,
         };

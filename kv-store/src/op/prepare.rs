@@ -11,7 +11,7 @@ use crate::base::space::Space;
 use crate::keyspace::results::Prepared;
 use crate::keyspace::store::Store;
 use crate::storage::elements::Elements;
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 use crate::types::set::SetOperator;
 use crate::types::set::op::SetOp;
 use crate::types::sorted_set::{SortedSetOp, SortedSetRef};
@@ -28,7 +28,7 @@ impl<'a> CollectionOp<'a> {
     }
 
     /// How many elements of its sources it goes through. `get` finds the pair of a key.
-    fn visited_count<'p>(&self, get: impl Fn(&[u8]) -> Option<PairRef<'p>>) -> u64 {
+    fn visited_count<'p>(&self, get: impl Fn(&[u8]) -> Option<StoredValueRef<'p>>) -> u64 {
         let operator = match self {
             CollectionOp::Set(SetOp::Combine { operator, .. }) => operator,
             CollectionOp::SortedSet(SortedSetOp::Combine(all)) => &all.operator,
@@ -38,7 +38,7 @@ impl<'a> CollectionOp<'a> {
             }
             _ => return 0,
         };
-        let len = |key| get(key).and_then(|pair| pair.elements()).map_or(0, Elements::len);
+        let len = |key| get(key).and_then(|stored| stored.elements()).map_or(0, Elements::len);
         let mut lengths = self.sources().into_iter().map(len);
         match operator {
             SetOperator::Union => lengths.sum(),

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use super::Op;
-use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::kind::Kind;
 use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::base::stream_id::StreamId;
 use crate::keyspace::journal::mutation::{Edit, ExpirySource, GroupEdit, ListEdit, Mutation, StreamEdit};
-use crate::storage::pair::PairRef;
 use crate::storage::stream_records::{Consumer, Group};
+use crate::storage::value::StoredValueRef;
 use crate::types::hash::HashRef;
 use crate::types::hash::op::HashOp;
 use crate::types::list::op::ListOp;
@@ -24,9 +24,9 @@ const ELEMENTS_COUNT_MAX: usize = 1000;
 const ELEMENTS_BYTES_MAX: usize = 64 << 10;
 
 impl Mutation {
-    /// Calls `visit` with ops that repeat the mutation. An expiry time that was given as a TTL is one
-    /// again, counted from `now_ms`. The ops need at most [level 4](Op#levels), and those on strings
-    /// in space 0 at most level 2.
+    /// Calls `visit` with ops that repeat the mutation. An expiry time that was given as a TTL is
+    /// one again, counted from `now_ms`. The ops need at most [level 4](Op#levels), and those on
+    /// strings in space 0 at most level 2.
     ///
     /// # Errors
     ///
@@ -52,9 +52,9 @@ type Visit<'v, E> = &'v mut dyn FnMut(Op<'_>) -> Result<(), E>;
 
 fn ops_of_edit<E>(key: &[u8], edit: &Edit, now_ms: u64, visit: Visit<'_, E>) -> Result<(), E> {
     let expiry = |at_ms: Option<u64>, source| match (at_ms, source) {
-        (None, _) => Deadline::None,
-        (Some(at_ms), ExpirySource::Relative) => Deadline::In(at_ms.saturating_sub(now_ms)),
-        (Some(at_ms), ExpirySource::Kept | ExpirySource::Fixed) => Deadline::At(at_ms),
+        (None, _) => Expiry::None,
+        (Some(at_ms), ExpirySource::Relative) => Expiry::In(at_ms.saturating_sub(now_ms)),
+        (Some(at_ms), ExpirySource::Kept | ExpirySource::Fixed) => Expiry::At(at_ms),
     };
     match edit {
         Edit::Replaced(pair, source) => ops_of_value(key, pair.as_ref(), expiry(pair.deadline_ms, *source), visit),
@@ -126,8 +126,9 @@ fn op_of_stream(edit: &StreamEdit) -> StreamOp<'_> {
     StreamOp::Group { name, op }
 }
 
-/// Expiry times come last: one that has passed removes the key, and a later op would create it anew.
-fn ops_of_value<E>(key: &[u8], pair: PairRef<'_>, deadline: Deadline, visit: Visit<'_, E>) -> Result<(), E> {
+/// Expiry times come last: one that has passed removes the key, and a later op would create it
+/// anew.
+fn ops_of_value<E>(key: &[u8], pair: StoredValueRef<'_>, deadline: Expiry, visit: Visit<'_, E>) -> Result<(), E> {
     let Some(elements) = pair.elements() else {
         return visit(Op::Put { key, value: pair.value, condition: Condition::Always, deadline, want_previous: false });
     };
@@ -137,9 +138,9 @@ fn ops_of_value<E>(key: &[u8], pair: PairRef<'_>, deadline: Deadline, visit: Vis
         Kind::Hash => {
             let hash = HashRef::of(Some(pair)).expect("it is a hash");
             set_fields(key, hash.iter(), visit)?;
-            let expiring = hash.iter().filter_map(|(field, _)| Some((field, hash.get_with_deadline(field)?.1?)));
+            let expiring = hash.iter().filter_map(|(field, _)| Some((field, hash.get_with_expiry(field)?.1?)));
             for (field, at_ms) in expiring {
-                visit(expire_field(key, field, Deadline::At(at_ms)))?;
+                visit(expire_field(key, field, Expiry::At(at_ms)))?;
             }
         }
         Kind::List => push(key, End::Back, all.map(|(_, value)| value), visit)?,
@@ -148,7 +149,7 @@ fn ops_of_value<E>(key: &[u8], pair: PairRef<'_>, deadline: Deadline, visit: Vis
         Kind::Stream => ops_of_stream(StreamRef::of(Some(pair)).expect("it is a stream"), &mut |op| visit(op.on(key)))?,
         Kind::String => unreachable!("a string has no elements"),
     }
-    if deadline == Deadline::None { Ok(()) } else { visit(expire(key, deadline)) }
+    if deadline == Expiry::None { Ok(()) } else { visit(expire(key, deadline)) }
 }
 
 fn ops_of_stream<E>(stream: StreamRef<'_>, visit: &mut dyn FnMut(StreamOp<'_>) -> Result<(), E>) -> Result<(), E> {
@@ -183,19 +184,19 @@ fn add_entry<'a>(id: StreamId, fields: Vec<(&'a [u8], &'a [u8])>, trim: Option<T
     StreamOp::Add { id: NewId::Exact(id), fields, if_present: false, trim }
 }
 
-fn expire(key: &[u8], deadline: Deadline) -> Op<'_> {
-    let (condition, want_value) = (DeadlineCondition::Always, false);
+fn expire(key: &[u8], deadline: Expiry) -> Op<'_> {
+    let (condition, want_value) = (ExpiryCondition::Always, false);
     match deadline {
-        Deadline::In(after_ms) => {
+        Expiry::In(after_ms) => {
             Op::ExpireIn { key, after_ms: i64::try_from(after_ms).unwrap_or(i64::MAX), condition, want_value }
         }
-        Deadline::At(at_ms) => Op::SetDeadline { key, deadline: Some(at_ms), condition, want_value },
-        Deadline::None | Deadline::Keep => Op::SetDeadline { key, deadline: None, condition, want_value },
+        Expiry::At(at_ms) => Op::SetDeadline { key, deadline: Some(at_ms), condition, want_value },
+        Expiry::None | Expiry::Keep => Op::SetDeadline { key, deadline: None, condition, want_value },
     }
 }
 
-fn expire_field<'a>(key: &'a [u8], field: &'a [u8], deadline: Deadline) -> Op<'a> {
-    HashOp::Expire { fields: vec![field], deadline, condition: DeadlineCondition::Always }.on(key)
+fn expire_field<'a>(key: &'a [u8], field: &'a [u8], deadline: Expiry) -> Op<'a> {
+    HashOp::Expire { fields: vec![field], deadline, condition: ExpiryCondition::Always }.on(key)
 }
 
 fn push<'a, E>(key: &[u8], end: End, values: impl Iterator<Item = &'a [u8]>, visit: Visit<'_, E>) -> Result<(), E> {

@@ -24,7 +24,7 @@ use crate::types::string::bit_field::{BitField, FieldChange, FieldOverflow};
 
 const VERSION: Version = Version { index: Index::new(300), op: 2 };
 
-fn put<'a>(condition: Condition<'a>, deadline: Deadline, want_previous: bool) -> Op<'a> {
+fn put<'a>(condition: Condition<'a>, deadline: Expiry, want_previous: bool) -> Op<'a> {
     Op::Put { key: b"k", value: b"vw", condition, deadline, want_previous }
 }
 
@@ -59,11 +59,11 @@ fn golden_bytes_of_level_1() {
     };
     let deadline = |deadline, condition, want_value| Op::SetDeadline { key: b"k", deadline, condition, want_value };
     let cases: [(Op<'_>, &[u8]); _] = [
-        (put(Condition::Always, Deadline::None, false), b"\x01\x00\x01k\x02vw"),
-        (put(Condition::IfAbsent, Deadline::Keep, false), b"\x01\x09\x01k\x02vw"),
-        (put(Condition::IfPresent, Deadline::At(300), true), b"\x01\x32\x01k\x02vw\xac\x02"),
-        (put(Condition::IfValue(b"o"), Deadline::None, true), b"\x01\x23\x01k\x02vw\x01o"),
-        (put(Condition::IfVersion(VERSION), Deadline::At(5), false), b"\x01\x14\x01k\x02vw\x05\xac\x02\x02"),
+        (put(Condition::Always, Expiry::None, false), b"\x01\x00\x01k\x02vw"),
+        (put(Condition::IfAbsent, Expiry::Keep, false), b"\x01\x09\x01k\x02vw"),
+        (put(Condition::IfPresent, Expiry::At(300), true), b"\x01\x32\x01k\x02vw\xac\x02"),
+        (put(Condition::IfValue(b"o"), Expiry::None, true), b"\x01\x23\x01k\x02vw\x01o"),
+        (put(Condition::IfVersion(VERSION), Expiry::At(5), false), b"\x01\x14\x01k\x02vw\x05\xac\x02\x02"),
         (Op::Delete { keys: vec![b"a", b""] }, b"\x02\x02\x01a\x00"),
         (Op::Increment { key: b"n", by: -2 }, b"\x03\x01n\x03"),
         (Op::Append { key: b"k", value: b"v" }, b"\x04\x01k\x01v"),
@@ -75,11 +75,11 @@ fn golden_bytes_of_level_1() {
         (Op::DeleteRange { from: b"a", to: Some(b"b") }, b"\x08\x01\x01a\x01b"),
         (Op::IncrementDecimal { key: b"n", by: decimal("-0.25") }, b"\x09\x01n\x31\x02"),
         (Op::SetRange { key: b"k", offset: 300, value: b"v" }, b"\x0a\x01k\xac\x02\x01v"),
-        (deadline(None, DeadlineCondition::Always, false), b"\x0b\x00\x01k"),
-        (deadline(Some(7), DeadlineCondition::IfNone, false), b"\x0b\x09\x01k\x07"),
-        (deadline(None, DeadlineCondition::IfAny, true), b"\x0b\x12\x01k"),
-        (deadline(Some(7), DeadlineCondition::IfLater, false), b"\x0b\x0b\x01k\x07"),
-        (deadline(Some(7), DeadlineCondition::IfEarlier, false), b"\x0b\x0c\x01k\x07"),
+        (deadline(None, ExpiryCondition::Always, false), b"\x0b\x00\x01k"),
+        (deadline(Some(7), ExpiryCondition::IfNone, false), b"\x0b\x09\x01k\x07"),
+        (deadline(None, ExpiryCondition::IfAny, true), b"\x0b\x12\x01k"),
+        (deadline(Some(7), ExpiryCondition::IfLater, false), b"\x0b\x0b\x01k\x07"),
+        (deadline(Some(7), ExpiryCondition::IfEarlier, false), b"\x0b\x0c\x01k\x07"),
         (Op::Copy { from: b"a", to: b"b", if_absent: true, remove_source: false }, b"\x0c\x01\x01a\x01b"),
         (Op::Copy { from: b"a", to: b"b", if_absent: false, remove_source: true }, b"\x0c\x02\x01a\x01b"),
         (Op::Get { key: b"k" }, b"\x0d\x01k"),
@@ -98,7 +98,7 @@ fn golden_bytes_of_level_1() {
 #[test]
 fn golden_bytes_of_level_2() {
     let expire_in = |after_ms, condition, want_value| Op::ExpireIn { key: b"k", after_ms, condition, want_value };
-    let in_300 = || put(Condition::IfAbsent, Deadline::In(300), false);
+    let in_300 = || put(Condition::IfAbsent, Expiry::In(300), false);
     let range = |to| Compare {
         key: b"k",
         target: Target::Range { to, sum: Sum::from_bytes([7; 32]) },
@@ -110,8 +110,8 @@ fn golden_bytes_of_level_2() {
         2,
         &[
             (in_300(), b"\x01\x19\x01k\x02vw\xac\x02"),
-            (expire_in(150, DeadlineCondition::Always, false), b"\x12\x00\x01k\xac\x02"),
-            (expire_in(-2, DeadlineCondition::IfEarlier, true), b"\x12\x14\x01k\x03"),
+            (expire_in(150, ExpiryCondition::Always, false), b"\x12\x00\x01k\xac\x02"),
+            (expire_in(-2, ExpiryCondition::IfEarlier, true), b"\x12\x14\x01k\x03"),
             (Op::Clock, b"\x13"),
             (when(None), &[&b"\x10\x00\x01\x04\x01\x01k\x00"[..], &[7; 32], &[0, 0]].concat()),
             (when(Some(b"l")), &[&b"\x10\x00\x01\x04\x01\x01k\x01\x01l"[..], &[7; 32], &[0, 0]].concat()),
@@ -174,7 +174,7 @@ fn limits_hold_on_both_sides() {
         (when(compare(b"", Target::Value(&value))), too_long_value),
         (transaction(vec![], vec![Op::Append { key: b"", value: &value }]), too_long_value),
         (Op::SetRange { key: b"", offset: 0, value: &value }, too_long_value),
-        (put(Condition::IfValue(&value), Deadline::None, false), too_long_value),
+        (put(Condition::IfValue(&value), Expiry::None, false), too_long_value),
         (Op::Delete { keys: vec![b""; OP_KEYS_MAX + 1] }, OpError::TooManyKeys { count: OP_KEYS_MAX + 1 }),
         (
             transaction(vec![], vec![Op::Delete { keys: vec![b""; OP_KEYS_MAX / 2 + 1] }; 2]),
@@ -272,7 +272,7 @@ fn golden_bytes_of_spaces_and_bits() {
     let (key, space, pairs) = (&b"k"[..], Space::new(300), vec![(&b"k"[..], &b"v"[..])]);
     let field = BitField { offset: 300, bits: 7, is_signed: true };
     let steps = vec![BitStep { field, change: FieldChange::Add(-2), overflow: FieldOverflow::Fail }];
-    let (all, earlier) = (PutManyCondition::IfAllPresent, DeadlineCondition::IfAnyAndEarlier);
+    let (all, earlier) = (PutManyCondition::IfAllPresent, ExpiryCondition::IfAnyAndEarlier);
     let watched = Compare { key, target: Target::VersionIn(space, VERSION), relation: Relation::Equal };
     check_golden(
         4,
@@ -285,7 +285,7 @@ fn golden_bytes_of_spaces_and_bits() {
                 b"\x19\x01\x01k\x01t\xac\x02",
             ),
             (
-                Op::PutManyUntil { pairs: pairs.clone(), condition: all, deadline: Deadline::In(9) },
+                Op::PutManyUntil { pairs: pairs.clone(), condition: all, deadline: Expiry::In(9) },
                 b"\x1a\x1a\x01\x01k\x01v\x09",
             ),
             (Op::PutMany { pairs, condition: all }, b"\x05\x02\x01\x01k\x01v"),
@@ -365,10 +365,10 @@ impl Material {
                     Condition::IfValue(value),
                     Condition::IfVersion(version),
                 ];
-                let deadline = self.deadline.map_or(Deadline::None, Deadline::At);
+                let deadline = self.deadline.map_or(Expiry::None, Expiry::At);
                 let deadline = match offset % 4 {
-                    0 => Deadline::Keep,
-                    1 => Deadline::In(offset),
+                    0 => Expiry::Keep,
+                    1 => Expiry::In(offset),
                     _ => deadline,
                 };
                 let condition = conditions[usize::from(self.choice)];
@@ -387,11 +387,11 @@ impl Material {
                 Op::IncrementDecimal { key, by: Decimal::new(self.number.into(), self.choice).unwrap() }
             }
             TAG_SET_RANGE => Op::SetRange { key, offset, value },
-            TAG_SET_DEADLINE => {
-                Op::SetDeadline { key, deadline: self.deadline, condition: self.deadline_condition(), want_value: flag }
+            TAG_SET_EXPIRY => {
+                Op::SetDeadline { key, deadline: self.deadline, condition: self.expiry_condition(), want_value: flag }
             }
             TAG_EXPIRE_IN => {
-                Op::ExpireIn { key, after_ms: self.number, condition: self.deadline_condition(), want_value: flag }
+                Op::ExpireIn { key, after_ms: self.number, condition: self.expiry_condition(), want_value: flag }
             }
             TAG_CLOCK => Op::Clock,
             TAG_COPY => Op::Copy { from: key, to: value, if_absent: flag, remove_source: self.choice == 0 },
@@ -416,7 +416,7 @@ impl Material {
             TAG_PUT_MANY_UNTIL => Op::PutManyUntil {
                 pairs: self.pairs.iter().map(|(k, v)| (&k[..], &v[..])).collect(),
                 condition: [PutManyCondition::IfNonePresent, PutManyCondition::IfAllPresent][choice % 2],
-                deadline: self.deadline.map_or(Deadline::Keep, if self.flag { Deadline::At } else { Deadline::In }),
+                deadline: self.deadline.map_or(Expiry::Keep, if self.flag { Expiry::At } else { Expiry::In }),
             },
             TAG_CHANGE_BITS => {
                 let field = BitField { offset: space.get() >> 6, bits: self.choice + 1, is_signed: self.flag };
@@ -446,8 +446,8 @@ impl Material {
         }
     }
 
-    fn deadline_condition(&self) -> DeadlineCondition {
-        use DeadlineCondition::{Always, IfAny, IfEarlier, IfLater, IfNone};
+    fn expiry_condition(&self) -> ExpiryCondition {
+        use ExpiryCondition::{Always, IfAny, IfEarlier, IfLater, IfNone};
         [Always, IfNone, IfAny, IfLater, IfEarlier][usize::from(self.choice)]
     }
 

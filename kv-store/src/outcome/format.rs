@@ -41,7 +41,7 @@ use crate::base::limits::{OP_KEYS_MAX, OUTCOME_BYTES_MAX, TRANSACTION_OPS_MAX};
 use crate::base::score::Score;
 use crate::base::version::Version;
 use crate::base::wire::{Counter, Reader, Sink};
-use crate::storage::pair::{Pair, PairRef};
+use crate::storage::value::{StoredValue, StoredValueRef};
 
 const TAG_DONE: u8 = 0;
 const TAG_NOT_DONE: u8 = 1;
@@ -146,14 +146,14 @@ impl Outcome {
                 out.u8(TAG_DECIMAL);
                 number.write(out);
             }
-            Outcome::Value(pair) => {
-                out.put(&[TAG_VALUE, u8::from(pair.is_some())]);
-                pair.iter().for_each(|pair| write_pair(out, &pair.as_ref()));
+            Outcome::Value(stored) => {
+                out.put(&[TAG_VALUE, u8::from(stored.is_some())]);
+                stored.iter().for_each(|stored| write_pair(out, &stored.as_ref()));
             }
             Outcome::Pairs(pairs) => {
                 out.u8(TAG_PAIRS);
                 out.varint(pairs.len() as u64);
-                pairs.iter().for_each(|(key, pair)| write_item(out, key, &pair.as_ref()));
+                pairs.iter().for_each(|(key, stored)| write_item(out, key, &stored.as_ref()));
             }
             Outcome::Transaction { held, outcomes } => {
                 out.put(&[TAG_TRANSACTION, u8::from(*held)]);
@@ -170,9 +170,9 @@ impl Outcome {
 }
 
 /// The size of a pair in the encoded outcome of a scan.
-pub(crate) fn item_bytes(key: &[u8], pair: &PairRef<'_>) -> usize {
+pub(crate) fn item_bytes(key: &[u8], stored: &StoredValueRef<'_>) -> usize {
     let mut count = Counter::default();
-    write_item(&mut count, key, pair);
+    write_item(&mut count, key, stored);
     count.0
 }
 
@@ -185,17 +185,17 @@ fn write_popped(out: &mut impl Sink, key: u32, elements: &[Bytes], scores: &[Sco
     scores.iter().for_each(|score| out.put(&score.to_bytes()));
 }
 
-fn write_item(out: &mut impl Sink, key: &[u8], pair: &PairRef<'_>) {
+fn write_item(out: &mut impl Sink, key: &[u8], stored: &StoredValueRef<'_>) {
     out.bytes(key);
-    write_pair(out, pair);
+    write_pair(out, stored);
 }
 
-fn write_pair(out: &mut impl Sink, pair: &PairRef<'_>) {
-    out.u8(u8::from(pair.deadline_ms.is_some()) | (pair.kind() as u8) << 1);
-    pair.version.write(out);
-    out.varint(pair.created.get());
-    pair.deadline_ms.iter().for_each(|deadline_ms| out.varint(*deadline_ms));
-    out.bytes(pair.value);
+fn write_pair(out: &mut impl Sink, stored: &StoredValueRef<'_>) {
+    out.u8(u8::from(stored.deadline_ms.is_some()) | (stored.kind() as u8) << 1);
+    stored.version.write(out);
+    out.varint(stored.created.get());
+    stored.deadline_ms.iter().for_each(|deadline_ms| out.varint(*deadline_ms));
+    out.bytes(stored.value);
 }
 
 /// The bytes that are being decoded. Values share their memory.
@@ -257,22 +257,22 @@ impl Source<'_> {
             })?),
             TAG_LENGTH => Outcome::Length(self.reader.varint()?),
             TAG_DECIMAL => Outcome::Decimal(Decimal::read(&mut self.reader)?),
-            TAG_VALUE => Outcome::Value(if self.flags(1)? != 0 { Some(self.pair()?) } else { None }),
+            TAG_VALUE => Outcome::Value(if self.flags(1)? != 0 { Some(self.stored()?) } else { None }),
             TAG_PAIRS => {
-                Outcome::Pairs(self.many(OUTCOME_BYTES_MAX, |source| Some((source.slice()?, source.pair()?)))?)
+                Outcome::Pairs(self.many(OUTCOME_BYTES_MAX, |source| Some((source.slice()?, source.stored()?)))?)
             }
             _ => return None,
         })
     }
 
-    fn pair(&mut self) -> Option<Pair> {
+    fn stored(&mut self) -> Option<StoredValue> {
         let flags = self.flags(0b1111)?;
-        let (has_deadline, kind) = (flags & 1 != 0, Kind::of_byte(flags >> 1)?);
+        let (has_expiry, kind) = (flags & 1 != 0, Kind::of_byte(flags >> 1)?);
         let version = Version::read(&mut self.reader)?;
         let created = Index::new(self.reader.varint()?);
-        let deadline_ms = if has_deadline { Some(self.reader.varint()?) } else { None };
+        let deadline_ms = if has_expiry { Some(self.reader.varint()?) } else { None };
         let value = self.slice().filter(|value| kind == Kind::String || value.is_empty())?;
-        Some(Pair { value, version, created, deadline_ms, kind, held: None })
+        Some(StoredValue { value, version, created, deadline_ms, kind, held: None })
     }
 
     fn score(&mut self) -> Option<Score> {
@@ -301,9 +301,9 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    fn pair(deadline_ms: Option<u64>) -> Pair {
+    fn stored(deadline_ms: Option<u64>) -> StoredValue {
         let version = Version { index: Index::new(300), op: 2 };
-        Pair { deadline_ms, ..Pair::new(Bytes::from_static(b"v"), version, Index::new(5)) }
+        StoredValue { deadline_ms, ..StoredValue::new(Bytes::from_static(b"v"), version, Index::new(5)) }
     }
 
     fn decimal(text: &str) -> Outcome {
@@ -336,13 +336,13 @@ mod tests {
             (Outcome::Score(Score::new(1.0).unwrap()), b"\x15\xbf\xf0\0\0\0\0\0\0"),
             (Outcome::Popped { key: 2, elements: vec![key.clone()], scores: Vec::new() }, b"\x16\x02\x01\x01k\x00"),
             (
-                Outcome::Value(Some(Pair { value: Bytes::new(), kind: Kind::List, ..pair(None) })),
+                Outcome::Value(Some(StoredValue { value: Bytes::new(), kind: Kind::List, ..stored(None) })),
                 b"\x0e\x01\x04\xac\x02\x02\x05\x00",
             ),
             (decimal("-0.5"), b"\x0d\x09\x01"),
             (Outcome::Value(None), b"\x0e\x00"),
-            (Outcome::Value(Some(pair(None))), b"\x0e\x01\x00\xac\x02\x02\x05\x01v"),
-            (Outcome::Pairs(vec![(key, pair(Some(9)))]), b"\x0f\x01\x01k\x01\xac\x02\x02\x05\x09\x01v"),
+            (Outcome::Value(Some(stored(None))), b"\x0e\x01\x00\xac\x02\x02\x05\x01v"),
+            (Outcome::Pairs(vec![(key, stored(Some(9)))]), b"\x0f\x01\x01k\x01\xac\x02\x02\x05\x09\x01v"),
             (
                 Outcome::Transaction { held: true, outcomes: vec![Outcome::Done, Outcome::Count(1)] },
                 b"\x10\x01\x02\x00\x03\x01",

@@ -11,7 +11,7 @@ use self::stream::StreamOutcome;
 use crate::base::decimal::Decimal;
 use crate::base::kind::WrongType;
 use crate::base::score::Score;
-use crate::storage::pair::Pair;
+use crate::storage::value::StoredValue;
 
 pub(crate) use format::item_bytes;
 
@@ -55,9 +55,9 @@ pub enum Outcome {
     /// The length of the value after an append or a write to a part of it, in bytes.
     Length(u64),
     /// The pair of a key, if it is present.
-    Value(Option<Pair>),
-    /// Keys of a range with their pairs, in order.
-    Pairs(Vec<(Bytes, Pair)>),
+    Value(Option<StoredValue>),
+    /// Keys of a range with their values, in order.
+    Pairs(Vec<(Bytes, StoredValue)>),
     /// The score after an increment.
     Score(Score),
     /// The elements that were taken from a collection.

@@ -15,9 +15,10 @@
 //!  +-------------------+-------------+-------+---------+
 //! ```
 //!
-//! A field with a deadline has bit 30 of `key bytes` set, and the deadline as a u64 before its key.
-//! `value bytes` of a pair also has its form, as in the [state hash](crate::storage::digest). A
-//! large collection has no value. Its elements follow it in order, over any number of blocks.
+//! A field with an expiry time has bit 30 of `key bytes` set, and the expiry time as a u64 before
+//! its key. `value bytes` of a pair also has its form, as in the [state
+//! hash](crate::storage::digest). A large collection has no value. Its elements follow it in order,
+//! over any number of blocks.
 
 use kv_wal::Index;
 
@@ -30,7 +31,7 @@ use crate::storage::chunks::CHUNKED_BYTES_MIN;
 use crate::storage::digest::{IS_CHUNKED, IS_COLLECTION, IS_PACKED, length_and_form};
 use crate::storage::elements::Elements;
 use crate::storage::packed;
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 #[cfg(test)]
 pub(crate) const PAIR_HEADER_BYTES: usize = 36;
@@ -42,19 +43,19 @@ pub(crate) const ITEM_BYTES_MAX: usize =
     ELEMENT_HEADER_BYTES + size_of::<u64>() + ELEMENT_KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
 const IS_ELEMENT: u32 = 1 << 31;
-const HAS_DEADLINE: u32 = 1 << 30;
+const HAS_EXPIRY: u32 = 1 << 30;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Item<'a> {
-    Pair(&'a [u8], PairRef<'a>),
-    /// The key, the value and the deadline of an element of the last pair.
+    Pair(&'a [u8], StoredValueRef<'a>),
+    /// The key, the value and the expiry time of an element of the last pair.
     Element(&'a [u8], &'a [u8], Option<u64>),
 }
 
 impl<'a> Item<'a> {
     /// The items of a pair, without the first `skipped` ones.
-    pub(crate) fn all_of(key: &'a [u8], pair: PairRef<'a>, skipped: u64) -> impl Iterator<Item = Item<'a>> {
-        let elements = match pair.elements() {
+    pub(crate) fn all_of(key: &'a [u8], stored: StoredValueRef<'a>, skipped: u64) -> impl Iterator<Item = Item<'a>> {
+        let elements = match stored.elements() {
             Some(large @ Elements::Large(collection)) => {
                 Some(collection.elements().range_of_ranks(skipped.saturating_sub(1)..large.len()))
             }
@@ -62,7 +63,7 @@ impl<'a> Item<'a> {
         };
         let elements =
             elements.into_iter().flatten().map(|(key, element)| Item::Element(key, element.value, element.deadline_ms));
-        (skipped == 0).then_some(Item::Pair(key, pair)).into_iter().chain(elements)
+        (skipped == 0).then_some(Item::Pair(key, stored)).into_iter().chain(elements)
     }
 
     pub(crate) fn key(&self) -> &'a [u8] {
@@ -72,17 +73,17 @@ impl<'a> Item<'a> {
 
     pub(crate) fn write(&self, body: &mut Vec<u8>) {
         let value = match self {
-            Item::Pair(key, pair) => {
+            Item::Pair(key, stored) => {
                 body.extend((key.len() as u32).to_le_bytes());
-                body.extend(length_and_form(pair).to_le_bytes());
-                body.extend(pair.version.index.get().to_le_bytes());
-                body.extend(pair.version.op.to_le_bytes());
-                body.extend(pair.created.get().to_le_bytes());
-                body.extend(pair.deadline_ms.unwrap_or(0).to_le_bytes());
-                pair.stored_bytes()
+                body.extend(length_and_form(stored).to_le_bytes());
+                body.extend(stored.version.index.get().to_le_bytes());
+                body.extend(stored.version.op.to_le_bytes());
+                body.extend(stored.created.get().to_le_bytes());
+                body.extend(stored.deadline_ms.unwrap_or(0).to_le_bytes());
+                stored.stored_bytes()
             }
             Item::Element(key, value, deadline_ms) => {
-                body.extend((key.len() as u32 | IS_ELEMENT | deadline_ms.map_or(0, |_| HAS_DEADLINE)).to_le_bytes());
+                body.extend((key.len() as u32 | IS_ELEMENT | deadline_ms.map_or(0, |_| HAS_EXPIRY)).to_le_bytes());
                 body.extend((value.len() as u32).to_le_bytes());
                 body.extend(deadline_ms.iter().flat_map(|deadline_ms| deadline_ms.to_le_bytes()));
                 value
@@ -97,28 +98,27 @@ impl<'a> Item<'a> {
     pub(crate) fn read(reader: &mut Reader<'a>, is_extended: bool) -> Option<Item<'a>> {
         let (key_bytes, length) = (reader.u32()?, reader.u32()?);
         if is_extended && key_bytes & IS_ELEMENT != 0 {
-            let deadline_ms =
-                if key_bytes & HAS_DEADLINE == 0 { None } else { Some(reader.u64().filter(|ms| *ms > 0)?) };
-            let key = read_up_to(reader, key_bytes & !(IS_ELEMENT | HAS_DEADLINE), ELEMENT_KEY_BYTES_MAX)?;
+            let deadline_ms = if key_bytes & HAS_EXPIRY == 0 { None } else { Some(reader.u64().filter(|ms| *ms > 0)?) };
+            let key = read_up_to(reader, key_bytes & !(IS_ELEMENT | HAS_EXPIRY), ELEMENT_KEY_BYTES_MAX)?;
             return Some(Item::Element(key, read_up_to(reader, length, VALUE_BYTES_MAX)?, deadline_ms));
         }
         let version = Version { index: Index::new(reader.u64()?), op: reader.u32()? };
         let (created, deadline_ms) = (Index::new(reader.u64()?), Some(reader.u64()?).filter(|ms| *ms > 0));
         let key = read_up_to(reader, key_bytes, KEY_BYTES_MAX)?;
         let form = if is_extended { length & (IS_CHUNKED | IS_PACKED | IS_COLLECTION) } else { 0 };
-        let pair = |value| PairRef::new(value, version, created, deadline_ms);
+        let stored = |value| StoredValueRef::new(value, version, created, deadline_ms);
         let mut value = || read_up_to(reader, length & !form, VALUE_BYTES_MAX);
-        let pair = match form {
-            0 => pair(value()?),
-            IS_CHUNKED => pair(value().filter(|value| value.len() >= CHUNKED_BYTES_MIN)?).chunked_in_file(),
-            IS_PACKED => pair(b"").with_packed(value().filter(|value| packed::is_valid(value))?),
+        let stored = match form {
+            0 => stored(value()?),
+            IS_CHUNKED => stored(value().filter(|value| value.len() >= CHUNKED_BYTES_MIN)?).chunked_in_file(),
+            IS_PACKED => stored(b"").with_packed(value().filter(|value| packed::is_valid(value))?),
             IS_COLLECTION => {
                 let kind = u8::try_from(length & !form).ok().and_then(Kind::of_byte);
-                pair(b"").with_kind(kind.filter(|kind| *kind != Kind::String)?)
+                stored(b"").with_kind(kind.filter(|kind| *kind != Kind::String)?)
             }
             _ => return None,
         };
-        Some(Item::Pair(key, pair))
+        Some(Item::Pair(key, stored))
     }
 }
 

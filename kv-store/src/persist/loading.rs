@@ -7,20 +7,20 @@ use crate::base::kind::Kind;
 use crate::base::space::{Space, SpaceMap};
 use crate::keyspace::read_view::ReadView;
 use crate::keyspace::store::Store;
-use crate::storage::expiry::{Deadlines, Expiry};
+use crate::storage::expiry::{ExpiryIndex, ExpiryIndexBuilder};
 use crate::storage::large::CollectionBuilder;
-use crate::storage::pair::{Body, PairRef};
 use crate::storage::tree::Builder;
+use crate::storage::value::{Body, StoredValueRef};
 
 pub(crate) struct Loading {
     /// The state so far, without the pairs of the open space.
     pub(crate) state: ReadView,
-    expiry: SpaceMap<Expiry>,
+    expiry: SpaceMap<ExpiryIndex>,
     open: Space,
     builder: Builder,
-    deadlines: Deadlines,
+    deadlines: ExpiryIndexBuilder,
     /// The large collection whose elements are arriving, with its key and metadata.
-    collection: Option<(Vec<u8>, PairRef<'static>, CollectionBuilder)>,
+    collection: Option<(Vec<u8>, StoredValueRef<'static>, CollectionBuilder)>,
 }
 
 impl Loading {
@@ -32,7 +32,7 @@ impl Loading {
             expiry: SpaceMap::EMPTY,
             open: Space::ZERO,
             builder,
-            deadlines: Deadlines::default(),
+            deadlines: ExpiryIndexBuilder::default(),
             collection: None,
         }
     }
@@ -40,8 +40,8 @@ impl Loading {
     /// Adds an item. Returns `false` if it cannot follow the previous one.
     #[must_use]
     pub(crate) fn push(&mut self, space: Space, item: Item<'_>) -> bool {
-        let (key, pair) = match item {
-            Item::Pair(key, pair) => (key, pair),
+        let (key, stored) = match item {
+            Item::Pair(key, stored) => (key, stored),
             Item::Element(key, value, deadline_ms) => {
                 return space == self.open
                     && self.collection.as_mut().is_some_and(|(.., elements)| elements.push(key, value, deadline_ms));
@@ -54,34 +54,34 @@ impl Loading {
             self.close_space();
             self.open = space;
         }
-        if pair.kind() == Kind::String || pair.is_packed() {
-            return self.push_whole(key, &pair);
+        if stored.kind() == Kind::String || stored.is_packed() {
+            return self.push_whole(key, &stored);
         }
         self.collection =
-            Some((key.to_vec(), pair.metadata(), CollectionBuilder::new(pair.kind(), self.state.secret())));
+            Some((key.to_vec(), stored.metadata(), CollectionBuilder::new(stored.kind(), self.state.secret())));
         true
     }
 
     /// Call this after the last item. Returns `false` if that leaves an invalid collection.
     #[must_use]
     pub(crate) fn close_collection(&mut self) -> bool {
-        let Some((key, pair, elements)) = self.collection.take() else { return true };
+        let Some((key, stored, elements)) = self.collection.take() else { return true };
         elements
             .finish()
-            .is_some_and(|collection| self.push_whole(&key, &pair.with_body(&Body::Collection(collection))))
+            .is_some_and(|collection| self.push_whole(&key, &stored.with_body(&Body::Collection(collection))))
     }
 
-    fn push_whole(&mut self, key: &[u8], pair: &PairRef<'_>) -> bool {
-        let is_next = self.builder.push(key, pair);
+    fn push_whole(&mut self, key: &[u8], stored: &StoredValueRef<'_>) -> bool {
+        let is_next = self.builder.push(key, stored);
         if is_next {
-            self.deadlines.add(key, pair);
+            self.deadlines.add(key, stored);
         }
         is_next
     }
 
     pub(crate) fn finish(mut self) -> Store {
         self.close_space();
-        let expiry = self.expiry.replace(Space::ZERO, None).unwrap_or_else(Expiry::new);
+        let expiry = self.expiry.replace(Space::ZERO, None).unwrap_or_else(ExpiryIndex::new);
         Store::of_state(self.state, expiry, self.expiry)
     }
 

@@ -1,8 +1,8 @@
 //! A large value that is hashed in chunks, so that a small change costs little.
 //!
 //! Its sum is that of the hashes of its chunks. It depends neither on the key nor on the version or
-//! the deadline, so a rename or a new TTL reads no byte of the value. A write changes the bytes in
-//! place, unless a view, a savepoint or a reply still shares them: then it copies them once.
+//! the expiry time, so a rename or a new TTL reads no byte of the value. A write changes the bytes
+//! in place, unless a view, a savepoint or a reply still shares them: then it copies them once.
 
 use triomphe::Arc;
 

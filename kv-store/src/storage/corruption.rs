@@ -13,7 +13,7 @@ pub enum Corruption {
     /// A stored key cannot be found.
     #[error("the in-memory key index does not match the keys")]
     Index,
-    /// A key would expire at another time than its deadline.
+    /// A key would expire at another time than its expiry time.
     #[error("the in-memory expiry index does not match the keys")]
     Deadlines,
     /// The settings do not match their hash.

@@ -22,13 +22,14 @@
 //! ```
 //!
 //! All integers are little-endian. `index` and `op` are the version of the pair. A pair without a
-//! deadline has 0 there. For a [chunked](crate::storage::chunks) value, the highest bit of `value bytes` is
-//! set, and the sum of its chunks stands in place of the value. A chunk is hashed like a value,
-//! with its number as `index`, all bits of `key bytes` set, no key, and zeros elsewhere.
+//! expiry time has 0 there. For a [chunked](crate::storage::chunks) value, the highest bit of
+//! `value bytes` is set, and the sum of its chunks stands in place of the value. A chunk is hashed
+//! like a value, with its number as `index`, all bits of `key bytes` set, no key, and zeros
+//! elsewhere.
 //!
-//! For a packed [collection](crate::op::collection), bit 30 of `value bytes` is set. For a large one
-//! it is bit 29 and the kind, and the sum of its elements stands in place of the value. An element
-//! is hashed like a pair with zeros as its metadata.
+//! For a packed [collection](crate::op::collection), bit 30 of `value bytes` is set. For a large
+//! one it is bit 29 and the kind, and the sum of its elements stands in place of the value. An
+//! element is hashed like a pair with zeros as its metadata.
 //!
 //! Applying entries also depends on the clock and on the memory limit, so both are hashed together
 //! with the count and the sum. All of it fits into one block of SHA-256.
@@ -51,7 +52,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::chunks;
 use super::elements::Elements;
-use super::pair::PairRef;
+use super::value::StoredValueRef;
 use crate::base::space::Space;
 
 /// Set in the length of a value that is hashed in chunks.
@@ -62,9 +63,9 @@ pub(crate) const IS_PACKED: u32 = 1 << 30;
 pub(crate) const IS_COLLECTION: u32 = 1 << 29;
 
 /// The length and the form of a value, as hashes and files have them.
-pub(crate) fn length_and_form(pair: &PairRef<'_>) -> u32 {
-    match pair.elements() {
-        None => pair.value.len() as u32 | if pair.is_chunked() { IS_CHUNKED } else { 0 },
+pub(crate) fn length_and_form(stored: &StoredValueRef<'_>) -> u32 {
+    match stored.elements() {
+        None => stored.value.len() as u32 | if stored.is_chunked() { IS_CHUNKED } else { 0 },
         Some(Elements::Packed(bytes)) => bytes.len() as u32 | IS_PACKED,
         Some(Elements::Large(collection)) => collection.kind() as u32 | IS_COLLECTION,
     }
@@ -97,7 +98,7 @@ impl Secret {
     }
 
     /// The contribution of `pair` under `key` to the sum, computed from its bytes.
-    pub(crate) fn contribution(&self, key: &[u8], pair: &PairRef<'_>) -> Sum {
+    pub(crate) fn contribution(&self, key: &[u8], pair: &StoredValueRef<'_>) -> Sum {
         let parts_sum = match pair.elements() {
             Some(Elements::Large(collection)) => Some(collection.digest_under(self).sum),
             _ => pair.is_chunked().then(|| chunks::sum_of(pair.value, self)),
@@ -106,7 +107,7 @@ impl Secret {
     }
 
     /// The same, but it trusts the sum that a chunked value or a large collection keeps.
-    pub(crate) fn kept_contribution(&self, key: &[u8], pair: &PairRef<'_>) -> Sum {
+    pub(crate) fn kept_contribution(&self, key: &[u8], pair: &StoredValueRef<'_>) -> Sum {
         let parts_sum = match pair.elements() {
             Some(Elements::Large(collection)) => Some(collection.elements().total().sum),
             _ => pair.chunks().map(chunks::Chunks::sum),
@@ -124,18 +125,18 @@ impl Secret {
         hash(&prefix, b"", chunk)
     }
 
-    fn contribution_with(&self, key: &[u8], pair: &PairRef<'_>, parts_sum: Option<Sum>) -> Sum {
+    fn contribution_with(&self, key: &[u8], stored: &StoredValueRef<'_>, parts_sum: Option<Sum>) -> Sum {
         let mut prefix = [0; PREFIX_BYTES];
         prefix[..32].copy_from_slice(&self.0);
-        prefix[32..40].copy_from_slice(&pair.created.get().to_le_bytes());
-        prefix[40..48].copy_from_slice(&pair.version.index.get().to_le_bytes());
-        prefix[48..52].copy_from_slice(&pair.version.op.to_le_bytes());
-        prefix[52..60].copy_from_slice(&pair.deadline_ms.unwrap_or(0).to_le_bytes());
+        prefix[32..40].copy_from_slice(&stored.created.get().to_le_bytes());
+        prefix[40..48].copy_from_slice(&stored.version.index.get().to_le_bytes());
+        prefix[48..52].copy_from_slice(&stored.version.op.to_le_bytes());
+        prefix[52..60].copy_from_slice(&stored.deadline_ms.unwrap_or(0).to_le_bytes());
         prefix[60..64].copy_from_slice(&(key.len() as u32).to_le_bytes());
-        prefix[64..68].copy_from_slice(&length_and_form(pair).to_le_bytes());
+        prefix[64..68].copy_from_slice(&length_and_form(stored).to_le_bytes());
         match parts_sum {
             Some(sum) => hash(&prefix, key, &sum.to_bytes()),
-            None => hash(&prefix, key, pair.stored_bytes()),
+            None => hash(&prefix, key, stored.stored_bytes()),
         }
     }
 }
@@ -311,10 +312,10 @@ mod tests {
     use kv_wal::Index;
     use proptest::prelude::*;
 
-    fn pair(value: &'static [u8]) -> PairRef<'static> {
+    fn stored(value: &'static [u8]) -> StoredValueRef<'static> {
         let version = Version { index: Index::new(0x0102_0304_0506_0708), op: 0x090a_0b0c };
         let created = Index::new(0x1112_1314_1516_1718);
-        PairRef::new(value, version, created, Some(0x2122_2324_2526_2728))
+        StoredValueRef::new(value, version, created, Some(0x2122_2324_2526_2728))
     }
 
     /// The encoding in the picture above, byte by byte. If this fails, replicas of different
@@ -330,10 +331,10 @@ mod tests {
         encoding.extend(b"keyvalue");
         let expected = Sum::from_bytes(Sha256::digest(&encoding).into());
         // "keyvalue" split after 3 and 4 bytes: the hash depends on the lengths.
-        assert_eq!(Secret::new([7; 32]).contribution(b"key", &pair(b"value")), expected);
-        assert_ne!(Secret::new([7; 32]).contribution(b"keyv", &pair(b"alue")), expected);
-        assert_ne!(Secret::new([8; 32]).contribution(b"key", &pair(b"value")), expected);
-        let mut for_ever = pair(b"value");
+        assert_eq!(Secret::new([7; 32]).contribution(b"key", &stored(b"value")), expected);
+        assert_ne!(Secret::new([7; 32]).contribution(b"keyv", &stored(b"alue")), expected);
+        assert_ne!(Secret::new([8; 32]).contribution(b"key", &stored(b"value")), expected);
+        let mut for_ever = stored(b"value");
         for_ever.deadline_ms = None;
         assert_ne!(Secret::new([7; 32]).contribution(b"key", &for_ever), expected);
     }

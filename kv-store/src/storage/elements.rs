@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::large::{Collection, NAME_HASH_BYTES, name_hash, name_key};
-use super::pair::PairRef;
+use super::value::StoredValueRef;
 use super::{packed, tree};
 use crate::base::kind::{Kind, WrongType};
 use crate::base::score::Score;
@@ -19,10 +19,10 @@ pub(crate) enum Elements<'a> {
 
 impl<'a> Elements<'a> {
     /// The elements of a pair of this kind. An absent key has none.
-    pub(crate) fn of(pair: Option<PairRef<'a>>, kind: Kind) -> Result<Elements<'a>, WrongType> {
-        match pair {
+    pub(crate) fn of(stored: Option<StoredValueRef<'a>>, kind: Kind) -> Result<Elements<'a>, WrongType> {
+        match stored {
             None => Ok(Elements::Packed(packed::empty(kind))),
-            Some(pair) => pair.elements().filter(|elements| elements.kind() == kind).ok_or(WrongType),
+            Some(stored) => stored.elements().filter(|elements| elements.kind() == kind).ok_or(WrongType),
         }
     }
 
@@ -52,7 +52,7 @@ impl<'a> Elements<'a> {
     pub(crate) fn find(self, name: &[u8]) -> Option<&'a [u8]> {
         match self {
             Elements::Packed(bytes) => named_entries(bytes).find(|entry| entry.0 == name).map(|(_, value)| value),
-            Elements::Large(collection) => collection.by_name().get(&name_key(name)).map(|pair| pair.value),
+            Elements::Large(collection) => collection.by_name().get(&name_key(name)).map(|stored| stored.value),
         }
     }
 
@@ -68,7 +68,7 @@ impl<'a> Elements<'a> {
         match self {
             Elements::Packed(bytes) => packed::entries(bytes).nth(usize::try_from(rank).ok()?),
             Elements::Large(collection) => {
-                collection.elements().nth(rank).map(|(key, pair)| (&key[prefix_bytes(self.kind())..], pair.value))
+                collection.elements().nth(rank).map(|(key, stored)| (&key[prefix_bytes(self.kind())..], stored.value))
             }
         }
     }
@@ -98,13 +98,13 @@ impl<'a> Elements<'a> {
             Elements::Large(collection) => collection,
         };
         let mut found: Vec<Entry<'a>> = Vec::new();
-        for (key, pair) in collection.by_name().range(&cursor.to_be_bytes(), None) {
+        for (key, stored) in collection.by_name().range(&cursor.to_be_bytes(), None) {
             let name = &key[NAME_HASH_BYTES..];
             // No cursor lies between names with the same hash.
             if found.len() >= count && found.last().is_some_and(|last| name_hash(last.0) != name_hash(name)) {
                 return (found, name_hash(name));
             }
-            found.push((name, pair.value));
+            found.push((name, stored.value));
         }
         (found, 0)
     }
@@ -140,7 +140,9 @@ impl<'a> Iterator for Entries<'a> {
         match self {
             Entries::One(entry) => entry.next(),
             Entries::Packed(entries) => entries.next(),
-            Entries::Large(range, prefix_bytes) => range.next().map(|(key, pair)| (&key[*prefix_bytes..], pair.value)),
+            Entries::Large(range, prefix_bytes) => {
+                range.next().map(|(key, stored)| (&key[*prefix_bytes..], stored.value))
+            }
         }
     }
 
@@ -159,7 +161,7 @@ impl<'a> DoubleEndedIterator for Entries<'a> {
             Entries::One(entry) => entry.next_back(),
             Entries::Packed(entries) => entries.next_back(),
             Entries::Large(range, prefix_bytes) => {
-                range.next_back().map(|(key, pair)| (&key[*prefix_bytes..], pair.value))
+                range.next_back().map(|(key, stored)| (&key[*prefix_bytes..], stored.value))
             }
         }
     }

@@ -1,25 +1,26 @@
-//! The deadlines of all pairs, in the order in which they expire.
+//! The expiry times of all pairs, in the order in which they expire.
 //!
-//! This is a second tree beside the tree of pairs. Its keys are a deadline, big-endian, followed by
-//! a [`Subject`] and the key of the pair. Their order is that in which expired pairs and fields are
-//! removed. The tree is as cheap to clone as the other one, which forks and savepoints need.
+//! This is a second tree beside the tree of pairs. Its keys are an expiry time, big-endian,
+//! followed by a [`Subject`] and the key of the pair. Their order is that in which expired pairs
+//! and fields are removed. The tree is as cheap to clone as the other one, which forks and
+//! savepoints need.
 //!
 //! It holds no information that the pairs do not hold. So it is in no hash and no checkpoint, and
 //! is rebuilt from the pairs when a checkpoint is read.
 
 use kv_wal::Index;
 
-use super::pair::PairRef;
 use super::tree::{Builder, Tree};
+use super::value::StoredValueRef;
 use crate::base::space::{Space, Summarized};
 use crate::base::version::Version;
 
-const DEADLINE_BYTES: usize = size_of::<u64>();
+const EXPIRY_BYTES: usize = size_of::<u64>();
 
 /// The tree needs only keys, so all of its pairs are empty.
-const NOTHING: PairRef<'_> = PairRef::new(b"", Version { index: Index::ZERO, op: 0 }, Index::ZERO, None);
+const NOTHING: StoredValueRef<'_> = StoredValueRef::new(b"", Version { index: Index::ZERO, op: 0 }, Index::ZERO, None);
 
-/// What expires at a deadline.
+/// What expires at an expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     Pair,
@@ -27,7 +28,7 @@ pub(crate) enum Subject {
     Field,
 }
 
-/// The deadlines of one stored pair.
+/// The expiry times of one stored pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Due {
     /// Its own, or that of its last field if that is earlier.
@@ -47,29 +48,29 @@ impl Due {
     }
 }
 
-/// The deadlines of all pairs that have one.
+/// The expiry times of all pairs that have one.
 #[derive(Clone, Debug)]
-pub(crate) struct Expiry {
+pub(crate) struct ExpiryIndex {
     deadlines: Tree,
     /// How many of them are of fields.
     fields_count: u64,
 }
 
-impl Expiry {
-    /// The deadlines of an empty store.
+impl ExpiryIndex {
+    /// The expiry times of an empty store.
     pub(crate) fn new() -> Self {
-        Expiry { deadlines: Tree::new(None), fields_count: 0 }
+        ExpiryIndex { deadlines: Tree::new(None), fields_count: 0 }
     }
 
-    /// The deadlines of the pairs in `tree`.
+    /// The expiry times of the pairs in `tree`.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn of(tree: &Tree) -> Self {
-        let mut deadlines = Deadlines::default();
-        tree.range(b"", None).for_each(|(key, pair)| deadlines.add(key, &pair));
+        let mut deadlines = ExpiryIndexBuilder::default();
+        tree.range(b"", None).for_each(|(key, stored)| deadlines.add(key, &stored));
         deadlines.finish()
     }
 
-    /// Updates the deadlines of `key` from `before` to `after`.
+    /// Updates the expiry times of `key` from `before` to `after`.
     pub(crate) fn change(&mut self, key: &[u8], before: Due, after: Due) {
         if before == after {
             return;
@@ -80,16 +81,16 @@ impl Expiry {
         self.fields_count -= u64::from(before.field_ms.is_some());
     }
 
-    /// The keys with a deadline after `from_ms`, and at or before `to_ms`.
+    /// The keys with an expiry time after `from_ms`, and at or before `to_ms`.
     pub(crate) fn between(&self, from_ms: u64, to_ms: u64) -> impl Iterator<Item = (Subject, &[u8])> {
         let [from, to] = [from_ms, to_ms].map(|ms| ms.checked_add(1).map(u64::to_be_bytes));
         let to = to.as_ref().map(|to| &to[..]);
-        // No deadline is after the end of time.
+        // No expiry time is after the end of time.
         let range = from.filter(|_| from_ms < to_ms).map(|from| self.deadlines.range(&from, to));
         range.into_iter().flatten().map(|(entry, _)| split(entry)).map(|(_, subject, key)| (subject, key))
     }
 
-    /// Whether `key` has these deadlines.
+    /// Whether `key` has these expiry times.
     pub(crate) fn has(&self, due: Due, key: &[u8]) -> bool {
         due.entries(key).all(|entry| self.deadlines.get(&entry).is_some())
     }
@@ -103,25 +104,25 @@ impl Expiry {
         self.deadlines.total().count - self.fields_count
     }
 
-    /// The number of deadlines, of pairs and of fields.
+    /// The number of expiry times, of pairs and of fields.
     pub(crate) fn len(&self) -> u64 {
         self.deadlines.total().count
     }
 
-    /// The key of the deadline with `rank` earlier ones.
+    /// The key of the expiry time with `rank` earlier ones.
     pub(crate) fn nth(&self, rank: u64) -> Option<&[u8]> {
         Some(split(self.deadlines.nth(rank)?.0).2)
     }
 
-    /// The earliest deadline, and the first key that has it.
+    /// The earliest expiry time, and the first key that has it.
     pub(crate) fn first(&self) -> Option<(u64, &[u8])> {
         let (deadline_ms, _, key) = split(self.deadlines.nth(0)?.0);
         Some((deadline_ms, key))
     }
 }
 
-impl Summarized for Expiry {
-    /// The earliest deadline, and the first space that has it.
+impl Summarized for ExpiryIndex {
+    /// The earliest expiry time, and the first space that has it.
     type Summary = Option<(u64, Space)>;
 
     fn summary(&self, space: Space) -> Self::Summary {
@@ -133,40 +134,41 @@ impl Summarized for Expiry {
     }
 }
 
-/// Collects the deadlines of pairs in any order.
+/// Collects the expiry times of pairs in any order.
 #[derive(Debug, Default)]
-pub(crate) struct Deadlines(Vec<Vec<u8>>);
+pub(crate) struct ExpiryIndexBuilder(Vec<Vec<u8>>);
 
-impl Deadlines {
-    /// Adds the deadline of a pair, if it has one.
-    pub(crate) fn add(&mut self, key: &[u8], pair: &PairRef<'_>) {
-        self.0.extend(pair.due().entries(key));
+impl ExpiryIndexBuilder {
+    /// Adds the expiry time of a pair, if it has one.
+    pub(crate) fn add(&mut self, key: &[u8], stored: &StoredValueRef<'_>) {
+        self.0.extend(stored.due().entries(key));
     }
 
     /// Builds the ordered set. The keys must be distinct.
-    pub(crate) fn finish(mut self) -> Expiry {
+    pub(crate) fn finish(mut self) -> ExpiryIndex {
         self.0.sort_unstable();
         let mut builder = Builder::new(None);
         let rise = self.0.iter().all(|entry| builder.push(entry, &NOTHING));
         assert!(rise, "keys are distinct");
         let fields_count = self.0.iter().filter(|entry| split(entry).1 == Subject::Field).count() as u64;
-        Expiry { deadlines: builder.finish(), fields_count }
+        ExpiryIndex { deadlines: builder.finish(), fields_count }
     }
 }
 
 fn split(entry: &[u8]) -> (u64, Subject, &[u8]) {
-    let (deadline, rest) = entry.split_first_chunk::<DEADLINE_BYTES>().expect("every entry begins with a deadline");
+    let (deadline, rest) = entry.split_first_chunk::<EXPIRY_BYTES>().expect("every entry begins with a deadline");
     let subject = if rest[0] == Subject::Pair as u8 { Subject::Pair } else { Subject::Field };
     (u64::from_be_bytes(*deadline), subject, &rest[1..])
 }
 
 #[cfg(any(test, feature = "testing"))]
-impl Expiry {
-    /// Panics unless this is the set of deadlines of the pairs in `tree`.
+impl ExpiryIndex {
+    /// Panics unless this is the set of expiry times of the pairs in `tree`.
     pub(crate) fn check(&self, tree: &Tree) {
         self.deadlines.invariants();
-        let keys = |expiry: &Expiry| expiry.deadlines.range(b"", None).map(|(key, _)| key.to_vec()).collect::<Vec<_>>();
-        let rebuilt = Expiry::of(tree);
+        let keys =
+            |expiry: &ExpiryIndex| expiry.deadlines.range(b"", None).map(|(key, _)| key.to_vec()).collect::<Vec<_>>();
+        let rebuilt = ExpiryIndex::of(tree);
         assert_eq!((keys(self), self.fields_count), (keys(&rebuilt), rebuilt.fields_count));
     }
 }

@@ -11,9 +11,9 @@ use triomphe::Arc;
 
 use super::corruption::Corruption;
 use super::digest::{RangeDigest, Secret};
-use super::pair::PairRef;
 use super::stream_records;
 use super::tree::{self, Builder, Tree};
+use super::value::StoredValueRef;
 use crate::base::kind::Kind;
 use crate::base::score::Score;
 use crate::base::version::Version;
@@ -24,8 +24,8 @@ pub(crate) const ELEMENT_OVERHEAD_BYTES: u64 = 16;
 /// Freeing this many elements takes long enough to be worth a thread.
 const FREED_ELSEWHERE_MIN: u64 = 100_000;
 
-/// What a deadline adds to an element.
-const DEADLINE_BYTES: usize = size_of::<u64>();
+/// What an expiry time adds to an element.
+const EXPIRY_BYTES: usize = size_of::<u64>();
 /// The length of the hash before a name.
 pub(crate) const NAME_HASH_BYTES: usize = 4;
 
@@ -51,8 +51,8 @@ pub(crate) fn name_key(name: &[u8]) -> Vec<u8> {
     [&name_hash(name).to_be_bytes(), name].concat()
 }
 
-fn element(value: &[u8], deadline_ms: Option<u64>) -> PairRef<'_> {
-    PairRef::new(value, Version::default(), Index::ZERO, deadline_ms)
+fn element(value: &[u8], deadline_ms: Option<u64>) -> StoredValueRef<'_> {
+    StoredValueRef::new(value, Version::default(), Index::ZERO, deadline_ms)
 }
 
 /// The key and the value that an element has in the index, if it is there.
@@ -60,9 +60,9 @@ fn element(value: &[u8], deadline_ms: Option<u64>) -> PairRef<'_> {
 /// | of | key | value |
 /// |---|---|---|
 /// | a member of a sorted set | its [`name_key`] | its score |
-/// | a field with a deadline | the deadline, and the field's key | |
+/// | a field with an expiry time | the expiry time, and the field's key | |
 /// | a pending entry of a stream | group, consumer and id | |
-fn index_entry<'k>(kind: Kind, key: &'k [u8], element: &PairRef<'_>) -> Option<(Vec<u8>, &'k [u8])> {
+fn index_entry<'k>(kind: Kind, key: &'k [u8], element: &StoredValueRef<'_>) -> Option<(Vec<u8>, &'k [u8])> {
     match kind {
         Kind::SortedSet => key.split_at_checked(Score::BYTES).map(|(score, member)| (name_key(member), score)),
         Kind::Hash => element.deadline_ms.map(|deadline_ms| ([&deadline_ms.to_be_bytes(), key].concat(), &[][..])),
@@ -108,21 +108,21 @@ impl Collection {
         self.0.index.as_ref()
     }
 
-    /// The deadlines of the fields of a hash, each followed by the field's key.
+    /// The expiry times of the fields of a hash, each followed by the field's key.
     fn deadlines(&self) -> Option<&Tree> {
         self.index().filter(|_| self.kind() == Kind::Hash)
     }
 
-    /// The deadline with `rank` earlier ones among those of its fields, and the field's key.
-    pub(crate) fn nth_deadline(&self, rank: u64) -> Option<(u64, &[u8])> {
-        let (deadline, key) = self.deadlines()?.nth(rank)?.0.split_first_chunk::<DEADLINE_BYTES>()?;
+    /// The expiry time with `rank` earlier ones among those of its fields, and the field's key.
+    pub(crate) fn nth_expiry(&self, rank: u64) -> Option<(u64, &[u8])> {
+        let (deadline, key) = self.deadlines()?.nth(rank)?.0.split_first_chunk::<EXPIRY_BYTES>()?;
         Some((u64::from_be_bytes(*deadline), key))
     }
 
-    /// When its last field expires, if all have a deadline.
+    /// When its last field expires, if all have an expiry time.
     pub(crate) fn end_ms(&self) -> Option<u64> {
         let last = self.deadlines().and(self.elements().total().count.checked_sub(1))?;
-        self.nth_deadline(last).map(|(deadline_ms, _)| deadline_ms)
+        self.nth_expiry(last).map(|(deadline_ms, _)| deadline_ms)
     }
 
     /// How many stored fields have expired at this time.
@@ -133,10 +133,10 @@ impl Collection {
         })
     }
 
-    /// Removes so many fields with the earliest deadlines.
+    /// Removes so many fields with the earliest expiry times.
     pub(crate) fn remove_earliest(&mut self, count: u64) {
         for _ in 0..count {
-            let key = self.nth_deadline(0).expect("so many fields have a deadline").1.to_vec();
+            let key = self.nth_expiry(0).expect("so many fields have a deadline").1.to_vec();
             self.remove(&key);
         }
     }
@@ -149,7 +149,7 @@ impl Collection {
 
     /// The digest of its elements, computed from their bytes.
     pub(crate) fn digest_under(&self, secret: &Secret) -> RangeDigest {
-        self.elements().range(b"", None).map(|(key, pair)| tree::digest_of(key, &pair, Some(secret))).sum()
+        self.elements().range(b"", None).map(|(key, stored)| tree::digest_of(key, &stored, Some(secret))).sum()
     }
 
     /// Sets an element. The member of a sorted set must not be present with another score.
@@ -157,7 +157,7 @@ impl Collection {
         self.insert_until(key, value, None);
     }
 
-    /// The same for a field, which may have a deadline.
+    /// The same for a field, which may have an expiry time.
     pub(crate) fn insert_until(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) {
         let (trees, new) = (Arc::make_mut(&mut self.0), element(value, deadline_ms));
         if trees.kind == Kind::Hash || trees.kind == Kind::Stream && stream_records::is_pending(key) {
@@ -203,7 +203,7 @@ impl Collection {
     /// Verifies its trees against their sums and each other.
     pub(crate) fn audit(&self) -> Result<(), Corruption> {
         let mut indexed_count = 0;
-        let check = |key: &[u8], element: &PairRef<'_>| {
+        let check = |key: &[u8], element: &StoredValueRef<'_>| {
             let Some((indexed, value)) = index_entry(self.kind(), key, element) else { return Ok(()) };
             indexed_count += 1;
             let found = self.index().and_then(|index| index.get(&indexed));

@@ -11,7 +11,7 @@
 //! | stream | never | its [records](stream_records) |
 //!
 //! The form is replicated state: a large collection never becomes packed again. A hash becomes
-//! large when a field gets a deadline. No collection is without elements.
+//! large when a field gets an expiry time. No collection is without elements.
 
 pub(crate) mod chunks;
 pub(crate) mod corruption;
@@ -20,6 +20,6 @@ pub(crate) mod elements;
 pub(crate) mod expiry;
 pub(crate) mod large;
 pub(crate) mod packed;
-pub(crate) mod pair;
 pub(crate) mod stream_records;
 pub(crate) mod tree;
+pub(crate) mod value;

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Sum;
-use crate::base::deadline::{Deadline, DeadlineCondition};
+use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::op::condition::{Compare, Failure, Relation, Target};
@@ -21,20 +21,20 @@ use crate::types::string::put::{Condition, PutManyCondition};
 fn ops() -> Vec<Vec<u8>> {
     let put =
         |key, value, deadline| Op::Put { key, value, condition: Condition::Always, deadline, want_previous: true };
-    let then = vec![Op::Increment { key: b"n", by: 7 }, put(b"b", b"x", Deadline::At(90)), Op::Take { key: b"a" }];
+    let then = vec![Op::Increment { key: b"n", by: 7 }, put(b"b", b"x", Expiry::At(90)), Op::Take { key: b"a" }];
     let is_empty = Target::Range { to: Some(b"b"), sum: Sum::ZERO };
     let conditions = vec![Compare { key: b"a", target: is_empty, relation: Relation::Equal }];
     let all = [
-        put(b"a", &[7; 600], Deadline::At(200)),
-        put(b"b", b"12", Deadline::None),
+        put(b"a", &[7; 600], Expiry::At(200)),
+        put(b"b", b"12", Expiry::None),
         Op::PutMany { pairs: vec![(b"a", b"1"), (b"c", b"")], condition: PutManyCondition::IfNonePresent },
         Op::SetRange { key: b"c", offset: 500, value: b"end" },
         Op::Copy { from: b"c", to: b"d", if_absent: true, remove_source: true },
         Op::Scan { from: b"", to: Some(b"d"), limit: 9 },
         Op::DeleteRange { from: b"b", to: None },
         Op::SetMemoryLimit { bytes: Some(900) },
-        put(b"e", b"1", Deadline::In(70)),
-        Op::ExpireIn { key: b"a", after_ms: 50, condition: DeadlineCondition::IfAny, want_value: true },
+        put(b"e", b"1", Expiry::In(70)),
+        Op::ExpireIn { key: b"a", after_ms: 50, condition: ExpiryCondition::IfAny, want_value: true },
         Op::Transaction { conditions, then, otherwise: vec![Op::Clock], failure: Failure::Undo },
     ];
     all.iter().chain(&ops_of_collections()).map(|op| op.encode().unwrap()).collect()

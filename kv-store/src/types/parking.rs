@@ -20,7 +20,7 @@ use crate::base::wire::{Reader, Sink};
 use crate::keyspace::applying::Applying;
 use crate::keyspace::editor::Editor;
 use crate::outcome::Outcome;
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 /// Delivers the elements of a list or sorted set at least once. Both ops work at the memory limit.
 /// To confirm a delivery, delete the name in [`Space::SYSTEM`].
@@ -80,9 +80,9 @@ pub struct Parked<'a> {
 }
 
 impl<'a> Parked<'a> {
-    /// `None` unless the pair has parked elements.
-    pub fn of(pair: PairRef<'a>) -> Option<Parked<'a>> {
-        let mut head = Reader::new(ListRef::of(Some(pair)).ok()?.get(0)?);
+    /// `None` unless the key has parked elements.
+    pub fn of(stored: StoredValueRef<'a>) -> Option<Parked<'a>> {
+        let mut head = Reader::new(ListRef::of(Some(stored)).ok()?.get(0)?);
         let (space, is_sorted) = (Space::new(head.u32()?), head.u8()? == Kind::SortedSet as u8);
         let end = End::read(&mut Source::new(&mut head)).ok()?;
         Some(Parked { space, is_sorted, end, key: head.bytes(head.remaining())? })

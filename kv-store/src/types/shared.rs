@@ -131,7 +131,7 @@ impl Applying<'_> {
 
     /// `None` if no source is large, or one is a string.
     fn fingerprint(&self, sources: &[&[u8]], write: impl FnOnce(&mut Fields<'_, Vec<u8>>)) -> Option<Fingerprint> {
-        let sources = sources.iter().map(|key| self.live(key).map_or(Some(None), |pair| pair.elements().map(Some)));
+        let sources = sources.iter().map(|key| self.live(key).map_or(Some(None), |stored| stored.elements().map(Some)));
         let sources: Vec<Option<Elements<'_>>> = sources.collect::<Option<_>>()?;
         sources.iter().find(|source| matches!(source, Some(Elements::Large(_))))?;
         let mut encoded = Vec::new();

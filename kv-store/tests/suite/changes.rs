@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_store::{Index, Op, Pair, ReadView, Store};
+use kv_store::{Index, Op, ReadView, Store, StoredValue};
 
 use crate::commands::{Place, command, stamp_ms};
 use crate::random::Random;
 
-type Pairs = BTreeMap<Vec<u8>, Pair>;
+type Pairs = BTreeMap<Vec<u8>, StoredValue>;
 
 fn live(view: &ReadView) -> Pairs {
-    view.iter().map(|(key, pair)| (key.to_vec(), pair.to_pair())).collect()
+    view.iter().map(|(key, stored)| (key.to_vec(), stored.to_stored())).collect()
 }
 
 /// The keys that differ, with both pairs.
-fn difference(old: &Pairs, new: &Pairs) -> Vec<(Bytes, Option<Pair>, Option<Pair>)> {
+fn difference(old: &Pairs, new: &Pairs) -> Vec<(Bytes, Option<StoredValue>, Option<StoredValue>)> {
     let keys: BTreeSet<_> = old.keys().chain(new.keys()).collect();
     let changed = keys.into_iter().filter(|key| old.get(*key) != new.get(*key));
     changed.map(|key| (key.clone().into(), old.get(key).cloned(), new.get(key).cloned())).collect()
@@ -42,7 +42,9 @@ fn heavy_the_changes_of_each_entry_are_the_difference_of_the_states() {
             let new = live(&store);
             assert_eq!(found, difference(&old, &new), "seed {seed}, entry {index}: {:?}", Op::decode(&command));
             changed += found.len();
-            let has_expired = |pair: &Option<Pair>| pair.as_ref().is_some_and(|pair| pair.is_expired(store.clock_ms()));
+            let has_expired = |stored: &Option<StoredValue>| {
+                stored.as_ref().is_some_and(|stored| stored.is_expired(store.clock_ms()))
+            };
             let expired = found.iter().filter(|(_, old, new)| has_expired(old) && new.is_none());
             expired_at_once = expired_at_once.max(expired.count());
             undone += usize::from(found.is_empty() && matches!(Op::decode(&command), Ok(Op::Transaction { .. })));

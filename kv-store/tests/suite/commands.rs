@@ -2,8 +2,8 @@
 //! Timestamps advance, repeat, jump ahead and go back.
 
 use kv_store::{
-    Compare, Condition, Deadline, DeadlineCondition, Decimal, Failure, Index, Op, PutManyCondition, Relation, Sum,
-    Target, Version,
+    Compare, Condition, Decimal, Expiry, ExpiryCondition, Failure, Index, Op, PutManyCondition, Relation, Sum, Target,
+    Version,
 };
 
 use crate::random::Random;
@@ -124,7 +124,7 @@ fn simple(random: &mut Random, place: Place) -> Vec<u8> {
             key: &a,
             value: &v,
             condition: condition(random, place, &w),
-            deadline: random.one_of(&[Deadline::None, Deadline::Keep, Deadline::At(at), Deadline::At(at)]),
+            deadline: random.one_of(&[Expiry::None, Expiry::Keep, Expiry::At(at), Expiry::At(at)]),
             want_previous: is,
         },
         9..=10 => Op::Delete { keys: vec![&a, &b, &a] },
@@ -161,12 +161,12 @@ fn simple(random: &mut Random, place: Place) -> Vec<u8> {
     op.encode().expect("within the limits")
 }
 
-const DEADLINE_CONDITIONS: [DeadlineCondition; 5] = [
-    DeadlineCondition::Always,
-    DeadlineCondition::IfNone,
-    DeadlineCondition::IfAny,
-    DeadlineCondition::IfLater,
-    DeadlineCondition::IfEarlier,
+const DEADLINE_CONDITIONS: [ExpiryCondition; 5] = [
+    ExpiryCondition::Always,
+    ExpiryCondition::IfNone,
+    ExpiryCondition::IfAny,
+    ExpiryCondition::IfLater,
+    ExpiryCondition::IfEarlier,
 ];
 
 fn simple_of_level_2(random: &mut Random, place: Place) -> Vec<u8> {
@@ -178,7 +178,7 @@ fn simple_of_level_2(random: &mut Random, place: Place) -> Vec<u8> {
             key: &key,
             value: &value,
             condition: condition(random, place, &value),
-            deadline: Deadline::In(after_ms.unsigned_abs()),
+            deadline: Expiry::In(after_ms.unsigned_abs()),
             want_previous: is,
         },
         3..=5 => Op::ExpireIn { key: &key, after_ms, condition: random.one_of(&DEADLINE_CONDITIONS), want_value: is },
@@ -200,7 +200,7 @@ fn condition<'a>(random: &mut Random, place: Place, value: &'a [u8]) -> Conditio
 /// Sets many pairs that expire at nearly the same time. They are more than one entry removes.
 fn crowd(random: &mut Random, place: Place) -> Vec<u8> {
     let at = place.clock_ms + 500 + random.below(2000);
-    let keys: Vec<_> = (0..80).map(|_| (key(random, place), Deadline::At(at + random.below(5)))).collect();
+    let keys: Vec<_> = (0..80).map(|_| (key(random, place), Expiry::At(at + random.below(5)))).collect();
     let then = keys.iter().map(|(key, deadline)| Op::Put {
         key,
         value: b"7",

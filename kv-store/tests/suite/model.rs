@@ -63,7 +63,7 @@ proptest! {
     fn clock_entries_and_restarts_have_no_other_effects(seeds in seeds(200)) {
         run(60, &seeds, |store, twin, seed| {
             if seed % 5 == 0 {
-                let stamp_ms = store.next_deadline_ms().unwrap_or(0);
+                let stamp_ms = store.next_expiry_ms().unwrap_or(0);
                 store.advance_clock(stamp_ms);
                 twin.advance_clock(stamp_ms);
                 check_store(store, twin);

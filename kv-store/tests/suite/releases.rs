@@ -98,7 +98,7 @@ fn unpack(commit: &str) -> TempDir {
 }
 
 fn expect_pairs(view: &ReadView) {
-    let get = |key: &[u8]| view.get(key).map(|pair| pair.value_bytes().to_vec());
+    let get = |key: &[u8]| view.get(key).map(|stored| stored.value_bytes().to_vec());
     for number in 0..300 {
         let is_there = number % 3 != 0 && number != 1;
         let value = format!("value-{number}-{}", "x".repeat(number)).into_bytes();

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_store::{
-    Backup, CheckpointMeta, Condition, Deadline, DeadlineCondition, EntryId, Event, Failure, Index, Op, Outcome, Pair,
-    ReadView, Space, Store, Term, backup, checkpoint,
+    Backup, CheckpointMeta, Condition, EntryId, Event, Expiry, ExpiryCondition, Failure, Index, Op, Outcome, ReadView,
+    Space, Store, StoredValue, Term, backup, checkpoint,
 };
 
 use crate::hex;
@@ -27,13 +27,13 @@ fn op(random: &mut Random) -> (Space, Op<'static>) {
     let (after_ms, flag) = (random.below(60), random.below(2) == 0);
     let op = match random.below(30) {
         0..=7 => {
-            let deadline = if flag { Deadline::In(after_ms) } else { Deadline::None };
+            let deadline = if flag { Expiry::In(after_ms) } else { Expiry::None };
             Op::Put { key, value, condition: Condition::Always, deadline, want_previous: false }
         }
         8..=10 => Op::Append { key, value },
         11..=15 => Op::SetRange { key, offset: random.below(30_000), value: &b"part"[after_ms as usize % 4..] },
         16..=18 => {
-            Op::ExpireIn { key, after_ms: after_ms as i64, condition: DeadlineCondition::Always, want_value: flag }
+            Op::ExpireIn { key, after_ms: after_ms as i64, condition: ExpiryCondition::Always, want_value: flag }
         }
         19..=22 => {
             Op::CopyToSpace { from: key, space: space(random), to, if_absent: after_ms < 20, remove_source: flag }
@@ -61,11 +61,11 @@ impl Twin {
                 self.0.extend(forks);
             }
             Op::CopyToSpace { from, space, to, if_absent, remove_source } => {
-                let Outcome::Value(Some(pair)) = apply(here, Op::Get { key: from }) else { return Outcome::NoSource };
+                let Outcome::Value(Some(stored)) = apply(here, Op::Get { key: from }) else { return Outcome::NoSource };
                 let condition = if if_absent { Condition::IfAbsent } else { Condition::Always };
-                let deadline = pair.deadline_ms.map_or(Deadline::None, Deadline::At);
+                let deadline = stored.deadline_ms.map_or(Expiry::None, Expiry::At);
                 let outcome =
-                    apply(space, Op::Put { key: to, value: &pair.value, condition, deadline, want_previous: false });
+                    apply(space, Op::Put { key: to, value: &stored.value, condition, deadline, want_previous: false });
                 if outcome == Outcome::Done && remove_source && (here, from) != (space, to) {
                     apply(here, Op::Take { key: from });
                 }
@@ -77,11 +77,11 @@ impl Twin {
     }
 }
 
-type Pairs = BTreeMap<(Space, Vec<u8>), Pair>;
+type Pairs = BTreeMap<(Space, Vec<u8>), StoredValue>;
 
 fn live(view: &ReadView) -> Pairs {
     let all = SPACES.into_iter().flat_map(|space| KEYS.map(|key| (space, key)));
-    all.filter_map(|(space, key)| Some(((space, key.to_vec()), view.get_in(space, key)?.to_pair()))).collect()
+    all.filter_map(|(space, key)| Some(((space, key.to_vec()), view.get_in(space, key)?.to_stored()))).collect()
 }
 
 /// Brings a copy up to date by the events of one entry.
@@ -90,10 +90,10 @@ fn follow(store: &mut Store, copy: &mut Pairs) {
     for event in events.iter() {
         let Event::Changed { space, key, old, new } = event else { panic!("all keys fit") };
         if last.insert((space, key.to_vec()), new).is_none() {
-            assert_eq!(old.to_pair(), copy.remove(&(space, key.to_vec())));
+            assert_eq!(old.to_stored(), copy.remove(&(space, key.to_vec())));
         }
     }
-    copy.extend(last.into_iter().filter_map(|(key, new)| Some((key, new.to_pair()?))));
+    copy.extend(last.into_iter().filter_map(|(key, new)| Some((key, new.to_stored()?))));
     events.clear();
 }
 
@@ -126,10 +126,11 @@ fn run_history(seed: u64, entries_count: u64) -> Store {
             outcome => assert_eq!([outcome], expected[..], "seed {seed}, entry {index}"),
         }
         for (space, plain) in &twin.0 {
-            let contents =
-                |view: &ReadView| KEYS.map(|key| view.get(key).map(|pair| (pair.value.to_vec(), pair.deadline_ms)));
+            let contents = |view: &ReadView| {
+                KEYS.map(|key| view.get(key).map(|stored| (stored.value.to_vec(), stored.deadline_ms)))
+            };
             assert!(contents(&store.space(*space)) == contents(plain), "seed {seed}, entry {index}, space {space}");
-            assert_eq!(store.deadlines_count_in(*space), plain.deadlines_count());
+            assert_eq!(store.expiring_count_in(*space), plain.expiring_count());
         }
         assert_eq!(store.memory_bytes(), twin.0.values().map(|store| store.memory_bytes()).sum());
         follow(&mut store, &mut copy);
@@ -146,7 +147,7 @@ fn check_copies(store: &Store, last: Index) {
     let mut file = Vec::new();
     checkpoint::write(&store.space(Space::new(1)), &CheckpointMeta::default(), &mut file).unwrap();
     let (loaded, _) = checkpoint::read(&mut &file[..]).unwrap();
-    assert_eq!((loaded.digest(), loaded.next_deadline_ms()), (store.digest(), store.next_deadline_ms()));
+    assert_eq!((loaded.digest(), loaded.next_expiry_ms()), (store.digest(), store.next_expiry_ms()));
 
     let file = Backup::new(store.view(), EntryId::new(Term::new(1), last), [0; 32]).collect::<Vec<_>>().concat();
     let (restored, summary) = backup::read(&mut &file[..], [8; 32]).unwrap();

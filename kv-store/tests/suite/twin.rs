@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_store::{
-    Compare, Condition, Deadline, DeadlineCondition, Decimal, DecimalError, EXPIRED_REMOVED_MAX, Failure, Index, Op,
-    Outcome, PAIR_OVERHEAD_BYTES, Pair, PairRef, PutManyCondition, ReadView, Relation, Store, Sum, Target,
-    VALUE_BYTES_MAX, Version,
+    Compare, Condition, Decimal, DecimalError, EXPIRED_REMOVED_MAX, Expiry, ExpiryCondition, Failure, Index,
+    KEY_OVERHEAD_BYTES, Op, Outcome, PutManyCondition, ReadView, Relation, Store, StoredValue, StoredValueRef, Sum,
+    Target, VALUE_BYTES_MAX, Version,
 };
 
 /// The names of all settings that random commands set.
@@ -16,7 +16,7 @@ pub(crate) const SETTINGS: [&[u8]; 3] = [b"", b"a", b"b"];
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Twin {
-    pairs: BTreeMap<Vec<u8>, Pair>,
+    pairs: BTreeMap<Vec<u8>, StoredValue>,
     clock_ms: u64,
     limit: Option<u64>,
     /// Name, value, and whether it is a rule.
@@ -29,7 +29,7 @@ pub(crate) struct Twin {
 /// Panics unless the view has the same contents as the twin, and digests that match its bytes.
 pub(crate) fn check(view: &ReadView, twin: &Twin) {
     let all = || twin.pairs.iter().map(|(key, pair)| (key.clone(), pair.clone()));
-    let owned = |(key, pair): (&[u8], PairRef<'_>)| (key.to_vec(), pair.to_pair());
+    let owned = |(key, pair): (&[u8], StoredValueRef<'_>)| (key.to_vec(), pair.to_stored());
     assert!(view.stored().map(owned).eq(all()), "stored pairs");
     assert!(view.iter().map(owned).eq(all().filter(|(_, pair)| !twin.is_expired(pair))), "live pairs");
     assert_eq!(view.clock_ms(), twin.clock_ms);
@@ -49,7 +49,7 @@ pub(crate) fn check(view: &ReadView, twin: &Twin) {
 /// The same for a store, which also knows the next deadline.
 pub(crate) fn check_store(store: &Store, twin: &Twin) {
     check(store, twin);
-    assert_eq!(store.next_deadline_ms(), twin.pairs.values().filter_map(|pair| pair.deadline_ms).min());
+    assert_eq!(store.next_expiry_ms(), twin.pairs.values().filter_map(|stored| stored.deadline_ms).min());
 }
 
 impl Twin {
@@ -92,8 +92,8 @@ impl Twin {
     }
 
     fn remove_expired(&mut self, most: usize) {
-        let due = self.pairs.iter().filter(|(_, pair)| self.is_expired(pair));
-        let mut due: Vec<_> = due.map(|(key, pair)| (pair.deadline_ms, key.clone())).collect();
+        let due = self.pairs.iter().filter(|(_, stored)| self.is_expired(stored));
+        let mut due: Vec<_> = due.map(|(key, stored)| (stored.deadline_ms, key.clone())).collect();
         due.sort();
         for (_, key) in due.into_iter().take(most) {
             self.pairs.remove(&key);
@@ -125,20 +125,20 @@ impl Twin {
         self.within_memory(outcome, |twin| *twin = after)
     }
 
-    fn is_expired(&self, pair: &Pair) -> bool {
-        pair.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.clock_ms)
+    fn is_expired(&self, stored: &StoredValue) -> bool {
+        stored.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.clock_ms)
     }
 
     fn memory_bytes(&self) -> u64 {
-        self.pairs.iter().map(|(key, pair)| (key.len() + pair.value.len()) as u64 + PAIR_OVERHEAD_BYTES).sum()
+        self.pairs.iter().map(|(key, stored)| (key.len() + stored.value.len()) as u64 + KEY_OVERHEAD_BYTES).sum()
     }
 
-    fn get(&self, key: &[u8]) -> Option<Pair> {
-        self.pairs.get(key).filter(|pair| !self.is_expired(pair)).cloned()
+    fn get(&self, key: &[u8]) -> Option<StoredValue> {
+        self.pairs.get(key).filter(|stored| !self.is_expired(stored)).cloned()
     }
 
     fn value(&self, key: &[u8]) -> Option<Bytes> {
-        self.get(key).map(|pair| pair.value)
+        self.get(key).map(|stored| stored.value)
     }
 
     fn deadline(&self, key: &[u8]) -> Option<u64> {
@@ -158,19 +158,19 @@ impl Twin {
     }
 
     fn write(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) {
-        let created = self.get(key).map_or(Index::new(self.index), |pair| pair.created);
+        let created = self.get(key).map_or(Index::new(self.index), |stored| stored.created);
         let version = Version { index: Index::new(self.index), op: self.changes };
         self.changes += 1;
-        let mut pair = Pair::new(Bytes::copy_from_slice(value), version, created);
-        pair.deadline_ms = deadline_ms;
-        if self.is_expired(&pair) {
+        let mut stored = StoredValue::new(Bytes::copy_from_slice(value), version, created);
+        stored.deadline_ms = deadline_ms;
+        if self.is_expired(&stored) {
             self.pairs.remove(key);
         } else {
-            self.pairs.insert(key.to_vec(), pair);
+            self.pairs.insert(key.to_vec(), stored);
         }
     }
 
-    fn remove(&mut self, key: &[u8]) -> Option<Pair> {
+    fn remove(&mut self, key: &[u8]) -> Option<StoredValue> {
         let present = self.get(key);
         self.pairs.remove(key);
         self.changes += u32::from(present.is_some());
@@ -183,10 +183,10 @@ impl Twin {
                 let previous = self.value(key);
                 let done = self.allows(key, condition);
                 let deadline_ms = match deadline {
-                    Deadline::None => None,
-                    Deadline::Keep => self.deadline(key),
-                    Deadline::At(deadline_ms) => Some(deadline_ms),
-                    Deadline::In(after_ms) => Some(self.after(after_ms.into())),
+                    Expiry::None => None,
+                    Expiry::Keep => self.deadline(key),
+                    Expiry::At(deadline_ms) => Some(deadline_ms),
+                    Expiry::In(after_ms) => Some(self.after(after_ms.into())),
                     unknown => panic!("the twin does not know {unknown:?}"),
                 };
                 let outcome = answer(want_previous, previous, done);
@@ -196,7 +196,7 @@ impl Twin {
                 Outcome::Count(keys.iter().filter(|key| self.remove(key).is_some()).count() as u64)
             }
             Op::Take { key } => {
-                let value = self.remove(key).map(|pair| pair.value);
+                let value = self.remove(key).map(|stored| stored.value);
                 Outcome::Previous { done: value.is_some(), value }
             }
             Op::DeleteRange { from, to } => {
@@ -248,10 +248,10 @@ impl Twin {
                 })
             }
             Op::SetDeadline { key, deadline, condition, want_value } => {
-                self.set_deadline(key, deadline, condition, want_value)
+                self.set_expiry(key, deadline, condition, want_value)
             }
             Op::ExpireIn { key, after_ms, condition, want_value } => {
-                self.set_deadline(key, Some(self.after(after_ms.into())), condition, want_value)
+                self.set_expiry(key, Some(self.after(after_ms.into())), condition, want_value)
             }
             Op::Clock => Outcome::Integer(self.clock_ms as i64),
             Op::Copy { from, to, if_absent, remove_source } => {
@@ -270,17 +270,18 @@ impl Twin {
                 })
             }
             Op::Get { key } => Outcome::Value(self.get(key)),
-            Op::GetRange { key, first, last } => Outcome::Value(self.get(key).map(|mut pair| {
-                let length = pair.value.len() as i64;
+            Op::GetRange { key, first, last } => Outcome::Value(self.get(key).map(|mut stored| {
+                let length = stored.value.len() as i64;
                 let place = |at: i64| if at < 0 { 0.max(at + length) } else { at };
                 let is_backward = first < 0 && last < first;
                 let is_inside = |at: i64| !is_backward && place(first) <= at && at <= place(last);
-                pair.value = (0..length).filter(|at| is_inside(*at)).map(|at| pair.value[at as usize]).collect();
-                pair
+                stored.value = (0..length).filter(|at| is_inside(*at)).map(|at| stored.value[at as usize]).collect();
+                stored
             })),
             Op::Scan { from, to, limit } => {
-                let inside = self.pairs.iter().filter(|(key, pair)| is_inside(key, from, to) && !self.is_expired(pair));
-                let owned = inside.map(|(key, pair)| (Bytes::copy_from_slice(key), pair.clone()));
+                let inside =
+                    self.pairs.iter().filter(|(key, stored)| is_inside(key, from, to) && !self.is_expired(stored));
+                let owned = inside.map(|(key, stored)| (Bytes::copy_from_slice(key), stored.clone()));
                 Outcome::Pairs(owned.take(limit as usize).collect())
             }
             Op::Clear | Op::ClearAll => {
@@ -302,11 +303,11 @@ impl Twin {
         (i128::from(self.clock_ms) + ms).clamp(0, u64::MAX.into()) as u64
     }
 
-    fn set_deadline(
+    fn set_expiry(
         &mut self,
         key: &[u8],
         deadline: Option<u64>,
-        condition: DeadlineCondition,
+        condition: ExpiryCondition,
         want_value: bool,
     ) -> Outcome {
         let previous = self.value(key);
@@ -330,8 +331,8 @@ impl Twin {
             Condition::Always => true,
             Condition::IfAbsent => present.is_none(),
             Condition::IfPresent => present.is_some(),
-            Condition::IfValue(value) => present.is_some_and(|pair| pair.value == value),
-            Condition::IfVersion(version) => present.map(|pair| pair.version).unwrap_or_default() == version,
+            Condition::IfValue(value) => present.is_some_and(|stored| stored.value == value),
+            Condition::IfVersion(version) => present.map(|stored| stored.version).unwrap_or_default() == version,
             unknown => panic!("the twin does not know {unknown:?}"),
         }
     }
@@ -341,23 +342,23 @@ impl Twin {
         let (is, operand) = match compare.target {
             // The value of the pair and the operand, as bytes with the same order.
             Target::Value(value) => match present {
-                Some(pair) => (pair.value.to_vec(), value.to_vec()),
+                Some(stored) => (stored.value.to_vec(), value.to_vec()),
                 None => return false,
             },
             Target::Version(version) => {
                 let bytes =
                     |version: Version| [&version.index.get().to_be_bytes()[..], &version.op.to_be_bytes()].concat();
-                (bytes(present.map(|pair| pair.version).unwrap_or_default()), bytes(version))
+                (bytes(present.map(|stored| stored.version).unwrap_or_default()), bytes(version))
             }
             Target::Created(index) => {
                 let bytes = |index: Index| index.get().to_be_bytes().to_vec();
-                (bytes(present.map(|pair| pair.created).unwrap_or_default()), bytes(index))
+                (bytes(present.map(|stored| stored.created).unwrap_or_default()), bytes(index))
             }
             Target::Present => (vec![u8::from(present.is_some())], vec![1]),
             Target::Range { to, sum } => {
                 assert_eq!(sum, Sum::ZERO, "the twin has no hashes, but an empty range needs none");
                 let is_empty = !self.pairs.keys().any(|key| is_inside(key, compare.key, to));
-                let has_expired = self.pairs.values().any(|pair| self.is_expired(pair));
+                let has_expired = self.pairs.values().any(|stored| self.is_expired(stored));
                 let is_equal = is_empty && !has_expired;
                 return match compare.relation {
                     Relation::Equal => is_equal,
@@ -385,15 +386,15 @@ fn answer(wanted: bool, value: Option<Bytes>, done: bool) -> Outcome {
     }
 }
 
-fn allows_deadline(condition: DeadlineCondition, before: Option<u64>, new: Option<u64>) -> bool {
+fn allows_deadline(condition: ExpiryCondition, before: Option<u64>, new: Option<u64>) -> bool {
     let never = u128::from(u64::MAX) + 1;
     let [before_ms, new_ms] = [before, new].map(|deadline| deadline.map_or(never, u128::from));
     match condition {
-        DeadlineCondition::Always => true,
-        DeadlineCondition::IfNone => before.is_none(),
-        DeadlineCondition::IfAny => before.is_some(),
-        DeadlineCondition::IfLater => new_ms > before_ms,
-        DeadlineCondition::IfEarlier => new_ms < before_ms,
+        ExpiryCondition::Always => true,
+        ExpiryCondition::IfNone => before.is_none(),
+        ExpiryCondition::IfAny => before.is_some(),
+        ExpiryCondition::IfLater => new_ms > before_ms,
+        ExpiryCondition::IfEarlier => new_ms < before_ms,
         unknown => panic!("the twin does not know {unknown:?}"),
     }
 }

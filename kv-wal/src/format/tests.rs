@@ -1,7 +1,8 @@
 //! Tests of headers, maps and checksums.
 
-use super::*;
 use proptest::prelude::*;
+
+use super::*;
 
 fn id(index: u64, term: u64) -> EntryId {
     EntryId::new(Term::new(term), Index::new(index))
@@ -69,11 +70,11 @@ fn one_sound_page_is_enough_for_a_segment_header() {
 #[test]
 fn a_header_stores_the_promised_number_of_damaged_ranges() {
     let ranges = (0..1000).map(|n| Damage { first: Index::new(10 * n + 4), last: Some(Index::new(10 * n + 5)) });
-    let damage: DamageList = ranges.clone().collect();
-    let header = SegmentHeader { damage: damage.coarse(DAMAGE_COUNT_MAX), ..segment_header() };
+    let damage: CorruptRanges = ranges.clone().collect();
+    let header = SegmentHeader { damage: damage.coarse(CORRUPT_RANGES_MAX), ..segment_header() };
     let page = header.encode();
     let read = SegmentHeader::decode([&page, &page]).unwrap().damage;
-    assert_eq!(read.ranges().len(), DAMAGE_COUNT_MAX);
+    assert_eq!(read.ranges().len(), CORRUPT_RANGES_MAX);
     assert!(ranges.clone().all(|range| read.at(range.first).is_some() && read.at(range.last.unwrap()).is_some()));
     assert!(read.at(Index::new(7)).is_none() && !read.reaches(Index::new(10_000)));
 }

@@ -1,16 +1,16 @@
 //! Flipped bytes, zeroed sectors and missing files. Acknowledged entries are never missing without
-//! a report, damaged ones are never returned, and nothing panics.
+//! a report, corrupt ones are never returned, and nothing panics.
 
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{SMALL, View, copy_dir, entries, entry, id, open, segments};
-use crate::testing::SimFs;
 use bytes::BytesMut;
 
+use super::{SMALL, View, copy_dir, entries, entry, id, open, segments};
 use crate::format::{HEADER_PAGES, PAGE_BYTES, SECTOR_BYTES};
 use crate::record::{Entry, Index, Kind};
+use crate::testing::SimFs;
 use crate::{Damage, Error, Log, Options, Recovery, Report};
 
 /// A log of three segments. The first has a truncation and an override among its batches, the
@@ -53,7 +53,7 @@ pub(super) const fn batch(number: usize) -> usize {
     (HEADER_PAGES + number) * PAGE_BYTES
 }
 
-/// Opens a damaged log without real syncs, which would take most of the time.
+/// Opens a corrupt log without real syncs, which would take most of the time.
 fn open_quick(dir: &Path) -> (Log, Recovery) {
     Log::open_with(Arc::new(SimFs::over(dir).unwrap()), dir, SMALL).unwrap()
 }
@@ -262,7 +262,7 @@ pub(super) fn cut_batches_stay_cut_if_later_headers_are_lost() {
     assert_eq!(View::of(&open(dir.path()).0), view);
 }
 
-/// Damage found by a read, long after opening: only the damaged entry is refused.
+/// Corruption found by a read, long after opening: only the corrupt entry is refused.
 #[test]
 fn damage_after_opening_is_found_when_reading() {
     let dir = tempfile::tempdir().unwrap();

@@ -14,7 +14,8 @@ use crate::Log;
 use crate::format::SECTOR_BYTES;
 use crate::testing::SimFs;
 
-/// The name of a directory, the expected report, and the damage done to its files, oldest first.
+/// The name of a directory, the expected report, and the corruption done to its files, oldest
+/// first.
 type Case = (&'static str, &'static str, fn(&mut [Vec<u8>]));
 
 const CASES: [Case; 4] = [

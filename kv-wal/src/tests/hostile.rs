@@ -30,8 +30,8 @@ fn forge(dir: &Path, changes: &[(usize, usize, &[u8])]) {
     }
 }
 
-/// A base that moves back without a cut, and damage below the base. The property test below finds
-/// this only once in thousands of cases.
+/// A base that moves back without a cut, and corruption below the base. The property test below
+/// finds this only once in thousands of cases.
 #[test]
 fn a_forged_base_that_moves_back() {
     const BATCH_BASE: usize = 2 * PAGE_BYTES + 80;

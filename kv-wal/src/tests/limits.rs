@@ -85,7 +85,7 @@ fn a_segment_without_its_header_is_not_mistaken_for_a_prepared_one() {
         let (log, recovery) = open(damaged.path());
         assert!(recovery.is_damaged() && path.exists(), "segment {at}");
         drop(log);
-        // Even an empty segment counts as damaged here, because a later one was started.
+        // Even an empty segment counts as corrupt here, because a later one was started.
         let len = fs::metadata(&path).unwrap().len() as usize;
         fs::write(&path, vec![0; len]).unwrap();
         let (_, recovery) = open(damaged.path());
@@ -331,7 +331,7 @@ fn repair_many_ranges(twice: bool) {
     }
     let (log, recovery) = Log::open(dir.path(), options).unwrap();
     let Report::Damaged { ranges, .. } = recovery.report else { panic!("{recovery:?}") };
-    assert_eq!(ranges.len(), crate::format::DAMAGE_COUNT_MAX, "300 ranges are merged to what a header holds");
+    assert_eq!(ranges.len(), crate::format::CORRUPT_RANGES_MAX, "300 ranges are merged to what a header holds");
     assert_eq!(ranges, log.damage());
     let mut log = log;
     if twice {
@@ -384,8 +384,8 @@ fn a_damaged_prepared_segment_proves_nothing() {
     }
 }
 
-/// A torn batch is the only proof that a damaged batch before it was durable. It is erased only
-/// after a header has recorded the damage.
+/// A torn batch is the only proof that a corrupt batch before it was durable. It is erased only
+/// after a header has recorded the corruption.
 #[test]
 fn an_interrupted_opening_loses_nothing_more() {
     let dir = tempfile::tempdir().unwrap();
@@ -468,7 +468,7 @@ fn heavy_cut_batches_are_erased_by_the_next_opening_at_the_latest() {
     assert!(stopped > 5);
 }
 
-/// An unreadable sector makes its own batch damaged, wherever batches start, and no other.
+/// An unreadable sector makes its own batch corrupt, wherever batches start, and no other.
 #[test]
 fn heavy_an_unreadable_sector_affects_only_its_batch() {
     let options = Options { segment_bytes: 4 << 20, batch_bytes_max: 0, ..SMALL };

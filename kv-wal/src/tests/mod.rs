@@ -1,4 +1,4 @@
-//! Tests of the whole log: on real files, on damaged files, and on a disk that loses power.
+//! Tests of the whole log: on real files, on corrupt files, and on a disk that loses power.
 
 mod damage;
 mod faults;

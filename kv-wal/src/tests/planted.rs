@@ -122,7 +122,8 @@ fn a_repair_with_a_copy_of_a_replaced_entry() {
     expect_found(Mistake::RepairedByReplacedEntry, 1, |_| scrub::copies_of_replaced_entries_are_left_out());
 }
 
-/// The opposite mistake: a torn write reported as damage would need an operator after a power loss.
+/// The opposite mistake: a torn write reported as corruption would need an operator after a power
+/// loss.
 #[test]
 fn torn_writes_are_not_reported_as_damage() {
     torn::a_write_with_one_missing_sector_is_cut();

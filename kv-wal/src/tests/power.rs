@@ -4,7 +4,7 @@
 //!
 //! - Everything that a sync has covered is there.
 //! - The log contains a prefix of the staged changes.
-//! - Damage is never reported, so no operator is needed.
+//! - Corruption is never reported, so no operator is needed.
 //! - Everything found by one opening is found by the next one, too.
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Any damage, then a repair from an intact copy. The log must equal the original, and stay so.
+//! Any corruption, then a repair from an intact copy. The log must equal the original, and stay so.
 
 use std::fs;
 use std::path::Path;
@@ -78,7 +78,7 @@ fn restore(log: &mut Log, view: &View) {
     }
 }
 
-/// Opens a log that may be damaged and repairs it. It must equal `view`, also after more appends
+/// Opens a log that may be corrupt and repairs it. It must equal `view`, also after more appends
 /// and another opening.
 fn expect_restored(dir: &Path, view: &View, what: &str) -> Report {
     expect_log_restored(dir, SMALL, view, true, what)
@@ -87,8 +87,8 @@ fn expect_restored(dir: &Path, view: &View, what: &str) -> Report {
 fn expect_log_restored(dir: &Path, options: Options, view: &View, twice: bool, what: &str) -> Report {
     let open = || Log::open_with(Arc::new(SimFs::over(dir).unwrap()), dir, options).unwrap();
     let (mut log, recovery) = open();
-    // Without a repair, the next opening finds the same damage, although it is recorded in other
-    // files.
+    // Without a repair, the next opening finds the same corruption, although it is recorded in
+    // other files.
     if twice && recovery.is_damaged() {
         drop(log);
         let (again, second) = open();
@@ -125,7 +125,7 @@ fn lost_entries_in_the_middle_are_repaired() {
     assert_eq!(report, Report::Damaged { ranges: vec![lost], state_in_doubt: false });
 }
 
-/// One entry of a batch is damaged, and a later header marks the batch as durable: the other
+/// One entry of a batch is corrupt, and a later header marks the batch as durable: the other
 /// entries are kept.
 #[test]
 fn only_the_damaged_entry_is_lost() {
@@ -205,7 +205,7 @@ fn a_repair_survives_the_purge_of_the_damaged_segment() {
     assert_eq!(View::of(&open(dir.path()).0), view);
 }
 
-/// A read finds the damage while the log is open. The repair is the same.
+/// A read finds the corruption while the log is open. The repair is the same.
 #[test]
 fn an_entry_damaged_after_opening_is_repaired() {
     let dir = tempfile::tempdir().unwrap();

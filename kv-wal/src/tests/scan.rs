@@ -19,7 +19,7 @@ fn contents(dir: &Path) -> Vec<(std::path::PathBuf, Vec<u8>, std::time::SystemTi
     paths.into_iter().map(read).collect()
 }
 
-/// Scans a log with any damage. The scan must change nothing and predict the result of opening.
+/// Scans a log with any corruption. The scan must change nothing and predict the result of opening.
 fn expect_predicted(dir: &Path, view: &View, what: &str) -> crate::Scan {
     let before = contents(dir);
     let scanned = scan(dir).unwrap();

@@ -1,5 +1,5 @@
-//! Damage that no read has noticed yet: it is found on the disk and repaired from entries that can
-//! still be read.
+//! Corruption that no read has noticed yet: it is found on the disk and repaired from entries that
+//! can still be read.
 
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -62,7 +62,7 @@ fn a_pass_reads_a_sound_log_completely() {
 
 #[test]
 fn entries_that_the_next_opening_would_lose_are_suspect() {
-    // What is damaged, the position of the flipped bit, the expected findings, and whether the
+    // What is corrupt, the position of the flipped bit, the expected findings, and whether the
     // entries can still be read.
     let cases = [
         ("a header page", 77, 1, vec![], true),
@@ -220,7 +220,7 @@ fn a_background_scrub_finds_damage_to_repair() {
     assert_eq!((recovery.report, log.last()), (Report::Clean, id(1, 5)));
 }
 
-/// The repair must be written to another segment than the one with the damaged header.
+/// The repair must be written to another segment than the one with the corrupt header.
 #[test]
 fn the_newest_segment_without_its_header_can_be_repaired() {
     let dir = tempfile::tempdir().unwrap();
@@ -265,8 +265,8 @@ fn damaged_state_is_reported_until_it_is_replaced() {
 proptest! {
     #![proptest_config(super::cases(150))]
 
-    /// Any history, then damage under the page cache: a bit, a page or two pages. If it is found in
-    /// time, nothing is lost.
+    /// Any history, then corruption under the page cache: a bit, a page or two pages. If it is
+    /// found in time, nothing is lost.
     #[test]
     fn damage_found_before_the_next_opening_loses_nothing(
         steps in proptest::collection::vec(step(), 1..60),

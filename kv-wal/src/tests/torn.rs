@@ -1,5 +1,5 @@
 //! Interrupts the last write of a log at every sector. Everything durable must be there, and the
-//! rest is either there or cut, without a report of damage.
+//! rest is either there or cut, without a report of corruption.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,12 +1,13 @@
 //! The HTTP layer below a bucket: timeouts, retries, and downloads that resume.
 //!
-//! No transfer has a fixed deadline. A download fails if no byte arrives for some time. An upload
-//! that stalls is ended by the kernel (`TCP_USER_TIMEOUT`, which reqwest sets to 30 seconds): only
-//! the kernel knows whether the bytes in its buffers still move.
+//! No transfer has a fixed expiry time. A download fails if no byte arrives for some time. An
+//! upload that stalls is ended by the kernel (`TCP_USER_TIMEOUT`, which reqwest sets to 30
+//! seconds): only the kernel knows whether the bytes in its buffers still move.
 
 use std::error::Error;
 use std::io::{self, Write};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use async_trait::async_trait;

@@ -79,7 +79,7 @@ fn wrong_rules_are_refused_with_the_words_of_redis() {
 
 /// What a user with these rules may send, and what not.
 #[track_caller]
-fn check_rights(rules: &str, allowed: &[&str], refused: &[&str]) {
+fn check_permissions(rules: &str, allowed: &[&str], refused: &[&str]) {
     let user = user(rules).unwrap();
     let may = |request: &&str| {
         let request = words(request);
@@ -91,13 +91,13 @@ fn check_rights(rules: &str, allowed: &[&str], refused: &[&str]) {
 
 #[test]
 fn commands_keys_and_channels_are_checked() {
-    check_rights("+@all ~*", &["GET a", "FLUSHALL", "CONFIG GET a", "KV.BACKUP"], &["SUBSCRIBE a"]);
-    check_rights("+@all -@dangerous ~*", &["GET a", "ping"], &["FLUSHALL", "KEYS *", "KV.STATUS", "ACL LIST"]);
-    check_rights("+config|get", &["CONFIG GET a"], &["CONFIG SET a b", "GET a"]);
-    check_rights("+config -config|set", &["CONFIG GET a"], &["CONFIG SET a b"]);
-    check_rights("+select|0", &["SELECT 0"], &["SELECT 1"]);
-    check_rights("-@all", &["AUTH a", "HELLO", "QUIT", "RESET"], &["PING", "MULTI", "EXEC", "ACL WHOAMI"]);
-    check_rights(
+    check_permissions("+@all ~*", &["GET a", "FLUSHALL", "CONFIG GET a", "KV.BACKUP"], &["SUBSCRIBE a"]);
+    check_permissions("+@all -@dangerous ~*", &["GET a", "ping"], &["FLUSHALL", "KEYS *", "KV.STATUS", "ACL LIST"]);
+    check_permissions("+config|get", &["CONFIG GET a"], &["CONFIG SET a b", "GET a"]);
+    check_permissions("+config -config|set", &["CONFIG GET a"], &["CONFIG SET a b"]);
+    check_permissions("+select|0", &["SELECT 0"], &["SELECT 1"]);
+    check_permissions("-@all", &["AUTH a", "HELLO", "QUIT", "RESET"], &["PING", "MULTI", "EXEC", "ACL WHOAMI"]);
+    check_permissions(
         "+@all ~a* %R~r* %W~w*",
         &[
             "MGET a r1",
@@ -123,14 +123,18 @@ fn commands_keys_and_channels_are_checked() {
         ],
     );
     // Each request needs one selector that allows all of it.
-    check_rights("+get ~a (+set ~b)", &["GET a", "SET b 1"], &["GET b", "SET a 1"]);
-    check_rights("+@pubsub &news* &x", &["SUBSCRIBE news1", "PSUBSCRIBE news*"], &["SUBSCRIBE y", "PSUBSCRIBE news1*"]);
-    check_rights(
+    check_permissions("+get ~a (+set ~b)", &["GET a", "SET b 1"], &["GET b", "SET a 1"]);
+    check_permissions(
+        "+@pubsub &news* &x",
+        &["SUBSCRIBE news1", "PSUBSCRIBE news*"],
+        &["SUBSCRIBE y", "PSUBSCRIBE news1*"],
+    );
+    check_permissions(
         "+kv.watch ~app:* %W~other:*",
         &["KV.WATCH app:", "KV.WATCH app:users"],
         &["KV.WATCH ap", "KV.WATCH other:"],
     );
-    check_rights("+kv.watch ~a?* +kv.backup", &[], &["KV.WATCH ab", "KV.BACKUP"]);
+    check_permissions("+kv.watch ~a?* +kv.backup", &[], &["KV.WATCH ab", "KV.BACKUP"]);
 }
 
 /// Rights are looked at before the number of arguments.

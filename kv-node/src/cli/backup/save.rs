@@ -3,12 +3,11 @@
 //! The node sends the bytes of the file, piece by piece. Each is written, and verified as it would
 //! be when the file is read. So a backup that was made is one that can be restored.
 
-use std::fs;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use bytes::{Buf, Bytes};
 use clap::Args;
@@ -35,7 +34,7 @@ const BACKGROUND_NICE: i32 = 10;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Time between two reports of progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
-/// What each pair takes in the file besides its key and value.
+/// What each key takes in the file besides its name and value.
 const PAIR_BYTES: u64 = 36;
 /// Refusals of nodes that have a state, and cannot know whether it is the latest.
 const OLD_STATE_LEFT: [&str; 3] = ["CLUSTERDOWN no leader", "LOADING this node is still catching up", "MISCONF "];

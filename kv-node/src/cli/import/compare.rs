@@ -41,9 +41,9 @@ pub(super) trait Host {
         false
     }
 
-    /// Before Redis 7, the stream has TTLs and not deadlines, so those of the cluster are late by
-    /// the lag. Returns whether it sets this one.
-    fn correct_deadline(&mut self, _key: &(u64, Bytes), _deadline_ms: u64) -> Result<bool, Error> {
+    /// Before Redis 7, the stream has TTLs and not expiry times, so those of the cluster are late
+    /// by the lag. Returns whether it sets this one.
+    fn correct_expiry(&mut self, _key: &(u64, Bytes), _deadline_ms: u64) -> Result<bool, Error> {
         Ok(false)
     }
 
@@ -216,7 +216,7 @@ impl<'a> Comparer<'a> {
                     theirs.as_ref().filter(is_late).filter(|_| tolerance_ms > 0).map(|theirs| theirs.deadline_ms);
                 let Some(how) = how_different(theirs, ours, tolerance_ms) else { continue };
                 match earlier_ms {
-                    Some(deadline_ms) if host.correct_deadline(key, deadline_ms)? => has_corrected = true,
+                    Some(deadline_ms) if host.correct_expiry(key, deadline_ms)? => has_corrected = true,
                     _ => found.push(Difference { key: key.clone(), how }),
                 }
             }

@@ -27,9 +27,9 @@ const BOUNDED_BYTES_MAX: u64 = 1 << 20;
 /// Which of the newer commands a server has.
 #[derive(Clone, Copy)]
 pub(super) struct Knows {
-    /// `PEXPIRETIME`. Otherwise deadlines are estimated from TTLs.
+    /// `PEXPIRETIME`. Otherwise expiry times are estimated from TTLs.
     pub(super) deadlines: bool,
-    field_deadlines: bool,
+    field_expiries: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,7 +67,7 @@ enum Ask {
         cursor: Bytes,
     },
     /// With the hashes of the fields and their values.
-    FieldDeadlines {
+    FieldExpiries {
         fields: Vec<Bytes>,
         hashes: Vec<u64>,
     },
@@ -93,7 +93,7 @@ struct Reading {
 }
 
 impl Knows {
-    pub(super) const ALL: Knows = Knows { deadlines: true, field_deadlines: true };
+    pub(super) const ALL: Knows = Knows { deadlines: true, field_expiries: true };
 
     pub(super) fn of(client: &mut Client) -> Result<Knows, Error> {
         let mut knows = |request: &[&str]| {
@@ -104,16 +104,16 @@ impl Knows {
         };
         Ok(Knows {
             deadlines: knows(&["PEXPIRETIME", ""])?,
-            field_deadlines: knows(&["HPEXPIRETIME", "", "FIELDS", "1", ""])?,
+            field_expiries: knows(&["HPEXPIRETIME", "", "FIELDS", "1", ""])?,
         })
     }
 
     /// The command whose reply [`Knows::deadline_ms`] takes.
-    pub(super) fn deadline_command(self) -> &'static str {
+    pub(super) fn expiry_command(self) -> &'static str {
         if self.deadlines { "PEXPIRETIME" } else { "PTTL" }
     }
 
-    /// `u64::MAX` for a key without a deadline, and 0 for one that is absent.
+    /// `u64::MAX` for a key without an expiry time, and 0 for one that is absent.
     pub(super) fn deadline_ms(self, reply: &Frame) -> u64 {
         deadline_ms(reply, if self.deadlines { 0 } else { now_ms() })
     }
@@ -178,7 +178,7 @@ impl Ask {
         let page = |from: &Bytes| vec![from.clone(), "+".into(), "COUNT".into(), text(PAGE_COUNT)];
         let (name, rest): (&'static str, Vec<Bytes>) = match self {
             Ask::Type => ("TYPE", vec![]),
-            Ask::Deadline => (knows.deadline_command(), vec![]),
+            Ask::Deadline => (knows.expiry_command(), vec![]),
             Ask::Length(name) => (name, vec![]),
             Ask::String => ("GET", vec![]),
             Ask::List { first } => ("LRANGE", vec![text(*first), text(first + PAGE_COUNT - 1)]),
@@ -187,7 +187,7 @@ impl Ask {
             }
             Ask::Set { cursor } => ("SSCAN", vec![cursor.clone(), "COUNT".into(), text(PAGE_COUNT)]),
             Ask::Hash { cursor } => ("HSCAN", vec![cursor.clone(), "COUNT".into(), text(PAGE_COUNT)]),
-            Ask::FieldDeadlines { fields, .. } => {
+            Ask::FieldExpiries { fields, .. } => {
                 ("HPEXPIRETIME", [&["FIELDS".into(), text(fields.len())], &fields[..]].concat())
             }
             Ask::Entries { from } => ("XRANGE", page(from)),
@@ -232,8 +232,8 @@ impl Reading {
                 self.elements.extend(items(item(reply, 1)).iter().map(bytes).map(hash));
                 next_cursor(reply).map(|cursor| Ask::Set { cursor })
             }
-            Ask::Hash { .. } => return self.take_fields(reply, knows.field_deadlines),
-            Ask::FieldDeadlines { hashes, .. } => {
+            Ask::Hash { .. } => return self.take_fields(reply, knows.field_expiries),
+            Ask::FieldExpiries { hashes, .. } => {
                 let fields = hashes.into_iter().zip(all.iter().map(|reply| deadline_ms(reply, 0)));
                 self.elements.extend(fields.filter(|(_, deadline_ms)| *deadline_ms > horizon_ms).map(hash));
                 None
@@ -299,12 +299,12 @@ impl Reading {
         }
     }
 
-    fn take_fields(&mut self, reply: &Frame, has_deadlines: bool) -> Vec<Ask> {
+    fn take_fields(&mut self, reply: &Frame, has_expiries: bool) -> Vec<Ask> {
         let pairs = items(item(reply, 1)).chunks_exact(2).map(|pair| (bytes(&pair[0]), bytes(&pair[1])));
         let (fields, hashes): (Vec<_>, Vec<_>) = pairs.map(|pair| (Bytes::copy_from_slice(pair.0), hash(pair))).unzip();
         let next = next_cursor(reply).map(|cursor| Ask::Hash { cursor });
-        if has_deadlines && !fields.is_empty() {
-            return next.into_iter().chain([Ask::FieldDeadlines { fields, hashes }]).collect();
+        if has_expiries && !fields.is_empty() {
+            return next.into_iter().chain([Ask::FieldExpiries { fields, hashes }]).collect();
         }
         self.elements.extend(hashes.into_iter().map(|field| hash((field, u64::MAX))));
         next.into_iter().collect()

@@ -1,6 +1,6 @@
 //! Imports an RDB file, an AOF, or a directory with the parts of an AOF.
 //!
-//! Files are read twice: damage and what does not fit must be known before the first write. The
+//! Files are read twice: corruption and what does not fit must be known before the first write. The
 //! same files always become the same ops and commands, so an interrupted import skips as many as
 //! the cluster has.
 

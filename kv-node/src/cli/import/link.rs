@@ -49,7 +49,7 @@ pub(super) enum Start {
 impl Link {
     /// Asks for the stream after an offset, or for a snapshot.
     pub(super) fn open(mut client: Client, psync: &str, after: Option<(&str, u64)>) -> Result<(Link, Start), Error> {
-        // Older releases refuse these. Valkey needs the second one to send deadlines of fields.
+        // Older releases refuse these. Valkey needs the second one to send expiry times of fields.
         for request in [&["REPLCONF", "capa", "eof", "capa", "psync2"][..], &["REPLCONF", "version", "9.0.0"]] {
             match client.call(request) {
                 Ok(_) | Err(ClientError::Refused { .. }) => {}

@@ -5,7 +5,7 @@ use std::io::Read;
 
 use bytes::Bytes;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use kv_store::{PAIR_OVERHEAD_BYTES, Space};
+use kv_store::{KEY_OVERHEAD_BYTES, Space};
 
 use super::error::Error;
 use super::parser::Parser;
@@ -53,7 +53,7 @@ pub(super) struct Options {
     pub(super) hold: Hold,
     /// Whether the cluster may have the keys already.
     pub(super) merges: bool,
-    /// Keys with an earlier deadline count as expired. By default, it is the present time.
+    /// Keys with an earlier expiry time count as expired. By default, it is the present time.
     pub(super) began_ms: Option<u64>,
 }
 
@@ -119,7 +119,7 @@ impl Loader {
                 if self.options.merges && (is_expired || self.unfit_keys.contains(&self.key_number)) {
                     return Ok(());
                 }
-                self.key_bytes = (!is_expired).then_some(name.len() as u64 + PAIR_OVERHEAD_BYTES);
+                self.key_bytes = (!is_expired).then_some(name.len() as u64 + KEY_OVERHEAD_BYTES);
                 self.begin_key(database, name, deadline_ms, self.options.merges)
             }
             Item::Part(Part::String(value)) if self.target.is_some() && !self.options.merges => self.string(value),

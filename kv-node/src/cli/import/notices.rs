@@ -40,7 +40,7 @@ impl Notices {
         for primary in primaries {
             let (mut client, address) = (source.connect(&primary.server)?, &primary.server.address);
             let setting = match call_if_offered(&mut client, &["CONFIG", "GET", "notify-keyspace-events"])? {
-                Some(Frame::Array(pair)) => pair.into_iter().nth(1),
+                Some(Frame::Array(stored)) => stored.into_iter().nth(1),
                 _ => None,
             };
             match setting {

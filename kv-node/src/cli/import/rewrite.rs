@@ -1,7 +1,7 @@
 //! Turns a command that Redis has logged or replicated into commands for the cluster.
 //!
-//! Most stay as they are. Deadlines become absolute and [held](crate::rdb::held). Redis passes on
-//! only what has taken effect, so conditions can be left out, also those of newer releases.
+//! Most stay as they are. Expiry times become absolute and [held](crate::rdb::held). Redis passes
+//! on only what has taken effect, so conditions can be left out, also those of newer releases.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::rdb::held::Hold;
 use crate::resp::parse_integer;
 
 /// `HSETEX KEEPTTL`, which is also how Redis 8 replicates `HINCRBYFLOAT`.
-const SET_FIELDS_KEEPING_DEADLINES: &str = "\
+const SET_FIELDS_KEEPING_TTLS: &str = "\
 for i = 1, #ARGV, 2 do
   local at = redis.call('HPEXPIRETIME', KEYS[1], 'FIELDS', 1, ARGV[i])[1]
   redis.call('HSET', KEYS[1], ARGV[i], ARGV[i + 1])
@@ -23,7 +23,7 @@ pub(super) enum Rewritten {
     Select(u64),
     /// If there are several, running the first ones twice does no harm: a batch may end among them.
     Commands(Vec<Vec<Bytes>>),
-    /// It is loaded like a key of a snapshot, because its fields may have deadlines.
+    /// It is loaded like a key of a snapshot, because its fields may have expiry times.
     Restore {
         key: Bytes,
         deadline_ms: Option<u64>,
@@ -126,7 +126,7 @@ impl Clock {
         Some(self.hold.stored(self.deadline_ms(unit, time)?).to_string().into())
     }
 
-    /// Of the options of `SET` and its like, the one about the deadline.
+    /// Of the options of `SET` and its like, the one about the expiry time.
     fn expiry_option(self, options: &[Bytes]) -> Option<Vec<Bytes>> {
         let mut options = options.iter();
         while let Some(option) = options.next() {
@@ -156,7 +156,7 @@ fn set_fields(key: &Bytes, rest: &[Bytes], clock: Clock) -> Option<Vec<Vec<Bytes
             let start = ["HPEXPIREAT".into(), key.clone(), deadline.clone(), "FIELDS".into(), count.clone()];
             vec![set, start.into_iter().chain(pairs.iter().step_by(2).cloned()).collect()]
         }
-        _ => vec![[&["EVAL".into(), SET_FIELDS_KEEPING_DEADLINES.into(), "1".into(), key.clone()], pairs].concat()],
+        _ => vec![[&["EVAL".into(), SET_FIELDS_KEEPING_TTLS.into(), "1".into(), key.clone()], pairs].concat()],
     })
 }
 

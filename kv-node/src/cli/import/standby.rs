@@ -107,7 +107,7 @@ fn has_sentinels(client: &mut Client) -> Result<bool, Error> {
         return Ok(false);
     }
     Ok(match call_if_offered(client, &["PUBSUB", "NUMSUB", HELLO_CHANNEL])? {
-        Some(Frame::Array(pair)) => pair.get(1).and_then(number_of) != Some(0),
+        Some(Frame::Array(stored)) => stored.get(1).and_then(number_of) != Some(0),
         _ => !Seen::of(client)?.replicas.is_empty(),
     })
 }

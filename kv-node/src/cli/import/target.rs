@@ -108,7 +108,7 @@ impl Target {
     pub(super) fn limits(&mut self) -> Result<Limits, Error> {
         let mut setting = |name: &str| {
             self.retry(|client| match client.call(&["CONFIG", "GET", name]) {
-                Ok(Frame::Array(pair)) => Ok(pair.into_iter().nth(1)),
+                Ok(Frame::Array(stored)) => Ok(stored.into_iter().nth(1)),
                 Ok(_) => Ok(None),
                 Err(ClientError::Refused { text, .. }) if text.starts_with("NOPERM") => Ok(None),
                 Err(error) => Err(error.into()),
@@ -228,8 +228,8 @@ impl Target {
         self.settle()
     }
 
-    /// Ends the import, and its hold on the clock. With `releases`, deadlines that it has shifted
-    /// are moved back first.
+    /// Ends the import, and its hold on the clock. With `releases`, expiry times that it has
+    /// shifted are moved back first.
     pub(super) fn finish(&mut self, releases: bool) -> Result<(), Error> {
         self.commit()?;
         if releases {

@@ -72,7 +72,7 @@ impl Host for Follower<'_> {
         Follower::keep_up(self)
     }
 
-    fn correct_deadline(&mut self, (database, key): &(u64, Bytes), deadline_ms: u64) -> Result<bool, Error> {
+    fn correct_expiry(&mut self, (database, key): &(u64, Bytes), deadline_ms: u64) -> Result<bool, Error> {
         let stored = self.loader.options.hold.stored(deadline_ms).to_string();
         self.loader.target().add_command(*database, vec!["PEXPIREAT".into(), key.clone(), stored.into()])?;
         Ok(true)

@@ -6,7 +6,7 @@
 use std::thread;
 use std::time::Duration;
 
-use kv_store::{HashRef, Kind, ListRef, PairRef, ReadView, SetRef, SortedSetRef, Space, StreamId, StreamRef};
+use kv_store::{HashRef, Kind, ListRef, ReadView, SetRef, SortedSetRef, Space, StoredValueRef, StreamId, StreamRef};
 use parking_lot::Mutex;
 
 use crate::backend::wall_clock_ms;
@@ -56,13 +56,14 @@ impl Transfer<'_> {
     pub(super) fn run(&self, state: &ReadView) -> Copied {
         let spaces = state.spaces().map(|(space, _)| space).filter(|space| *space != Space::SYSTEM);
         let databases: Vec<(Space, ReadView)> = spaces.map(|space| (space, state.space(space))).collect();
-        let pairs = databases.iter().flat_map(|(space, view)| view.prefix(self.prefix).map(move |pair| (*space, pair)));
+        let pairs =
+            databases.iter().flat_map(|(space, view)| view.prefix(self.prefix).map(move |stored| (*space, stored)));
         let (pairs, copied) = (Mutex::new(pairs), Mutex::new(Copied::default()));
         let next = || if copied.lock().failure.is_some() { None } else { pairs.lock().next() };
         let work = || {
             let mut connection = None;
-            while let Some((space, (key, pair))) = next() {
-                let fate = self.connect(&mut connection, space).and_then(|client| self.copy(client, key, pair));
+            while let Some((space, (key, stored))) = next() {
+                let fate = self.connect(&mut connection, space).and_then(|client| self.copy(client, key, stored));
                 let mut copied = copied.lock();
                 match fate {
                     Ok(Fate::Restored) => copied.restored += 1,
@@ -88,13 +89,13 @@ impl Transfer<'_> {
         Ok(&mut open.insert((client, space)).0)
     }
 
-    fn copy(&self, client: &mut Client, key: &[u8], pair: PairRef<'_>) -> Result<Fate, ClientError> {
-        if pair.is_expired(wall_clock_ms()) {
+    fn copy(&self, client: &mut Client, key: &[u8], stored: StoredValueRef<'_>) -> Result<Fate, ClientError> {
+        if stored.is_expired(wall_clock_ms()) {
             return Ok(Fate::Expired);
         }
-        if pair.kind() == Kind::String {
-            let deadline = pair.deadline_ms.map(text);
-            let mut request = vec![b"SET", key, pair.value];
+        if stored.kind() == Kind::String {
+            let deadline = stored.deadline_ms.map(text);
+            let mut request = vec![b"SET", key, stored.value];
             request.extend(deadline.iter().flat_map(|deadline| [&b"PXAT"[..], deadline]));
             request.extend((!self.replaces).then_some(&b"NX"[..]));
             return Ok(if client.call(&request)? == Frame::Null { Fate::Kept } else { Fate::Restored });
@@ -105,7 +106,7 @@ impl Transfer<'_> {
         // With the prefix, so that a user who may write only those keys can do it.
         let temporary = [self.prefix, format!(":kv-restore:{:032x}", fastrand::u128(..)).as_bytes()].concat();
         let mut builder = Builder { client, key: &temporary, expires: false };
-        let fate = builder.build(pair).and_then(|()| self.publish(builder.client, &temporary, key, pair));
+        let fate = builder.build(stored).and_then(|()| self.publish(builder.client, &temporary, key, stored));
         if !matches!(fate, Ok(Fate::Restored)) {
             // If this fails too, the key expires.
             let _ = client.call(&[&b"DEL"[..], &temporary]);
@@ -113,14 +114,20 @@ impl Transfer<'_> {
         fate
     }
 
-    fn publish(&self, client: &mut Client, from: &[u8], to: &[u8], pair: PairRef<'_>) -> Result<Fate, ClientError> {
+    fn publish(
+        &self,
+        client: &mut Client,
+        from: &[u8],
+        to: &[u8],
+        stored: StoredValueRef<'_>,
+    ) -> Result<Fate, ClientError> {
         let address = client.address().to_owned();
         let refused = |text: &str| ClientError::Refused { address: address.clone(), text: text.to_owned() };
         // Without its TTL, the key was removed and begun again, and lacks elements.
         if client.call(&[b"PTTL", from])? == Frame::Integer(-1) {
             return Err(refused(LOST));
         }
-        let deadline = pair.deadline_ms.map(text);
+        let deadline = stored.deadline_ms.map(text);
         let expire: Vec<&[u8]> = match &deadline {
             Some(deadline) => vec![b"PEXPIREAT", from, deadline],
             None => vec![b"PERSIST", from],
@@ -135,8 +142,8 @@ impl Transfer<'_> {
         let replies = if let Frame::Array(replies) = client.call(&["EXEC"])? { replies } else { Vec::new() };
         match &replies[..] {
             [found, Frame::Error(text)] if text == "ERR no such key" => {
-                // If the key was still there, its deadline has removed it.
-                let is_expired = *found == Frame::Integer(1) || has_expired(pair);
+                // If the key was still there, its expiry time has removed it.
+                let is_expired = *found == Frame::Integer(1) || has_expired(stored);
                 if is_expired { Ok(Fate::Expired) } else { Err(refused(LOST)) }
             }
             [Frame::Error(text), _] | [_, Frame::Error(text)] => Err(refused(text)),
@@ -147,14 +154,14 @@ impl Transfer<'_> {
     }
 }
 
-/// Whether the deadline of a key has passed, or those of all its fields.
-fn has_expired(pair: PairRef<'_>) -> bool {
+/// Whether the expiry time of a key has passed, or those of all its fields.
+fn has_expired(stored: StoredValueRef<'_>) -> bool {
     let now_ms = wall_clock_ms();
-    if pair.kind() != Kind::Hash || pair.is_expired(now_ms) {
-        return pair.is_expired(now_ms);
+    if stored.kind() != Kind::Hash || stored.is_expired(now_ms) {
+        return stored.is_expired(now_ms);
     }
-    let hash = HashRef::of(Some(pair)).expect(OF_ITS_KIND);
-    hash.iter().all(|(field, _)| matches!(hash.get_with_deadline(field), Some((_, Some(at_ms))) if at_ms <= now_ms))
+    let hash = HashRef::of(Some(stored)).expect(OF_ITS_KIND);
+    hash.iter().all(|(field, _)| matches!(hash.get_with_expiry(field), Some((_, Some(at_ms))) if at_ms <= now_ms))
 }
 
 fn text(value: impl ToString) -> Vec<u8> {
@@ -170,24 +177,24 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    fn build(&mut self, pair: PairRef<'_>) -> Result<(), ClientError> {
-        let (kind, pair) = (pair.kind(), Some(pair));
+    fn build(&mut self, stored: StoredValueRef<'_>) -> Result<(), ClientError> {
+        let (kind, stored) = (stored.kind(), Some(stored));
         match kind {
-            Kind::Hash => self.hash(HashRef::of(pair).expect(OF_ITS_KIND)),
+            Kind::Hash => self.hash(HashRef::of(stored).expect(OF_ITS_KIND)),
             Kind::List => {
-                let list = ListRef::of(pair).expect(OF_ITS_KIND);
+                let list = ListRef::of(stored).expect(OF_ITS_KIND);
                 self.add("RPUSH", list.range(0..list.len()).map(|element| vec![element.to_vec()]))
             }
-            Kind::Set => self.add("SADD", SetRef::of(pair).expect(OF_ITS_KIND).iter().map(|one| vec![one.to_vec()])),
+            Kind::Set => self.add("SADD", SetRef::of(stored).expect(OF_ITS_KIND).iter().map(|one| vec![one.to_vec()])),
             Kind::SortedSet => {
-                let set = SortedSetRef::of(pair).expect(OF_ITS_KIND);
+                let set = SortedSetRef::of(stored).expect(OF_ITS_KIND);
                 let members = set.range(0..set.len());
                 self.add(
                     "ZADD",
                     members.map(|(member, score)| vec![text(format!("{:e}", score.get())), member.to_vec()]),
                 )
             }
-            Kind::Stream => self.stream(StreamRef::of(pair).expect(OF_ITS_KIND)),
+            Kind::Stream => self.stream(StreamRef::of(stored).expect(OF_ITS_KIND)),
             _ => unreachable!("strings need no temporary key"),
         }
     }
@@ -195,7 +202,7 @@ impl Builder<'_> {
     fn hash(&mut self, hash: HashRef<'_>) -> Result<(), ClientError> {
         self.add("HSET", hash.iter().map(|(field, value)| vec![field.to_vec(), value.to_vec()]))?;
         for (field, _) in hash.iter() {
-            if let Some((_, Some(deadline_ms))) = hash.get_with_deadline(field) {
+            if let Some((_, Some(deadline_ms))) = hash.get_with_expiry(field) {
                 self.call("HPEXPIREAT", vec![text(deadline_ms), text("FIELDS"), text(1), field.to_vec()])?;
             }
         }

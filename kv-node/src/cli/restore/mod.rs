@@ -28,7 +28,7 @@ use super::shell::{program, quote};
 use super::{addresses, print_error, print_line};
 use crate::archive::{Address, Findings, Hints, ReadError, Reader, Restored, Seen, Target};
 use crate::auth::users::SETTING;
-use crate::node::access::protection::FOUNDING_MARK;
+use crate::node::access::protection::BOOTSTRAP_MARK;
 
 /// The exit status after restoring a state that may be wrong.
 const UNVERIFIED: u8 = 3;
@@ -118,7 +118,7 @@ pub(super) fn run(args: &RestoreArgs) -> ExitCode {
 
 fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, RestoreError> {
     let (mut read, mut warning, mut kept) = (None, None, Vec::new());
-    Replica::<Store>::restore_saved(dir, args.id, Some(FOUNDING_MARK), |secret| {
+    Replica::<Store>::restore_saved(dir, args.id, Some(BOOTSTRAP_MARK), |secret| {
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
         let (mut machine, (summary, findings)) = load(args, secret)?;
         let of_archive = machine.setting(SETTING).filter(|_| args.with_users).map(|users| users.to_vec());

@@ -59,7 +59,7 @@ impl FirstSettings {
             if replica.watch().filter(has_leader).boxed().next().await.is_none() {
                 return;
             }
-            if !is_new && !replica.has_founded() {
+            if !is_new && !replica.has_bootstrapped() {
                 info!("--{option} has no effect: it applies at bootstrap only. Use CONFIG SET");
             } else if !set_if_unset(&replica, &op).await {
                 warn!("could not apply --{option}: timed out waiting for a leader. Use CONFIG SET");

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use crate::node::Node;
-use crate::node::access::protection::{Admission, FOUNDING_MARK, OpenTo};
+use crate::node::access::protection::{Admission, BOOTSTRAP_MARK, OpenTo};
 
 /// Time between two looks at a node that does not know its cluster yet.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -33,7 +33,7 @@ impl ProtectedMode {
 
     /// The mark of a cluster that begins like this.
     pub(crate) fn founding_mark(&self) -> Option<[u8; 8]> {
-        self.protected_mode.then_some(FOUNDING_MARK)
+        self.protected_mode.then_some(BOOTSTRAP_MARK)
     }
 }
 

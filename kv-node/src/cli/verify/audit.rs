@@ -27,7 +27,7 @@ pub(super) struct MarkRecord {
     pub(super) hash: [u8; 32],
     /// The part of the state hash that covers the replication state.
     pub(super) replication: [u8; 32],
-    /// The part that covers the pairs.
+    /// The part that covers the keys.
     pub(super) digest: [u8; 32],
     /// `digest`, computed again from every stored byte.
     pub(super) audit: [u8; 32],

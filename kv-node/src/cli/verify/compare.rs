@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_store::diff::{self, DiffError, DifferenceKind, DigestSource, KeyRange, PairSummary};
+use kv_store::diff::{self, DiffError, DifferenceKind, DigestSource, KeyRange, StoredValueSummary};
 use kv_store::{Index, RangeDigest, Sum, Version};
 
 use super::Difference;
@@ -87,7 +87,7 @@ impl DigestSource for StateAtMark<'_> {
         }
     }
 
-    fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<PairSummary>, ClientError> {
+    fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<StoredValueSummary>, ClientError> {
         let reply = self.ask("KV.PAIRS", range)?;
         parse_pairs(&reply).ok_or_else(|| self.client.nonsense("not a list of keys"))
     }
@@ -103,16 +103,16 @@ fn parse_digest(reply: &Frame) -> Option<RangeDigest> {
     })
 }
 
-fn parse_pairs(reply: &Frame) -> Option<Vec<PairSummary>> {
+fn parse_pairs(reply: &Frame) -> Option<Vec<StoredValueSummary>> {
     let Frame::Array(pairs) = reply else { return None };
     pairs.iter().map(parse_pair).collect()
 }
 
-fn parse_pair(pair: &Frame) -> Option<PairSummary> {
-    let Frame::Array(fields) = pair else { return None };
+fn parse_pair(stored: &Frame) -> Option<StoredValueSummary> {
+    let Frame::Array(fields) = stored else { return None };
     let [Frame::Bulk(key), Frame::Integer(index), Frame::Integer(op), Frame::Bulk(sum)] = &fields[..] else {
         return None;
     };
     let version = Version { index: Index::new(u64::try_from(*index).ok()?), op: u32::try_from(*op).ok()? };
-    Some(PairSummary { key: key.clone(), version, contribution: Sum::from_bytes(parse_hash(sum)?) })
+    Some(StoredValueSummary { key: key.clone(), version, contribution: Sum::from_bytes(parse_hash(sum)?) })
 }

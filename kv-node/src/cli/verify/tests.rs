@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kv_repl::Mark;
-use kv_store::{Condition, Deadline, Op, Store};
+use kv_store::{Condition, Expiry, Op, Store};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
@@ -36,8 +36,7 @@ fn nodes_with_clock_ahead(parts: &[(Tampering, [u8; 32])], ahead: Option<u64>) -
         for number in 0..200 {
             let (key, value) = change(number).unwrap_or_else(|| (format!("key{number:03}"), "value"));
             let (key, value) = (key.as_bytes(), value.as_bytes());
-            let op =
-                Op::Put { key, value, condition: Condition::Always, deadline: Deadline::None, want_previous: false };
+            let op = Op::Put { key, value, condition: Condition::Always, deadline: Expiry::None, want_previous: false };
             store.apply(Index::new(number as u64 + 1), 1000 + u64::from(ahead == Some(id)), &op.encode().unwrap());
         }
         let (view, mut backend) = (store.view(), TestBackend::start(id, Store::LEVEL_MAX));

@@ -1,7 +1,7 @@
 //! The TTLs of the fields of hashes.
 
 use bytes::Bytes;
-use kv_store::{Deadline, DeadlineCondition, HashOp, HashRef, Outcome};
+use kv_store::{Expiry, ExpiryCondition, HashOp, HashRef, Outcome};
 
 use super::{HASH, KEY, PER_ELEMENT, at_least, slices};
 use crate::command::args::Arguments;
@@ -14,8 +14,8 @@ use crate::spec::flags::{READ_FAST, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError};
 
-/// The latest deadline that Redis accepts for a field.
-const DEADLINE_MS_MAX: u64 = (1 << 46) - 1;
+/// The latest expiry time that Redis accepts for a field.
+const EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
 
 const FIELD_EXPIRY: Command = Command { since: "7.4.0", complexity: PER_ELEMENT, ..HASH };
 const FIELDS: Argument =
@@ -140,19 +140,19 @@ fn expire(client: &Client, request: &[Bytes], unit_ms: u64, base: Base) -> Resul
         .map_err(|_| CommandError::other("ERR invalid expire time, must be >= 0"))?;
     let (ms, base_ms) =
         (time.saturating_mul(unit_ms), if base == Base::Now { client.node.backend.clock_ms() } else { 0 });
-    if ms.saturating_add(base_ms) > DEADLINE_MS_MAX {
+    if ms.saturating_add(base_ms) > EXPIRY_MS_MAX {
         let name = String::from_utf8_lossy(&request[0]).to_lowercase();
         return Err(CommandError::other(format!("ERR invalid expire time in '{name}' command")));
     }
     let conditions = [
-        ("NX", DeadlineCondition::IfNone),
-        ("XX", DeadlineCondition::IfAny),
-        ("GT", DeadlineCondition::IfLater),
-        ("LT", DeadlineCondition::IfEarlier),
+        ("NX", ExpiryCondition::IfNone),
+        ("XX", ExpiryCondition::IfAny),
+        ("GT", ExpiryCondition::IfLater),
+        ("LT", ExpiryCondition::IfEarlier),
     ];
     let condition = conditions.into_iter().find(|(word, _)| arguments.accept(word)).map(|(_, condition)| condition);
     let fields = slices(fields(arguments, "ERR Parameter `numFields` should be greater than 0")?);
-    let deadline = if base == Base::Now && ms > 0 { Deadline::In(ms) } else { Deadline::At(ms) };
+    let deadline = if base == Base::Now && ms > 0 { Expiry::In(ms) } else { Expiry::At(ms) };
     Action::write(
         &HashOp::Expire { fields, deadline, condition: condition.unwrap_or_default() }.on(&request[1]),
         reply_to_write,
@@ -161,7 +161,7 @@ fn expire(client: &Client, request: &[Bytes], unit_ms: u64, base: Base) -> Resul
 
 fn persist(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let fields = slices(fields(Arguments::new(&request[2..]), NOT_POSITIVE)?);
-    let op = HashOp::Expire { fields, deadline: Deadline::None, condition: DeadlineCondition::IfAny };
+    let op = HashOp::Expire { fields, deadline: Expiry::None, condition: ExpiryCondition::IfAny };
     Action::write(&op.on(&request[1]), |mut outcome| {
         if let Outcome::Integers(codes) = &mut outcome {
             codes.iter_mut().filter(|code| **code == Some(0)).for_each(|code| *code = Some(-1));
@@ -175,7 +175,7 @@ fn times(request: &[Bytes], unit_ms: u64, base: Base) -> Result<Action, CommandE
     let read = Read::typed(fields.len(), move |view| {
         let (hash, base_ms) =
             (HashRef::of(view.get(&key))?, if base == Base::Now { view.state().clock_ms() } else { 0 });
-        let time = |field: &Bytes| match hash.get_with_deadline(field) {
+        let time = |field: &Bytes| match hash.get_with_expiry(field) {
             None => Frame::Integer(-2),
             Some((_, None)) => Frame::Integer(-1),
             Some((_, Some(deadline_ms))) => Frame::count((deadline_ms - base_ms).div_ceil(unit_ms)),

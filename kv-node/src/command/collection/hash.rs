@@ -145,7 +145,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Returns the number of fields.",
         arguments: &[KEY],
-        run: |_, request| read(&request[1], 1, |pair| Ok(Frame::count(HashRef::of(pair)?.len()))),
+        run: |_, request| read(&request[1], 1, |stored| Ok(Frame::count(HashRef::of(stored)?.len()))),
         ..HASH
     },
     Command {
@@ -245,13 +245,13 @@ fn increment_decimal(_: &mut Client, request: &[Bytes]) -> Result<Action, Comman
 
 fn read_field(request: &[Bytes], reply: fn(Option<&[u8]>) -> Frame) -> Result<Action, CommandError> {
     let field = request[2].clone();
-    read(&request[1], 1, move |pair| Ok(reply(HashRef::of(pair)?.get(&field))))
+    read(&request[1], 1, move |stored| Ok(reply(HashRef::of(stored)?.get(&field))))
 }
 
 fn get_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (fields, bytes_max) = (request[2..].to_vec(), client.node.options.request_bytes_max);
-    read(&request[1], fields.len(), move |pair| {
-        let hash = HashRef::of(pair)?;
+    read(&request[1], fields.len(), move |stored| {
+        let hash = HashRef::of(stored)?;
         let values: Vec<_> = fields.iter().map(|field| hash.get(field)).collect();
         // A field may be named many times.
         if values.iter().flatten().map(|value| value.len()).sum::<usize>() > bytes_max {
@@ -262,21 +262,21 @@ fn get_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
 }
 
 fn get_all(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    read(&request[1], cost_of(&request[1..]), |pair| {
-        Ok(Frame::Map(HashRef::of(pair)?.iter().map(|(field, value)| (bulk(field), bulk(value))).collect()))
+    read(&request[1], cost_of(&request[1..]), |stored| {
+        Ok(Frame::Map(HashRef::of(stored)?.iter().map(|(field, value)| (bulk(field), bulk(value))).collect()))
     })
 }
 
 fn list(request: &[Bytes], item: fn(&[u8], &[u8]) -> Frame) -> Result<Action, CommandError> {
-    read(&request[1], cost_of(&request[1..]), move |pair| {
-        Ok(Frame::Array(HashRef::of(pair)?.iter().map(|(field, value)| item(field, value)).collect()))
+    read(&request[1], cost_of(&request[1..]), move |stored| {
+        Ok(Frame::Array(HashRef::of(stored)?.iter().map(|(field, value)| item(field, value)).collect()))
     })
 }
 
 fn random_fields(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let sample = Sample::read(client, &request[2..], "WITHVALUES")?;
-    read(&request[1], Sample::cost(sample, &request[1]), move |pair| {
-        let hash = HashRef::of(pair)?;
+    read(&request[1], Sample::cost(sample, &request[1]), move |stored| {
+        let hash = HashRef::of(stored)?;
         let by_rank = hash.by_rank();
         Ok(Sample::reply(sample, hash.len(), |rank| by_rank(rank).map(|(field, value)| (bulk(field), bulk(value)))))
     })

@@ -183,7 +183,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::LOOK),
         summary: "Returns the length of a list.",
         arguments: &[KEY],
-        run: |_, request| read(&request[1], 1, |pair| Ok(Frame::count(ListRef::of(pair)?.len()))),
+        run: |_, request| read(&request[1], 1, |stored| Ok(Frame::count(ListRef::of(stored)?.len()))),
         ..LIST
     },
     Command {
@@ -262,8 +262,8 @@ fn replace(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         Ok(index) => index,
         // As in Redis, the key is looked at before the index.
         Err(error) => {
-            return read(&request[1], 1, |pair| {
-                Ok(if ListRef::of(pair)?.is_empty() { reply_to_write(Outcome::NoSource) } else { error.into_frame() })
+            return read(&request[1], 1, |stored| {
+                Ok(if ListRef::of(stored)?.is_empty() { reply_to_write(Outcome::NoSource) } else { error.into_frame() })
             });
         }
     };
@@ -296,8 +296,8 @@ fn trim(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn get(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let index = integer(&request[2]);
-    read(&request[1], 1, |pair| {
-        Ok(match (ListRef::of(pair)?, index) {
+    read(&request[1], 1, |stored| {
+        Ok(match (ListRef::of(stored)?, index) {
             (list, Ok(index)) => list.get(index).map_or(Frame::Null, bulk),
             (list, Err(_)) if list.is_empty() => Frame::Null,
             (_, Err(error)) => error.into_frame(),
@@ -308,8 +308,8 @@ fn get(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 fn range(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (first, last) = (integer(&request[2])?, integer(&request[3])?);
     let needs_frames = client.in_transaction_or_script;
-    read(&request[1], cost_of_up_to(&request[1], span(first, last)), move |pair| {
-        let list = ListRef::of(pair)?;
+    read(&request[1], cost_of_up_to(&request[1], span(first, last)), move |stored| {
+        let list = ListRef::of(stored)?;
         let elements = list.range(ranks_between(first, last, list.len()));
         Ok(if needs_frames {
             Frame::Array(elements.map(bulk).collect())
@@ -338,8 +338,8 @@ fn positions(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     }
     let unless_zero = |count: u64| usize::try_from(count).ok().filter(|count| *count > 0).unwrap_or(usize::MAX);
     let (wanted, visited) = (request[2].clone(), unless_zero(visited));
-    read(&request[1], cost_of_up_to(&request[1], visited as u64), move |pair| {
-        let elements = ListRef::of(pair)?.ranked_from(if rank < 0 { End::Back } else { End::Front }).take(visited);
+    read(&request[1], cost_of_up_to(&request[1], visited as u64), move |stored| {
+        let elements = ListRef::of(stored)?.ranked_from(if rank < 0 { End::Back } else { End::Front }).take(visited);
         let equal = elements.filter(|(_, element)| *element == wanted).map(|(index, _)| Frame::count(index));
         let mut found = equal.skip(unless_zero(rank.unsigned_abs()) - 1);
         Ok(match count {

@@ -12,7 +12,7 @@ pub(super) mod sorted_range;
 pub(super) mod sorted_set;
 
 use bytes::{Bytes, BytesMut};
-use kv_store::{End, Outcome, PairRef, Score, WrongType};
+use kv_store::{End, Outcome, Score, StoredValueRef, WrongType};
 
 use super::args::Arguments;
 use super::blocked::copies;
@@ -58,7 +58,7 @@ pub(super) type Typed = Result<Frame, WrongType>;
 pub(super) fn read(
     key: &Bytes,
     cost: impl Into<Cost>,
-    run: impl FnOnce(Option<PairRef<'_>>) -> Typed + Send + 'static,
+    run: impl FnOnce(Option<StoredValueRef<'_>>) -> Typed + Send + 'static,
 ) -> Result<Action, CommandError> {
     let key = key.clone();
     read_many(cost, move |view| run(view.get(&key)))
@@ -77,8 +77,8 @@ pub(super) fn cost_of(keys: &[Bytes]) -> Cost {
     Cost::measured(move |state, space| keys.iter().map(|key| cost_of_all(state.get_in(space, key))).sum())
 }
 
-fn cost_of_all(pair: Option<PairRef<'_>>) -> usize {
-    1 + pair.map_or(0, |pair| pair.size_bytes() / BYTES_PER_KEY) as usize
+fn cost_of_all(stored: Option<StoredValueRef<'_>>) -> usize {
+    1 + stored.map_or(0, |stored| stored.size_bytes() / BYTES_PER_KEY) as usize
 }
 
 /// The same for at most `count` elements of one key.
@@ -87,8 +87,8 @@ pub(super) fn cost_of_up_to(key: &Bytes, count: u64) -> Cost {
     Cost::measured(move |state, space| cost_of_some(state.get_in(space, &key), count))
 }
 
-fn cost_of_some(pair: Option<PairRef<'_>>, count: u64) -> usize {
-    cost_of_all(pair).min(usize::try_from(count).unwrap_or(usize::MAX)).max(1)
+fn cost_of_some(stored: Option<StoredValueRef<'_>>, count: u64) -> usize {
+    cost_of_all(stored).min(usize::try_from(count).unwrap_or(usize::MAX)).max(1)
 }
 
 /// The most elements that two indexes can span.
@@ -223,7 +223,7 @@ impl<'a> MultiPop<'a> {
                 let key = Frame::Bulk(keys[popped.key].clone());
                 let elements = match popped.scores.is_empty() {
                     true => popped.all(),
-                    false => popped.pairs().map(|pair| Frame::Array(<[Frame; 2]>::from(pair).into())).collect(),
+                    false => popped.pairs().map(|stored| Frame::Array(<[Frame; 2]>::from(stored).into())).collect(),
                 };
                 Frame::Array(vec![key, Frame::Array(elements)])
             })

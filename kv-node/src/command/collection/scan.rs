@@ -1,7 +1,7 @@
 //! `HSCAN`, `SSCAN` and `ZSCAN`. A cursor is the hash of a name, so every node can continue a scan.
 
 use bytes::Bytes;
-use kv_store::{HashRef, Kind, PairRef, SetRef, SortedSetRef, WrongType};
+use kv_store::{HashRef, Kind, SetRef, SortedSetRef, StoredValueRef, WrongType};
 
 use super::{bulk, read};
 use crate::command::Action;
@@ -25,17 +25,17 @@ struct Options {
 pub(super) fn scan(request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
     let (cursor, options) = (parse_cursor(&request[2])?, Options::read(&request[3..], kind));
     let cost = options.as_ref().map_or(1, |options| options.count);
-    read(&request[1], cost, move |pair| {
+    read(&request[1], cost, move |stored| {
         let reply = |cursor: u32, items| Frame::Array(vec![Frame::text(cursor.to_string()), Frame::Array(items)]);
         // As in Redis, the key is looked at before the options.
-        let options = match (pair, options) {
+        let options = match (stored, options) {
             (None, _) => return Ok(reply(0, Vec::new())),
-            (Some(pair), _) if pair.kind() != kind => return Err(WrongType),
+            (Some(stored), _) if stored.kind() != kind => return Err(WrongType),
             (_, Err(error)) => return Ok(error.into_frame()),
             (_, Ok(options)) => options,
         };
         // Only the low bits count, as in Redis.
-        let (items, next) = options.step(pair, kind, cursor as u32)?;
+        let (items, next) = options.step(stored, kind, cursor as u32)?;
         Ok(reply(next, items))
     })
 }
@@ -56,18 +56,23 @@ impl Options {
     }
 
     /// The items of the reply, and the next cursor.
-    fn step(&self, pair: Option<PairRef<'_>>, kind: Kind, cursor: u32) -> Result<(Vec<Frame>, u32), WrongType> {
+    fn step(
+        &self,
+        stored: Option<StoredValueRef<'_>>,
+        kind: Kind,
+        cursor: u32,
+    ) -> Result<(Vec<Frame>, u32), WrongType> {
         Ok(match kind {
             Kind::Hash => {
-                let (fields, next) = HashRef::of(pair)?.scan(cursor, self.count);
+                let (fields, next) = HashRef::of(stored)?.scan(cursor, self.count);
                 (self.items(fields, |value| self.with_values.then(|| bulk(value))), next)
             }
             Kind::SortedSet => {
-                let (members, next) = SortedSetRef::of(pair)?.scan(cursor, self.count);
+                let (members, next) = SortedSetRef::of(stored)?.scan(cursor, self.count);
                 (self.items(members, |score| Some(Frame::text(number::double(score.get())))), next)
             }
             _ => {
-                let (members, next) = SetRef::of(pair)?.scan(cursor, self.count);
+                let (members, next) = SetRef::of(stored)?.scan(cursor, self.count);
                 (self.items(members.into_iter().map(|member| (member, ())), |()| None), next)
             }
         })

@@ -75,7 +75,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::LOOK),
         summary: "Returns the number of members.",
         arguments: &[KEY],
-        run: |_, request| read(&request[1], 1, |pair| Ok(Frame::count(SetRef::of(pair)?.len()))),
+        run: |_, request| read(&request[1], 1, |stored| Ok(Frame::count(SetRef::of(stored)?.len()))),
         ..SET
     },
     Command {
@@ -229,19 +229,19 @@ fn pop(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn is_member(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let member = request[2].clone();
-    read(&request[1], 1, move |pair| Ok(Frame::Integer(SetRef::of(pair)?.contains(&member).into())))
+    read(&request[1], 1, move |stored| Ok(Frame::Integer(SetRef::of(stored)?.contains(&member).into())))
 }
 
 fn are_members(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let members = request[2..].to_vec();
-    read(&request[1], members.len(), move |pair| {
-        let set = SetRef::of(pair)?;
+    read(&request[1], members.len(), move |stored| {
+        let set = SetRef::of(stored)?;
         Ok(Frame::Array(members.iter().map(|member| Frame::Integer(set.contains(member).into())).collect()))
     })
 }
 
 fn members(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    read(&request[1], cost_of(&request[1..]), |pair| Ok(Frame::Set(SetRef::of(pair)?.iter().map(bulk).collect())))
+    read(&request[1], cost_of(&request[1..]), |stored| Ok(Frame::Set(SetRef::of(stored)?.iter().map(bulk).collect())))
 }
 
 fn random_members(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
@@ -249,8 +249,8 @@ fn random_members(client: &mut Client, request: &[Bytes]) -> Result<Action, Comm
         return Err(CommandError::Syntax);
     }
     let sample = Sample::read(client, &request[2..], "")?;
-    read(&request[1], Sample::cost(sample, &request[1]), move |pair| {
-        let set = SetRef::of(pair)?;
+    read(&request[1], Sample::cost(sample, &request[1]), move |stored| {
+        let set = SetRef::of(stored)?;
         Ok(Sample::reply(sample, set.len(), |rank| set.nth(rank).map(|member| (bulk(member), Frame::Null))))
     })
 }

@@ -271,8 +271,8 @@ fn range(request: &[Bytes], fixed: Option<(By, bool)>) -> Result<Action, Command
     let query = Query::read(&request[2..], fixed, true)?;
     let returned_count = if let Ends::Indexes(first, last) = query.ends { span(first, last) } else { query.count };
     let walked_count = if query.is_reversed { u64::MAX } else { query.offset.saturating_add(query.count) };
-    read(&request[1], cost_of_range(&request[1], &query.ends, returned_count, walked_count), move |pair| {
-        let set = SortedSetRef::of(pair)?;
+    read(&request[1], cost_of_range(&request[1], &query.ends, returned_count, walked_count), move |stored| {
+        let set = SortedSetRef::of(stored)?;
         let members = set.range(set.select(&query.selection()));
         Ok(if query.is_reversed {
             scored(members.rev(), query.with_scores)
@@ -286,9 +286,9 @@ fn range(request: &[Bytes], fixed: Option<(By, bool)>) -> Result<Action, Command
 fn cost_of_range(key: &Bytes, ends: &Ends, returned_count: u64, walked_count: u64) -> Cost {
     let (key, is_of_members) = (key.clone(), matches!(ends.range(), SortedRange::Members(..)));
     Cost::measured(move |state, space| {
-        let pair = state.get_in(space, &key);
-        let is_walked = is_of_members && SortedSetRef::of(pair).is_ok_and(|set| !set.has_equal_scores());
-        cost_of_some(pair, if is_walked { walked_count } else { returned_count })
+        let stored = state.get_in(space, &key);
+        let is_walked = is_of_members && SortedSetRef::of(stored).is_ok_and(|set| !set.has_equal_scores());
+        cost_of_some(stored, if is_walked { walked_count } else { returned_count })
     })
 }
 
@@ -301,8 +301,8 @@ fn store(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 fn count(request: &[Bytes], by: By) -> Result<Action, CommandError> {
     let ends = Ends::read(by, &request[2], &request[3])?;
     let cost = cost_of_range(&request[1], &ends, 1, u64::MAX);
-    read(&request[1], cost, move |pair| {
-        let ranks = SortedSetRef::of(pair)?.ranks(ends.range());
+    read(&request[1], cost, move |stored| {
+        let ranks = SortedSetRef::of(stored)?.ranks(ends.range());
         Ok(Frame::count(ranks.end - ranks.start))
     })
 }

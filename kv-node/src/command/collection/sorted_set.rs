@@ -113,7 +113,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.2.0",
         summary: "Returns the number of members.",
         arguments: &[KEY],
-        run: |_, request| read(&request[1], 1, |pair| Ok(Frame::count(SortedSetRef::of(pair)?.len()))),
+        run: |_, request| read(&request[1], 1, |stored| Ok(Frame::count(SortedSetRef::of(stored)?.len()))),
         ..SORTED_SET
     },
     Command {
@@ -251,13 +251,13 @@ pub(super) fn pop_op<'a>(pop: &MultiPop<'a>) -> Op<'a> {
 
 fn get_score(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let member = request[2].clone();
-    read(&request[1], 1, move |pair| Ok(SortedSetRef::of(pair)?.score(&member).map_or(Frame::Null, double)))
+    read(&request[1], 1, move |stored| Ok(SortedSetRef::of(stored)?.score(&member).map_or(Frame::Null, double)))
 }
 
 fn get_scores(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let members = request[2..].to_vec();
-    read(&request[1], members.len(), move |pair| {
-        let set = SortedSetRef::of(pair)?;
+    read(&request[1], members.len(), move |stored| {
+        let set = SortedSetRef::of(stored)?;
         Ok(Frame::Array(members.iter().map(|member| set.score(member).map_or(Frame::Null, double)).collect()))
     })
 }
@@ -269,8 +269,8 @@ fn rank(request: &[Bytes], name: &'static str, from: End) -> Result<Action, Comm
     let (member, mut options) = (request[2].clone(), Arguments::new(&request[3..]));
     let with_score = options.accept("WITHSCORE");
     options.end()?;
-    read(&request[1], 1, move |pair| {
-        let set = SortedSetRef::of(pair)?;
+    read(&request[1], 1, move |stored| {
+        let set = SortedSetRef::of(stored)?;
         let Some((rank, score)) = set.rank(&member) else {
             return Ok(if with_score { Frame::NullArray } else { Frame::Null });
         };
@@ -281,8 +281,8 @@ fn rank(request: &[Bytes], name: &'static str, from: End) -> Result<Action, Comm
 
 fn random_members(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let sample = Sample::read(client, &request[2..], "WITHSCORES")?;
-    read(&request[1], Sample::cost(sample, &request[1]), move |pair| {
-        let set = SortedSetRef::of(pair)?;
+    read(&request[1], Sample::cost(sample, &request[1]), move |stored| {
+        let set = SortedSetRef::of(stored)?;
         Ok(Sample::reply(sample, set.len(), |rank| set.nth(rank).map(|(member, score)| (bulk(member), double(score)))))
     })
 }

@@ -64,13 +64,13 @@ impl Libraries {
 
     /// Their names and sources, ordered by name.
     pub(super) fn sources(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.0.prefix(LIBRARY_PREFIX).map(|(key, pair)| (&key[LIBRARY_PREFIX.len()..], pair.value))
+        self.0.prefix(LIBRARY_PREFIX).map(|(key, stored)| (&key[LIBRARY_PREFIX.len()..], stored.value))
     }
 
     /// The functions of each library.
     pub(super) fn functions(&self) -> BTreeMap<&[u8], Vec<Declaration>> {
         let mut functions = BTreeMap::<_, Vec<_>>::new();
-        for (library, declaration) in self.0.prefix(FUNCTION_PREFIX).filter_map(|(_, pair)| decode(pair.value)) {
+        for (library, declaration) in self.0.prefix(FUNCTION_PREFIX).filter_map(|(_, stored)| decode(stored.value)) {
             functions.entry(library.as_bytes()).or_default().push(declaration);
         }
         functions

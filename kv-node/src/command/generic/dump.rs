@@ -1,7 +1,7 @@
 //! `DUMP`: writes a value in the format of Redis' snapshot files.
 
 use bytes::Bytes;
-use kv_store::PairRef;
+use kv_store::StoredValueRef;
 
 use crate::command::collection::cost_of;
 use crate::command::read::Read;
@@ -33,16 +33,16 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
 fn dump(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = request[1].clone();
     let read = Read::new(cost_of(&request[1..]), move |view| match view.get(&key) {
-        Some(pair) => serialize(pair).map_or_else(CommandError::into_frame, Frame::Bulk),
+        Some(stored) => serialize(stored).map_or_else(CommandError::into_frame, Frame::Bulk),
         None => Frame::Null,
     });
     Ok(Action::Read(read.of_elements()))
 }
 
 /// The payload for `RESTORE`.
-pub(super) fn serialize(pair: PairRef<'_>) -> Result<Bytes, CommandError> {
-    if pair.size_bytes() > REDIS_VALUE_BYTES_MAX as u64 {
+pub(super) fn serialize(stored: StoredValueRef<'_>) -> Result<Bytes, CommandError> {
+    if stored.size_bytes() > REDIS_VALUE_BYTES_MAX as u64 {
         return Err(CommandError::other("ERR the value is too large to be serialized: save an RDB file instead"));
     }
-    payload(pair, Dialect::Redis).map(Bytes::from).map_err(|error| CommandError::other(format!("ERR {error}")))
+    payload(stored, Dialect::Redis).map(Bytes::from).map_err(|error| CommandError::other(format!("ERR {error}")))
 }

@@ -4,7 +4,7 @@
 //! of the node that takes the command plays no part.
 
 use bytes::Bytes;
-use kv_store::{Deadline, DeadlineCondition, Op, Outcome, PairRef, ReadView};
+use kv_store::{Expiry, ExpiryCondition, Op, Outcome, ReadView, StoredValueRef};
 
 use crate::command::args::Arguments;
 use crate::command::string::{KEY, one_if_done};
@@ -169,24 +169,24 @@ impl Unit {
         self.ms(number, command).and_then(|ms| if ms > 0 { Ok(ms) } else { Err(CommandError::ExpireTime(command)) })
     }
 
-    /// The deadline for a put.
-    pub(crate) fn deadline(self, number: &[u8], command: &'static str) -> Result<Deadline, CommandError> {
+    /// The expiry time for a put.
+    pub(crate) fn deadline(self, number: &[u8], command: &'static str) -> Result<Expiry, CommandError> {
         let ms = self.positive_ms(number, command)?.unsigned_abs();
-        Ok(if self.is_relative { Deadline::In(ms) } else { Deadline::At(ms) })
+        Ok(if self.is_relative { Expiry::In(ms) } else { Expiry::At(ms) })
     }
 
-    /// The op that gives a present key a deadline.
-    pub(crate) fn deadline_op(self, key: &[u8], ms: i64, condition: DeadlineCondition, want_value: bool) -> Op<'_> {
+    /// The op that gives a present key an expiry time.
+    pub(crate) fn expiry_op(self, key: &[u8], ms: i64, condition: ExpiryCondition, want_value: bool) -> Op<'_> {
         if self.is_relative {
             return Op::ExpireIn { key, after_ms: ms, condition, want_value };
         }
-        // Keys never have a deadline before 1970, and any past time removes the key.
+        // Keys never have an expiry time before 1970, and any past time removes the key.
         Op::SetDeadline { key, deadline: Some(u64::try_from(ms).unwrap_or(0)), condition, want_value }
     }
 }
 
-/// When `EXPIRE` and its like set the deadline.
-fn condition(options: &[Bytes]) -> Result<DeadlineCondition, CommandError> {
+/// When `EXPIRE` and its like set the expiry time.
+fn condition(options: &[Bytes]) -> Result<ExpiryCondition, CommandError> {
     let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
     let mut options = Arguments::new(options);
     while let Some(option) = options.keyword() {
@@ -206,33 +206,33 @@ fn condition(options: &[Bytes]) -> Result<DeadlineCondition, CommandError> {
         (.., true, true) => {
             return Err(CommandError::other("ERR GT and LT options at the same time are not compatible"));
         }
-        (true, ..) => DeadlineCondition::IfNone,
-        // A key without a deadline counts as having the latest one, so XX adds nothing to GT.
-        (_, _, true, _) => DeadlineCondition::IfLater,
-        (_, true, _, true) => DeadlineCondition::IfAnyAndEarlier,
-        (.., true) => DeadlineCondition::IfEarlier,
-        (_, true, ..) => DeadlineCondition::IfAny,
-        _ => DeadlineCondition::Always,
+        (true, ..) => ExpiryCondition::IfNone,
+        // A key without an expiry time counts as having the latest one, so XX adds nothing to GT.
+        (_, _, true, _) => ExpiryCondition::IfLater,
+        (_, true, _, true) => ExpiryCondition::IfAnyAndEarlier,
+        (.., true) => ExpiryCondition::IfEarlier,
+        (_, true, ..) => ExpiryCondition::IfAny,
+        _ => ExpiryCondition::Always,
     })
 }
 
 fn expire(command: &'static str, unit: Unit, request: &[Bytes]) -> Result<Action, CommandError> {
     let condition = condition(&request[3..])?;
     let (key, ms) = (&request[1], unit.ms(&request[2], command)?);
-    Action::write_present(&unit.deadline_op(key, ms, condition, false), key, Outcome::NotDone, one_if_done)
+    Action::write_present(&unit.expiry_op(key, ms, condition, false), key, Outcome::NotDone, one_if_done)
 }
 
 fn persist(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = &request[1];
-    let op = Op::SetDeadline { key, deadline: None, condition: DeadlineCondition::IfAny, want_value: false };
+    let op = Op::SetDeadline { key, deadline: None, condition: ExpiryCondition::IfAny, want_value: false };
     Action::write_present(&op, key, Outcome::NotDone, one_if_done)
 }
 
-/// Replies with the deadline of a key; -1 if it has none, and -2 if there is no such key.
+/// Replies with the expiry time of a key; -1 if it has none, and -2 if there is no such key.
 fn tell(request: &[Bytes], unit: Unit) -> Result<Action, CommandError> {
     let key = request[1].clone();
     let read = Read::new(1, move |view| {
-        let tell = |pair: PairRef<'_>| match pair.deadline_ms {
+        let tell = |stored: StoredValueRef<'_>| match stored.deadline_ms {
             None => -1,
             Some(deadline_ms) => {
                 let ms = if unit.is_relative { deadline_ms - view.state().clock_ms() } else { deadline_ms };

@@ -228,7 +228,7 @@ fn exists(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 fn kind(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let key = request[1].clone();
     let read = Read::new(1, move |view| {
-        Frame::Simple(view.get(&key).map_or("none", |pair| super::type_name(pair.kind())).into())
+        Frame::Simple(view.get(&key).map_or("none", |stored| super::type_name(stored.kind())).into())
     });
     Ok(Action::Read(read.without_values()))
 }
@@ -247,7 +247,7 @@ fn random_key(view: &ReadView) -> Frame {
     let from = view.nth(rank).map_or(&b""[..], |(key, _)| key);
     // The key there may have expired, and those after it, too.
     let (key, _) = match view.range(from, None).next().or_else(|| view.iter().next()) {
-        Some(pair) => pair,
+        Some(stored) => stored,
         None => return Frame::Null,
     };
     Frame::Bulk(Bytes::copy_from_slice(key))

@@ -212,12 +212,13 @@ impl Migration {
             && sent.len() < BATCH_KEYS_MAX
             && let Some(&key) = left.split_off_first()
         {
-            let Some(pair) = view.get(key) else { continue };
-            let ttl_ms = pair.deadline_ms.map_or(0, |at_ms| at_ms.saturating_sub(self.node.backend.clock_ms()).max(1));
-            let mut words = vec!["RESTORE".into(), key.clone(), ttl_ms.to_string().into(), serialize(pair)?];
+            let Some(stored) = view.get(key) else { continue };
+            let ttl_ms =
+                stored.deadline_ms.map_or(0, |at_ms| at_ms.saturating_sub(self.node.backend.clock_ms()).max(1));
+            let mut words = vec!["RESTORE".into(), key.clone(), ttl_ms.to_string().into(), serialize(stored)?];
             words.extend(self.replaces.then(|| "REPLACE".into()));
             as_request(words).encode(Protocol::Resp2, &mut requests);
-            sent.push(Sent { key: key.clone(), version: pair.version, deadline_ms: pair.deadline_ms });
+            sent.push(Sent { key: key.clone(), version: stored.version, deadline_ms: stored.deadline_ms });
         }
         Ok((requests, sent))
     }

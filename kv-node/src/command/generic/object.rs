@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{EvictionPolicy, Kind, PAIR_OVERHEAD_BYTES, PairRef, SetRef};
+use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Kind, SetRef, StoredValueRef};
 
 use crate::command::args::Arguments;
 use crate::command::string::KEY;
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
                 summary: "Returns the encoding that Redis would use for the value.",
                 differs: "The encoding of a string depends only on its value. In Redis it also depends on the command \
                      that wrote it. A collection is a `listpack` or `intset` until it exceeds 128 elements or 2 KiB.",
-                run: |_, request| look(request, |pair| Frame::text(encoding(pair))),
+                run: |_, request| look(request, |stored| Frame::text(encoding(stored))),
                 ..OF_KEY
             },
             Command {
@@ -130,22 +130,22 @@ const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access 
                             adjust.";
 
 /// Replies with a fact about the pair of a key, or with null if there is none.
-fn look(request: &[Bytes], fact: fn(PairRef<'_>) -> Frame) -> Result<Action, CommandError> {
+fn look(request: &[Bytes], fact: fn(StoredValueRef<'_>) -> Frame) -> Result<Action, CommandError> {
     let key = request[2].clone();
     Ok(Action::Read(Read::new(1, move |view| view.get(&key).map_or(Frame::Null, fact)).of_elements()))
 }
 
-fn encoding(pair: PairRef<'_>) -> &'static str {
+fn encoding(stored: StoredValueRef<'_>) -> &'static str {
     let has_integers = |set: SetRef<'_>| set.iter().all(|member| parse_integer(member).is_some());
-    match pair.kind() {
-        _ if pair.is_packed() && SetRef::of(Some(pair)).is_ok_and(has_integers) => "intset",
-        _ if pair.is_packed() => "listpack",
+    match stored.kind() {
+        _ if stored.is_packed() && SetRef::of(Some(stored)).is_ok_and(has_integers) => "intset",
+        _ if stored.is_packed() => "listpack",
         Kind::Hash | Kind::Set => "hashtable",
         Kind::List => "quicklist",
         Kind::SortedSet => "skiplist",
         Kind::Stream => "stream",
-        _ if parse_integer(pair.value).is_some() => "int",
-        _ if pair.value.len() <= EMBEDDED_BYTES_MAX => "embstr",
+        _ if parse_integer(stored.value).is_some() => "int",
+        _ if stored.value.len() <= EMBEDDED_BYTES_MAX => "embstr",
         _ => "raw",
     }
 }
@@ -160,7 +160,7 @@ fn usage(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     }
     let key_bytes = request[2].len() as u64;
     let key = request[2].clone();
-    let size = move |pair: PairRef<'_>| Frame::count(key_bytes + pair.size_bytes() + PAIR_OVERHEAD_BYTES);
+    let size = move |stored: StoredValueRef<'_>| Frame::count(key_bytes + stored.size_bytes() + KEY_OVERHEAD_BYTES);
     Ok(Action::Read(Read::new(1, move |view| view.get(&key).map_or(Frame::Null, size)).of_elements()))
 }
 

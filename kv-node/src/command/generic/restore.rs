@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use kv_repl::COMMAND_BYTES_MAX;
-use kv_store::{Condition, Deadline, Op, OpError, Origin, Outcome, Space, VALUE_BYTES_MAX};
+use kv_store::{Condition, Expiry, Op, OpError, Origin, Outcome, Space, VALUE_BYTES_MAX};
 
 use crate::command::args::Arguments;
 use crate::command::string::KEY;
@@ -114,7 +114,7 @@ fn refuse(key: Bytes, error: CommandError, replaces: bool) -> Result<Action, Com
     Ok(Action::read(1, move |view| view.get(&key).map_or_else(|| error.into_frame(), |_| busy())))
 }
 
-fn derive(space: Space, key: Bytes, deadline: Deadline, payload: Bytes, replaces: bool) -> Action {
+fn derive(space: Space, key: Bytes, deadline: Expiry, payload: Bytes, replaces: bool) -> Action {
     Action::derive(space, move |view| {
         if !replaces && view.get(&key).is_some() {
             return Ok((Vec::new(), busy()));
@@ -132,12 +132,12 @@ fn busy() -> Frame {
     Frame::error("BUSYKEY Target key name already exists.")
 }
 
-fn deadline(ttl: &[u8], is_absolute: bool) -> Result<Deadline, CommandError> {
+fn deadline(ttl: &[u8], is_absolute: bool) -> Result<Expiry, CommandError> {
     match u64::try_from(integer(ttl)?) {
         Err(_) => Err(CommandError::other("ERR Invalid TTL value, must be >= 0")),
-        Ok(0) => Ok(Deadline::None),
-        Ok(at_ms) if is_absolute => Ok(Deadline::At(at_ms)),
-        Ok(after_ms) => Ok(Deadline::In(after_ms)),
+        Ok(0) => Ok(Expiry::None),
+        Ok(at_ms) if is_absolute => Ok(Expiry::At(at_ms)),
+        Ok(after_ms) => Ok(Expiry::In(after_ms)),
     }
 }
 
@@ -150,12 +150,12 @@ fn string(payload: Payload<'_>) -> Result<Vec<u8>, CommandError> {
         }
         _ => Err(CommandError::other(BAD_FORMAT)),
     });
-    // A string that is too long has the same error as a damaged one, in every release.
+    // A string that is too long has the same error as a corrupt one, in every release.
     read.map(|()| value).map_err(|_| CommandError::other(BAD_FORMAT))
 }
 
 /// The ops that build the collection in a payload under an absent key.
-fn collection(key: &[u8], deadline: Deadline, payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, CommandError> {
+fn collection(key: &[u8], deadline: Expiry, payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, CommandError> {
     let mut builder = Builder::new(Space::ZERO, key, deadline);
     let (mut ops, mut bytes, mut is_empty) = (Vec::new(), 0, true);
     let mut take_ops = |builder: &mut Builder| {

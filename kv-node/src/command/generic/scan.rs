@@ -85,11 +85,11 @@ impl ScanCall {
     fn take(&self, view: &ReadView, from: &[u8]) -> (Vec<Bytes>, Option<Bytes>) {
         let mut keys = Vec::new();
         let mut bytes = 0;
-        for (visited_count, (key, pair)) in view.range(from, None).enumerate() {
+        for (visited_count, (key, stored)) in view.range(from, None).enumerate() {
             if visited_count == self.count || bytes >= REPLY_BYTES_MAX {
                 return (keys, Some(Bytes::copy_from_slice(key)));
             }
-            let is_wanted = |kind: &Bytes| kind.eq_ignore_ascii_case(super::type_name(pair.kind()).as_bytes());
+            let is_wanted = |kind: &Bytes| kind.eq_ignore_ascii_case(super::type_name(stored.kind()).as_bytes());
             if self.kind.as_ref().is_none_or(is_wanted)
                 && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key))
             {

@@ -128,29 +128,29 @@ impl Sort {
     }
 
     fn run(mut self, view: &CountedView<'_>) -> Result<Frame, WrongType> {
-        let pair = view.get(&self.key);
-        let mut elements: Vec<&[u8]> = match pair.map(|pair| pair.kind()) {
+        let stored = view.get(&self.key);
+        let mut elements: Vec<&[u8]> = match stored.map(|stored| stored.kind()) {
             Some(Kind::Set) => {
                 // A set has no order to keep, and a stored result should not depend on chance.
                 if self.keeps_order && self.store_at.is_some() {
                     (self.keeps_order, self.by, self.is_alpha) = (false, None, true);
                 }
-                SetRef::of(pair)?.iter().collect()
+                SetRef::of(stored)?.iter().collect()
             }
-            Some(Kind::SortedSet) => SortedSetRef::of(pair)?.range(0..u64::MAX).map(|(member, _)| member).collect(),
-            _ => ListRef::of(pair)?.range(0..u64::MAX).collect(),
+            Some(Kind::SortedSet) => SortedSetRef::of(stored)?.range(0..u64::MAX).map(|(member, _)| member).collect(),
+            _ => ListRef::of(stored)?.range(0..u64::MAX).collect(),
         };
         if !self.keeps_order {
             let weighed: Option<Vec<_>> = elements.iter().map(|one| Some((self.weight(view, one)?, *one))).collect();
             let Some(mut weighed) = weighed else {
                 return Ok(Frame::error("ERR One or more scores can't be converted into double"));
             };
-            if self.is_alpha && pair.is_some_and(|pair| pair.kind() == Kind::Set) {
+            if self.is_alpha && stored.is_some_and(|stored| stored.kind() == Kind::Set) {
                 weighed.sort_unstable_by_key(|(_, member)| (parse_integer(member), *member));
             }
             weighed.sort_by(|a, b| self.order(a, b));
             elements = weighed.into_iter().map(|(_, element)| element).collect();
-        } else if self.is_descending && pair.is_some_and(|pair| pair.kind() != Kind::Set) {
+        } else if self.is_descending && stored.is_some_and(|stored| stored.kind() != Kind::Set) {
             elements.reverse();
         }
         if self.get.is_empty() {

@@ -102,8 +102,8 @@ fn add(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 /// Replies with an item for each member of a request.
 fn of_each(request: &[Bytes], item: fn(Option<Point>) -> Frame) -> Result<Action, CommandError> {
     let members = request[2..].to_vec();
-    read(&request[1], members.len().max(1), move |pair| {
-        let set = SortedSetRef::of(pair)?;
+    read(&request[1], members.len().max(1), move |stored| {
+        let set = SortedSetRef::of(stored)?;
         Ok(Frame::Array(members.iter().map(|member| item(set.score(member).map(Point::of))).collect()))
     })
 }
@@ -115,8 +115,8 @@ fn distance_between(_: &mut Client, request: &[Bytes]) -> Result<Action, Command
         _ => return Err(CommandError::Syntax),
     };
     let members = [request[2].clone(), request[3].clone()];
-    read(&request[1], members.len(), move |pair| {
-        let set = SortedSetRef::of(pair)?;
+    read(&request[1], members.len(), move |stored| {
+        let set = SortedSetRef::of(stored)?;
         let [from, to] = members.map(|member| set.score(&member).map(Point::of));
         Ok(from.zip(to).map_or(Frame::Null, |(from, to)| distance(from.distance_m(to) / unit_m)))
     })

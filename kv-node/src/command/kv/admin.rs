@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_repl::Mark;
-use kv_store::diff::{DigestSource, KeyRange, PairSummary};
+use kv_store::diff::{DigestSource, KeyRange, StoredValueSummary};
 use kv_store::{Corruption, Index, ReadView, Space, Store};
 
 use crate::command::table::Command;
@@ -218,15 +218,15 @@ fn split(view: &mut ReadView, range: &KeyRange) -> Frame {
 
 fn pairs(view: &mut ReadView, range: &KeyRange) -> Frame {
     let Ok(pairs) = view.pairs_of(range);
-    Frame::Array(pairs.into_iter().map(pair_summary).collect())
+    Frame::Array(pairs.into_iter().map(value_summary).collect())
 }
 
 /// Version and sum are what `kv_store::diff` compares.
-fn pair_summary(pair: PairSummary) -> Frame {
+fn value_summary(stored: StoredValueSummary) -> Frame {
     Frame::Array(vec![
-        Frame::Bulk(pair.key),
-        Frame::count(pair.version.index.get()),
-        Frame::Integer(pair.version.op.into()),
-        Frame::text(pair.contribution.to_string()),
+        Frame::Bulk(stored.key),
+        Frame::count(stored.version.index.get()),
+        Frame::Integer(stored.version.op.into()),
+        Frame::text(stored.contribution.to_string()),
     ])
 }

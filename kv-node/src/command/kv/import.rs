@@ -7,15 +7,16 @@
 
 use bytes::Bytes;
 use kv_store::{
-    CLOCK_HOLD_KEY, CollectionOp, Compare, Condition, Deadline, DeadlineCondition, Effect, Failure, GroupOp, HashOp,
-    HashRef, ListOp, Op, Outcome, PairRef, ReadView, Relation, SetOp, SortedSetOp, Space, StreamOp, Target, Version,
+    CLOCK_HOLD_KEY, CollectionOp, Compare, Condition, Effect, Expiry, ExpiryCondition, Failure, GroupOp, HashOp,
+    HashRef, ListOp, Op, Outcome, ReadView, Relation, SetOp, SortedSetOp, Space, StoredValueRef, StreamOp, Target,
+    Version,
 };
 
 use super::admin::OWN;
 use crate::command::generic::keyspace::database;
 use crate::command::read::LONG;
 use crate::command::table::Command;
-use crate::command::{Action, Derive, Read, catalog, check_rights, integer, not_allowed};
+use crate::command::{Action, Derive, Read, catalog, check_permissions, integer, not_allowed};
 use crate::node::client::Client;
 use crate::node::replication::errors::reply_to_write;
 use crate::node::replication::levels::Feature;
@@ -28,8 +29,9 @@ use crate::spec::{Argument, CommandError, Flags, Handling};
 
 const OTHER_POSITION: &str = "TRYAGAIN the import is at another position; nothing was written";
 const TOO_MANY_PENDING: &str = "ERR the pending entries of the batch exceed the size limit; nothing was written";
-/// One step of the search for held deadlines ends after so many keys and fields, or bytes of them.
-/// Values count too, as they do against the size limit of the batch that changes their deadlines.
+/// One step of the search for held expiry times ends after so many keys and fields, or bytes of
+/// them. Values count too, as they do against the size limit of the batch that changes their expiry
+/// times.
 const STEP_COUNT_MAX: usize = 10_000;
 const STEP_BYTES_MAX: usize = 1 << 20;
 /// So few that the longest values stay within that limit.
@@ -96,11 +98,11 @@ fn claim() -> Result<Action, CommandError> {
 }
 
 fn position(state: &ReadView) -> (Bytes, Version) {
-    state.get_in(Space::SYSTEM, POSITION_KEY).map(|pair| (pair.value_bytes(), pair.version)).unwrap_or_default()
+    state.get_in(Space::SYSTEM, POSITION_KEY).map(|stored| (stored.value_bytes(), stored.version)).unwrap_or_default()
 }
 
 fn set_position(value: &[u8]) -> Op<'_> {
-    let (key, condition, deadline) = (POSITION_KEY, Condition::Always, Deadline::None);
+    let (key, condition, deadline) = (POSITION_KEY, Condition::Always, Expiry::None);
     let op = match value {
         [] => Op::Delete { keys: vec![key, CLOCK_HOLD_KEY] },
         _ => Op::Put { key, value, condition, deadline, want_previous: false },
@@ -110,7 +112,7 @@ fn set_position(value: &[u8]) -> Op<'_> {
 
 /// The op that stops the clock until the position is empty again.
 pub(crate) fn hold_clock() -> Op<'static> {
-    let (key, condition, deadline) = (CLOCK_HOLD_KEY, Condition::Always, Deadline::None);
+    let (key, condition, deadline) = (CLOCK_HOLD_KEY, Condition::Always, Expiry::None);
     Op::Put { key, value: b"", condition, deadline, want_previous: false }.in_space(Space::SYSTEM)
 }
 
@@ -161,7 +163,7 @@ fn guard_transaction(expected: Bytes, next: &[u8]) -> Result<Action, CommandErro
 /// Decodes an op, if the user could do the same with `RESTORE` or `FLUSHALL`.
 fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandError> {
     let op = Op::decode(encoded)?;
-    let may = |request: &[Bytes]| check_rights(client, catalog().resolve(request));
+    let may = |request: &[Bytes]| check_permissions(client, catalog().resolve(request));
     if op == hold_clock()
         && client.node.replication.with_store(|store| Feature::HeldClock.exists_at(store.level())) == Some(true)
     {
@@ -173,7 +175,7 @@ fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandE
             Effect::Key(space, ..) if space.get() >= client.node.options.databases_count => {
                 Err(CommandError::other("ERR DB index is out of range"))
             }
-            Effect::Key(_, key, _) if client.has_rules() => {
+            Effect::Key(_, key, _) if client.has_acl() => {
                 may(&["restore".into(), Bytes::copy_from_slice(key), "0".into(), Bytes::new()])
             }
             Effect::Key(..) => Ok(()),
@@ -230,8 +232,8 @@ fn held(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let mut cursor = u32::try_from(integer(&request[3])?).map_err(|_| CommandError::NotAnInteger)?;
     let read = Read::new(LONG, move |view| {
         let (keys, mut step) = (view.state().space(space), SearchPage { space, ops: Vec::new(), count: 0, bytes: 0 });
-        let next = keys.range(&from, None).find_map(|(key, pair)| {
-            step.search(key, pair, std::mem::take(&mut cursor)).map(|cursor| (Bytes::copy_from_slice(key), cursor))
+        let next = keys.range(&from, None).find_map(|(key, stored)| {
+            step.search(key, stored, std::mem::take(&mut cursor)).map(|cursor| (Bytes::copy_from_slice(key), cursor))
         });
         let (key, cursor) = next.map_or((Frame::Null, 0), |(key, cursor)| (Frame::Bulk(key), cursor));
         Frame::Array(vec![Frame::Array(step.ops), key, Frame::count(cursor)])
@@ -239,7 +241,7 @@ fn held(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     Ok(Action::Read(read.of_state()))
 }
 
-/// A step of the search for held deadlines.
+/// A step of the search for held expiry times.
 struct SearchPage {
     space: Space,
     ops: Vec<Frame>,
@@ -249,8 +251,8 @@ struct SearchPage {
 
 impl SearchPage {
     /// Searches a key from this field on. Returns where to go on within it, if the step is full.
-    fn search(&mut self, key: &[u8], pair: PairRef<'_>, mut cursor: u32) -> Option<u32> {
-        let (hash, condition) = (pair.next_expiry_ms().and(HashRef::of(Some(pair)).ok()), DeadlineCondition::Always);
+    fn search(&mut self, key: &[u8], stored: StoredValueRef<'_>, mut cursor: u32) -> Option<u32> {
+        let (hash, condition) = (stored.next_expiry_ms().and(HashRef::of(Some(stored)).ok()), ExpiryCondition::Always);
         loop {
             if self.count >= STEP_COUNT_MAX || self.bytes >= STEP_BYTES_MAX {
                 return Some(cursor);
@@ -259,9 +261,9 @@ impl SearchPage {
             let (fields, next) = hash.scan(cursor, FIELDS_AT_ONCE);
             self.count += fields.len();
             for (field, value) in fields {
-                if let Some(at_ms) = hash.get_with_deadline(field).and_then(|(_, ms)| release(ms?)) {
+                if let Some(at_ms) = hash.get_with_expiry(field).and_then(|(_, ms)| release(ms?)) {
                     self.bytes += value.len();
-                    self.add(HashOp::Expire { fields: vec![field], deadline: Deadline::At(at_ms), condition }.on(key));
+                    self.add(HashOp::Expire { fields: vec![field], deadline: Expiry::At(at_ms), condition }.on(key));
                 }
             }
             cursor = next;
@@ -270,8 +272,8 @@ impl SearchPage {
             }
         }
         self.count += 1;
-        if let deadline @ Some(_) = pair.deadline_ms.and_then(release) {
-            self.bytes += pair.value.len();
+        if let deadline @ Some(_) = stored.deadline_ms.and_then(release) {
+            self.bytes += stored.value.len();
             self.add(Op::SetDeadline { key, deadline, condition, want_value: false });
         }
         None

@@ -177,7 +177,8 @@ fn change(client: &Client, request: &[Bytes], to: Membership) -> Result<Action, 
 }
 
 /// An error unless it is certain that the client may still do this. A node that was cut off would
-/// pass the request on as soon as it can, under rights that may have been taken away meanwhile.
+/// pass the request on as soon as it can, under permissions that may have been taken away
+/// meanwhile.
 async fn check_now(node: &Node, login: &Login, request: &[Bytes]) -> Result<(), CommandError> {
     if !node.replication.has(Feature::Settings) {
         return Ok(());

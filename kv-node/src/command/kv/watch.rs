@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::OptionFuture;
-use kv_repl::{KeyChange, Obstacle, Pair, ReadError, Space};
+use kv_repl::{KeyChange, Obstacle, ReadError, Space, StoredValue};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::admin::{OWN, log_index};
 use crate::command::args::Arguments;
 use crate::command::table::Command;
-use crate::command::{Action, catalog, check_rights};
+use crate::command::{Action, catalog, check_permissions};
 use crate::node::client::{Client, KeyWatch};
 use crate::node::replication::errors;
 use crate::resp::{Frame, Protocol};
@@ -76,7 +76,7 @@ pub(crate) fn permitted_message(client: &mut Client, message: Frame) -> Frame {
     let refusal = if client.needs_auth {
         Err(CommandError::NoPassword)
     } else {
-        check_rights(client, catalog().resolve(&client.watch_request))
+        check_permissions(client, catalog().resolve(&client.watch_request))
     };
     match refusal {
         Ok(()) => message,
@@ -114,11 +114,13 @@ pub(crate) async fn next_message(open: &mut Option<KeyWatch>) -> Frame {
 
 /// Key, value before, value after, and the version of that. A collection is an array with its type.
 fn changed(change: KeyChange) -> Frame {
-    let version = change.new.as_ref().map(|pair| Frame::Bulk(pair.version.to_string().into()));
-    let value = |pair: Option<Pair>| match pair {
+    let version = change.new.as_ref().map(|stored| Frame::Bulk(stored.version.to_string().into()));
+    let value = |stored: Option<StoredValue>| match stored {
         None => Frame::Null,
-        Some(Pair { kind: kv_store::Kind::String, value, .. }) => Frame::Bulk(value),
-        Some(Pair { kind, .. }) => Frame::Array(vec![Frame::Simple(crate::command::generic::type_name(kind).into())]),
+        Some(StoredValue { kind: kv_store::Kind::String, value, .. }) => Frame::Bulk(value),
+        Some(StoredValue { kind, .. }) => {
+            Frame::Array(vec![Frame::Simple(crate::command::generic::type_name(kind).into())])
+        }
     };
     let (old, new) = (value(change.old), value(change.new));
     Frame::Array(vec![Frame::Bulk(change.key), old, new, version.unwrap_or(Frame::Null)])

@@ -413,8 +413,8 @@ fn keyspace(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     node.backend.read(&mut |view| spaces = view.spaces().filter(|(space, _)| *space != Space::SYSTEM).collect());
     for (space, pairs) in spaces {
         let expires_count = match &store {
-            Some((store, _)) => store.deadlines_count_in(space),
-            None => node.backend.deadlines_count(),
+            Some((store, _)) => store.expiring_count_in(space),
+            None => node.backend.expiring_count(),
         };
         field(text, &format!("db{space}"), format_args!("keys={},expires={expires_count},avg_ttl=0", pairs.count));
     }

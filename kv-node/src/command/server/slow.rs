@@ -169,8 +169,8 @@ fn history(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
     let is_wanted = |kind: &Kind| request[2].eq_ignore_ascii_case(kind.name().as_bytes());
     let event = client.node.slow.events().into_iter().find(|(kind, _)| is_wanted(kind));
     let samples = event.map(|(_, event)| event.samples).unwrap_or_default();
-    let pair = |(at_s, took_ms): (u64, u64)| Frame::Array(vec![Frame::count(at_s), Frame::count(took_ms)]);
-    Ok(Action::Reply(Frame::Array(samples.into_iter().map(pair).collect())))
+    let stored = |(at_s, took_ms): (u64, u64)| Frame::Array(vec![Frame::count(at_s), Frame::count(took_ms)]);
+    Ok(Action::Reply(Frame::Array(samples.into_iter().map(stored).collect())))
 }
 
 /// Commands without any requests are left out, as are names that are none.

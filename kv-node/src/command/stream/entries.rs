@@ -88,7 +88,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::LOOK),
         summary: "Returns the number of entries.",
         arguments: &[KEY],
-        run: |_, request| read(&request[1], 1, |pair| Ok(Frame::count(StreamRef::of(pair)?.len()))),
+        run: |_, request| read(&request[1], 1, |stored| Ok(Frame::count(StreamRef::of(stored)?.len()))),
         ..STREAM
     },
 ];

@@ -85,8 +85,8 @@ fn range(client: &Client, request: &[Bytes], is_reversed: bool) -> Result<Action
     }
     options.end()?;
     let needs_frames = client.in_transaction_or_script;
-    read(&request[1], cost_of_up_to(&request[1], count as u64), move |pair| {
-        let stream = StreamRef::of(pair)?;
+    read(&request[1], cost_of_up_to(&request[1], count as u64), move |stored| {
+        let stream = StreamRef::of(stored)?;
         let entries: Vec<_> = match (count, is_reversed) {
             (0, _) if stream.exists() => return Ok(Frame::NullArray),
             (_, true) => stream.range(ids).rev().take(count).collect(),
@@ -212,7 +212,7 @@ impl Reading {
     /// Once it waits, a key of another type counts as absent.
     fn look(&mut self, state: &ReadView, space: Space, has_waited: bool) -> Result<Option<Frame>, WrongType> {
         let stream_of = |key: &[u8]| {
-            StreamRef::of(state.get_in(space, key).filter(|pair| !has_waited || pair.kind() == Kind::Stream))
+            StreamRef::of(state.get_in(space, key).filter(|stored| !has_waited || stored.kind() == Kind::Stream))
         };
         let mut count = 0;
         for (key, position) in &mut self.streams {

@@ -189,8 +189,10 @@ fn bit_count(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let is_backward = matches!(range, [first, last] | [first, last, _]
         if parse_integer(first).zip(parse_integer(last)).is_some_and(|(first, last)| last < first && first < 0));
     let part = if range.len() == 1 { Err(CommandError::Syntax) } else { Part::read(range) }?;
-    Ok(Action::read_string(&request[1], move |pair| {
-        Frame::Integer(pair.filter(|_| !is_backward).map_or(0, |pair| count_bits(pair.value, part.bits(pair.value))))
+    Ok(Action::read_string(&request[1], move |stored| {
+        Frame::Integer(
+            stored.filter(|_| !is_backward).map_or(0, |stored| count_bits(stored.value, part.bits(stored.value))),
+        )
     }))
 }
 
@@ -217,10 +219,10 @@ fn bit_position(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         _ => Ok(()),
     };
     let part = unit_checked.and_then(|()| Part::read(&request[3..]))?;
-    Ok(Action::read_string(&request[1], move |pair| {
-        let Some(pair) = pair else { return Frame::Integer(if is_set { -1 } else { 0 }) };
-        let bits = part.bits(pair.value);
-        let found = find_bit(pair.value, bits.clone(), is_set);
+    Ok(Action::read_string(&request[1], move |stored| {
+        let Some(stored) = stored else { return Frame::Integer(if is_set { -1 } else { 0 }) };
+        let bits = part.bits(stored.value);
+        let found = find_bit(stored.value, bits.clone(), is_set);
         // Clear bits follow after the end of a value, unless the client gives an end.
         let is_after = !is_set && part.last.is_none() && !bits.is_empty();
         Frame::Integer(found.or(is_after.then_some(bits.end)).map_or(-1, |position| position as i64))

@@ -5,7 +5,7 @@
 //! enough: whether the neighbour above is longer than the one on the left.
 
 use bytes::Bytes;
-use kv_store::PairRef;
+use kv_store::StoredValueRef;
 
 use super::{KEY, READ_ONE};
 use crate::command::Action;
@@ -71,7 +71,7 @@ fn lcs(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     }
     let (one, other) = (request[1].clone(), request[2].clone());
     Ok(Action::read(LONG, move |view| {
-        let value = |pair: Option<PairRef<'_>>| pair.map(|pair| pair.value_bytes()).unwrap_or_default();
+        let value = |stored: Option<StoredValueRef<'_>>| stored.map(|stored| stored.value_bytes()).unwrap_or_default();
         match (view.string(&one), view.string(&other)) {
             (Ok(one), Ok(other)) => reply(&value(one), &value(other), options),
             _ => Frame::error("ERR The specified keys must contain string values"),

@@ -7,7 +7,7 @@ pub(super) mod numbers;
 pub(super) mod put;
 
 use bytes::Bytes;
-use kv_store::{Op, Outcome, PairRef, PutManyCondition};
+use kv_store::{Op, Outcome, PutManyCondition, StoredValueRef};
 
 use super::table::Command;
 use super::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
@@ -136,16 +136,16 @@ fn mget(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 }
 
 fn strlen(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    Ok(Action::read_string(&request[1], |pair| Frame::count(pair.map_or(0, |pair| pair.value.len()))))
+    Ok(Action::read_string(&request[1], |stored| Frame::count(stored.map_or(0, |stored| stored.value.len()))))
 }
 
-fn value_or_null(pair: Option<PairRef<'_>>) -> Frame {
-    pair.map_or(Frame::Null, |pair| Frame::Bulk(pair.value_bytes()))
+fn value_or_null(stored: Option<StoredValueRef<'_>>) -> Frame {
+    stored.map_or(Frame::Null, |stored| Frame::Bulk(stored.value_bytes()))
 }
 
 fn get_range(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (key, first, last) = (request[1].clone(), integer(&request[2])?, integer(&request[3])?);
-    let reply = |part: Option<PairRef<'_>>| Frame::Bulk(part.map(|part| part.value_bytes()).unwrap_or_default());
+    let reply = |part: Option<StoredValueRef<'_>>| Frame::Bulk(part.map(|part| part.value_bytes()).unwrap_or_default());
     Ok(Action::Read(Read::of_part(key, (first, last), reply)))
 }
 

@@ -1,7 +1,7 @@
 //! `SET` and the commands that are like one of its forms, and `GETEX`, which shares its options.
 
 use bytes::Bytes;
-use kv_store::{Condition, Deadline, DeadlineCondition, KEY_BYTES_MAX, Op, Outcome, PutManyCondition};
+use kv_store::{Condition, Expiry, ExpiryCondition, KEY_BYTES_MAX, Op, Outcome, PutManyCondition};
 
 use super::{KEY, VALUE, WRITE_ONE, get, one_if_done};
 use crate::command::Action;
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::CREATE),
         summary: "Sets a key, unless it already exists.",
         arguments: &[KEY, VALUE],
-        run: |_, request| put(&request[1], &request[2], Condition::IfAbsent, Deadline::None, false, one_if_done),
+        run: |_, request| put(&request[1], &request[2], Condition::IfAbsent, Expiry::None, false, one_if_done),
         ..WRITE_ONE
     },
     Command {
@@ -85,7 +85,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: 3,
         summary: "Sets a key, and returns its previous value.",
         arguments: &[KEY, VALUE],
-        run: |_, request| put(&request[1], &request[2], Condition::Always, Deadline::None, true, reply_to_write),
+        run: |_, request| put(&request[1], &request[2], Condition::Always, Expiry::None, true, reply_to_write),
         ..WRITE_ONE
     },
     Command {
@@ -113,7 +113,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "msetex",
         arity: -4,
         flags: WRITE,
-        keys: Keys::counted_pairs(keys::REPLACE, 1),
+        keys: Keys::counted_keys(keys::REPLACE, 1),
         since: "8.4.0",
         complexity: "O(k log n) for k keys",
         summary: "Sets several keys and their expiry atomically.",
@@ -173,11 +173,11 @@ impl<'a> Options<'a> {
         Ok(found)
     }
 
-    /// The deadline for a put. `command` is named in the error.
-    fn deadline(&self, command: &'static str) -> Result<Deadline, CommandError> {
+    /// The expiry time for a put. `command` is named in the error.
+    fn deadline(&self, command: &'static str) -> Result<Expiry, CommandError> {
         match self.time {
-            None | Some(Time::Removed) => Ok(Deadline::None),
-            Some(Time::Kept) => Ok(Deadline::Keep),
+            None | Some(Time::Removed) => Ok(Expiry::None),
+            Some(Time::Kept) => Ok(Expiry::Keep),
             Some(Time::Given(unit, time)) => unit.deadline(time, command),
         }
     }
@@ -219,7 +219,7 @@ fn put(
     key: &[u8],
     value: &[u8],
     condition: Condition<'_>,
-    deadline: Deadline,
+    deadline: Expiry,
     want_previous: bool,
     reply: fn(Outcome) -> Frame,
 ) -> Result<Action, CommandError> {
@@ -242,10 +242,10 @@ fn getex(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
         None | Some(Time::Kept) => return get(client, request),
         // Without the condition, a key that does not expire would count as changed.
         Some(Time::Removed) => {
-            Op::SetDeadline { key, deadline: None, condition: DeadlineCondition::IfAny, want_value: true }
+            Op::SetDeadline { key, deadline: None, condition: ExpiryCondition::IfAny, want_value: true }
         }
         Some(Time::Given(unit, time)) => match unit.positive_ms(time, "getex") {
-            Ok(ms) => unit.deadline_op(key, ms, DeadlineCondition::Always, true),
+            Ok(ms) => unit.expiry_op(key, ms, ExpiryCondition::Always, true),
             // As in Redis, an invalid time is no error if there is no key.
             Err(error) => {
                 let key = key.clone();

@@ -52,7 +52,7 @@ fn past_times_remove_the_key() {
 
 #[test]
 fn conditions() {
-    // The deadline before (0: none), the condition, and whether 100 seconds are set.
+    // The expiry time before (0: none), the condition, and whether 100 seconds are set.
     for (before, condition, is_set) in [
         (0, "", 1),
         (0, "NX", 1),

@@ -9,7 +9,7 @@ use super::{Connected, node};
 use crate::backend::testing::TestBackend;
 use crate::command::catalog;
 use crate::node::Node;
-use crate::node::access::protection::{FOUNDING_MARK, REFUSAL};
+use crate::node::access::protection::{BOOTSTRAP_MARK, REFUSAL};
 use crate::node::client::Client;
 use crate::node::options::NodeOptions;
 use crate::server::session;
@@ -40,7 +40,7 @@ fn founded(mark: Option<[u8; 8]>) -> (Arc<TestBackend>, Arc<Node>) {
 
 #[tokio::test]
 async fn a_new_cluster_refuses_clients_of_other_machines_until_it_has_a_password() {
-    let (_, node) = founded(Some(FOUNDING_MARK));
+    let (_, node) = founded(Some(BOOTSTRAP_MARK));
     Connected::from_elsewhere(&node).expect_refusal().await;
     let mut local = Connected::to(&node, 1);
     local.check("CONFIG GET protected-mode", "*2\r\n$14\r\nprotected-mode\r\n$3\r\nyes\r\n").await;
@@ -75,7 +75,7 @@ async fn an_older_cluster_serves_everyone_until_it_is_told_otherwise() {
     local.check("CONFIG SET protected-mode no maxmemory 1gb", &refused).await;
 }
 
-/// The client connects before the cluster is founded, and stays connected.
+/// The client connects before the cluster is bootstrapped, and stays connected.
 #[tokio::test]
 async fn nobody_slips_in_while_a_cluster_is_founded() {
     let (backend, node) = founded(None);
@@ -84,7 +84,7 @@ async fn nobody_slips_in_while_a_cluster_is_founded() {
     patient.check("SET a 1", refusal).await;
     patient.check("CONFIG SET maxmemory 1", refusal).await;
     patient.check("CLIENT GETNAME", "$-1\r\n").await;
-    *backend.founding_mark.lock() = Some(FOUNDING_MARK);
+    *backend.founding_mark.lock() = Some(BOOTSTRAP_MARK);
     patient.send("SET a 1").await;
     patient.expect_refusal().await;
     Connected::to(&node, 1).check("GET a", "$-1\r\n").await;

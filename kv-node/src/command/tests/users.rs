@@ -137,7 +137,7 @@ impl Two {
     }
 }
 
-/// Each of these requests is checked against old rights, and must not run under them.
+/// Each of these requests is checked against old permissions, and must not run under them.
 #[tokio::test]
 async fn rights_that_were_taken_away_let_nothing_slip_in() {
     let two = Two::new();

@@ -1,8 +1,8 @@
 //! Protected mode: as long as anyone may log in without a password, only clients of the node's own
 //! machine are served. Others get an error that says what to do, and their connection ends.
 //!
-//! It is a setting of the cluster. Until it is set, the mark in the founding record decides. So all
-//! nodes know it from the first entry on, and clusters of earlier releases go on as before (see
+//! It is a setting of the cluster. Until it is set, the mark in the bootstrap record decides. So
+//! all nodes know it from the first entry on, and clusters of earlier releases go on as before (see
 //! `docs/decisions/0019-a-cluster-is-marked-when-it-is-founded.md`).
 //!
 //! ```text
@@ -29,7 +29,7 @@ use crate::auth::client_tls::ClientTls;
 pub(crate) const SETTING: &str = "protected-mode";
 
 /// The mark of clusters that begin in protected mode. Clusters without it may have any other bytes.
-pub(crate) const FOUNDING_MARK: [u8; 8] = *b"kv guard";
+pub(crate) const BOOTSTRAP_MARK: [u8; 8] = *b"kv guard";
 
 /// What a refused client is told.
 pub(crate) const REFUSAL: &str = "DENIED this cluster is in protected mode and has no password, so it accepts only \
@@ -97,7 +97,7 @@ impl Access {
     /// Whether protected mode is on, as far as this node knows; `None` while it has no state.
     pub(crate) fn protected_mode(&self) -> Option<bool> {
         let mark = self.replication.backend.founding_mark()?;
-        let mut is_on = mark == FOUNDING_MARK;
+        let mut is_on = mark == BOOTSTRAP_MARK;
         self.replication.backend.read(&mut |view| {
             if let Some(setting) = view.setting(SETTING.as_bytes()) {
                 is_on = &setting[..] != b"no";

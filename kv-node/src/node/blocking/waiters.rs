@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kv_repl::KeyTracker;
-use kv_store::{Kind, ListRef, PairRef, SortedSetRef, Space, StreamRef};
+use kv_store::{Kind, ListRef, SortedSetRef, Space, StoredValueRef, StreamRef};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
@@ -115,7 +115,7 @@ impl Wanted {
     pub(crate) fn first_kind(&self, replication: &Replication) -> Option<Kind> {
         let mut kind = None;
         replication.backend.read(&mut |state| {
-            kind = self.keys.iter().find_map(|key| state.get_in(self.space, key)).map(|pair| pair.kind())
+            kind = self.keys.iter().find_map(|key| state.get_in(self.space, key)).map(|stored| stored.kind())
         });
         kind
     }
@@ -131,13 +131,13 @@ impl Wanted {
         count
     }
 
-    fn count_in(&self, pair: Option<PairRef<'_>>) -> u64 {
+    fn count_in(&self, stored: Option<StoredValueRef<'_>>) -> u64 {
         let undelivered = |stream: StreamRef<'_>| Some(stream.count_after(stream.group(&self.group)?.last_delivered));
         match self.kind {
-            Kind::List => ListRef::of(pair).map_or(0, ListRef::len),
-            Kind::SortedSet => SortedSetRef::of(pair).map_or(0, SortedSetRef::len),
+            Kind::List => ListRef::of(stored).map_or(0, ListRef::len),
+            Kind::SortedSet => SortedSetRef::of(stored).map_or(0, SortedSetRef::len),
             // Without the group, everyone goes on to get the error.
-            _ => StreamRef::of(pair).ok().and_then(undelivered).unwrap_or(u64::MAX),
+            _ => StreamRef::of(stored).ok().and_then(undelivered).unwrap_or(u64::MAX),
         }
     }
 

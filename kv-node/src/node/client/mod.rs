@@ -146,7 +146,7 @@ impl Client {
     }
 
     /// Whether there are users other than the one that everyone is at first.
-    pub(crate) fn has_rules(&self) -> bool {
+    pub(crate) fn has_acl(&self) -> bool {
         self.users.version != Index::ZERO
     }
 

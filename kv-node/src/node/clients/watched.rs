@@ -96,7 +96,7 @@ impl Watches {
 
 /// The version of a key; 0.0 if it is absent.
 pub(crate) fn version_of(state: &ReadView, space: Space, key: &[u8]) -> Version {
-    state.get_in(space, key).map_or_else(Version::default, |pair| pair.version)
+    state.get_in(space, key).map_or_else(Version::default, |stored| stored.version)
 }
 
 /// The condition that a key has this version.

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::Role;
-use kv_store::{EvictionPolicy, Op, Outcome, PAIR_OVERHEAD_BYTES, Space, Store, Version};
+use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Op, Outcome, Space, Store, Version};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -193,23 +193,23 @@ fn block_if<T>(is_slow: bool, work: impl FnOnce() -> T) -> T {
 /// under way. Apply stops at the limit.
 fn victims_count(store: &Store) -> usize {
     let (keys_count, bytes) = store.total_len_and_bytes();
-    let needed = store.excess_bytes().div_ceil(bytes / keys_count.max(1) + PAIR_OVERHEAD_BYTES);
+    let needed = store.excess_bytes().div_ceil(bytes / keys_count.max(1) + KEY_OVERHEAD_BYTES);
     (needed + needed / 4).min(KEYS_COUNT_MAX as u64) as usize
 }
 
 /// The ops that evict the `count` least valuable keys of a sample.
 fn eviction_ops(store: &Store, usage: Option<&Usage>, count: usize) -> Vec<Bytes> {
-    let is_by_deadline = store.eviction_policy() == EvictionPolicy::VolatileTtl;
-    let is_ranked = usage.is_some() || is_by_deadline;
+    let is_by_expiry = store.eviction_policy() == EvictionPolicy::VolatileTtl;
+    let is_ranked = usage.is_some() || is_by_expiry;
     let samples_count = (count * if is_ranked { SAMPLES_PER_KEY } else { 1 }).max(SAMPLES_MIN);
-    let ranked = store.eviction_candidates(samples_count, fastrand::u64(..)).map(|(space, key, pair)| {
+    let ranked = store.eviction_candidates(samples_count, fastrand::u64(..)).map(|(space, key, stored)| {
         let worth = match usage {
             Some(usage) => usage.of(hash_of(space, key)).into(),
-            None if is_by_deadline => pair.deadline_ms.unwrap_or(u64::MAX),
+            None if is_by_expiry => stored.deadline_ms.unwrap_or(u64::MAX),
             None => fastrand::u64(..),
         };
         // A new leader knows no uses yet. Then the oldest writes go first.
-        (worth, pair.version, space, key)
+        (worth, stored.version, space, key)
     });
     let mut ranked: Vec<_> = ranked.collect();
     ranked.sort_unstable();

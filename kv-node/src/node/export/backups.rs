@@ -1,6 +1,6 @@
 //! Backups that clients read piece by piece.
 //!
-//! An open backup keeps the state as it was, and each pair that is changed meanwhile takes memory
+//! An open backup keeps the state as it was, and each key that is changed meanwhile takes memory
 //! twice. So there are only a few at a time, and one that its client does not continue is ended.
 
 use std::io;
@@ -111,14 +111,14 @@ fn next_piece_of(backup: &mut Backup, rest: &mut Bytes) -> Result<Bytes, Corrupt
 
 #[cfg(test)]
 mod tests {
-    use kv_store::{Condition, Deadline, EntryId, Index, Op, Store, Term, backup};
+    use kv_store::{Condition, EntryId, Expiry, Index, Op, Store, Term, backup};
 
     use super::*;
 
     fn state() -> Backup {
         let mut store = Store::new([7; 32]);
         for (index, key) in (1..).zip([b"a", b"b", b"c"]) {
-            let (value, condition, deadline) = (&[1; 1_500_000], Condition::Always, Deadline::None);
+            let (value, condition, deadline) = (&[1; 1_500_000], Condition::Always, Expiry::None);
             let op = Op::Put { key, value, condition, deadline, want_previous: false };
             store.apply(Index::new(index), 0, &op.encode().expect("within limits"));
         }

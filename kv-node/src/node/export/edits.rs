@@ -1,7 +1,7 @@
 //! The commands of Redis for each [`Edit`] of a key.
 
 use bytes::Bytes;
-use kv_store::{Edit, End, GroupEdit, Kind, ListEdit, Pair, Space, StreamEdit, StreamId};
+use kv_store::{Edit, End, GroupEdit, Kind, ListEdit, Space, StoredValue, StreamEdit, StreamId};
 
 use crate::node::export::BACKLOG_BYTES_MAX;
 use crate::node::export::commands::{Commands, text};
@@ -18,7 +18,7 @@ pub(super) struct KeyCommands<'a> {
 impl KeyCommands<'_> {
     pub(super) fn add_edit(&mut self, edit: &Edit, dialect: Dialect) -> Result<(), TranslationError> {
         match edit {
-            Edit::Replaced(pair, _) => self.replace(pair, dialect)?,
+            Edit::Replaced(stored, _) => self.replace(stored, dialect)?,
             Edit::Removed | Edit::Expired => self.add("DEL", &[]),
             Edit::Copied { space: Space::SYSTEM, .. } => return Err(TranslationError::NoEquivalent),
             Edit::Copied { space, key, removes_source } => self.copy(*space, key, *removes_source),
@@ -56,13 +56,15 @@ impl KeyCommands<'_> {
         }
     }
 
-    fn replace(&mut self, pair: &Pair, dialect: Dialect) -> Result<(), TranslationError> {
-        match (pair.kind, pair.deadline_ms) {
-            (Kind::String, None) => self.add("SET", &[&pair.value]),
-            (Kind::String, Some(at_ms)) => self.add("SET", &[&pair.value, b"PXAT", &time(at_ms)]),
-            _ if pair.as_ref().size_bytes() > BACKLOG_BYTES_MAX as u64 => return Err(TranslationError::TooLarge),
-            (_, at_ms) => self
-                .add("RESTORE", &[&time(at_ms.unwrap_or(0)), &payload(pair.as_ref(), dialect)?, b"REPLACE", b"ABSTTL"]),
+    fn replace(&mut self, stored: &StoredValue, dialect: Dialect) -> Result<(), TranslationError> {
+        match (stored.kind, stored.deadline_ms) {
+            (Kind::String, None) => self.add("SET", &[&stored.value]),
+            (Kind::String, Some(at_ms)) => self.add("SET", &[&stored.value, b"PXAT", &time(at_ms)]),
+            _ if stored.as_ref().size_bytes() > BACKLOG_BYTES_MAX as u64 => return Err(TranslationError::TooLarge),
+            (_, at_ms) => self.add(
+                "RESTORE",
+                &[&time(at_ms.unwrap_or(0)), &payload(stored.as_ref(), dialect)?, b"REPLACE", b"ABSTTL"],
+            ),
         }
         Ok(())
     }

@@ -101,7 +101,7 @@ impl Translator {
 #[cfg(test)]
 mod tests {
     use kv_store::{
-        Condition, Deadline, End, Failure, GroupOp, Kind, ListOp, Op, ParkOp, Score, ScoreCondition, SortedSetOp, Store,
+        Condition, End, Expiry, Failure, GroupOp, Kind, ListOp, Op, ParkOp, Score, ScoreCondition, SortedSetOp, Store,
     };
 
     use super::*;
@@ -129,15 +129,15 @@ mod tests {
             .join(" ")
     }
 
-    fn put<'a>(key: &'a [u8], deadline: Deadline) -> Op<'a> {
+    fn put<'a>(key: &'a [u8], deadline: Expiry) -> Op<'a> {
         Op::Put { key, value: b"code", condition: Condition::Always, deadline, want_previous: false }
     }
 
     #[test]
     fn of_the_system_space_only_libraries_are_sent() {
         let (store, system) = (&mut store(), |op: Op<'static>| op.in_space(Space::SYSTEM));
-        assert_eq!(words(store, system(put(b"function:shop", Deadline::None))), "SELECT 0 FUNCTION LOAD REPLACE code");
-        assert_eq!(words(store, system(put(b"other", Deadline::None))), "");
+        assert_eq!(words(store, system(put(b"function:shop", Expiry::None))), "SELECT 0 FUNCTION LOAD REPLACE code");
+        assert_eq!(words(store, system(put(b"other", Expiry::None))), "");
         assert_eq!(words(store, system(Op::DeleteRange { from: b"f", to: None })), "FUNCTION DELETE shop");
         assert!(store.1.translate(&Mutation::Swapped(Space::ZERO, Space::SYSTEM)).is_err());
     }
@@ -147,7 +147,7 @@ mod tests {
         let store = &mut store();
         // More than one entry removes.
         let keys: Vec<[u8; 1]> = (0..=200).map(|number| [number]).collect();
-        let then = keys.iter().map(|key| put(key, Deadline::At(2))).chain([put(b"\xffk", Deadline::At(2))]).collect();
+        let then = keys.iter().map(|key| put(key, Expiry::At(2))).chain([put(b"\xffk", Expiry::At(2))]).collect();
         words(store, Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo });
         let words = words(store, Op::Append { key: b"\xffk", value: b"v" });
         assert!(words.contains("DEL \u{fffd}k SETRANGE \u{fffd}k 0 v"), "{words}");

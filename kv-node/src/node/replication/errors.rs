@@ -136,9 +136,9 @@ pub(crate) fn reply_to_write(outcome: Outcome) -> Frame {
             Frame::Array(numbers.into_iter().map(|number| number.map_or(Frame::Null, Frame::Integer)).collect())
         }
         Outcome::Decimal(number) => Frame::Bulk(number.to_string().into()),
-        Outcome::Value(pair) => pair.map_or(Frame::Null, |pair| Frame::Bulk(pair.value)),
+        Outcome::Value(stored) => stored.map_or(Frame::Null, |stored| Frame::Bulk(stored.value)),
         Outcome::Pairs(pairs) => {
-            let items = pairs.into_iter().flat_map(|(key, pair)| [key, pair.value]);
+            let items = pairs.into_iter().flat_map(|(key, stored)| [key, stored.value]);
             Frame::Array(items.map(Frame::Bulk).collect())
         }
         Outcome::Transaction { outcomes, .. } => Frame::Array(outcomes.into_iter().map(reply_to_write).collect()),

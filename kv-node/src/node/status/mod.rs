@@ -63,7 +63,7 @@ pub struct NodeStatus {
     pub hash_index: u64,
     /// The hash of the replicated state, in hexadecimal.
     pub state_hash: String,
-    /// The id of its cluster, in hexadecimal; `None` before the cluster is founded.
+    /// The id of its cluster, in hexadecimal; `None` before the cluster is bootstrapped.
     pub cluster_id: Option<String>,
     /// The version of `kv-node`.
     pub version: String,

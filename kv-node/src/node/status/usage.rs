@@ -69,8 +69,8 @@ impl Usage {
             for first in (0..*count).step_by(step as usize) {
                 // At a random place in each run of keys, because types may alternate.
                 let run_count = step.min(count - first);
-                if let Some((_, pair)) = database.nth(first + random.u64(..run_count)) {
-                    *self.keys_by_type.entry(type_name(pair.kind()).to_owned()).or_default() += run_count;
+                if let Some((_, stored)) = database.nth(first + random.u64(..run_count)) {
+                    *self.keys_by_type.entry(type_name(stored.kind()).to_owned()).or_default() += run_count;
                 }
             }
         }

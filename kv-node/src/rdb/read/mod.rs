@@ -41,8 +41,8 @@ const IDLE_TIME: u8 = 0xf8;
 const FREQUENCY: u8 = 0xf9;
 const PROPERTY: u8 = 0xfa;
 const DATABASE_SIZES: u8 = 0xfb;
-const DEADLINE_MS: u8 = 0xfc;
-const DEADLINE_SECONDS: u8 = 0xfd;
+const EXPIRY_MS: u8 = 0xfc;
+const EXPIRY_SECONDS: u8 = 0xfd;
 const DATABASE: u8 = 0xfe;
 const END: u8 = 0xff;
 
@@ -258,8 +258,8 @@ impl<E: From<ReadError>> Reader<'_, E> {
             match self.input.byte()? {
                 END => return Ok(()),
                 DATABASE => database = self.input.length()?,
-                DEADLINE_MS => deadline_ms = self.input.optional_time()?,
-                DEADLINE_SECONDS => {
+                EXPIRY_MS => deadline_ms = self.input.optional_time()?,
+                EXPIRY_SECONDS => {
                     deadline_ms = Some(u64::from(u32::from_le_bytes(self.input.array()?)) * 1000);
                 }
                 FREQUENCY => _ = self.input.byte()?,

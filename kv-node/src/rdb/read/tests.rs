@@ -1,4 +1,4 @@
-//! Encodings that today's Redis no longer writes, and damaged input. `tests/import` has the data of
+//! Encodings that today's Redis no longer writes, and corrupt input. `tests/import` has the data of
 //! a real server.
 
 use proptest::prelude::*;

@@ -27,9 +27,9 @@ const STREAM_2: u8 = 19;
 const SET_LISTPACK: u8 = 20;
 const STREAM_3: u8 = 21;
 /// Of Valkey 9, or in another form of the release candidates of Redis 7.4.
-const HASH_WITH_DEADLINES: u8 = 22;
-const HASH_LISTPACK_WITH_DEADLINES: u8 = 23;
-/// These two begin with the earliest deadline.
+const HASH_WITH_TTLS: u8 = 22;
+const HASH_LISTPACK_WITH_TTLS: u8 = 23;
+/// These two begin with the earliest expiry time.
 const HASH_WITH_EARLIEST: u8 = 24;
 const HASH_LISTPACK_WITH_EARLIEST: u8 = 25;
 const STREAM_4: u8 = 26;
@@ -45,11 +45,11 @@ enum Shape {
     SortedSet,
     /// Field and value in turn.
     Hash,
-    /// Field, value, and deadline or 0.
-    HashWithDeadlines,
+    /// Field, value, and expiry time or 0.
+    HashWithTtls,
 }
 
-/// Where a hash that is not packed has the deadlines of its fields.
+/// Where a hash that is not packed has the expiry times of its fields.
 #[derive(Clone, Copy)]
 enum Deadlines {
     None,
@@ -88,17 +88,17 @@ impl<E: From<ReadError>> Reader<'_, E> {
                 let what = module::describe_value(&mut self.input)?;
                 Err(self.input.unsupported(what).into())
             }
-            HASH_WITH_DEADLINES if self.is_valkey => self.hash(Deadlines::After),
+            HASH_WITH_TTLS if self.is_valkey => self.hash(Deadlines::After),
             _ if self.is_valkey => Err(self.input.corrupt("type of a value").into()),
-            HASH_WITH_DEADLINES => self.hash(Deadlines::Before(0)),
+            HASH_WITH_TTLS => self.hash(Deadlines::Before(0)),
             HASH_WITH_EARLIEST => {
                 let earliest_ms = self.input.optional_time()?.unwrap_or(0);
                 self.hash(Deadlines::Before(earliest_ms.saturating_sub(1)))
             }
-            HASH_LISTPACK_WITH_DEADLINES => self.packed(Encoding::Listpack, Shape::HashWithDeadlines),
+            HASH_LISTPACK_WITH_TTLS => self.packed(Encoding::Listpack, Shape::HashWithTtls),
             HASH_LISTPACK_WITH_EARLIEST => {
                 self.input.optional_time()?;
-                self.packed(Encoding::Listpack, Shape::HashWithDeadlines)
+                self.packed(Encoding::Listpack, Shape::HashWithTtls)
             }
             STREAM_4 => self.stream(4),
             STREAM_5 => self.stream(5),
@@ -166,7 +166,7 @@ impl<E: From<ReadError>> Reader<'_, E> {
                     let score = packed.next().and_then(score_of).ok_or_else(corrupt)?;
                     self.part(Part::Scored(&first, score))?;
                 }
-                Shape::Hash | Shape::HashWithDeadlines => {
+                Shape::Hash | Shape::HashWithTtls => {
                     let value = packed.next().ok_or_else(corrupt)?.bytes();
                     let deadline_ms = match shape {
                         Shape::Hash => 0,

@@ -17,7 +17,7 @@ mod value;
 
 use std::io::{self, Write};
 
-use kv_store::{PairRef, ReadView, Space};
+use kv_store::{ReadView, Space, StoredValueRef};
 
 use self::encoder::Encoder;
 use self::value::Encoding;
@@ -76,10 +76,10 @@ impl Snapshot {
         let mut databases = Vec::new();
         for (space, _) in self.view.spaces().filter(|(space, _)| self.has_keys && *space != Space::SYSTEM) {
             let mut sizes = Sizes::default();
-            for (_, pair) in &self.view.space(space) {
-                version = version.max(Encoding::of(pair, self.dialect)?.version());
+            for (_, stored) in &self.view.space(space) {
+                version = version.max(Encoding::of(stored, self.dialect)?.version());
                 sizes.keys_count += 1;
-                sizes.expiring_count += u64::from(pair.deadline_ms.is_some());
+                sizes.expiring_count += u64::from(stored.deadline_ms.is_some());
             }
             databases.push((space, sizes));
         }
@@ -101,15 +101,15 @@ impl Snapshot {
         out.length(space.get().into())?;
         out.byte(SIZES)?;
         out.lengths([sizes.keys_count, sizes.expiring_count])?;
-        for (key, pair) in &self.view.space(space) {
-            if let Some(deadline_ms) = pair.deadline_ms {
+        for (key, stored) in &self.view.space(space) {
+            if let Some(deadline_ms) = stored.deadline_ms {
                 out.byte(EXPIRY_TIME)?;
                 out.time(deadline_ms)?;
             }
-            let encoding = Encoding::of(pair, self.dialect)?;
+            let encoding = Encoding::of(stored, self.dialect)?;
             out.byte(encoding as u8)?;
             out.string(key)?;
-            encoding.write(out, pair, self.dialect)?;
+            encoding.write(out, stored, self.dialect)?;
         }
         Ok(())
     }
@@ -129,11 +129,11 @@ pub(crate) fn libraries_payload<'a>(sources: impl Iterator<Item = &'a [u8]>) -> 
 }
 
 /// The value of a pair as `DUMP` returns it.
-pub(crate) fn payload(pair: PairRef<'_>, dialect: Dialect) -> io::Result<Vec<u8>> {
-    let (encoding, mut bytes) = (Encoding::of(pair, dialect)?, Vec::new());
+pub(crate) fn payload(stored: StoredValueRef<'_>, dialect: Dialect) -> io::Result<Vec<u8>> {
+    let (encoding, mut bytes) = (Encoding::of(stored, dialect)?, Vec::new());
     let out = &mut Encoder::new(&mut bytes);
     out.byte(encoding as u8)?;
-    encoding.write(out, pair, dialect)?;
+    encoding.write(out, stored, dialect)?;
     out.raw(&encoding.version().to_le_bytes())?;
     out.checksum()?;
     Ok(bytes)

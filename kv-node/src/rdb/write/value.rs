@@ -3,7 +3,7 @@
 
 use std::io;
 
-use kv_store::{HashRef, Kind, ListRef, PairRef, SetRef, SortedSetRef, StreamRef};
+use kv_store::{HashRef, Kind, ListRef, SetRef, SortedSetRef, StoredValueRef, StreamRef};
 
 use super::encoder::Encoder;
 use super::{Dialect, VERSION_OF_VALKEY, stream};
@@ -24,14 +24,14 @@ pub(super) enum Encoding {
 }
 
 impl Encoding {
-    pub(super) fn of(pair: PairRef<'_>, dialect: Dialect) -> io::Result<Encoding> {
-        Ok(match (pair.kind(), dialect) {
+    pub(super) fn of(stored: StoredValueRef<'_>, dialect: Dialect) -> io::Result<Encoding> {
+        Ok(match (stored.kind(), dialect) {
             (Kind::String, _) => Encoding::String,
             (Kind::List, _) => Encoding::List,
             (Kind::Set, _) => Encoding::Set,
             (Kind::SortedSet, _) => Encoding::SortedSet,
             (Kind::Stream, _) => Encoding::Stream,
-            (Kind::Hash, _) if first_field_deadline_ms(pair).is_none() => Encoding::Hash,
+            (Kind::Hash, _) if first_field_expiry_ms(stored).is_none() => Encoding::Hash,
             (Kind::Hash, Dialect::Redis) => Encoding::RedisHashWithTtls,
             (Kind::Hash, Dialect::Valkey) => Encoding::ValkeyHashWithTtls,
             (other, _) => return Err(io::Error::other(format!("RDB has no encoding for the type {other:?}"))),
@@ -49,10 +49,10 @@ impl Encoding {
         }
     }
 
-    pub(super) fn write(self, out: &mut Encoder<'_>, pair: PairRef<'_>, dialect: Dialect) -> io::Result<()> {
-        let present = Some(pair);
+    pub(super) fn write(self, out: &mut Encoder<'_>, stored: StoredValueRef<'_>, dialect: Dialect) -> io::Result<()> {
+        let present = Some(stored);
         match self {
-            Encoding::String => out.string(pair.value),
+            Encoding::String => out.string(stored.value),
             Encoding::List => counted(out, ListRef::of(present).expect(CHECKED).range(0..u64::MAX), Encoder::string),
             Encoding::Set => counted(out, SetRef::of(present).expect(CHECKED).iter(), Encoder::string),
             Encoding::SortedSet => {
@@ -64,8 +64,8 @@ impl Encoding {
                 })
             }
             Encoding::Hash => counted(out, HashRef::of(present).expect(CHECKED).iter(), field),
-            Encoding::RedisHashWithTtls => redis_hash_with_ttls(out, pair),
-            Encoding::ValkeyHashWithTtls => valkey_hash_with_ttls(out, pair),
+            Encoding::RedisHashWithTtls => redis_hash_with_ttls(out, stored),
+            Encoding::ValkeyHashWithTtls => valkey_hash_with_ttls(out, stored),
             Encoding::Stream => stream::write(out, StreamRef::of(present).expect(CHECKED), dialect),
         }
     }
@@ -85,32 +85,32 @@ fn field(out: &mut Encoder<'_>, (name, value): (&[u8], &[u8])) -> io::Result<()>
     out.string(value)
 }
 
-fn first_field_deadline_ms(mut pair: PairRef<'_>) -> Option<u64> {
-    pair.deadline_ms = None;
-    pair.next_expiry_ms()
+fn first_field_expiry_ms(mut stored: StoredValueRef<'_>) -> Option<u64> {
+    stored.deadline_ms = None;
+    stored.next_expiry_ms()
 }
 
-fn deadline_ms_of(hash: HashRef<'_>, name: &[u8]) -> Option<u64> {
-    hash.get_with_deadline(name)?.1
+fn expiry_ms_of(hash: HashRef<'_>, name: &[u8]) -> Option<u64> {
+    hash.get_with_expiry(name)?.1
 }
 
 /// The earliest expiry time comes first. Each field then begins with one more than its distance
 /// from that, or with 0 if it has no TTL.
-fn redis_hash_with_ttls(out: &mut Encoder<'_>, pair: PairRef<'_>) -> io::Result<()> {
-    let (hash, first_ms) = (HashRef::of(Some(pair)).expect(CHECKED), first_field_deadline_ms(pair).expect(CHECKED));
+fn redis_hash_with_ttls(out: &mut Encoder<'_>, stored: StoredValueRef<'_>) -> io::Result<()> {
+    let (hash, first_ms) = (HashRef::of(Some(stored)).expect(CHECKED), first_field_expiry_ms(stored).expect(CHECKED));
     out.time(first_ms)?;
     counted(out, hash.iter(), |out, (name, value)| {
-        out.length(deadline_ms_of(hash, name).map_or(0, |deadline_ms| deadline_ms - first_ms + 1))?;
+        out.length(expiry_ms_of(hash, name).map_or(0, |deadline_ms| deadline_ms - first_ms + 1))?;
         field(out, (name, value))
     })
 }
 
 /// Each field ends with its expiry time, or with -1.
-fn valkey_hash_with_ttls(out: &mut Encoder<'_>, pair: PairRef<'_>) -> io::Result<()> {
-    let hash = HashRef::of(Some(pair)).expect(CHECKED);
+fn valkey_hash_with_ttls(out: &mut Encoder<'_>, stored: StoredValueRef<'_>) -> io::Result<()> {
+    let hash = HashRef::of(Some(stored)).expect(CHECKED);
     counted(out, hash.iter(), |out, (name, value)| {
         field(out, (name, value))?;
-        match deadline_ms_of(hash, name) {
+        match expiry_ms_of(hash, name) {
             Some(deadline_ms) => out.time(deadline_ms),
             None => out.raw(&(-1i64).to_le_bytes()),
         }

@@ -116,8 +116,8 @@ impl Encoder<'_> {
     fn object(&mut self, table: &Table, depth: i64) -> Result<()> {
         self.out.push(b"{")?;
         let mut is_first = true;
-        for pair in table.pairs::<Value, Value>() {
-            let (key, value) = pair?;
+        for stored in table.pairs::<Value, Value>() {
+            let (key, value) = stored?;
             if !std::mem::take(&mut is_first) {
                 self.out.push(b",")?;
             }

@@ -411,8 +411,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         // Messages pass only a blocked request.
         let protocol = self.client.protocol;
         let may_pass = !waits_for_hangup && protocol == Protocol::Resp3;
-        let needs_rights = !self.client.subscriptions.is_empty() || self.client.monitor.is_some();
-        let mut may_listen = (may_pass && needs_rights).then(|| Box::new(listening_check(&self.client)));
+        let needs_permissions = !self.client.subscriptions.is_empty() || self.client.monitor.is_some();
+        let mut may_listen = (may_pass && needs_permissions).then(|| Box::new(listening_check(&self.client)));
         let is_subscriber = !self.client.subscriptions.is_empty();
         self.connection.set_more_input(!self.waiting.is_empty());
         let mut running = pin!(batch.run(&mut self.client));

@@ -122,13 +122,13 @@ pub(super) async fn serve<S: AsyncRead>(
 }
 
 /// An error unless the user may send the request, by the newest users that this node has.
-fn check_rights(client: &mut Client, request: &[Bytes]) -> Result<(), CommandError> {
+fn check_permissions(client: &mut Client, request: &[Bytes]) -> Result<(), CommandError> {
     client.node.access.reload_users();
     client.follow_users();
     if client.needs_auth || client.is_removed() {
         return Err(CommandError::NoPassword);
     }
-    command::check_rights(client, client.node.catalog.resolve(request))
+    command::check_permissions(client, client.node.catalog.resolve(request))
 }
 
 /// An id of replication, or the mark at the end of a file.
@@ -139,7 +139,7 @@ fn random_id() -> String {
 impl<'a> Link<'a> {
     async fn open(node: &'a Node, client: &mut Client, request: &[Bytes]) -> Result<Link<'a>, Frame> {
         node.backend.barrier().await.map_err(|error| errors::read_error(&node.replication, error))?;
-        check_rights(client, request).map_err(CommandError::into_frame)?;
+        check_permissions(client, request).map_err(CommandError::into_frame)?;
         client.confirm_login();
         let store = node.replication.store().ok_or(Frame::error("ERR this node does not support replicas"))?;
         let handshake = std::mem::take(&mut client.handshake);
@@ -248,7 +248,7 @@ impl<'a> Link<'a> {
             } else if let Some(error) = self.tail.error() {
                 return error.into();
             }
-            if check_rights(client, request).is_err() {
+            if check_permissions(client, request).is_err() {
                 return Lost::Denied;
             }
             if self.acknowledges && self.attached.silence() > SILENCE_MAX {

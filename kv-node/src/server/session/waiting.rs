@@ -14,7 +14,7 @@ use crate::spec::{CommandError, Flags, Request};
 
 /// Waits for a reply, if the user may still have it.
 pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: BoxFuture<'static, Frame>) -> Frame {
-    if command::waits_for_rights(client, request) {
+    if command::waits_for_permissions(client, request) {
         client.node.access.fetch_users().await;
         client.follow_users();
         if let Err(error) = check_again(client, request) {
@@ -36,7 +36,7 @@ pub(super) fn is_pop(request: Request<'_>) -> bool {
 }
 
 fn check_again(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
-    if client.needs_auth { Err(CommandError::NoPassword) } else { command::check_rights(client, request) }
+    if client.needs_auth { Err(CommandError::NoPassword) } else { command::check_permissions(client, request) }
 }
 
 /// Remembers the versions of the keys of a request.

@@ -1,7 +1,7 @@
 //! The keys that hold or wait for one lock, in the order in which they were created.
 
 use bytes::Bytes;
-use kv_store::{PairRef, ReadView};
+use kv_store::{ReadView, StoredValueRef};
 
 /// The queue of a mutex or an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Queue {
     }
 
     /// The pair that holds the lock.
-    pub(crate) fn first<'a>(&self, view: &'a ReadView) -> Option<PairRef<'a>> {
+    pub(crate) fn first<'a>(&self, view: &'a ReadView) -> Option<StoredValueRef<'a>> {
         view.prefix(&self.prefix).map(|(_, pair)| pair).min_by_key(|pair| pair.created)
     }
 

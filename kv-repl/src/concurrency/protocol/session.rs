@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::{KEY_BYTES_MAX, OpError, Outcome, Pair};
+use kv_store::{KEY_BYTES_MAX, OpError, Outcome, StoredValue};
 
 use super::step::{self, KeyEdit, LockWrite, Record, Request};
 use super::{LEASE_BYTES_MAX, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, Queue};
@@ -380,7 +380,7 @@ fn was_absent(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::NotDone | Outcome::Count(0))
 }
 
-fn record_of(key: Bytes, pair: &Pair) -> Record {
+fn record_of(key: Bytes, pair: &StoredValue) -> Record {
     // Only a foreign write can remove the TTL. Keys that are attached then expire at once.
     Record { key, version: pair.version, deadline_ms: pair.deadline_ms.unwrap_or(0) }
 }

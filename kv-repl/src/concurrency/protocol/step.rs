@@ -11,7 +11,7 @@
 //! whether it was, and nothing is written after the record has expired.
 
 use bytes::Bytes;
-use kv_store::{Compare, Condition, Deadline, DeadlineCondition, Failure, Op, Relation, Target, Version};
+use kv_store::{Compare, Condition, Expiry, ExpiryCondition, Failure, Op, Relation, Target, Version};
 
 use crate::types::Index;
 
@@ -78,10 +78,10 @@ impl<R> LockWrite<R> {
         let number = number.to_be_bytes();
         let on_record = match self {
             LockWrite::Renew | LockWrite::RenewWith(_) => {
-                put(&record.key, &number, Condition::Always, Deadline::In(ttl_ms))
+                put(&record.key, &number, Condition::Always, Expiry::In(ttl_ms))
             }
             LockWrite::Revoke => Op::Delete { keys: vec![&record.key] },
-            LockWrite::Request(_) => put(&record.key, &number, Condition::Always, Deadline::Keep),
+            LockWrite::Request(_) => put(&record.key, &number, Condition::Always, Expiry::Keep),
         };
         let changes = keys.iter().map(|(key, _)| self.op(key, record, ttl_ms));
         let reads = keys.iter().map(|(key, _)| Op::GetRange { key, first: 1, last: 0 });
@@ -91,12 +91,12 @@ impl<R> LockWrite<R> {
     }
 
     fn op<'a>(&'a self, key: &'a [u8], record: &Record, ttl_ms: u64) -> Op<'a> {
-        let deadline = if self.renews() { Deadline::In(ttl_ms) } else { Deadline::At(record.deadline_ms) };
+        let deadline = if self.renews() { Expiry::In(ttl_ms) } else { Expiry::At(record.deadline_ms) };
         match self.change_of(key) {
             Some(KeyEdit::Put(value)) => put(key, value, Condition::Always, deadline),
             Some(KeyEdit::Replace(value)) => put(key, value, Condition::IfPresent, deadline),
             None if self.renews() => {
-                Op::ExpireIn { key, after_ms: ttl_ms as i64, condition: DeadlineCondition::Always, want_value: false }
+                Op::ExpireIn { key, after_ms: ttl_ms as i64, condition: ExpiryCondition::Always, want_value: false }
             }
             Some(KeyEdit::Remove) | None => Op::Delete { keys: vec![key] },
         }
@@ -106,7 +106,7 @@ impl<R> LockWrite<R> {
 /// The write that creates a record. It has the number 0.
 pub(super) fn grant(key: &[u8], ttl_ms: u64) -> Bytes {
     let conditions = vec![Compare { key, target: Target::Present, relation: Relation::NotEqual }];
-    let then = vec![put(key, &[0; 8], Condition::Always, Deadline::In(ttl_ms)), Op::Get { key }];
+    let then = vec![put(key, &[0; 8], Condition::Always, Expiry::In(ttl_ms)), Op::Get { key }];
     encode(&Op::Transaction { conditions, then, otherwise: Vec::new(), failure: Failure::Undo })
 }
 
@@ -115,7 +115,7 @@ fn is_unwritten_after(key: &[u8], written: Index) -> Compare<'_> {
     Compare { key, target: Target::Version(Version { index: written.next(), op: 0 }), relation: Relation::Less }
 }
 
-fn put<'a>(key: &'a [u8], value: &'a [u8], condition: Condition<'a>, deadline: Deadline) -> Op<'a> {
+fn put<'a>(key: &'a [u8], value: &'a [u8], condition: Condition<'a>, deadline: Expiry) -> Op<'a> {
     Op::Put { key, value, condition, deadline, want_previous: false }
 }
 

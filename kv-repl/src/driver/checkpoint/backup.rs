@@ -105,7 +105,7 @@ fn read<M>(
     }
     match (u16::from_le_bytes(version), read_contents(input, load).map_err(name_truncation)) {
         (VERSION, read) => read,
-        // The checksum matches that of this version, so only the number is damaged.
+        // The checksum matches that of this version, so only the number is corrupt.
         (0, _) | (_, Ok(_)) => Err(invalid("corrupt version number")),
         (newer, Err(_)) => Err(newer_version(format!("a newer release has written this backup (version {newer})"))),
     }
@@ -162,7 +162,7 @@ impl<T: Write> Write for Hashed<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::state::founding::hex;
+    use crate::driver::state::bootstrap::hex;
     use crate::testing::Counter;
     use crate::types::{Index, Term};
 

@@ -2,10 +2,10 @@
 //! from a leader.
 //!
 //! A file gets its final name when it is complete and durable ([`NewFile`]). So it is whole unless
-//! the disk has damaged it: then its checksums reveal that, and the previous checkpoint is used.
+//! the disk has corrupted it: then its checksums reveal that, and the previous checkpoint is used.
 //!
 //! The two newest checkpoints of applied entries are kept, and the log back to the older one. So a
-//! single damaged checkpoint loses nothing. A received checkpoint that is ahead of the applied
+//! single corrupt checkpoint loses nothing. A received checkpoint that is ahead of the applied
 //! entries is kept as well. It does not allow the log to be truncated until it has been restored.
 //! On a full disk, the older one is removed before the next is written, if there is no other way.
 
@@ -34,7 +34,7 @@ const KEPT: usize = 2;
 const SUFFIX: &str = "checkpoint";
 /// In place of the suffix: a checkpoint of a state that differed from the majority's.
 const REPLACED: &str = "replaced";
-/// In place of the suffix: a checkpoint that the disk has damaged.
+/// In place of the suffix: a checkpoint that the disk has corrupted.
 const DAMAGED: &str = "damaged";
 
 /// The directory of checkpoints.
@@ -80,7 +80,7 @@ impl CheckpointDir {
         Ok(found)
     }
 
-    /// Loads the newest checkpoint that is not damaged. Damaged ones are renamed, so that they
+    /// Loads the newest checkpoint that is not corrupt. Corrupt ones are renamed, so that they
     /// neither count as kept checkpoints nor get sent.
     ///
     /// # Errors
@@ -99,7 +99,7 @@ impl CheckpointDir {
         Ok(state)
     }
 
-    /// Like [`CheckpointDir::load_newest`], but renames nothing. Also returns the damaged
+    /// Like [`CheckpointDir::load_newest`], but renames nothing. Also returns the corrupt
     /// checkpoints, which are newer than the loaded one.
     pub(crate) fn find_newest<S: StateMachine>(
         &self,
@@ -129,7 +129,7 @@ impl CheckpointDir {
         Ok(self.list()?.into_iter().find_map(read))
     }
 
-    /// Verifies a checkpoint. A damaged one is renamed, and the previous one is used instead.
+    /// Verifies a checkpoint. A corrupt one is renamed, and the previous one is used instead.
     pub(crate) fn verify<S: StateMachine>(&self, last: EntryId, machines: &Arc<Machines<S>>) -> io::Result<()> {
         let Err(error) = self.load(last, machines)? else { return Ok(()) };
         if self.give_up(last)? {
@@ -141,7 +141,7 @@ impl CheckpointDir {
         Err(error)
     }
 
-    /// Renames a damaged checkpoint, unless there is no other one: perhaps only the way from the
+    /// Renames a corrupt checkpoint, unless there is no other one: perhaps only the way from the
     /// disk fails, and then this one is still needed. Returns whether it was renamed.
     pub(crate) fn give_up(&self, last: EntryId) -> io::Result<bool> {
         let _guard = self.giving_up.lock();
@@ -152,14 +152,14 @@ impl CheckpointDir {
         Ok(!is_only)
     }
 
-    /// Renames a damaged file, so that it is no longer used but can be examined.
+    /// Renames a corrupt file, so that it is no longer used but can be examined.
     fn set_aside(&self, last: EntryId) -> io::Result<()> {
         let path = self.path(last);
         self.fs.rename(&path, &path.with_extension(DAMAGED))?;
         self.fs.sync_dir(&self.dir)
     }
 
-    /// Loads a checkpoint. The inner error means that the file is damaged, the outer one that it
+    /// Loads a checkpoint. The inner error means that the file is corrupt, the outer one that it
     /// could not be opened.
     fn load<S: StateMachine>(
         &self,

@@ -59,8 +59,8 @@ pub(crate) fn read<S: StateMachine>(input: &mut dyn Read) -> io::Result<(S, Repl
 ///
 /// # Errors
 ///
-/// [`io::ErrorKind::Unsupported`] if a newer version has written the file, or if it is not damaged
-/// and the state machine cannot load it. Any other error: it is damaged or unreadable.
+/// [`io::ErrorKind::Unsupported`] if a newer version has written the file, or if it is not corrupt
+/// and the state machine cannot load it. Any other error: it is corrupt or unreadable.
 pub(crate) fn read_with<M>(
     input: &mut dyn Read,
     load: impl FnOnce(&mut dyn Read) -> Result<M, BoxError>,
@@ -69,7 +69,7 @@ pub(crate) fn read_with<M>(
     match (version, read_blocks(input, load)) {
         (VERSION, read) => read,
         // No checksum covers the version number. If all blocks are valid, only the number is
-        // damaged.
+        // corrupt.
         (0, _) | (_, Ok(_)) => Err(invalid("corrupt version number")),
         (newer, Err(_)) => Err(newer_version(format!("checkpoint file of version {newer}"))),
     }
@@ -128,7 +128,7 @@ fn read_blocks<M>(
     }
 }
 
-/// The state machine refuses bytes whose checksums are valid, so they are not damaged: this version
+/// The state machine refuses bytes whose checksums are valid, so they are not corrupt: this version
 /// of the state machine does not know their form. The program has to change, not the disk.
 #[derive(Debug, Error)]
 #[error("the state machine cannot load it, although its checksums are valid: {0}")]
@@ -244,7 +244,7 @@ struct BlockReader<'a> {
     block: Vec<u8>,
     taken: usize,
     crc: u32,
-    /// The end was reached, or a block was damaged. No more data follows.
+    /// The end was reached, or a block was corrupt. No more data follows.
     is_at_end: bool,
     /// The last block was read.
     is_whole: bool,

@@ -167,7 +167,7 @@ impl OwnBlocks {
         let mut header = [0; BLOCK_HEADER_BYTES];
         self.input.read_exact(&mut header)?;
         let Some(bytes @ 1..) = file::data_bytes_of(&header) else {
-            // The last block, or a damaged one.
+            // The last block, or a corrupt one.
             self.end();
             return Ok(false);
         };

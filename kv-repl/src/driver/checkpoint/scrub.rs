@@ -38,14 +38,14 @@ impl CheckpointDir {
         let input = FromDisk { file: &file, offset: 0, pace };
         match file::verify(&mut BufReader::with_capacity(READ_BYTES, input)) {
             Ok(()) => Verified::Sound,
-            Err(error) if is_damage(&error) && is_still_at(&file, &path) => Verified::Damaged(error),
+            Err(error) if is_corruption(&error) && is_still_at(&file, &path) => Verified::Damaged(error),
             Err(_) => Verified::Unknown,
         }
     }
 }
 
 /// Whether the bytes are wrong, or the disk cannot read them.
-fn is_damage(error: &io::Error) -> bool {
+fn is_corruption(error: &io::Error) -> bool {
     let is_wrong = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof);
     is_wrong || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
 }

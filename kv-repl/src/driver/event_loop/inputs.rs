@@ -68,7 +68,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             }
             NodeEvent::Resend => self.origin.gap_seen(now),
             // They only wake the event loop: the turn looks for answers and deadlines by itself.
-            NodeEvent::Answered | NodeEvent::Deadline | NodeEvent::DiskRoom => {}
+            NodeEvent::Answered | NodeEvent::Expiry | NodeEvent::DiskRoom => {}
             NodeEvent::Checkpointed(upto) if self.covered.back() == Some(&upto) => {}
             NodeEvent::Checkpointed(upto) => self.covered.push_back(upto),
             NodeEvent::Membership { desired, configuration, epochs } => {
@@ -150,7 +150,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         }
     }
 
-    /// Has copies of damaged entries stored again. Those without a token came from the core.
+    /// Has copies of corrupt entries stored again. Those without a token came from the core.
     pub(super) fn repair_suspects(&mut self, now: Duration, copies: Entries, token: Option<Arc<()>>) {
         let is_fetched = token.is_none();
         self.tell_log(now, LogTask::RepairSuspects { copies, is_fetched, stored: None, _token: token });
@@ -235,7 +235,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
                 self.calls.greeted(peer.member);
                 self.handle_greeting(now, peer, &address);
             }
-            // These come late: the cluster is founded already.
+            // These come late: the cluster is bootstrapped already.
             PeerEvent::Empty { .. } | PeerEvent::Found { .. } => {}
         }
     }

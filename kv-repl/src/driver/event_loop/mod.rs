@@ -44,8 +44,6 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-pub(crate) use self::inboxes::Inboxes;
-
 use self::balance::Balance;
 use self::batches::Batches;
 use self::calls::Calls;
@@ -69,8 +67,8 @@ use crate::driver::obstacle::Obstacle;
 use crate::driver::peers::connection::{Link, PeerSet};
 use crate::driver::reads::Reads;
 use crate::driver::shared::{CoreView, Shared};
+use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::epochs::LastEpochs;
-use crate::driver::state::founding::FoundingRecord;
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::state::node_state::NodeState;
 use crate::driver::state::replicated::SessionCommand;
@@ -82,6 +80,8 @@ use crate::message::{Forward, Message, Proposal};
 use crate::planted::{self, Mistake};
 use crate::raft::{Raft, Role};
 use crate::types::{EntryId, Index, kind};
+
+pub(crate) use self::inboxes::Inboxes;
 
 /// The longest sleep of an idle event loop.
 const IDLE: Duration = Duration::from_secs(1);
@@ -109,7 +109,7 @@ pub(crate) struct Parts<'a, S: StateMachine, R: LogReader> {
     pub(crate) shared: Arc<Shared<S>>,
     pub(crate) reader: R,
     pub(crate) log: LogQueue,
-    /// Whether the log can store damaged entries again.
+    /// Whether the log can store corrupt entries again.
     pub(crate) repairs_log: bool,
     pub(crate) apply: ApplyQueue<S, R>,
     pub(crate) snapshots: SnapshotQueue,
@@ -488,7 +488,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             // gets a checkpoint for that.
             let base = self.raft.base().index;
             let counted =
-                |stored: Index| if stored <= FoundingRecord::ENTRY_ID.index { base.max(stored) } else { stored };
+                |stored: Index| if stored <= BootstrapRecord::ENTRY_ID.index { base.max(stored) } else { stored };
             for (id, view) in peers.iter_mut() {
                 view.durable = self.raft.stored_by(*id);
                 view.stored = view.durable.map(counted);

@@ -98,7 +98,7 @@ impl<S: StateMachine> Replica<S> {
         if !self.inner.shared.may_serve() {
             return Err(ReadError::Diverged.into());
         }
-        let record = state.founding.as_ref().ok_or(BackupError::NoState)?;
+        let record = state.bootstrap.as_ref().ok_or(BackupError::NoState)?;
         let info = BackupInfo {
             level: state.configuration().levels().machine,
             last: state.applied,

@@ -21,7 +21,7 @@ use crate::driver::host::{Host, RealHost, monotonic};
 use crate::driver::peers::gate::Gate;
 use crate::driver::reads::{Consistency, ReadRequest};
 use crate::driver::shared::{Answer, Looking, Mark, Shared};
-use crate::driver::state::founding::FoundingRecord;
+use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::replicated::COMMAND_HEADER_BYTES;
 use crate::driver::stats::Stats;
 use crate::driver::status::{ReplicaStatus, StatusSummary};
@@ -363,17 +363,30 @@ impl<S: StateMachine> Replica<S> {
         *self.inner.cluster.borrow()
     }
 
-    /// Whether this node has founded its cluster since it was started, alone or with others. A
+    /// Whether this node has bootstrapped its cluster since it was started, alone or with others. A
     /// program can give a new cluster its first data then. It is false before a leader is known,
     /// after later starts, and on nodes that joined later.
-    pub fn has_founded(&self) -> bool {
-        self.inner.shared.has_founded.load(Ordering::Acquire)
+    pub fn has_bootstrapped(&self) -> bool {
+        self.inner.shared.has_bootstrapped.load(Ordering::Acquire)
     }
 
-    /// The [mark](crate::ReplicaConfig::founding_mark) with which the cluster was founded; random
-    /// bytes if it was founded without one. `None` while this node has no state of a cluster.
+    /// The old name of [`Self::has_bootstrapped`].
+    #[deprecated(note = "use `has_bootstrapped`")]
+    pub fn has_founded(&self) -> bool {
+        self.has_bootstrapped()
+    }
+
+    /// The [mark](crate::ReplicaConfig::founding_mark) with which the cluster was bootstrapped;
+    /// random bytes if it was bootstrapped without one. `None` while this node has no state of a
+    /// cluster.
+    pub fn bootstrap_mark(&self) -> Option<[u8; 8]> {
+        self.inner.shared.look().bootstrap.as_ref().map(BootstrapRecord::mark)
+    }
+
+    /// The old name of [`Self::bootstrap_mark`].
+    #[deprecated(note = "use `bootstrap_mark`")]
     pub fn founding_mark(&self) -> Option<[u8; 8]> {
-        self.inner.shared.look().founding.as_ref().map(FoundingRecord::mark)
+        self.bootstrap_mark()
     }
 
     /// Whether the log could not grow, and the last room on the disk is kept for commands that

@@ -22,12 +22,12 @@ const LEVEL_POSSIBLE_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_AGAIN_MIN: Duration = Duration::from_millis(10);
 
 impl<S: StateMachine> Replica<S> {
-    /// Waits until this node can answer reads and writes: its cluster is founded and has a leader,
-    /// and this node has every write that was confirmed before the call. Call this after the start,
-    /// before you let clients in.
+    /// Waits until this node can answer reads and writes: its cluster is bootstrapped and has a
+    /// leader, and this node has every write that was confirmed before the call. Call this after
+    /// the start, before you let clients in.
     ///
     /// A new cluster raises its [feature level](crate::types::Levels) a moment after it was
-    /// founded. This call waits for that too, so no command of this release is refused then. A
+    /// bootstrapped. This call waits for that too, so no command of this release is refused then. A
     /// cluster whose level is held back, by a node of an older release or by
     /// [`ReplicaConfig::raises_level`](crate::ReplicaConfig::raises_level), is ready without it.
     ///

@@ -70,7 +70,7 @@ pub(crate) enum PeerEvent {
     Greeted { peer: Greeting, address: String },
     /// The peer has no cluster yet, like this node.
     Empty { peer: Member },
-    /// A peer has sent the founding record.
+    /// A peer has sent the bootstrap record.
     Found { from: Member, record: Bytes },
 }
 
@@ -78,7 +78,7 @@ pub(crate) enum PeerEvent {
 #[derive(Debug)]
 pub(crate) struct Greeting {
     pub(crate) member: Member,
-    /// Whether it has no founding record: it is new, or has lost its disk.
+    /// Whether it has no bootstrap record: it is new, or has lost its disk.
     pub(crate) is_empty: bool,
     pub(crate) client_address: String,
     /// Takes the reason if the peer has to be refused.
@@ -95,12 +95,13 @@ pub(crate) type OnProblem = Box<dyn Fn(NodeId, PeerProblem) + Send + Sync>;
 pub(crate) struct Context {
     pub(crate) transport: AnyTransport,
     pub(crate) identity: RwLock<Identity>,
-    /// Becomes true when the founding record is stored. All connections then greet again.
+    /// Becomes true when the bootstrap record is stored. All connections then greet again.
     pub(crate) founded: watch::Sender<bool>,
     pub(crate) events: mpsc::Sender<PeerEvent>,
     /// Notified when a peer greets: peers that could not be reached may be available now.
     pub(crate) arrivals: Notify,
-    /// Called for peers that count as members. The core judges the peers that dial a founded node.
+    /// Called for peers that count as members. The core judges the peers that dial a bootstrapped
+    /// node.
     pub(crate) on_greeting: OnGreeting,
     pub(crate) on_problem: OnProblem,
     pub(crate) gate: Arc<Gate>,
@@ -350,7 +351,7 @@ async fn receive(
                 Ok(None) => continue,
                 Err(error) => return end_with(error),
             },
-            (Ok(Frame::Found(record)), Relation::PeerFounded) => PeerEvent::Found { from, record },
+            (Ok(Frame::Found(record)), Relation::PeerBootstrapped) => PeerEvent::Found { from, record },
             (Ok(_), _) => return Err("unexpected frame".to_owned()),
             (Err(error), _) => return end_with(error),
         };
@@ -411,7 +412,7 @@ mod tests {
 
     use super::*;
     use crate::driver::peers::gate::{Answers, Phase};
-    use crate::driver::state::founding::FoundingRecord;
+    use crate::driver::state::bootstrap::BootstrapRecord;
     use crate::message::{Forward, Proposal};
     use crate::transport::Transport;
     use crate::transport::memory::MemoryNetwork;
@@ -440,9 +441,9 @@ mod tests {
 
     fn identity(id: u64) -> Identity {
         let configuration = Configuration::new(vec![member(1), member(2)]);
-        let founding = Some(FoundingRecord { configuration, secret: [7; 32] });
+        let bootstrap = Some(BootstrapRecord { configuration, secret: [7; 32] });
         let listed = vec![NodeId::new(1), NodeId::new(2)];
-        Identity::new(member(id), listed, String::new(), founding)
+        Identity::new(member(id), listed, String::new(), bootstrap)
     }
 
     fn context(transport: impl Transport, events: mpsc::Sender<PeerEvent>) -> Arc<Context> {

@@ -46,7 +46,7 @@ const BRIEF: Duration = Duration::from_secs(1);
 enum Ended {
     /// This node has new data for its greeting: connect again at once.
     Regreet,
-    /// The founding record was sent: connect again soon.
+    /// The bootstrap record was sent: connect again soon.
     Founded,
     Refused(String),
     Failed(WireError),
@@ -205,7 +205,7 @@ impl Dialer {
             return Ended::NotTheMember(hello.from);
         }
         if greeted_as != self.context.identity.read().cluster() {
-            // This node was founded meanwhile, but has greeted as one without a cluster.
+            // This node was bootstrapped meanwhile, but has greeted as one without a cluster.
             return Ended::Regreet;
         }
         let answer = self.context.identity.read().classify(&hello);
@@ -230,7 +230,7 @@ impl Dialer {
                     self.context.tell(PeerEvent::Empty { peer: hello.from }).await;
                     wait_for_change(&mut stream, &mut founded).await
                 }
-                Relation::PeerFounded => wait_for_change(&mut stream, &mut founded).await,
+                Relation::PeerBootstrapped => wait_for_change(&mut stream, &mut founded).await,
             }
         };
         tokio::select! {
@@ -352,7 +352,7 @@ impl Dialer {
     }
 
     async fn hand_over(&self, stream: &mut Framed<AnyStream, FrameCodec>) -> Ended {
-        let record = self.context.identity.read().founding.as_ref().map(|record| record.encode());
+        let record = self.context.identity.read().bootstrap.as_ref().map(|record| record.encode());
         let record = record.expect("only a founded node finds its peer empty");
         match stream.send(Frame::Found(record)).await {
             Ok(()) => Ended::Founded,
@@ -447,7 +447,7 @@ async fn unanswered(context: Arc<Context>, peer: NodeId, relation: Relation) -> 
         };
         let help = match relation {
             Relation::BothEmpty => "compare the addresses in the peer lists".to_owned(),
-            Relation::PeerFounded => format!(
+            Relation::PeerBootstrapped => format!(
                 "it may have another address for node {me}, or another process is running as node {me}. If this is the \
                  only one and its address is {address}, run: kv-node member add {me}={address}"
             ),

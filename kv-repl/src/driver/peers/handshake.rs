@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use super::gate::Answer;
 use crate::codec::Hello;
-use crate::driver::state::founding::{FoundingRecord, short};
+use crate::driver::state::bootstrap::{BootstrapRecord, short};
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::status::PeerProblem;
 use crate::levels::LEVEL_MAX;
@@ -29,11 +29,11 @@ pub(crate) struct Identity {
     /// The address at which the others reach this node; empty if unknown.
     pub(crate) peer_address: String,
     pub(crate) client_address: String,
-    pub(crate) founding: Option<FoundingRecord>,
+    pub(crate) bootstrap: Option<BootstrapRecord>,
     /// Names the state that this node was restored from, until its new cluster is complete. Without
-    /// a founding record, the node greets with it in place of a cluster id.
+    /// a bootstrap record, the node greets with it in place of a cluster id.
     pub(crate) origin: Option<[u8; 32]>,
-    /// The members that were added or removed since the founding.
+    /// The members that were added or removed since the bootstrap.
     pub(crate) desired: DesiredMembers,
     /// The supported protocol versions, which are the feature levels from the cluster's up to the
     /// highest one known.
@@ -48,12 +48,12 @@ pub(crate) struct Identity {
 pub(crate) enum Relation {
     /// Both are members of the cluster: they exchange messages.
     Members,
-    /// Neither has a cluster: one may be founded.
+    /// Neither has a cluster: one may be bootstrapped.
     BothEmpty,
-    /// The peer may be a member, but has no founding record yet. This node sends it.
+    /// The peer may be a member, but has no bootstrap record yet. This node sends it.
     PeerEmpty,
-    /// The peer has the founding record, and will send it.
-    PeerFounded,
+    /// The peer has the bootstrap record, and will send it.
+    PeerBootstrapped,
 }
 
 impl Identity {
@@ -61,7 +61,7 @@ impl Identity {
         me: Member,
         listed: Vec<NodeId>,
         client_address: String,
-        founding: Option<FoundingRecord>,
+        bootstrap: Option<BootstrapRecord>,
     ) -> Identity {
         let peer_address = String::new();
         Identity {
@@ -69,7 +69,7 @@ impl Identity {
             listed,
             peer_address,
             client_address,
-            founding,
+            bootstrap,
             origin: None,
             desired: DesiredMembers::default(),
             levels: 1..=LEVEL_MAX,
@@ -81,33 +81,33 @@ impl Identity {
     /// node is empty may found a cluster with it.
     pub(crate) fn answer(&mut self, to: Member, number: u64) -> Hello {
         let is_newer = self.told_empty.get(&to.id).is_none_or(|(before, _)| *before < number);
-        if self.founding.is_none() && is_newer {
+        if self.bootstrap.is_none() && is_newer {
             self.told_empty.insert(to.id, (number, to.incarnation));
         }
         self.hello(to.id)
     }
 
-    /// Accepts a founding record from `from`. Returns false if the record is outdated: `from` has
+    /// Accepts a bootstrap record from `from`. Returns false if the record is outdated: `from` has
     /// lost its disk since, has greeted this node again, and was told that this node is empty too.
     /// Then it founds another cluster, unless a third node already belongs to one and sends its
     /// record.
-    pub(crate) fn accept(&mut self, from: Member, record: &FoundingRecord) -> bool {
+    pub(crate) fn accept(&mut self, from: Member, record: &BootstrapRecord) -> bool {
         let told = self.told_empty.get(&from.id);
         let is_valid = told.is_none_or(|(_, incarnation)| *incarnation == from.incarnation);
         if is_valid {
-            self.founding = Some(record.clone());
+            self.bootstrap = Some(record.clone());
         }
         is_valid
     }
 
     /// The cluster in this node's greeting.
     pub(crate) fn cluster(&self) -> Option<[u8; 32]> {
-        self.founding.as_ref().map(FoundingRecord::cluster_id).or(self.origin)
+        self.bootstrap.as_ref().map(BootstrapRecord::cluster_id).or(self.origin)
     }
 
     /// Whether this node was restored, and has no cluster yet.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.founding.is_none() && self.origin.is_some()
+        self.bootstrap.is_none() && self.origin.is_some()
     }
 
     /// What the greeting of a dialed peer says about its cluster.
@@ -138,16 +138,16 @@ impl Identity {
     /// | this node | the peer | condition | verdict |
     /// |---|---|---|---|
     /// | any | any | no common version, or a greeting for another node or from itself | refused |
-    /// | founded | founded | other cluster | refused |
-    /// | founded | founded | same cluster: the core decides which members count | `Members` |
-    /// | founded | empty | the peer was removed, or is neither a founder nor added yet | refused |
-    /// | founded | empty | a founder or an added node; it may have lost its disk | `PeerEmpty` |
-    /// | founded | waiting | this cluster is not forming from the same backup, or the peer has its founder's id | refused |
-    /// | founded | waiting | | as for an empty peer |
-    /// | waiting | founded | the peer decides whether it sends its record | `PeerFounded` |
+    /// | bootstrapped | bootstrapped | other cluster | refused |
+    /// | bootstrapped | bootstrapped | same cluster: the core decides which members count | `Members` |
+    /// | bootstrapped | empty | the peer was removed, or is neither a founder nor added yet | refused |
+    /// | bootstrapped | empty | a founder or an added node; it may have lost its disk | `PeerEmpty` |
+    /// | bootstrapped | waiting | this cluster is not forming from the same backup, or the peer has its founder's id | refused |
+    /// | bootstrapped | waiting | | as for an empty peer |
+    /// | waiting | bootstrapped | the peer decides whether it sends its record | `PeerBootstrapped` |
     /// | waiting | waiting | other backups, or other lists of peers | refused |
     /// | waiting | waiting, empty | | `BothEmpty` |
-    /// | empty | founded, waiting | | `PeerFounded` |
+    /// | empty | bootstrapped, waiting | | `PeerBootstrapped` |
     /// | empty | empty | other lists of peers | refused |
     /// | empty | empty | | `BothEmpty` |
     ///
@@ -171,10 +171,10 @@ impl Identity {
         if id == self.me.id {
             return Err(format!("this is node {id} itself; check --id and --peers"));
         }
-        match (&self.founding, hello.cluster) {
-            (Some(record), theirs) => self.judge_founded(record, hello.from, theirs),
+        match (&self.bootstrap, hello.cluster) {
+            (Some(record), theirs) => self.judge_bootstrapped(record, hello.from, theirs),
             (None, None) if self.is_waiting() => Ok(Relation::BothEmpty),
-            (None, Some(theirs)) if !self.is_waiting() || !is_origin(&theirs) => Ok(Relation::PeerFounded),
+            (None, Some(theirs)) if !self.is_waiting() || !is_origin(&theirs) => Ok(Relation::PeerBootstrapped),
             (None, theirs) if theirs != self.origin => {
                 Err(format!("node {}{OTHER_BACKUP}; restore the same backup on every node", self.me.id))
             }
@@ -188,16 +188,16 @@ impl Identity {
         }
     }
 
-    /// The difference between the lists of two nodes, which keeps them from founding a cluster.
+    /// The difference between the lists of two nodes, which keeps them from bootstrap a cluster.
     pub(crate) fn other_peers(&self, hello: &Hello) -> Option<PeerProblem> {
-        let are_empty = self.founding.is_none() && hello.cluster == self.origin;
+        let are_empty = self.bootstrap.is_none() && hello.cluster == self.origin;
         let differ = are_empty && hello.to == self.me.id && hello.listed != self.listed;
         differ.then(|| PeerProblem::OtherPeers { here: self.listed.clone(), there: hello.listed.clone() })
     }
 
-    fn judge_founded(
+    fn judge_bootstrapped(
         &self,
-        record: &FoundingRecord,
+        record: &BootstrapRecord,
         from: Member,
         theirs: Option<[u8; 32]>,
     ) -> Result<Relation, String> {
@@ -272,27 +272,27 @@ mod tests {
         Member::new(NodeId::new(id), Incarnation::new(id * 10))
     }
 
-    fn record(secret: u8) -> FoundingRecord {
+    fn record(secret: u8) -> BootstrapRecord {
         let configuration = Configuration::new(vec![member(1), member(2), member(3)]);
-        FoundingRecord { configuration, secret: [secret; 32] }
+        BootstrapRecord { configuration, secret: [secret; 32] }
     }
 
-    fn identity(id: u64, founding: Option<FoundingRecord>) -> Identity {
+    fn identity(id: u64, bootstrap: Option<BootstrapRecord>) -> Identity {
         let listed = [1, 2, 3].map(NodeId::new).to_vec();
-        Identity::new(member(id), listed, String::new(), founding)
+        Identity::new(member(id), listed, String::new(), bootstrap)
     }
 
     /// Every row of the table above [`Identity::judge`].
     #[test]
     fn every_row_of_the_table() {
         let to = NodeId::new(1);
-        let says = |founding| identity(2, founding).hello(to);
+        let says = |bootstrap| identity(2, bootstrap).hello(to);
         let founded = identity(1, Some(record(7)));
         let empty = identity(1, None);
 
         assert_eq!(founded.judge(&says(Some(record(7)))), Ok(Relation::Members));
         assert_eq!(founded.judge(&says(None)), Ok(Relation::PeerEmpty));
-        assert_eq!(empty.judge(&says(Some(record(7)))), Ok(Relation::PeerFounded));
+        assert_eq!(empty.judge(&says(Some(record(7)))), Ok(Relation::PeerBootstrapped));
         assert_eq!(empty.judge(&says(None)), Ok(Relation::BothEmpty));
 
         for (identity, hello, words) in [
@@ -333,17 +333,17 @@ mod tests {
     fn a_restored_node_meets_only_nodes_of_its_backup() {
         let to = NodeId::new(1);
         let restored =
-            |id, backup, founding| Identity { origin: Some(origin_of([backup; 32])), ..identity(id, founding) };
+            |id, backup, bootstrap| Identity { origin: Some(origin_of([backup; 32])), ..identity(id, bootstrap) };
         let (waiting, same, other) =
             (restored(1, 5, None), restored(2, 5, None).hello(to), restored(2, 6, None).hello(to));
         assert_eq!((waiting.judge(&same), waiting.classify(&same)), (Ok(Relation::BothEmpty), Answer::Restored));
         assert_eq!(waiting.judge(&identity(2, None).hello(to)), Ok(Relation::BothEmpty));
-        assert_eq!(waiting.judge(&identity(2, Some(record(7))).hello(to)), Ok(Relation::PeerFounded));
-        assert_eq!(identity(1, None).judge(&same), Ok(Relation::PeerFounded), "it must found no empty cluster");
+        assert_eq!(waiting.judge(&identity(2, Some(record(7))).hello(to)), Ok(Relation::PeerBootstrapped));
+        assert_eq!(identity(1, None).judge(&same), Ok(Relation::PeerBootstrapped), "it must found no empty cluster");
         assert_eq!(answer_in(&waiting.judge(&other).unwrap_err()), Answer::OtherBackup);
         assert!(waiting.judge(&Hello { listed: vec![to], ..same.clone() }).unwrap_err().contains("same list"));
 
-        let alone = FoundingRecord { configuration: Configuration::new(vec![member(1)]), secret: [7; 32] };
+        let alone = BootstrapRecord { configuration: Configuration::new(vec![member(1)]), secret: [7; 32] };
         let mut forming = restored(1, 5, Some(alone));
         assert!(waits_to_be_let_in(&forming.judge(&same).unwrap_err()));
         let voter = DesiredMember { place: Place::Voter, address: String::new() };

@@ -15,18 +15,18 @@ use super::problems::PeerProblems;
 use super::tasks::Tasks;
 use crate::driver::config::ReplicaConfig;
 use crate::driver::shared::Shared;
-use crate::driver::state::founding::FoundingRecord;
+use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::status::PeerView;
 use crate::driver::traits::StateMachine;
 use crate::transport::any::AnyTransport;
 use crate::types::{Member, NodeId};
 
 /// The identity that a node sends in its greetings. `level` is the cluster's feature level.
-pub(crate) fn identify(config: &ReplicaConfig, me: Member, founding: Option<FoundingRecord>, level: u16) -> Identity {
+pub(crate) fn identify(config: &ReplicaConfig, me: Member, bootstrap: Option<BootstrapRecord>, level: u16) -> Identity {
     let mut listed: Vec<NodeId> = config.peers.iter().map(|(id, _)| *id).collect();
     listed.sort();
     let own = config.peers.iter().find(|(id, _)| *id == me.id);
-    let mut identity = Identity::new(me, listed, config.client_address.clone(), founding);
+    let mut identity = Identity::new(me, listed, config.client_address.clone(), bootstrap);
     identity.peer_address = own.map(|(_, address)| address.clone()).unwrap_or_default();
     identity.levels = level..=config.level_max;
     identity
@@ -45,7 +45,7 @@ pub(crate) fn connect<S: StateMachine>(
     let (me, greeted, failed) = (identity.me, shared.clone(), shared.clone());
     let context = Arc::new(Context {
         transport,
-        founded: watch::Sender::new(identity.founding.is_some()),
+        founded: watch::Sender::new(identity.bootstrap.is_some()),
         identity: RwLock::new(identity),
         events,
         arrivals: Notify::new(),

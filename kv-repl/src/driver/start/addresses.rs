@@ -1,5 +1,5 @@
 //! Stores the peers that a node was last started with. The log has the addresses only of nodes that
-//! were added or moved since the founding, and [`Replica::recover`](crate::Replica::recover) needs
+//! were added or moved since the bootstrap, and [`Replica::recover`](crate::Replica::recover) needs
 //! all of them.
 //!
 //! ```text

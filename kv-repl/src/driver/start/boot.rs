@@ -15,9 +15,9 @@ use std::sync::Arc;
 use tracing::{info, warn};
 
 use super::bootstrap;
-use super::group::FoundingRules;
+use super::group::BootstrapRules;
 use super::restored::Restored;
-use super::resume::{Unused, founding_entry, resume};
+use super::resume::{Unused, bootstrap_entry, resume};
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::file::is_unloadable;
 use crate::driver::config::{ReplicaConfig, StartError};
@@ -25,13 +25,13 @@ use crate::driver::halt::Halting;
 use crate::driver::host::{Host, RealHost};
 use crate::driver::machines::Machines;
 use crate::driver::rescue;
+use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::epochs::LastEpochs;
-use crate::driver::state::founding::FoundingRecord;
 use crate::driver::state::members::DesiredMembers;
 use crate::driver::state::node_state::NodeState;
 use crate::driver::state::replicated::Replicated;
 use crate::driver::state::slew::Slew;
-use crate::driver::traits::{Log, LogDamage, LogError, LogReader, StateMachine, term_at};
+use crate::driver::traits::{Log, LogCorruption, LogError, LogReader, StateMachine, term_at};
 use crate::levels::{EPOCHS_SINCE, Levels};
 use crate::raft::Lost;
 use crate::types::{Configuration, Entry, EntryId, Incarnation, Index, Member, NodeId, kind};
@@ -47,14 +47,14 @@ pub(crate) struct Booted<S, L> {
     pub(crate) checkpoints: CheckpointDir,
     /// The last entry of the newest checkpoint.
     pub(crate) checkpoint: EntryId,
-    pub(crate) founding: Option<FoundingRecord>,
+    pub(crate) bootstrap: Option<BootstrapRecord>,
     pub(crate) lost: Vec<Lost>,
     pub(crate) known: Known,
     /// Logs of this node that were set aside.
     pub(crate) given_up: Vec<PathBuf>,
     /// The note of a restore whose cluster is not complete.
     pub(crate) restored: Option<Restored>,
-    pub(crate) rules: FoundingRules,
+    pub(crate) rules: BootstrapRules,
     pub(crate) halting: Option<Halting>,
 }
 
@@ -62,7 +62,7 @@ impl<S: StateMachine, L> Booted<S, L> {
     /// The configuration in force. It has no members if the node has no cluster.
     pub(crate) fn configuration(&self) -> Configuration {
         let known = self.known.configuration(&self.state);
-        let founders = self.founding.as_ref().filter(|_| known.voters().is_empty());
+        let founders = self.bootstrap.as_ref().filter(|_| known.voters().is_empty());
         founders.map_or(known, |record| &record.configuration).clone()
     }
 }
@@ -85,15 +85,15 @@ pub(crate) enum Boot<S, L> {
     Ready(Box<Booted<S, L>>),
     BeyondRepair {
         reason: String,
-        /// What the next log begins with, if the founding record is readable.
+        /// What the next log begins with, if the bootstrap record is readable.
         inherited: Option<Inherited>,
     },
 }
 
 /// What an empty log takes over from the one that was given up.
 pub(crate) struct Inherited {
-    /// The founding record of the cluster, if it is known.
-    pub(crate) founding: Option<FoundingRecord>,
+    /// The bootstrap record of the cluster, if it is known.
+    pub(crate) bootstrap: Option<BootstrapRecord>,
     /// Whether the state differed from the majority's. The checkpoints of that state are still
     /// there.
     pub(crate) is_diverged: bool,
@@ -125,7 +125,7 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
 ) -> Result<Boot<S, L>, StartError> {
     let mut node = node_state(config.id, &log, &**host)?;
     node.is_diverged |= inherited.as_ref().is_some_and(|inherited| inherited.is_diverged);
-    let record = inherited.and_then(|inherited| inherited.founding);
+    let record = inherited.and_then(|inherited| inherited.bootstrap);
     let failed = |source: io::Error| checkpoints_failed(&config.dir, source);
     let checkpoints = CheckpointDir::open(&config.dir, host.fs()).map_err(failed)?;
     if config.halts_at_fatal_entries {
@@ -150,15 +150,15 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
     let lost = match examine(&mut log, &node, state.applied)? {
         Ok(lost) => lost,
         Err(reason) => {
-            let founding = state.founding.or_else(|| founding_entry(&log.reader()).ok().flatten());
-            let is_known = founding.is_some();
-            let inherited = is_known.then_some(Inherited { founding, is_diverged: node.is_diverged });
+            let bootstrap = state.bootstrap.or_else(|| bootstrap_entry(&log.reader()).ok().flatten());
+            let is_known = bootstrap.is_some();
+            let inherited = is_known.then_some(Inherited { bootstrap, is_diverged: node.is_diverged });
             return Ok(Boot::BeyondRepair { reason, inherited });
         }
     };
-    let mut founding = match &state.founding {
+    let mut bootstrap = match &state.bootstrap {
         Some(record) => Some(record.clone()),
-        None => founding_entry(&log.reader())?,
+        None => bootstrap_entry(&log.reader())?,
     };
     let known = Known::read(&log.reader(), &state, &lost)?;
     let levels = known.levels(&state);
@@ -170,12 +170,12 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
     node.has_epochs |= levels.replication >= EPOCHS_SINCE;
     node.starts += 1;
     node.epochs.begin(host.draw()?);
-    let first = record.filter(|_| founding.is_none());
+    let first = record.filter(|_| bootstrap.is_none());
     if first.is_some() {
-        node.hard_state.term = node.hard_state.term.max(FoundingRecord::ENTRY_ID.term);
+        node.hard_state.term = node.hard_state.term.max(BootstrapRecord::ENTRY_ID.term);
     }
-    founding = founding.or_else(|| first.clone());
-    let entries: Vec<Entry> = first.iter().map(FoundingRecord::entry).collect();
+    bootstrap = bootstrap.or_else(|| first.clone());
+    let entries: Vec<Entry> = first.iter().map(BootstrapRecord::entry).collect();
     log.append(&entries, Some(&node.encode()))?;
     log.sync()?;
     unused.into_iter().try_for_each(Unused::clear)?;
@@ -189,9 +189,21 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
     let remove_older = || checkpoints.replace(state.applied, None, state.applied.index).map(drop);
     let open = || Halting::open(&config.dir, node.me, &mut log, state.applied, remove_older);
     let halting = config.halts_at_fatal_entries.then(open).transpose().map_err(StartError::Other)?;
-    let (given_up, restored, rules) = (Vec::new(), None, FoundingRules::default());
-    let mut booted =
-        Booted { log, state, node, checkpoints, checkpoint, founding, lost, known, given_up, restored, rules, halting };
+    let (given_up, restored, rules) = (Vec::new(), None, BootstrapRules::default());
+    let mut booted = Booted {
+        log,
+        state,
+        node,
+        checkpoints,
+        checkpoint,
+        bootstrap,
+        lost,
+        known,
+        given_up,
+        restored,
+        rules,
+        halting,
+    };
     booted.restored = bootstrap::unfinished(config, &booted).map_err(failed)?;
     Ok(Boot::Ready(Box::new(booted)))
 }
@@ -231,7 +243,7 @@ fn examine<L: Log>(log: &mut L, node: &NodeState, applied: EntryId) -> Result<Re
     if damage.is_state_in_doubt {
         return Ok(Err("the latest vote may be lost".to_owned()));
     }
-    if applied == EntryId::ZERO && range_of(&damage, FoundingRecord::ENTRY_ID.index).is_some() {
+    if applied == EntryId::ZERO && range_of(&damage, BootstrapRecord::ENTRY_ID.index).is_some() {
         return Ok(Err("the bootstrap record is lost, and there is no checkpoint".to_owned()));
     }
     match range_of(&damage, applied.index) {
@@ -253,7 +265,7 @@ fn examine<L: Log>(log: &mut L, node: &NodeState, applied: EntryId) -> Result<Re
 }
 
 /// The lost range that contains this entry.
-fn range_of(damage: &LogDamage, index: Index) -> Option<(Index, Option<Index>)> {
+fn range_of(damage: &LogCorruption, index: Index) -> Option<(Index, Option<Index>)> {
     damage.ranges.iter().copied().find(|(first, last)| *first <= index && last.is_none_or(|last| index <= last))
 }
 
@@ -311,9 +323,13 @@ fn restart<L: Log>(log: &mut L, checkpoint: EntryId) -> Result<(), StartError> {
     Ok(log.sync()?)
 }
 
-/// Stores the founding record. This happens once for each disk.
-pub(crate) fn store_record<L: Log>(log: &mut L, node: &mut NodeState, record: &FoundingRecord) -> Result<(), LogError> {
-    node.hard_state.term = FoundingRecord::ENTRY_ID.term;
+/// Stores the bootstrap record. This happens once for each disk.
+pub(crate) fn store_record<L: Log>(
+    log: &mut L,
+    node: &mut NodeState,
+    record: &BootstrapRecord,
+) -> Result<(), LogError> {
+    node.hard_state.term = BootstrapRecord::ENTRY_ID.term;
     log.append(&[record.entry()], Some(&node.encode()))?;
     log.sync()
 }
@@ -399,7 +415,7 @@ mod tests {
     }
 
     /// Boots from a log with the entries 1 to 3 of term 1 and 4 to 9 of term `term`, one per batch,
-    /// and a checkpoint that ends with entry 5 of term 1. The entries in `lost` are damaged.
+    /// and a checkpoint that ends with entry 5 of term 1. The entries in `lost` are corrupt.
     fn boot_with(term: u64, lost: &[u64]) -> Boot<Counter, kv_wal::Log> {
         let dir = tempfile::tempdir().expect("temporary directory");
         let config = ReplicaConfig::new(NodeId::new(1), dir.path().join("checkpoints"), [(1, "")]);

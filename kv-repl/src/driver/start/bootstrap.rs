@@ -22,12 +22,11 @@
 //! The note in `restored` has the phase. A node that joins first resets its log, and then removes
 //! its checkpoint: after a crash it is still waiting, or it is an empty node.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use std::{fs, io};
 
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -44,7 +43,7 @@ use crate::driver::events::{CoreSender, NodeEvent};
 use crate::driver::peers::connection::{Context, PeerEvent};
 use crate::driver::peers::gate::{Answer, Answers, Phase};
 use crate::driver::shared::Shared;
-use crate::driver::state::founding::{FoundingRecord, short};
+use crate::driver::state::bootstrap::{BootstrapRecord, short};
 use crate::driver::state::members::DesiredMember;
 use crate::driver::state::replicated::Replicated;
 use crate::driver::traits::{Log, LogReader, StateMachine};
@@ -62,7 +61,7 @@ pub(super) fn unfinished<S: StateMachine, L: Log>(
     // A release that does not know the note may have run the node.
     let has_not_run = booted.log.reader().last().index == note.last;
     let waits = has_not_run && config.peers.len() > 1;
-    if booted.founding.is_some() && (waits || note.awaits.is_some()) {
+    if booted.bootstrap.is_some() && (waits || note.awaits.is_some()) {
         return Ok(Some(note));
     }
     Restored::remove(&config.dir).map(|()| None)
@@ -99,7 +98,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         &mut self,
         mut note: Restored,
         inboxes: &mut Inboxes<S::Outcome>,
-    ) -> Result<Option<FoundingRecord>, StartError> {
+    ) -> Result<Option<BootstrapRecord>, StartError> {
         if note.awaits.is_none() && !self.wait_for_cluster(&mut note, inboxes).await? {
             return Ok(None);
         }
@@ -115,7 +114,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
             core: self.core.clone(),
         };
         self.context.tasks.spawn(forming.complete());
-        Ok(self.context.identity.read().founding.clone())
+        Ok(self.context.identity.read().bootstrap.clone())
     }
 
     /// Returns false if the node is stopped before it has a cluster.
@@ -138,7 +137,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
                 _ = answers.changed() => {}
                 event = inboxes.peers.recv() => match event {
                     Some(PeerEvent::Found { from, record }) => {
-                        let record = FoundingRecord::decode(&record);
+                        let record = BootstrapRecord::decode(&record);
                         if let Some(record) = record.filter(|record| !self.rules.refuses(from, record)) {
                             return self.join_cluster(note, record).map(|()| true);
                         }
@@ -158,7 +157,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
     }
 
     fn keep_cluster(&mut self, note: &mut Restored, added: Vec<NodeId>) -> Result<(), StartError> {
-        let record = self.shared.look().founding.clone().expect("a restored state has a record");
+        let record = self.shared.look().bootstrap.clone().expect("a restored state has a record");
         let nodes: Vec<u64> = added.iter().map(|id| id.get()).collect();
         note.awaits = Some(added);
         note.store(&self.config.dir).map_err(|source| self.failed(source))?;
@@ -168,7 +167,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
     }
 
     /// Gives up this node's state. The cluster has the same one, and sends it with its own secret.
-    fn join_cluster(&mut self, note: &mut Restored, record: FoundingRecord) -> Result<(), StartError> {
+    fn join_cluster(&mut self, note: &mut Restored, record: BootstrapRecord) -> Result<(), StartError> {
         info!("joining the cluster that a peer bootstrapped from the same backup, and fetching the data from it");
         self.booted_log.reset(EntryId::ZERO)?;
         self.booted_log.sync()?;
@@ -183,7 +182,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         self.known = Known::default();
         note.awaits = Some(vec![self.config.id]);
         note.store(&self.config.dir).map_err(|source| self.failed(source))?;
-        self.store_founding(record).map(drop)
+        self.store_bootstrap(record).map(drop)
     }
 
     fn remove_checkpoints(&self) -> io::Result<()> {

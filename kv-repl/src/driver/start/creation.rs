@@ -1,10 +1,10 @@
 //! Founds a cluster while some of its nodes are down, because the program has asked one node to.
 //!
-//! The usual founding needs every node, since an absent one may have a cluster already (see
-//! `state::founding`). Here the program knows that there is none. The creator waits for a majority,
-//! and names each absent node in the record with an incarnation that no disk has. When that node
-//! comes, it is like one that has lost its disk: it gets the record, catches up as a learner, and
-//! takes over the vote. The peers need nothing new for this.
+//! The usual bootstrap needs every node, since an absent one may have a cluster already (see
+//! `state::bootstrap`). Here the program knows that there is none. The creator waits for a
+//! majority, and names each absent node in the record with an incarnation that no disk has. When
+//! that node comes, it is like one that has lost its disk: it gets the record, catches up as a
+//! learner, and takes over the vote. The peers need nothing new for this.
 //!
 //! The creator greets with an origin of its own, as a restored node does (see `peers::handshake`).
 //! So no peer takes it for empty and founds a cluster with it, and no cluster sends it a record. If
@@ -22,7 +22,7 @@ use crate::driver::host::{Host, RealHost};
 use crate::driver::peers::connection::PeerEvent;
 use crate::driver::peers::gate::Answer;
 use crate::driver::peers::handshake::origin_of;
-use crate::driver::state::founding::{FoundingRecord, marked};
+use crate::driver::state::bootstrap::{BootstrapRecord, marked};
 use crate::driver::traits::{Log, StateMachine};
 use crate::types::{Configuration, Incarnation, Member, NodeId};
 
@@ -38,7 +38,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
     pub(super) async fn create(
         &mut self,
         inboxes: &mut Inboxes<S::Outcome>,
-    ) -> Result<Option<FoundingRecord>, StartError> {
+    ) -> Result<Option<BootstrapRecord>, StartError> {
         info!("this node creates the group: waiting for a majority of its peers to start it without data");
         let listed = self.context.identity.read().listed.clone();
         let mut empty = BTreeMap::from([(self.node.me.id, self.node.me)]);
@@ -66,7 +66,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         };
         let configuration = Configuration::new(listed.into_iter().map(voter).collect::<Result<_, _>>()?);
         let secret = marked(draw_secret()?, self.config.founding_mark);
-        let record = self.store_founding(FoundingRecord { configuration, secret })?;
+        let record = self.store_bootstrap(BootstrapRecord { configuration, secret })?;
         self.context.identity.write().origin = None;
         Ok(Some(record))
     }

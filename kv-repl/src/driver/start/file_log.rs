@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::driver::traits::{Log, LogDamage, LogError, LogReader, LogScrubber, ScrubbedPart, SuspectEntries};
+use crate::driver::traits::{Log, LogCorruption, LogError, LogReader, LogScrubber, ScrubbedPart, SuspectEntries};
 use crate::types::{Entry, EntryId, Index};
 
 /// The number of suspect entries that are read at once.
@@ -38,9 +38,9 @@ impl Log for kv_wal::Log {
         kv_wal::Log::state(self)
     }
 
-    fn damage(&self) -> LogDamage {
+    fn damage(&self) -> LogCorruption {
         let ranges = kv_wal::Log::damage(self).iter().map(|range| (range.first, range.last)).collect();
-        LogDamage { ranges, is_state_in_doubt: kv_wal::Log::is_state_in_doubt(self) }
+        LogCorruption { ranges, is_state_in_doubt: kv_wal::Log::is_state_in_doubt(self) }
     }
 
     fn repair(&mut self, entries: &[Entry]) -> Result<(), LogError> {

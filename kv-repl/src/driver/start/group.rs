@@ -2,35 +2,32 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use kv_wal::fs::RealFs;
+use tokio::task::spawn_blocking;
+use tracing::warn;
 
 use super::adopt::adopt;
+use super::boot::{Boot, Inherited, read_disk};
 use super::in_use::wait_for_earlier;
-use super::resume::founding_entry;
+use super::open::{interrupted, set_aside, unneeded_later};
+use super::resume::bootstrap_entry;
 use crate::driver::auditor::Turn;
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::reserve::Reserve;
-use crate::driver::state::founding::{FoundingRecord, hex};
+use crate::driver::config::{ReplicaConfig, StartError};
+use crate::driver::handle::replica::Replica;
+use crate::driver::machines::Machines;
+use crate::driver::state::bootstrap::{BootstrapRecord, hex};
+use crate::driver::state::node_state::NodeState;
+use crate::driver::traits::{Log, LogError, LogReader, StateMachine};
 use crate::driver::workers::log_thread::LogThread;
 use crate::driver::workers::scrub_thread::{LogStep, ScrubThread};
-use {
-    super::boot::{Boot, Inherited, read_disk},
-    super::open::{interrupted, set_aside, unneeded_later},
-    crate::driver::config::{ReplicaConfig, StartError},
-    crate::driver::handle::replica::Replica,
-    crate::driver::machines::Machines,
-    crate::driver::state::node_state::NodeState,
-    crate::driver::traits::{Log, LogError, LogReader, StateMachine},
-    crate::transport::any::AnyTransport,
-    crate::types::{EntryId, Member},
-    tokio::task::spawn_blocking,
-    tracing::warn,
-};
+use crate::transport::any::AnyTransport;
+use crate::types::{EntryId, Member};
 
 /// The directory of a copy that is being written.
 const UNFINISHED: &str = "log.unfinished";
@@ -64,7 +61,7 @@ impl Common {
 
 /// How a node without a cluster gets one, if it differs from a plain node in that.
 #[derive(Default)]
-pub(crate) struct FoundingRules {
+pub(crate) struct BootstrapRules {
     /// It founds a cluster with a majority of its peers, and joins none: see `creation`.
     pub(crate) creates: bool,
     /// The ids of the clusters that it must not join, in hexadecimal.
@@ -72,13 +69,13 @@ pub(crate) struct FoundingRules {
     has_warned: bool,
 }
 
-impl FoundingRules {
-    pub(crate) fn new(creates: bool, destroyed: BTreeSet<String>) -> FoundingRules {
-        FoundingRules { creates, destroyed, has_warned: false }
+impl BootstrapRules {
+    pub(crate) fn new(creates: bool, destroyed: BTreeSet<String>) -> BootstrapRules {
+        BootstrapRules { creates, destroyed, has_warned: false }
     }
 
     /// Whether a peer offers a cluster that was destroyed. The first refusal is logged.
-    pub(super) fn refuses(&mut self, from: Member, record: &FoundingRecord) -> bool {
+    pub(super) fn refuses(&mut self, from: Member, record: &BootstrapRecord) -> bool {
         let is_destroyed = self.destroyed.contains(&hex(&record.cluster_id()));
         if is_destroyed && !std::mem::replace(&mut self.has_warned, true) {
             warn!(peer = %from.id, "a peer still has the destroyed group; destroy it there too");
@@ -92,15 +89,15 @@ impl FoundingRules {
 pub(crate) fn stored_cluster<L: Log>(dir: &Path, log: &L) -> Option<String> {
     let in_checkpoint = |dir: &Path| {
         let newest = CheckpointDir::for_reading(dir, Arc::new(RealFs)).newest_replication_state();
-        newest.ok().flatten().and_then(|state| state.founding())
+        newest.ok().flatten().and_then(|state| state.bootstrap())
     };
-    let record = in_checkpoint(dir).or_else(|| founding_entry(&log.reader()).ok().flatten());
+    let record = in_checkpoint(dir).or_else(|| bootstrap_entry(&log.reader()).ok().flatten());
     // Until its first start, a restored group has the directory of a plain node.
     let record = record.or_else(|| in_checkpoint(&dir.join("checkpoints")))?;
     Some(hex(&record.cluster_id()))
 }
 
-/// Whether a group has entries, checkpoints or logs in its directory, even damaged ones.
+/// Whether a group has entries, checkpoints or logs in its directory, even corrupt ones.
 pub(crate) fn has_data<L: Log>(dir: &Path, log: &L) -> io::Result<bool> {
     let mut has_data = log.reader().last() != EntryId::ZERO;
     if dir.try_exists()? {
@@ -128,7 +125,7 @@ impl<S: StateMachine> Replica<S> {
         log: impl Fn(bool) -> Result<L, LogError> + Clone + Send + 'static,
         transport: impl FnOnce() -> AnyTransport,
         machines: Arc<Machines<S>>,
-        rules: impl FnOnce() -> FoundingRules,
+        rules: impl FnOnce() -> BootstrapRules,
         common: Arc<Common>,
     ) -> Result<Replica<S>, StartError> {
         config.validate()?;
@@ -158,7 +155,7 @@ impl<S: StateMachine> Replica<S> {
                 }
             }
         };
-        booted.given_up = unneeded_later(&home, booted.founding.as_ref());
+        booted.given_up = unneeded_later(&home, booted.bootstrap.as_ref());
         booted.rules = rules();
         Ok(Replica::run(config, *booted, transport(), Some(common)))
     }

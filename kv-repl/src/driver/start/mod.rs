@@ -1,8 +1,8 @@
 //! Starts a node from its data directory: the same steps on first boot and on every restart.
 //!
 //! 1. `boot` reads the disk.
-//! 2. Without a founding record, the node waits until the cluster is founded (see
-//!    `state::founding`), or until a member sends it the record: then the node is new, or has lost
+//! 2. Without a bootstrap record, the node waits until the cluster is bootstrapped (see
+//!    `state::bootstrap`), or until a member sends it the record: then the node is new, or has lost
 //!    its disk. A restored node waits for its peers instead (see `bootstrap`), and the creator of a
 //!    group for a majority of them (see `creation`).
 //! 3. The event loop runs.
@@ -39,10 +39,9 @@ use tokio::time::timeout;
 use tracing::{Instrument, error, info, warn};
 
 use self::boot::{Boot, Booted, Known, last_stamp_ms, store_record};
-use self::group::{Common, FoundingRules};
+use self::group::{BootstrapRules, Common};
 use self::in_use::{InUse, MayEnd, wait_for_earlier};
 use self::restored::Restored;
-use crate::driver::auditor;
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::pieces::ReceivedSlot;
 use crate::driver::checkpoint::reserve::Reserve;
@@ -58,9 +57,8 @@ use crate::driver::peers::connection::{Context, Link, PeerEvent};
 use crate::driver::peers::gate::{self, Answers, Gate, Phase};
 use crate::driver::peers::setup::{connect, identify};
 use crate::driver::peers::tasks::Tasks;
-use crate::driver::rescue;
 use crate::driver::shared::Shared;
-use crate::driver::state::founding::{Founding, FoundingRecord, marked, short};
+use crate::driver::state::bootstrap::{BootstrapRecord, Bootstrapping, marked, short};
 use crate::driver::state::node_state::NodeState;
 use crate::driver::state::replicated::Replicated;
 use crate::driver::threads::{Ending, panicked};
@@ -69,6 +67,7 @@ use crate::driver::workers::applier::Applier;
 use crate::driver::workers::apply_queue::ApplyQueue;
 use crate::driver::workers::log_writer;
 use crate::driver::workers::scrub::{self, Scrub};
+use crate::driver::{auditor, rescue};
 use crate::raft::{self, Lost, Raft};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
@@ -90,7 +89,7 @@ struct Node<S: StateMachine, L: Log> {
     known: Known,
     node: NodeState,
     restored: Option<Restored>,
-    rules: FoundingRules,
+    rules: BootstrapRules,
     checkpoints: CheckpointDir,
     shared: Arc<Shared<S>>,
     context: Arc<Context>,
@@ -103,9 +102,9 @@ struct Node<S: StateMachine, L: Log> {
 impl<S: StateMachine> Replica<S> {
     /// Starts a node with a log of the embedder's own. [`Replica::open`] does the same with a log
     /// on files. The call is the same on the first start and on every restart. The cluster is
-    /// founded when every node of `config.peers` has been started once. Call this within a tokio
-    /// runtime. It returns when the disk has been read. Reads and writes wait until the cluster is
-    /// founded and has a leader.
+    /// bootstrapped when every node of `config.peers` has been started once. Call this within a
+    /// tokio runtime. It returns when the disk has been read. Reads and writes wait until the
+    /// cluster is bootstrapped and has a leader.
     ///
     /// # Errors
     ///
@@ -174,12 +173,12 @@ impl<S: StateMachine> Replica<S> {
         let configuration = booted.configuration();
         let (phase, origin) = (bootstrap::phase(booted.restored.as_ref()), origin(&booted));
         // A restored node may still give up its own cluster.
-        let founding = booted.founding.filter(|_| phase != Phase::Waiting);
+        let bootstrap = booted.bootstrap.filter(|_| phase != Phase::Waiting);
         let shared = shared(booted.state, booted.log.reader().last().index, &config);
         show_boot(&shared, booted.node.is_diverged, booted.checkpoint, &booted.checkpoints);
-        let (cluster, cluster_seen) = watch::channel(founding.as_ref().map(FoundingRecord::cluster_id));
+        let (cluster, cluster_seen) = watch::channel(bootstrap.as_ref().map(BootstrapRecord::cluster_id));
         let tasks = Tasks::of(core.clone());
-        let mut identity = identify(&config, booted.node.me, founding, level);
+        let mut identity = identify(&config, booted.node.me, bootstrap, level);
         identity.origin = origin;
         let answers = Answers::new(config.id, &identity.listed, phase, config.ignores_other_clusters);
         let gate = Arc::new(Gate::new(answers, &configuration));
@@ -268,7 +267,7 @@ fn show_boot<S: StateMachine>(shared: &Shared<S>, is_diverged: bool, checkpoint:
 fn origin<S: StateMachine, L: Log>(booted: &Booted<S, L>) -> Option<[u8; 32]> {
     match &booted.restored {
         Some(note) => Some(note.origin),
-        None => (booted.rules.creates && booted.founding.is_none()).then(|| creation::origin(booted.node.me)),
+        None => (booted.rules.creates && booted.bootstrap.is_none()).then(|| creation::origin(booted.node.me)),
     }
 }
 
@@ -321,8 +320,8 @@ impl<S: StateMachine, L: Log> Node<S, L> {
     }
 
     async fn run_to_end(mut self, mut inboxes: Inboxes<S::Outcome>) -> Option<String> {
-        let founding = self.context.identity.read().founding.clone();
-        let record = match (self.restored.take(), founding) {
+        let bootstrap = self.context.identity.read().bootstrap.clone();
+        let record = match (self.restored.take(), bootstrap) {
             (Some(note), _) => self.bootstrap(note, &mut inboxes).await,
             (None, Some(record)) => Ok(Some(record)),
             (None, None) if self.rules.creates => self.create(&mut inboxes).await,
@@ -335,31 +334,31 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         }
     }
 
-    /// Waits until this node founds the cluster or receives the founding record; `None` if the node
-    /// is stopped before.
-    async fn found(&mut self, inboxes: &mut Inboxes<S::Outcome>) -> Result<Option<FoundingRecord>, StartError> {
+    /// Waits until this node founds the cluster or receives the bootstrap record; `None` if the
+    /// node is stopped before.
+    async fn found(&mut self, inboxes: &mut Inboxes<S::Outcome>) -> Result<Option<BootstrapRecord>, StartError> {
         let listed = self.context.identity.read().listed.clone();
         let awaited = if self.config.joins { "to be added to a cluster" } else { "for all peers to connect" };
         let peers: Vec<u64> = listed.iter().map(|id| id.get()).collect();
         info!(?peers, "this node is not bootstrapped yet: waiting {awaited}");
-        let mut founding = Founding::new(self.node.me, listed);
+        let mut bootstrap = Bootstrapping::new(self.node.me, listed);
         loop {
-            if let Some(configuration) = founding.voters().filter(|_| !self.config.joins) {
+            if let Some(configuration) = bootstrap.voters().filter(|_| !self.config.joins) {
                 let secret = marked(draw_secret()?, self.config.founding_mark);
-                return self.store_founding(FoundingRecord { configuration, secret }).map(Some);
+                return self.store_bootstrap(BootstrapRecord { configuration, secret }).map(Some);
             }
             tokio::select! {
                 event = inboxes.peers.recv() => match event {
                     Some(PeerEvent::Found { from, record }) => {
-                        let record = FoundingRecord::decode(&record).filter(|record| !self.rules.refuses(from, record));
+                        let record = BootstrapRecord::decode(&record).filter(|record| !self.rules.refuses(from, record));
                         if let Some(record) = record.filter(|record| self.context.identity.write().accept(from, record)) {
-                            return self.store_founding(record).map(Some);
+                            return self.store_bootstrap(record).map(Some);
                         }
                     }
                     Some(event) => {
                         match event {
-                            PeerEvent::Empty { peer } => founding.heard_empty(peer),
-                            PeerEvent::Disconnected { peer } => founding.forget(peer.id),
+                            PeerEvent::Empty { peer } => bootstrap.heard_empty(peer),
+                            PeerEvent::Disconnected { peer } => bootstrap.forget(peer.id),
                             _ => {}
                         }
                         self.show_connection(&event);
@@ -386,29 +385,29 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         }
     }
 
-    /// Stores the founding record. It is durable before this node tells others that it has it. This
-    /// happens once for each disk.
-    fn store_founding(&mut self, record: FoundingRecord) -> Result<FoundingRecord, StartError> {
+    /// Stores the bootstrap record. It is durable before this node tells others that it has it.
+    /// This happens once for each disk.
+    fn store_bootstrap(&mut self, record: BootstrapRecord) -> Result<BootstrapRecord, StartError> {
         store_record(&mut self.booted_log, &mut self.node, &record)?;
         let cluster = record.cluster_id();
         // A node that has lost its disk gets the record too, but another disk is in it.
-        let has_founded = record.configuration.is_voter(self.node.me);
-        self.shared.has_founded.store(has_founded, Ordering::Release);
-        let event = if has_founded { "bootstrapped the cluster" } else { "joining an existing cluster" };
+        let has_bootstrapped = record.configuration.is_voter(self.node.me);
+        self.shared.has_bootstrapped.store(has_bootstrapped, Ordering::Release);
+        let event = if has_bootstrapped { "bootstrapped the cluster" } else { "joining an existing cluster" };
         info!(cluster = %short(&cluster), voters = record.configuration.voters().len(), "{event}");
         self.announce(record.clone());
         Ok(record)
     }
 
     /// Tells the peers and the handle that this node belongs to this cluster.
-    fn announce(&self, record: FoundingRecord) {
+    fn announce(&self, record: BootstrapRecord) {
         let cluster = record.cluster_id();
-        self.context.identity.write().founding = Some(record);
+        self.context.identity.write().bootstrap = Some(record);
         self.context.founded.send_replace(true);
         self.cluster.send_replace(Some(cluster));
     }
 
-    async fn run_core(self, record: FoundingRecord, inboxes: Inboxes<S::Outcome>) -> Option<String> {
+    async fn run_core(self, record: BootstrapRecord, inboxes: Inboxes<S::Outcome>) -> Option<String> {
         let shared = self.shared.clone();
         match self.prepare(record.configuration) {
             Ok((task, threads, stop_scrubbing)) => {
@@ -502,10 +501,10 @@ pub(crate) fn core_boot<S: StateMachine, R: LogReader>(
     configurations: Vec<(Index, Configuration)>,
 ) -> Result<raft::Boot, StartError> {
     let applied = state.applied.index;
-    let is_founded = *state.configuration() != Configuration::default();
+    let is_bootstrapped = *state.configuration() != Configuration::default();
     Ok(raft::Boot {
         hard_state: node.hard_state,
-        configuration: if is_founded { state.configuration().clone() } else { founders },
+        configuration: if is_bootstrapped { state.configuration().clone() } else { founders },
         configurations,
         base: reader.base(),
         terms: reader.term_runs(),

@@ -12,16 +12,17 @@ use super::{MACHINES, addresses, given_up, recover, restore, runtime};
 use crate::driver::config::{ReplicaConfig, StartError};
 use crate::driver::handle::replica::Replica;
 use crate::driver::machines::{MachineFactory, Machines};
-use crate::driver::state::founding::FoundingRecord;
+use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::traits::{BoxError, Log, LogError, StateMachine};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
 
 impl<S: StateMachine> Replica<S> {
     /// Starts a node that keeps its log and its checkpoints as files in `config.dir`. The call is
-    /// the same on the first start and on every restart. The cluster is founded when every node of
-    /// `config.peers` has been started once. Call this within a tokio runtime. It returns when the
-    /// disk has been read. Reads and writes wait until the cluster is founded and has a leader.
+    /// the same on the first start and on every restart. The cluster is bootstrapped when every
+    /// node of `config.peers` has been started once. Call this within a tokio runtime. It returns
+    /// when the disk has been read. Reads and writes wait until the cluster is bootstrapped and has
+    /// a leader.
     ///
     /// If the disk of a node was lost or replaced, start the node as before, with an empty
     /// directory. The cluster gives it all data and its vote again.
@@ -122,7 +123,7 @@ impl<S: StateMachine> Replica<S> {
                 }
             }
         };
-        booted.given_up = unneeded_later(&home, booted.founding.as_ref());
+        booted.given_up = unneeded_later(&home, booted.bootstrap.as_ref());
         Ok(Replica::run(config, *booted, transport, None))
     }
 }
@@ -155,8 +156,8 @@ pub(super) fn given_up_logs(home: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// The logs that a node of this cluster has set aside, and removes when its state has all of them.
-pub(super) fn unneeded_later(home: &Path, founding: Option<&FoundingRecord>) -> Vec<PathBuf> {
-    let Some(record) = founding else { return Vec::new() };
+pub(super) fn unneeded_later(home: &Path, bootstrap: Option<&BootstrapRecord>) -> Vec<PathBuf> {
+    let Some(record) = bootstrap else { return Vec::new() };
     let logs = given_up_logs(home).take_while(|path| path.exists()).collect();
     given_up::of_cluster(logs, &record.cluster_id())
 }
@@ -165,12 +166,12 @@ pub(super) fn unneeded_later(home: &Path, founding: Option<&FoundingRecord>) -> 
 pub(super) fn interrupted<L: Log>(home: &Path, log: &L) -> Option<Inherited> {
     let last = given_up_logs(home).take_while(|path| path.exists()).last();
     let is_diverged = log.state().is_none() && last.is_some_and(|last| given_up::has_difference(&last));
-    is_diverged.then_some(Inherited { founding: None, is_diverged })
+    is_diverged.then_some(Inherited { bootstrap: None, is_diverged })
 }
 
 /// Renames a log, and returns its new path.
 pub(super) fn set_aside(home: &Path, log: &Path, inherited: &Inherited) -> Result<PathBuf, LogError> {
-    if let Some(record) = &inherited.founding {
+    if let Some(record) = &inherited.bootstrap {
         given_up::note_cluster(log, &record.cluster_id());
     }
     if inherited.is_diverged {

@@ -9,10 +9,10 @@
 //! ```
 //!
 //! Each step is durable before the next one begins. The directory is like that of a node that
-//! founded a cluster alone and has written a checkpoint. The identity and the secret are new, so
-//! nodes and data of the former cluster do not mix with it. Terms go on after those of the state,
-//! and indexes far after them: see [`begin_after`]. A note (see `restored`) lets several such
-//! directories become one cluster at their first start: see `bootstrap`.
+//! bootstrapped a cluster alone and has written a checkpoint. The identity and the secret are new,
+//! so nodes and data of the former cluster do not mix with it. Terms go on after those of the
+//! state, and indexes far after them: see [`begin_after`]. A note (see `restored`) lets several
+//! such directories become one cluster at their first start: see `bootstrap`.
 
 use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
@@ -29,7 +29,7 @@ use crate::driver::checkpoint::backup::{self, BackupInfo};
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::handle::replica::Replica;
 use crate::driver::host::{Host, RealHost};
-use crate::driver::state::founding::{FoundingRecord, marked};
+use crate::driver::state::bootstrap::{BootstrapRecord, marked};
 use crate::driver::state::node_state::NodeState;
 use crate::driver::state::replicated::Replicated;
 use crate::driver::traits::{BoxError, StateMachine};
@@ -273,8 +273,8 @@ pub(super) fn write<S: StateMachine>(
     }
     let host: Arc<dyn Host> = Arc::new(RealHost);
     let me = Member::new(id, Incarnation::new(host.draw()?));
-    let record = FoundingRecord { configuration: Configuration::new(vec![me]), secret };
-    let term = state.last.term.max(FoundingRecord::ENTRY_ID.term);
+    let record = BootstrapRecord { configuration: Configuration::new(vec![me]), secret };
+    let term = state.last.term.max(BootstrapRecord::ENTRY_ID.term);
     let last = EntryId::new(term, begin_after(state.last.index, host.wall_clock_ms()));
     let state = Replicated::founded(state.machine, last, state.clock_ms, record, levels);
     let checkpoints = CheckpointDir::open(&dir.join("checkpoints"), host.fs())?;
@@ -314,8 +314,8 @@ mod tests {
             let after = begin_after(first, wrong_ms);
             assert_eq!(after.since(first), INDEXES_SKIPPED, "the clock says {wrong_ms}");
         }
-        // Every node that joins begins with the founding record. It must see that it lacks the
+        // Every node that joins begins with the bootstrap record. It must see that it lacks the
         // state.
-        assert!(begin_after(Index::ZERO, 0) > FoundingRecord::ENTRY_ID.index);
+        assert!(begin_after(Index::ZERO, 0) > BootstrapRecord::ENTRY_ID.index);
     }
 }

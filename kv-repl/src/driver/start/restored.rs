@@ -18,7 +18,7 @@ use std::sync::Arc;
 use kv_wal::NewFile;
 use kv_wal::fs::RealFs;
 
-use crate::driver::state::founding::hex;
+use crate::driver::state::bootstrap::hex;
 use crate::driver::state::replicated::newer_version;
 use crate::types::{Index, NodeId};
 

@@ -26,17 +26,16 @@
 //! begins with that checkpoint, or with data that have all of its entries. Older data could be
 //! right although the checkpoint is wrong, and the checkpoint would be loaded or sent later.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use tracing::{info, warn};
 
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::config::StartError;
 use crate::driver::machines::{Machines, Reopened, remove};
-use crate::driver::state::founding::FoundingRecord;
+use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::replicated::{Replicated, ReplicationState};
 use crate::driver::traits::{BoxError, Log, LogReader, StateMachine, term_at};
 use crate::types::{EntryId, Index, kind};
@@ -54,8 +53,8 @@ enum Unfit {
 
 /// What this node knows without the data.
 struct History {
-    /// The founding record of its cluster, if it has one.
-    founding: Option<FoundingRecord>,
+    /// The bootstrap record of its cluster, if it has one.
+    bootstrap: Option<BootstrapRecord>,
     /// The last entry of the newest checkpoint.
     checkpoint: Index,
     /// Whether the state differed from the majority's at the last comparison.
@@ -66,18 +65,18 @@ impl History {
     fn read<L: Log>(
         log: &L,
         checkpoints: &CheckpointDir,
-        inherited: Option<&FoundingRecord>,
+        inherited: Option<&BootstrapRecord>,
         is_diverged: bool,
     ) -> Result<History, StartError> {
         let other = |error: io::Error| StartError::Other(BoxError::from(error));
         let newest = checkpoints.newest_replication_state().map_err(other)?;
-        let founding = match newest.and_then(|state| state.founding()) {
+        let bootstrap = match newest.and_then(|state| state.bootstrap()) {
             Some(record) => Some(record),
-            None if log.damage().is_none() => founding_entry(&log.reader())?,
-            None => founding_entry(&log.reader()).ok().flatten(),
+            None if log.damage().is_none() => bootstrap_entry(&log.reader())?,
+            None => bootstrap_entry(&log.reader()).ok().flatten(),
         };
         let checkpoint = checkpoints.list().map_err(other)?.first().map_or(Index::ZERO, |last| last.index);
-        Ok(History { founding: founding.or_else(|| inherited.cloned()), checkpoint, is_diverged })
+        Ok(History { bootstrap: bootstrap.or_else(|| inherited.cloned()), checkpoint, is_diverged })
     }
 }
 
@@ -107,12 +106,12 @@ impl Unused {
 }
 
 /// The state from the state machine's own disk, if the log goes on from there, and all other data
-/// of the state machine. `inherited` is the founding record from a log that was given up.
+/// of the state machine. `inherited` is the bootstrap record from a log that was given up.
 pub(super) fn resume<S: StateMachine, L: Log>(
     machines: &Arc<Machines<S>>,
     log: &L,
     checkpoints: &CheckpointDir,
-    inherited: Option<&FoundingRecord>,
+    inherited: Option<&BootstrapRecord>,
     is_diverged: bool,
 ) -> Result<(Option<Replicated<S>>, Vec<Unused>), StartError> {
     let other = |error: io::Error| StartError::Other(BoxError::from(error));
@@ -152,11 +151,11 @@ fn reopen<S: StateMachine, L: Log>(
         Reopened::Unreadable(error) => return Err(unreadable(error)),
     };
     let position = ReplicationState::decode(position).map_err(|error| unreadable(error.into()))?;
-    let (of, last) = (position.founding(), position.last);
+    let (of, last) = (position.bootstrap(), position.last);
     if of.is_none() {
         return Err(Unfit::Discarded("the node had no cluster yet"));
     }
-    if of != history.founding {
+    if of != history.bootstrap {
         return Err(Unfit::SetAside { suffix: "other-cluster", reason: "it belongs to another cluster".to_owned() });
     }
     if history.is_diverged {
@@ -200,15 +199,15 @@ fn set_aside(path: &Path, to: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), kv_wal::directory::sync)
 }
 
-/// The founding record, if the log still begins with it.
-pub(super) fn founding_entry<R: LogReader>(reader: &R) -> Result<Option<FoundingRecord>, StartError> {
-    let first = FoundingRecord::ENTRY_ID.index;
+/// The bootstrap record, if the log still begins with it.
+pub(super) fn bootstrap_entry<R: LogReader>(reader: &R) -> Result<Option<BootstrapRecord>, StartError> {
+    let first = BootstrapRecord::ENTRY_ID.index;
     if reader.base() != EntryId::ZERO || reader.last().index < first {
         return Ok(None);
     }
     let entries = reader.read(first..first.next(), 1)?;
     let entry = entries.first().filter(|entry| entry.kind() == kind::FOUNDING);
-    let record = entry.and_then(|entry| FoundingRecord::decode(&entry.payload()));
+    let record = entry.and_then(|entry| BootstrapRecord::decode(&entry.payload()));
     record.map(Some).ok_or(StartError::State("the log does not start with a bootstrap record"))
 }
 
@@ -251,13 +250,13 @@ mod tests {
 
     type Started = Booted<Counter, kv_wal::Log>;
 
-    /// Starts a node that has applied the founding record, makes a change to its disk, and starts
+    /// Starts a node that has applied the bootstrap record, makes a change to its disk, and starts
     /// it again. Returns the last entry of the state that it begins with.
     fn begins_with(is_diverged: bool, change: impl FnOnce(&mut Started)) -> u64 {
         let dir = tempfile::tempdir().expect("temporary directory");
         let config = ReplicaConfig::new(1, dir.path().join("checkpoints"), [(1, "")]);
         let configuration = Configuration::new(vec![Member::new(NodeId::new(1), Incarnation::new(7))]);
-        let founding = FoundingRecord { configuration, secret: [3; 32] };
+        let bootstrap = BootstrapRecord { configuration, secret: [3; 32] };
         let disk = Positions::default();
         let start = |inherited| {
             let options = kv_wal::Options::default().with_segment_bytes(1 << 20);
@@ -269,8 +268,8 @@ mod tests {
                 Boot::BeyondRepair { reason, .. } => panic!("{reason}"),
             }
         };
-        let mut first = start(Some(Inherited { founding: Some(founding.clone()), is_diverged }));
-        first.state.apply(&founding.entry());
+        let mut first = start(Some(Inherited { bootstrap: Some(bootstrap.clone()), is_diverged }));
+        first.state.apply(&bootstrap.entry());
         first.state.commit().expect("taken");
         change(&mut first);
         drop(first);

@@ -41,8 +41,8 @@ use crate::driver::peers::handshake::Identity;
 use crate::driver::reads::{Consistency, ReadRequest, Ready};
 use crate::driver::receipts::Receipts;
 use crate::driver::shared::{Answer, Shared};
+use crate::driver::state::bootstrap::{BootstrapRecord, Bootstrapping};
 use crate::driver::state::epochs::Epoch;
-use crate::driver::state::founding::{Founding, FoundingRecord};
 use crate::driver::state::members::{DesiredMember, DesiredMembers};
 use crate::driver::traits::{Log, LogError, StateMachine};
 use crate::driver::workers::applier::Applier;
@@ -125,21 +125,21 @@ pub(crate) enum Started<S: StateMachine> {
     BeyondRepair,
 }
 
-/// A node without a founding record.
+/// A node without a bootstrap record.
 pub(crate) struct EmptyNode<S: StateMachine> {
     config: ReplicaConfig,
     booted: Booted<S, SimLog>,
     /// Its identity for greetings.
     pub(crate) identity: Identity,
     /// The reports of its peers.
-    pub(crate) founding: Founding,
+    pub(crate) bootstrap: Bootstrapping,
 }
 
 impl<S: StateMachine> EmptyNode<S> {
-    /// Stores a founding record, from this node or a peer, and starts as a member of that cluster.
+    /// Stores a bootstrap record, from this node or a peer, and starts as a member of that cluster.
     pub(crate) fn found(
         mut self,
-        record: &FoundingRecord,
+        record: &BootstrapRecord,
         now: Duration,
         host: &Arc<dyn Host>,
     ) -> Result<Box<SimNode<S>>, StartError> {
@@ -160,13 +160,13 @@ impl<S: StateMachine> SimNode<S> {
         let Boot::Ready(booted) = boot::<S, _>(config, log, None, machines, host)? else {
             return Ok(Started::BeyondRepair);
         };
-        match booted.founding.clone() {
+        match booted.bootstrap.clone() {
             Some(record) => SimNode::assemble(config, *booted, &record, now, host).map(Started::Running),
             None => {
                 let me = booted.node.me;
                 let identity = sim_identity(config, me, None);
-                let founding = Founding::new(me, identity.listed.clone());
-                let empty = EmptyNode { config: config.clone(), booted: *booted, identity, founding };
+                let bootstrap = Bootstrapping::new(me, identity.listed.clone());
+                let empty = EmptyNode { config: config.clone(), booted: *booted, identity, bootstrap };
                 Ok(Started::Empty(Box::new(empty)))
             }
         }
@@ -175,7 +175,7 @@ impl<S: StateMachine> SimNode<S> {
     fn assemble(
         config: &ReplicaConfig,
         booted: Booted<S, SimLog>,
-        record: &FoundingRecord,
+        record: &BootstrapRecord,
         now: Duration,
         host: &Arc<dyn Host>,
     ) -> Result<Box<SimNode<S>>, StartError> {
@@ -390,7 +390,7 @@ impl<S: StateMachine> SimNode<S> {
         write_checkpoint(&self.checkpoints, view, &meta, None, &self.task.shared, &self.core)
     }
 
-    /// Verifies a part of the log, and all checkpoints if it was the last part. Has damage
+    /// Verifies a part of the log, and all checkpoints if it was the last part. Has corruption
     /// repaired. Returns how many entries were repaired since the last call.
     pub(crate) fn scrub(&mut self) -> u64 {
         let (_, is_finished) = self.scrub.verify_log();
@@ -570,9 +570,9 @@ pub(crate) fn sim_config(
     }
 }
 
-fn sim_identity(config: &ReplicaConfig, me: Member, founding: Option<&FoundingRecord>) -> Identity {
+fn sim_identity(config: &ReplicaConfig, me: Member, bootstrap: Option<&BootstrapRecord>) -> Identity {
     let listed = config.peers.iter().map(|(id, _)| *id).collect();
-    let mut identity = Identity::new(me, listed, String::new(), founding.cloned());
+    let mut identity = Identity::new(me, listed, String::new(), bootstrap.cloned());
     identity.levels = 1..=config.level_max;
     identity
 }

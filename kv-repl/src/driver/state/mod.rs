@@ -1,7 +1,7 @@
 //! The data that the nodes agree on, and what each of them stores of itself.
 
+pub(crate) mod bootstrap;
 pub(crate) mod epochs;
-pub(crate) mod founding;
 pub(crate) mod members;
 pub(crate) mod node_state;
 pub(crate) mod replay;

@@ -61,7 +61,7 @@ impl<S: StateMachine> Replay<S> {
     ///
     /// # Errors
     ///
-    /// The replication state is damaged, or a newer version has written it.
+    /// The replication state is corrupt, or a newer version has written it.
     pub fn begin(machine: S, last: EntryId, state: &Bytes) -> io::Result<Replay<S>> {
         let state = ReplicationState { last, blob: state.clone() };
         let state = Replicated::restore(Made::plain(machine), &state, &Machines::plain())?;

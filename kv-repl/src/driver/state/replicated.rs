@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use sha2::{Digest, Sha256};
 
+use super::bootstrap::BootstrapRecord;
 use super::epochs::{self, LastEpochs};
-use super::founding::FoundingRecord;
 use super::members::DesiredMembers;
 use super::sessions::{Admission, Sessions};
 use super::slew::Slew;
@@ -34,7 +34,7 @@ pub(crate) struct Replicated<S> {
     home: Home,
     machines: Arc<Machines<S>>,
     pub(crate) applied: EntryId,
-    pub(crate) founding: Option<FoundingRecord>,
+    pub(crate) bootstrap: Option<BootstrapRecord>,
     configuration: Configuration,
     desired: DesiredMembers,
     stamp_ms: u64,
@@ -49,7 +49,7 @@ pub(crate) struct Replicated<S> {
 pub(crate) struct ReplicationState {
     /// The last entry that the state contains.
     pub(crate) last: EntryId,
-    /// Members, sessions, clock, founding record, epochs and slew.
+    /// Members, sessions, clock, bootstrap record, epochs and slew.
     pub(crate) blob: Bytes,
 }
 
@@ -81,11 +81,11 @@ impl ReplicationState {
         }
     }
 
-    /// The founding record of the cluster, if there is one.
-    pub(crate) fn founding(&self) -> Option<FoundingRecord> {
+    /// The bootstrap record of the cluster, if there is one.
+    pub(crate) fn bootstrap(&self) -> Option<BootstrapRecord> {
         // After the version and the clock.
         let mut rest = self.blob.get(1 + 8..)?;
-        FoundingRecord::decode(take_bytes(&mut rest)?)
+        BootstrapRecord::decode(take_bytes(&mut rest)?)
     }
 }
 
@@ -166,12 +166,12 @@ impl SessionCommand {
 }
 
 impl<S: StateMachine> Replicated<S> {
-    /// The state before the founding record. Its state machine is never used.
+    /// The state before the bootstrap record. Its state machine is never used.
     pub(crate) fn empty() -> Self {
         Self::begin(&Machines::plain()).expect("these cannot fail")
     }
 
-    /// The state before the founding record, with a state machine from a factory.
+    /// The state before the bootstrap record, with a state machine from a factory.
     pub(crate) fn begin(machines: &Arc<Machines<S>>) -> Result<Self, BoxError> {
         let Made { machine, home } = machines.create([0; 32])?;
         Ok(Replicated {
@@ -179,7 +179,7 @@ impl<S: StateMachine> Replicated<S> {
             home,
             machines: machines.clone(),
             applied: EntryId::ZERO,
-            founding: None,
+            bootstrap: None,
             configuration: Configuration::default(),
             desired: DesiredMembers::default(),
             stamp_ms: 0,
@@ -191,9 +191,15 @@ impl<S: StateMachine> Replicated<S> {
 
     /// The state of a new cluster whose state machine is not empty. The cluster begins at these
     /// feature levels.
-    pub(crate) fn founded(machine: S, applied: EntryId, stamp_ms: u64, record: FoundingRecord, levels: Levels) -> Self {
+    pub(crate) fn founded(
+        machine: S,
+        applied: EntryId,
+        stamp_ms: u64,
+        record: BootstrapRecord,
+        levels: Levels,
+    ) -> Self {
         let configuration = record.configuration.with_levels(levels);
-        Replicated { machine, applied, founding: Some(record), configuration, stamp_ms, ..Self::empty() }
+        Replicated { machine, applied, bootstrap: Some(record), configuration, stamp_ms, ..Self::empty() }
     }
 
     /// Applies one entry. Entries come in order, each once.
@@ -225,14 +231,14 @@ impl<S: StateMachine> Replicated<S> {
             kind::SKIP => self.admit(&mut payload, |_, session, sequence, _| Effect::Skipped { session, sequence }),
             kind::SESSION => self.apply_session(entry.index(), payload),
             // The record is the first entry of every log. Anywhere else it would erase the state.
-            kind::FOUNDING if entry.index() == FoundingRecord::ENTRY_ID.index => {
-                if let Some(record) = FoundingRecord::decode(&payload) {
+            kind::FOUNDING if entry.index() == BootstrapRecord::ENTRY_ID.index => {
+                if let Some(record) = BootstrapRecord::decode(&payload) {
                     let made = self.machines.create(record.secret);
                     self.replace_machine(
                         made.unwrap_or_else(|error| panic!("no state machine could be made: {error}")),
                     );
                     self.configuration = record.configuration.clone();
-                    self.founding = Some(record);
+                    self.bootstrap = Some(record);
                 }
                 Effect::Nothing
             }
@@ -372,16 +378,16 @@ impl<S: StateMachine> Replicated<S> {
 
     /// Encodes the replication state. The bytes are the same on every node.
     pub(crate) fn blob(&self) -> Bytes {
-        self.blob_with(self.founding.as_ref())
+        self.blob_with(self.bootstrap.as_ref())
     }
 
     /// The same with zeros in place of the secret that all nodes share.
     pub(crate) fn blob_without_secret(&self) -> Bytes {
-        let open = self.founding.clone().map(|record| FoundingRecord { secret: [0; 32], ..record });
+        let open = self.bootstrap.clone().map(|record| BootstrapRecord { secret: [0; 32], ..record });
         self.blob_with(open.as_ref())
     }
 
-    fn blob_with(&self, founding: Option<&FoundingRecord>) -> Bytes {
+    fn blob_with(&self, bootstrap: Option<&BootstrapRecord>) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(match (self.knows_epochs(), self.knows_slew()) {
             (_, true) => BLOB_VERSION_WITH_SLEW,
@@ -389,9 +395,9 @@ impl<S: StateMachine> Replicated<S> {
             (false, false) => BLOB_VERSION,
         });
         out.put_u64_le(self.stamp_ms);
-        let record = founding.map(FoundingRecord::encode).unwrap_or_default();
+        let record = bootstrap.map(BootstrapRecord::encode).unwrap_or_default();
         put_bytes(&record, &mut out);
-        let configuration = founding.map(|_| self.configuration.encode()).unwrap_or_default();
+        let configuration = bootstrap.map(|_| self.configuration.encode()).unwrap_or_default();
         put_bytes(&configuration, &mut out);
         self.desired.encode(&mut out);
         self.sessions.encode(&mut out);
@@ -422,7 +428,7 @@ impl<S: StateMachine> Replicated<S> {
     pub(crate) fn restore(made: Made<S>, meta: &ReplicationState, machines: &Arc<Machines<S>>) -> io::Result<Self> {
         let newer = meta.blob.first().filter(|version| **version > BLOB_VERSION_WITH_SLEW);
         if let Some(version) = newer {
-            // The checksums are valid, so this is no damage.
+            // The checksums are valid, so this is no corruption.
             return Err(newer_version(format!("replication state of version {version}")));
         }
         let mut state =
@@ -447,8 +453,8 @@ impl<S: StateMachine> Replicated<S> {
         };
         let stamp_ms = blob.try_get_u64_le().ok()?;
         let (record, configuration) = (take_bytes(&mut blob)?, take_bytes(&mut blob)?);
-        let founding = if record.is_empty() { None } else { Some(FoundingRecord::decode(record)?) };
-        let configuration = match founding {
+        let bootstrap = if record.is_empty() { None } else { Some(BootstrapRecord::decode(record)?) };
+        let configuration = match bootstrap {
             None => Configuration::default(),
             Some(_) => Configuration::decode(configuration)?,
         };
@@ -462,7 +468,7 @@ impl<S: StateMachine> Replicated<S> {
             home: made.home,
             machines: machines.clone(),
             applied: meta.last,
-            founding,
+            bootstrap,
             configuration,
             desired,
             stamp_ms,
@@ -532,7 +538,7 @@ mod tests {
     #[test]
     fn a_second_founding_record_changes_nothing() {
         let voters = vec![Member::new(NodeId::new(1), Incarnation::new(7))];
-        let record = FoundingRecord { configuration: Configuration::new(voters), secret: [9; 32] };
+        let record = BootstrapRecord { configuration: Configuration::new(voters), secret: [9; 32] };
         let mut state = Replicated::<Counter>::empty();
         state.apply(&record.entry());
         let session = state.apply(&entry(2, kind::SESSION, &session_payload(NodeId::new(1), 5)));
@@ -542,9 +548,9 @@ mod tests {
             state.apply(&entry(3, kind::COMMAND, &command)),
             Effect::Outcome { session: 2, sequence: 1, outcome: 1 }
         );
-        let other = FoundingRecord { secret: [8; 32], ..record.clone() };
+        let other = BootstrapRecord { secret: [8; 32], ..record.clone() };
         assert_eq!(state.apply(&entry(4, kind::FOUNDING, &other.encode())), Effect::Nothing);
-        assert_eq!((state.machine.count(), state.founding), (1, Some(record)), "nothing was wiped");
+        assert_eq!((state.machine.count(), state.bootstrap), (1, Some(record)), "nothing was wiped");
     }
 
     /// The command was delayed until its node had restarted. It must not overwrite later writes.

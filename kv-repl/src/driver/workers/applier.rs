@@ -20,7 +20,7 @@ use crate::driver::events::{CheckpointReply, CoreSender, NodeEvent};
 use crate::driver::halt::Watch;
 use crate::driver::receipts::ReceiptReader;
 use crate::driver::shared::{Answer, LARGE_OUTCOME_BYTES, Mark, Shared, mark_of};
-use crate::driver::state::founding::short;
+use crate::driver::state::bootstrap::short;
 use crate::driver::state::replicated::{Effect, Replicated, command_in};
 use crate::driver::traits::{LogReader, StateMachine};
 use crate::planted::{self, Mistake};
@@ -274,7 +274,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     fn see_deadline(&self, deadline_ms: Option<u64>, stamp_ms: u64) {
         let has_changed = self.shared.set_next_deadline_ms(deadline_ms);
         if has_changed || deadline_ms.is_some_and(|deadline_ms| deadline_ms <= stamp_ms) {
-            self.core.tell(NodeEvent::Deadline);
+            self.core.tell(NodeEvent::Expiry);
         }
     }
 

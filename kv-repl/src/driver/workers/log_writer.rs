@@ -10,12 +10,10 @@
 //! truncations that make room.
 
 use std::collections::VecDeque;
-use std::io;
-use std::mem;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, mem, thread};
 
 use tracing::{info, warn};
 
@@ -39,10 +37,10 @@ pub(crate) enum LogTask {
     Truncate(EntryId),
     /// Replace lost entries, and report it.
     Repair(Entries),
-    /// Store copies of damaged entries again, and report how many were, or that the disk is full.
+    /// Store copies of corrupt entries again, and report how many were, or that the disk is full.
     /// The token says that this is under way.
     RepairSuspects { copies: Entries, is_fetched: bool, stored: Option<u64>, _token: Option<Arc<()>> },
-    /// Store the node state again, because its bytes are damaged.
+    /// Store the node state again, because its bytes are corrupt.
     StoreState { hard_state: HardState },
     /// Store that this disk is given up, and stop.
     GiveUp { why: GiveUpReason, hard_state: HardState },

@@ -1,25 +1,24 @@
-//! Verifies this node's files while it runs, slowly, and has damage repaired as long as there are
-//! intact copies.
+//! Verifies this node's files while it runs, slowly, and has corruption repaired as long as there
+//! are intact copies.
 //!
-//! | damaged | repair |
+//! | corrupt | repair |
 //! |---|---|
 //! | entries that can still be read, for example from the page cache | the log stores them again |
 //! | other entries | the core gets them from memory or from other nodes: see `raft::entry_repair` |
 //! | the same, if no other node has them | a new checkpoint, which covers them |
 //! | the newest vote | the log stores it again |
-//! | a checkpoint | a new one is written. The damaged one is renamed, unless it is the only one |
+//! | a checkpoint | a new one is written. The corrupt one is renamed, unless it is the only one |
 //!
 //! What a repair has not reached yet is found again in the next step, so nothing is remembered
 //! here.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
+use std::{io, mem};
 
 use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
@@ -104,7 +103,7 @@ impl<S: StateMachine> Scrub<S> {
         }
     }
 
-    /// Has the first entries with damaged bytes stored again. Returns the first of them that can
+    /// Has the first entries with corrupt bytes stored again. Returns the first of them that can
     /// still be read.
     pub(crate) fn repair(&mut self) -> Option<Index> {
         let log = self.log.as_ref().filter(|_| !self.is_repairing())?;
@@ -236,8 +235,8 @@ impl<S: StateMachine> AnyScrub for Scrub<S> {
     }
 }
 
-/// The damaged places of the log that this pass has found so far, and those of the last pass. A
-/// place stays damaged until its file is removed.
+/// The corrupt places of the log that this pass has found so far, and those of the last pass. A
+/// place stays corrupt until its file is removed.
 #[derive(Default)]
 pub(super) struct Flaws {
     present: BTreeSet<String>,

@@ -40,14 +40,15 @@ use parking_lot::{Mutex, RwLock};
 use tracing::warn;
 
 use self::group::Group;
-pub(crate) use self::reader::GroupReader;
 use self::record::{Content, GroupState, Record};
-#[cfg(feature = "testing")]
-pub(crate) use self::scrub::SharedScrubber;
 use self::summary::Summaries;
-use crate::driver::traits::{Log, LogDamage, LogError, LogReader, LogScrubber};
+use crate::driver::traits::{Log, LogCorruption, LogError, LogReader, LogScrubber};
 use crate::planted::{self, Mistake};
 use crate::types::{Entry, EntryId, Index};
+
+pub(crate) use self::reader::GroupReader;
+#[cfg(feature = "testing")]
+pub(crate) use self::scrub::SharedScrubber;
 
 /// Bytes around an entry in a record, at most.
 const AROUND_ENTRY_BYTES: usize = 64;
@@ -340,11 +341,11 @@ impl Log for GroupLog {
         self.with(|_, state, _| state.blob.clone())
     }
 
-    fn damage(&self) -> LogDamage {
+    fn damage(&self) -> LogCorruption {
         self.with(|writer, state, _| {
             let lost = writer.groups[&self.group].places.read().lost();
             let ranges = lost.into_iter().map(|range| (range.start, Some(range.end.prev()))).collect();
-            LogDamage { ranges, is_state_in_doubt: state.is_in_doubt }
+            LogCorruption { ranges, is_state_in_doubt: state.is_in_doubt }
         })
     }
 

@@ -1,5 +1,7 @@
 //! Repair of logs that have lost entries.
 
+use std::time::Duration;
+
 use super::id;
 use super::lone::{SECOND, append, granted, heartbeat, outputs, results, vote};
 use super::sim::{Sim, member};
@@ -7,8 +9,6 @@ use crate::message::{AppendResult, FetchEntries, FetchEntriesReply, FetchResult,
 use crate::raft::tests::{entries, index};
 use crate::raft::{Boot, LogRead, LogReadResult, Lost, Options, Output, Raft, Role, SnapshotProgress};
 use crate::types::{Configuration, Entries, Entry, EntryId, HardState, Index, Term};
-
-use std::time::Duration;
 
 /// A core of three in `term`. Its log ends with entry `last`, and has these runs of terms and these
 /// losses.
@@ -297,8 +297,8 @@ fn a_cluster_in_which_every_log_is_damaged_heals() {
     sim.run_until("all converge", SECOND * 10, |sim| sim.nodes.iter().all(|node| node.applied.len() == 63));
 }
 
-/// NATS (Jepsen, 2025): a damaged log must not make the others forget acknowledged entries. The
-/// only whole copy is on a node that is down. The two damaged nodes wait for it.
+/// NATS (Jepsen, 2025): a corrupt log must not make the others forget acknowledged entries. The
+/// only whole copy is on a node that is down. The two nodes with corrupt logs wait for it.
 #[test]
 fn damaged_nodes_wait_for_the_one_with_the_lost_entries() {
     let mut sim = Sim::new(3, 41);
@@ -334,7 +334,7 @@ fn a_checkpoint_replaces_lost_entries_that_no_log_has() {
         sim.lose(away, 10..30);
         (0..3).filter(|node| *node != away).for_each(|node| sim.checkpoint(node));
         if !third_is_there {
-            // No entry can be committed before the damaged log is whole.
+            // No entry can be committed before the corrupt log is whole.
             sim.crash(third);
         }
         sim.start(away);

@@ -23,7 +23,7 @@ pub(super) struct Counts {
     spoiled: usize,
     /// Comparisons in which a majority had the same state.
     agreed: usize,
-    /// Repaired entries, damaged logs that took a checkpoint, and replaced disks.
+    /// Repaired entries, corrupt logs that took a checkpoint, and replaced disks.
     repaired: u64,
     covered: u64,
     given_up: u64,

@@ -389,7 +389,7 @@ fn section_7_a_checkpoint_covers_an_unreadable_entry() {
 }
 
 /// A leader that has just started cannot read an entry that may not be committed. It restarts with
-/// a damaged log, and gets the entry back from a follower that could not be elected itself.
+/// a corrupt log, and gets the entry back from a follower that could not be elected itself.
 #[test]
 fn section_7_a_checkpoint_does_not_cover_entries_that_may_not_be_committed() {
     let mut sim = Sim::new(3, 12);
@@ -569,7 +569,7 @@ fn thesis_3_10_only_the_leader_can_order_an_election() {
     assert_eq!((asks(&before), asks(&after)), (0, 2), "its own vote is durable first");
 }
 
-/// A node that was away may have come back with a damaged log, so the entries that it acknowledged
+/// A node that was away may have come back with a corrupt log, so the entries that it acknowledged
 /// before do not make it the best successor.
 #[test]
 fn section_3_10_leadership_is_handed_to_a_voter_that_keeps_up() {

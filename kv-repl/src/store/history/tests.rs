@@ -1,4 +1,4 @@
-use kv_store::{Condition, Deadline, Op};
+use kv_store::{Condition, Expiry, Op};
 
 use super::*;
 use crate::driver::state::replicated::SessionCommand;
@@ -44,13 +44,13 @@ impl Observed {
     /// Sets a key so many times, to a value of this length.
     fn set(&mut self, count: usize, key: &str, bytes: usize) -> bool {
         let (key, value, condition) = (key.as_bytes(), &vec![7; bytes], Condition::Always);
-        (0..count).all(|_| self.run(Op::Put { key, value, condition, deadline: Deadline::None, want_previous: false }))
+        (0..count).all(|_| self.run(Op::Put { key, value, condition, deadline: Expiry::None, want_previous: false }))
     }
 
-    fn subscribe(&self, prefix: &'static str, wants_pairs: bool) -> Subscription {
+    fn subscribe(&self, prefix: &'static str, wants_values: bool) -> Subscription {
         let is_wrong = self.history.kept.lock().is_wrong;
         self.history.begin(self.state.applied.index.next(), || is_wrong);
-        self.history.subscribe(Selection { space: Space::ZERO, key: prefix.into(), is_prefix: true }, wants_pairs)
+        self.history.subscribe(Selection { space: Space::ZERO, key: prefix.into(), is_prefix: true }, wants_values)
     }
 
     fn resume(&self, prefix: &'static str, from: u64) -> Result<Vec<u64>, ChangesError> {

@@ -6,7 +6,7 @@ use crate::types::{Index, Member};
 
 impl<W: Workload> Simulation<W> {
     /// Checks a node that has just restarted. Its last durable entry is still on the disk, or was
-    /// replaced in a later term, or the node knows that its log is damaged.
+    /// replaced in a later term, or the node knows that its log is corrupt.
     pub(super) fn check_last_durable(&mut self, node: usize) {
         let newest = self.running().map(|running| running.core().last().index).max();
         let machine = &mut self.machines[node];
@@ -35,7 +35,7 @@ impl<W: Workload> Simulation<W> {
             // The member is down or was replaced. It may have had the entry when it acknowledged
             // it.
             let Some(other) = machine.node.as_deref().filter(|other| other.me() == member) else { return true };
-            // A node with a damaged log does not acknowledge entries that are newer than its start,
+            // A node with a corrupt log does not acknowledge entries that are newer than its start,
             // so it does not count for them.
             let is_excluded = other.core().is_damaged() && id.index > machine.cluster_last_at_start;
             !is_excluded && (machine.must_reach.is_some() || other.core().holds(id))

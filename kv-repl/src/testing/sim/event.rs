@@ -36,9 +36,9 @@ pub(super) enum Event {
     WrongState,
     /// One of these faults hits this node, at a moment when its work is incomplete.
     TargetedFault { node: usize, faults: &'static [Fault] },
-    /// A node without a founding record greets the others.
+    /// A node without a bootstrap record greets the others.
     Greet { node: usize, life: u64 },
-    /// A node without a founding record receives one from a peer.
+    /// A node without a bootstrap record receives one from a peer.
     ReceiveRecord { from: Member, node: usize, life: u64, record: Bytes },
     /// Messages pass from one node to the other again.
     Heal { from: usize, to: usize },

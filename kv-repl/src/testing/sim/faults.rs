@@ -200,7 +200,7 @@ impl<W: Workload> Simulation<W> {
         has_flipped
     }
 
-    /// Scrubbing is slow, so damage is often found only by the next start.
+    /// Scrubbing is slow, so corruption is often found only by the next start.
     pub(super) fn scrub(&mut self) {
         let node = self.scrub_random.below(self.machines.len() as u64) as usize;
         let is_paused = self.machines[node].paused_until > self.now;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::neighbors::Neighbors;
-use crate::driver::traits::{Log, LogDamage, LogError, LogReader, LogScrubber, ScrubbedPart, SuspectEntries};
+use crate::driver::traits::{Log, LogCorruption, LogError, LogReader, LogScrubber, ScrubbedPart, SuspectEntries};
 use crate::groups::log::{GroupLog, GroupReader, SharedScrubber};
 use crate::types::{Entry, EntryId, Index};
 
@@ -64,7 +64,7 @@ impl Log for SimLog {
         either!(self, log => Log::state(log))
     }
 
-    fn damage(&self) -> LogDamage {
+    fn damage(&self) -> LogCorruption {
         either!(self, log => Log::damage(log))
     }
 

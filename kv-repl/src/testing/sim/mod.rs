@@ -22,6 +22,7 @@
 //! and no leader is elected during the lease of another, or because of resets alone. A failed check
 //! panics.
 
+mod bootstrap;
 mod clients;
 mod commitment;
 mod disk;
@@ -30,7 +31,6 @@ mod failover;
 mod faults;
 #[cfg(feature = "store")]
 mod feeds;
-mod founding;
 mod host;
 mod leases;
 pub(crate) mod log;
@@ -64,14 +64,7 @@ use self::event::Event;
 use self::leases::Leases;
 use self::network::Network;
 use self::node::{Clock, Machine};
-pub use self::random::Random;
-pub use self::report::{Fault, Report};
-pub use self::settings::Settings;
-pub use self::shrink::{Finding, shrink};
-pub use self::time::CLOCK_BEGIN_MS;
 use self::time::Clocks;
-pub use self::trace::run_traced;
-pub use self::workload::{Request, Workload};
 use crate::driver::peers::connection::PeerEvent;
 use crate::driver::start::simulated::SimNode;
 use crate::driver::threads::message_of;
@@ -80,12 +73,20 @@ use crate::raft::{Options, Raft, Role};
 use crate::types::{Index, Member, NodeId, Term};
 use crate::{StartError, StateMachine, planted};
 
+pub use self::random::Random;
+pub use self::report::{Fault, Report};
+pub use self::settings::Settings;
+pub use self::shrink::{Finding, shrink};
+pub use self::time::CLOCK_BEGIN_MS;
+pub use self::trace::run_traced;
+pub use self::workload::{Request, Workload};
+
 /// The time in which events are counted, to detect a node that spins.
 const WINDOW: Duration = Duration::from_millis(1);
 /// With more events in a window, a node spins.
 const WINDOW_EVENTS: u64 = 20_000;
 
-/// The shortest time from an election, a transfer or a founding to the fault that targets it. The
+/// The shortest time from an election, a transfer or a bootstrap to the fault that targets it. The
 /// longest is some thousand times as long. So the work that the node has begun has reached no other
 /// node, some of them, or nearly all.
 const TARGETED_DELAY_MIN: Duration = Duration::from_micros(50);
@@ -381,7 +382,7 @@ impl<W: Workload> Simulation<W> {
         if let PeerEvent::Disconnected { peer } = event
             && let Some(empty) = &mut self.machines[node].empty
         {
-            empty.founding.forget(peer.id);
+            empty.bootstrap.forget(peer.id);
         } else if self.is_current(node, life)
             && let Some(running) = &self.machines[node].node
         {

@@ -177,7 +177,7 @@ impl<W: Workload> Simulation<W> {
         };
         let (levels, others) = (one.levels(), other.levels());
         let is_common = levels.start() <= others.end() && others.start() <= levels.end();
-        is_common && one.identity.founding == other.identity.founding
+        is_common && one.identity.bootstrap == other.identity.bootstrap
     }
 
     pub(super) fn disconnect_all(&mut self, node: usize) {

@@ -1,11 +1,10 @@
 //! A simulated machine: its disk and clock, and the node process on it, if one runs.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use kv_wal::fs::Fs;
 
@@ -19,8 +18,8 @@ use crate::driver::host::Host;
 use crate::driver::machines::Machines;
 use crate::driver::peers::handshake::Identity;
 use crate::driver::start::simulated::{EmptyNode, SimNode, Started, sim_config};
+use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::driver::state::epochs::Epoch;
-use crate::driver::state::founding::FoundingRecord;
 use crate::levels::LEVEL_MAX;
 use crate::raft::Options;
 use crate::types::{EntryId, Index, Member, NodeId};
@@ -40,7 +39,7 @@ pub(super) struct Machine<S: StateMachine> {
     checkpoint_disk: Disk,
     pub(super) host: Arc<SimHost>,
     pub(super) node: Option<Box<SimNode<S>>>,
-    /// The process, while it has no founding record.
+    /// The process, while it has no bootstrap record.
     pub(super) empty: Option<Box<EmptyNode<S>>>,
     /// The id and incarnation of the last process.
     pub(super) me: Option<Member>,
@@ -67,7 +66,7 @@ pub(super) struct Machine<S: StateMachine> {
     /// disk may lose any.
     pub(super) must_reach: Option<Index>,
     /// A bit of the log has flipped since the process started. The process may not have noticed,
-    /// and still count the damaged entry as durable.
+    /// and still count the corrupt entry as durable.
     has_flipped_bit: bool,
     /// The last durable entry, as the node knew it after its last turn.
     pub(super) last_durable: Option<EntryId>,
@@ -205,8 +204,8 @@ impl<S: StateMachine> Machine<S> {
         (S::LEVEL_MAX - u16::from(is_former)).max(1)
     }
 
-    /// The empty node stores the founding record, and runs as a member of the cluster.
-    pub(super) fn join_cluster(&mut self, record: &FoundingRecord, now: Duration) -> Result<(), StartError> {
+    /// The empty node stores the bootstrap record, and runs as a member of the cluster.
+    pub(super) fn join_cluster(&mut self, record: &BootstrapRecord, now: Duration) -> Result<(), StartError> {
         let empty = self.empty.take().expect("an empty node waits here");
         let node = empty.found(record, self.clock.local(now), &self.host())?;
         self.run(node);

@@ -46,13 +46,13 @@ pub enum Fault {
     Transfer,
     /// A node is added or removed, or becomes a voter or a learner.
     Membership,
-    /// The newest checkpoint of a node is damaged or lost.
+    /// The newest checkpoint of a node is corrupt or lost.
     CheckpointLoss,
     /// A node restarts as another release, older or newer.
     OtherRelease,
     /// A node's disk is replaced with an older copy.
     OlderCopy,
-    /// The state of a node changes by itself, as damaged memory would change it. Happens only with
+    /// The state of a node changes by itself, as corrupt memory would change it. Happens only with
     /// [`Settings::wrong_states`](super::Settings::wrong_states).
     WrongState,
     /// The network resets the connections between two nodes, or all connections of one. The nodes
@@ -126,8 +126,8 @@ pub struct Report {
     pub not_started: u64,
     /// Disks that their node found to be beyond repair. They were replaced.
     pub given_up: u64,
-    /// Clusters founded. A seed has more than one if the founder lost its disk before another node
-    /// had the founding record.
+    /// Clusters bootstrapped. A seed has more than one if the founder lost its disk before another
+    /// node had the bootstrap record.
     pub foundings: u64,
     /// Checkpoints written.
     pub checkpoints: u64,
@@ -135,7 +135,7 @@ pub struct Report {
     pub reused_bytes: u64,
     /// Terms that had a leader.
     pub terms: u64,
-    /// Damaged entries that scrubbing has found, and that were stored again.
+    /// Corrupt entries that scrubbing has found, and that were stored again.
     pub scrub_repairs: u64,
     /// The longest time from the end of the faults until the cluster had converged.
     pub calm_after: Duration,

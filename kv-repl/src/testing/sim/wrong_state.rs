@@ -1,5 +1,5 @@
 //! The fault of a state that differs: one node executes a command that is not in the log, as
-//! damaged memory would change its state. It happens only with
+//! corrupt memory would change its state. It happens only with
 //! [`Settings::wrong_states`](super::Settings).
 //!
 //! Until the next mark no node can know of it. So clients ignore what the node says meanwhile, and

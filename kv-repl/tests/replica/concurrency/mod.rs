@@ -163,7 +163,7 @@ async fn a_lock_outlasts_its_ttl_with_one_token_until_its_key_is_deleted() {
     with_short_ttl(async |ttl| {
         let (_lease, guard) = lock_briefly(&store, ttl).await?;
         sleep(ttl * 3 / 2).await;
-        let pair = store.get_pair(guard.key()).await.expect("confirmed");
+        let pair = store.get_stored(guard.key()).await.expect("confirmed");
         if !guard.is_held() {
             return None;
         }

@@ -11,7 +11,7 @@ use crate::outcome::Outcome;
 use crate::storage::elements::Elements;
 use crate::storage::large::Collection;
 use crate::storage::packed;
-use crate::storage::pair::Body;
+use crate::storage::value::Body;
 
 /// About what an element counts against the memory limit, beside its bytes.
 const ELEMENT_BYTES: usize = 24;
@@ -24,8 +24,8 @@ impl Applying<'_> {
             return Ok(());
         }
         let bytes: u64 = sizes.into_iter().map(|bytes| (bytes + ELEMENT_BYTES) as u64).sum();
-        let new_pair_bytes = if self.live(key).is_none() { memory::pair_bytes(key, 0) } else { 0 };
-        if bytes == 0 || self.may_grow_by(bytes + new_pair_bytes) { Ok(()) } else { Err(Outcome::OutOfMemory) }
+        let new_key_bytes = if self.live(key).is_none() { memory::counted_bytes(key, 0) } else { 0 };
+        if bytes == 0 || self.may_grow_by(bytes + new_key_bytes) { Ok(()) } else { Err(Outcome::OutOfMemory) }
     }
 
     /// An empty collection.
@@ -60,7 +60,7 @@ impl Applying<'_> {
         change: impl FnOnce(&mut Editor) -> T,
     ) -> Result<T, Outcome> {
         let (present, secret, wants_edits) = (self.live(key), self.store.secret().clone(), self.wants_edits());
-        let deadline_ms = present.and_then(|pair| pair.deadline_ms);
+        let deadline_ms = present.and_then(|stored| stored.deadline_ms);
         let editor_of = |content| Editor::new(content, secret).reporting(notices, wants_edits);
         if let Elements::Packed(bytes) = Elements::of(present, kind)? {
             let mut editor = editor_of(Content::Packed(bytes.to_vec()));
@@ -93,7 +93,7 @@ impl Applying<'_> {
         Ok(result)
     }
 
-    /// Makes a new collection the value of `key`, without a deadline. Returns its length.
+    /// Makes a new collection the value of `key`, without an expiry time. Returns its length.
     pub(crate) fn replace(&mut self, key: &[u8], notices: Notices, editor: Editor) -> Result<Outcome, Outcome> {
         let (len, size_bytes) = (editor.elements().len(), editor.elements().size_bytes());
         if len > 0 && !self.has_memory_for(key, size_bytes as usize, 0) {

@@ -1,4 +1,4 @@
-//! The memory limit. It counts the stored bytes and pairs, not the memory that the allocator takes,
+//! The memory limit. It counts the stored bytes and keys, not the memory that the allocator takes,
 //! so that all replicas refuse the same writes.
 //!
 //! Most ops add at most their own bytes, and some overhead for each key or element. These can take
@@ -20,7 +20,7 @@
 use super::Applying;
 use crate::keyspace::eviction::BUDGET_SINCE;
 use crate::keyspace::store::Store;
-use crate::storage::pair::PAIR_OVERHEAD_BYTES;
+use crate::storage::value::KEY_OVERHEAD_BYTES;
 
 /// What the memory limit means for one entry. The default is no limit.
 #[derive(Clone, Copy, Default)]
@@ -74,19 +74,19 @@ impl Applying<'_> {
         if self.limits.op_bytes.is_none() {
             return true;
         }
-        let new = pair_bytes(key, value_bytes);
-        // The stored pair is replaced, so its bytes become free, even if it has expired.
+        let new = counted_bytes(key, value_bytes);
+        // The stored key is replaced, so its bytes become free, even if it has expired.
         let old = freed_bytes + self.stored_bytes(key);
         new <= old || self.may_grow_by(new - old)
     }
 
     /// The size of the stored pair of `key` that counts against the limit.
     pub(crate) fn stored_bytes(&self, key: &[u8]) -> u64 {
-        self.store.state.tree.get(key).map_or(0, |pair| pair_bytes(key, pair.size_bytes() as usize))
+        self.store.state.tree.get(key).map_or(0, |stored| counted_bytes(key, stored.size_bytes() as usize))
     }
 }
 
-/// The size of a pair that counts against the limit.
-pub(crate) fn pair_bytes(key: &[u8], value_bytes: usize) -> u64 {
-    (key.len() + value_bytes) as u64 + PAIR_OVERHEAD_BYTES
+/// The size of a key that counts against the limit.
+pub(crate) fn counted_bytes(key: &[u8], value_bytes: usize) -> u64 {
+    (key.len() + value_bytes) as u64 + KEY_OVERHEAD_BYTES
 }

@@ -20,7 +20,7 @@ use crate::keyspace::store::Store;
 use crate::outcome::Outcome;
 use crate::storage::chunks::{CHUNKED_BYTES_MIN, Chunks};
 use crate::storage::elements::Elements;
-use crate::storage::pair::{Body, Pair, PairRef};
+use crate::storage::value::{Body, StoredValue, StoredValueRef};
 
 /// Most bytes of an encoded outcome besides the items that it lists.
 pub(crate) const OUTCOME_HEADER_BYTES_MAX: usize = 16;
@@ -29,13 +29,13 @@ pub(crate) const OUTCOME_HEADER_BYTES_MAX: usize = 16;
 pub(crate) struct Applying<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) index: Index,
-    /// The number of changes that were not rolled back: pairs written, and pairs removed by an op
+    /// The number of changes that were not rolled back: keys written, and keys removed by an op
     /// that names their key or range.
     pub(crate) changes: u32,
-    /// How many pairs its range deletes have removed.
-    pub(crate) ranged_pairs: u64,
-    /// How many stored pairs its scans have read.
-    pub(crate) scanned_pairs: u64,
+    /// How many keys its range deletes have removed.
+    pub(crate) ranged_keys: u64,
+    /// How many stored keys its scans have read.
+    pub(crate) scanned_keys: u64,
     /// How many bytes its scans have collected for outcomes, including scans that were refused.
     pub(crate) scanned_bytes: usize,
     /// How many bytes of values it has written.
@@ -63,7 +63,7 @@ pub(crate) struct Draft<'a> {
 enum Value<'a> {
     Bytes(Cow<'a, [u8]>),
     Packed(Vec<u8>),
-    /// That of a stored pair, or a new large collection.
+    /// That of a stored key, or a new large collection.
     Shared(Body),
 }
 
@@ -86,9 +86,9 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// A new value that keeps the deadline of the key's present pair.
-    pub(crate) fn over(present: Option<PairRef<'_>>, value: impl Into<Cow<'a, [u8]>>) -> Self {
-        Draft::new(value, present.and_then(|pair| pair.deadline_ms))
+    /// A new value that keeps the expiry time of the key's present key.
+    pub(crate) fn over(present: Option<StoredValueRef<'_>>, value: impl Into<Cow<'a, [u8]>>) -> Self {
+        Draft::new(value, present.and_then(|stored| stored.deadline_ms))
     }
 }
 
@@ -99,8 +99,8 @@ impl<'a> Applying<'a> {
             store,
             index,
             changes: 0,
-            ranged_pairs: 0,
-            scanned_pairs: 0,
+            ranged_keys: 0,
+            scanned_keys: 0,
             scanned_bytes: 0,
             value_bytes: 0,
             counts_copies: false,
@@ -134,12 +134,12 @@ impl<'a> Applying<'a> {
     }
 
     /// The pair of `key`, unless it has expired.
-    pub(crate) fn live(&self, key: &[u8]) -> Option<PairRef<'_>> {
+    pub(crate) fn live(&self, key: &[u8]) -> Option<StoredValueRef<'_>> {
         self.store.state.get(key)
     }
 
     /// The same, for an op on strings.
-    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<PairRef<'_>>, WrongType> {
+    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<StoredValueRef<'_>>, WrongType> {
         Some(self.live(key)).filter(|present| !is_collection(*present)).ok_or(WrongType)
     }
 
@@ -168,7 +168,7 @@ impl<'a> Applying<'a> {
             let was_live = self.store.remove(key).is_some_and(|(_, was_live)| was_live);
             return self.report_removal(key, if was_live { DEL } else { &[] });
         }
-        let pair = PairRef::new(b"", version, self.index, draft.deadline_ms);
+        let pair = StoredValueRef::new(b"", version, self.index, draft.deadline_ms);
         match draft.value {
             Value::Bytes(_) => self.count_written(length, length),
             Value::Shared(Body::Chunks(_)) => self.count_written(length, 0),
@@ -182,7 +182,7 @@ impl<'a> Applying<'a> {
                 self.store.overwrite(key, pair.with_chunks(&chunks))
             }
             Value::Bytes(bytes) => {
-                self.store.overwrite(key, PairRef::new(&bytes, version, self.index, pair.deadline_ms))
+                self.store.overwrite(key, StoredValueRef::new(&bytes, version, self.index, pair.deadline_ms))
             }
         };
         self.report(key, is_new, report);
@@ -205,8 +205,8 @@ impl<'a> Applying<'a> {
         self.value_bytes += if self.counts_copies { new_bytes } else { length };
     }
 
-    /// The handle to the value of a pair, if a write may keep it.
-    pub(crate) fn shared_value<'p>(&self, pair: &PairRef<'p>) -> Option<&'p Chunks> {
+    /// The handle to the value of a key, if a write may keep it.
+    pub(crate) fn shared_value<'p>(&self, pair: &StoredValueRef<'p>) -> Option<&'p Chunks> {
         pair.chunks().filter(|_| self.store.writes_chunks())
     }
 
@@ -217,8 +217,8 @@ impl<'a> Applying<'a> {
         self.lent_bytes += shared.map_or(0, |pair| pair.value.len());
     }
 
-    /// A draft with the value of a stored pair.
-    pub(crate) fn same_value(&self, pair: &PairRef<'_>, deadline_ms: Option<u64>) -> Draft<'static> {
+    /// A draft with the value of a stored key.
+    pub(crate) fn same_value(&self, pair: &StoredValueRef<'_>, deadline_ms: Option<u64>) -> Draft<'static> {
         let value = match (pair.elements(), self.shared_value(pair)) {
             (Some(Elements::Packed(bytes)), _) => Value::Packed(bytes.to_vec()),
             (Some(Elements::Large(collection)), _) => Value::Shared(Body::Collection(collection.clone())),
@@ -232,8 +232,8 @@ impl<'a> Applying<'a> {
         deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.store.state.clock_ms)
     }
 
-    /// Removes `key`, with these notices. Returns its pair unless it had expired.
-    pub(crate) fn remove(&mut self, key: &[u8], notices: Notices) -> Option<Pair> {
+    /// Removes `key`, with these notices. Returns its value unless it had expired.
+    pub(crate) fn remove(&mut self, key: &[u8], notices: Notices) -> Option<StoredValue> {
         let (removed, _) = self.store.remove(key).filter(|(_, was_live)| *was_live)?;
         self.changes += 1;
         self.report_removal(key, notices);
@@ -249,6 +249,6 @@ impl<'a> Applying<'a> {
     }
 }
 
-pub(crate) fn is_collection(present: Option<PairRef<'_>>) -> bool {
-    present.is_some_and(|pair| pair.kind() != Kind::String)
+pub(crate) fn is_collection(present: Option<StoredValueRef<'_>>) -> bool {
+    present.is_some_and(|stored| stored.kind() != Kind::String)
 }

@@ -47,7 +47,7 @@ impl Applying<'_> {
             return;
         }
         if report.edits.is_empty() {
-            let whole = self.live(key).map(|pair| Edit::Replaced(pair.to_pair_with_elements(), report.expiry));
+            let whole = self.live(key).map(|stored| Edit::Replaced(stored.to_stored_with_elements(), report.expiry));
             self.store.record_edit(key, whole.unwrap_or(Edit::Removed));
         }
         report.edits.into_iter().for_each(|edit| self.store.record_edit(key, edit));

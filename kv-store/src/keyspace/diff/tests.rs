@@ -5,13 +5,13 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::deadline::Deadline;
+use crate::base::expiry::Expiry;
 use crate::keyspace::store::Store;
 use crate::op::Op;
 use crate::types::string::put::Condition;
 
 fn put(store: &mut Store, index: u64, key: &[u8], value: &[u8]) {
-    let op = Op::Put { key, value, condition: Condition::Always, deadline: Deadline::None, want_previous: false };
+    let op = Op::Put { key, value, condition: Condition::Always, deadline: Expiry::None, want_previous: false };
     store.apply(Index::new(index), 0, &op.encode().unwrap());
 }
 
@@ -45,7 +45,7 @@ fn naive(a: &BTreeMap<Vec<u8>, u64>, b: &BTreeMap<Vec<u8>, u64>) -> Vec<Differen
         .collect()
 }
 
-/// Proposes to split each range right after its beginning, where no pairs are.
+/// Proposes to split each range right after its beginning, where no keys are.
 struct CutsNothingOff(ReadView);
 
 impl DigestSource for CutsNothingOff {
@@ -59,7 +59,7 @@ impl DigestSource for CutsNothingOff {
         Ok(Some(Bytes::from([&range.from[..], &[0]].concat())))
     }
 
-    fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<PairSummary>, Infallible> {
+    fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<StoredValueSummary>, Infallible> {
         self.0.pairs_of(range)
     }
 }
@@ -86,7 +86,7 @@ impl<F: FnMut(&mut RangeDigest)> DigestSource for Watched<F> {
         self.view.middle_of(range)
     }
 
-    fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<PairSummary>, Infallible> {
+    fn pairs_of(&mut self, range: &KeyRange) -> Result<Vec<StoredValueSummary>, Infallible> {
         self.questions += 1;
         self.view.pairs_of(range)
     }

@@ -22,7 +22,7 @@ use crate::base::version::Version;
 use crate::base::wire::Reader;
 use crate::keyspace::read_view::ReadView;
 use crate::storage::chunks::CHUNKED_BYTES_MIN;
-use crate::storage::pair::{Pair, PairRef};
+use crate::storage::value::{StoredValue, StoredValueRef};
 
 const CHANGED: u8 = 0;
 const UNLISTED_REMOVED: u8 = 1;
@@ -46,9 +46,9 @@ pub enum Event<'a> {
         space: Space,
         /// The key.
         key: &'a [u8],
-        /// Its pair before the change.
+        /// Its key before the change.
         old: Recorded<'a>,
-        /// Its pair after the change.
+        /// Its key after the change.
         new: Recorded<'a>,
     },
     /// Any key of this space may have changed: they were too many to list.
@@ -71,8 +71,8 @@ pub struct Recorded<'a> {
 enum Side<'a> {
     Absent,
     Omitted,
-    Inline(PairRef<'a>),
-    Handle(PairRef<'a>, &'a Bytes),
+    Inline(StoredValueRef<'a>),
+    Handle(StoredValueRef<'a>, &'a Bytes),
 }
 
 impl Recorded<'_> {
@@ -86,18 +86,24 @@ impl Recorded<'_> {
         self.is_automatic
     }
 
-    /// The pair; `None` if the key was absent, or if its pair was not kept.
-    pub fn to_pair(&self) -> Option<Pair> {
+    /// The value; `None` if the key was absent, or if its value was not kept.
+    pub fn to_stored(&self) -> Option<StoredValue> {
         match self.side {
             Side::Absent | Side::Omitted => None,
-            Side::Inline(pair) => Some(pair.to_pair()),
-            Side::Handle(pair, value) => Some(Pair { value: value.clone(), ..pair.to_pair() }),
+            Side::Inline(stored) => Some(stored.to_stored()),
+            Side::Handle(stored, value) => Some(StoredValue { value: value.clone(), ..stored.to_stored() }),
         }
+    }
+
+    /// The old name of [`Self::to_stored`].
+    #[deprecated(note = "use `to_stored`")]
+    pub fn to_pair(&self) -> Option<StoredValue> {
+        self.to_stored()
     }
 }
 
 /// A list of events, in the order in which they happened. A key may have several in one entry:
-/// then the first has its pair before the entry, and the last that after it. An undone transaction
+/// then the first has its value before the entry, and the last that after it. An undone transaction
 /// has none.
 ///
 /// ```
@@ -110,7 +116,7 @@ impl Recorded<'_> {
 /// let events = store.events_mut().expect("it records");
 /// let Some(Event::Changed { key, old, new, .. }) = events.iter().next() else { unreachable!() };
 /// assert_eq!((key, old.is_absent()), (&b"k"[..], true));
-/// assert_eq!(new.to_pair().unwrap().value, "v");
+/// assert_eq!(new.to_stored().unwrap().value, "v");
 /// events.clear();
 /// # Ok::<(), kv_store::OpError>(())
 /// ```
@@ -205,7 +211,7 @@ impl Events {
         }
     }
 
-    /// Releases the large values. Their events stay, without these pairs.
+    /// Releases the large values. Their events stay, without these keys.
     pub fn forget_large_values(&mut self) {
         self.large.fill(None);
         self.large_bytes = 0;
@@ -226,22 +232,22 @@ impl Events {
         self.packed.extend_from_slice(bytes);
     }
 
-    fn put_pair(&mut self, pair: &PairRef<'_>) {
-        let is_large = pair.value.len() >= CHUNKED_BYTES_MIN;
-        let mut head = match pair.kind() {
+    fn put_pair(&mut self, stored: &StoredValueRef<'_>) {
+        let is_large = stored.value.len() >= CHUNKED_BYTES_MIN;
+        let mut head = match stored.kind() {
             Kind::String => [if is_large { HANDLE } else { INLINE }; 29],
             kind => [COLLECTION + kind as u8; 29],
         };
-        head[1..9].copy_from_slice(&pair.version.index.get().to_le_bytes());
-        head[9..13].copy_from_slice(&pair.version.op.to_le_bytes());
-        head[13..21].copy_from_slice(&pair.created.get().to_le_bytes());
-        head[21..].copy_from_slice(&pair.deadline_ms.unwrap_or(0).to_le_bytes());
+        head[1..9].copy_from_slice(&stored.version.index.get().to_le_bytes());
+        head[9..13].copy_from_slice(&stored.version.op.to_le_bytes());
+        head[13..21].copy_from_slice(&stored.created.get().to_le_bytes());
+        head[21..].copy_from_slice(&stored.deadline_ms.unwrap_or(0).to_le_bytes());
         self.packed.extend_from_slice(&head);
         if is_large {
-            self.large.push(Some(pair.value_bytes()));
-            self.large_bytes += pair.value.len();
+            self.large.push(Some(stored.value_bytes()));
+            self.large_bytes += stored.value.len();
         } else {
-            self.put_bytes(pair.value);
+            self.put_bytes(stored.value);
         }
     }
 }
@@ -259,11 +265,11 @@ fn read_side<'a>(reader: &mut Reader<'a>, large: &mut impl Iterator<Item = &'a O
     };
     let version = Version { index: Index::new(reader.u64()?), op: reader.u32()? };
     let (created, deadline_ms) = (Index::new(reader.u64()?), Some(reader.u64()?).filter(|ms| *ms > 0));
-    let pair = |value| PairRef::new(value, version, created, deadline_ms);
+    let stored = |value| StoredValueRef::new(value, version, created, deadline_ms);
     Some(match kind {
-        INLINE => Side::Inline(pair(read_bytes(reader)?)),
-        HANDLE => large.next()?.as_ref().map_or(Side::Omitted, |value| Side::Handle(pair(b""), value)),
-        _ => Side::Inline(pair(read_bytes(reader)?).with_kind(Kind::of_byte(kind - COLLECTION)?)),
+        INLINE => Side::Inline(stored(read_bytes(reader)?)),
+        HANDLE => large.next()?.as_ref().map_or(Side::Omitted, |value| Side::Handle(stored(b""), value)),
+        _ => Side::Inline(stored(read_bytes(reader)?).with_kind(Kind::of_byte(kind - COLLECTION)?)),
     })
 }
 
@@ -302,7 +308,13 @@ impl Recorder {
         (self.events.bytes() as u64).saturating_add(bytes) <= self.bytes_max as u64
     }
 
-    pub(crate) fn changed(&mut self, space: Space, key: &[u8], old: Option<PairRef<'_>>, new: Option<PairRef<'_>>) {
+    pub(crate) fn changed(
+        &mut self,
+        space: Space,
+        key: &[u8],
+        old: Option<StoredValueRef<'_>>,
+        new: Option<StoredValueRef<'_>>,
+    ) {
         match old.zip(new) {
             Some((old, new)) if old.chunks().is_some() && std::ptr::eq(old.value, new.value) => {
                 self.changed_in_place(space, key, || old);
@@ -311,9 +323,9 @@ impl Recorder {
         }
     }
 
-    /// A large value is about to change, or gets another deadline. A handle to it would make the
+    /// A large value is about to change, or gets another expiry time. A handle to it would make the
     /// next write copy it. So there is only one for a watched key, and only once in an entry.
-    pub(crate) fn changed_in_place<'a>(&mut self, space: Space, key: &[u8], old: impl FnOnce() -> PairRef<'a>) {
+    pub(crate) fn changed_in_place<'a>(&mut self, space: Space, key: &[u8], old: impl FnOnce() -> StoredValueRef<'a>) {
         let is_watched = self.watched.iter().any(|watched| watched.0 == space && key.starts_with(&watched.1));
         if is_watched && let Entry::Vacant(pending) = self.pending.entry((space, Bytes::copy_from_slice(key))) {
             pending.insert(self.events.packed.len());
@@ -344,7 +356,7 @@ impl Recorder {
         for side in sides {
             match side {
                 Side::Absent => self.events.packed.push(ABSENT),
-                Side::Inline(pair) if has_room => self.events.put_pair(&pair),
+                Side::Inline(stored) if has_room => self.events.put_pair(&stored),
                 _ => self.events.packed.push(OMITTED),
             }
         }

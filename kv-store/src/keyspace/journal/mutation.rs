@@ -4,14 +4,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::base::deadline::Deadline;
+use crate::base::expiry::Expiry;
 use crate::base::kind::Kind;
 use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::base::space::Space;
 use crate::base::stream_id::StreamId;
 use crate::keyspace::store::Store;
-use crate::storage::pair::Pair;
+use crate::storage::value::StoredValue;
 
 /// A change that apply has made. It needs no clock, random number or arithmetic: repeating the
 /// mutations of a store in order gives a copy of its data.
@@ -60,7 +60,7 @@ pub enum Mutation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
     /// The key has this value and expiry time. A collection comes with its elements.
-    Replaced(Pair, ExpirySource),
+    Replaced(StoredValue, ExpirySource),
     /// The key was deleted or evicted.
     Removed,
     /// The key had expired, and is no longer stored. This can be several entries after its expiry
@@ -196,12 +196,12 @@ pub enum GroupEdit {
     Acknowledged(Vec<StreamId>),
 }
 
-impl From<Deadline> for ExpirySource {
-    fn from(deadline: Deadline) -> ExpirySource {
+impl From<Expiry> for ExpirySource {
+    fn from(deadline: Expiry) -> ExpirySource {
         match deadline {
-            Deadline::Keep => ExpirySource::Kept,
-            Deadline::None | Deadline::At(_) => ExpirySource::Fixed,
-            Deadline::In(_) => ExpirySource::Relative,
+            Expiry::Keep => ExpirySource::Kept,
+            Expiry::None | Expiry::At(_) => ExpirySource::Fixed,
+            Expiry::In(_) => ExpirySource::Relative,
         }
     }
 }
@@ -226,7 +226,7 @@ impl Edit {
         let each = |item: &Bytes| ITEM_BYTES + item.len();
         let fields = |fields: &[(Bytes, Bytes)]| fields.iter().map(|(name, value)| each(name) + each(value)).sum();
         let contents = match self {
-            Edit::Replaced(pair, _) => pair.as_ref().size_bytes() as usize,
+            Edit::Replaced(stored, _) => stored.as_ref().size_bytes() as usize,
             Edit::Removed
             | Edit::Expired
             | Edit::Expiry(..)

@@ -26,7 +26,7 @@ impl Applying<'_> {
             if self.store.excess_bytes() == 0 || self.store.selected == Space::SYSTEM {
                 break;
             }
-            if self.live(key).is_some_and(|pair| pair.version == *version && policy.may_evict(&pair)) {
+            if self.live(key).is_some_and(|stored| stored.version == *version && policy.may_evict(&stored)) {
                 self.remove(key, &["evicted"]);
                 count += 1;
             }
@@ -60,7 +60,7 @@ impl Applying<'_> {
                 continue;
             }
             let drawn = self.store.eviction_candidates(DRAWS_COUNT_MAX, split_mix(&mut seed)).take(DRAWN_COUNT);
-            let mut drawn: Vec<_> = drawn.map(|(space, key, pair)| (space, key.to_vec(), pair.version)).collect();
+            let mut drawn: Vec<_> = drawn.map(|(space, key, stored)| (space, key.to_vec(), stored.version)).collect();
             if drawn.is_empty() {
                 return false;
             }

@@ -13,7 +13,7 @@ pub(crate) mod transaction;
 use bytes::Bytes;
 use kv_wal::Index;
 
-use crate::base::deadline::Deadline;
+use crate::base::expiry::Expiry;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::journal::message::Message;
 use crate::keyspace::journal::mutation::{ExpirySource, Mutation};
@@ -33,8 +33,8 @@ impl Store {
     /// only the clock changes as well, and the outcome is [`Outcome::OtherRules`].
     ///
     /// First the clock advances, as in [`Store::advance_clock`]. Then the op runs at that time. At
-    /// the end as many more expired pairs are removed as the op has made changes, so that expired
-    /// pairs do not accumulate.
+    /// the end as many more expired keys are removed as the op has made changes, so that expired
+    /// keys do not accumulate.
     ///
     /// Each command of a history needs an index of its own, and indexes must rise, because versions
     /// are made from them.
@@ -113,7 +113,7 @@ impl Applying<'_> {
             Op::Put { key, value, condition, deadline, want_previous } => {
                 self.put(key, value, *condition, *deadline, *want_previous)
             }
-            Op::PutMany { pairs, condition } => self.put_many(pairs, *condition, Deadline::None),
+            Op::PutMany { pairs, condition } => self.put_many(pairs, *condition, Expiry::None),
             Op::PutManyUntil { pairs, condition, deadline } => self.put_many(pairs, *condition, *deadline),
             Op::Delete { keys } => self.delete(keys),
             Op::Evict { keys } => self.evict(keys),
@@ -132,11 +132,11 @@ impl Applying<'_> {
             Op::Append { key, value } => self.append(key, value),
             Op::SetRange { key, offset, value } => self.set_range(key, *offset, value),
             Op::SetDeadline { key, deadline, condition, want_value } => {
-                self.set_deadline(key, (*deadline, ExpirySource::Fixed), *condition, *want_value)
+                self.set_expiry(key, (*deadline, ExpirySource::Fixed), *condition, *want_value)
             }
             Op::ExpireIn { key, after_ms, condition, want_value } => {
                 let deadline_ms = self.store.now_ms().saturating_add_signed(*after_ms);
-                self.set_deadline(key, (Some(deadline_ms), ExpirySource::Relative), *condition, *want_value)
+                self.set_expiry(key, (Some(deadline_ms), ExpirySource::Relative), *condition, *want_value)
             }
             Op::Copy { from, to, if_absent, remove_source } => self.copy(from, (None, to), *if_absent, *remove_source),
             Op::CopyToSpace { from, space, to, if_absent, remove_source } => {

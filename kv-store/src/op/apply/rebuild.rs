@@ -1,6 +1,6 @@
 //! Replaces a key by the value that several ops build: see [`Op::Rebuild`].
 
-use crate::base::deadline::Deadline;
+use crate::base::expiry::Expiry;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::applying::report::{DEL, Notices, Report};
 use crate::keyspace::journal::mutation::ExpirySource;
@@ -30,8 +30,7 @@ impl Applying<'_> {
             Origin::GeoSearch => &["geosearchstore"],
             Origin::GeoRadius => &["georadiusstore"],
         };
-        let has_ttl =
-            ops.iter().any(|op| matches!(op, Op::ExpireIn { .. } | Op::Put { deadline: Deadline::In(_), .. }));
+        let has_ttl = ops.iter().any(|op| matches!(op, Op::ExpireIn { .. } | Op::Put { deadline: Expiry::In(_), .. }));
         let expiry = if has_ttl { ExpirySource::Relative } else { ExpirySource::Fixed };
         match self.live(key) {
             // As in Redis, a restored key is new even if it replaces one.

@@ -1,7 +1,7 @@
 //! Sequences of ops that span several entries: see [`Op::Part`].
 //!
 //! The parts wait as pairs of the system space. So a checkpoint, backup or archive that ends
-//! between two parts has them, and the state hash covers them. They have a deadline, because a
+//! between two parts has them, and the state hash covers them. They have an expiry time, because a
 //! change of leader can cut their sequence short.
 //!
 //! ```text
@@ -43,7 +43,7 @@ impl Parts {
     }
 }
 
-/// A pair under the prefix may have been written by any op, so it need not be a part.
+/// A key under the prefix may have been written by any op, so it need not be a part.
 fn ops_of(command: &[u8]) -> Vec<Op<'_>> {
     match Op::decode(command).map(|op| if let Op::UnderRules { op, .. } = op { *op } else { op }) {
         Ok(Op::Part { ops, .. }) => ops,
@@ -62,7 +62,7 @@ impl Store {
         let count = Op::last_part_number_of(command).filter(|number| self.expects_part(*number))?;
         let read = |number| {
             let pieces = (0..=u8::MAX).map_while(|piece| self.get_in(Space::SYSTEM, &key_of(number, piece)));
-            pieces.map(|pair| pair.value_bytes()).reduce(|all, next| [all, next].concat().into())
+            pieces.map(|stored| stored.value_bytes()).reduce(|all, next| [all, next].concat().into())
         };
         let last = Bytes::copy_from_slice(command);
         (0..count).map(read).chain([Some(last)]).collect::<Option<_>>().map(Parts)
@@ -114,7 +114,7 @@ impl Applying<'_> {
     }
 
     fn run_unlimited(&mut self, op: &Op<'_>) {
-        (self.limits, self.ranged_pairs, self.scanned_pairs, self.scanned_bytes) = (Limits::default(), 0, 0, 0);
+        (self.limits, self.ranged_keys, self.scanned_keys, self.scanned_bytes) = (Limits::default(), 0, 0, 0);
         self.run(op);
     }
 }

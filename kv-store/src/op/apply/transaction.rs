@@ -1,9 +1,9 @@
 //! Transactions: conditions on the state before them, and ops that run without other ops in
 //! between.
 //!
-//! A transaction that may fail keeps an [undo log](crate::keyspace::undo). After a rollback, all pairs,
-//! deadlines and digests are as before. The clock and the removal of expired pairs are not undone,
-//! because they belong to the entry and happen before the transaction.
+//! A transaction that may fail keeps an [undo log](crate::keyspace::undo). After a rollback, all
+//! keys, expiry times and digests are as before. The clock and the removal of expired keys are not
+//! undone, because they belong to the entry and happen before the transaction.
 
 use std::cmp::Ordering;
 
@@ -18,8 +18,8 @@ use crate::op::Op;
 use crate::op::condition::{Compare, Failure, Relation, Target};
 use crate::outcome::Outcome;
 use crate::storage::digest::Sum;
-use crate::storage::pair::PairRef;
-use crate::types::string::put::PREFETCHED_PAIRS;
+use crate::storage::value::StoredValueRef;
+use crate::types::string::put::PREFETCHED_KEYS;
 
 impl Applying<'_> {
     /// Whether all conditions hold.
@@ -38,10 +38,10 @@ impl Applying<'_> {
 
     /// Whether the live pairs of a range are still those of a view in which they had this sum.
     ///
-    /// The sum is that of the stored pairs. Some of them may have expired since, which it does not
-    /// show. So no expired pair may be stored at all: finding those of the range could take long.
+    /// The sum is that of the stored keys. Some of them may have expired since, which it does not
+    /// show. So no expired key may be stored at all: finding those of the range could take long.
     fn is_unchanged(&self, from: &[u8], to: Option<&[u8]>, sum: Sum) -> bool {
-        let has_expired = self.store.next_deadline_ms().is_some_and(|first| self.has_passed(Some(first)));
+        let has_expired = self.store.next_expiry_ms().is_some_and(|first| self.has_passed(Some(first)));
         !has_expired && self.store.range_digest(from, to).sum == sum
     }
 
@@ -100,7 +100,7 @@ impl Applying<'_> {
     /// Needs no undo log.
     fn run_all(&mut self, ops: &[Op<'_>]) -> Vec<Outcome> {
         let mut outcomes = Vec::with_capacity(ops.len());
-        for ops in ops.chunks(PREFETCHED_PAIRS) {
+        for ops in ops.chunks(PREFETCHED_KEYS) {
             self.store
                 .prefetch(ops.iter().filter_map(|op| if let Op::Put { key, .. } = op { Some(*key) } else { None }));
             outcomes.extend(ops.iter().map(|op| self.run(op)));
@@ -113,7 +113,7 @@ impl Applying<'_> {
         // Outside of a transaction, a write to a large value counts its whole length. That covers
         // the copy that it may need inside of one.
         let bytes = self.value_bytes + self.copied_bytes + self.scanned_bytes + outcome.encoded_bytes();
-        bytes as u64 + self.ranged_pairs + self.scanned_pairs
+        bytes as u64 + self.ranged_keys + self.scanned_keys
     }
 }
 
@@ -138,17 +138,17 @@ fn undoes(failure: Failure, outcome: &Outcome) -> bool {
     }
 }
 
-/// Whether the pair, or its absence, has the relation to the operand. An absent key has version 0.0
+/// Whether the key, or its absence, has the relation to the operand. An absent key has version 0.0
 /// and creation index 0. No comparison with its value holds. Ranges are compared elsewhere.
-pub(crate) fn holds(compare: &Compare<'_>, present: Option<PairRef<'_>>) -> bool {
+pub(crate) fn holds(compare: &Compare<'_>, present: Option<StoredValueRef<'_>>) -> bool {
     let order = match compare.target {
         Target::Value(value) => {
-            present.filter(|pair| pair.kind() == Kind::String).map(|pair| pair.value[..].cmp(value))
+            present.filter(|stored| stored.kind() == Kind::String).map(|stored| stored.value[..].cmp(value))
         }
         Target::Version(version) | Target::VersionIn(_, version) => {
-            Some(present.map_or_else(Default::default, |pair| pair.version).cmp(&version))
+            Some(present.map_or_else(Default::default, |stored| stored.version).cmp(&version))
         }
-        Target::Created(index) => Some(present.map_or_else(Default::default, |pair| pair.created).cmp(&index)),
+        Target::Created(index) => Some(present.map_or_else(Default::default, |stored| stored.created).cmp(&index)),
         Target::Present => Some(present.is_some().cmp(&true)),
         Target::Range { .. } => None,
     };
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn every_comparison() {
         let version = |index, op| Version { index: Index::new(index), op };
-        let pair = PairRef::new(b"mm", version(5, 5), Index::new(3), None);
+        let stored = StoredValueRef::new(b"mm", version(5, 5), Index::new(3), None);
         let (equal, less, greater) =
             ([true, false, false, false], [false, true, true, false], [false, true, false, true]);
         let never = [false; 4];
@@ -194,7 +194,7 @@ mod tests {
         for (target, present, absent) in table {
             let relations = [Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater];
             let compare = |relation| Compare { key: b"k", target, relation };
-            assert_eq!(relations.map(|relation| holds(&compare(relation), Some(pair))), present, "{target:?}");
+            assert_eq!(relations.map(|relation| holds(&compare(relation), Some(stored))), present, "{target:?}");
             assert_eq!(relations.map(|relation| holds(&compare(relation), None)), absent, "{target:?}, absent");
         }
     }

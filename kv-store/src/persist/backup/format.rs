@@ -81,8 +81,8 @@ impl Content {
         }
         // The highest bits of the value's length tell strings, collections and elements apart.
         let (key, value, form, deadline_ms) = match *item {
-            Item::Pair(key, pair) if pair.kind() == Kind::String => (key, pair.value, 0, pair.deadline_ms),
-            Item::Pair(key, pair) => (key, pair.stored_bytes(), (pair.kind() as u32) << 28, pair.deadline_ms),
+            Item::Pair(key, stored) if stored.kind() == Kind::String => (key, stored.value, 0, stored.deadline_ms),
+            Item::Pair(key, stored) => (key, stored.stored_bytes(), (stored.kind() as u32) << 28, stored.deadline_ms),
             Item::Element(key, value, deadline_ms) => (key, value, 1 << 31, deadline_ms),
         };
         if space != Space::SYSTEM {
@@ -147,7 +147,7 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, BackupE
             ours[8..12].copy_from_slice(&version.to_le_bytes());
             header_checksum(&ours) == crc
         };
-        // If only the version differs, the version is damaged. It is not another format.
+        // If only the version differs, the version is corrupt. It is not another format.
         return Err(if known.into_iter().any(fits) { damaged } else { BackupError::UnknownVersion { found: version } });
     }
     if header_checksum(header) != crc {
@@ -205,7 +205,7 @@ pub(super) fn footer(summary: &BackupSummary, header_crc: u32, last_crc: u32) ->
     footer
 }
 
-/// Decodes a footer, and adds it to what the header says. Returns `None` if it is damaged, or
+/// Decodes a footer, and adds it to what the header says. Returns `None` if it is corrupt, or
 /// belongs to another header.
 pub(super) fn read_footer(
     footer: &[u8; FOOTER_BYTES],

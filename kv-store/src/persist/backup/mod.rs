@@ -65,7 +65,7 @@ pub struct BackupSummary {
     pub pairs_count: u64,
     /// The size of their keys and values.
     pub bytes: u64,
-    /// The SHA-256 of spaces, keys, values and deadlines. Two backups have the same hash if and
+    /// The SHA-256 of spaces, keys, values and expiry times. Two backups have the same hash if and
     /// only if a client sees no difference between the two states, apart from versions. It depends
     /// neither on a secret nor on the cluster; `FORMAT.md` says how to compute it.
     pub hash: [u8; 32],
@@ -99,7 +99,7 @@ pub enum BackupError {
     /// The bytes are not those that were written.
     #[error("the backup is corrupt in the part that starts at byte {offset}")]
     Damaged {
-        /// Where the damaged part begins.
+        /// Where the corrupt part begins.
         offset: u64,
     },
     /// There are more bytes after the end.

@@ -31,7 +31,7 @@ const INPUT_BYTES: usize = 128 << 10;
 ///
 /// # Errors
 ///
-/// Reading failed, the data is not a whole and undamaged backup, or this release does not read its
+/// Reading failed, the data is not a whole and intact backup, or this release does not read its
 /// format.
 pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSummary), BackupError> {
     let mut input = Input::new(input);
@@ -62,7 +62,7 @@ pub fn verify(input: &mut dyn Read) -> Result<BackupSummary, BackupError> {
 }
 
 /// Reads only the first and the last bytes of a backup, which say what is in it. The pairs may be
-/// damaged: [`verify`] finds out.
+/// corrupt: [`verify`] finds out.
 ///
 /// ```
 /// use std::io::Cursor;
@@ -121,9 +121,9 @@ fn scan(
         let space = Space::new(if kind == KIND_PAIRS { 0 } else { pairs.u32().ok_or_else(damaged)? });
         while pairs.remaining() > 0 {
             let item = Item::read(&mut pairs, is_extended).ok_or_else(damaged)?;
-            if let Item::Pair(key, pair) = item {
+            if let Item::Pair(key, stored) = item {
                 let is_next = before.as_ref().is_none_or(|before| (before.0, &before.1[..]) < (space, key));
-                if !is_next || pair.version.index > header.last.index {
+                if !is_next || stored.version.index > header.last.index {
                     return Err(damaged());
                 }
                 let before = before.get_or_insert_default();

@@ -7,7 +7,7 @@ use kv_wal::{Index, Term};
 
 use super::*;
 use crate::backup::format::{HEADER_BYTES, KIND_PAIRS};
-use crate::base::deadline::Deadline;
+use crate::base::expiry::Expiry;
 use crate::keyspace::store::Store;
 use crate::op::Op;
 use crate::types::string::put::Condition;
@@ -16,7 +16,7 @@ use crate::{Outcome, Version};
 const LAST: EntryId = EntryId::new(Term::new(3), Index::new(4));
 const CLUSTER: [u8; 32] = [5; 32];
 
-fn put<'a>(key: &'a [u8], value: &'a [u8], deadline: Deadline) -> Op<'a> {
+fn put<'a>(key: &'a [u8], value: &'a [u8], deadline: Expiry) -> Op<'a> {
     Op::Put { key, value, condition: Condition::Always, deadline, want_previous: false }
 }
 
@@ -24,9 +24,9 @@ fn put<'a>(key: &'a [u8], value: &'a [u8], deadline: Deadline) -> Op<'a> {
 fn store(secret: u8) -> Store {
     let mut store = Store::new([secret; 32]);
     let ops = [
-        put(b"", b"an empty key", Deadline::None),
-        put(b"expires", b"later", Deadline::At(5_000)),
-        put(b"expired", b"long ago", Deadline::At(1_000)),
+        put(b"", b"an empty key", Expiry::None),
+        put(b"expires", b"later", Expiry::At(5_000)),
+        put(b"expired", b"long ago", Expiry::At(1_000)),
         Op::SetMemoryLimit { bytes: Some(1 << 20) },
     ];
     for (index, op) in (1..).zip(&ops) {
@@ -52,9 +52,9 @@ fn a_store_round_trips_under_another_secret() {
     assert_eq!((summary.pairs_count, summary.bytes), (2, 12 + 12));
     assert_eq!((verify(&mut &file[..]).unwrap(), inspect(&mut Cursor::new(&file)).unwrap()), (summary, summary));
 
-    let pair = restored.get(b"expires").unwrap();
+    let stored = restored.get(b"expires").unwrap();
     assert_eq!(
-        (pair.value, pair.version, pair.deadline_ms),
+        (stored.value, stored.version, stored.deadline_ms),
         (&b"later"[..], Version { index: Index::new(2), op: 0 }, Some(5_000))
     );
     assert_eq!((restored.get(b"expired"), restored.memory_limit_bytes()), (None, Some(1 << 20)));
@@ -97,11 +97,11 @@ fn the_hash_covers_keys_values_and_deadlines_and_no_more() {
         let last = EntryId::new(Term::new(1), Index::new(9));
         verify(&mut &Backup::new(store.view(), last, [0; 32]).flatten().collect::<Vec<u8>>()[..]).unwrap().hash
     };
-    let hash = hash_of(1..2, b"key", b"value", Deadline::None);
-    assert_eq!(hash, hash_of(3..6, b"key", b"value", Deadline::None), "another version");
-    assert_ne!(hash, hash_of(1..2, b"keyv", b"alue", Deadline::None));
-    assert_ne!(hash, hash_of(1..2, b"key", b"value", Deadline::At(1)));
-    assert_ne!(hash, hash_of(1..1, b"key", b"value", Deadline::None));
+    let hash = hash_of(1..2, b"key", b"value", Expiry::None);
+    assert_eq!(hash, hash_of(3..6, b"key", b"value", Expiry::None), "another version");
+    assert_ne!(hash, hash_of(1..2, b"keyv", b"alue", Expiry::None));
+    assert_ne!(hash, hash_of(1..2, b"key", b"value", Expiry::At(1)));
+    assert_ne!(hash, hash_of(1..1, b"key", b"value", Expiry::None));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn every_flipped_bit_and_every_cut_is_refused() {
 fn a_missing_or_exchanged_block_is_refused() {
     let mut store = Store::new([7; 32]);
     for (index, key) in (1..).zip([b"a", b"b", b"c"]) {
-        store.apply(Index::new(index), 0, &put(key, &[1; 70_000], Deadline::None).encode().unwrap());
+        store.apply(Index::new(index), 0, &put(key, &[1; 70_000], Expiry::None).encode().unwrap());
     }
     let pieces: Vec<_> = Backup::new(store.view(), LAST, CLUSTER).collect();
     assert_eq!(pieces.len(), 5, "header, three blocks, footer");

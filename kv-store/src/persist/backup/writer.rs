@@ -133,15 +133,15 @@ impl Backup {
             kind = KIND_PAIRS_OF_SPACE;
         }
         let (empty_bytes, mut last) = (block.len(), from);
-        'pairs: for (key, pair) in self.view.tree_of(space)?.range(from, None) {
+        'pairs: for (key, stored) in self.view.tree_of(space)?.range(from, None) {
             let skipped = mem::take(&mut skipped);
             if skipped == 0 {
-                self.hashed += self.view.digest_of_one(key, &pair);
+                self.hashed += self.view.digest_of_one(key, &stored);
             }
             last = key;
             let clock_ms = self.view.clock_ms();
-            let Some(pair) = pair.seen_at(clock_ms) else { continue };
-            for (written, item) in (skipped + 1..).zip(Item::all_of(key, pair, skipped)) {
+            let Some(stored) = stored.seen_at(clock_ms) else { continue };
+            for (written, item) in (skipped + 1..).zip(Item::all_of(key, stored, skipped)) {
                 if matches!(item, Item::Element(.., Some(deadline_ms)) if deadline_ms <= clock_ms) {
                     continue;
                 }

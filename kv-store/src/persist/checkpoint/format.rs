@@ -27,8 +27,8 @@
 //! ```
 //!
 //! All integers are little-endian. Each crc32c covers all other bytes of its header or block. A
-//! pair without a deadline has 0 there, and so has a state without a memory limit. A state without
-//! settings has version 2 and no block for them. With settings it has version 3.
+//! pair without an expiry time has 0 there, and so has a state without a memory limit. A state
+//! without settings has version 2 and no block for them. With settings it has version 3.
 //!
 //! Version 4 may have settings, and has what level 4 brings. A block with the number of a space
 //! (u32) precedes its pairs, unless that is 0. The footer has count and sum of space 0, and its
@@ -161,7 +161,7 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, Checkpo
     }
     let versions = [FORMAT_VERSION_PLAIN, FORMAT_VERSION_WITH_SETTINGS, FORMAT_VERSION];
     if !versions.contains(&fields.version) {
-        // If only the version differs, the version is damaged. It is not another format.
+        // If only the version differs, the version is corrupt. It is not another format.
         let is_damaged = versions.iter().any(|ours| header_checksum(&with_version(header, *ours)) == fields.crc);
         return Err(if is_damaged {
             CheckpointError::Malformed { part: Part::Header }
@@ -243,10 +243,10 @@ fn header_checksum(header: &[u8; HEADER_BYTES]) -> u32 {
 /// Whether a block ends with this pair. That depends on nothing but the pair: if other pairs are
 /// added or removed, most blocks stay as they are, and a replica that has them need not receive
 /// them again.
-pub(super) fn ends_block(key: &[u8], pair_bytes: usize) -> bool {
+pub(super) fn ends_block(key: &[u8], counted_bytes: usize) -> bool {
     // The product spreads the checksums of similar keys. That of the empty key is zero.
     let random = u64::from((!crc32c::crc32c(key)).wrapping_mul(0x9e37_79b1));
-    random * BLOCK_BYTES_USUAL < (pair_bytes as u64) << 32
+    random * BLOCK_BYTES_USUAL < (counted_bytes as u64) << 32
 }
 
 pub(super) fn footer_body(total: &RangeDigest) -> [u8; FOOTER_BODY_BYTES] {

@@ -52,7 +52,7 @@ pub enum CheckpointError {
     /// A checksum does not match.
     #[error("corrupt checkpoint: checksum of {part} is {found:#010x}, computed {computed:#010x}")]
     Checksum {
-        /// The damaged part.
+        /// The corrupt part.
         part: Part,
         /// The checksum in the checkpoint.
         found: u32,
@@ -62,13 +62,13 @@ pub enum CheckpointError {
     /// A part is invalid, exceeds a limit, or is in the wrong place.
     #[error("corrupt checkpoint: {part} is malformed")]
     Malformed {
-        /// The damaged part.
+        /// The corrupt part.
         part: Part,
     },
     /// The keys are not in order.
     #[error("corrupt checkpoint: the keys of {part} are out of order")]
     Order {
-        /// The damaged part.
+        /// The corrupt part.
         part: Part,
     },
     /// The number of pairs does not match the footer.

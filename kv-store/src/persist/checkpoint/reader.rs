@@ -28,7 +28,7 @@ const INPUT_BYTES: usize = 128 << 10;
 ///
 /// # Errors
 ///
-/// Reading failed, the stream is not a complete and undamaged checkpoint, or this release does not
+/// Reading failed, the stream is not a complete and intact checkpoint, or this release does not
 /// read its format.
 pub fn read(input: &mut dyn Read) -> Result<(Store, CheckpointMeta), CheckpointError> {
     let mut input = Input(BufReader::with_capacity(INPUT_BYTES, input));

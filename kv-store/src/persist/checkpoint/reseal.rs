@@ -42,7 +42,7 @@ pub(crate) fn reseal(bytes: &mut [u8]) {
 fn digest_of(body: &[u8], secret: &Secret) -> RangeDigest {
     let mut reader = Reader::new(body);
     let digest = |item| match item {
-        Item::Pair(key, pair) => tree::digest_of(key, &pair, Some(secret)),
+        Item::Pair(key, stored) => tree::digest_of(key, &stored, Some(secret)),
         Item::Element(..) => RangeDigest::default(),
     };
     std::iter::from_fn(|| Item::read(&mut reader, true)).map(digest).sum()

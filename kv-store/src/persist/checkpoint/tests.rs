@@ -6,7 +6,7 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::deadline::Deadline;
+use crate::base::expiry::Expiry;
 use crate::base::ranks::End;
 use crate::keyspace::store::Store;
 use crate::op::Op;
@@ -14,10 +14,10 @@ use crate::types::list::op::ListOp;
 use crate::types::string::put::{Condition, PutManyCondition};
 
 fn put(store: &mut Store, index: u64, key: &[u8], value: &[u8]) {
-    put_until(store, index, key, value, Deadline::None);
+    put_until(store, index, key, value, Expiry::None);
 }
 
-fn put_until(store: &mut Store, index: u64, key: &[u8], value: &[u8], deadline: Deadline) {
+fn put_until(store: &mut Store, index: u64, key: &[u8], value: &[u8], deadline: Expiry) {
     let op = Op::Put { key, value, condition: Condition::Always, deadline, want_previous: false };
     store.apply(Index::new(index), 1000, &op.encode().unwrap());
 }
@@ -41,7 +41,7 @@ fn small() -> Vec<u8> {
     put(&mut store, 3, b"key", b"second");
     let many = Op::PutMany { pairs: vec![(b"a", b"1"), (b"b", b"")], condition: PutManyCondition::Always };
     store.apply(Index::new(4), 1000, &many.encode().unwrap());
-    put_until(&mut store, 5, b"late", b"still stored", Deadline::At(2000));
+    put_until(&mut store, 5, b"late", b"still stored", Expiry::At(2000));
     store.apply(Index::new(6), 1000, &Op::SetMemoryLimit { bytes: Some(1 << 20) }.encode().unwrap());
     store.state.clock_ms = 2000;
     bytes_of(&store, &meta(b"blob of the caller"))
@@ -64,7 +64,7 @@ fn check_round_trip(store: &Store, meta: &CheckpointMeta) {
     assert_eq!(again.digest(), store.digest());
     assert_eq!(again.clock_ms(), store.clock_ms());
     assert_eq!(again.memory_limit_bytes(), store.memory_limit_bytes());
-    assert_eq!(again.next_deadline_ms(), store.next_deadline_ms());
+    assert_eq!(again.next_expiry_ms(), store.next_expiry_ms());
     again.invariants();
     assert_eq!(bytes_of(&again, meta), bytes, "the bytes do not depend on the shape of the tree");
 }
@@ -92,7 +92,7 @@ fn golden_file() {
     assert_eq!(store.get(b"key").unwrap().value, b"second");
     assert_eq!(store.get(b"key").unwrap().created, Index::new(2));
     assert_eq!(store.get(b"late"), None);
-    assert_eq!((store.clock_ms(), store.next_deadline_ms()), (2000, Some(2000)));
+    assert_eq!((store.clock_ms(), store.next_expiry_ms()), (2000, Some(2000)));
     assert_eq!(store.memory_limit_bytes(), Some(1 << 20));
 }
 
@@ -302,7 +302,7 @@ proptest! {
     ) {
         let mut store = Store::new([4; 32]);
         for (key, (value, index, deadline_ms)) in &pairs {
-            let deadline = if deadline_ms % 2 == 0 { Deadline::None } else { Deadline::At(*deadline_ms) };
+            let deadline = if deadline_ms % 2 == 0 { Expiry::None } else { Expiry::At(*deadline_ms) };
             put_until(&mut store, *index, key, value, deadline);
         }
         store.apply(Index::new(1), clock_ms, &Op::SetMemoryLimit { bytes: limit }.encode().unwrap());
@@ -360,7 +360,7 @@ fn pushes_and_pops_leave_most_blocks_of_a_queue_as_they_are() {
         let jobs: Vec<String> = jobs.by_ref().take(pushed).collect();
         let push = ListOp::Push { end: back, values: jobs.iter().map(String::as_bytes).collect(), if_present: false };
         for op in [push, ListOp::Pop { end: front, count: popped, others: vec![] }] {
-            let index = store.get(b"jobs").map_or(1, |pair| pair.version.index.get() + 1);
+            let index = store.get(b"jobs").map_or(1, |stored| stored.version.index.get() + 1);
             let outcome = store.apply(Index::new(index), 1000, &op.on(b"jobs").encode().unwrap());
             assert!(!outcome.is_failure(), "{outcome:?}");
         }

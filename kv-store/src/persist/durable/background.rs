@@ -20,8 +20,8 @@ const RETRY_MIN: Duration = Duration::from_secs(5);
 /// disk at each attempt.
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// The machine's clock may be set while the thread waits for a deadline, so it is read again after
-/// this time.
+/// The machine's clock may be set while the thread waits for an expiry time, so it is read again
+/// after this time.
 const CLOCK_LOOK: Duration = Duration::from_secs(1);
 
 /// The work of the background thread, and when it is due.
@@ -81,7 +81,7 @@ impl Schedule {
         self.change(|tasks| !std::mem::replace(&mut tasks.checkpoint, true));
     }
 
-    pub(super) fn set_deadline(&self, deadline_ms: Option<u64>) {
+    pub(super) fn set_expiry(&self, deadline_ms: Option<u64>) {
         self.change(|tasks| std::mem::replace(&mut tasks.deadline_ms, deadline_ms) != deadline_ms);
     }
 
@@ -123,7 +123,7 @@ impl Schedule {
 
 pub(super) fn start(shared: &Arc<Shared>) -> Result<JoinHandle<()>, DurableError> {
     let shared = shared.clone();
-    shared.update_deadline();
+    shared.update_expiry();
     let thread = thread::Builder::new().name("kv-store-background".to_owned()).spawn(move || work(&shared));
     thread.map_err(|error| DurableError::Thread(Arc::new(error)))
 }
@@ -164,7 +164,7 @@ mod tests {
     fn removing_expired_pairs_has_the_lowest_priority() {
         let (schedule, backoffs) = (Schedule::default(), Backoffs::default());
         let next = || schedule.wait(&backoffs, || 100);
-        schedule.set_deadline(Some(100));
+        schedule.set_expiry(Some(100));
         schedule.request_checkpoint();
         assert_eq!([next(), next(), next()], [Task::Checkpoint, Task::RemoveExpired, Task::RemoveExpired]);
         schedule.request_checkpoint();
@@ -192,7 +192,7 @@ mod tests {
         let (schedule, mut backoffs) = (Schedule::default(), Backoffs::default());
         backoffs.checkpoint.record(Err(DurableError::Panicked));
         schedule.request_checkpoint();
-        schedule.set_deadline(Some(100));
+        schedule.set_expiry(Some(100));
         assert_eq!(schedule.wait(&backoffs, || 100), Task::RemoveExpired);
     }
 }

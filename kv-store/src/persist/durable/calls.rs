@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::shared::read;
 use super::{DurableError, DurableStore};
-use crate::base::deadline::Deadline;
+use crate::base::expiry::Expiry;
 use crate::base::kind::Kind;
 use crate::base::version::Version;
 use crate::keyspace::page::Page;
@@ -14,7 +14,7 @@ use crate::keyspace::read_view::end_of_prefix;
 use crate::op::Op;
 use crate::op::builder::{Transaction, TransactionOutcome};
 use crate::outcome::Outcome;
-use crate::storage::pair::Pair;
+use crate::storage::value::StoredValue;
 use crate::types::string::put::Condition;
 
 impl DurableStore {
@@ -22,15 +22,21 @@ impl DurableStore {
     /// [`view`](DurableStore::view).
     pub fn get(&self, key: &[u8]) -> Option<Bytes> {
         let applied = read(&self.inner.shared.applied);
-        applied.store.get(key).filter(|pair| pair.kind() == Kind::String).map(|pair| pair.value_bytes())
+        applied.store.get(key).filter(|stored| stored.kind() == Kind::String).map(|stored| stored.value_bytes())
     }
 
-    /// The value of a key with its version and deadline, if it is present.
-    pub fn get_pair(&self, key: &[u8]) -> Option<Pair> {
-        read(&self.inner.shared.applied).store.get(key).map(|pair| pair.to_pair())
+    /// The value of a key with its version and expiry time, if it is present.
+    pub fn get_stored(&self, key: &[u8]) -> Option<StoredValue> {
+        read(&self.inner.shared.applied).store.get(key).map(|stored| stored.to_stored())
     }
 
-    /// Sets the value of a key, and removes its deadline if it had one.
+    /// The old name of [`Self::get_stored`].
+    #[deprecated(note = "use `get_stored`")]
+    pub fn get_pair(&self, key: &[u8]) -> Option<StoredValue> {
+        self.get_stored(key)
+    }
+
+    /// Sets the value of a key, and removes its expiry time if it had one.
     ///
     /// # Errors
     ///
@@ -39,14 +45,14 @@ impl DurableStore {
         self.put_if(key, value, Condition::Always).map(drop)
     }
 
-    /// Sets a key if the condition holds, and removes its deadline if it had one. Returns whether
-    /// it did.
+    /// Sets a key if the condition holds, and removes its expiry time if it had one. Returns
+    /// whether it did.
     ///
     /// # Errors
     ///
     /// As for [`DurableStore::put`].
     pub fn put_if(&self, key: &[u8], value: &[u8], condition: Condition<'_>) -> Result<bool, DurableError> {
-        let op = Op::Put { key, value, condition, deadline: Deadline::None, want_previous: false };
+        let op = Op::Put { key, value, condition, deadline: Expiry::None, want_previous: false };
         match self.apply(&op)? {
             Outcome::Done => Ok(true),
             Outcome::NotDone => Ok(false),
@@ -54,7 +60,7 @@ impl DurableStore {
         }
     }
 
-    /// Sets a key, removes its deadline if it had one, and returns its new version.
+    /// Sets a key, removes its expiry time if it had one, and returns its new version.
     ///
     /// # Errors
     ///
@@ -78,7 +84,7 @@ impl DurableStore {
     /// Sets a key if it still has the version `expected`. An absent key has version 0.0, the
     /// default. Returns the new version, or `None` if the key had another one.
     ///
-    /// **The key never expires then,** even if it had a deadline. To keep that, use
+    /// **The key never expires then,** even if it had an expiry time. To keep that, use
     /// [`Transaction::put_keeping_ttl`].
     ///
     /// ```
@@ -89,7 +95,7 @@ impl DurableStore {
     /// let first = store.compare_and_set(b"page", Version::default(), b"draft")?.expect("it was absent");
     /// let second = store.compare_and_set(b"page", first, b"final")?.expect("nobody else has written it");
     /// assert_eq!(store.compare_and_set(b"page", first, b"late")?, None);
-    /// assert_eq!(store.get_pair(b"page").expect("present").version, second);
+    /// assert_eq!(store.get_stored(b"page").expect("present").version, second);
     /// # store.close()?;
     /// # Ok::<(), kv_store::DurableError>(())
     /// ```

@@ -2,14 +2,15 @@
 //! under its lock.
 //!
 //! A file gets its final name when it is complete and durable ([`NewFile`]). So it is whole unless
-//! the disk damaged it. Reading finds such damage, and the previous checkpoint is used instead.
+//! the disk corrupted it. Reading finds such corruption, and the previous checkpoint is used
+//! instead.
 //!
-//! Two checkpoints are kept, and the log back to the older one, so one damaged checkpoint loses
+//! Two checkpoints are kept, and the log back to the older one, so one corrupt checkpoint loses
 //! nothing. Only checkpoints that this process has written or read to the end count as one of the
-//! two, because the others may be damaged.
+//! two, because the others may be corrupt.
 //!
 //! kv-repl writes its checkpoints in the same way. It keeps others than these: it also has those
-//! that other nodes have sent, and renames damaged ones.
+//! that other nodes have sent, and renames corrupt ones.
 
 use std::io::{self, BufWriter, Read};
 use std::path::{Path, PathBuf};
@@ -41,25 +42,25 @@ const WRITE_BYTES: usize = 256 << 10;
 pub(super) struct Checkpoints {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
-    /// Last entries of the checkpoints that are known to be undamaged, newest first.
+    /// Last entries of the checkpoints that are known to be intact, newest first.
     sound: Vec<Index>,
 }
 
-/// A checkpoint that was skipped because it is damaged.
+/// A checkpoint that was skipped because it is corrupt.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct DamagedCheckpoint {
+pub struct CorruptCheckpoint {
     /// Its last entry, taken from the file name.
     pub last: Index,
     /// Its file. It is deleted when there are two newer checkpoints. If its last entry is given up
     /// ([`DurableOptions::give_up_lost`](super::DurableOptions::give_up_lost)), it is renamed to
     /// end in `.given-up`.
     pub path: PathBuf,
-    /// The damage.
+    /// The corruption.
     pub error: Arc<CheckpointError>,
 }
 
-/// The contents of an undamaged checkpoint.
+/// The contents of an intact checkpoint.
 pub(super) struct Loaded {
     pub(super) last: Index,
     pub(super) path: PathBuf,
@@ -79,8 +80,8 @@ impl Checkpoints {
         Ok(checkpoints)
     }
 
-    /// Reads the newest undamaged checkpoint, and returns the damaged ones that it skipped.
-    pub(super) fn load_newest(&mut self) -> Result<(Option<Loaded>, Vec<DamagedCheckpoint>), DurableError> {
+    /// Reads the newest intact checkpoint, and returns the corrupt ones that it skipped.
+    pub(super) fn load_newest(&mut self) -> Result<(Option<Loaded>, Vec<CorruptCheckpoint>), DurableError> {
         let mut damaged = Vec::new();
         for last in self.list()? {
             let path = self.path(last);
@@ -91,15 +92,15 @@ impl Checkpoints {
                 }
                 Err(error) => {
                     warn!(path = %path.display(), %error, "skipped a corrupt checkpoint; falling back to an older one");
-                    damaged.push(DamagedCheckpoint { last, path, error: Arc::new(error) });
+                    damaged.push(CorruptCheckpoint { last, path, error: Arc::new(error) });
                 }
             }
         }
         Ok((None, damaged))
     }
 
-    /// Reads a checkpoint. Damage is the inner error; the outer error means that the directory must
-    /// not be opened.
+    /// Reads a checkpoint. Corruption is the inner error; the outer error means that the directory
+    /// must not be opened.
     fn load(&self, last: Index, path: &Path) -> Result<Result<Loaded, CheckpointError>, DurableError> {
         let file = self.fs.open_read(path).map_err(DurableError::checkpoint("open", path))?;
         let bytes = file.bytes().map_err(DurableError::checkpoint("read", path))?;
@@ -117,7 +118,7 @@ impl Checkpoints {
         Ok(Ok(Loaded { last, path: path.to_owned(), store, identity }))
     }
 
-    /// Renames all checkpoints that end after `last`, durably. A damaged one among them might be
+    /// Renames all checkpoints that end after `last`, durably. A corrupt one among them might be
     /// readable again at the next opening. Under its old name it would then replace entries that
     /// were written since under the same indexes.
     pub(super) fn give_up_after(&self, last: Index) -> Result<(), DurableError> {
@@ -129,13 +130,13 @@ impl Checkpoints {
         self.fs.sync_dir(&self.dir).map_err(DurableError::checkpoint("sync", &self.dir))
     }
 
-    /// The last entry of the newest undamaged checkpoint.
+    /// The last entry of the newest intact checkpoint.
     pub(super) fn newest(&self) -> Option<Index> {
         self.sound.first().copied()
     }
 
     /// The entry up to which the log is not needed, even if the newest checkpoint turns out to be
-    /// damaged.
+    /// corrupt.
     pub(super) fn covered(&self) -> Option<Index> {
         self.sound.get(KEPT - 1).copied()
     }
@@ -157,7 +158,7 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// Deletes all but the two newest undamaged checkpoints. A file that cannot be deleted is tried
+    /// Deletes all but the two newest intact checkpoints. A file that cannot be deleted is tried
     /// again next time.
     pub(super) fn remove_old(&self) -> Result<(), DurableError> {
         if self.sound.len() < KEPT {

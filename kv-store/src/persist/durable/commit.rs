@@ -253,7 +253,7 @@ impl Shared {
         drop(journal);
         let answers: Vec<_> =
             staged.into_iter().map(|(request, entries)| (request, self.apply_durable(&entries))).collect();
-        self.update_deadline();
+        self.update_expiry();
         answers.into_iter().for_each(|(request, outcomes)| request.answer(Ok(outcomes)));
         is_due
     }

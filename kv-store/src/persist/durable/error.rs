@@ -67,7 +67,7 @@ pub enum DurableError {
         /// The error of the operating system.
         source: Arc<io::Error>,
     },
-    /// The operator: a checkpoint has another format. It is not skipped like a damaged one, because
+    /// The operator: a checkpoint has another format. It is not skipped like a corrupt one, because
     /// a newer release may have removed the log before it.
     #[error("cannot read {path}: {source}. Open the store with the release that wrote it", path = .path.display())]
     CheckpointFormat {
@@ -143,9 +143,9 @@ pub enum DurableError {
         dir: PathBuf,
         /// The entry before the first one of the log.
         log_base: Index,
-        /// The last entry of the newest undamaged checkpoint.
+        /// The last entry of the newest intact checkpoint.
         checkpoint: Option<Index>,
-        /// The damaged checkpoints.
+        /// The corrupt checkpoints.
         damaged: Vec<PathBuf>,
     },
     /// No one: writing a checkpoint panicked, which is a bug in this crate. It is retried later.

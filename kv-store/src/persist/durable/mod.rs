@@ -36,7 +36,7 @@ use crate::outcome::Outcome;
 use journal::WriteRequest;
 use shared::{Clock, Shared, lock, read};
 
-pub use checkpoints::DamagedCheckpoint;
+pub use checkpoints::CorruptCheckpoint;
 pub use error::DurableError;
 pub use recovery::Recovered;
 
@@ -98,7 +98,7 @@ pub struct StoreStatus {
     pub checkpoint_failure: Option<DurableError>,
     /// How far the log's clock is ahead of the machine's clock, in milliseconds. The log's clock
     /// never goes back. If the machine's clock was once set ahead by mistake, time stands still for
-    /// the store until the machine's clock catches up, and no deadline passes until then.
+    /// the store until the machine's clock catches up, and no expiry time passes until then.
     pub clock_ahead_ms: u64,
     /// Why writes are refused, if they are: [`DurableError::Poisoned`] or [`DurableError::Closed`].
     pub refuses_writes: Option<DurableError>,
@@ -115,10 +115,10 @@ pub struct StoreStatus {
 /// the sync that covers them, so reads return only durable data. A read sees every write that
 /// returned before the read began.
 ///
-/// Deadlines are times of the log's clock, which follows the machine's clock but never goes back.
-/// To set a deadline relative to now, use [`DurableStore::put_with_ttl`],
-/// [`Deadline::In`](crate::Deadline::In) or [`Op::ExpireIn`]. From the first such op on, releases
-/// that do not know it refuse the directory (see [`Op::level`]).
+/// Expiry times are times of the log's clock, which follows the machine's clock but never goes
+/// back. To set an expiry time relative to now, use [`DurableStore::put_with_ttl`],
+/// [`Expiry::In`](crate::Expiry::In) or [`Op::ExpireIn`]. From the first such op on, releases that
+/// do not know it refuse the directory (see [`Op::level`]).
 ///
 /// ```
 /// # fn main() -> Result<(), kv_store::DurableError> {
@@ -225,8 +225,8 @@ impl DurableStore {
         read(&self.inner.shared.applied).store.view()
     }
 
-    /// Removes the pairs whose deadline has passed. Writes and the background thread do this too:
-    /// call it if there are no writes and [`DurableOptions::in_background`] is off.
+    /// Removes the pairs whose expiry time has passed. Writes and the background thread do this
+    /// too: call it if there are no writes and [`DurableOptions::in_background`] is off.
     ///
     /// # Errors
     ///

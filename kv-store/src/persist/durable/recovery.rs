@@ -1,7 +1,7 @@
-//! Opens a directory: reads the newest undamaged checkpoint and replays the log after it.
+//! Opens a directory: reads the newest intact checkpoint and replays the log after it.
 //!
 //! 1. Open the log. This locks the directory, syncs its files, and cuts an incomplete end.
-//! 2. Read the newest undamaged checkpoint. A checkpoint of another format is not damage, and ends
+//! 2. Read the newest intact checkpoint. A checkpoint of another format is not damage, and ends
 //!    the opening with an error.
 //! 3. Find the secret of the store, and refuse files of other stores ([`find_secret`]).
 //! 4. Compare the log with the checkpoint ([`verdict`]), and repair the log if that is needed and
@@ -24,7 +24,7 @@ use tracing::warn;
 use super::checkpoints::{Checkpoints, Loaded};
 use super::identity::Identity;
 use super::journal::{self, AppliedState, Journal, id_of};
-use super::{DamagedCheckpoint, DurableError, DurableOptions};
+use super::{CorruptCheckpoint, DurableError, DurableOptions};
 use crate::keyspace::store::Store;
 use crate::op::Op;
 use crate::outcome::Outcome;
@@ -42,9 +42,9 @@ pub struct Recovered {
     pub checkpoint: Option<Index>,
     /// How many log entries were applied after the checkpoint.
     pub entries_replayed: u64,
-    /// Damaged checkpoints that were skipped, newest first. The log covers them, so no data is
+    /// Corrupt checkpoints that were skipped, newest first. The log covers them, so no data is
     /// missing.
-    pub damaged_checkpoints: Vec<DamagedCheckpoint>,
+    pub damaged_checkpoints: Vec<CorruptCheckpoint>,
     /// Lost entries that were given up because of [`DurableOptions::give_up_lost`]. All entries
     /// after the first of them are given up too.
     pub given_up: Vec<Damage>,
@@ -111,19 +111,19 @@ enum SecretSource {
 /// | yes | the same secret, but ops of a higher level | | that of the checkpoint, with the level |
 /// | in a newer format | | | error: a newer release is needed |
 /// | no, but other data | | | error: the log is foreign |
-/// | no | undamaged | | the secret of the checkpoint |
-/// | no | none, or all damaged | damaged | a new one: all writes are lost |
+/// | no | intact | | the secret of the checkpoint |
+/// | no | none, or all corrupt | corrupt | a new one: all writes are lost |
 /// | no | none | empty | a new one: this is the first opening |
-/// | no | all damaged | empty | error: there is no data left |
-/// | no | none, or all damaged | undamaged, with entries | error: the log is foreign |
+/// | no | all corrupt | empty | error: there is no data left |
+/// | no | none, or all corrupt | intact, with entries | error: the log is foreign |
 ///
-/// Our log begins with the secret, and each batch repeats it. So a damaged log without a secret has
+/// Our log begins with the secret, and each batch repeats it. So a corrupt log without a secret has
 /// lost all writes, and [`verdict`] then decides whether they may be given up.
 fn find_secret(
     log: &Log,
     report: &Report,
     checkpoint: Option<&Loaded>,
-    damaged: &[DamagedCheckpoint],
+    damaged: &[CorruptCheckpoint],
     dir: &Path,
 ) -> Result<SecretSource, DurableError> {
     let stored = log.state().map(|state| Identity::decode(&state)).transpose();
@@ -181,7 +181,7 @@ enum Verdict {
 }
 
 /// The last entries of two checkpoints: the one that was read, and the newest one, which may be
-/// damaged. The log once held all entries of both. Both are 0 if there is no checkpoint.
+/// corrupt. The log once held all entries of both. Both are 0 if there is no checkpoint.
 #[derive(Clone, Copy, Debug)]
 struct Ends {
     read: Index,
@@ -220,13 +220,13 @@ fn verdict(base: Index, last: Index, lost: &[Damage], checkpoint: Ends, give_up:
 struct FoundCheckpoints<'a> {
     checkpoints: &'a Checkpoints,
     loaded: Option<&'a Loaded>,
-    damaged: &'a [DamagedCheckpoint],
+    damaged: &'a [CorruptCheckpoint],
 }
 
 impl FoundCheckpoints<'_> {
     fn ends(&self) -> Ends {
         let read = self.loaded.map_or(Index::ZERO, |loaded| loaded.last);
-        // Damaged checkpoints are newer than the one that was read.
+        // Corrupt checkpoints are newer than the one that was read.
         Ends { read, newest: self.damaged.first().map_or(read, |damaged| damaged.last) }
     }
 }
@@ -272,7 +272,7 @@ fn reconcile(
     Ok(given_up)
 }
 
-fn gap(log: &Log, loaded: Option<&Loaded>, damaged: &[DamagedCheckpoint], dir: &Path) -> DurableError {
+fn gap(log: &Log, loaded: Option<&Loaded>, damaged: &[CorruptCheckpoint], dir: &Path) -> DurableError {
     let (dir, checkpoint) = (dir.to_owned(), loaded.map(|loaded| loaded.last));
     let damaged = damaged.iter().map(|damaged| damaged.path.clone()).collect();
     DurableError::Gap { dir, log_base: log.base().index, checkpoint, damaged }
@@ -310,7 +310,7 @@ fn replay(log: &Log, applied: &mut AppliedState, dir: &Path) -> Result<u64, Dura
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::deadline::DeadlineCondition;
+    use crate::base::expiry::ExpiryCondition;
     use crate::persist::durable::DurableStore;
 
     /// An older release must not skip an op that it does not know.
@@ -320,7 +320,7 @@ mod tests {
         let options = DurableOptions { in_background: false, ..DurableOptions::default() };
         let (store, _) = DurableStore::open(dir.path(), options).unwrap();
         store.put(b"k", b"v").unwrap();
-        let (condition, want_value) = (DeadlineCondition::Always, false);
+        let (condition, want_value) = (ExpiryCondition::Always, false);
         let outcome = store.apply(&Op::ExpireIn { key: b"k", after_ms: -1, condition, want_value }).unwrap();
         assert_eq!(outcome, Outcome::Done);
         store.close().unwrap();
@@ -363,7 +363,7 @@ mod tests {
         check(0, 20, &lost(21, None), Lost, CutBefore(Index::new(21)));
     }
 
-    /// The log once held all entries of a checkpoint, even if the checkpoint is damaged now.
+    /// The log once held all entries of a checkpoint, even if the checkpoint is corrupt now.
     #[test]
     fn a_log_that_ends_before_a_damaged_checkpoint_is_incomplete() {
         let ends = Ends { read: Index::new(10), newest: Index::new(15) };

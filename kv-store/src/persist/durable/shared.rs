@@ -108,19 +108,19 @@ impl Shared {
     }
 
     /// Tells the background thread when the next pair expires.
-    pub(super) fn update_deadline(&self) {
+    pub(super) fn update_expiry(&self) {
         if self.in_background {
             let next = {
                 let store = &read(&self.applied).store;
                 // A pair that has expired by the log's clock is due at once, even if the machine's
                 // clock has been set back.
-                store.next_deadline_ms().map(|at| if at <= store.clock_ms() { 0 } else { at })
+                store.next_expiry_ms().map(|at| if at <= store.clock_ms() { 0 } else { at })
             };
-            self.schedule.set_deadline(next);
+            self.schedule.set_expiry(next);
         }
     }
 
-    /// The current time for deadlines: the later of the log's clock and the machine's clock.
+    /// The current time for expiry times: the later of the log's clock and the machine's clock.
     pub(super) fn now_ms(&self) -> u64 {
         read(&self.applied).store.clock_ms().max((self.clock)())
     }
@@ -136,7 +136,7 @@ impl Shared {
     /// Removes at most as many pairs as one entry may remove. Returns whether any pair had expired
     /// at `until_ms`.
     pub(super) fn remove_some_expired(&self, until_ms: u64) -> Result<bool, DurableError> {
-        let next = read(&self.applied).store.next_deadline_ms();
+        let next = read(&self.applied).store.next_expiry_ms();
         let has_expired = next.is_some_and(|deadline_ms| deadline_ms <= until_ms);
         if has_expired {
             self.submit(WriteRequest::Clock { until_ms })?;

@@ -12,7 +12,7 @@ use super::{Node, Subtree, Tree, digest_of, kept_digest_of};
 use crate::storage::corruption::{AuditedSlice, Corruption};
 use crate::storage::digest::Secret;
 use crate::storage::elements::Elements;
-use crate::storage::pair::{PAIR_OVERHEAD_BYTES, PairRef};
+use crate::storage::value::{KEY_OVERHEAD_BYTES, StoredValueRef};
 
 /// The slice that is being verified.
 struct Slice<'a, F> {
@@ -33,7 +33,7 @@ impl Tree {
         &self,
         from: &[u8],
         bytes_max: u64,
-        check: impl FnMut(&[u8], &PairRef<'_>) -> Result<(), Corruption>,
+        check: impl FnMut(&[u8], &StoredValueRef<'_>) -> Result<(), Corruption>,
     ) -> Result<AuditedSlice, Corruption> {
         let mut slice = Slice { from, bytes_max, secret: self.secret(), check, bytes: 0 };
         let next = slice.subtree(&self.root, None)?.break_value();
@@ -41,7 +41,7 @@ impl Tree {
     }
 }
 
-impl<F: FnMut(&[u8], &PairRef<'_>) -> Result<(), Corruption>> Slice<'_, F> {
+impl<F: FnMut(&[u8], &StoredValueRef<'_>) -> Result<(), Corruption>> Slice<'_, F> {
     /// All keys of `subtree` must be before `to`.
     fn subtree(&mut self, subtree: &Subtree, to: Option<&[u8]>) -> Progress {
         require(subtree.node.digest(self.secret) == subtree.digest, Corruption::Pairs)?;
@@ -61,7 +61,7 @@ impl<F: FnMut(&[u8], &PairRef<'_>) -> Result<(), Corruption>> Slice<'_, F> {
 
     fn leaf(&mut self, leaf: &Leaf, from: &[u8], to: Option<&[u8]>) -> Progress {
         for at in leaf.find(self.from).unwrap_or_else(|at| at)..leaf.count() {
-            let (key, pair) = leaf.pair(at);
+            let (key, pair) = leaf.stored(at);
             // The sum of the leaf has covered the bytes of all other pairs.
             if let Some(stored) = leaf.stored_contribution(at) {
                 let computed = match pair.elements() {
@@ -76,7 +76,7 @@ impl<F: FnMut(&[u8], &PairRef<'_>) -> Result<(), Corruption>> Slice<'_, F> {
             let is_in_range = from <= key && to.is_none_or(|to| key < to);
             require(is_in_range && leaf.find(key) == Ok(at), Corruption::Index)?;
             (self.check)(key, &pair)?;
-            self.bytes += key.len() as u64 + pair.size_bytes() + PAIR_OVERHEAD_BYTES;
+            self.bytes += key.len() as u64 + pair.size_bytes() + KEY_OVERHEAD_BYTES;
             if self.bytes >= self.bytes_max {
                 return Ok(ControlFlow::Break([key, &[0]].concat()));
             }

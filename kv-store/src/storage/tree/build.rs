@@ -11,7 +11,7 @@ use super::sorted::Sorted;
 use super::{INNER_CHILDREN_MAX, LEAF_PAIRS_MAX, Node, Subtree, Tree, fill};
 use crate::storage::chunks::Chunks;
 use crate::storage::digest::{RangeDigest, Secret, Sum};
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 const LEAF_PAIRS: usize = fill::usual(LEAF_PAIRS_MAX);
 const INNER_CHILDREN: usize = fill::usual(INNER_CHILDREN_MAX);
@@ -35,7 +35,7 @@ impl Builder {
 
     /// Adds a pair. Returns `false`, and does not add it, if its key is not after the previous one.
     #[must_use]
-    pub(crate) fn push(&mut self, key: &[u8], pair: &PairRef<'_>) -> bool {
+    pub(crate) fn push(&mut self, key: &[u8], pair: &StoredValueRef<'_>) -> bool {
         let count = self.open.count();
         if count > 0 && self.open.key(count - 1) >= key {
             return false;

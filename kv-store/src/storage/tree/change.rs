@@ -5,7 +5,7 @@ use triomphe::Arc;
 use super::{Node, Subtree, Tree};
 use crate::base::version::Version;
 use crate::storage::digest::{RangeDigest, Secret};
-use crate::storage::pair::Body;
+use crate::storage::value::Body;
 
 /// Returns the changed value, and its version unless it is the same as before.
 pub(crate) trait Change: FnOnce(Body) -> (Body, Option<Version>) {}

@@ -9,11 +9,11 @@ use std::io;
 use triomphe::Arc;
 
 use super::{Node, Tree};
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 impl Tree {
     /// Calls `visit` with each pair in key order, until it fails.
-    pub(crate) fn drain(self, mut visit: impl FnMut(&[u8], PairRef<'_>) -> io::Result<()>) -> io::Result<()> {
+    pub(crate) fn drain(self, mut visit: impl FnMut(&[u8], StoredValueRef<'_>) -> io::Result<()>) -> io::Result<()> {
         // The next node is the last one.
         let mut unread = vec![self.root.node];
         while let Some(node) = unread.pop() {
@@ -27,7 +27,7 @@ impl Tree {
                         next.prefetch_heads();
                         next.prefetch_records();
                     }
-                    (0..leaf.count()).map(|at| leaf.pair(at)).try_for_each(|(key, pair)| visit(key, pair))?;
+                    (0..leaf.count()).map(|at| leaf.stored(at)).try_for_each(|(key, stored)| visit(key, stored))?;
                 }
             }
         }

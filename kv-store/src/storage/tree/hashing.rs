@@ -101,17 +101,17 @@ mod tests {
     use super::*;
     use crate::base::version::Version;
     use crate::storage::digest::{RangeDigest, Sum};
-    use crate::storage::pair::PairRef;
     use crate::storage::tree::digest_of;
     use crate::storage::tree::leaf::Leaf;
+    use crate::storage::value::StoredValueRef;
     use kv_wal::Index;
 
     fn leaf(number: u64) -> Subtree {
         let value = [7; 500];
         let mut leaf = Leaf::new();
         for at in 0..3 {
-            let pair = PairRef::new(&value[..at * 240], Version::default(), Index::new(number), None);
-            leaf.insert(at, &(3 * number + at as u64).to_be_bytes(), &pair, Sum::ZERO);
+            let stored = StoredValueRef::new(&value[..at * 240], Version::default(), Index::new(number), None);
+            leaf.insert(at, &(3 * number + at as u64).to_be_bytes(), &stored, Sum::ZERO);
         }
         let node = Node::Leaf(leaf);
         Subtree { from: node.from(), digest: RangeDigest::default(), node: Arc::new(node) }
@@ -132,8 +132,8 @@ mod tests {
             for (number, found) in (0..).zip(hashed) {
                 let Node::Leaf(leaf) = &*leaf(number).node else { unreachable!("made above") };
                 assert_eq!(*found.from, *leaf.key(0));
-                let pairs = (0..3).map(|at| leaf.pair(at));
-                assert_eq!(found.digest, pairs.map(|(key, pair)| digest_of(key, &pair, secret.as_ref())).sum());
+                let pairs = (0..3).map(|at| leaf.stored(at));
+                assert_eq!(found.digest, pairs.map(|(key, stored)| digest_of(key, &stored, secret.as_ref())).sum());
             }
         }
     }

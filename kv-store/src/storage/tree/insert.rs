@@ -7,12 +7,12 @@ use super::sorted::Sorted;
 use super::{INNER_CHILDREN_MAX, Node, Subtree, Tree, kept_digest_of};
 use crate::storage::digest::{RangeDigest, Secret};
 use crate::storage::expiry::Due;
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 /// The pair to insert, and what the leaf has found out.
 struct Insertion<'a, 'b> {
     key: &'a [u8],
-    pair: PairRef<'a>,
+    stored: StoredValueRef<'a>,
     /// If the present pair has not expired at this time, the key keeps its creation index.
     clock_ms: Option<u64>,
     secret: Option<&'a Secret>,
@@ -25,12 +25,12 @@ struct Insertion<'a, 'b> {
 }
 
 /// Sees the stored pair, if there is one, and the pair that replaces it.
-pub(crate) type Observe<'a> = &'a mut dyn FnMut(Option<PairRef<'_>>, PairRef<'_>);
+pub(crate) type Observe<'a> = &'a mut dyn FnMut(Option<StoredValueRef<'_>>, StoredValueRef<'_>);
 
 impl Tree {
-    /// Sets the pair of `key`. Returns the deadlines of the pair that it replaces.
-    pub(crate) fn insert(&mut self, key: &[u8], pair: PairRef<'_>) -> Option<Due> {
-        self.set(key, pair, None, None)
+    /// Sets the pair of `key`. Returns the expiry times of the pair that it replaces.
+    pub(crate) fn insert(&mut self, key: &[u8], stored: StoredValueRef<'_>) -> Option<Due> {
+        self.set(key, stored, None, None)
     }
 
     /// As [`Tree::insert`], but a key that is present at `clock_ms` keeps its creation index. So a
@@ -38,17 +38,17 @@ impl Tree {
     pub(crate) fn overwrite(
         &mut self,
         key: &[u8],
-        pair: PairRef<'_>,
+        stored: StoredValueRef<'_>,
         clock_ms: u64,
         observe: Option<Observe<'_>>,
     ) -> Option<Due> {
-        self.set(key, pair, Some(clock_ms), observe)
+        self.set(key, stored, Some(clock_ms), observe)
     }
 
     fn set(
         &mut self,
         key: &[u8],
-        pair: PairRef<'_>,
+        stored: StoredValueRef<'_>,
         clock_ms: Option<u64>,
         observe: Option<Observe<'_>>,
     ) -> Option<Due> {
@@ -57,7 +57,7 @@ impl Tree {
         }
         let (secret, none) = (self.secret.as_ref(), RangeDigest::default());
         let mut insertion =
-            Insertion { key, pair, clock_ms, secret, added: none, removed: none, replaced: None, observe };
+            Insertion { key, stored, clock_ms, secret, added: none, removed: none, replaced: None, observe };
         if let Some(right) = self.root.insert(&mut insertion) {
             // The root of an empty tree begins at the empty key. Use the first real key now, so
             // that the heads of the new root can tell its children apart.
@@ -83,24 +83,24 @@ impl Subtree {
 
 /// `digest` is that of the leaf before the insertion.
 fn insert_pair(leaf: &mut Leaf, mut digest: RangeDigest, insertion: &mut Insertion<'_, '_>) -> Option<Subtree> {
-    let Insertion { key, mut pair, clock_ms, secret, .. } = *insertion;
+    let Insertion { key, mut stored, clock_ms, secret, .. } = *insertion;
     match leaf.find(key) {
         Ok(at) => {
-            let (_, present) = leaf.pair(at);
+            let (_, present) = leaf.stored(at);
             if clock_ms.is_some_and(|clock_ms| !present.is_expired(clock_ms)) {
-                pair.created = present.created;
+                stored.created = present.created;
             }
-            insertion.observe.iter_mut().for_each(|observe| observe(Some(present), pair));
+            insertion.observe.iter_mut().for_each(|observe| observe(Some(present), stored));
             insertion.replaced = Some(present.due());
             insertion.removed = leaf.digest_at(at, secret);
-            insertion.added = kept_digest_of(key, &pair, secret);
-            leaf.replace(at, key, &pair, insertion.added.sum);
+            insertion.added = kept_digest_of(key, &stored, secret);
+            leaf.replace(at, key, &stored, insertion.added.sum);
             None
         }
         Err(at) => {
-            insertion.observe.iter_mut().for_each(|observe| observe(None, pair));
-            insertion.added = kept_digest_of(key, &pair, secret);
-            let right = leaf.insert_or_split(at, key, &pair, insertion.added.sum)?;
+            insertion.observe.iter_mut().for_each(|observe| observe(None, stored));
+            insertion.added = kept_digest_of(key, &stored, secret);
+            let right = leaf.insert_or_split(at, key, &stored, insertion.added.sum)?;
             if right.count() <= leaf.count() {
                 return Some(Subtree::new(Node::Leaf(right), secret));
             }

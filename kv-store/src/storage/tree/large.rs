@@ -9,7 +9,7 @@ use std::ops::Deref;
 use triomphe::{Arc, ThinArc};
 
 use crate::storage::chunks::Chunks;
-use crate::storage::pair::Body;
+use crate::storage::value::Body;
 
 /// The bytes of a record, and its value if that is outside of them.
 #[derive(Clone, Debug)]

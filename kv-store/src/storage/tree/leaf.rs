@@ -24,7 +24,7 @@ use super::heads::Heads;
 use super::places::Places;
 use super::{LEAF_PAIRS_MAX, Large, fill, record, sorted};
 use crate::storage::digest::{RangeDigest, Secret, Sum};
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 /// Longest record inside a leaf. Longer ones get their own allocation.
 const RECORD_BYTES_MAX: usize = 384;
@@ -78,11 +78,11 @@ impl Leaf {
     }
 
     /// The key and the pair at `at`.
-    pub(super) fn pair(&self, at: usize) -> (&[u8], PairRef<'_>) {
+    pub(super) fn stored(&self, at: usize) -> (&[u8], StoredValueRef<'_>) {
         if self.is_large(at) {
             let shared = &self.large[self.large_before(at)];
-            let (key, pair) = record::read(shared);
-            return (key, pair.sharing(shared));
+            let (key, stored) = record::read(shared);
+            return (key, stored.sharing(shared));
         }
         record::read(self.record(at))
     }
@@ -113,10 +113,10 @@ impl Leaf {
 
     /// The digest of the pair at `at`. Its sum is zero if there is no secret.
     pub(super) fn digest_at(&self, at: usize, secret: Option<&Secret>) -> RangeDigest {
-        let (key, pair) = self.pair(at);
+        let (key, stored) = self.stored(at);
         match record::contribution(self.record(at)) {
-            Some(contribution) => RangeDigest::of_one(key.len(), pair.size_bytes() as usize, contribution),
-            None => super::digest_of(key, &pair, secret),
+            Some(contribution) => RangeDigest::of_one(key.len(), stored.size_bytes() as usize, contribution),
+            None => super::digest_of(key, &stored, secret),
         }
     }
 
@@ -128,9 +128,9 @@ impl Leaf {
     /// Flips a bit in the record at `at`, `from_end` bytes before its last one.
     #[cfg(test)]
     pub(super) fn flip_bit(&mut self, at: usize, from_end: usize) {
-        use crate::storage::pair::Body;
+        use crate::storage::value::Body;
 
-        let (mut record, mut body) = (self.record(at).to_vec(), self.pair(at).1.body());
+        let (mut record, mut body) = (self.record(at).to_vec(), self.stored(at).1.body());
         match &mut body {
             Some(Body::Chunks(chunks)) => chunks.flip_bit(chunks.as_ref().len() - 1 - from_end),
             Some(Body::Collection(collection)) => collection.flip_bit(from_end),
@@ -160,7 +160,7 @@ impl Leaf {
                 let place = self.large_before(at);
                 self.large[place].change_chunks(|chunks| chunks.hash(secret));
             }
-            let (key, pair) = self.pair(at);
+            let (key, pair) = self.stored(at);
             let contribution = super::kept_digest_of(key, &pair, secret).sum;
             let set = |record: &mut [u8]| record::set_contribution(record, contribution);
             if self.is_large(at) {
@@ -175,8 +175,8 @@ impl Leaf {
 
     /// Replaces the pair at `at` with another one of the same key. `contribution` is its share of
     /// the sum.
-    pub(super) fn replace(&mut self, at: usize, key: &[u8], pair: &PairRef<'_>, contribution: Sum) {
-        self.put(at, key, pair, contribution);
+    pub(super) fn replace(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum) {
+        self.put(at, key, stored, contribution);
     }
 
     /// Changes the value at `at`, which must be outside its record. Returns its new digest.
@@ -187,27 +187,27 @@ impl Leaf {
         secret: Option<&Secret>,
         change: impl Change,
     ) -> RangeDigest {
-        let (_, before) = self.pair(at);
-        let (body, mut pair) = (before.body().expect("the value is outside its record"), before.metadata());
+        let (_, before) = self.stored(at);
+        let (body, mut stored) = (before.body().expect("the value is outside its record"), before.metadata());
         // Without the record this is the only handle, unless a view has one.
         self.take_large(at);
         let (body, version) = change(body);
-        pair.version = version.unwrap_or(pair.version);
-        let pair = pair.with_body(&body);
-        let digest = super::kept_digest_of(key, &pair, secret);
-        self.put(at, key, &pair, digest.sum);
+        stored.version = version.unwrap_or(stored.version);
+        let stored = stored.with_body(&body);
+        let digest = super::kept_digest_of(key, &stored, secret);
+        self.put(at, key, &stored, digest.sum);
         digest
     }
 
     /// Inserts a pair at `at`, as returned by [`Leaf::find`]. The leaf must not be full.
-    pub(super) fn insert(&mut self, at: usize, key: &[u8], pair: &PairRef<'_>, contribution: Sum) {
+    pub(super) fn insert(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum) {
         assert!(self.count() < LEAF_PAIRS_MAX, "there is room");
         let count = self.count();
         self.ends.copy_within(at..count, at + 1);
         let has_prefix = self.heads.insert(at, key);
         self.ends[at] = self.start(at) as u16;
         self.large_places.open(at);
-        self.put(at, key, pair, contribution);
+        self.put(at, key, stored, contribution);
         if !has_prefix {
             self.rebuild(self.count());
         }
@@ -218,20 +218,20 @@ impl Leaf {
         &mut self,
         at: usize,
         key: &[u8],
-        pair: &PairRef<'_>,
+        stored: &StoredValueRef<'_>,
         contribution: Sum,
     ) -> Option<Leaf> {
         if self.count() < LEAF_PAIRS_MAX {
-            self.insert(at, key, pair, contribution);
+            self.insert(at, key, stored, contribution);
             return None;
         }
         self.settle();
         let keep = fill::left_of_split(at, LEAF_PAIRS_MAX);
         let mut right = self.split_off(keep);
         if at <= keep {
-            self.insert(at, key, pair, contribution);
+            self.insert(at, key, stored, contribution);
         } else {
-            right.insert(at - keep, key, pair, contribution);
+            right.insert(at - keep, key, stored, contribution);
         }
         Some(right)
     }
@@ -301,9 +301,9 @@ impl Leaf {
     }
 
     /// Writes the record of a pair at `at`, replacing the record there.
-    fn put(&mut self, at: usize, key: &[u8], pair: &PairRef<'_>, contribution: Sum) {
-        let (bytes, body) = (record::bytes(key, pair), pair.body());
-        let write = |out: &mut [u8]| record::write(key, pair, contribution, out);
+    fn put(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum) {
+        let (bytes, body) = (record::bytes(key, stored), stored.body());
+        let write = |out: &mut [u8]| record::write(key, stored, contribution, out);
         let is_small = bytes <= RECORD_BYTES_MAX && body.is_none();
         if (is_small || !self.span(at).is_empty()) && !self.defers(if is_small { bytes } else { 0 }) {
             self.settle();
@@ -425,28 +425,28 @@ mod tests {
     #[test]
     fn memory_is_returned_when_values_shrink() {
         let value = [7; 300];
-        let pair = |bytes| PairRef::new(&value[..bytes], Version::default(), Index::ZERO, None);
+        let stored = |bytes| StoredValueRef::new(&value[..bytes], Version::default(), Index::ZERO, None);
         let mut leaf = Leaf::new();
         for at in 0..LEAF_PAIRS_MAX {
-            leaf.insert(at, &[at as u8], &pair(300), Sum::ZERO);
+            leaf.insert(at, &[at as u8], &stored(300), Sum::ZERO);
         }
         assert!(leaf.records.capacity() >= 300 * LEAF_PAIRS_MAX);
         for at in 0..LEAF_PAIRS_MAX {
-            leaf.replace(at, &[at as u8], &pair(1), Sum::ZERO);
+            leaf.replace(at, &[at as u8], &stored(1), Sum::ZERO);
         }
         assert!(leaf.records.capacity() <= 2 * leaf.records.len() + 128, "{}", leaf.records.capacity());
     }
 
     fn values(leaf: &Leaf) -> Vec<Vec<u8>> {
-        (0..leaf.count()).map(|at| leaf.pair(at).1.stored_bytes().to_vec()).collect()
+        (0..leaf.count()).map(|at| leaf.stored(at).1.stored_bytes().to_vec()).collect()
     }
 
     fn set(leaf: &mut Leaf, at: usize, value: &[u8]) {
-        let (key, pair) = ([at as u8], PairRef::new(value, Version::default(), Index::ZERO, None));
+        let (key, stored) = ([at as u8], StoredValueRef::new(value, Version::default(), Index::ZERO, None));
         if at < leaf.count() {
-            leaf.replace(at, &key, &pair, Sum::ZERO)
+            leaf.replace(at, &key, &stored, Sum::ZERO)
         } else {
-            leaf.insert(at, &key, &pair, Sum::ZERO)
+            leaf.insert(at, &key, &stored, Sum::ZERO)
         }
     }
 

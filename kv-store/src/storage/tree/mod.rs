@@ -45,7 +45,7 @@ use triomphe::Arc;
 
 use crate::base::space::{Space, Summarized};
 use crate::storage::digest::{RangeDigest, Secret, Sum};
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 use leaf::Leaf;
 use separator::Separator;
 use sorted::{Keyed, Sorted};
@@ -125,15 +125,15 @@ impl Summarized for Tree {
 }
 
 /// Like [`digest_of`], but it trusts the sum that a value outside its record keeps.
-fn kept_digest_of(key: &[u8], pair: &PairRef<'_>, secret: Option<&Secret>) -> RangeDigest {
-    let contribution = secret.map_or(Sum::ZERO, |secret| secret.kept_contribution(key, pair));
-    RangeDigest::of_one(key.len(), pair.size_bytes() as usize, contribution)
+fn kept_digest_of(key: &[u8], stored: &StoredValueRef<'_>, secret: Option<&Secret>) -> RangeDigest {
+    let contribution = secret.map_or(Sum::ZERO, |secret| secret.kept_contribution(key, stored));
+    RangeDigest::of_one(key.len(), stored.size_bytes() as usize, contribution)
 }
 
 /// The digest of one pair, computed from its bytes.
-pub(crate) fn digest_of(key: &[u8], pair: &PairRef<'_>, secret: Option<&Secret>) -> RangeDigest {
-    let contribution = secret.map_or(Sum::ZERO, |secret| secret.contribution(key, pair));
-    RangeDigest::of_one(key.len(), pair.size_bytes() as usize, contribution)
+pub(crate) fn digest_of(key: &[u8], stored: &StoredValueRef<'_>, secret: Option<&Secret>) -> RangeDigest {
+    let contribution = secret.map_or(Sum::ZERO, |secret| secret.contribution(key, stored));
+    RangeDigest::of_one(key.len(), stored.size_bytes() as usize, contribution)
 }
 
 impl Keyed for Subtree {

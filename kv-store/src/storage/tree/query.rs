@@ -7,27 +7,27 @@
 use super::leaf::Leaf;
 use super::{Node, Subtree, Tree};
 use crate::storage::digest::RangeDigest;
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 impl Tree {
-    pub(crate) fn get(&self, key: &[u8]) -> Option<PairRef<'_>> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<StoredValueRef<'_>> {
         let mut node = &*self.root.node;
         loop {
             match node {
-                Node::Leaf(leaf) => return leaf.find(key).ok().map(|at| leaf.pair(at).1),
+                Node::Leaf(leaf) => return leaf.find(key).ok().map(|at| leaf.stored(at).1),
                 Node::Inner(children) => node = &children[children.child_of(key)].node,
             }
         }
     }
 
     /// The pair with `rank` pairs before it, and its key.
-    pub(crate) fn nth(&self, mut rank: u64) -> Option<(&[u8], PairRef<'_>)> {
+    pub(crate) fn nth(&self, mut rank: u64) -> Option<(&[u8], StoredValueRef<'_>)> {
         let mut node = &*self.root.node;
         loop {
             match node {
                 Node::Leaf(leaf) => {
                     let at = usize::try_from(rank).ok().filter(|at| *at < leaf.count())?;
-                    return Some(leaf.pair(at));
+                    return Some(leaf.stored(at));
                 }
                 Node::Inner(children) => {
                     let at = skip_while(children, &mut rank, |rank, count| rank >= count);

@@ -10,7 +10,7 @@ use std::slice;
 use super::leaf::Leaf;
 use super::query::skip_while;
 use super::{Node, Subtree, Tree};
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 /// The stored pairs of a key range, in key order. Iterates from both ends, and knows how many pairs
 /// are left. [`ReadView::stored_range`](crate::ReadView::stored_range) returns it.
@@ -76,10 +76,10 @@ impl Tree {
 }
 
 impl<'a> Cursor<'a> {
-    fn next(&mut self) -> Option<(&'a [u8], PairRef<'a>)> {
+    fn next(&mut self) -> Option<(&'a [u8], StoredValueRef<'a>)> {
         loop {
             if let Some(at) = self.positions.next() {
-                return Some(self.leaf.pair(at));
+                return Some(self.leaf.stored(at));
             }
             match self.above.last_mut()?.next() {
                 None => drop(self.above.pop()),
@@ -88,10 +88,10 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn next_back(&mut self) -> Option<(&'a [u8], PairRef<'a>)> {
+    fn next_back(&mut self) -> Option<(&'a [u8], StoredValueRef<'a>)> {
         loop {
             if let Some(at) = self.positions.next_back() {
-                return Some(self.leaf.pair(at));
+                return Some(self.leaf.stored(at));
             }
             match self.above.last_mut()?.next_back() {
                 None => drop(self.above.pop()),
@@ -135,7 +135,7 @@ impl Range<'_> {
 }
 
 impl<'a> Iterator for Range<'a> {
-    type Item = (&'a [u8], PairRef<'a>);
+    type Item = (&'a [u8], StoredValueRef<'a>);
 
     fn next(&mut self) -> Option<Self::Item> {
         self.take()?;

@@ -27,12 +27,12 @@ use kv_wal::Index;
 
 use crate::base::version::Version;
 use crate::storage::digest::Sum;
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 const WIDTH: u8 = 0b111;
 const HAS_CREATED: u8 = 1 << 3;
 const HAS_OP: u8 = 1 << 4;
-const HAS_DEADLINE: u8 = 1 << 5;
+const HAS_EXPIRY: u8 = 1 << 5;
 const HAS_CONTRIBUTION: u8 = 1 << 6;
 const IS_PACKED: u8 = 1 << 7;
 
@@ -76,20 +76,20 @@ impl Layout {
     fn of_flags(flags: u8) -> Layout {
         let width = usize::from(flags & WIDTH) + 1;
         let if_set = |flag: u8, bytes: usize| if flags & flag == 0 { 0 } else { bytes };
-        let optional = if_set(HAS_CREATED, width) + if_set(HAS_OP, 4) + if_set(HAS_DEADLINE, 8);
+        let optional = if_set(HAS_CREATED, width) + if_set(HAS_OP, 4) + if_set(HAS_EXPIRY, 8);
         let optional = optional + if_set(HAS_CONTRIBUTION, CONTRIBUTION_BYTES);
         Layout { flags, width, key_length_at: 1 + width + optional }
     }
 
-    fn of(key: &[u8], pair: &PairRef<'_>) -> Layout {
-        let greatest = pair.version.index.get().max(pair.created.get());
+    fn of(key: &[u8], stored: &StoredValueRef<'_>) -> Layout {
+        let greatest = stored.version.index.get().max(stored.created.get());
         let width = (u64::BITS - (greatest | 1).leading_zeros()).div_ceil(8) as u8;
         let if_so = |holds: bool, flag: u8| if holds { flag } else { 0 };
-        let created = if_so(pair.created != pair.version.index, HAS_CREATED);
-        let op = if_so(pair.version.op != 0, HAS_OP);
-        let deadline = if_so(pair.deadline_ms.is_some(), HAS_DEADLINE);
-        let is_kept = pair.has_body() || key.len() + pair.stored_bytes().len() >= kept_bytes_min();
-        let (contribution, packed) = (if_so(is_kept, HAS_CONTRIBUTION), if_so(pair.is_packed(), IS_PACKED));
+        let created = if_so(stored.created != stored.version.index, HAS_CREATED);
+        let op = if_so(stored.version.op != 0, HAS_OP);
+        let deadline = if_so(stored.deadline_ms.is_some(), HAS_EXPIRY);
+        let is_kept = stored.has_body() || key.len() + stored.stored_bytes().len() >= kept_bytes_min();
+        let (contribution, packed) = (if_so(is_kept, HAS_CONTRIBUTION), if_so(stored.is_packed(), IS_PACKED));
         Layout::of_flags((width - 1) | created | op | deadline | contribution | packed)
     }
 
@@ -104,18 +104,18 @@ impl Layout {
 }
 
 /// The length of the record of a pair.
-pub(super) fn bytes(key: &[u8], pair: &PairRef<'_>) -> usize {
+pub(super) fn bytes(key: &[u8], stored: &StoredValueRef<'_>) -> usize {
     let length_bytes = if key.len() < usize::from(LONG_KEY) { 1 } else { 5 };
-    Layout::of(key, pair).key_length_at + length_bytes + key.len() + inline_value(pair).len()
+    Layout::of(key, stored).key_length_at + length_bytes + key.len() + inline_value(stored).len()
 }
 
-fn inline_value<'a>(pair: &PairRef<'a>) -> &'a [u8] {
-    if pair.has_body() { b"" } else { pair.stored_bytes() }
+fn inline_value<'a>(stored: &StoredValueRef<'a>) -> &'a [u8] {
+    if stored.has_body() { b"" } else { stored.stored_bytes() }
 }
 
 /// Writes the record of a pair to `out`, whose length must be that returned by [`bytes`].
-pub(super) fn write(key: &[u8], pair: &PairRef<'_>, contribution: Sum, out: &mut [u8]) {
-    let layout = Layout::of(key, pair);
+pub(super) fn write(key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum, out: &mut [u8]) {
+    let layout = Layout::of(key, stored);
     let mut rest = out;
     let mut put = |bytes: &[u8]| {
         let (place, after) = std::mem::take(&mut rest).split_at_mut(bytes.len());
@@ -123,14 +123,14 @@ pub(super) fn write(key: &[u8], pair: &PairRef<'_>, contribution: Sum, out: &mut
         rest = after;
     };
     put(&[layout.flags]);
-    put(&pair.version.index.get().to_le_bytes()[..layout.width]);
+    put(&stored.version.index.get().to_le_bytes()[..layout.width]);
     if layout.has(HAS_CREATED) {
-        put(&pair.created.get().to_le_bytes()[..layout.width]);
+        put(&stored.created.get().to_le_bytes()[..layout.width]);
     }
     if layout.has(HAS_OP) {
-        put(&pair.version.op.to_le_bytes());
+        put(&stored.version.op.to_le_bytes());
     }
-    if let Some(deadline_ms) = pair.deadline_ms {
+    if let Some(deadline_ms) = stored.deadline_ms {
         put(&deadline_ms.to_le_bytes());
     }
     if layout.has(HAS_CONTRIBUTION) {
@@ -143,7 +143,7 @@ pub(super) fn write(key: &[u8], pair: &PairRef<'_>, contribution: Sum, out: &mut
         put(&(key.len() as u32).to_le_bytes());
     }
     put(key);
-    put(inline_value(pair));
+    put(inline_value(stored));
     assert!(rest.is_empty(), "the record has the computed length");
 }
 
@@ -189,7 +189,7 @@ fn number(fields: &[u8], bytes: usize) -> u64 {
 }
 
 /// Decodes a record.
-pub(super) fn read(record: &[u8]) -> (&[u8], PairRef<'_>) {
+pub(super) fn read(record: &[u8]) -> (&[u8], StoredValueRef<'_>) {
     let layout = Layout::of_flags(record[0]);
     let mut at = 1;
     let mut number = |bytes: usize| {
@@ -200,10 +200,10 @@ pub(super) fn read(record: &[u8]) -> (&[u8], PairRef<'_>) {
     let index = Index::new(number(layout.width));
     let created = if layout.has(HAS_CREATED) { Index::new(number(layout.width)) } else { index };
     let op = if layout.has(HAS_OP) { number(4) as u32 } else { 0 };
-    let deadline_ms = layout.has(HAS_DEADLINE).then(|| number(8));
+    let deadline_ms = layout.has(HAS_EXPIRY).then(|| number(8));
     let (key, value) = key_and_value(record, &layout);
-    let pair = PairRef::new(value, Version { index, op }, created, deadline_ms);
-    (key, if layout.has(IS_PACKED) { pair.with_packed(value) } else { pair })
+    let stored = StoredValueRef::new(value, Version { index, op }, created, deadline_ms);
+    (key, if layout.has(IS_PACKED) { stored.with_packed(value) } else { stored })
 }
 
 #[cfg(test)]
@@ -224,17 +224,17 @@ mod tests {
             let key = vec![7; key_bytes];
             let [index, created] = numbers.map(Index::new);
             let created = if is_new { index } else { created };
-            let pair = PairRef::new(&value, Version { index, op }, created, deadline_ms);
+            let stored = StoredValueRef::new(&value, Version { index, op }, created, deadline_ms);
             let [sum, other] = [1, 2].map(|byte| Sum::from_bytes([byte; 32]));
-            let mut record = vec![0xaa; bytes(&key, &pair)];
-            write(&key, &pair, sum, &mut record);
+            let mut record = vec![0xaa; bytes(&key, &stored)];
+            write(&key, &stored, sum, &mut record);
             prop_assert_eq!(super::key(&record), &key[..]);
-            prop_assert_eq!(read(&record), (&key[..], pair));
+            prop_assert_eq!(read(&record), (&key[..], stored));
             let is_kept = key.len() + value.len() >= kept_bytes_min();
             prop_assert_eq!(contribution(&record), is_kept.then_some(sum));
             set_contribution(&mut record, other);
             prop_assert_eq!(contribution(&record), is_kept.then_some(other));
-            prop_assert_eq!(read(&record), (&key[..], pair));
+            prop_assert_eq!(read(&record), (&key[..], stored));
         }
     }
 
@@ -242,9 +242,9 @@ mod tests {
     #[test]
     fn a_record_has_few_bytes_besides_key_and_value() {
         let index = Index::new(3_000_000_000);
-        let pair = PairRef::new(b"", Version { index, op: 0 }, index, None);
-        assert_eq!(bytes(b"", &pair), 6);
-        let again = PairRef::new(b"", pair.version, Index::new(5), None);
+        let stored = StoredValueRef::new(b"", Version { index, op: 0 }, index, None);
+        assert_eq!(bytes(b"", &stored), 6);
+        let again = StoredValueRef::new(b"", stored.version, Index::new(5), None);
         assert_eq!(bytes(b"", &again), 10);
     }
 }

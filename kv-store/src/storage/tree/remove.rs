@@ -9,8 +9,8 @@ use crate::storage::digest::{RangeDigest, Secret};
 impl Tree {
     /// Removes `key` and returns its pair. If the key is absent, no node is copied.
     #[cfg(test)]
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<crate::storage::pair::Pair> {
-        let removed = self.get(key)?.to_pair();
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<crate::storage::value::StoredValue> {
+        let removed = self.get(key)?.to_stored();
         self.remove_present(key);
         Some(removed)
     }

@@ -42,24 +42,24 @@ fn secret() -> Option<Secret> {
 }
 
 /// Most values are short. Some are long enough for a record outside the leaf.
-fn pair(number: u64) -> PairRef<'static> {
+fn stored(number: u64) -> StoredValueRef<'static> {
     let value_bytes = if number.is_multiple_of(7) { 300 + number as usize % 300 } else { number as usize % 5 };
     let deadline_ms = Some(number).filter(|number| number.is_multiple_of(3));
     let version = Version { index: Index::new(number), op: (number % 2) as u32 };
-    PairRef::new(&VALUE[..value_bytes], version, Index::ZERO, deadline_ms)
+    StoredValueRef::new(&VALUE[..value_bytes], version, Index::ZERO, deadline_ms)
 }
 
 fn tree_of(model: &Model) -> Tree {
     let mut builder = Builder::new(secret());
-    assert!(model.iter().all(|(key, number)| builder.push(key, &pair(*number))));
+    assert!(model.iter().all(|(key, number)| builder.push(key, &stored(*number))));
     builder.finish()
 }
 
 fn run(tree: &mut Tree, model: &mut Model, number: u64, step: &TreeEdit) {
     match step {
         TreeEdit::Insert(key) => {
-            let replaced = tree.insert(key, pair(number)).map(|old| old.end_ms);
-            assert_eq!(replaced, model.insert(key.clone(), number).map(|number| pair(number).deadline_ms));
+            let replaced = tree.insert(key, stored(number)).map(|old| old.end_ms);
+            assert_eq!(replaced, model.insert(key.clone(), number).map(|number| stored(number).deadline_ms));
         }
         TreeEdit::Remove(key) => remove(tree, model, key),
         TreeEdit::RemoveRun(from, count) => {
@@ -72,14 +72,14 @@ fn run(tree: &mut Tree, model: &mut Model, number: u64, step: &TreeEdit) {
 
 fn remove(tree: &mut Tree, model: &mut Model, key: &[u8]) {
     let removed = tree.remove(key);
-    assert_eq!(removed, model.remove(key).map(|number| pair(number).to_pair()));
+    assert_eq!(removed, model.remove(key).map(|number| stored(number).to_stored()));
 }
 
 /// Checks that the tree holds the pairs of the model, and the correct digest.
 fn check(tree: &Tree, model: &Model) {
     tree.invariants();
-    let found: Vec<_> = tree.range(b"", None).map(|(key, pair)| (key.to_vec(), pair)).collect();
-    let expected: Vec<_> = model.iter().map(|(key, number)| (key.clone(), pair(*number))).collect();
+    let found: Vec<_> = tree.range(b"", None).map(|(key, stored)| (key.to_vec(), stored)).collect();
+    let expected: Vec<_> = model.iter().map(|(key, number)| (key.clone(), stored(*number))).collect();
     assert_eq!(found, expected);
     assert_eq!(tree.total(), naive_digest(model, b"", None));
 }
@@ -93,7 +93,7 @@ fn naive_range<'a>(
 }
 
 fn naive_digest(model: &Model, from: &[u8], to: Option<&[u8]>) -> RangeDigest {
-    naive_range(model, from, to).map(|(key, number)| digest_of(key, &pair(*number), secret().as_ref())).sum()
+    naive_range(model, from, to).map(|(key, number)| digest_of(key, &stored(*number), secret().as_ref())).sum()
 }
 
 fn model() -> impl Strategy<Value = Model> {
@@ -134,7 +134,7 @@ proptest! {
         for front in ends {
             let (found, expected) =
                 if front { (range.next(), expected.next()) } else { (range.next_back(), expected.next_back()) };
-            prop_assert_eq!(found, expected.map(|(key, number)| (&key[..], pair(*number))));
+            prop_assert_eq!(found, expected.map(|(key, number)| (&key[..], stored(*number))));
         }
         let rest: Vec<_> = range.map(|(key, _)| key.to_vec()).collect();
         let expected: Vec<_> = expected.map(|(key, _)| key.clone()).collect();
@@ -191,7 +191,7 @@ fn heavy_sorted_insertion_and_removal_leave_no_underfull_node() {
     let key = |number: u64| (number as u32).to_be_bytes();
     let mut tree = Tree::new(secret());
     for number in 0..3000 {
-        tree.insert(&key(number), pair(number));
+        tree.insert(&key(number), stored(number));
     }
     tree.invariants();
     for number in (0..3000).rev() {
@@ -215,7 +215,7 @@ fn leaf_counts(subtree: &Subtree) -> Vec<usize> {
 fn keys_that_arrive_in_order_fill_three_quarters_of_each_leaf() {
     let mut tree = Tree::new(secret());
     for number in 0..1000u64 {
-        tree.insert(&number.to_be_bytes(), pair(number));
+        tree.insert(&number.to_be_bytes(), stored(number));
     }
     let mut counts = leaf_counts(&tree.root);
     counts.pop();
@@ -227,11 +227,11 @@ fn keys_that_arrive_in_order_fill_three_quarters_of_each_leaf() {
 fn two_keys_that_come_and_go_do_not_split_and_merge_each_time() {
     let mut tree = Tree::new(secret());
     for last in 0..100u64 {
-        tree.insert(&last.to_be_bytes(), pair(last));
+        tree.insert(&last.to_be_bytes(), stored(last));
         let (mut tree, keys) = (tree.clone(), [last + 1, last + 2].map(u64::to_be_bytes));
         let mut leaves = Vec::new();
         for _ in 0..10 {
-            assert!(keys.iter().all(|key| tree.insert(key, pair(1)).is_none()));
+            assert!(keys.iter().all(|key| tree.insert(key, stored(1)).is_none()));
             leaves.push(leaf_counts(&tree.root).len());
             assert!(keys.iter().all(|key| tree.remove(key).is_some()));
             leaves.push(leaf_counts(&tree.root).len());
@@ -247,14 +247,14 @@ fn only_shared_nodes_are_copied() {
     let model: Model = (0..1000u64).map(|number| ((number as u16).to_be_bytes().to_vec(), number)).collect();
     let mut tree = tree_of(&model);
     let root = Arc::as_ptr(&tree.root.node);
-    tree.insert(&[0, 1], pair(7));
+    tree.insert(&[0, 1], stored(7));
     tree.remove(&[0, 2]);
     assert_eq!(Arc::as_ptr(&tree.root.node), root);
 
     let view = tree.clone();
     assert!(tree.remove(b"absent").is_none());
     assert_eq!(Arc::as_ptr(&tree.root.node), root, "an absent key copies nothing");
-    tree.insert(&[0, 1], pair(8));
+    tree.insert(&[0, 1], stored(8));
     assert_ne!(Arc::as_ptr(&tree.root.node), root);
     let (Node::Inner(new), Node::Inner(old)) = (&*tree.root.node, &*view.root.node) else { panic!("a deep tree") };
     let shared = new.iter().zip(old.iter()).filter(|(new, old)| Arc::ptr_eq(&new.node, &old.node)).count();
@@ -269,12 +269,12 @@ fn a_drained_view_keeps_what_is_ahead_and_releases_what_is_behind() {
     let mut is_copied_by_write = |number: u64| {
         let before = tree.get(&key(number)).expect("present").value.as_ptr();
         // A record of the same length.
-        tree.insert(&key(number), pair(number + 30));
+        tree.insert(&key(number), stored(number + 30));
         tree.get(&key(number)).expect("present").value.as_ptr() != before
     };
     let mut next = 0;
-    let drained = view.drain(|found, found_pair| {
-        assert_eq!((found, found_pair), (&key(next)[..], pair(next)));
+    let drained = view.drain(|found, found_value| {
+        assert_eq!((found, found_value), (&key(next)[..], stored(next)));
         if next == 500 {
             assert!(!is_copied_by_write(401));
             assert!(is_copied_by_write(601));

@@ -1,17 +1,17 @@
-//! Deadlines of present pairs.
+//! Expiry times of present keys.
 
-use crate::base::deadline::{DeadlineCondition, deadline_condition_holds};
+use crate::base::expiry::{ExpiryCondition, expiry_condition_holds};
 use crate::keyspace::applying::report::{DEL, Notices};
 use crate::keyspace::applying::{Applying, is_collection};
 use crate::keyspace::journal::mutation::{Edit, ExpirySource};
 use crate::outcome::Outcome;
 
 impl Applying<'_> {
-    pub(crate) fn set_deadline(
+    pub(crate) fn set_expiry(
         &mut self,
         key: &[u8],
         (deadline, source): (Option<u64>, ExpirySource),
-        condition: DeadlineCondition,
+        condition: ExpiryCondition,
         want_value: bool,
     ) -> Outcome {
         self.count_lent(key);
@@ -19,9 +19,9 @@ impl Applying<'_> {
         if want_value && is_collection(present) {
             return Outcome::WrongType;
         }
-        let done = present.is_some_and(|pair| deadline_condition_holds(condition, pair.deadline_ms, deadline));
+        let done = present.is_some_and(|stored| expiry_condition_holds(condition, stored.deadline_ms, deadline));
         let outcome = match (want_value, done) {
-            (true, done) => Outcome::Previous { value: present.map(|pair| pair.value_bytes()), done },
+            (true, done) => Outcome::Previous { value: present.map(|stored| stored.value_bytes()), done },
             (false, true) => Outcome::Done,
             (false, false) => Outcome::NotDone,
         };
@@ -31,10 +31,10 @@ impl Applying<'_> {
                 self.remove(key, DEL);
                 outcome
             }
-            Some(pair) => {
+            Some(stored) => {
                 let notices: Notices = if deadline.is_some() { &["expire"] } else { &["persist"] };
                 let report = self.edited(notices, || [Edit::Expiry(deadline, source)]);
-                self.write_if_allowed(key, self.same_value(&pair, deadline), report, outcome)
+                self.write_if_allowed(key, self.same_value(&stored, deadline), report, outcome)
             }
             None => outcome,
         }

@@ -2,34 +2,34 @@
 
 use bytes::Bytes;
 
-use crate::base::limits::{OUTCOME_BYTES_MAX, SCAN_PAIRS_MAX};
+use crate::base::limits::{OUTCOME_BYTES_MAX, SCAN_KEYS_MAX};
 use crate::keyspace::applying::{Applying, OUTCOME_HEADER_BYTES_MAX};
 use crate::outcome::{self, Outcome};
 use crate::storage::chunks::CHUNKED_BYTES_MIN;
 
 impl Applying<'_> {
     pub(crate) fn get(&mut self, key: &[u8]) -> Outcome {
-        let pair = self.live(key).map(|pair| pair.to_pair());
-        if let Some(length) = pair.as_ref().map(|pair| pair.value.len())
+        let stored = self.live(key).map(|stored| stored.to_stored());
+        if let Some(length) = stored.as_ref().map(|stored| stored.value.len())
             && length >= CHUNKED_BYTES_MIN
             && self.counts_copies
         {
             self.shared_bytes += length;
             self.lent_bytes += length;
         }
-        Outcome::Value(pair)
+        Outcome::Value(stored)
     }
 
     /// A packed collection is copied, and counts like the result of a scan.
     pub(crate) fn get_elements(&mut self, key: &[u8]) -> Outcome {
-        let Some(pair) = self.live(key).filter(|pair| pair.elements().is_some()) else { return self.get(key) };
-        let (copied_bytes, pair) = (pair.stored_bytes().len(), pair.to_pair_with_elements());
+        let Some(stored) = self.live(key).filter(|stored| stored.elements().is_some()) else { return self.get(key) };
+        let (copied_bytes, stored) = (stored.stored_bytes().len(), stored.to_stored_with_elements());
         self.scanned_bytes += copied_bytes;
-        if self.scanned_bytes > OUTCOME_BYTES_MAX { Outcome::TooLarge } else { Outcome::Value(Some(pair)) }
+        if self.scanned_bytes > OUTCOME_BYTES_MAX { Outcome::TooLarge } else { Outcome::Value(Some(stored)) }
     }
 
     pub(crate) fn get_range(&self, key: &[u8], first: i64, last: i64) -> Outcome {
-        Outcome::Value(self.live(key).map(|pair| pair.part(first, last).to_pair()))
+        Outcome::Value(self.live(key).map(|stored| stored.part(first, last).to_stored()))
     }
 
     pub(crate) fn scan(&mut self, from: &[u8], to: Option<&[u8]>, limit: u32) -> Outcome {
@@ -38,8 +38,8 @@ impl Applying<'_> {
         while pairs.len() < limit as usize
             && let Some((key, pair)) = stored.next()
         {
-            self.scanned_pairs += 1;
-            if self.scanned_pairs > SCAN_PAIRS_MAX {
+            self.scanned_keys += 1;
+            if self.scanned_keys > SCAN_KEYS_MAX {
                 return Outcome::TooLarge;
             }
             let Some(pair) = pair.seen_at(self.store.clock_ms()) else { continue };
@@ -47,7 +47,7 @@ impl Applying<'_> {
             if OUTCOME_HEADER_BYTES_MAX + self.scanned_bytes > OUTCOME_BYTES_MAX {
                 return Outcome::TooLarge;
             }
-            pairs.push((Bytes::copy_from_slice(key), pair.to_pair()));
+            pairs.push((Bytes::copy_from_slice(key), pair.to_stored()));
         }
         Outcome::Pairs(pairs)
     }

@@ -1,7 +1,7 @@
 //! Changes the fields of a hash, and reports each change.
 
 use super::HashRef;
-use crate::base::deadline::{Deadline, DeadlineCondition, deadline_condition_holds};
+use crate::base::expiry::{Expiry, ExpiryCondition, expiry_condition_holds};
 use crate::base::kind::Kind;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::applying::report::Notices;
@@ -14,7 +14,7 @@ use crate::storage::large::name_key;
 pub(super) struct HashEditor<'e> {
     stored: &'e mut Editor,
     clock_ms: u64,
-    /// The size of the values that it has stored again, with another deadline.
+    /// The size of the values that it has stored again, with another expiry time.
     copied_bytes: usize,
 }
 
@@ -54,15 +54,15 @@ impl HashEditor<'_> {
     }
 
     /// Returns the code of [`HashOp::Expire`].
-    pub(super) fn expire(&mut self, field: &[u8], deadline: Deadline, condition: DeadlineCondition) -> i64 {
-        let Some((value, before)) = self.seen().get_with_deadline(field) else { return -2 };
+    pub(super) fn expire(&mut self, field: &[u8], deadline: Expiry, condition: ExpiryCondition) -> i64 {
+        let Some((value, before)) = self.seen().get_with_expiry(field) else { return -2 };
         let deadline_ms = match deadline {
-            Deadline::None => None,
-            Deadline::Keep => before,
-            Deadline::At(at_ms) => Some(at_ms),
-            Deadline::In(after_ms) => Some(self.clock_ms.saturating_add(after_ms)),
+            Expiry::None => None,
+            Expiry::Keep => before,
+            Expiry::At(at_ms) => Some(at_ms),
+            Expiry::In(after_ms) => Some(self.clock_ms.saturating_add(after_ms)),
         };
-        if !deadline_condition_holds(condition, before, deadline_ms) {
+        if !expiry_condition_holds(condition, before, deadline_ms) {
             return 0;
         }
         if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.clock_ms) {

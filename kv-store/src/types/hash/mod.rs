@@ -9,7 +9,7 @@ pub(crate) mod op;
 use crate::base::kind::{Kind, WrongType};
 use crate::storage::elements::Elements;
 use crate::storage::large::{Collection, NAME_HASH_BYTES, name_key};
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 /// The fields of a hash, borrowed from a store or a view. A small hash has them in the order in
 /// which they were added.
@@ -39,8 +39,11 @@ impl<'a> HashRef<'a> {
     /// # Errors
     ///
     /// The pair has another type.
-    pub fn of(pair: Option<PairRef<'a>>) -> Result<HashRef<'a>, WrongType> {
-        Ok(HashRef { elements: Elements::of(pair, Kind::Hash)?, clock_ms: pair.map_or(0, |pair| pair.seen_ms()) })
+    pub fn of(stored: Option<StoredValueRef<'a>>) -> Result<HashRef<'a>, WrongType> {
+        Ok(HashRef {
+            elements: Elements::of(stored, Kind::Hash)?,
+            clock_ms: stored.map_or(0, |stored| stored.seen_ms()),
+        })
     }
 
     /// The number of fields.
@@ -61,14 +64,20 @@ impl<'a> HashRef<'a> {
 
     /// The value of a field.
     pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
-        self.get_with_deadline(field).map(|(value, _)| value)
+        self.get_with_expiry(field).map(|(value, _)| value)
     }
 
     /// The value of a field, and the time of the replicated clock at which it expires.
-    pub fn get_with_deadline(self, field: &[u8]) -> Option<(&'a [u8], Option<u64>)> {
+    pub fn get_with_expiry(self, field: &[u8]) -> Option<(&'a [u8], Option<u64>)> {
         let Elements::Large(stored) = self.elements else { return Some((self.elements.find(field)?, None)) };
         let found = stored.elements().get(&name_key(field))?.seen_at(self.clock_ms)?;
         Some((found.value, found.deadline_ms))
+    }
+
+    /// The old name of [`Self::get_with_expiry`].
+    #[deprecated(note = "use `get_with_expiry`")]
+    pub fn get_with_deadline(self, field: &[u8]) -> Option<(&'a [u8], Option<u64>)> {
+        self.get_with_expiry(field)
     }
 
     /// The field with `rank` fields before it, and its value. See [`by_rank`](HashRef::by_rank).

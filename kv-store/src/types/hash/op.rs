@@ -10,8 +10,8 @@
 //! ```
 
 use super::HashRef;
-use crate::base::deadline::{Deadline, DeadlineCondition};
 use crate::base::decimal::Decimal;
+use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::fields::{Fields, Source};
 use crate::base::limits::OpError;
 use crate::base::wire::Sink;
@@ -21,8 +21,8 @@ use crate::outcome::Outcome;
 use crate::types::string::numbers::{add_decimal, add_integer};
 
 /// The conditions in the order of their bytes.
-const CONDITIONS: [DeadlineCondition; 6] = {
-    use DeadlineCondition::{Always, IfAny, IfAnyAndEarlier, IfEarlier, IfLater, IfNone};
+const CONDITIONS: [ExpiryCondition; 6] = {
+    use ExpiryCondition::{Always, IfAny, IfAnyAndEarlier, IfEarlier, IfLater, IfNone};
     [Always, IfNone, IfAny, IfLater, IfEarlier, IfAnyAndEarlier]
 };
 
@@ -30,7 +30,7 @@ const CONDITIONS: [DeadlineCondition; 6] = {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HashOp<'a> {
-    /// Sets fields, without deadlines (Redis: HSET, HSETNX). Outcome `Count`: the number of new
+    /// Sets fields, without expiry times (Redis: HSET, HSETNX). Outcome `Count`: the number of new
     /// ones.
     Set {
         /// The fields with their values.
@@ -57,16 +57,16 @@ pub enum HashOp<'a> {
         /// The number to add.
         by: Decimal,
     },
-    /// Sets or removes the deadlines of fields (Redis: HEXPIRE, HPERSIST). Outcome `Integers`, with
-    /// a code for each field: -2 if it is absent, 0 if the condition does not hold, 1 if it has the
-    /// deadline now, and 2 if it was removed because that has passed.
+    /// Sets or removes the expiry times of fields (Redis: HEXPIRE, HPERSIST). Outcome `Integers`,
+    /// with a code for each field: -2 if it is absent, 0 if the condition does not hold, 1 if it
+    /// has the expiry time now, and 2 if it was removed because that has passed.
     Expire {
         /// The fields.
         fields: Vec<&'a [u8]>,
-        /// Their deadline.
-        deadline: Deadline,
-        /// What the present deadline of a field must be like.
-        condition: DeadlineCondition,
+        /// Their expiry time.
+        deadline: Expiry,
+        /// What the present expiry time of a field must be like.
+        condition: ExpiryCondition,
     },
 }
 
@@ -82,10 +82,10 @@ impl<'a> HashOp<'a> {
             HashOp::Expire { fields, deadline, condition } => {
                 out.u8(4).u8(*condition as u8);
                 match *deadline {
-                    Deadline::None => out.u8(0),
-                    Deadline::Keep => out.u8(1),
-                    Deadline::At(at_ms) => out.u8(2).number(at_ms),
-                    Deadline::In(after_ms) => out.u8(3).number(after_ms),
+                    Expiry::None => out.u8(0),
+                    Expiry::Keep => out.u8(1),
+                    Expiry::At(at_ms) => out.u8(2).number(at_ms),
+                    Expiry::In(after_ms) => out.u8(3).number(after_ms),
                 };
                 out.many(fields, |out, field| out.value(field))
             }
@@ -104,10 +104,10 @@ impl<'a> HashOp<'a> {
             4 => HashOp::Expire {
                 condition: from.one_of(&CONDITIONS)?,
                 deadline: match from.u8()? {
-                    0 => Deadline::None,
-                    1 => Deadline::Keep,
-                    2 => Deadline::At(from.number()?),
-                    3 => Deadline::In(from.number()?),
+                    0 => Expiry::None,
+                    1 => Expiry::Keep,
+                    2 => Expiry::At(from.number()?),
+                    3 => Expiry::In(from.number()?),
                     found => return Err(OpError::UnknownFlags { found }),
                 },
                 fields: from.many(|from| from.value())?,
@@ -117,7 +117,7 @@ impl<'a> HashOp<'a> {
     }
 
     /// The expiry that the op gives to fields, if it gives any.
-    pub(crate) fn expiry_mut(&mut self) -> Option<&mut Deadline> {
+    pub(crate) fn expiry_mut(&mut self) -> Option<&mut Expiry> {
         match self {
             HashOp::Expire { deadline, .. } => Some(deadline),
             HashOp::Set { .. } | HashOp::Remove { .. } | HashOp::Increment { .. } | HashOp::IncrementDecimal { .. } => {
@@ -127,7 +127,7 @@ impl<'a> HashOp<'a> {
     }
 
     pub(crate) fn has_fixed_expiry(&self) -> bool {
-        matches!(self, HashOp::Expire { deadline: Deadline::At(_), .. })
+        matches!(self, HashOp::Expire { deadline: Expiry::At(_), .. })
     }
 
     /// Keeps only the fields whose condition has held, and drops it. See [`Op::pin`].
@@ -137,7 +137,7 @@ impl<'a> HashOp<'a> {
         };
         let mut codes = codes.iter();
         fields.retain(|_| matches!(codes.next(), Some(Some(1 | 2))));
-        *condition = DeadlineCondition::Always;
+        *condition = ExpiryCondition::Always;
         true
     }
 
@@ -173,7 +173,7 @@ impl<'a> HashOp<'a> {
                 });
             }
             HashOp::Expire { fields, deadline, condition } => {
-                let notices: Notices = if *deadline == Deadline::None { &["hpersist"] } else { &["hexpire"] };
+                let notices: Notices = if *deadline == Expiry::None { &["hpersist"] } else { &["hexpire"] };
                 return entry.edit_hash(key, notices, |hash| {
                     Outcome::Integers(
                         fields.iter().map(|field| Some(hash.expire(field, *deadline, *condition))).collect(),
@@ -190,7 +190,7 @@ impl<'a> HashOp<'a> {
             }
         };
         let before =
-            HashRef::of(entry.live(key))?.get_with_deadline(field).map(|(old, deadline_ms)| (old.len(), deadline_ms));
+            HashRef::of(entry.live(key))?.get_with_expiry(field).map(|(old, deadline_ms)| (old.len(), deadline_ms));
         if before.is_none_or(|(old_bytes, _)| number.len() > old_bytes) {
             entry.allow_growth(key, [field.len() + number.len()])?;
         }

@@ -87,7 +87,7 @@ impl<'a> HyperLogLogOp<'a> {
 
     pub(crate) fn apply(&self, entry: &mut Applying<'_>, key: &[u8]) -> Result<Outcome, Outcome> {
         let present = entry.string(key)?;
-        let mut sketch = present.map_or_else(|| Ok(Sketch::new()), |pair| Sketch::parse(pair.value))?;
+        let mut sketch = present.map_or_else(|| Ok(Sketch::new()), |stored| Sketch::parse(stored.value))?;
         let outcome = match self {
             HyperLogLogOp::Add { hashes } => {
                 if !hashes.iter().fold(present.is_none(), |has_changed, hash| sketch.add(*hash) | has_changed) {
@@ -98,8 +98,8 @@ impl<'a> HyperLogLogOp<'a> {
             HyperLogLogOp::Merge { sources } => {
                 let (mut union, mut seen) = (Union::new(), BTreeSet::new());
                 for source in sources.iter().filter(|source| seen.insert(**source)) {
-                    if let Some(pair) = entry.string(source)? {
-                        union.add(&Sketch::parse(pair.value)?);
+                    if let Some(stored) = entry.string(source)? {
+                        union.add(&Sketch::parse(stored.value)?);
                     }
                 }
                 sketch.merge(&union);
@@ -108,7 +108,7 @@ impl<'a> HyperLogLogOp<'a> {
         };
         let value = sketch.to_bytes();
         let report =
-            entry.edited(&["pfadd"], || present.map_or_else(Vec::new, |pair| edits_between(pair.value, &value)));
+            entry.edited(&["pfadd"], || present.map_or_else(Vec::new, |stored| edits_between(stored.value, &value)));
         Ok(entry.write_if_allowed(key, Draft::over(present, value), report, outcome))
     }
 }

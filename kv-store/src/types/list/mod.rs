@@ -7,7 +7,7 @@ use std::ops::Range;
 use crate::base::kind::{Kind, WrongType};
 use crate::base::ranks::End;
 use crate::storage::elements::Elements;
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 /// The elements of a list, borrowed from a store or a view.
 ///
@@ -34,8 +34,8 @@ impl<'a> ListRef<'a> {
     /// # Errors
     ///
     /// The pair has another type.
-    pub fn of(pair: Option<PairRef<'a>>) -> Result<ListRef<'a>, WrongType> {
-        Elements::of(pair, Kind::List).map(ListRef)
+    pub fn of(stored: Option<StoredValueRef<'a>>) -> Result<ListRef<'a>, WrongType> {
+        Elements::of(stored, Kind::List).map(ListRef)
     }
 
     /// The number of elements.

@@ -168,8 +168,8 @@ impl<'a> ListOp<'a> {
                     return Ok(Outcome::NotDone);
                 };
                 let value = Bytes::copy_from_slice(value);
-                // First, so that a list of one element that is moved to itself keeps its deadline.
-                // From an end to the same end, the pop then takes the copy.
+                // First, so that a list of one element that is moved to itself keeps its expiry
+                // time. From an end to the same end, the pop then takes the copy.
                 entry.edit(target, Kind::List, pushed(to), |list| list.push(to, &value))?;
                 entry.edit(key, Kind::List, if from == End::Front { &["lpop"] } else { &["rpop"] }, |list| {
                     list.pop(from, 1)

@@ -10,7 +10,7 @@ use crate::base::limits::OpError;
 use crate::base::ranks::random_ranks;
 use crate::base::score::Score;
 use crate::storage::elements::Elements;
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 /// The members of a set, borrowed from a store or a view. A small set of integers has them in
 /// ascending order.
@@ -33,8 +33,8 @@ impl<'a> SetRef<'a> {
     /// # Errors
     ///
     /// The pair has another type.
-    pub fn of(pair: Option<PairRef<'a>>) -> Result<SetRef<'a>, WrongType> {
-        Elements::of(pair, Kind::Set).map(SetRef)
+    pub fn of(stored: Option<StoredValueRef<'a>>) -> Result<SetRef<'a>, WrongType> {
+        Elements::of(stored, Kind::Set).map(SetRef)
     }
 
     /// The number of members.

@@ -8,7 +8,7 @@ use crate::base::kind::{Kind, WrongType};
 use crate::base::ranks::ranks_between;
 use crate::base::score::Score;
 use crate::storage::elements::Elements;
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 use crate::types::set::SetOperator;
 
 pub use op::{ScoreCondition, SortedSetOp};
@@ -72,8 +72,8 @@ impl<'a> SortedSetRef<'a> {
     /// # Errors
     ///
     /// The pair has another type.
-    pub fn of(pair: Option<PairRef<'a>>) -> Result<SortedSetRef<'a>, WrongType> {
-        Elements::of(pair, Kind::SortedSet).map(SortedSetRef)
+    pub fn of(stored: Option<StoredValueRef<'a>>) -> Result<SortedSetRef<'a>, WrongType> {
+        Elements::of(stored, Kind::SortedSet).map(SortedSetRef)
     }
 
     /// The number of members.
@@ -232,13 +232,13 @@ impl Combination<'_> {
     /// # Errors
     ///
     /// A source is neither a set nor a sorted set.
-    pub fn members<'p, G: Fn(&[u8]) -> Option<PairRef<'p>>>(
+    pub fn members<'p, G: Fn(&[u8]) -> Option<StoredValueRef<'p>>>(
         &self,
         get: G,
     ) -> Result<impl Iterator<Item = (&'p [u8], Score)> + use<'p, G>, WrongType> {
         let source = |(key, weight): &(&[u8], Score)| {
-            let pair = get(key);
-            Ok((Elements::of(pair, Kind::SortedSet).or_else(|_| Elements::of(pair, Kind::Set))?, *weight))
+            let stored = get(key);
+            Ok((Elements::of(stored, Kind::SortedSet).or_else(|_| Elements::of(stored, Kind::Set))?, *weight))
         };
         let mut sources = self.sources.iter().map(source).collect::<Result<Vec<_>, WrongType>>()?;
         let members = self.operator.members(sources.iter().map(|(elements, _)| *elements).collect());

@@ -12,9 +12,9 @@ use crate::keyspace::read_view::end_of_prefix;
 use crate::outcome::stream::StreamEntry;
 use crate::storage::elements::Elements;
 use crate::storage::large::Collection;
-use crate::storage::pair::PairRef;
 use crate::storage::stream_records::{self, Consumer, Group, Head, Pending};
 use crate::storage::tree::Tree;
+use crate::storage::value::StoredValueRef;
 
 pub use group::{Claim, GroupOp};
 pub use op::{NewId, StreamOp, Trim, TrimBy};
@@ -45,8 +45,8 @@ impl<'a> StreamRef<'a> {
     /// # Errors
     ///
     /// The pair has another type.
-    pub fn of(pair: Option<PairRef<'a>>) -> Result<StreamRef<'a>, WrongType> {
-        Elements::of(pair, Kind::Stream).map(StreamRef::of_elements)
+    pub fn of(stored: Option<StoredValueRef<'a>>) -> Result<StreamRef<'a>, WrongType> {
+        Elements::of(stored, Kind::Stream).map(StreamRef::of_elements)
     }
 
     fn of_elements(elements: Elements<'a>) -> StreamRef<'a> {

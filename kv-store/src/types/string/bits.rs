@@ -12,7 +12,7 @@ use crate::storage::chunks::CHUNK_BYTES;
 impl Applying<'_> {
     pub(crate) fn change_bits(&mut self, key: &[u8], steps: &[BitStep]) -> Outcome {
         let Ok(present) = self.string(key) else { return Outcome::WrongType };
-        let value = present.map_or(&b""[..], |pair| pair.value);
+        let value = present.map_or(&b""[..], |stored| stored.value);
         let (mut written, mut numbers) = (BTreeMap::<usize, u8>::new(), Vec::with_capacity(steps.len()));
         for step in steps {
             let byte_at = |at| written.get(&at).or(value.get(at)).copied().unwrap_or(0);
@@ -49,7 +49,7 @@ impl Applying<'_> {
         if counts.keys().any(|source| self.string(source).is_err()) {
             return Outcome::WrongType;
         }
-        let value = |source| self.live(source).map_or(&b""[..], |pair| pair.value);
+        let value = |source| self.live(source).map_or(&b""[..], |stored| stored.value);
         let length = counts.keys().map(|source| value(source).len()).max().unwrap_or(0);
         if length == 0 {
             self.remove(key, DEL);

@@ -24,7 +24,7 @@ impl Applying<'_> {
         outcome: fn(N) -> Outcome,
     ) -> Outcome {
         let Ok(present) = self.string(key) else { return Outcome::WrongType };
-        match add(present.map(|pair| pair.value)) {
+        match add(present.map(|stored| stored.value)) {
             Ok(sum) => self.write_if_allowed(
                 key,
                 Draft::over(present, sum.to_string().into_bytes()),

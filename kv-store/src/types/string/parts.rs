@@ -10,13 +10,13 @@ use crate::outcome::Outcome;
 
 impl Applying<'_> {
     pub(crate) fn append(&mut self, key: &[u8], more: &[u8]) -> Outcome {
-        self.write_parts(key, &["append"], &[(self.live(key).map_or(0, |pair| pair.value.len()), more)])
+        self.write_parts(key, &["append"], &[(self.live(key).map_or(0, |stored| stored.value.len()), more)])
     }
 
     pub(crate) fn set_range(&mut self, key: &[u8], offset: u64, part: &[u8]) -> Outcome {
         if part.is_empty() {
             let Ok(present) = self.string(key) else { return Outcome::WrongType };
-            return Outcome::Length(present.map_or(0, |pair| pair.value.len() as u64));
+            return Outcome::Length(present.map_or(0, |stored| stored.value.len() as u64));
         }
         // An offset that does not fit into a `usize` is above the limit on every machine.
         self.write_parts(key, &["setrange"], &[(usize::try_from(offset).unwrap_or(usize::MAX), part)])

@@ -10,13 +10,13 @@
 //! | `IfValue` | no | if the value is this one |
 //! | `IfVersion` | if it is 0.0 | if the version is this one |
 
-use crate::base::deadline::Deadline;
+use crate::base::expiry::Expiry;
 use crate::base::planted::{self, Mistake};
 use crate::base::version::Version;
 use crate::keyspace::applying::report::Report;
 use crate::keyspace::applying::{Applying, Draft, is_collection, memory};
 use crate::outcome::Outcome;
-use crate::storage::pair::PairRef;
+use crate::storage::value::StoredValueRef;
 
 /// When a put happens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub enum PutManyCondition {
 }
 
 /// How many pairs of one op are prefetched at a time.
-pub(crate) const PREFETCHED_PAIRS: usize = 64;
+pub(crate) const PREFETCHED_KEYS: usize = 64;
 
 impl Applying<'_> {
     pub(crate) fn put(
@@ -57,17 +57,17 @@ impl Applying<'_> {
         key: &[u8],
         value: &[u8],
         condition: Condition<'_>,
-        deadline: Deadline,
+        deadline: Expiry,
         want_previous: bool,
     ) -> Outcome {
         // Most puts depend on nothing, and save the lookup.
-        let needs_present = condition != Condition::Always || want_previous || deadline == Deadline::Keep;
+        let needs_present = condition != Condition::Always || want_previous || deadline == Expiry::Keep;
         let present = if needs_present { self.live(key) } else { None };
         if (want_previous || matches!(condition, Condition::IfValue(_))) && is_collection(present) {
             return Outcome::WrongType;
         }
         let done = holds(condition, present);
-        let previous = present.filter(|_| want_previous).map(|pair| pair.value_bytes());
+        let previous = present.filter(|_| want_previous).map(|stored| stored.value_bytes());
         let outcome = match (want_previous, done) {
             (true, done) => Outcome::Previous { value: previous, done },
             (false, true) => Outcome::Done,
@@ -84,13 +84,13 @@ impl Applying<'_> {
         )
     }
 
-    /// The deadline that a put gives a key.
-    fn deadline_ms<'p>(&self, deadline: Deadline, present: impl FnOnce() -> Option<PairRef<'p>>) -> Option<u64> {
+    /// The expiry time that a put gives a key.
+    fn deadline_ms<'p>(&self, deadline: Expiry, present: impl FnOnce() -> Option<StoredValueRef<'p>>) -> Option<u64> {
         match deadline {
-            Deadline::None => None,
-            Deadline::Keep => present().and_then(|pair| pair.deadline_ms),
-            Deadline::At(deadline_ms) => Some(deadline_ms),
-            Deadline::In(after_ms) => {
+            Expiry::None => None,
+            Expiry::Keep => present().and_then(|stored| stored.deadline_ms),
+            Expiry::At(deadline_ms) => Some(deadline_ms),
+            Expiry::In(after_ms) => {
                 let is_wrong = planted::is(Mistake::DeadlineInWholeSeconds);
                 let after_ms = if is_wrong { after_ms / 1000 * 1000 } else { after_ms };
                 Some(self.store.now_ms().saturating_add(after_ms))
@@ -102,7 +102,7 @@ impl Applying<'_> {
         &mut self,
         pairs: &[(&[u8], &[u8])],
         condition: PutManyCondition,
-        deadline: Deadline,
+        deadline: Expiry,
     ) -> Outcome {
         let mut present = pairs.iter().map(|(key, _)| self.live(key).is_some());
         let holds = match condition {
@@ -113,8 +113,8 @@ impl Applying<'_> {
         if !holds {
             return Outcome::NotDone;
         }
-        // If even new keys would fit, no pair can be refused, and no savepoint is needed.
-        let new_bytes = pairs.iter().map(|(key, value)| memory::pair_bytes(key, value.len())).sum();
+        // If even new keys would fit, no key can be refused, and no savepoint is needed.
+        let new_bytes = pairs.iter().map(|(key, value)| memory::counted_bytes(key, value.len())).sum();
         if self.may_grow_by(new_bytes) {
             self.write_all(pairs, deadline);
             return Outcome::Done;
@@ -122,9 +122,9 @@ impl Applying<'_> {
         self.put_many_or_undo(pairs, deadline)
     }
 
-    /// Writes all pairs, and undoes them if the state is above the limit at the end. The total is
-    /// known only then, because later pairs may be smaller than the pairs that they replace.
-    fn put_many_or_undo(&mut self, pairs: &[(&[u8], &[u8])], deadline: Deadline) -> Outcome {
+    /// Writes all keys, and undoes them if the state is above the limit at the end. The total is
+    /// known only then, because later values may be smaller than the values that they replace.
+    fn put_many_or_undo(&mut self, pairs: &[(&[u8], &[u8])], deadline: Expiry) -> Outcome {
         let (savepoint, changes, value_bytes) = (self.store.savepoint(), self.changes, self.value_bytes);
         let before = self.store.memory_bytes();
         self.write_all(pairs, deadline);
@@ -136,8 +136,8 @@ impl Applying<'_> {
         Outcome::OutOfMemory
     }
 
-    fn write_all(&mut self, pairs: &[(&[u8], &[u8])], deadline: Deadline) {
-        for chunk in pairs.chunks(PREFETCHED_PAIRS) {
+    fn write_all(&mut self, pairs: &[(&[u8], &[u8])], deadline: Expiry) {
+        for chunk in pairs.chunks(PREFETCHED_KEYS) {
             self.store.prefetch(chunk.iter().map(|(key, _)| *key));
             for (key, value) in chunk {
                 self.write(key, Draft::new(*value, self.deadline_ms(deadline, || self.live(key))), report_of(deadline));
@@ -146,19 +146,19 @@ impl Applying<'_> {
     }
 }
 
-fn report_of(deadline: Deadline) -> Report {
-    let has_expiry = matches!(deadline, Deadline::At(_) | Deadline::In(_));
+fn report_of(deadline: Expiry) -> Report {
+    let has_expiry = matches!(deadline, Expiry::At(_) | Expiry::In(_));
     Report::whole(if has_expiry { &["set", "expire"] } else { &["set"] }, deadline.into())
 }
 
 /// The table above.
-fn holds(condition: Condition<'_>, present: Option<PairRef<'_>>) -> bool {
+fn holds(condition: Condition<'_>, present: Option<StoredValueRef<'_>>) -> bool {
     match condition {
         Condition::Always => true,
         Condition::IfAbsent => present.is_none(),
         Condition::IfPresent => present.is_some(),
-        Condition::IfValue(value) => present.is_some_and(|pair| pair.value == value),
-        Condition::IfVersion(version) => present.map_or(Version::default(), |pair| pair.version) == version,
+        Condition::IfValue(value) => present.is_some_and(|stored| stored.value == value),
+        Condition::IfVersion(version) => present.map_or(Version::default(), |stored| stored.version) == version,
     }
 }
 
@@ -170,8 +170,8 @@ mod tests {
     #[test]
     fn every_condition_on_every_pair() {
         let version = |index| Version { index: Index::new(index), op: 0 };
-        let pair = |value: &'static [u8], index| PairRef::new(value, version(index), Index::new(1), None);
-        let found = [None, Some(pair(b"v", 7)), Some(pair(b"v", 8)), Some(pair(b"w", 7)), Some(pair(b"w", 8))];
+        let stored = |value: &'static [u8], index| StoredValueRef::new(value, version(index), Index::new(1), None);
+        let found = [None, Some(stored(b"v", 7)), Some(stored(b"v", 8)), Some(stored(b"w", 7)), Some(stored(b"w", 8))];
         // One column for each of `found`.
         let table = [
             (Condition::Always, [true, true, true, true, true]),
@@ -183,7 +183,7 @@ mod tests {
             (Condition::IfVersion(version(0)), [true, false, false, false, false]),
         ];
         for (condition, expected) in table {
-            let held = found.map(|pair| holds(condition, pair));
+            let held = found.map(|stored| holds(condition, stored));
             assert_eq!(held, expected, "{condition:?}");
         }
     }

@@ -8,19 +8,19 @@ use crate::base::kind::Kind;
 use crate::types::hash::HashRef;
 use crate::types::hash::op::HashOp;
 
-fn expire<'a>(fields: Vec<&'a [u8]>, deadline: Deadline, condition: DeadlineCondition) -> Op<'a> {
+fn expire<'a>(fields: Vec<&'a [u8]>, deadline: Expiry, condition: ExpiryCondition) -> Op<'a> {
     HashOp::Expire { fields, deadline, condition }.on(b"k")
 }
 
 fn len_and_version(view: &ReadView) -> Option<(u64, crate::Version)> {
-    view.get(b"k").map(|pair| (HashRef::of(Some(pair)).unwrap().len(), pair.version))
+    view.get(b"k").map(|stored| (HashRef::of(Some(stored)).unwrap().len(), stored.version))
 }
 
 #[test]
 fn expired_fields_are_absent_at_once_and_removed_within_the_budget() {
     let (count, names) = (EXPIRED_REMOVED_MAX + 10, numbers(EXPIRED_REMOVED_MAX + 10));
     let mut replica = Replica::with(Kind::Hash, count + 1);
-    replica.run(&expire(slices(&names), Deadline::At(5), DeadlineCondition::Always));
+    replica.run(&expire(slices(&names), Expiry::At(5), ExpiryCondition::Always));
     let (before, seen) = (len_and_version(&replica.store).unwrap(), len_and_version(&replica.store.at(5)).unwrap());
     assert!(seen.0 == 1 && seen.1 > before.1, "a transaction that watches the key must see a change");
     for removed in [EXPIRED_REMOVED_MAX, 10, 0] {
@@ -28,15 +28,15 @@ fn expired_fields_are_absent_at_once_and_removed_within_the_budget() {
         assert_eq!(len_and_version(&replica.store), Some(seen), "removal changes nothing that a read sees");
         let copies = [from_checkpoint(&replica.store), from_backup(replica.store.view())];
         assert_eq!(copies.each_ref().map(|copy| len_and_version(copy)), [Some(seen); 2]);
-        assert_eq!((copies[0].digest(), copies[1].next_deadline_ms()), (replica.store.digest(), None));
+        assert_eq!((copies[0].digest(), copies[1].next_expiry_ms()), (replica.store.digest(), None));
     }
-    assert_eq!(replica.store.next_deadline_ms(), None);
+    assert_eq!(replica.store.next_expiry_ms(), None);
 }
 
 #[test]
 fn a_hash_ends_with_its_last_field_in_one_step() {
     let (mut replica, names) = (Replica::with(Kind::Hash, 5000), numbers(5000));
-    replica.run(&expire(slices(&names), Deadline::In(5), DeadlineCondition::Always));
+    replica.run(&expire(slices(&names), Expiry::In(5), ExpiryCondition::Always));
     replica.store.record_events(1 << 20, Default::default());
     assert!(hashed_bytes(|| assert_eq!(replica.store.advance_clock(5), 1)) < 1000);
     let events = replica.store.events_mut().unwrap();
@@ -48,10 +48,10 @@ fn a_hash_ends_with_its_last_field_in_one_step() {
 fn a_rollback_restores_expired_fields_and_the_deadlines_of_others() {
     let (count, names) = (EXPIRED_REMOVED_MAX * 10, numbers(EXPIRED_REMOVED_MAX * 10));
     let mut replica = Replica::with(Kind::Hash, count + 2);
-    replica.run(&expire(slices(&names), Deadline::At(5), DeadlineCondition::Always));
+    replica.run(&expire(slices(&names), Expiry::At(5), ExpiryCondition::Always));
     replica.clock_ms = 5;
     let (last, other) = (count.to_string(), crate::Space::new(3));
-    let change = || expire(vec![last.as_bytes()], Deadline::At(9), DeadlineCondition::Always);
+    let change = || expire(vec![last.as_bytes()], Expiry::At(9), ExpiryCondition::Always);
     let moved = Op::CopyToSpace { from: b"k", space: other, to: b"k", if_absent: false, remove_source: true };
     replica.run_and_undo(vec![change(), add(Kind::Hash, b"k", vec![names[count - 1].as_slice()])]);
     replica.run_and_undo(vec![moved.clone(), change().in_space(other), add(Kind::Set, b"k", vec![b"a"])]);
@@ -61,12 +61,12 @@ fn a_rollback_restores_expired_fields_and_the_deadlines_of_others() {
 #[test]
 fn a_pinned_op_sets_the_same_deadlines_later() {
     let mut replica = Replica::with(Kind::Hash, 2);
-    replica.run(&expire(vec![b"0"], Deadline::At(100), DeadlineCondition::Always));
-    let mut op = expire(vec![b"0", b"1", b"2"], Deadline::In(150), DeadlineCondition::IfEarlier);
+    replica.run(&expire(vec![b"0"], Expiry::At(100), ExpiryCondition::Always));
+    let mut op = expire(vec![b"0", b"1", b"2"], Expiry::In(150), ExpiryCondition::IfEarlier);
     let outcome = replica.run(&op);
     assert_eq!(outcome, Outcome::Integers(vec![Some(0), Some(1), Some(-2)]));
     assert!(op.pin(&outcome, 0) && op.change_ttls(&mut |ms| ms + 1));
-    assert_eq!(op, expire(vec![b"1"], Deadline::In(151), DeadlineCondition::Always));
+    assert_eq!(op, expire(vec![b"1"], Expiry::In(151), ExpiryCondition::Always));
 }
 
 proptest! {
@@ -93,7 +93,7 @@ proptest! {
                 }
                 3 | 4 => {
                     model.entry(name).and_modify(|(_, deadline_ms)| *deadline_ms = Some(now_ms + ms));
-                    replica.run(&expire(vec![field], Deadline::In(ms), DeadlineCondition::Always));
+                    replica.run(&expire(vec![field], Expiry::In(ms), ExpiryCondition::Always));
                 }
                 _ => replica.clock_ms += ms,
             }
@@ -102,7 +102,7 @@ proptest! {
             let hash = HashRef::of(view.get(b"k")).unwrap();
             let live = model.iter().filter(|(_, (_, deadline_ms))| deadline_ms.is_none_or(|deadline_ms| deadline_ms > later_ms));
             let expected: BTreeMap<_, _> = live.map(|(name, (number, ms))| (*name, (number.to_string().into_bytes(), *ms))).collect();
-            let found = hash.iter().map(|(name, value)| (name[0], (value.to_vec(), hash.get_with_deadline(name).unwrap().1)));
+            let found = hash.iter().map(|(name, value)| (name[0], (value.to_vec(), hash.get_with_expiry(name).unwrap().1)));
             prop_assert_eq!(found.collect::<BTreeMap<_, _>>(), expected.clone());
             prop_assert_eq!((hash.scan(0, 9).0.len(), view.get(b"k").is_some()), (expected.len(), !expected.is_empty()));
             prop_assert!(hash.iter().eq((0..hash.len()).filter_map(|rank| hash.nth(rank))));

@@ -21,7 +21,7 @@ fn collections_span_many_blocks_in_any_space() {
     check_copies(&replica.store);
 }
 
-/// Each of these elements ends a block. Some are longer than any key of a pair.
+/// Each of these elements ends a block. Some are longer than any key of the store.
 #[test]
 fn a_backup_continues_after_the_last_element_whatever_follows() {
     let long = [vec![1; BLOCK_BYTES + 9], vec![2; BLOCK_BYTES + 9]];
@@ -58,9 +58,9 @@ fn a_flipped_bit_in_an_element_is_found() {
 fn invalid_elements_are_refused() {
     let loads = |kind: Kind, elements: &[(&[u8], &[u8])]| {
         let mut loading = Loading::new(Replica::new().store.view());
-        let pair = PairRef::new(b"", Default::default(), Index::ZERO, None).with_kind(kind);
+        let stored = StoredValueRef::new(b"", Default::default(), Index::ZERO, None).with_kind(kind);
         let elements = elements.iter().map(|(key, value)| Item::Element(key, value, None));
-        [Item::Pair(b"k", pair)].into_iter().chain(elements).all(|item| loading.push(Space::ZERO, item))
+        [Item::Pair(b"k", stored)].into_iter().chain(elements).all(|item| loading.push(Space::ZERO, item))
             && loading.close_collection()
     };
     let (named, zero, one) = (large::name_key(b"m"), Score::ZERO.key(b"m"), Score::ONE.key(b"m"));

@@ -13,27 +13,27 @@ use crate::{
 /// The values of all live keys, whatever their form and their versions are.
 fn contents(view: &ReadView) -> Vec<String> {
     let all = || StreamId::ZERO..=StreamId::MAX;
-    let describe = |pair: PairRef<'_>| -> Vec<String> {
+    let describe = |stored: StoredValueRef<'_>| -> Vec<String> {
         let sorted = |mut lines: Vec<String>| {
             lines.sort();
             lines
         };
-        let Some(elements) = pair.elements() else { return vec![format!("{:?}", pair.value)] };
+        let Some(elements) = stored.elements() else { return vec![format!("{:?}", stored.value)] };
         let entries = || elements.range(0..u64::MAX).map(|entry| format!("{entry:?}")).collect();
-        match (HashRef::of(Some(pair)), StreamRef::of(Some(pair))) {
+        match (HashRef::of(Some(stored)), StreamRef::of(Some(stored))) {
             (Ok(hash), _) => {
-                sorted(hash.iter().map(|(name, _)| format!("{name:?} {:?}", hash.get_with_deadline(name))).collect())
+                sorted(hash.iter().map(|(name, _)| format!("{name:?} {:?}", hash.get_with_expiry(name))).collect())
             }
             (_, Ok(stream)) => {
                 [entries(), vec![format!("{:?}", stream.pending_of(b"g", b"a", all()).count())]].concat()
             }
-            _ if pair.kind() == Kind::Set => sorted(entries()),
+            _ if stored.kind() == Kind::Set => sorted(entries()),
             _ => entries(),
         }
     };
     let of_space = |(space, _)| -> Vec<String> {
-        let line = |(key, pair): (&[u8], PairRef<'_>)| {
-            format!("{space} {key:?} {:?} {:?} {:?}", pair.kind(), pair.deadline_ms, describe(pair))
+        let line = |(key, stored): (&[u8], StoredValueRef<'_>)| {
+            format!("{space} {key:?} {:?} {:?} {:?}", stored.kind(), stored.deadline_ms, describe(stored))
         };
         view.space(space).iter().map(line).collect()
     };
@@ -51,7 +51,7 @@ fn other_op() -> impl Strategy<Value = Op<'static>> {
         let (consumer, field): (&[u8], &[u8]) = if flag { (b"a", b"x") } else { (b"b", b"y") };
         let (id, claim) =
             (StreamId { ms: number * 9, sequence: 0 }, Claim { consumer, idle_ms: number, ids_only: flag });
-        let (group, condition) = (|op: GroupOp<'static>| op.on(b"s", b"g"), DeadlineCondition::Always);
+        let (group, condition) = (|op: GroupOp<'static>| op.on(b"s", b"g"), ExpiryCondition::Always);
         let trim = Trim { by: TrimBy::Length(number + 1), limit: 2 };
         match choice {
             0..3 => StreamOp::Add {
@@ -83,7 +83,7 @@ fn other_op() -> impl Strategy<Value = Op<'static>> {
             10 | 11 => HashOp::Set { fields: vec![(field, b"1"), (b"z", b"2")], if_absent: flag }.on(b"h"),
             12 => HashOp::Expire {
                 fields: vec![field, b"z"],
-                deadline: if number == 5 { Deadline::None } else { Deadline::In(number) },
+                deadline: if number == 5 { Expiry::None } else { Expiry::In(number) },
                 condition,
             }
             .on(b"h"),
@@ -92,7 +92,7 @@ fn other_op() -> impl Strategy<Value = Op<'static>> {
                 key: b"t",
                 value: b"1",
                 condition: Condition::Always,
-                deadline: Deadline::In(number),
+                deadline: Expiry::In(number),
                 want_previous: false,
             },
             15 => Op::Append { key: b"t", value: if flag { b"" } else { b"2" } },
@@ -142,8 +142,8 @@ proptest! {
             prop_assert_eq!(contents(&copy.store.at(replica.clock_ms)), contents(&replica.store), "{:?}", op);
         }
         let mut rebuilt = Replica::new();
-        for (key, pair) in replica.store.iter() {
-            let edit = Edit::Replaced(pair.to_pair_with_elements(), ExpirySource::Fixed);
+        for (key, stored) in replica.store.iter() {
+            let edit = Edit::Replaced(stored.to_stored_with_elements(), ExpirySource::Fixed);
             repeat(&mut rebuilt, &Mutation::Key { space: Space::ZERO, key: key.to_vec().into(), edit });
         }
         prop_assert!(contents(&replica.store).starts_with(&contents(&rebuilt.store)));
@@ -161,7 +161,7 @@ fn a_rebuild_is_one_change_or_none() {
         let outcome = replica.run(&Op::Rebuild { key: b"k", origin, if_absent, ops });
         let name = |message| if let Message::Notice { name, .. } = message { name } else { "" };
         let names: Vec<_> = replica.store.take_messages().into_iter().map(name).collect();
-        (outcome, names, replica.store.take_mutations().len(), replica.store.get(b"k").map(|pair| pair.kind()))
+        (outcome, names, replica.store.take_mutations().len(), replica.store.get(b"k").map(|stored| stored.kind()))
     };
     let member = |member| SetOp::Add { members: vec![member] }.on(b"k");
     assert_eq!(rebuild(Origin::Restore, true, vec![member(b"a")]), (Outcome::NotDone, vec![], 0, Some(Kind::List)));
@@ -177,13 +177,12 @@ fn a_rebuild_is_one_change_or_none() {
 fn a_logged_read_keeps_its_elements_as_they_were() {
     for count in [3, 300] {
         let mut replica = Replica::with(Kind::Hash, count);
-        let expire =
-            HashOp::Expire { fields: vec![b"1"], deadline: Deadline::At(5), condition: DeadlineCondition::Always };
+        let expire = HashOp::Expire { fields: vec![b"1"], deadline: Expiry::At(5), condition: ExpiryCondition::Always };
         replica.run(&if count > 3 { expire } else { HashOp::Remove { fields: vec![b"1"] } }.on(b"k"));
         replica.clock_ms = 5;
-        let Outcome::Value(Some(pair)) = replica.run(&Op::GetElements { key: b"k" }) else { panic!("it is present") };
+        let Outcome::Value(Some(stored)) = replica.run(&Op::GetElements { key: b"k" }) else { panic!("it is present") };
         shrink(&mut replica, Kind::Hash, count as u64);
-        let view = ReadView::of_pairs(0, [("k".into(), pair)]);
+        let view = ReadView::of_pairs(0, [("k".into(), stored)]);
         let hash = HashRef::of(view.get(b"k")).unwrap();
         assert_eq!((hash.len(), hash.get(b"0"), hash.get(b"1")), (count as u64 - 1, Some(&b"v"[..]), None));
     }

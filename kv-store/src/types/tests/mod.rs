@@ -23,8 +23,8 @@ use crate::types::set::op::SetOp;
 use crate::types::set::{SetOperator, SetRef};
 use crate::types::sorted_set::{Aggregate, Combination, ScoreCondition, SortedSetOp};
 use crate::{
-    Backup, CheckpointMeta, Condition, Deadline, DeadlineCondition, Decimal, Event, Failure, Op, Outcome, PairRef,
-    ReadView, Store, VALUE_BYTES_MAX, backup, checkpoint,
+    Backup, CheckpointMeta, Condition, Decimal, Event, Expiry, ExpiryCondition, Failure, Op, Outcome, ReadView, Store,
+    StoredValueRef, VALUE_BYTES_MAX, backup, checkpoint,
 };
 
 const KINDS: [Kind; 4] = [Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet];
@@ -69,7 +69,7 @@ impl Replica {
         let failing = Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo };
         assert!(self.run(&failing).is_failure());
         self.store.invariants();
-        let state = |store: &Store| (store.digest(), store.memory_bytes(), store.next_deadline_ms(), store.is_extended);
+        let state = |store: &Store| (store.digest(), store.memory_bytes(), store.next_expiry_ms(), store.is_extended);
         assert_eq!(state(&self.store), state(&twin));
     }
 
@@ -113,7 +113,7 @@ fn shrink(replica: &mut Replica, kind: Kind, count: u64) -> Outcome {
 }
 
 fn expire_at(key: &[u8], deadline_ms: u64) -> Op<'_> {
-    Op::SetDeadline { key, deadline: Some(deadline_ms), condition: DeadlineCondition::Always, want_value: false }
+    Op::SetDeadline { key, deadline: Some(deadline_ms), condition: ExpiryCondition::Always, want_value: false }
 }
 
 fn from_checkpoint(store: &Store) -> Store {
@@ -160,13 +160,8 @@ fn a_collection_becomes_large_by_count_or_by_size_and_stays_so() {
 
 #[test]
 fn ops_on_strings_refuse_a_collection() {
-    let put = |condition, want_previous| Op::Put {
-        key: b"k",
-        value: b"v",
-        condition,
-        deadline: Deadline::None,
-        want_previous,
-    };
+    let put =
+        |condition, want_previous| Op::Put { key: b"k", value: b"v", condition, deadline: Expiry::None, want_previous };
     let ops = [
         put(Condition::Always, true),
         put(Condition::IfValue(b""), false),
@@ -178,7 +173,7 @@ fn ops_on_strings_refuse_a_collection() {
         Op::SetRange { key: b"k", offset: 0, value: b"v" },
         Op::ChangeBits { key: b"k", steps: vec![] },
         Op::CombineBits { key: b"l", operator: crate::BitOperator::Or, sources: vec![b"k"] },
-        Op::ExpireIn { key: b"k", after_ms: 5, condition: DeadlineCondition::Always, want_value: true },
+        Op::ExpireIn { key: b"k", after_ms: 5, condition: ExpiryCondition::Always, want_value: true },
     ];
     for count in [1, 200] {
         let mut replica = Replica::with(Kind::Set, count);
@@ -187,7 +182,10 @@ fn ops_on_strings_refuse_a_collection() {
             assert_eq!((replica.run(op), replica.store.digest()), (Outcome::WrongType, before), "{op:?}");
         }
         assert_eq!(replica.run(&put(Condition::Always, false)), Outcome::Done);
-        assert_eq!(replica.store.get(b"k").map(|pair| (pair.kind(), pair.value)), Some((Kind::String, &b"v"[..])));
+        assert_eq!(
+            replica.store.get(b"k").map(|stored| (stored.kind(), stored.value)),
+            Some((Kind::String, &b"v"[..]))
+        );
         replica.store.invariants();
     }
 }
@@ -197,8 +195,8 @@ fn a_view_of_outcomes_has_the_kind() {
     for (kind, count) in KINDS.into_iter().zip([1, 200, 1, 200]) {
         let mut replica = Replica::with(kind, count);
         for op in [Op::Get { key: b"k" }, Op::GetRange { key: b"k", first: 0, last: 0 }] {
-            let Outcome::Value(Some(pair)) = replica.run(&op) else { panic!("it is present") };
-            assert_eq!(ReadView::of_pairs(0, [("k".into(), pair)]).get(b"k").unwrap().kind(), kind);
+            let Outcome::Value(Some(stored)) = replica.run(&op) else { panic!("it is present") };
+            assert_eq!(ReadView::of_pairs(0, [("k".into(), stored)]).get(b"k").unwrap().kind(), kind);
         }
     }
 }
@@ -308,8 +306,8 @@ fn an_expired_collection_that_is_still_stored_is_absent() {
     assert_eq!(shrink(&mut replica, Kind::List, 1), Outcome::NotDone);
     assert!(replica.store.stored_range(b"k", None).next().is_some());
     assert_eq!(replica.run(&add(Kind::Set, b"k", vec![b"new"])), Outcome::Count(1));
-    let pair = replica.store.get(b"k").unwrap();
-    assert_eq!((pair.deadline_ms, pair.created.get()), (None, replica.index));
+    let stored = replica.store.get(b"k").unwrap();
+    assert_eq!((stored.deadline_ms, stored.created.get()), (None, replica.index));
     replica.store.invariants();
 }
 
@@ -334,7 +332,7 @@ fn events_and_changes_have_kinds_and_versions() {
         replica.store.record_events(1 << 20, Default::default());
         let (before, op) = (replica.store.fork(), add(kind, b"k", vec![b"new"]));
         replica.run(&op);
-        let pairs = [&before, &replica.store].map(|store| store.get(b"k").map(|pair| pair.to_pair()));
+        let pairs = [&before, &replica.store].map(|store| store.get(b"k").map(|stored| stored.to_stored()));
         let changes = replica.store.changes_since(&before, &op.encode().unwrap(), 1 << 20).unwrap();
         assert_eq!([changes[0].old.clone(), changes[0].new.clone()], pairs);
         assert_eq!(crate::diff::diff(&mut before.view(), &mut replica.store.view(), 9).unwrap().len(), 1);
@@ -342,7 +340,7 @@ fn events_and_changes_have_kinds_and_versions() {
         shrink(&mut replica, kind, 0);
         replica.run(&Op::Delete { keys: vec![b"k"] });
         let sides = |event| match event {
-            Event::Changed { old, new, .. } => [old.to_pair(), new.to_pair()],
+            Event::Changed { old, new, .. } => [old.to_stored(), new.to_stored()],
             Event::Unlisted { .. } => panic!("there is room"),
         };
         let events: Vec<_> = replica.store.events_mut().unwrap().iter().map(sides).collect();

@@ -27,7 +27,7 @@ pub(super) enum Value {
     Sorted(BTreeMap<Name, Score>),
 }
 
-/// The live values with their deadlines.
+/// The live values with their expiry times.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Model(pub(super) BTreeMap<Name, (Value, Option<u64>)>);
 
@@ -45,7 +45,7 @@ macro_rules! copy {
 impl Model {
     /// The contents of a store. Its ways to read an element must agree.
     pub(super) fn of(view: &ReadView) -> Model {
-        Model(view.iter().map(|(key, pair)| (key.to_vec(), (value_of(pair), pair.deadline_ms))).collect())
+        Model(view.iter().map(|(key, stored)| (key.to_vec(), (value_of(stored), stored.deadline_ms))).collect())
     }
 
     /// Returns the outcome of an op. Only a random choice is taken from the `actual` one.
@@ -78,7 +78,7 @@ impl Model {
         })
     }
 
-    /// Keeps the deadline, and removes an empty collection.
+    /// Keeps the expiry time, and removes an empty collection.
     fn put(&mut self, key: &[u8], value: Value) {
         let deadline = self.0.remove(key).and_then(|(_, deadline)| deadline);
         let is_empty = match &value {
@@ -295,24 +295,24 @@ impl Model {
     }
 }
 
-fn value_of(pair: PairRef<'_>) -> Value {
-    match pair.kind() {
+fn value_of(stored: StoredValueRef<'_>) -> Value {
+    match stored.kind() {
         Kind::Stream => unreachable!("it has a model of its own"),
-        Kind::String => Value::String(pair.value.to_vec()),
+        Kind::String => Value::String(stored.value.to_vec()),
         Kind::Hash => {
-            let hash = HashRef::of(Some(pair)).unwrap();
+            let hash = HashRef::of(Some(stored)).unwrap();
             let (field, value) = hash.nth(hash.len() / 2).unwrap();
             assert_eq!(hash.get(field), Some(value));
             Value::Hash(hash.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect())
         }
         Kind::List => {
-            let list = ListRef::of(Some(pair)).unwrap();
+            let list = ListRef::of(Some(stored)).unwrap();
             assert_eq!(list.get(-1), list.range(0..u64::MAX).next_back());
             Value::List(list.range(0..u64::MAX).map(<[u8]>::to_vec).collect())
         }
-        Kind::Set => Value::Set(SetRef::of(Some(pair)).unwrap().iter().map(<[u8]>::to_vec).collect()),
+        Kind::Set => Value::Set(SetRef::of(Some(stored)).unwrap().iter().map(<[u8]>::to_vec).collect()),
         Kind::SortedSet => {
-            let set = SortedSetRef::of(Some(pair)).unwrap();
+            let set = SortedSetRef::of(Some(stored)).unwrap();
             let (member, score) = set.nth(set.len() / 2).unwrap();
             assert_eq!(set.rank(member), Some((set.len() / 2, score)));
             assert!(set.range(0..u64::MAX).is_sorted_by_key(|(member, score)| (score, member)));

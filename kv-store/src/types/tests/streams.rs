@@ -163,7 +163,7 @@ fn bytes_of_ops_and_records() {
         ),
         (ParkOp::Return { name: b"n" }.on(b"k"), b"\0\x01\x01n"),
         (
-            HashOp::Expire { fields: vec![b"f"], deadline: Deadline::In(9), condition: DeadlineCondition::IfLater }
+            HashOp::Expire { fields: vec![b"f"], deadline: Expiry::In(9), condition: ExpiryCondition::IfLater }
                 .on(b"k"),
             b"\x01\x04\x03\x03\x09\x01\x01f",
         ),

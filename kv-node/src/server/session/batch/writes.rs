@@ -125,7 +125,7 @@ impl<'a> Batch<'a> {
     pub(super) async fn execute(&mut self, client: &mut Client) {
         let is_work = |(_, step): &(usize, PendingWork<'a>)| matches!(step, PendingWork::Execute(_));
         let count = self.steps.iter().take_while(|step| is_work(step)).count();
-        // The leader knows the rights of the user, but not how this connection has logged in.
+        // The leader knows the permissions of the user, but not how this connection has logged in.
         if !client.login.is_certain() && client.node.replication.has(Feature::Settings) {
             if let Err(error) = client.node.backend.barrier().await {
                 let refusal = errors::write_error(&client.node.replication, errors::for_write(error));

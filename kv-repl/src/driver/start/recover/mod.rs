@@ -26,13 +26,14 @@ use kv_wal::Damage;
 use thiserror::Error;
 
 use self::replace::Locks;
-pub(crate) use self::replace::is_unfinished;
 use self::survivor::Survivor;
 use crate::driver::handle::replica::Replica;
 use crate::driver::traits::{BoxError, StateMachine};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
 use crate::types::{EntryId, Index, NodeId};
+
+pub(crate) use self::replace::is_unfinished;
 
 /// What a data directory has, and what [`Replica::recover`] would keep of it. Made by
 /// [`Replica::recovery_plan`].
@@ -57,10 +58,10 @@ pub struct RecoveryPlan {
     /// The entries up to this one were committed. Later ones may or may not have been confirmed to
     /// clients. All of them are kept up to `last`.
     pub committed: Index,
-    /// The last entry in the log. It differs from `last` if the log is damaged, or older than the
+    /// The last entry in the log. It differs from `last` if the log is corrupt, or older than the
     /// checkpoint.
     pub log_last: EntryId,
-    /// Entries after the checkpoint that are damaged or missing. Later ones cannot be used without
+    /// Entries after the checkpoint that are corrupt or missing. Later ones cannot be used without
     /// them.
     pub lost: Vec<Damage>,
     /// The entry at which the node has [halted](Replica::halt). The plan ends before it.

@@ -21,7 +21,7 @@ use super::survivor::Survivor;
 use super::{RecoverError, Recovered};
 use crate::driver::start::saved::InitialState;
 use crate::driver::start::{addresses, draw_secret, restore};
-use crate::driver::state::founding::{FoundingRecord, marked};
+use crate::driver::state::bootstrap::{BootstrapRecord, marked};
 use crate::driver::state::node_state::NodeState;
 use crate::driver::traits::{BoxError, StateMachine};
 use crate::types::EntryId;
@@ -79,8 +79,8 @@ pub(super) fn write_new<S: StateMachine>(dir: &Path, survivor: Survivor<S>) -> R
         // The node may have known a later term than that of its last entry.
         let last = EntryId::new(term.max(state.applied.term), state.applied.index);
         let (levels, clock_ms) = (state.configuration().levels(), state.stamp_ms());
-        // The new cluster counts as founded like the old one.
-        let secret = marked(draw_secret()?, state.founding.as_ref().map(FoundingRecord::mark));
+        // The new cluster counts as bootstrapped like the old one.
+        let secret = marked(draw_secret()?, state.bootstrap.as_ref().map(BootstrapRecord::mark));
         let state = InitialState { machine: state.machine, last, clock_ms };
         restore::write(&new, plan.id, secret, state, levels, None)?;
         addresses::store(&new, &[])?;

@@ -8,7 +8,7 @@ use kv_wal::fs::RealFs;
 
 use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::handle::replica::Replica;
-use crate::driver::state::founding::{FoundingRecord, short};
+use crate::driver::state::bootstrap::{BootstrapRecord, short};
 use crate::driver::traits::StateMachine;
 
 impl<S: StateMachine> Replica<S> {
@@ -24,13 +24,13 @@ impl<S: StateMachine> Replica<S> {
     /// log can be read.
     pub fn read_secret(dir: &Path, cluster: [u8; 32]) -> io::Result<[u8; 32]> {
         let checkpoints = CheckpointDir::for_reading(&dir.join("checkpoints"), Arc::new(RealFs));
-        let in_checkpoint = checkpoints.newest_replication_state().ok().flatten().and_then(|state| state.founding());
+        let in_checkpoint = checkpoints.newest_replication_state().ok().flatten().and_then(|state| state.bootstrap());
         let record = match in_checkpoint {
             Some(record) => record,
             None => {
                 let log = kv_wal::scan(&dir.join("log")).map_err(io::Error::other)?;
-                let first = log.entry(FoundingRecord::ENTRY_ID.index).map_err(io::Error::other)?;
-                FoundingRecord::decode(&first.payload()).ok_or(io::ErrorKind::InvalidData)?
+                let first = log.entry(BootstrapRecord::ENTRY_ID.index).map_err(io::Error::other)?;
+                BootstrapRecord::decode(&first.payload()).ok_or(io::ErrorKind::InvalidData)?
             }
         };
         if record.cluster_id() != cluster {

@@ -8,7 +8,7 @@
 //! | has that entry, or begins after it without a gap | those after it | |
 //! | ends before that entry, or has one of an older term in its place | none: the checkpoint is newer | |
 //! | begins later | none | the entries between |
-//! | is damaged after that entry | those before the damage | the damaged ones, and those after them |
+//! | is corrupt after that entry | those before the corruption | the corrupt ones, and those after them |
 //!
 //! An entry after lost ones cannot be applied: its effect depends on them.
 
@@ -61,7 +61,7 @@ impl<S: StateMachine> Survivor<S> {
         let mut state: Replicated<S> = state.unwrap_or_else(Replicated::empty);
         check_levels::<S>(state.configuration()).map_err(unreadable)?;
         let checkpoint = Some(state.applied).filter(|last| *last != EntryId::ZERO);
-        // Checkpoints have only committed entries, and this one may be damaged.
+        // Checkpoints have only committed entries, and this one may be corrupt.
         let mut committed = all.first().map_or(Index::ZERO, |newest| newest.index);
 
         let tail = Tail::after(state.applied, &log).map_err(unreadable)?;
@@ -77,7 +77,7 @@ impl<S: StateMachine> Survivor<S> {
             state.apply(&entry);
         }
 
-        let cluster = state.founding.as_ref().map(|record| record.cluster_id());
+        let cluster = state.bootstrap.as_ref().map(|record| record.cluster_id());
         let cluster = cluster.ok_or_else(|| unreadable("no readable checkpoint or bootstrap record".into()))?;
         let configuration = state.configuration();
         let id = node.map_or(configuration.voters()[0].id, |node| node.me.id);

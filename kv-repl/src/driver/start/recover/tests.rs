@@ -175,7 +175,7 @@ fn id(term: u64, index: u64) -> EntryId {
 }
 
 /// Reads a log after entry `base` of term 1 up to entry 9. Entries from 6 on are of term 3. These
-/// texts in it are damaged: `<entry-4>` is in the payload of entry 4, and `<state-4>` in the header
+/// texts in it are corrupt: `<entry-4>` is in the payload of entry 4, and `<state-4>` in the header
 /// of its batch.
 fn tail_after(checkpoint: EntryId, base: u64, damaged: &[&str]) -> (u64, Vec<(u64, Option<u64>)>) {
     let dir = tempfile::tempdir().expect("temporary directory");
@@ -208,7 +208,7 @@ fn heavy_the_log_after_a_checkpoint() {
         // The log begins too late.
         (id(1, 3), 5, &[], 4, vec![(4, Some(5))]),
         (id(1, 3), 5, &["<entry-7>"], 4, vec![(4, Some(5)), (7, Some(7))]),
-        // Entries are damaged.
+        // Entries are corrupt.
         (id(1, 5), 0, &["<entry-2>", "<entry-3>"], 10, vec![]),
         (id(1, 5), 0, &["<entry-4>", "<entry-5>"], 10, vec![]),
         (id(1, 5), 0, &["<entry-5>", "<entry-6>"], 6, vec![(6, Some(6))]),

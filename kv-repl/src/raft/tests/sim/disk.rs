@@ -95,7 +95,7 @@ impl Disk {
 }
 
 impl Sim {
-    /// Makes entries on a disk unreadable. The node is stopped, and finds the damage when it
+    /// Makes entries on a disk unreadable. The node is stopped, and finds the corruption when it
     /// starts.
     pub(crate) fn lose(&mut self, node: usize, entries: impl IntoIterator<Item = u64>) {
         if self.nodes[node].raft.is_some() {

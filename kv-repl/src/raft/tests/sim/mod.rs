@@ -85,7 +85,7 @@ pub(crate) struct Sim {
     pub(crate) messages: u64,
     /// Lost entries that were repaired.
     pub(crate) repaired: u64,
-    /// Damaged logs that took a checkpoint.
+    /// Corrupt logs that took a checkpoint.
     pub(crate) covered: u64,
     /// Disks that were replaced because no node had the lost entries.
     pub(crate) given_up: u64,

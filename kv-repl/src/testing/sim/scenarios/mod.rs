@@ -6,7 +6,7 @@ mod failover;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::{Condition, Deadline, Op, Outcome, Store};
+use kv_store::{Condition, Expiry, Op, Outcome, Store};
 
 use super::node::Clock;
 use super::{Fault, Random, Request, Settings, Simulation, Workload};
@@ -40,7 +40,7 @@ impl Workload for OnlyLeases {
     }
 
     fn lease(&mut self, number: u64, ttl: Duration) -> Option<Bytes> {
-        let (key, deadline) = (&number.to_le_bytes(), Deadline::In(ttl.as_millis() as u64));
+        let (key, deadline) = (&number.to_le_bytes(), Expiry::In(ttl.as_millis() as u64));
         let op = Op::Put { key, value: b"", condition: Condition::IfAbsent, deadline, want_previous: false };
         Some(op.encode().unwrap().into())
     }

@@ -83,7 +83,7 @@ fn a_cache_that_runs_out_of_keys_to_evict_stays_within_one_budget() {
     let mut replica = Replica::limited(5, EvictionPolicy::VolatileLru);
     let budget_bytes = 4 * MIB + 32 * MIB + 64 * MIB;
     for round in 0..5u8 {
-        replica.put_until(&[round], b"", Deadline::In(1000));
+        replica.put_until(&[round], b"", Expiry::In(1000));
         let keys: Vec<_> = (0..60).map(|number| [round, number]).collect();
         let then = keys.iter().map(|key| copy(key)).collect();
         replica.run(Op::Transaction {

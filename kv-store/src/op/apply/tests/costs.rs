@@ -9,7 +9,7 @@ use crate::outcome::item_bytes;
 
 const LARGE: usize = 100_000;
 
-/// Pairs `a` to `h` with large values.
+/// Keys `a` to `h` with large values.
 fn large() -> Replica {
     let mut replica = Replica::new();
     for key in b'a'..=b'h' {
@@ -27,9 +27,9 @@ fn apply(replica: &mut Replica, op: Op<'_>) -> Outcome {
 #[test]
 fn a_transaction_on_few_keys_copies_no_node() {
     let mut replica = Replica::new();
-    (0..200).for_each(|key| drop(replica.put_until(&[key], b"1", Deadline::At(5000))));
+    (0..200).for_each(|key| drop(replica.put_until(&[key], b"1", Expiry::At(5000))));
     let mut copied = |keys: &[u8]| {
-        let expire = |key| Op::ExpireIn { key, after_ms: 9, condition: DeadlineCondition::Always, want_value: false };
+        let expire = |key| Op::ExpireIn { key, after_ms: 9, condition: ExpiryCondition::Always, want_value: false };
         let then = keys.chunks(1).flat_map(|key| [Op::Increment { key, by: 1 }, expire(key)]).collect();
         let op = Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo };
         copied_nodes(|| assert!(!apply(&mut replica, op).is_failure()))
@@ -61,7 +61,7 @@ fn a_range_delete_hashes_only_what_it_removes() {
     assert_eq!(hashed, 0);
 }
 
-/// Leaves that are split, refilled and merged keep the contributions of their large pairs. So do
+/// Leaves that are split, refilled and merged keep the contributions of their large keys. So do
 /// leaves that were read from a checkpoint.
 #[test]
 fn small_writes_hash_no_large_neighbours() {
@@ -81,7 +81,7 @@ fn small_writes_hash_no_large_neighbours() {
     replica.store = checkpoint::read(&mut &bytes[..]).unwrap().0;
     let hashed = hashed_bytes(|| small(&mut replica));
     assert!(hashed < LARGE as u64, "{hashed}");
-    // Removing a large pair does not hash it again either.
+    // Removing a large key does not hash it again either.
     let hashed = hashed_bytes(|| drop(apply(&mut replica, put(b"a", b"", Condition::Always))));
     assert!(hashed < 10, "{hashed}");
     replica.store.invariants();
@@ -108,7 +108,7 @@ fn a_refused_value_is_never_built() {
 #[test]
 fn a_value_is_not_copied_to_let_it_expire_at_once() {
     let mut replica = large();
-    let (condition, want_value) = (DeadlineCondition::Always, false);
+    let (condition, want_value) = (ExpiryCondition::Always, false);
     for op in [
         Op::SetDeadline { key: b"a", deadline: Some(replica.clock_ms), condition, want_value },
         Op::ExpireIn { key: b"b", after_ms: -1, condition, want_value },
@@ -119,14 +119,14 @@ fn a_value_is_not_copied_to_let_it_expire_at_once() {
     assert_eq!(replica.store.len(), 6);
 }
 
-/// An entry that writes more than 64 pairs also removes more than 64.
+/// An entry that writes more than 64 keys also removes more than 64.
 #[test]
 fn expired_pairs_do_not_accumulate() {
     let mut replica = Replica::new();
     let many = 5 * crate::EXPIRED_REMOVED_MAX as u64;
     for entry in 0..20 {
         let keys: Vec<_> = (0..many).map(|number| (entry * many + number).to_be_bytes()).collect();
-        let deadline = Deadline::At(replica.clock_ms + 1);
+        let deadline = Expiry::At(replica.clock_ms + 1);
         let put = |key| Op::Put { key, value: b"", condition: Condition::Always, deadline, want_previous: false };
         let then = keys.iter().map(|key| put(key)).collect();
         apply(&mut replica, Op::Transaction { conditions: vec![], then, otherwise: vec![], failure: Failure::Undo });
@@ -141,7 +141,7 @@ fn expired_pairs_do_not_accumulate() {
 fn heavy_undone_changes_remove_no_expired_pairs() {
     let mut replica = Replica::new();
     for number in 0..300u64 {
-        replica.put_until(&number.to_be_bytes(), b"", Deadline::At(2000));
+        replica.put_until(&number.to_be_bytes(), b"", Expiry::At(2000));
     }
     replica.clock_ms = 2000;
     let then = vec![
@@ -168,7 +168,7 @@ fn heavy_the_scans_of_one_entry_share_a_limit_on_bytes() {
     assert!(matches!(&outcomes[..], [Outcome::Pairs(_), Outcome::TooLarge, Outcome::TooLarge]), "{outcomes:?}");
 }
 
-/// To the byte: two pairs that fill an outcome, without room for its header.
+/// To the byte: two keys that fill an outcome, without room for its header.
 #[test]
 fn heavy_the_longest_scan_is_within_its_limit() {
     let mut replica = Replica::new();

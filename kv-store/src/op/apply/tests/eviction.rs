@@ -7,10 +7,10 @@ use crate::base::version::Version;
 use crate::{EVICTION_SETTING, EvictionPolicy, HashOp, Space};
 
 impl Replica {
-    /// `a`, `b` and `c` have a deadline, and `keep` has none.
+    /// `a`, `b` and `c` have an expiry time, and `keep` has none.
     fn evicting(policy: EvictionPolicy) -> Replica {
         let mut replica = Replica::new();
-        [b"a", b"b", b"c"].iter().for_each(|key| drop(replica.put_until(*key, b"", Deadline::In(9))));
+        [b"a", b"b", b"c"].iter().for_each(|key| drop(replica.put_until(*key, b"", Expiry::In(9))));
         replica.set(b"keep", b"");
         replica.set_policy(policy);
         replica.run(Op::SetMemoryLimit { bytes: Some(1) });
@@ -69,7 +69,7 @@ fn writes_exceed_the_limit_only_while_there_is_something_to_evict() {
 fn a_hash_whose_fields_expire_has_no_deadline_of_its_own() {
     let mut replica = Replica::evicting(EvictionPolicy::VolatileLru);
     replica.run(HashOp::Set { fields: vec![(b"f", b"")], if_absent: false }.on(b"hash"));
-    let (deadline, condition) = (Deadline::In(9), DeadlineCondition::Always);
+    let (deadline, condition) = (Expiry::In(9), ExpiryCondition::Always);
     replica.run(HashOp::Expire { fields: vec![b"f"], deadline, condition }.on(b"hash"));
     assert_eq!(replica.run_bytes(&replica.eviction_of(&["hash", "a"])), Outcome::Count(1));
 }

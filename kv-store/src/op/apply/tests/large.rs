@@ -37,7 +37,7 @@ fn a_small_change_neither_hashes_nor_copies_the_value() {
         if records {
             replica.store.record_events(1 << 20, [(Space::ZERO, "other".into())].into());
         }
-        let condition = DeadlineCondition::Always;
+        let condition = ExpiryCondition::Always;
         for op in [
             set_bit(b"k", 77_777),
             Op::ExpireIn { key: b"k", after_ms: 9000, condition, want_value: false },

@@ -10,10 +10,10 @@ fn ops_of_level_2() -> Vec<Op<'static>> {
         key: b"k",
         value: b"new",
         condition: Condition::Always,
-        deadline: Deadline::In(5),
+        deadline: Expiry::In(5),
         want_previous: false,
     };
-    let always = DeadlineCondition::Always;
+    let always = ExpiryCondition::Always;
     let ops = vec![put_in, Op::ExpireIn { key: b"k", after_ms: 5, condition: always, want_value: false }, Op::Clock];
     let transaction =
         |conditions, then| Op::Transaction { conditions, then, otherwise: vec![], failure: Failure::Undo };

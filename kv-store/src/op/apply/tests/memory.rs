@@ -1,11 +1,11 @@
 //! The memory limit.
 
 use super::*;
-use crate::storage::pair::PAIR_OVERHEAD_BYTES;
+use crate::storage::value::KEY_OVERHEAD_BYTES;
 
-const PAIR_BYTES: u64 = PAIR_OVERHEAD_BYTES + 2;
+const PAIR_BYTES: u64 = KEY_OVERHEAD_BYTES + 2;
 
-/// Three pairs with one byte each for key and value, and room for `room` more bytes.
+/// Three keys with one byte each for name and value, and room for `room` more bytes.
 fn limited(room: u64) -> Replica {
     let mut replica = Replica::new();
     for key in [b"a", b"b", b"c"] {
@@ -54,8 +54,8 @@ fn a_write_that_grows_the_state_above_the_limit_is_refused() {
 /// work.
 #[test]
 fn writes_that_do_not_grow_the_state_are_allowed_above_the_limit() {
-    let set_deadline = |deadline| {
-        let condition = DeadlineCondition::Always;
+    let set_expiry = |deadline| {
+        let condition = ExpiryCondition::Always;
         Op::SetDeadline { key: b"a", deadline, condition, want_value: false }
     };
     for op in [
@@ -68,8 +68,8 @@ fn writes_that_do_not_grow_the_state_are_allowed_above_the_limit() {
         put_many(&[], PutManyCondition::Always),
         copy(b"a", b"b", false),
         copy(b"a", b"z", true),
-        set_deadline(Some(5000)),
-        set_deadline(Some(0)),
+        set_expiry(Some(5000)),
+        set_expiry(Some(0)),
         Op::Delete { keys: vec![b"a"] },
         Op::Take { key: b"a" },
         Op::DeleteRange { from: b"", to: None },
@@ -80,22 +80,22 @@ fn writes_that_do_not_grow_the_state_are_allowed_above_the_limit() {
         assert!(!replica.run(op.clone()).is_failure(), "{op:?}");
     }
     let mut replica = limited(0);
-    assert_eq!(replica.put_until(b"new", b"gone at once", Deadline::At(1)), Outcome::Done);
+    assert_eq!(replica.put_until(b"new", b"gone at once", Expiry::At(1)), Outcome::Done);
     replica.run(Op::SetMemoryLimit { bytes: None });
     replica.set(b"d", &[0; 1000]);
 }
 
-/// Expired pairs count until they are removed or replaced.
+/// Expired keys count until they are removed or replaced.
 #[test]
 fn expired_pairs_count_against_the_limit_until_they_are_removed() {
     let mut replica = limited(PAIR_BYTES);
     let keys: Vec<_> = (0..crate::EXPIRED_REMOVED_MAX as u8).map(|number| [b'x', number]).collect();
     replica.run(Op::SetMemoryLimit { bytes: None });
-    keys.iter().for_each(|key| drop(replica.put_until(key, b"", Deadline::At(1500))));
-    replica.put_until(b"k", b"1", Deadline::At(2000));
+    keys.iter().for_each(|key| drop(replica.put_until(key, b"", Expiry::At(1500))));
+    replica.put_until(b"k", b"1", Expiry::At(2000));
     replica.run(Op::SetMemoryLimit { bytes: Some(4 * PAIR_BYTES) });
     replica.clock_ms = 3000;
     assert_eq!(replica.put(b"d", b"1", Condition::Always), Outcome::OutOfMemory);
-    // That entry removed the 64 pairs that expired first, so the next one removes `k`.
+    // That entry removed the 64 keys that expired first, so the next one removes `k`.
     assert_eq!(replica.put(b"d", b"1", Condition::Always), Outcome::Done);
 }

@@ -12,9 +12,9 @@ mod transactions;
 use bytes::Bytes;
 
 use super::*;
-use crate::base::deadline::{Deadline, DeadlineCondition};
 use crate::base::decimal::Decimal;
-use crate::base::limits::{DELETE_RANGE_MAX, OUTCOME_BYTES_MAX, SCAN_PAIRS_MAX, VALUE_BYTES_MAX};
+use crate::base::expiry::{Expiry, ExpiryCondition};
+use crate::base::limits::{DELETE_RANGE_MAX, OUTCOME_BYTES_MAX, SCAN_KEYS_MAX, VALUE_BYTES_MAX};
 use crate::keyspace::applying::Draft;
 use crate::keyspace::applying::report::Report;
 use crate::types::string::put::{Condition, PutManyCondition};
@@ -66,15 +66,15 @@ impl Replica {
     }
 
     fn put_get(&mut self, key: &[u8], value: &[u8], condition: Condition<'_>) -> Outcome {
-        self.run(Op::Put { key, value, condition, deadline: Deadline::None, want_previous: true })
+        self.run(Op::Put { key, value, condition, deadline: Expiry::None, want_previous: true })
     }
 
-    fn put_until(&mut self, key: &[u8], value: &[u8], deadline: Deadline) -> Outcome {
+    fn put_until(&mut self, key: &[u8], value: &[u8], deadline: Expiry) -> Outcome {
         self.run(Op::Put { key, value, condition: Condition::Always, deadline, want_previous: false })
     }
 
     fn value(&self, key: &[u8]) -> Option<&[u8]> {
-        self.store.get(key).map(|pair| pair.value)
+        self.store.get(key).map(|stored| stored.value)
     }
 
     fn deadline(&self, key: &[u8]) -> Option<u64> {
@@ -87,13 +87,13 @@ impl Replica {
 
     /// Version and creation index.
     fn written(&self, key: &[u8]) -> (u64, u32, u64) {
-        let pair = self.store.get(key).unwrap();
-        (pair.version.index.get(), pair.version.op, pair.created.get())
+        let stored = self.store.get(key).unwrap();
+        (stored.version.index.get(), stored.version.op, stored.created.get())
     }
 }
 
 fn put<'a>(key: &'a [u8], value: &'a [u8], condition: Condition<'a>) -> Op<'a> {
-    Op::Put { key, value, condition, deadline: Deadline::None, want_previous: false }
+    Op::Put { key, value, condition, deadline: Expiry::None, want_previous: false }
 }
 
 fn put_many<'a>(pairs: &[(&'a [u8], &'a [u8])], condition: PutManyCondition) -> Op<'a> {
@@ -180,7 +180,7 @@ fn a_range_above_the_limit_is_not_removed_in_part() {
     for number in 0..100u8 {
         entry.write(&[number], Draft::new(&b""[..], None), Report::of_edits(&[], Vec::new()));
     }
-    entry.ranged_pairs = DELETE_RANGE_MAX - 60;
+    entry.ranged_keys = DELETE_RANGE_MAX - 60;
     assert_eq!(entry.delete_range(b"", None), Outcome::TooLarge);
     assert_eq!(entry.store.len(), 100);
     let to = entry.store.nth(60).unwrap().0.to_vec();
@@ -292,7 +292,7 @@ fn every_copy() {
         let [has_source, is_same, has_target, if_absent, remove_source] = [1, 2, 4, 8, 16].map(|bit| case & bit != 0);
         let mut replica = Replica::new();
         if has_source {
-            replica.put_until(b"a", b"source", Deadline::At(5000));
+            replica.put_until(b"a", b"source", Expiry::At(5000));
         }
         if has_target {
             replica.set(b"b", b"target");
@@ -322,14 +322,14 @@ fn every_copy() {
 #[test]
 fn heavy_reads_return_pairs() {
     let mut replica = Replica::new();
-    replica.put_until(b"a", b"1", Deadline::At(5000));
+    replica.put_until(b"a", b"1", Expiry::At(5000));
     replica.set(b"b", b"2");
     replica.set(b"c", b"3");
-    let pair = |replica: &Replica, key: &[u8]| replica.store.get(key).map(|pair| pair.to_pair());
-    assert_eq!(replica.run(Op::Get { key: b"a" }), Outcome::Value(pair(&replica, b"a")));
+    let stored = |replica: &Replica, key: &[u8]| replica.store.get(key).map(|stored| stored.to_stored());
+    assert_eq!(replica.run(Op::Get { key: b"a" }), Outcome::Value(stored(&replica, b"a")));
     assert_eq!(replica.run(Op::Get { key: b"x" }), Outcome::Value(None));
     let part = |replica: &mut Replica, key, first, last| match replica.run(Op::GetRange { key, first, last }) {
-        Outcome::Value(pair) => pair.map(|pair| pair.value),
+        Outcome::Value(stored) => stored.map(|stored| stored.value),
         other => panic!("{other:?}"),
     };
     replica.set(b"d", b"hello");
@@ -359,7 +359,7 @@ fn heavy_reads_return_pairs() {
     assert_eq!(replica.run(Op::Scan { from: b"x", to: None, limit: 3 }), Outcome::TooLarge);
 }
 
-/// Expired pairs count too, because a scan reads them.
+/// Expired keys count too, because a scan reads them.
 #[test]
 fn the_scans_of_one_entry_share_a_limit_on_pairs() {
     let mut store = Store::new([1; 32]);
@@ -374,11 +374,11 @@ fn the_scans_of_one_entry_share_a_limit_on_pairs() {
         _ => None,
     };
     assert_eq!(count(entry.scan(b"", None, 10)), Some(10));
-    assert_eq!(entry.scanned_pairs, 60);
+    assert_eq!(entry.scanned_keys, 60);
     assert_eq!(count(entry.scan(b"", None, 0)), Some(0));
     assert_eq!(count(entry.scan(&[90], None, 100)), Some(10));
-    assert_eq!(entry.scanned_pairs, 70);
-    entry.scanned_pairs = SCAN_PAIRS_MAX - 55;
+    assert_eq!(entry.scanned_keys, 70);
+    entry.scanned_keys = SCAN_KEYS_MAX - 55;
     assert_eq!(count(entry.scan(b"", None, 5)), Some(5));
     assert_eq!(entry.scan(&[90], None, 1), Outcome::TooLarge);
     assert_eq!(count(entry.scan(&[90], None, 0)), Some(0));
@@ -388,10 +388,10 @@ fn the_scans_of_one_entry_share_a_limit_on_pairs() {
 fn clear_leaves_the_empty_state() {
     let mut replica = Replica::new();
     replica.set(b"a", b"1");
-    replica.put_until(b"b", b"1", Deadline::At(5000));
+    replica.put_until(b"b", b"1", Expiry::At(5000));
     assert_eq!(replica.run(Op::Clear), Outcome::Done);
     assert_eq!(replica.store.digest(), Replica::new().store.digest());
-    assert_eq!((replica.store.bytes(), replica.store.next_deadline_ms()), (0, None));
+    assert_eq!((replica.store.bytes(), replica.store.next_expiry_ms()), (0, None));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::*;
 use crate::base::limits::TRANSACTION_VALUE_BYTES_MAX;
 use crate::op::condition::{Compare, Failure, Relation, Target};
 use crate::storage::digest::Sum;
-use crate::storage::expiry::Expiry;
+use crate::storage::expiry::ExpiryIndex;
 
 fn all<'a>(then: Vec<Op<'a>>, failure: Failure) -> Op<'a> {
     Op::Transaction { conditions: vec![], then, otherwise: vec![], failure }
@@ -54,11 +54,11 @@ fn a_condition_on_a_range_holds_until_a_pair_in_it_changes() {
     let filled = || {
         let mut replica = Replica::new();
         [b"a", b"b", b"c", b"d"].iter().for_each(|key| replica.set(*key, b"1"));
-        replica.put_until(b"cc", b"1", Deadline::At(1500));
+        replica.put_until(b"cc", b"1", Expiry::At(1500));
         replica
     };
-    let set_deadline =
-        Op::SetDeadline { key: b"c", deadline: Some(9000), condition: DeadlineCondition::Always, want_value: false };
+    let set_expiry =
+        Op::SetDeadline { key: b"c", deadline: Some(9000), condition: ExpiryCondition::Always, want_value: false };
     for (op, expected) in [
         (put(b"a", b"2", Condition::Always), unchanged),
         (put(b"d", b"2", Condition::Always), unchanged),
@@ -67,7 +67,7 @@ fn a_condition_on_a_range_holds_until_a_pair_in_it_changes() {
         (put(b"b", b"1", Condition::Always), changed),
         (put(b"bb", b"", Condition::Always), changed),
         (Op::Delete { keys: vec![b"c"] }, changed),
-        (set_deadline, changed),
+        (set_expiry, changed),
     ] {
         let mut replica = filled();
         let sum = replica.store.range_digest(b"b", Some(b"d")).sum;
@@ -82,14 +82,14 @@ fn a_condition_on_a_range_holds_until_a_pair_in_it_changes() {
     assert_eq!(range_holds(&mut replica, sum), changed, "a pair has expired");
 }
 
-/// The sum of the stored pairs does not show that one of them has expired.
+/// The sum of the stored keys does not show that one of them has expired.
 #[test]
 fn heavy_a_condition_on_a_range_does_not_overlook_an_expired_pair_that_is_still_stored() {
     let mut replica = Replica::new();
     for number in 0..4 * crate::EXPIRED_REMOVED_MAX as u64 {
-        replica.put_until(&[b"a", &number.to_be_bytes()[..]].concat(), b"", Deadline::At(1500));
+        replica.put_until(&[b"a", &number.to_be_bytes()[..]].concat(), b"", Expiry::At(1500));
     }
-    replica.put_until(b"c", b"1", Deadline::At(1501));
+    replica.put_until(b"c", b"1", Expiry::At(1501));
     let sum = replica.store.range_digest(b"b", Some(b"d")).sum;
     replica.clock_ms = 2000;
     replica.run(Op::Get { key: b"c" });
@@ -166,7 +166,7 @@ fn the_memory_limit_is_checked_once_for_the_whole_transaction() {
     let (grow, shrink) = (put(b"new", &[0; 100], Condition::Always), Op::Delete { keys: vec![b"old"] });
     let shrink_a_little = put(b"old", &[0; 99], Condition::Always);
     // With the limit far below the size of the state, and right at it.
-    for limit_bytes in [1, 3 + 100 + crate::PAIR_OVERHEAD_BYTES] {
+    for limit_bytes in [1, 3 + 100 + crate::KEY_OVERHEAD_BYTES] {
         for (ops, failure, keys) in [
             (vec![shrink_a_little.clone(), grow.clone()], Failure::GoOnWithinLimits, None),
             (vec![grow.clone(), shrink.clone()], Failure::GoOnWithinLimits, Some(1)),
@@ -228,7 +228,7 @@ fn heavy_the_limit_on_written_bytes_holds_for_both_kinds_of_failure() {
 #[test]
 fn undoing_keeps_the_clock_and_the_removal_of_expired_pairs() {
     let mut replica = Replica::new();
-    replica.put_until(b"k", b"v", Deadline::At(1500));
+    replica.put_until(b"k", b"v", Expiry::At(1500));
     replica.clock_ms = 2000;
     let fails = Op::Copy { from: b"none", to: b"x", if_absent: false, remove_source: false };
     assert!(replica.run(all(vec![fails], Failure::Undo)).is_failure());
@@ -240,23 +240,24 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    /// Afterwards the hash, deadlines and memory are as before, and pairs expire in the same order.
+    /// Afterwards the hash, expiry times and memory are as before, and keys expire in the same
+    /// order.
     #[test]
     fn an_undone_transaction_leaves_no_trace(
         stored in vec((key(), 1100u64..1400), 0..60),
         steps in vec((key(), key(), 0u8..9, 900u64..1500), 0..40),
     ) {
         let mut replica = Replica::new();
-        stored.iter().for_each(|(key, deadline_ms)| drop(replica.put_until(key, b"5", Deadline::At(*deadline_ms))));
+        stored.iter().for_each(|(key, deadline_ms)| drop(replica.put_until(key, b"5", Expiry::At(*deadline_ms))));
         let state = replica.store.view();
-        let expiry = Expiry::of(&state.tree);
+        let expiry = ExpiryIndex::of(&state.tree);
         let mut twin = Store::of_state(state, expiry, crate::base::space::SpaceMap::EMPTY);
         let mut ops: Vec<_> = steps.iter().map(|(a, b, choice, deadline_ms)| match choice {
-            0 => Op::Put { key: a, value: b, condition: Condition::Always, deadline: Deadline::At(*deadline_ms), want_previous: true },
+            0 => Op::Put { key: a, value: b, condition: Condition::Always, deadline: Expiry::At(*deadline_ms), want_previous: true },
             1 => Op::Delete { keys: vec![a, b] },
             2 => Op::DeleteRange { from: a, to: Some(b) },
-            3 => Op::SetDeadline { key: a, deadline: Some(*deadline_ms), condition: DeadlineCondition::Always, want_value: false },
-            4 => Op::SetDeadline { key: a, deadline: None, condition: DeadlineCondition::Always, want_value: false },
+            3 => Op::SetDeadline { key: a, deadline: Some(*deadline_ms), condition: ExpiryCondition::Always, want_value: false },
+            4 => Op::SetDeadline { key: a, deadline: None, condition: ExpiryCondition::Always, want_value: false },
             5 => put_many(&[(a, b), (b, a)], PutManyCondition::Always),
             6 => Op::Append { key: a, value: b },
             7 => Op::Take { key: a },
@@ -271,7 +272,7 @@ proptest! {
             prop_assert_eq!(replica.store.advance_clock(stamp_ms), twin.advance_clock(stamp_ms));
             prop_assert_eq!(replica.store.digest(), twin.digest());
             prop_assert_eq!(replica.store.memory_bytes(), twin.memory_bytes());
-            prop_assert_eq!(replica.store.next_deadline_ms(), twin.next_deadline_ms());
+            prop_assert_eq!(replica.store.next_expiry_ms(), twin.next_expiry_ms());
             replica.store.invariants();
         }
     }

@@ -10,8 +10,7 @@ use crate::persist::durable::background::{checkpoint, remove_some_expired};
 fn expiring(fixture: &Fixture, clock: Clock, pairs: u64) -> DurableStore {
     let options = DurableOptions { checkpoint_log_bytes: u64::MAX, ..SMALL };
     let (store, _) = DurableStore::open_at(Arc::new(RealFs), fixture.path(), options, clock).unwrap();
-    let ops: Vec<_> =
-        (0..pairs).map(|nth| put_op(text(format!("{nth:04}")), b"v", Deadline::At(1_000 + nth))).collect();
+    let ops: Vec<_> = (0..pairs).map(|nth| put_op(text(format!("{nth:04}")), b"v", Expiry::At(1_000 + nth))).collect();
     store.apply_many(&ops).unwrap();
     store
 }

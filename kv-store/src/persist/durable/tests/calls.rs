@@ -17,8 +17,8 @@ fn each_call_does_what_its_name_says() {
     assert_eq!(store.compare_and_set(b"page", version(1), b"two").unwrap(), Some(version(2)));
     assert_eq!(store.compare_and_set(b"page", version(1), b"late").unwrap(), None);
     assert_eq!(store.compare_and_set(b"new", Version::default(), b"").unwrap(), Some(version(4)));
-    let pair = store.get_pair(b"page").unwrap();
-    assert_eq!((&pair.value[..], pair.version, pair.created), (&b"two"[..], version(2), Index::new(1)));
+    let stored = store.get_stored(b"page").unwrap();
+    assert_eq!((&stored.value[..], stored.version, stored.created), (&b"two"[..], version(2), Index::new(1)));
 
     assert!(!store.put_if(b"page", b"", Condition::IfAbsent).unwrap());
     assert_eq!(store.increment(b"visits", 2).unwrap(), 2);
@@ -26,7 +26,7 @@ fn each_call_does_what_its_name_says() {
 
     fixture.at(1_000);
     store.put_with_ttl(b"lock", b"", Duration::from_millis(500)).unwrap();
-    assert_eq!(store.get_pair(b"lock").unwrap().deadline_ms, Some(1_500));
+    assert_eq!(store.get_stored(b"lock").unwrap().deadline_ms, Some(1_500));
     fixture.at(1_500);
     let take = Transaction::new().if_absent(b"lock").put(b"lock", b"mine");
     assert!(store.transact(&take).unwrap().is_done(), "it has expired");
@@ -68,7 +68,7 @@ fn a_large_value_has_the_sum_that_it_had_before_level_4() {
         key: b"k",
         value: &value,
         condition: Condition::Always,
-        deadline: Deadline::None,
+        deadline: Expiry::None,
         want_previous: false,
     };
     store.apply(&put).unwrap();

@@ -3,7 +3,7 @@
 //!
 //! After each crash, all answered calls must be there. The state must be that of a plain store
 //! after some prefix of the calls, each as a whole. All of this must hold even if the newest
-//! checkpoint is damaged.
+//! checkpoint is corrupt.
 
 use kv_wal::testing::SimFs;
 

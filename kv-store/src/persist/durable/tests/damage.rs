@@ -1,4 +1,4 @@
-//! Damaged, missing and foreign files: each is found and named, and is skipped if no data is lost
+//! Corrupt, missing and foreign files: each is found and named, and is skipped if no data is lost
 //! by that.
 
 use std::fs;
@@ -258,7 +258,7 @@ fn the_secret_is_lost_only_with_all_writes() {
     fixture.open(SMALL).unwrap_err();
 }
 
-/// A checkpoint after the sixth of ten entries and one after the last, which is damaged.
+/// A checkpoint after the sixth of ten entries and one after the last, which is corrupt.
 fn with_damaged_newest() -> (Fixture, PathBuf) {
     let fixture = with_lost(true, &[]);
     let (store, _) = fixture.open(SMALL).unwrap();
@@ -269,7 +269,7 @@ fn with_damaged_newest() -> (Fixture, PathBuf) {
     (fixture, newest)
 }
 
-/// The damaged checkpoint covered entries that are not in the log. They are lost, although the log
+/// The corrupt checkpoint covered entries that are not in the log. They are lost, although the log
 /// itself shows no lost range.
 #[test]
 fn a_log_that_ends_before_a_damaged_checkpoint_is_refused() {
@@ -293,8 +293,8 @@ fn a_log_that_ends_before_a_damaged_checkpoint_is_refused() {
     fixture.open(SMALL).unwrap();
 }
 
-/// The damage was a read error that is gone at the next opening. Data that was given up must not
-/// replace what was written since.
+/// The corruption was a read error that is gone at the next opening. Data that was given up must
+/// not replace what was written since.
 #[test]
 fn a_checkpoint_that_was_given_up_does_not_come_back() {
     let (fixture, newest) = with_damaged_newest();
@@ -414,7 +414,7 @@ fn a_collection_raises_the_version_to_4_and_survives_in_log_and_checkpoint() {
         let (store, _) = fixture.open(SMALL).unwrap();
         store.apply(&crate::SetOp::Add { members: vec![member] }.on(b"k")).unwrap();
         assert_eq!(crate::SetRef::of(store.view().get(b"k")).unwrap().len(), count);
-        assert_eq!((store.get(b"k"), store.get_pair(b"k").unwrap().kind), (None, crate::Kind::Set));
+        assert_eq!((store.get(b"k"), store.get_stored(b"k").unwrap().kind), (None, crate::Kind::Set));
         if count == 2 {
             store.checkpoint().unwrap();
         }

@@ -19,7 +19,7 @@ use kv_wal::fs::Fs;
 use tempfile::TempDir;
 
 use super::*;
-use crate::base::deadline::Deadline;
+use crate::base::expiry::Expiry;
 use crate::keyspace::store::Store;
 use crate::op::condition::Failure;
 use crate::types::string::put::{Condition, PutManyCondition};
@@ -138,14 +138,14 @@ pub(super) fn text(text: String) -> &'static [u8] {
     text.into_bytes().leak()
 }
 
-pub(super) fn put_op(key: &'static [u8], value: &'static [u8], deadline: Deadline) -> Op<'static> {
+pub(super) fn put_op(key: &'static [u8], value: &'static [u8], deadline: Expiry) -> Op<'static> {
     Op::Put { key, value, condition: Condition::Always, deadline, want_previous: true }
 }
 
 /// The call of [`history`] that has the first op of feature level 2.
 pub(super) const FIRST_OF_LEVEL_2: u64 = 31;
 
-/// A fixed history of this many calls: writes of all sizes, deadlines, deletes, increments,
+/// A fixed history of this many calls: writes of all sizes, expiry times, deletes, increments,
 /// transactions, and calls with several ops.
 pub(super) fn history(calls: u64) -> Vec<Call> {
     (0..calls)
@@ -153,11 +153,11 @@ pub(super) fn history(calls: u64) -> Vec<Call> {
             let at_ms = 1_000 + 10 * nth;
             let key = text(format!("key-{:02}", nth * 7 % 23));
             let value = text(format!("value-{nth}-").repeat(1 + (nth as usize * 37) % 400));
-            let put = put_op(key, value, Deadline::None);
+            let put = put_op(key, value, Expiry::None);
             let ops = match nth % 6 {
                 0 => vec![put],
                 1 => {
-                    let deadline = if nth < FIRST_OF_LEVEL_2 { Deadline::At(at_ms + 35) } else { Deadline::In(35) };
+                    let deadline = if nth < FIRST_OF_LEVEL_2 { Expiry::At(at_ms + 35) } else { Expiry::In(35) };
                     vec![Op::Increment { key: b"count", by: 1 }, put_op(key, value, deadline)]
                 }
                 2 => vec![Op::Delete { keys: vec![key, b"key-00"] }],
@@ -211,7 +211,7 @@ fn the_clock_of_the_store_follows_the_machines_clock_and_never_goes_back() {
     let (store, _) = fixture.open(SMALL).unwrap();
     let put = |at_ms, key| {
         fixture.at(at_ms);
-        store.apply(&put_op(key, b"v", Deadline::At(150))).unwrap()
+        store.apply(&put_op(key, b"v", Expiry::At(150))).unwrap()
     };
     put(100, b"a");
     put(90, b"b");

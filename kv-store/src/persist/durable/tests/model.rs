@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::deadline::DeadlineCondition;
+use crate::base::expiry::ExpiryCondition;
 
 #[derive(Clone, Debug)]
 enum HistoryStep {
@@ -24,9 +24,9 @@ fn key() -> impl Strategy<Value = &'static [u8]> {
 fn op() -> impl Strategy<Value = Op<'static>> {
     let value = (0..4096_usize).prop_map(|bytes| -> &'static [u8] { vec![b'x'; bytes].leak() });
     let deadline =
-        prop_oneof![Just(Deadline::None), (0..2_000_u64).prop_map(Deadline::At), (0..500_u64).prop_map(Deadline::In),];
+        prop_oneof![Just(Expiry::None), (0..2_000_u64).prop_map(Expiry::At), (0..500_u64).prop_map(Expiry::In),];
     let expire_in =
-        |(key, after_ms)| Op::ExpireIn { key, after_ms, condition: DeadlineCondition::Always, want_value: true };
+        |(key, after_ms)| Op::ExpireIn { key, after_ms, condition: ExpiryCondition::Always, want_value: true };
     prop_oneof![
         4 => (key(), value, deadline).prop_map(|(key, value, deadline)| put_op(key, value, deadline)),
         1 => key().prop_map(|key| Op::Increment { key, by: 3 }),
@@ -90,7 +90,7 @@ fn run(steps: &[HistoryStep]) {
 impl Twin {
     /// Applies the same clock entries as the durable store writes.
     fn remove_expired(&mut self, now_ms: u64) {
-        while self.store.next_deadline_ms().is_some_and(|at| at <= now_ms.max(self.store.clock_ms())) {
+        while self.store.next_expiry_ms().is_some_and(|at| at <= now_ms.max(self.store.clock_ms())) {
             self.stamp_ms = self.stamp_ms.max(now_ms);
             self.store.advance_clock(self.stamp_ms);
             self.states.push((self.next, self.store.digest()));

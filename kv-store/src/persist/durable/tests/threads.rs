@@ -30,8 +30,8 @@ fn heavy_every_increment_of_many_threads_counts_once_while_checkpoints_are_writt
         for _ in 0..10 {
             store.checkpoint().unwrap();
             let view = store.view();
-            let own = |nth| view.get(format!("own-{nth}").as_bytes()).map_or(0, |pair| number(pair.value));
-            let all = view.get(b"all").map_or(0, |pair| number(pair.value));
+            let own = |nth| view.get(format!("own-{nth}").as_bytes()).map_or(0, |stored| number(stored.value));
+            let all = view.get(b"all").map_or(0, |stored| number(stored.value));
             assert_eq!((0..THREADS).map(own).sum::<u64>(), all, "readers see each call as a whole");
         }
     });
@@ -79,7 +79,7 @@ fn the_background_thread_removes_expired_pairs_while_there_are_no_writes() {
     let (store, _) = DurableStore::open(fixture.path(), options).unwrap();
     let soon = wall_clock_ms() + 100;
     for nth in 0..100_u8 {
-        let deadline = if nth == 99 { Deadline::At(soon + 3_600_000) } else { Deadline::At(soon) };
+        let deadline = if nth == 99 { Expiry::At(soon + 3_600_000) } else { Expiry::At(soon) };
         store
             .apply(&Op::Put { key: &[nth], value: b"v", condition: Condition::Always, deadline, want_previous: false })
             .unwrap();

@@ -1,13 +1,13 @@
-//! The founding of a cluster, which happens once.
+//! The bootstrap of a cluster, which happens once.
 //!
 //! An empty node never votes. When every listed peer has reported that it is empty, the node with
-//! the lowest id writes the founding record. The record names the incarnation of every node and
+//! the lowest id writes the bootstrap record. The record names the incarnation of every node and
 //! their shared secret, and its hash is the cluster's id. It is the first entry of every log. The
 //! other nodes store it before they do anything else. Any node may crash meanwhile: a node with the
 //! record sends it to every empty peer that the record names.
 //!
-//! A cluster cannot be founded twice: the founder needs an answer from *every* listed node, and a
-//! node that has a record no longer answers that it is empty.
+//! A cluster cannot be bootstrapped twice: the founder needs an answer from *every* listed node,
+//! and a node that has a record no longer answers that it is empty.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ const RECORD_VERSION: u8 = 1;
 
 /// The first voters of the cluster, and their shared secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FoundingRecord {
+pub(crate) struct BootstrapRecord {
     /// The first voters.
     pub(crate) configuration: Configuration,
     /// All nodes know it, and no client. It begins with the mark of the founder's program, if there
@@ -42,7 +42,7 @@ pub(crate) fn marked(mut secret: [u8; 32], mark: Option<[u8; MARK_BYTES]>) -> [u
     secret
 }
 
-impl FoundingRecord {
+impl BootstrapRecord {
     /// The position of the record in every log.
     pub(crate) const ENTRY_ID: EntryId = EntryId::new(Term::new(1), Index::new(1));
 
@@ -56,14 +56,14 @@ impl FoundingRecord {
     }
 
     /// Decodes a record; `None` if the bytes are not a record of this version.
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<FoundingRecord> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<BootstrapRecord> {
         if bytes.try_get_u8().ok()? != RECORD_VERSION {
             return None;
         }
         let mut secret = [0; 32];
         bytes.try_copy_to_slice(&mut secret).ok()?;
         let voters = take_members(&mut bytes).filter(|voters| bytes.is_empty() && !voters.is_empty())?;
-        Some(FoundingRecord { configuration: Configuration::new(voters), secret })
+        Some(BootstrapRecord { configuration: Configuration::new(voters), secret })
     }
 
     /// The record as the first entry of a log. The bytes are the same on every node.
@@ -71,7 +71,7 @@ impl FoundingRecord {
         Entry::encode(&mut BytesMut::new(), Self::ENTRY_ID, 0, kind::FOUNDING, &self.encode())
     }
 
-    /// The mark of the program that founded the cluster; random bytes if it has none.
+    /// The mark of the program that bootstrapped the cluster; random bytes if it has none.
     pub(crate) fn mark(&self) -> [u8; MARK_BYTES] {
         self.secret[..MARK_BYTES].try_into().expect("the secret is longer")
     }
@@ -96,15 +96,15 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 /// The peers that have reported to an empty node that they are empty too.
-pub(crate) struct Founding {
+pub(crate) struct Bootstrapping {
     me: Member,
     listed: Vec<NodeId>,
     empty: BTreeMap<NodeId, Incarnation>,
 }
 
-impl Founding {
-    pub(crate) fn new(me: Member, listed: Vec<NodeId>) -> Founding {
-        Founding { me, listed, empty: BTreeMap::from([(me.id, me.incarnation)]) }
+impl Bootstrapping {
+    pub(crate) fn new(me: Member, listed: Vec<NodeId>) -> Bootstrapping {
+        Bootstrapping { me, listed, empty: BTreeMap::from([(me.id, me.incarnation)]) }
     }
 
     /// A connected peer has reported that it is empty.
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn only_the_lowest_id_founds_and_only_with_all_listed_nodes() {
-        let mut first = Founding::new(member(1), ids(&[1, 2, 3]));
+        let mut first = Bootstrapping::new(member(1), ids(&[1, 2, 3]));
         assert_eq!(first.voters(), None);
         first.heard_empty(member(3));
         assert_eq!(first.voters(), None, "node 2 is missing");
@@ -156,7 +156,7 @@ mod tests {
         first.forget(NodeId::new(3));
         assert_eq!(first.voters(), None, "node 3 went away again");
 
-        let mut second = Founding::new(member(2), ids(&[1, 2, 3]));
+        let mut second = Bootstrapping::new(member(2), ids(&[1, 2, 3]));
         second.heard_empty(member(1));
         second.heard_empty(member(3));
         assert_eq!(second.voters(), None, "node 1 founds, not node 2");
@@ -164,33 +164,33 @@ mod tests {
 
     #[test]
     fn unlisted_nodes_do_not_count() {
-        let mut founding = Founding::new(member(1), ids(&[1, 2]));
-        founding.heard_empty(member(7));
-        assert_eq!(founding.voters(), None);
+        let mut bootstrap = Bootstrapping::new(member(1), ids(&[1, 2]));
+        bootstrap.heard_empty(member(7));
+        assert_eq!(bootstrap.voters(), None);
     }
 
     #[test]
     fn a_single_node_founds_at_once() {
-        assert!(Founding::new(member(1), ids(&[1])).voters().is_some());
+        assert!(Bootstrapping::new(member(1), ids(&[1])).voters().is_some());
     }
 
     #[test]
     fn record_round_trip_and_identity() {
         let configuration = Configuration::new(vec![member(1), member(2), member(3)]);
-        let record = FoundingRecord { configuration, secret: [9; 32] };
-        assert_eq!(FoundingRecord::decode(&record.encode()), Some(record.clone()));
-        let other = FoundingRecord { secret: [8; 32], ..record.clone() };
+        let record = BootstrapRecord { configuration, secret: [9; 32] };
+        assert_eq!(BootstrapRecord::decode(&record.encode()), Some(record.clone()));
+        let other = BootstrapRecord { secret: [8; 32], ..record.clone() };
         assert_ne!(record.cluster_id(), other.cluster_id());
         for cut in 0..record.encode().len() {
-            assert_eq!(FoundingRecord::decode(&record.encode()[..cut]), None);
+            assert_eq!(BootstrapRecord::decode(&record.encode()[..cut]), None);
         }
     }
 
     #[test]
     fn a_mark_is_the_beginning_of_the_secret() {
         let configuration = Configuration::new(vec![member(1)]);
-        let record = FoundingRecord { configuration, secret: marked([9; 32], Some(*b"guarded!")) };
-        let read = FoundingRecord::decode(&record.encode()).unwrap();
+        let record = BootstrapRecord { configuration, secret: marked([9; 32], Some(*b"guarded!")) };
+        let read = BootstrapRecord::decode(&record.encode()).unwrap();
         assert_eq!((read.mark(), &read.secret[8..]), (*b"guarded!", &[9; 24][..]));
         assert_eq!(marked([9; 32], None), [9; 32]);
     }
@@ -198,7 +198,7 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
-            let _ = FoundingRecord::decode(&bytes);
+            let _ = BootstrapRecord::decode(&bytes);
         }
     }
 }

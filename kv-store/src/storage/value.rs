@@ -1,4 +1,4 @@
-//! The pair of a key: its value, version, creation index and deadline.
+//! The pair of a key: its value, version, creation index and expiry time.
 
 use std::fmt;
 
@@ -14,22 +14,24 @@ use super::tree::Large;
 use crate::base::kind::Kind;
 use crate::base::version::Version;
 
-/// What each stored pair counts in [`memory_bytes`](crate::ReadView::memory_bytes) besides its key and value. All
-/// replicas use the same number. It is close to what a pair really takes, but is not measured.
-pub const PAIR_OVERHEAD_BYTES: u64 = 64;
+/// What each stored pair counts in [`memory_bytes`](crate::ReadView::memory_bytes) besides its key
+/// and value. All replicas use the same number. It is close to what a pair really takes, but is not
+/// measured.
+pub const KEY_OVERHEAD_BYTES: u64 = 64;
 
-/// A value with its metadata, borrowed from a store or a view. [`to_pair`](PairRef::to_pair) makes
-/// an owned [`Pair`]. The elements of a collection are not compared by `==`.
+/// A value with its metadata, borrowed from a store or a view.
+/// [`to_stored`](StoredValueRef::to_stored) makes an owned [`StoredValue`]. The elements of a
+/// collection are not compared by `==`.
 #[derive(Clone, Copy)]
-pub struct PairRef<'a> {
-    /// The value of a string; empty for any other [`kind`](PairRef::kind).
+pub struct StoredValueRef<'a> {
+    /// The value of a string; empty for any other [`kind`](StoredValueRef::kind).
     pub value: &'a [u8],
     /// The last write of the pair.
     pub version: Version,
     /// The index of the entry that created the key, after it was last absent.
     pub created: Index,
     /// The time from which the key is absent, in milliseconds of the replicated clock; `None` if
-    /// the pair never expires. A stored pair never has the deadline 0, which has passed on every
+    /// the pair never expires. A stored pair never has the expiry time 0, which has passed on every
     /// clock.
     pub deadline_ms: Option<u64>,
     holder: Holder<'a>,
@@ -60,16 +62,16 @@ pub(crate) enum Body {
 /// Shorter values are copied by `value_bytes`, even if they have an allocation of their own.
 const SHARED_BYTES_MIN: usize = 4096;
 
-impl<'a> PairRef<'a> {
+impl<'a> StoredValueRef<'a> {
     pub(crate) const fn new(value: &'a [u8], version: Version, created: Index, deadline_ms: Option<u64>) -> Self {
-        PairRef { value, version, created, deadline_ms, holder: Holder::None }
+        StoredValueRef { value, version, created, deadline_ms, holder: Holder::None }
     }
 
     /// Notes the allocation that holds the value, so that it can be shared.
     pub(crate) fn sharing(self, memory: &'a Large) -> Self {
         match (memory.body(), self.holder) {
             (Some(body), _) => self.with_body(body),
-            (None, Holder::None) => PairRef { holder: Holder::Record(memory), ..self },
+            (None, Holder::None) => StoredValueRef { holder: Holder::Record(memory), ..self },
             (None, _) => self,
         }
     }
@@ -78,23 +80,25 @@ impl<'a> PairRef<'a> {
     pub(crate) fn with_body(self, body: &'a Body) -> Self {
         match body {
             Body::Chunks(chunks) => self.with_chunks(chunks),
-            Body::Collection(collection) => PairRef { value: b"", holder: Holder::Collection(collection, 0), ..self },
+            Body::Collection(collection) => {
+                StoredValueRef { value: b"", holder: Holder::Collection(collection, 0), ..self }
+            }
         }
     }
 
     /// The pair with this packed collection.
     pub(crate) fn with_packed(self, packed: &'a [u8]) -> Self {
-        PairRef { value: b"", holder: Holder::Packed(packed), ..self }
+        StoredValueRef { value: b"", holder: Holder::Packed(packed), ..self }
     }
 
     /// The pair as one of this kind, without elements.
     pub(crate) fn with_kind(self, kind: Kind) -> Self {
-        if kind == Kind::String { self } else { PairRef { value: b"", holder: Holder::Kind(kind), ..self } }
+        if kind == Kind::String { self } else { StoredValueRef { value: b"", holder: Holder::Kind(kind), ..self } }
     }
 
-    /// The same version, creation index and deadline, with an empty string.
-    pub(crate) fn metadata(&self) -> PairRef<'static> {
-        PairRef::new(b"", self.version, self.created, self.deadline_ms)
+    /// The same version, creation index and expiry time, with an empty string.
+    pub(crate) fn metadata(&self) -> StoredValueRef<'static> {
+        StoredValueRef::new(b"", self.version, self.created, self.deadline_ms)
     }
 
     /// The type of the value.
@@ -148,12 +152,12 @@ impl<'a> PairRef<'a> {
 
     /// The pair with this value.
     pub(crate) fn with_chunks(self, chunks: &'a Chunks) -> Self {
-        PairRef { value: chunks.as_ref(), holder: Holder::Chunks(chunks), ..self }
+        StoredValueRef { value: chunks.as_ref(), holder: Holder::Chunks(chunks), ..self }
     }
 
     /// Notes that a value that was read from a file is chunked.
     pub(crate) fn chunked_in_file(self) -> Self {
-        PairRef { holder: Holder::ChunksInFile, ..self }
+        StoredValueRef { holder: Holder::ChunksInFile, ..self }
     }
 
     /// Whether the value is hashed in chunks.
@@ -183,14 +187,14 @@ impl<'a> PairRef<'a> {
     /// The next time at which the pair or one of its fields expires.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let Holder::Collection(collection, clock_ms) = self.holder else { return self.deadline_ms };
-        let field = collection.nth_deadline(collection.expired_count(clock_ms));
+        let field = collection.nth_expiry(collection.expired_count(clock_ms));
         self.deadline_ms.into_iter().chain(field.map(|(deadline_ms, _)| deadline_ms)).min()
     }
 
     /// When the stored pair needs to be removed, and when its first field does.
     pub(crate) fn due(&self) -> Due {
         let Holder::Collection(collection, _) = self.holder else { return Due::at(self.deadline_ms) };
-        Due { end_ms: self.end_ms(), field_ms: collection.nth_deadline(0).map(|(deadline_ms, _)| deadline_ms) }
+        Due { end_ms: self.end_ms(), field_ms: collection.nth_expiry(0).map(|(deadline_ms, _)| deadline_ms) }
     }
 
     /// A stored pair as it is seen at this time; `None` if it has expired.
@@ -207,7 +211,7 @@ impl<'a> PairRef<'a> {
         (!self.is_expired(clock_ms)).then_some(self)
     }
 
-    /// The time that [`seen_at`](PairRef::seen_at) was given, if that matters.
+    /// The time that [`seen_at`](StoredValueRef::seen_at) was given, if that matters.
     pub(crate) fn seen_ms(&self) -> u64 {
         if let Holder::Collection(_, seen_ms) = self.holder { seen_ms } else { 0 }
     }
@@ -224,7 +228,7 @@ impl<'a> PairRef<'a> {
         let value = self.value.get(begin..end).filter(|_| !is_backward).unwrap_or_default();
         // A small part that is kept for long must not keep the whole allocation alive.
         let holder = if value.len() >= self.value.len() / 2 { self.holder } else { Holder::None };
-        PairRef { value, holder, ..self }
+        StoredValueRef { value, holder, ..self }
     }
 
     /// The value as owned bytes. A large value shares the memory of the store, a small one is
@@ -239,9 +243,9 @@ impl<'a> PairRef<'a> {
     }
 
     /// The pair as an owned value. Of a collection it has the kind, but not the elements.
-    pub fn to_pair(&self) -> Pair {
-        let PairRef { version, created, deadline_ms, .. } = *self;
-        Pair {
+    pub fn to_stored(&self) -> StoredValue {
+        let StoredValueRef { version, created, deadline_ms, .. } = *self;
+        StoredValue {
             value: self.value_bytes(),
             version,
             created,
@@ -251,15 +255,21 @@ impl<'a> PairRef<'a> {
         }
     }
 
+    /// The old name of [`Self::to_stored`].
+    #[deprecated(note = "use `to_stored`")]
+    pub fn to_pair(&self) -> StoredValue {
+        self.to_stored()
+    }
+
     /// The same with the elements of a collection. A large one is shared with the store in O(1), so
     /// later writes copy the parts of it that they change.
-    pub fn to_pair_with_elements(&self) -> Pair {
+    pub fn to_stored_with_elements(&self) -> StoredValue {
         let held = match self.holder {
             Holder::Packed(bytes) => Held::Packed(bytes.into()),
             Holder::Collection(collection, seen_ms) => Held::Body(Body::Collection(collection.clone()), seen_ms),
-            _ => return self.to_pair(),
+            _ => return self.to_stored(),
         };
-        Pair { held: Some(Box::new(held)), ..self.to_pair() }
+        StoredValue { held: Some(Box::new(held)), ..self.to_stored() }
     }
 
     fn fields(&self) -> (&[u8], Version, Index, Option<u64>, Kind) {
@@ -267,24 +277,24 @@ impl<'a> PairRef<'a> {
     }
 }
 
-impl PartialEq for PairRef<'_> {
+impl PartialEq for StoredValueRef<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.fields() == other.fields()
     }
 }
 
-impl Eq for PairRef<'_> {}
+impl Eq for StoredValueRef<'_> {}
 
-impl fmt::Debug for PairRef<'_> {
+impl fmt::Debug for StoredValueRef<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.to_pair().fmt(f)
+        self.to_stored().fmt(f)
     }
 }
 
-/// A value with its metadata, in memory of its own. The fields are those of [`PairRef`].
+/// A value with its metadata, in memory of its own. The fields are those of [`StoredValueRef`].
 #[derive(Clone)]
 #[non_exhaustive]
-pub struct Pair {
+pub struct StoredValue {
     /// The value of a string; empty for any other kind.
     pub value: Bytes,
     /// The last write of the pair.
@@ -298,7 +308,7 @@ pub struct Pair {
     pub(crate) held: Option<Box<Held>>,
 }
 
-/// The stored form of a [`Pair`]'s value.
+/// The stored form of a [`StoredValue`]'s value.
 #[derive(Clone)]
 pub(crate) enum Held {
     Packed(Box<[u8]>),
@@ -306,27 +316,27 @@ pub(crate) enum Held {
     Body(Body, u64),
 }
 
-impl PartialEq for Pair {
+impl PartialEq for StoredValue {
     fn eq(&self, other: &Self) -> bool {
         self.as_ref() == other.as_ref()
     }
 }
 
-impl Eq for Pair {}
+impl Eq for StoredValue {}
 
-impl fmt::Debug for Pair {
+impl fmt::Debug for StoredValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut pair = f.debug_struct("Pair");
-        pair.field("value", &self.value).field("version", &self.version).field("created", &self.created);
-        pair.field("deadline_ms", &self.deadline_ms).field("kind", &self.kind).finish()
+        let mut stored = f.debug_struct("Pair");
+        stored.field("value", &self.value).field("version", &self.version).field("created", &self.created);
+        stored.field("deadline_ms", &self.deadline_ms).field("kind", &self.kind).finish()
     }
 }
 
-impl Pair {
+impl StoredValue {
     /// A pair that never expires. For models and tests: a [`Store`](crate::Store) makes its own
     /// pairs.
-    pub fn new(value: Bytes, version: Version, created: Index) -> Pair {
-        Pair { value, version, created, deadline_ms: None, kind: Kind::String, held: None }
+    pub fn new(value: Bytes, version: Version, created: Index) -> StoredValue {
+        StoredValue { value, version, created, deadline_ms: None, kind: Kind::String, held: None }
     }
 
     /// Whether the pair has expired at this time of the replicated clock, and so is absent.
@@ -335,15 +345,15 @@ impl Pair {
     }
 
     /// Borrows the pair.
-    pub fn as_ref(&self) -> PairRef<'_> {
-        let pair = PairRef::new(&self.value, self.version, self.created, self.deadline_ms);
+    pub fn as_ref(&self) -> StoredValueRef<'_> {
+        let pair = StoredValueRef::new(&self.value, self.version, self.created, self.deadline_ms);
         // The public fields may have been changed.
         match self.held.as_deref() {
             Some(Held::Body(Body::Chunks(chunks), _)) if std::ptr::eq(chunks.as_ref(), pair.value) => {
                 pair.with_chunks(chunks)
             }
             Some(Held::Body(Body::Collection(collection), seen_ms)) if collection.kind() == self.kind => {
-                PairRef { value: b"", holder: Holder::Collection(collection, *seen_ms), ..pair }
+                StoredValueRef { value: b"", holder: Holder::Collection(collection, *seen_ms), ..pair }
             }
             Some(Held::Packed(bytes)) if packed::kind(bytes) == self.kind => pair.with_packed(bytes),
             _ => pair.with_kind(self.kind),

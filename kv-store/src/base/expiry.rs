@@ -1,7 +1,7 @@
 //! The expiry that an op gives a key or a field, and when it does.
 //!
-//! The table says when a deadline is set, if the pair is present. No deadline counts as later than
-//! every deadline:
+//! The table says when an expiry time is set, if the key is present. No expiry time counts as later
+//! than every expiry time:
 //!
 //! | condition | has none | has an earlier one | has the same | has a later one |
 //! |---|---|---|---|---|
@@ -14,31 +14,31 @@
 
 use std::cmp::Ordering;
 
-/// What a put does to the deadline of its key. Deadlines are in milliseconds of the replicated
-/// clock.
+/// What a put does to the expiry time of its key. Expiry times are in milliseconds of the
+/// replicated clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Deadline {
-    /// The pair does not expire.
+pub enum Expiry {
+    /// The key does not expire.
     #[default]
     None,
-    /// Keeps the deadline of the present pair. A key that was absent gets none.
+    /// Keeps the expiry time of the present key. A key that was absent gets none.
     Keep,
-    /// The pair expires at this time. If the time has passed already, the key is absent after the
+    /// The key expires at this time. If the time has passed already, the key is absent after the
     /// put.
     At(u64),
-    /// The pair expires so many milliseconds after the time of the entry, which is the replicated
+    /// The key expires so many milliseconds after the time of the entry, which is the replicated
     /// clock when the op is applied. With 0, the key is absent after the put. Since
     /// [level 2](crate::Op#levels).
     In(u64),
 }
 
-/// When a deadline is set. The pair must be present in any case. A pair without a deadline counts
-/// as having the latest one.
+/// When an expiry time is set. The key must be present in any case. A key without an expiry time
+/// counts as having the latest one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum DeadlineCondition {
-    /// Whether or not the pair has a deadline.
+pub enum ExpiryCondition {
+    /// Whether or not the key has an expiry time.
     #[default]
     Always,
     /// Only if it has none.
@@ -54,18 +54,18 @@ pub enum DeadlineCondition {
 }
 
 /// The table above.
-pub(crate) fn deadline_condition_holds(condition: DeadlineCondition, before: Option<u64>, new: Option<u64>) -> bool {
+pub(crate) fn expiry_condition_holds(condition: ExpiryCondition, before: Option<u64>, new: Option<u64>) -> bool {
     match condition {
-        DeadlineCondition::Always => true,
-        DeadlineCondition::IfNone => before.is_none(),
-        DeadlineCondition::IfAny => before.is_some(),
-        DeadlineCondition::IfLater => order(new, before).is_gt(),
-        DeadlineCondition::IfEarlier => order(new, before).is_lt(),
-        DeadlineCondition::IfAnyAndEarlier => before.is_some() && order(new, before).is_lt(),
+        ExpiryCondition::Always => true,
+        ExpiryCondition::IfNone => before.is_none(),
+        ExpiryCondition::IfAny => before.is_some(),
+        ExpiryCondition::IfLater => order(new, before).is_gt(),
+        ExpiryCondition::IfEarlier => order(new, before).is_lt(),
+        ExpiryCondition::IfAnyAndEarlier => before.is_some() && order(new, before).is_lt(),
     }
 }
 
-/// Compares two deadlines. No deadline comes last.
+/// Compares two expiry times. No expiry time comes last.
 fn order(a: Option<u64>, b: Option<u64>) -> Ordering {
     (a.is_none(), a).cmp(&(b.is_none(), b))
 }
@@ -76,8 +76,8 @@ mod tests {
 
     #[test]
     fn every_condition_on_every_pair_of_deadlines() {
-        use DeadlineCondition::{Always, IfAny, IfAnyAndEarlier, IfEarlier, IfLater, IfNone};
-        // The columns: the deadline before, and the new one.
+        use ExpiryCondition::{Always, IfAny, IfAnyAndEarlier, IfEarlier, IfLater, IfNone};
+        // The columns: the expiry time before, and the new one.
         let deadlines = [
             (None, None),
             (None, Some(5)),
@@ -96,14 +96,11 @@ mod tests {
         ];
         for (condition, expected) in table {
             assert_eq!(
-                deadlines.map(|(before, new)| deadline_condition_holds(condition, before, new)),
+                deadlines.map(|(before, new)| expiry_condition_holds(condition, before, new)),
                 expected,
                 "{condition:?}"
             );
         }
-        assert!(
-            deadline_condition_holds(IfEarlier, None, Some(u64::MAX)),
-            "every deadline is earlier than no deadline"
-        );
+        assert!(expiry_condition_holds(IfEarlier, None, Some(u64::MAX)), "every deadline is earlier than no deadline");
     }
 }

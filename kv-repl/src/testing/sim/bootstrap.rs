@@ -1,18 +1,18 @@
-//! Simulates the founding of the cluster. Empty nodes greet all others until one of them founds the
-//! cluster. Every node with the founding record sends it to the empty ones.
+//! Simulates the bootstrap of the cluster. Empty nodes greet all others until one of them founds
+//! the cluster. Every node with the bootstrap record sends it to the empty ones.
 
 use std::time::Duration;
 
 use super::{Event, Fault, Simulation, TARGETED_DELAY_MIN, Workload};
 use crate::driver::peers::handshake::Relation;
-use crate::driver::state::founding::FoundingRecord;
+use crate::driver::state::bootstrap::BootstrapRecord;
 use crate::types::Member;
 
 /// The longest time between two rounds of greetings of an empty node, and the longest delay of a
-/// founding record.
+/// bootstrap record.
 const GREETING_EVERY: Duration = Duration::from_millis(200);
 
-/// Faults that hit the founder just after the founding. `Wipe` is there twice to be more likely.
+/// Faults that hit the founder just after the bootstrap. `Wipe` is there twice to be more likely.
 const FAULTS_OF_FOUNDER: &[Fault] = &[Fault::Wipe, Fault::Wipe, Fault::PowerLoss, Fault::Kill, Fault::Isolation];
 
 impl<W: Workload> Simulation<W> {
@@ -26,9 +26,9 @@ impl<W: Workload> Simulation<W> {
             self.greet(node, other);
             self.greet(other, node);
         }
-        let voters = self.machines[node].empty.as_ref().and_then(|empty| empty.founding.voters());
+        let voters = self.machines[node].empty.as_ref().and_then(|empty| empty.bootstrap.voters());
         let Some(configuration) = voters else { return self.plan_within(GREETING_EVERY, Event::Greet { node, life }) };
-        let record = FoundingRecord { configuration, secret: [self.random.draw() as u8; 32] };
+        let record = BootstrapRecord { configuration, secret: [self.random.draw() as u8; 32] };
         assert!(self.hashes.is_empty(), "node {} founds a second cluster:\n{}", node + 1, self.describe());
         self.report.foundings += 1;
         self.join(node, &record);
@@ -61,24 +61,24 @@ impl<W: Workload> Simulation<W> {
             Some(Relation::BothEmpty) => {
                 let answerer = self.machines[to].me.expect("the peer has answered");
                 let empty = self.machines[from].empty.as_mut().expect("the dialing node is empty");
-                empty.founding.heard_empty(answerer);
+                empty.bootstrap.heard_empty(answerer);
             }
             Some(Relation::PeerEmpty) => {
                 let dialer = self.machines[from].identity().expect("the dialing node runs");
-                let record = dialer.founding.as_ref().expect("the dialing node has the record").encode();
+                let record = dialer.bootstrap.as_ref().expect("the dialing node has the record").encode();
                 let (from, life, after) = (dialer.me, self.machines[to].life, self.duration_below(GREETING_EVERY));
                 self.plan(after, Event::ReceiveRecord { from, node: to, life, record });
             }
-            Some(Relation::Members | Relation::PeerFounded) | None => {}
+            Some(Relation::Members | Relation::PeerBootstrapped) | None => {}
         }
     }
 
-    /// An empty node receives the founding record from a peer.
+    /// An empty node receives the bootstrap record from a peer.
     pub(super) fn receive_record(&mut self, from: Member, node: usize, life: u64, record: &[u8]) {
         let machine = &mut self.machines[node];
         if machine.life == life
             && let Some(empty) = &mut machine.empty
-            && let Some(record) = FoundingRecord::decode(record)
+            && let Some(record) = BootstrapRecord::decode(record)
             && empty.identity.accept(from, &record)
         {
             self.join(node, &record);
@@ -87,7 +87,7 @@ impl<W: Workload> Simulation<W> {
 
     /// Makes an empty node a member of the cluster. Its connections end first, so that no peer
     /// still counts it as empty.
-    fn join(&mut self, node: usize, record: &FoundingRecord) {
+    fn join(&mut self, node: usize, record: &BootstrapRecord) {
         self.disconnect_all(node);
         match self.machines[node].join_cluster(record, self.now) {
             Ok(()) => {
