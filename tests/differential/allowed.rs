@@ -24,8 +24,18 @@ const EXAMPLES: &str = "ACL DELUSER none; ACL DRYRUN default PING; ACL GETUSER d
     FAILOVER ABORT; MIGRATE 127.0.0.1 1 absent 0 1; REPLICAOF NO ONE; SCRIPT LOAD return; SLAVEOF NO ONE; \
     SORT a STORE b; SUBSCRIBE a; XREAD STREAMS a 0";
 
-/// What this server refuses although Redis allows it, or the reverse.
-const DIFFERENT: &[(&str, Way, &str)] = &[];
+/// What this server refuses although Redis allows it, or the reverse, and why.
+const DIFFERENT: &[(&str, Way, &str)] = &[
+    ("acl|setuser acl|deluser config|set", Way::Multi, "a transaction cannot roll settings back"),
+    (
+        "subscribe psubscribe unsubscribe punsubscribe sunsubscribe",
+        Way::Multi,
+        "the replies would not fit into one array",
+    ),
+    ("migrate", Way::Multi, "all nodes would wait for the other server"),
+    ("migrate", Way::Script, "all scripts would wait for the other server"),
+    ("pfcount", Way::ReadOnlyScript, "it caches no count in the value"),
+];
 
 #[test]
 fn the_same_commands_are_allowed_in_transactions_and_scripts() {

@@ -202,7 +202,8 @@ pub(crate) fn check_in_script(request: Request<'_>, is_read_only: bool) -> Resul
     if !command.accepts(request.args.len()) {
         return Err("ERR Wrong number of args calling Redis command from script");
     }
-    if command.flags.contains(Flags::NOSCRIPT) || command.handling.contains(Handling::NOT_IN_SCRIPTS) {
+    let is_barred = command.handling.contains(Handling::NOT_IN_SCRIPTS) && command.own_name() != "help";
+    if command.flags.contains(Flags::NOSCRIPT) || is_barred {
         return Err(NOT_IN_SCRIPT);
     }
     if is_read_only && command.may_write() {

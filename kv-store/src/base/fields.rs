@@ -81,8 +81,8 @@ impl<'r, 'a> Source<'r, 'a> {
         Source { reader, skipped_count: None }
     }
 
-    /// A source that reads only the head of an op, in O(1) and without an allocation. Lists come out
-    /// empty, and the fields after the first one have no meaning.
+    /// A source that reads only the head of an op, in O(1) and without an allocation. Lists come
+    /// out empty, and the fields after the first one have no meaning.
     pub(crate) fn of_head(reader: &'r mut Reader<'a>) -> Self {
         Source { reader, skipped_count: Some(0) }
     }

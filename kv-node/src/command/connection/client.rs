@@ -215,8 +215,7 @@ const SUBCOMMANDS: &[Command] = &[
         since: "6.0.0",
         summary: "Turns invalidation messages for a client-side cache on or off.",
         arguments: tracking::ARGUMENTS,
-        differs: "`NOLOOP` covers `SET`, `MSET`, `INCR`, `HSET` and their variants outside transactions and scripts. \
-                  `REDIRECT` names a client of the same node. Of a script, only the declared keys are tracked.",
+        differs: "`REDIRECT` names a client of the same node.",
         run: tracking::switch,
         ..CLIENT
     },

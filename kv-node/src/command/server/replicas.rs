@@ -28,7 +28,6 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 const BLOCKING: Command = Command {
     categories: Some(&[Category::Connection]),
     flags: Flags::BLOCKING,
-    handling: Handling::NOT_IN_SCRIPTS,
     tips: &["request_policy:all_shards", "response_policy:agg_min"],
     ..Command::DEFAULT
 };

@@ -148,7 +148,7 @@ proptest! {
 }
 
 #[test]
-fn a_command_that_would_wait_does_not_end_the_executor() {
+fn a_command_that_would_wait_replies_at_once() {
     let replies = talk("EVAL \"return redis.pcall('WAITAOF', 1, 9, 1000)\" 0\r\nEVAL \"return 7\" 0\r\n");
-    assert!(replies.starts_with('-') && replies.ends_with("\r\n:7\r\n"), "{replies}");
+    assert_eq!(replies, "*2\r\n:1\r\n:0\r\n:7\r\n");
 }

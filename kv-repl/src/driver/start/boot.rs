@@ -141,12 +141,7 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
             (state, last)
         }
     };
-    if node.is_diverged {
-        warn!(
-            "this node's state had diverged from the majority when it stopped: it refuses all requests and does not \
-             lead until a state comparison succeeds"
-        );
-    }
+    warn_if_diverged(&node);
     let lost = match examine(&mut log, &node, state.applied)? {
         Ok(lost) => lost,
         Err(reason) => {
@@ -161,12 +156,7 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
         None => bootstrap_entry(&log.reader())?,
     };
     let known = Known::read(&log.reader(), &state, &lost)?;
-    let levels = known.levels(&state);
-    let is_readable = config.levels::<S>().covers(levels) && !(node.has_epochs && config.level_max < EPOCHS_SINCE);
-    if !is_readable {
-        let what = format!("the cluster is at feature level {levels}");
-        return Err(StartError::Newer { path: config.dir.clone(), what });
-    }
+    let levels = readable_levels::<S>(config, known.levels(&state), &node)?;
     node.has_epochs |= levels.replication >= EPOCHS_SINCE;
     node.starts += 1;
     node.epochs.begin(host.draw()?);
@@ -206,6 +196,27 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
     };
     booted.restored = bootstrap::unfinished(config, &booted).map_err(failed)?;
     Ok(Boot::Ready(Box::new(booted)))
+}
+
+fn warn_if_diverged(node: &NodeState) {
+    if node.is_diverged {
+        warn!(
+            "this node's state had diverged from the majority when it stopped: it refuses all requests and does not \
+             lead until a state comparison succeeds"
+        );
+    }
+}
+
+/// Refuses a directory whose feature levels this release does not support.
+fn readable_levels<S: StateMachine>(
+    config: &ReplicaConfig,
+    levels: Levels,
+    node: &NodeState,
+) -> Result<Levels, StartError> {
+    if config.levels::<S>().covers(levels) && !(node.has_epochs && config.level_max < EPOCHS_SINCE) {
+        return Ok(levels);
+    }
+    Err(StartError::Newer { path: config.dir.clone(), what: format!("the cluster is at feature level {levels}") })
 }
 
 fn checkpoints_failed(dir: &Path, source: io::Error) -> StartError {
