@@ -13,6 +13,7 @@ const MORE_FORMS: &[&str] = &[
     "PEXPIRE k 1|5|20",
     "SPOP sk ?count",
     "HPEXPIRE hk 1|5|20 ?GT|NX FIELDS 2 e e",
+    "HGETDEL hk FIELDS 2 e e",
     "XADD tk ?MAXLEN=~=3 * e v",
     "CLIENT TRACKING=ON|TRACKING=OFF|CACHING=YES",
     "CONFIG SET notify-keyspace-events KEA",

@@ -86,7 +86,8 @@ pub(crate) const FORMS: &[&str] = &[
 ];
 
 /// Commands on data that Redis 7.4 does not have. The tests compare with that release.
-pub(crate) const NEWER_FORMS: &[&str] = &["MSETEX 2 k v k v ?NX|XX ?EX=soon|KEEPTTL"];
+pub(crate) const NEWER_FORMS: &[&str] =
+    &["MSETEX 2 k v k v ?NX|XX ?EX=soon|KEEPTTL", "HGETDEL hk FIELDS 2=a=e|3=a=e=a|count=a"];
 
 /// Drawn more often, so that keys travel between databases.
 const DATABASE_FORMS: &[&str] = &["SELECT db", "MOVE k db", "COPY k k DB db ?REPLACE", "SWAPDB db db", "MSET k v k v"];

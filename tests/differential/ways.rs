@@ -39,7 +39,8 @@ fn every_command_is_the_same_in_four_ways_on_large_values() {
 
 #[test]
 fn every_command_on_collections_is_the_same_in_four_ways() {
-    four_ways(collections::FORMS, Requests::with_collections(1), &starting_collections(1), &starting_collections(3000));
+    let forms = [collections::FORMS, NEWER_FORMS].concat();
+    four_ways(&forms, Requests::with_collections(1), &starting_collections(1), &starting_collections(3000));
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod clients;
 mod cluster;
 mod documentation;
 mod expiry;
+mod hashes;
 mod limits;
 mod passwords;
 mod protection;

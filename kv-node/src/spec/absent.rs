@@ -12,7 +12,7 @@ const COMMANDS: &str = "\
     arring arscan arseek arset client|capa client|import-source clusterscan cluster|cancelslotmigrations \
     cluster|flushslot cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats \
     cluster|syncslots commandlog commandlog|get commandlog|help commandlog|len commandlog|reset delex delifeq \
-    digest hgetdel hgetex hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop hsetex increx \
+    digest hgetex hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop hsetex increx \
     script|show trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr \
     vsim xackdel xcfgset xdelex xidmprecord xnack";
 

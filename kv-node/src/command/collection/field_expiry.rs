@@ -1,10 +1,11 @@
-//! The TTLs of the fields of hashes.
+//! The commands on hashes that take `FIELDS`: those on the TTLs of fields, and `HGETDEL`.
 
 use bytes::Bytes;
 use kv_store::{Expiry, ExpiryCondition, HashOp, HashRef, Outcome};
 
-use super::{HASH, KEY, PER_ELEMENT, at_least, slices};
+use super::{HASH, KEY, PER_ELEMENT, at_least, reply_to_pop, slices};
 use crate::command::args::Arguments;
+use crate::command::blocked::copies;
 use crate::command::table::Command;
 use crate::command::{Action, Read};
 use crate::node::client::Client;
@@ -113,6 +114,18 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: |_, request| times(request, 1, Base::Epoch),
         ..FIELD_EXPIRY
     },
+    Command {
+        name: "hgetdel",
+        arity: -5,
+        flags: REMOVE_FAST,
+        keys: Keys::one(keys::TAKE),
+        since: "8.0.0",
+        complexity: PER_ELEMENT,
+        summary: "Returns the values of fields, and deletes the fields.",
+        arguments: &[KEY, FIELDS],
+        run: take,
+        ..HASH
+    },
 ];
 
 /// From when a time counts.
@@ -167,6 +180,21 @@ fn persist(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             codes.iter_mut().filter(|code| **code == Some(0)).for_each(|code| *code = Some(-1));
         }
         reply_to_write(outcome)
+    })
+}
+
+fn take(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let fields = fields(Arguments::new(&request[2..]), NOT_POSITIVE)?;
+    let named = copies(fields);
+    Action::write(&HashOp::Take { fields: slices(fields) }.on(&request[1]), move |outcome| {
+        reply_to_pop(outcome, Frame::NullArray, |popped| {
+            // The pairs are in the order of the request, and a field that is named again has none.
+            let mut pairs = popped.elements.as_chunks().0.iter().peekable();
+            let value = |field: &Bytes| {
+                pairs.next_if(|[taken, _]| taken == field).map_or(Frame::Null, |[_, value]| Frame::Bulk(value.clone()))
+            };
+            Frame::Array(named.iter().map(value).collect())
+        })
     })
 }
 

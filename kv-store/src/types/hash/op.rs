@@ -6,10 +6,14 @@
 //! Increment        := 2  bytes(field)  by:signed
 //! IncrementDecimal := 3  bytes(field)  mantissa:signed  scale:u8
 //! Expire           := 4  condition:u8  deadline  many(bytes(field))
+//! Take             := 5  many(bytes(field))
 //! deadline         := 0 (none) | 1 (keep) | 2 at:varint | 3 in:varint
 //! ```
 
+use std::collections::BTreeSet;
+
 use super::HashRef;
+use super::editor::HashEditor;
 use crate::base::decimal::Decimal;
 use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::fields::{Fields, Source};
@@ -18,6 +22,7 @@ use crate::base::wire::Sink;
 use crate::keyspace::applying::Applying;
 use crate::keyspace::applying::report::Notices;
 use crate::outcome::Outcome;
+use crate::types::shared::copies_for_outcome;
 use crate::types::string::numbers::{add_decimal, add_integer};
 
 /// The conditions in the order of their bytes.
@@ -68,6 +73,13 @@ pub enum HashOp<'a> {
         /// What the present expiry time of a field must be like.
         condition: ExpiryCondition,
     },
+    /// Removes fields and returns their values (Redis: HGETDEL). Outcome `Popped`, whose elements
+    /// are each removed field followed by its value, in the order in which the op first names
+    /// them; or `TooLarge` if they do not fit. Since [level 5](crate::Op#levels).
+    Take {
+        /// The fields.
+        fields: Vec<&'a [u8]>,
+    },
 }
 
 impl<'a> HashOp<'a> {
@@ -89,6 +101,7 @@ impl<'a> HashOp<'a> {
                 };
                 out.many(fields, |out, field| out.value(field))
             }
+            HashOp::Take { fields } => out.u8(5).many(fields, |out, field| out.value(field)),
         };
     }
 
@@ -112,6 +125,7 @@ impl<'a> HashOp<'a> {
                 },
                 fields: from.many(|from| from.value())?,
             },
+            5 => HashOp::Take { fields: from.many(|from| from.value())? },
             found => return Err(OpError::UnknownTag { found }),
         })
     }
@@ -120,9 +134,11 @@ impl<'a> HashOp<'a> {
     pub(crate) fn expiry_mut(&mut self) -> Option<&mut Expiry> {
         match self {
             HashOp::Expire { deadline, .. } => Some(deadline),
-            HashOp::Set { .. } | HashOp::Remove { .. } | HashOp::Increment { .. } | HashOp::IncrementDecimal { .. } => {
-                None
-            }
+            HashOp::Set { .. }
+            | HashOp::Remove { .. }
+            | HashOp::Increment { .. }
+            | HashOp::IncrementDecimal { .. }
+            | HashOp::Take { .. } => None,
         }
     }
 
@@ -149,6 +165,7 @@ impl<'a> HashOp<'a> {
             | HashOp::Increment { .. }
             | HashOp::IncrementDecimal { .. }
             | HashOp::Expire { .. } => 4,
+            HashOp::Take { .. } => 5,
         }
     }
 
@@ -172,6 +189,7 @@ impl<'a> HashOp<'a> {
                     Outcome::Count(fields.iter().filter(|field| hash.remove(field)).count() as u64)
                 });
             }
+            HashOp::Take { fields } => return entry.edit_hash(key, &["hdel"], |hash| take(hash, fields)),
             HashOp::Expire { fields, deadline, condition } => {
                 let notices: Notices = if *deadline == Expiry::None { &["hpersist"] } else { &["hexpire"] };
                 return entry.edit_hash(key, notices, |hash| {
@@ -199,4 +217,16 @@ impl<'a> HashOp<'a> {
         })?;
         Ok(outcome)
     }
+}
+
+/// Copies before it removes, so that nothing has changed if the outcome is too large.
+fn take(hash: &mut HashEditor<'_>, fields: &[&[u8]]) -> Outcome {
+    let (seen, mut named) = (hash.seen(), BTreeSet::new());
+    let present = fields.iter().filter_map(|&field| Some([field, seen.get(field)?]));
+    let distinct = present.filter(|[field, _]| named.insert(*field));
+    let Some(elements) = copies_for_outcome(distinct.flatten()) else { return Outcome::TooLarge };
+    for field in elements.iter().step_by(2) {
+        hash.remove(field);
+    }
+    Outcome::Popped { key: 0, elements, scores: Vec::new() }
 }

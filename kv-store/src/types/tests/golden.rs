@@ -10,11 +10,15 @@ use crate::types::set::op::SetOp;
 use crate::types::sorted_set::{Aggregate, Combination, ScoreCondition, Selection, SortedRange, SortedSetOp};
 
 fn check(kind: u8, cases: &[(Op<'_>, &[u8])]) {
+    check_at_level(4, kind, cases);
+}
+
+fn check_at_level(level: u16, kind: u8, cases: &[(Op<'_>, &[u8])]) {
     for (op, body) in cases {
         let bytes = [&[2, 29, 1, b'k', kind], *body].concat();
         assert_eq!(op.encode().unwrap(), bytes, "{op:?}");
         assert_eq!(Op::decode(&bytes).as_ref(), Ok(op));
-        assert_eq!((op.level(), Op::level_of(&bytes), Op::first_key_of(&bytes)), (4, 4, Some(&b"k"[..])));
+        assert_eq!((op.level(), Op::level_of(&bytes), Op::first_key_of(&bytes)), (level, level, Some(&b"k"[..])));
         assert_eq!(Op::may_combine(&bytes), ["Combine", "Select"].iter().any(|name| format!("{op:?}").contains(name)));
         assert!((0..bytes.len()).all(|end| Op::decode(&bytes[..end]).is_err()), "{op:?}");
     }
@@ -29,6 +33,7 @@ fn bytes_of_hash_ops() {
         (HashOp::IncrementDecimal { field: b"f", by: Decimal::parse(b"-0.25").unwrap() }, b"\x03\x01f\x31\x02"),
     ];
     check(1, &cases.map(|(op, body)| (op.on(b"k"), body)));
+    check_at_level(5, 1, &[(HashOp::Take { fields: vec![b"f", b""] }.on(b"k"), b"\x05\x02\x01f\x00")]);
 }
 
 #[test]

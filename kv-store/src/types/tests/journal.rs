@@ -174,6 +174,22 @@ fn a_rebuild_is_one_change_or_none() {
 }
 
 #[test]
+fn taking_fields_sends_the_notices_of_a_removal() {
+    let mut replica = Replica::with(Kind::Hash, 3);
+    replica.run(&Op::SetSetting { name: NOTICES_SETTING, value: Some(b"KA"), is_rule: false });
+    replica.store.record_events(1 << 20, Default::default());
+    let mut take = |fields| -> Vec<_> {
+        replica.run(&HashOp::Take { fields }.on(b"k"));
+        let name = |message| if let Message::Notice { name, .. } = message { name } else { "" };
+        replica.store.take_messages().into_iter().map(name).collect()
+    };
+    assert!(take(vec![b"absent"]).is_empty());
+    assert_eq!(take(vec![b"0", b"1"]), ["hdel"]);
+    assert_eq!(take(vec![b"2"]), ["hdel", "del"]);
+    assert!(take(vec![b"2"]).is_empty());
+}
+
+#[test]
 fn a_logged_read_keeps_its_elements_as_they_were() {
     for count in [3, 300] {
         let mut replica = Replica::with(Kind::Hash, count);

@@ -294,6 +294,19 @@ fn a_pop_that_exceeds_an_outcome_takes_nothing() {
 }
 
 #[test]
+fn fields_that_exceed_an_outcome_are_not_taken() {
+    let (mut replica, value) = (Replica::new(), vec![1; VALUE_BYTES_MAX]);
+    for field in [b"a", b"b"] {
+        replica.run(&HashOp::Set { fields: vec![(field, &value)], if_absent: false }.on(b"k"));
+    }
+    let before = replica.store.digest();
+    let both = replica.run(&HashOp::Take { fields: vec![b"a", b"b"] }.on(b"k"));
+    assert_eq!((both, replica.store.digest()), (Outcome::TooLarge, before));
+    let one_twice = replica.run(&HashOp::Take { fields: vec![b"a", b"a"] }.on(b"k"));
+    assert!(matches!(one_twice, Outcome::Popped { elements, .. } if elements.len() == 2));
+}
+
+#[test]
 fn an_expired_collection_that_is_still_stored_is_absent() {
     let mut replica = Replica::with(Kind::List, 200);
     replica.run(&expire_at(b"k", 6));

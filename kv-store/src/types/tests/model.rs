@@ -112,6 +112,11 @@ impl Model {
                 count(before..hash.len())
             }
             HashOp::Remove { ref fields } => count(fields.iter().filter_map(|field| hash.remove(*field))),
+            HashOp::Take { ref fields } => {
+                let taken = fields.iter().filter_map(|field| hash.remove_entry(*field));
+                let elements = taken.flat_map(|(field, value)| [field.into(), value.into()]).collect();
+                Outcome::Popped { key: 0, elements, scores: Vec::new() }
+            }
             HashOp::Increment { field, by } => {
                 let before = hash.get(field).map_or(Ok(0), |text| String::from_utf8_lossy(text).parse::<i64>());
                 let sum = before.or(Err(Outcome::NotAnInteger))?.checked_add(by).ok_or(Outcome::Overflow)?;

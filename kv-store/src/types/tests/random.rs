@@ -93,6 +93,7 @@ fn hash_op() -> BoxedStrategy<Op<'static>> {
     let op = prop_oneof![
         6 => (names(), name(), any::<bool>()).prop_map(set),
         3 => names().prop_map(|fields| HashOp::Remove { fields }),
+        2 => names().prop_map(|fields| HashOp::Take { fields }),
         2 => (name(), index()).prop_map(|(field, by)| HashOp::Increment { field, by }),
         1 => name().prop_map(|field| HashOp::IncrementDecimal { field, by: Decimal::parse(b"0.5").unwrap() }),
     ];
