@@ -71,6 +71,8 @@ fn listeners_on_another_node_get_the_messages_of_redis() {
         ("HELLO 3", TRACKING, WRITES),
         ("HELLO 3", "CLIENT TRACKING ON; MGET a c; EXISTS b", WRITES),
         ("HELLO 3", "CLIENT TRACKING ON; EVAL redis.call('get','a')redis.call('hget','b','f') 0", WRITES),
+        ("HELLO 3", "MULTI; CLIENT TRACKING ON; EVAL redis.call('get','a') 0; EXEC", WRITES),
+        ("HELLO 3", "CLIENT TRACKING ON; EVAL redis.call('get','a') 0; CLIENT TRACKING OFF", WRITES),
         ("HELLO 3", "CLIENT TRACKING ON; EVAL_RO redis.call('get','c') 1 d", WRITES),
         (
             "HELLO 3",

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_repl::COMMAND_BYTES_MAX;
 use kv_store::{Op, Outcome, Space};
 
 use super::action::SessionAction;
@@ -25,7 +26,7 @@ use crate::node::clients::transaction::{Executed, Transaction};
 use crate::node::clients::watched::{Tracked, Watches, unchanged};
 use crate::node::jobs::{Item, Work};
 use crate::node::replication::errors::{self, reply_to_write};
-use crate::node::replication::levels::Feature;
+use crate::node::replication::levels::{self, Feature};
 use crate::resp::{Frame, Protocol};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
@@ -179,14 +180,40 @@ fn measure_elements(parts: &[(Space, Part)], node: &Node) -> Result<Option<usize
             Part::Read(..) | Part::Ready(_) | Part::Report(_) | Part::Work(_) => {}
         }
     }
-    let fits = !sharing.is_full() && reply_bytes <= node.options.request_bytes_max as u64 / MARGIN;
+    let may_be_too_large = (total_cost.is_some() || parts.iter().any(is_costly)) && is_large(parts);
+    let fits = !may_be_too_large && !sharing.is_full() && reply_bytes <= node.options.request_bytes_max as u64 / MARGIN;
     if fits { Ok(total_cost) } else { Err(NotLoggable) }
+}
+
+/// Whether a part can write much more than its own bytes, as a `PFADD` does.
+fn is_costly((_, part): &(Space, Part)) -> bool {
+    matches!(part, Part::Write(write) if levels::replaces_job(&write.op))
+}
+
+/// Whether a transaction with reads of collections or costly writes could exceed a limit of the
+/// store. The executor has higher ones.
+fn is_large(parts: &[(Space, Part)]) -> bool {
+    const KEYS_COUNT_MAX: usize = 1024;
+    const OPS_BYTES_MAX: usize = 4 << 20;
+    let (keys_count, ops_bytes) = parts.iter().fold((0, 0), |(count, bytes), (_, part)| match part {
+        Part::Write(write) => (count + 1, bytes + write.op.len()),
+        Part::Read(_, keys) => (count + keys.len(), bytes),
+        Part::Ready(_) | Part::Report(_) | Part::Work(_) => (count, bytes),
+    });
+    keys_count > KEYS_COUNT_MAX || ops_bytes > OPS_BYTES_MAX
 }
 
 /// Handles the requests. Returns each with its database, or the limit that discards all of them.
 fn parts(client: &mut Client, transaction: &Transaction) -> Result<Vec<(Space, Part)>, CommandError> {
     client.in_transaction_or_script = true;
+    let mut ops_bytes = 0;
     let part = |request: &Vec<Bytes>| match (client.database, Part::of(client, catalog().resolve(request))) {
+        // The ops of `RESTORE` can be much larger than its request, so not all of them are kept.
+        (space, Ok(Part::Write(write))) if levels::replaces_job(&write.op) => {
+            ops_bytes += write.op.len();
+            let is_kept = ops_bytes <= COMMAND_BYTES_MAX;
+            Ok((space, if is_kept { Part::Write(write) } else { Part::Work(Item::Request(request.clone())) }))
+        }
         (space, Err(error)) if !error.is_limit() || !transaction.writes => Ok((space, Part::Ready(error.into_frame()))),
         (space, part) => Ok((space, part?)),
     };

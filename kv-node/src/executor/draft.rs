@@ -138,7 +138,8 @@ impl Draft {
         if self.growth_bytes() > self.bytes_max.max(OPS_BYTES_MAX) as u64 {
             Some(Excess::Written)
         } else {
-            (self.held_bytes + self.writes.keys_count() * KEY_NOTE_BYTES > self.bytes_max).then_some(Excess::Held)
+            let noted_bytes = self.writes.keys_count() * KEY_NOTE_BYTES + self.writes.names_bytes();
+            (self.held_bytes + noted_bytes > self.bytes_max).then_some(Excess::Held)
         }
     }
 

@@ -187,5 +187,8 @@ fn changed_part<'a>(old: StoredValueRef<'_>, new: StoredValueRef<'a>) -> Option<
     }
     let mut changed = (0..new.value.len()).filter(|at| old.value.get(*at) != Some(&new.value[*at]));
     let first = changed.next()?;
-    Some((first as u64, &new.value[first..=changed.next_back().unwrap_or(first)]))
+    let last = changed.next_back().unwrap_or(first);
+    // A Redis replica may have cached a count of its own in the header of a HyperLogLog.
+    let first = if new.value.starts_with(b"HYLL") { 0 } else { first };
+    Some((first as u64, &new.value[first..=last]))
 }

@@ -21,6 +21,8 @@ pub(super) struct Writes {
     /// The keys that were written, where they are after the wide mutations.
     pub(super) keys: HashMap<(Space, Bytes), Written>,
     elements_bytes: usize,
+    /// The size of all keys and names of fields with a TTL that were noted.
+    names_bytes: usize,
     first_fixed_ms: Option<u64>,
     /// Whether keys were written that are not among `keys`.
     has_other_keys: bool,
@@ -91,7 +93,19 @@ impl Writes {
                 Some(source.map_or_else(Default::default, |source| (source.expiry, source.fields_with_ttl.clone())));
             removes_source.then(|| self.add_edit(*space, key.clone(), Edit::Removed));
         }
-        let written = self.keys.entry((space, key)).or_default();
+        let key_bytes = key.len();
+        let written = self.keys.entry((space, key)).or_insert_with(|| {
+            self.names_bytes += key_bytes;
+            Written::default()
+        });
+        let noted = |name: &Bytes| NAME_BYTES + name.len();
+        self.names_bytes += match (&edit, &copied) {
+            (Edit::FieldExpiry(name, _, ExpirySource::Relative), _) if !written.fields_with_ttl.contains(name) => {
+                noted(name)
+            }
+            (_, Some((_, fields))) => NAME_BYTES * BTreeSet::len(fields),
+            _ => 0,
+        };
         self.elements_bytes -= written.elements_bytes;
         written.add(edit);
         if let Some(copied) = copied {
@@ -102,6 +116,10 @@ impl Writes {
             self.keys.values_mut().filter(|written| written.elements_bytes > 0).for_each(Written::replace);
             self.elements_bytes = 0;
         }
+    }
+
+    pub(super) fn names_bytes(&self) -> usize {
+        self.names_bytes
     }
 
     pub(super) fn keys_count(&self) -> usize {

@@ -318,14 +318,21 @@ fn changes<'a>(events: impl Iterator<Item = Event<'a>>, selection: &Selection) -
     Some(changes)
 }
 
+/// An entry with more mutations ends the tails that need them.
+const ENTRY_MUTATIONS_BYTES_MAX: usize = 512 << 20;
+
 impl Observer<Store> for History {
     fn apply(&self, state: &mut Replicated<Store>, entry: &Entry) -> Effect<Outcome> {
         let parts = command_in(entry).and_then(|command| state.machine.parts_of(command));
         let wants_mutations = self.wants_mutations.load(Ordering::Relaxed);
         state.machine.record_mutations(wants_mutations);
+        state.machine.limit_mutations(ENTRY_MUTATIONS_BYTES_MAX);
         let effect = state.apply(entry);
         let (index, stamp_ms, kept) = (entry.index(), state.stamp_ms(), &mut *self.kept.lock());
         kept.next = Some(index.next());
+        if state.machine.has_too_many_mutations() {
+            kept.tails.extract_if(.., |tail| tail.wants_mutations()).for_each(Tailing::overrun);
+        }
         let mutations = if wants_mutations { state.machine.take_mutations() } else { Vec::new() };
         kept.tails.retain(|tail| tail.add(entry, parts.as_ref(), &effect, &mutations, &mut state.machine));
         if wants_mutations && !kept.tails.iter().any(Tailing::wants_mutations) {

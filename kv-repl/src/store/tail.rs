@@ -260,6 +260,14 @@ impl Tailing {
         state.is_ok()
     }
 
+    /// Ends it, because an entry has too many changes.
+    pub(super) fn overrun(self) {
+        if let Some(queue) = self.0.upgrade() {
+            *queue.waiting.lock() = Err(TailError::Overrun);
+            queue.news.notify_one();
+        }
+    }
+
     /// Ends it, because the next entries will not continue its state.
     pub(super) fn end(self) {
         if let Some(queue) = self.0.upgrade() {

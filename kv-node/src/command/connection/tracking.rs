@@ -135,6 +135,7 @@ pub(super) fn switch(client: &mut Client, request: &[Bytes]) -> Result<Action, C
         has_exception: false,
         unanswered,
         must_repeat_all: false,
+        has_tracked_script: false,
     });
     client.publish();
     Ok(Action::Reply(Frame::OK))
@@ -189,7 +190,10 @@ pub(in crate::command) fn note_request(client: &mut Client, command: &Spec, requ
     let Some(tracking) = client.tracking.as_mut().filter(|tracking| tracking.tracks_reads()) else { return };
     // Without a trace, the keys that a script declares stand for those that it reads.
     let is_tracked = match command.group {
-        Group::Scripting => !client.node.replication.has(Feature::TracedJobs),
+        Group::Scripting => {
+            tracking.has_tracked_script = client.node.replication.has(Feature::TracedJobs);
+            !tracking.has_tracked_script
+        }
         _ => command.flags.contains(Flags::READONLY),
     };
     if is_tracked {

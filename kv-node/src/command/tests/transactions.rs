@@ -109,3 +109,12 @@ fn a_request_that_waits_for_the_cluster_is_refused_in_a_transaction() {
         check(&["MULTI", request, "EXEC"], "+OK\r\n+QUEUED\r\n*1\r\n-ERR Command not allowed inside a transaction\r\n");
     }
 }
+
+#[test]
+fn a_transaction_with_many_costly_writes_is_not_too_large() {
+    // Each changes the dense value, which has 12 KiB.
+    let dense = "SETRANGE p 12303 \"\\x00\"\r\nSETRANGE p 0 HYLL\r\nMULTI\r\n";
+    let adds: String = (0..8000).map(|element| format!("PFADD p {element}\r\n")).collect();
+    let replies = super::talk(&format!("{dense}{adds}EXEC\r\n"));
+    assert!(replies.contains("+QUEUED\r\n*8000\r\n:1\r\n"), "{}", &replies[replies.len() - 100..]);
+}

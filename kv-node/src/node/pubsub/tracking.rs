@@ -88,6 +88,8 @@ pub(crate) struct Tracking {
     pub(crate) unanswered: Vec<Bytes>,
     /// Whether all keys were invalidated before such a reply.
     pub(crate) must_repeat_all: bool,
+    /// Whether the present request has a script whose reads are tracked.
+    pub(crate) has_tracked_script: bool,
 }
 
 impl Tracking {
@@ -101,13 +103,12 @@ impl Tracking {
         }
     }
 
-    /// What it needs to know if the next request is a job.
-    pub(crate) fn trace(&self, pubsub: &PubSub) -> Trace {
-        match (self.tracks_reads(), self.is_noloop) {
-            _ if !pubsub.replication.has(Feature::TracedJobs) => Trace::None,
-            (true, _) => Trace::ReadsAndWrites,
-            (false, true) => Trace::Writes,
-            (false, false) => Trace::None,
+    /// The trace that the request that was just handled needs, if it is a job.
+    pub(crate) fn take_trace(&mut self, pubsub: &PubSub) -> Trace {
+        match std::mem::take(&mut self.has_tracked_script) {
+            true => Trace::ReadsAndWrites,
+            false if self.is_noloop && pubsub.replication.has(Feature::TracedJobs) => Trace::Writes,
+            false => Trace::None,
         }
     }
 

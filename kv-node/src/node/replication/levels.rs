@@ -180,3 +180,8 @@ pub(crate) fn can_lower(op: &Op<'_>, level: u16) -> bool {
     });
     can_lower
 }
+
+/// Whether an op is newer than the executor, which ran its command in release 0.1.2.
+pub(crate) fn replaces_job(op: &[u8]) -> bool {
+    Op::level_of(op) > Feature::NewerCommands.level()
+}

@@ -87,6 +87,7 @@ fn name_on_collection(op: &CollectionOp<'_>) -> &'static str {
     match op {
         CollectionOp::Hash(HashOp::Set { .. }) => "HSET",
         CollectionOp::Hash(HashOp::Remove { .. }) => "HDEL",
+        CollectionOp::Hash(HashOp::Take { .. }) => "HGETDEL",
         CollectionOp::Hash(HashOp::Expire { .. }) => "HEXPIRE",
         CollectionOp::Hash(HashOp::Increment { .. } | HashOp::IncrementDecimal { .. }) => "HINCRBY",
         CollectionOp::List(ListOp::Push { end, .. }) => by_end(end, ["LPUSH", "RPUSH"]),

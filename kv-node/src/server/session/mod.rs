@@ -328,7 +328,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 return Some(End::Now);
             }
             is_waiting = !batch.waits_for_room();
-            if !is_waiting && let Some(end) = Box::pin(self.await_room(stopped.as_mut())).await {
+            if !is_waiting && let Some(end) = Box::pin(self.await_room(&mut batch, stopped.as_mut())).await {
                 return Some(end);
             }
         };
@@ -374,7 +374,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
 
     /// Waits until the client has read enough for a batch to go on. Returns how the connection
     /// ends, if it ends.
-    async fn await_room(&mut self, mut stopped: Stopped<'_, '_>) -> Option<End> {
+    async fn await_room(&mut self, batch: &mut Batch<'_>, mut stopped: Stopped<'_, '_>) -> Option<End> {
         while self.outbox.exceeded().is_some() {
             self.connection.activity.unread_bytes.store(self.outbox.bytes(), Relaxed);
             tokio::select! {
@@ -386,6 +386,8 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 () = standstill() => if self.outbox.is_total_exceeded() {
                     log_disconnect(&self.connection, Bound::AllClients);
                     return Some(End::Now);
+                } else {
+                    batch.count_shared_collections(&self.client);
                 },
             }
             if let Some(bound) = self.overrun() {

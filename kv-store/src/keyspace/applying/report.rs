@@ -2,7 +2,7 @@
 
 use super::Applying;
 use crate::base::space::Space;
-use crate::keyspace::journal::mutation::{Edit, ExpirySource};
+use crate::keyspace::journal::mutation::{Edit, ExpirySource, Mutation, owned};
 
 /// Names of events in the keyspace notifications of Redis.
 pub(crate) type Notices = &'static [&'static str];
@@ -50,7 +50,10 @@ impl Applying<'_> {
             let whole = self.live(key).map(|stored| Edit::Replaced(stored.to_stored_with_elements(), report.expiry));
             self.store.record_edit(key, whole.unwrap_or(Edit::Removed));
         }
-        report.edits.into_iter().for_each(|edit| self.store.record_edit(key, edit));
+        let (space, key) = (self.space(), owned(key));
+        for edit in report.edits {
+            self.store.journal.record(|| Mutation::Key { space, key: key.clone(), edit });
+        }
     }
 
     pub(crate) fn report_removal(&mut self, key: &[u8], notices: Notices) {

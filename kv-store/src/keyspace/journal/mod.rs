@@ -22,6 +22,9 @@ pub(crate) struct Journal {
     /// Records events and messages.
     pub(crate) recorder: Option<Box<Recorder>>,
     pub(crate) mutations: Option<Vec<Mutation>>,
+    /// The size of the mutations since they were last taken, including those that were undone.
+    mutations_bytes: usize,
+    mutations_bytes_max: Option<usize>,
 }
 
 /// The end of each part of the journal at one moment.
@@ -50,9 +53,17 @@ impl Journal {
 
     /// Records a mutation, which is built only if anything listens.
     pub(crate) fn record(&mut self, mutation: impl FnOnce() -> Mutation) {
-        if let Some(mutations) = &mut self.mutations {
-            mutations.push(mutation());
+        if !self.is_full()
+            && let Some(mutations) = &mut self.mutations
+        {
+            let mutation = mutation();
+            self.mutations_bytes += mutation.bytes();
+            mutations.push(mutation);
         }
+    }
+
+    fn is_full(&self) -> bool {
+        self.mutations_bytes_max.is_some_and(|bytes_max| self.mutations_bytes > bytes_max)
     }
 
     /// Sets whether the next events are caused by expiry or eviction. Returns the previous setting.

@@ -278,8 +278,20 @@ impl Store {
         self.journal.mutations = is_wanted.then(|| self.journal.mutations.take().unwrap_or_default());
     }
 
+    /// Records no further mutations while those that were not taken exceed this
+    /// [size](Mutation::bytes). One transaction can replace a huge value many times.
+    pub fn limit_mutations(&mut self, bytes_max: usize) {
+        self.journal.mutations_bytes_max = Some(bytes_max);
+    }
+
+    /// Whether the mutations that were not taken have exceeded that limit, so some may be missing.
+    pub fn has_too_many_mutations(&self) -> bool {
+        self.journal.is_full()
+    }
+
     /// The mutations since the last call, in order.
     pub fn take_mutations(&mut self) -> Vec<Mutation> {
+        self.journal.mutations_bytes = 0;
         let mut all = self.journal.mutations.as_mut().map(std::mem::take).unwrap_or_default();
         // A stream that is restored consumer by consumer is reported whole only once.
         all.reverse();

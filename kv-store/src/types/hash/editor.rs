@@ -14,6 +14,8 @@ use crate::storage::large::name_key;
 pub(super) struct HashEditor<'e> {
     stored: &'e mut Editor,
     clock_ms: u64,
+    /// The time at which TTLs begin.
+    now_ms: u64,
     /// The size of the values that it has stored again, with another expiry time.
     copied_bytes: usize,
 }
@@ -60,7 +62,7 @@ impl HashEditor<'_> {
             Expiry::None => None,
             Expiry::Keep => before,
             Expiry::At(at_ms) => Some(at_ms),
-            Expiry::In(after_ms) => Some(self.clock_ms.saturating_add(after_ms)),
+            Expiry::In(after_ms) => Some(self.now_ms.saturating_add(after_ms)),
         };
         if !expiry_condition_holds(condition, before, deadline_ms) {
             return 0;
@@ -88,9 +90,9 @@ impl Applying<'_> {
         notices: Notices,
         change: impl FnOnce(&mut HashEditor<'_>) -> T,
     ) -> Result<T, Outcome> {
-        let clock_ms = self.clock_ms();
+        let (clock_ms, now_ms) = (self.clock_ms(), self.now_ms());
         let (result, copied_bytes) = self.edit(key, Kind::Hash, notices, |stored| {
-            let mut hash = HashEditor { stored, clock_ms, copied_bytes: 0 };
+            let mut hash = HashEditor { stored, clock_ms, now_ms, copied_bytes: 0 };
             let result = change(&mut hash);
             // If only expired fields are left, the key goes with them.
             if hash.seen().is_empty() {

@@ -22,6 +22,8 @@ const DENSE_BYTES: usize = REGISTERS_COUNT * 6 / 8;
 /// The default of `hll-sparse-max-bytes`, which includes the header.
 const SPARSE_BYTES_MAX: usize = 3000 - HEADER_BYTES;
 
+/// For up to so many elements, decoding all runs costs more than it saves.
+const FEW_COUNT_MAX: usize = 16;
 const ENCODING_AT: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
@@ -89,18 +91,38 @@ impl Sketch {
     }
 
     /// Returns whether a register has changed.
-    fn add(&mut self, hash: u64) -> bool {
-        let zeros = (hash >> INDEX_BITS | 1 << VALUE_BITS).trailing_zeros();
-        self.raise(hash as usize % REGISTERS_COUNT, zeros as u8 + 1)
+    fn add(&mut self, hashes: &[u64]) -> bool {
+        let register_of = |hash: &u64| {
+            let zeros = (hash >> INDEX_BITS | 1 << VALUE_BITS).trailing_zeros();
+            (*hash as usize % REGISTERS_COUNT, zeros as u8 + 1)
+        };
+        self.raise_all(hashes.len() > FEW_COUNT_MAX, hashes.iter().map(register_of))
     }
 
     fn merge(&mut self, union: &Union) {
         if union.has_dense {
             self.make_dense();
         }
-        for (register, value) in union.values.iter().enumerate().filter(|(_, value)| **value > 0) {
-            self.raise(register, *value);
+        self.raise_all(true, union.values.iter().copied().enumerate().filter(|(_, value)| *value > 0));
+    }
+
+    /// Finding a register takes a scan of the runs. So for many, the runs are decoded once, and
+    /// only the registers that rise are looked for.
+    fn raise_all(&mut self, are_many: bool, registers: impl Iterator<Item = (usize, u8)>) -> bool {
+        if self.registers.len() > SPARSE_BYTES_MAX {
+            self.make_dense();
         }
+        let mut known = (are_many && !self.is_dense()).then(Union::new);
+        known.iter_mut().for_each(|known| known.add(self));
+        let may_rise = |&(register, value): &(usize, u8)| {
+            known.as_mut().map(|known| &mut known.values[register]).is_none_or(|known| {
+                let before = std::mem::replace(known, value.max(*known));
+                before < value
+            })
+        };
+        registers
+            .filter(may_rise)
+            .fold(false, |has_changed, (register, value)| self.raise(register, value) | has_changed)
     }
 
     fn is_dense(&self) -> bool {

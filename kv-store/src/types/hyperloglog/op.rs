@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::{Sketch, Union, murmur_hash_64a};
+use super::{HEADER_BYTES, Sketch, Union, murmur_hash_64a};
 use crate::base::fields::{Fields, Source};
 use crate::base::limits::OpError;
 use crate::base::wire::Sink;
@@ -90,7 +90,7 @@ impl<'a> HyperLogLogOp<'a> {
         let mut sketch = present.map_or_else(|| Ok(Sketch::new()), |stored| Sketch::parse(stored.value))?;
         let outcome = match self {
             HyperLogLogOp::Add { hashes } => {
-                if !hashes.iter().fold(present.is_none(), |has_changed, hash| sketch.add(*hash) | has_changed) {
+                if !sketch.add(hashes) && present.is_some() {
                     return Ok(Outcome::Count(0));
                 }
                 Outcome::Count(1)
@@ -113,10 +113,13 @@ impl<'a> HyperLogLogOp<'a> {
     }
 }
 
-/// The edits that turn one value into the other; none if it has become shorter.
+/// The edits that turn one value into the other; none if it has become shorter. They include the
+/// header, in which a Redis replica may have cached a count of its own.
 fn edits_between(old: &[u8], new: &[u8]) -> Vec<Edit> {
     let mut parts: Vec<Range<usize>> = Vec::new();
-    for at in (0..new.len()).filter(|at| old.len() <= new.len() && old.get(*at) != Some(&new[*at])) {
+    for at in
+        (0..new.len()).filter(|at| old.len() <= new.len() && (*at < HEADER_BYTES || old.get(*at) != Some(&new[*at])))
+    {
         match parts.last_mut() {
             Some(part) if at - part.end <= GAP_BYTES_MAX => part.end = at + 1,
             _ => parts.push(at..at + 1),

@@ -184,7 +184,7 @@ impl<'a> SortedSetOp<'a> {
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
             SortedSetOp::Add { .. } | SortedSetOp::Increment { .. } | SortedSetOp::Remove { .. } => Reach::QUICK,
-            SortedSetOp::RemoveRange(_) => Reach::SLOW,
+            SortedSetOp::RemoveRange(_) => Reach { scattered_count: u64::MAX, ..Reach::SLOW },
             SortedSetOp::Pop { count, others, .. } => Reach::taking(*count, others),
             SortedSetOp::Combine(_) | SortedSetOp::Select { .. } => Reach::REPLACES,
         }

@@ -24,9 +24,8 @@ struct Pipelined<'a> {
 
 /// Handles a request.
 pub(super) fn plan<'a>(client: &mut Client, request: Request<'a>) -> Planned<'a> {
-    // The handler ends the exception of `CLIENT CACHING`.
-    let trace = client.tracking.as_ref().map_or(Trace::None, |tracking| tracking.trace(&client.node.pubsub));
     let action = receive(client, request);
+    let trace = client.tracking.as_mut().map_or(Trace::None, |tracking| tracking.take_trace(&client.node.pubsub));
     let mut scope = Pipelined { request, staleness: client.staleness(), again: client.executed.take(), trace };
     action.run(&mut scope, client, request)
 }

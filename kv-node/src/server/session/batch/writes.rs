@@ -1,5 +1,6 @@
 //! Submits consecutive writes of a batch, or its work for the executor.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use kv_repl::Role;
@@ -9,6 +10,7 @@ use super::{Batch, Outdated, PendingWork};
 use crate::command::{LONG, LoggedRead, Read, Sharing, Write};
 use crate::node::Node;
 use crate::node::client::Client;
+use crate::node::clients::buffers::{Buffer, Share};
 use crate::node::jobs::trace::{JobTrace, Trace};
 use crate::node::jobs::{Job, REPLIES_BYTES_MAX};
 use crate::node::replication::errors;
@@ -90,6 +92,25 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Counts the collections that waiting answers share as memory of the connection. They cost
+    /// nothing at first, but may be the last copies by now.
+    pub(in crate::server::session) fn count_shared_collections(&mut self, client: &Client) {
+        let mut sizes = HashMap::new();
+        let answers = self.steps.iter().filter_map(|(_, step)| match step {
+            PendingWork::Answer { outcome: Outcome::Transaction { outcomes, .. }, .. } => Some(&outcomes[..]),
+            PendingWork::Answer { outcome, .. } => Some(std::slice::from_ref(outcome)),
+            _ => None,
+        });
+        for outcome in answers.flatten() {
+            if let Outcome::Value(Some(stored)) = outcome {
+                // Versions of one key share most of their memory.
+                sizes.insert(stored.created, stored.as_ref().size_bytes() as usize);
+            }
+        }
+        let new = || Share::new(&client.node.buffers, &client.connection, Buffer::Batch);
+        self.share.get_or_insert_with(new).set(sizes.values().sum());
+    }
+
     /// How many steps from the first one, which is a write, can be submitted together.
     fn writes_count(&self, node: &Node) -> usize {
         let (mut count, mut read_keys, mut read_cost, mut sharing) = (0, 0, 0usize, Sharing::default());
@@ -153,13 +174,14 @@ impl<'a> Batch<'a> {
             true => vec![Frame::error(TOO_MANY_REPLIES); count],
             false => client.node.jobs.execute_some(&jobs).await,
         };
+        // A later request of the batch may have ended the tracking.
+        let traced = frames.iter_mut().zip(&*jobs).filter(|(_, job)| job.work.trace != Trace::None);
+        let traces: Vec<_> = traced.filter_map(|(reply, _)| JobTrace::split_off(reply)).collect();
         if let Some(tracking) = &mut client.tracking {
             // The invalidations for its own writes must leave with the replies.
             if client.node.backend.role() != Role::Leader {
                 client.node.pubsub.catch_up_with_cluster().await;
             }
-            let traced = frames.iter_mut().zip(&*jobs).filter(|(_, job)| job.work.trace != Trace::None);
-            let traces: Vec<_> = traced.filter_map(|(reply, _)| JobTrace::split_off(reply)).collect();
             own.iter_mut().for_each(|own| own.entries.extend(traces.iter().filter_map(|trace| trace.written_at)));
             tracking.note_script_reads(&client.node.pubsub, traces);
             own.into_iter().for_each(|own| tracking.end_writes(own));
