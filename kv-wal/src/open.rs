@@ -182,7 +182,7 @@ fn start_writer(
     let newest_seq = segments.back().map_or(0, |segment| segment.seq);
     let ready = take_next_prepared(&*fs, options, newest_seq + 1, prepared)?;
     let unmarked = replay.tail.unmarked_entries > 0;
-    let mut pool = Pool::new(fs.clone(), dir, options.segment_bytes, newest_seq + 1, ready, options.prepare_ahead)?;
+    let mut pool = Pool::new(fs.clone(), dir, options, newest_seq + 1, ready)?;
     let tail = match &log.newest {
         Some((_, header)) if can_continue => {
             let segment = segments.back().expect("the newest segment is among them").clone();
@@ -233,7 +233,7 @@ fn take_next_prepared(
 ) -> Result<Option<Arc<Segment>>, Error> {
     let mut ready = None;
     for SegmentFile { segment, is_zeros, .. } in prepared {
-        if is_zeros && segment.seq == next_seq && segment.bytes == options.segment_bytes {
+        if is_zeros && segment.seq == next_seq && segment.bytes == options.bytes_of_segment(next_seq) {
             ready = Some(segment);
         } else {
             fs.remove(&segment.path).map_err(Error::io("remove", &segment.path))?;

@@ -12,14 +12,16 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread::{self, JoinHandle};
 
 use crate::error::Error;
+use crate::format::PAGE_BYTES;
 use crate::fs::Fs;
+use crate::options::Options;
 use crate::segment::{Segment, SegmentMaker};
 
 /// Makes segments one after the other.
 #[derive(Debug)]
 pub(crate) struct Pool {
     maker: Maker,
-    segment_bytes: u64,
+    options: Options,
     /// Number of the next segment.
     next_seq: u64,
     /// The next segment, if it is prepared.
@@ -51,26 +53,25 @@ enum Request {
 }
 
 impl Pool {
-    /// Starts with segment `next_seq`, which may be `ready` already. With `ahead`, segments are
-    /// made on a thread.
+    /// Starts with segment `next_seq`, which may be `ready` already.
     pub(crate) fn new(
         fs: Arc<dyn Fs>,
         dir: &Path,
-        segment_bytes: u64,
+        options: Options,
         next_seq: u64,
         ready: Option<Arc<Segment>>,
-        ahead: bool,
     ) -> Result<Self, Error> {
         let maker = SegmentMaker::new(fs, dir);
-        let maker = if ahead { Maker::Thread(Worker::spawn(maker, dir)?) } else { Maker::Inline(maker) };
-        Ok(Pool { maker, segment_bytes, next_seq, ready })
+        let maker =
+            if options.prepare_ahead { Maker::Thread(Worker::spawn(maker, dir)?) } else { Maker::Inline(maker) };
+        Ok(Pool { maker, options, next_seq, ready })
     }
 
     /// Starts to make the next segment, unless it is ready or being made. That is done slowly, so
     /// that writes hardly wait for the disk, until [`Pool::hurry`].
     pub(crate) fn prepare_ahead(&mut self) {
         if let (Maker::Thread(worker), None) = (&mut self.maker, &self.ready) {
-            worker.start(self.next_seq, self.segment_bytes, true);
+            worker.start(self.next_seq, self.options.bytes_of_segment(self.next_seq), true);
         }
     }
 
@@ -94,7 +95,7 @@ impl Pool {
     /// The next segment, of at least `bytes_min` bytes. After an error, the next call tries again.
     pub(crate) fn take(&mut self, bytes_min: u64) -> Result<Arc<Segment>, Error> {
         if !self.is_ready(0) {
-            self.ready = Some(self.make(self.segment_bytes)?);
+            self.ready = Some(self.make(self.options.bytes_of_segment(self.next_seq))?);
         }
         if !self.is_ready(bytes_min) {
             // An append larger than a segment gets a segment of its own size instead.
@@ -111,7 +112,25 @@ impl Pool {
         Ok(segment)
     }
 
+    /// Bytes at the end of a segment of this size that are reserved for batches without entries.
+    /// One that is smaller than usual has as many, within reason.
+    pub(crate) fn reserve_bytes(&self, segment_bytes: u64) -> u64 {
+        let pages = |bytes: u64| bytes.next_multiple_of(PAGE_BYTES as u64);
+        let usual = pages(self.options.segment_bytes / 256).min(pages(segment_bytes / 4));
+        pages(segment_bytes / 256).max(usual).max(2 * PAGE_BYTES as u64)
+    }
+
     fn make(&mut self, bytes: u64) -> Result<Arc<Segment>, Error> {
+        let made = self.make_now(bytes);
+        if made.as_ref().is_err_and(Error::is_before_naming) {
+            // The owner may free the room of one usual segment. Smaller ones would leave a part
+            // unused.
+            self.options.first_segment_bytes = None;
+        }
+        made
+    }
+
+    fn make_now(&mut self, bytes: u64) -> Result<Arc<Segment>, Error> {
         match &mut self.maker {
             Maker::Inline(maker) => maker.make(self.next_seq, bytes),
             Maker::Thread(worker) => worker.make(self.next_seq, bytes),

@@ -18,7 +18,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use crate::catalog::{Catalog, Placed};
 use crate::damage::CorruptRanges;
 use crate::error::{Error, LogId};
-use crate::format::{BATCHES_AT, CORRUPT_RANGES_MAX, LogSummary, PAGE_BYTES, SECTOR_BYTES, SegmentHeader, batch_bytes};
+use crate::format::{BATCHES_AT, CORRUPT_RANGES_MAX, LogSummary, SECTOR_BYTES, SegmentHeader, batch_bytes};
 use crate::fs::Fs;
 use crate::planted::{self, Mistake};
 use crate::pool::Pool;
@@ -100,18 +100,6 @@ pub(crate) struct Position<'a> {
     pub(crate) damage: &'a CorruptRanges,
 }
 
-/// Bytes at the end of a segment that are reserved for batches without entries.
-pub(crate) const fn reserve_bytes(segment_bytes: u64) -> u64 {
-    let share = (segment_bytes / 256).next_multiple_of(PAGE_BYTES as u64);
-    if share < 2 * PAGE_BYTES as u64 { 2 * PAGE_BYTES as u64 } else { share }
-}
-
-/// Size of a segment with room for a change of this class, and for the reserve.
-fn segment_bytes_for(space: SpaceClass) -> u64 {
-    let need = (BATCHES_AT + batch_bytes(space.bytes())) as u64;
-    need + reserve_bytes(2 * need)
-}
-
 /// How many finished batches are kept for their memory.
 const RETIRED_MAX: usize = 4;
 
@@ -185,7 +173,7 @@ impl Writer {
         let joins = |batch: &Staged| batch.accepts(false, space, self.batch_bytes_max);
         self.staged.last().is_some_and(joins)
             || !self.needs_segment(space)
-            || self.pool.is_ready(segment_bytes_for(space))
+            || self.pool.is_ready(self.segment_bytes_for(space))
     }
 
     /// Bytes left in the segment after everything staged.
@@ -200,7 +188,8 @@ impl Writer {
 
     /// Whether a new batch needs another segment.
     fn needs_segment(&self, space: SpaceClass) -> bool {
-        batch_bytes(space.bytes()) as u64 + space.keeps_free(reserve_bytes(self.segment().bytes)) > self.room()
+        batch_bytes(space.bytes()) as u64 + space.keeps_free(self.pool.reserve_bytes(self.segment().bytes))
+            > self.room()
     }
 
     /// The batch that takes a change: the last staged one if the change fits, otherwise a new one.
@@ -213,11 +202,17 @@ impl Writer {
         Ok(batch)
     }
 
+    /// Size of a segment with room for a change of this class, and for the reserve.
+    fn segment_bytes_for(&self, space: SpaceClass) -> u64 {
+        let need = (BATCHES_AT + batch_bytes(space.bytes())) as u64;
+        need + self.pool.reserve_bytes(2 * need)
+    }
+
     fn fresh_batch(&mut self, space: SpaceClass) -> Result<(), Error> {
-        let opens = if self.needs_segment(space) { Some(self.pool.take(segment_bytes_for(space))?) } else { None };
+        let opens = if self.needs_segment(space) { Some(self.pool.take(self.segment_bytes_for(space))?) } else { None };
         let room = opens.as_ref().map_or_else(|| self.room(), |segment| segment.bytes - BATCHES_AT as u64);
         let segment_bytes = opens.as_ref().unwrap_or_else(|| self.segment()).bytes;
-        let reserve = reserve_bytes(segment_bytes);
+        let reserve = self.pool.reserve_bytes(segment_bytes);
         if room.saturating_sub(space.bytes() as u64) < segment_bytes / 2 {
             self.pool.hurry();
         }

@@ -264,3 +264,21 @@ fn a_failed_write_poisons() {
     assert!(matches!(log.sync(), Err(Error::Io { action: "write", .. })));
     assert!(matches!(log.append(&entries(1, 1..=3), None), Err(Error::Poisoned)));
 }
+
+#[test]
+fn segments_grow_with_the_log_also_across_openings() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { segment_bytes: 512 << 10, first_segment_bytes: Some(64 << 10), ..SMALL };
+    for round in 0..3 {
+        let (mut log, _) = Log::open(dir.path(), options).unwrap();
+        for index in 100 * round + 1..=100 * (round + 1) {
+            log.append(&[entry(1, index, 4000)], None).unwrap();
+        }
+        log.sync().unwrap();
+    }
+    let files = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap());
+    let mut segments: Vec<_> = files.filter(|file| file.path().extension().is_some_and(|end| end == "wal")).collect();
+    segments.sort_by_key(std::fs::DirEntry::file_name);
+    let sizes_kib: Vec<_> = segments.iter().map(|file| file.metadata().unwrap().len() >> 10).collect();
+    assert_eq!(sizes_kib, [64, 128, 256, 512, 512, 512]);
+}

@@ -24,8 +24,13 @@ use crate::record::{Entry, EntryId, Index, Kind, Term};
 use crate::{Error, Log, Options, Recovery};
 
 /// Small segments and batches, and no thread.
-pub(crate) const SMALL: Options =
-    Options { segment_bytes: 64 << 10, batch_bytes_max: 16 << 10, expect: None, prepare_ahead: false };
+pub(crate) const SMALL: Options = Options {
+    segment_bytes: 64 << 10,
+    first_segment_bytes: None,
+    batch_bytes_max: 16 << 10,
+    expect: None,
+    prepare_ahead: false,
+};
 
 /// The number of random cases. `KV_TEST_FACTOR` multiplies it for long runs.
 fn cases(count: u32) -> proptest::test_runner::Config {
