@@ -30,6 +30,7 @@ pub use base::stream_id::StreamId;
 pub use base::version::{Version, VersionError};
 pub use keyspace::diff;
 pub use keyspace::eviction::{EVICTION_SETTING, EvictionPolicy};
+pub use keyspace::formula::{MEMORY_FORMULA_SETTING, MemoryFormula};
 pub use keyspace::journal::events::{Event, Events, EventsPosition, Recorded};
 pub use keyspace::journal::message::{Message, NOTICES_SETTING};
 pub use keyspace::journal::mutation::{Edit, ExpirySource, GroupEdit, ListEdit, Mutation, StreamEdit};

@@ -126,7 +126,7 @@ mod tests {
             // The value, the key, and the version or the stored contribution.
             for from_end in [0, length + 2, length + 7] {
                 let mut store = intact.fork();
-                store.state.tree.flip_bit(&key(number), from_end);
+                store.state.tree.unguarded().flip_bit(&key(number), from_end);
                 assert_eq!(store.digest(), intact.digest(), "the state hash does not show it");
                 assert!(pass(&store, bytes_max).is_err(), "key {number}, byte {from_end}, slices of {bytes_max}");
             }
@@ -143,7 +143,7 @@ mod tests {
         ];
         for change in changes {
             let mut store = filled();
-            store.state.tree.flip_bit(key, 0);
+            store.state.tree.unguarded().flip_bit(key, 0);
             apply(&mut store, &change);
             for suffix in 0..50 {
                 apply(&mut store, &Op::Append { key: &[key, &[suffix][..]].concat(), value: b"" });
@@ -158,7 +158,7 @@ mod tests {
     fn corrupt_inner_nodes_and_deadlines_are_found() {
         for from in [None, Some(&b"key"[..]), Some(b"key119")] {
             let mut store = filled();
-            store.state.tree.damage_root(from);
+            store.state.tree.unguarded().damage_root(from);
             assert!(pass(&store, 1000).is_err(), "{from:?}");
         }
         let mut store = filled();
@@ -179,7 +179,7 @@ mod tests {
     fn a_corrupt_store_gives_no_checkpoint_and_no_backup() {
         for number in 60..63 {
             let mut store = filled();
-            store.state.tree.flip_bit(&key(number), 0);
+            store.state.tree.unguarded().flip_bit(&key(number), 0);
             let error = checkpoint::write(&store, &CheckpointMeta::default(), &mut Vec::new()).expect_err("corrupt");
             assert_eq!(error.downcast::<Corruption>().ok(), Some(Corruption::Pairs));
 

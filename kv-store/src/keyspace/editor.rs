@@ -15,12 +15,11 @@ use crate::base::score::Score;
 use crate::outcome::Outcome;
 use crate::storage::digest::Secret;
 use crate::storage::elements::Elements;
-use crate::storage::large::{Collection, CollectionBuilder, ELEMENT_OVERHEAD_BYTES, NAME_HASH_BYTES, name_key};
+use crate::storage::large::element::{ELEMENT_OVERHEAD_BYTES, LABEL_STEP, NAME_HASH_BYTES, name_hash, name_key};
+use crate::storage::large::{CollectionBuilder, LargeBuf};
 use crate::storage::packed;
 
 const FIRST_LABEL: u64 = 1 << 63;
-/// The distance between the labels of pushed elements. Tests reach the end of a gap sooner.
-const LABEL_STEP: u64 = if cfg!(test) { 4 } else { 1 << 16 };
 /// Most bytes for the two lengths of a packed element.
 const LENGTHS_BYTES_MAX: usize = 4;
 
@@ -30,7 +29,7 @@ const ALWAYS_LARGE_BYTES: u64 = 2 * packed::BYTES_MAX as u64 + packed::COUNT_MAX
 /// An owned collection.
 pub(crate) enum Content {
     Packed(Vec<u8>),
-    Large(Collection),
+    Large(LargeBuf),
 }
 
 pub(crate) struct Editor {
@@ -84,7 +83,7 @@ impl Editor {
     pub(crate) fn elements(&self) -> Elements<'_> {
         match &self.content {
             Content::Packed(bytes) => Elements::Packed(bytes),
-            Content::Large(collection) => Elements::Large(collection),
+            Content::Large(collection) => Elements::Large(collection.as_ref()),
         }
     }
 
@@ -110,13 +109,22 @@ impl Editor {
             }
             return Ok(self);
         }
-        let key =
-            |(member, score): (_, Option<Score>)| score.map_or_else(|| name_key(member), |score| score.key(member));
-        let mut keys: Vec<_> = members.into_iter().map(key).collect();
         // The members of each source come in order, and this sort merges such runs.
+        let head_of = |member, score: Option<Score>| {
+            score.map_or_else(|| name_hash(member).into(), |score| u64::from_be_bytes(score.to_bytes()))
+        };
+        let mut keys: Vec<_> = members.into_iter().map(|(member, score)| (head_of(member, score), member)).collect();
         keys.sort();
-        let mut builder = CollectionBuilder::new(self.elements().kind(), &self.secret);
-        assert!(keys.into_iter().all(|key| builder.push(&key, b"", None)), "the members are distinct");
+        let kind = self.elements().kind();
+        let (mut builder, mut key) = (CollectionBuilder::new(kind, &self.secret), Vec::new());
+        let head_bytes = if kind == Kind::Set { NAME_HASH_BYTES } else { Score::BYTES };
+        for (head, member) in keys {
+            key.clear();
+            [&head.to_be_bytes()[size_of::<u64>() - head_bytes..], member]
+                .into_iter()
+                .for_each(|part| key.extend_from_slice(part));
+            assert!(builder.push(&key, b"", None), "the members are distinct");
+        }
         let content = Content::Large(builder.finish().expect("the members are distinct"));
         Ok(Editor { content, is_changed: true, ..self })
     }
@@ -196,15 +204,7 @@ impl Editor {
         match &mut self.content {
             _ if ranks.is_empty() => {}
             Content::Packed(bytes) => packed::splice(bytes, ranks, None),
-            Content::Large(collection) if ranks.end - ranks.start > collection.elements().total().count / 2 => {
-                *collection = collection.without(ranks, &self.secret);
-            }
-            Content::Large(collection) => {
-                for _ in ranks.clone() {
-                    let key = collection.elements().nth(ranks.start).expect("the rank exists").0.to_vec();
-                    collection.remove(&key);
-                }
-            }
+            Content::Large(collection) => collection.remove_ranks(ranks),
         }
     }
 
@@ -237,7 +237,7 @@ impl Editor {
     }
 
     /// The large form, for a change that only it can hold.
-    pub(crate) fn large(&mut self) -> &mut Collection {
+    pub(crate) fn large(&mut self) -> &mut LargeBuf {
         self.make_room(packed::BYTES_MAX, |_| true);
         let Content::Large(collection) = &mut self.content else { unreachable!("it has outgrown the packed form") };
         collection
@@ -251,9 +251,9 @@ impl Editor {
         if !is_full && bytes.len() + more_bytes + LENGTHS_BYTES_MAX <= packed::BYTES_MAX {
             return;
         }
-        let mut large = Collection::new(packed::kind(bytes), &self.secret);
+        let mut large = LargeBuf::new(packed::kind(bytes), &self.secret);
         for (rank, (key, value)) in (0..).zip(packed::entries(bytes)) {
-            match large.kind() {
+            match packed::kind(bytes) {
                 Kind::List => large.insert(&(FIRST_LABEL + rank * LABEL_STEP).to_be_bytes(), value),
                 Kind::SortedSet | Kind::Stream => large.insert(key, value),
                 Kind::String | Kind::Hash | Kind::Set => large.insert(&name_key(key), value),
@@ -277,13 +277,12 @@ fn rank_among_integers(bytes: &[u8], member: &[u8]) -> Option<u64> {
     packed::entries(bytes).map(|(other, _)| parse_integer(other).map(|other| u64::from(other < new))).sum()
 }
 
-fn label(list: &Collection, rank: u64) -> Option<u64> {
-    let (key, _) = list.elements().nth(rank)?;
-    Some(u64::from_be_bytes(key.try_into().expect("the key of a list's element is its label")))
+fn label(list: &LargeBuf, rank: u64) -> Option<u64> {
+    list.as_ref().nth_numbered(rank).map(|((label, _), _)| label)
 }
 
-fn insert_with_new_labels(list: &mut Collection, rank: u64, value: &[u8]) {
-    let len = list.elements().total().count;
+fn insert_with_new_labels(list: &mut LargeBuf, rank: u64, value: &[u8]) {
+    let len = list.as_ref().len();
     // The wider the range, the more room it must have. So the same elements are not moved again
     // soon.
     let room = |reach: u64| {
@@ -302,10 +301,9 @@ fn insert_with_new_labels(list: &mut Collection, rank: u64, value: &[u8]) {
     };
     let (ranks, from, step) =
         (0..u64::BITS - 1).find_map(|bit| room(1 << bit)).expect("all labels have room for a list");
-    let moved = list.elements().range_of_ranks(ranks.clone()).map(|(key, stored)| (key.to_vec(), stored.value_bytes()));
-    let (keys, mut values): (Vec<_>, Vec<_>) = moved.unzip();
-    keys.iter().for_each(|key| list.remove(key));
-    values.insert((rank - ranks.start) as usize, value.to_vec().into());
+    let mut values: Vec<_> = list.as_ref().numbered(ranks.clone()).map(|(_, value)| value.bytes.to_vec()).collect();
+    list.remove_ranks(ranks.clone());
+    values.insert((rank - ranks.start) as usize, value.to_vec());
     (1..).zip(values).for_each(|(place, value)| list.insert(&(from + place * step).to_be_bytes(), &value));
 }
 
@@ -322,7 +320,7 @@ mod tests {
             places in proptest::collection::vec(prop_oneof![Just(0), Just(1), Just(7), Just(u64::MAX), any::<u64>()], 0..200),
         ) {
             let secret = Secret::new([1; 32]);
-            let mut list = Collection::new(Kind::List, &secret);
+            let mut list = LargeBuf::new(Kind::List, &secret);
             list.insert(&first.to_be_bytes(), b"first");
             let (mut editor, mut twin) = (Editor::new(Content::Large(list), secret), vec![b"first".to_vec()]);
             for (number, place) in places.into_iter().enumerate() {

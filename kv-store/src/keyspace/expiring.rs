@@ -4,7 +4,7 @@ use super::store::Store;
 use crate::base::space::Space;
 use crate::storage::elements::Elements;
 use crate::storage::expiry::Subject;
-use crate::storage::large::NAME_HASH_BYTES;
+use crate::storage::large::element::NAME_HASH_BYTES;
 
 impl Store {
     /// Calls `visit` with each stored key that has expired at `clock_ms`, and with each such field
@@ -33,7 +33,7 @@ impl Store {
                 match (subject, stored.elements()) {
                     (Subject::Pair, _) => visit(space, key, None),
                     (Subject::Field, Some(Elements::Large(hash))) if !stored.is_expired(clock_ms) => {
-                        let fields = (0..hash.expired_count(clock_ms)).filter_map(|rank| hash.nth_expiry(rank));
+                        let fields = hash.by_expiry().take_while(|(at_ms, _)| *at_ms <= clock_ms);
                         fields.for_each(|(_, field)| visit(space, key, Some(&field[NAME_HASH_BYTES..])));
                     }
                     (Subject::Field, _) => {}

@@ -2,10 +2,12 @@
 
 pub(crate) mod applying;
 pub(crate) mod audit;
+mod compaction;
 pub mod diff;
 pub(crate) mod editor;
 pub(crate) mod eviction;
 pub(crate) mod expiring;
+pub(crate) mod formula;
 pub(crate) mod journal;
 pub(crate) mod mutate;
 pub(crate) mod page;

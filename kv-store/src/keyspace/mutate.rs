@@ -16,8 +16,10 @@ use crate::base::version::Version;
 use crate::storage::chunks::Chunks;
 use crate::storage::elements::Elements;
 use crate::storage::expiry::{Due, ExpiryIndex, Subject};
-use crate::storage::large::{Collection, NAME_HASH_BYTES};
-use crate::storage::tree::{Observe, Tree};
+use crate::storage::key_tree::Footprint;
+use crate::storage::large::element::NAME_HASH_BYTES;
+use crate::storage::large::{LargeBuf, LargeRef};
+use crate::storage::tree::Observe;
 use crate::storage::value::{Body, KEY_OVERHEAD_BYTES, StoredValue, StoredValueRef};
 
 impl Store {
@@ -80,18 +82,24 @@ impl Store {
     pub(crate) fn change_collection(
         &mut self,
         key: &[u8],
-        change: impl FnOnce(Collection) -> (Collection, Option<Version>),
+        change: impl FnOnce(LargeBuf) -> (LargeBuf, Option<Version>),
     ) {
         self.before_change_of(key);
         let stored = self.state.tree.get(key).expect("the key is live");
         let (old, due) = (stored.metadata().with_kind(stored.kind()), stored.due());
-        let mut version = None;
-        self.state.tree.change_body(key, |body| {
-            let Body::Collection(mut collection) = body else { unreachable!("the value is a large collection") };
-            (collection, version) = change(collection);
-            (Body::Collection(collection), version)
-        });
+        let (large, version) = match stored.large().expect("the value is a large collection") {
+            flat @ LargeRef::Flat(_) => {
+                let (large, version) = change(flat.to_buf(self.secret()));
+                (Some(large), version)
+            }
+            LargeRef::Trees(_) => self.change_trees(key, change),
+        };
         let Some(mut version) = version else { return };
+        if let Some(large) = large {
+            let mut new = old.with_large(large.as_ref(), 0);
+            new.version = version;
+            self.state.tree.insert(key, new);
+        }
         if old.kind() == Kind::Hash {
             let stored = self.state.tree.get(key).expect("it is still stored");
             version = stored.seen_at(self.state.clock_ms).map_or(version, |seen| seen.version);
@@ -104,18 +112,34 @@ impl Store {
         }
     }
 
+    /// Changes a collection in trees in place. Returns it if it is now small enough to be flat.
+    fn change_trees(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(LargeBuf) -> (LargeBuf, Option<Version>),
+    ) -> (Option<LargeBuf>, Option<Version>) {
+        let mut result = (None, None);
+        self.state.tree.change_body(key, |body| {
+            let Body::Collection(trees) = body else { unreachable!("the value is a large collection") };
+            let (LargeBuf::Trees(trees), version) = change(LargeBuf::Trees(trees)) else { unreachable!("trees stay") };
+            result = (version.and_then(|_| trees.to_flat_if_small()).map(LargeBuf::Flat), version);
+            (Body::Collection(trees), version)
+        });
+        result
+    }
+
     /// Removes and returns the pair of `key`, even if it has expired. Also says whether it has not.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(StoredValue, bool)> {
         self.before_change_of(key);
         let stored = self.state.tree.get(key)?;
-        let (due, live) = (stored.due(), stored.seen_at(self.state.clock_ms));
+        let (footprint, live) = (Footprint::of(&stored), stored.seen_at(self.state.clock_ms));
         if let (Some(recorder), Some(_)) = (&mut self.journal.recorder, live) {
             recorder.changed(self.state.selected, key, live, None);
         }
         let removed = (stored.to_stored(), live.is_some());
-        self.expiry.change(key, due, Due::default());
-        self.report_if_expired(key, due);
-        self.state.tree.remove_present(key);
+        self.expiry.change(key, footprint.due, Due::default());
+        self.report_if_expired(key, footprint.due);
+        self.state.tree.remove_present(key, footprint);
         Some(removed)
     }
 
@@ -123,7 +147,7 @@ impl Store {
     pub(crate) fn clear(&mut self) {
         self.before_change_of_all();
         self.record_all(self.state.selected, Recording::Removed);
-        self.state.tree = Tree::new(self.state.tree.secret().cloned());
+        self.state.tree = self.state.tree.emptied();
         self.expiry = ExpiryIndex::new();
     }
 
@@ -232,8 +256,7 @@ impl Store {
         let count = hash.expired_count(self.state.clock_ms).min(most as u64);
         assert!(count > 0, "a live pair is due only for a field");
         let version = stored.version.after_expiry_of(count);
-        let fields =
-            (0..count).filter_map(|rank| hash.nth_expiry(rank)).map(|(_, field)| owned(&field[NAME_HASH_BYTES..]));
+        let fields = hash.by_expiry().take(count as usize).map(|(_, field)| owned(&field[NAME_HASH_BYTES..]));
         let edit = self.journal.mutations.is_some().then(|| Edit::FieldsExpired(fields.collect()));
         let was_automatic = self.journal.set_automatic(true);
         self.change_collection(key, |mut hash| {

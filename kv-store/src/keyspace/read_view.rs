@@ -11,9 +11,10 @@ use super::settings::Settings;
 use crate::base::kind::Kind;
 use crate::base::space::{Space, SpaceMap};
 use crate::storage::digest::{RangeDigest, Secret, spaces_hash, state_hash, with_spaces};
+use crate::storage::key_tree::KeyTree;
 use crate::storage::packed;
 use crate::storage::tree::{self, Range, Tree};
-use crate::storage::value::{KEY_OVERHEAD_BYTES, StoredValue, StoredValueRef};
+use crate::storage::value::{StoredValue, StoredValueRef};
 
 /// While the [system space](Space::SYSTEM) has this key, the replicated clock stands still, so
 /// nothing expires. This is for replaying the writes of another system, where a renewal may arrive
@@ -55,14 +56,16 @@ pub const CLOCK_HOLD_KEY: &[u8] = b"clock-hold";
 #[derive(Clone, Debug)]
 pub struct ReadView {
     /// The pairs of the selected space.
-    pub(crate) tree: Tree,
+    pub(crate) tree: KeyTree,
     pub(crate) selected: Space,
     /// The other spaces that have keys.
-    pub(crate) others: SpaceMap<Tree>,
+    pub(crate) others: SpaceMap<KeyTree>,
     /// Whether it has ever had what only files of level 4 can hold: other spaces or chunked values.
     pub(crate) is_extended: bool,
     pub(crate) clock_ms: u64,
     pub(crate) memory_limit_bytes: Option<u64>,
+    /// Whether the feature level lets a setting choose the [`MemoryFormula`](crate::MemoryFormula).
+    pub(crate) has_formulas: bool,
     /// `None` if there are no settings.
     pub(crate) settings: Option<Arc<Settings>>,
 }
@@ -88,21 +91,28 @@ impl ReadView {
     /// assert_eq!(view.get(b"k"), store.get(b"k"));
     /// # Ok::<(), kv_store::OpError>(())
     /// ```
-    pub fn of_pairs(mut clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, StoredValue)>) -> ReadView {
-        let mut tree = Tree::new(None);
+    pub fn of_pairs(clock_ms: u64, pairs: impl IntoIterator<Item = (Bytes, StoredValue)>) -> ReadView {
+        let mut view = ReadView::empty(None, clock_ms, None);
         for (key, stored) in pairs {
             let (kind, stored) = (stored.kind, stored.as_ref());
             let is_whole = kind == Kind::String || stored.elements().is_some();
-            clock_ms = clock_ms.max(stored.seen_ms());
-            tree.insert(&key, if is_whole { stored } else { stored.with_packed(packed::empty(kind)) });
+            view.clock_ms = view.clock_ms.max(stored.seen_ms());
+            view.tree.insert(&key, if is_whole { stored } else { stored.with_inline(packed::empty(kind)) });
         }
-        ReadView::new(tree, clock_ms, None)
+        view
     }
 
-    /// A view with these keys in space 0.
-    pub(crate) fn new(tree: Tree, clock_ms: u64, memory_limit_bytes: Option<u64>) -> ReadView {
-        let (selected, others) = (Space::ZERO, SpaceMap::EMPTY);
-        ReadView { tree, selected, others, is_extended: false, clock_ms, memory_limit_bytes, settings: None }
+    pub(crate) fn empty(secret: Option<Secret>, clock_ms: u64, memory_limit_bytes: Option<u64>) -> ReadView {
+        ReadView {
+            tree: KeyTree::of(Tree::new(secret), 0),
+            selected: Space::ZERO,
+            others: SpaceMap::EMPTY,
+            is_extended: false,
+            clock_ms,
+            memory_limit_bytes,
+            has_formulas: false,
+            settings: None,
+        }
     }
 
     /// The same state, with reads that cover this space. See [`Space`] for an example.
@@ -130,15 +140,15 @@ impl ReadView {
     }
 
     fn total(&self) -> RangeDigest {
-        [self.tree.total(), self.others.summary()].into_iter().sum()
+        [self.tree.total(), self.others.summary().0].into_iter().sum()
     }
 
     pub(crate) fn tree_of(&self, space: Space) -> Option<&Tree> {
-        if space == self.selected { Some(&self.tree) } else { self.others.get(space) }
+        if space == self.selected { Some(&self.tree) } else { self.others.get(space).map(|keys| &**keys) }
     }
 
     /// The spaces that have stored keys, in order.
-    pub(crate) fn trees(&self) -> Vec<(Space, &Tree)> {
+    pub(crate) fn trees(&self) -> Vec<(Space, &KeyTree)> {
         let mut trees: Vec<_> = self.others.iter().collect();
         trees.extend((!self.is_empty()).then_some((self.selected, &self.tree)));
         trees.sort_unstable_by_key(|(space, _)| *space);
@@ -154,7 +164,7 @@ impl ReadView {
 
     /// Replaces `tree` by that of the space `from`, and stores it as that of the space `to`.
     pub(crate) fn exchange(&mut self, from: Space, to: Space) {
-        let taken = self.others.replace(from, None).unwrap_or_else(|| Tree::new(self.tree.secret().cloned()));
+        let taken = self.others.replace(from, None).unwrap_or_else(|| self.tree.emptied());
         let tree = std::mem::replace(&mut self.tree, taken);
         self.others.replace(to, (tree.total().count > 0).then_some(tree));
     }
@@ -201,14 +211,6 @@ impl ReadView {
     /// Whether it has the [`CLOCK_HOLD_KEY`].
     pub fn is_clock_held(&self) -> bool {
         self.tree_of(Space::SYSTEM).is_some_and(|tree| tree.get(CLOCK_HOLD_KEY).is_some())
-    }
-
-    /// The size that counts against the memory limit: [`bytes`](ReadView::bytes) plus
-    /// [`KEY_OVERHEAD_BYTES`] for each stored key, in all spaces. It is the same on every
-    /// replica.
-    pub fn memory_bytes(&self) -> u64 {
-        let (own, others) = (self.tree.total(), self.others.summary());
-        own.bytes + others.bytes + (own.count + others.count) * KEY_OVERHEAD_BYTES
     }
 
     /// The limit for [`memory_bytes`](ReadView::memory_bytes), above which writes that need more

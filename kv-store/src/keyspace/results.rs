@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use crate::storage::large::Collection;
+use crate::storage::large::trees::Collection;
 
 pub(crate) type Fingerprint = [u8; 32];
 

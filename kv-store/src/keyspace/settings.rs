@@ -21,6 +21,7 @@ use bytes::Bytes;
 use kv_wal::Index;
 use sha2::{Digest as _, Sha256};
 
+use super::formula::{MEMORY_FORMULA_SETTING, MemoryFormula};
 use crate::base::limits::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::base::wire::Reader;
 
@@ -40,6 +41,8 @@ pub(crate) struct Settings {
     /// after a later one of the same client was refused.
     rules: Index,
     hash: [u8; 32],
+    /// Parsed once, because each write needs it.
+    pub(super) formula: MemoryFormula,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +56,8 @@ impl Settings {
         if all.is_empty() && rules == Index::ZERO {
             return None;
         }
-        let mut settings = Settings { all, rules, hash: [0; 32] };
+        let formula = all.get(MEMORY_FORMULA_SETTING).and_then(|setting| MemoryFormula::of_name(&setting.value));
+        let mut settings = Settings { all, rules, hash: [0; 32], formula: formula.unwrap_or_default() };
         settings.hash = settings.computed_hash();
         Some(settings)
     }

@@ -16,7 +16,6 @@ use crate::base::space::{Space, SpaceMap};
 use crate::storage::chunks::CHUNKED_SINCE;
 use crate::storage::digest::Secret;
 use crate::storage::expiry::ExpiryIndex;
-use crate::storage::tree::Tree;
 
 /// Most expired keys that one entry removes in addition to one for each change that its op makes
 /// (see [`Store::apply`]). The limit keeps an entry fast when many keys expire at once.
@@ -79,11 +78,7 @@ impl Store {
     /// An empty store. `secret` is the key of the state hash (see [`ReadView::digest`]). All
     /// replicas need the same secret, and clients that choose keys and values must not know it.
     pub fn new(secret: [u8; 32]) -> Self {
-        Store::of_state(
-            ReadView::new(Tree::new(Some(Secret::new(secret))), 0, None),
-            ExpiryIndex::new(),
-            SpaceMap::EMPTY,
-        )
+        Store::of_state(ReadView::empty(Some(Secret::new(secret)), 0, None), ExpiryIndex::new(), SpaceMap::EMPTY)
     }
 
     /// A store with the given state, and the expiry times of space 0 and of the others.
@@ -140,6 +135,7 @@ impl Store {
     pub fn set_level(&mut self, level: u16) {
         assert!((1..=Store::LEVEL_MAX).contains(&level), "this release does not support feature level {level}");
         self.level = level;
+        self.state.has_formulas = level >= super::formula::FORMULAS_SINCE;
     }
 
     /// Replaces all settings by those of another store, as [`ReadView::settings_bytes`] has given

@@ -10,8 +10,8 @@ use super::read_view::ReadView;
 use super::store::Store;
 use crate::base::space::{Space, SpaceMap};
 use crate::storage::chunks::CHUNKED_BYTES_MIN;
-use crate::storage::elements::Elements;
 use crate::storage::expiry::{Due, ExpiryIndex};
+use crate::storage::key_tree::Footprint;
 use crate::storage::value::{Body, StoredValueRef};
 
 /// Most keys of an undo log, which is searched linearly. Unit tests also reach the limit.
@@ -51,15 +51,15 @@ struct Stored {
 #[derive(Debug)]
 enum Value {
     String(Bytes),
-    Packed(Box<[u8]>),
+    Inline(Box<[u8]>),
     Body(Body),
 }
 
 impl Stored {
     fn new(stored: StoredValueRef<'_>) -> Stored {
-        let value = match (stored.body(), stored.elements()) {
+        let value = match (stored.body(), stored.inline_collection()) {
             (Some(body), _) => Value::Body(body),
-            (None, Some(Elements::Packed(bytes))) => Value::Packed(bytes.into()),
+            (None, Some(bytes)) => Value::Inline(bytes.into()),
             (None, _) => Value::String(stored.value_bytes()),
         };
         Stored { metadata: stored.metadata(), value }
@@ -69,7 +69,7 @@ impl Stored {
         let StoredValueRef { version, created, deadline_ms, .. } = self.metadata;
         match &self.value {
             Value::String(bytes) => StoredValueRef::new(bytes, version, created, deadline_ms),
-            Value::Packed(bytes) => self.metadata.with_packed(bytes),
+            Value::Inline(bytes) => self.metadata.with_inline(bytes),
             Value::Body(body) => self.metadata.with_body(body),
         }
     }
@@ -143,12 +143,13 @@ impl Store {
     }
 
     fn put_back(&mut self, key: &[u8], stored: Option<StoredValueRef<'_>>) {
-        let present = self.state.tree.get(key).map(|present| present.due());
-        self.expiry.change(key, present.unwrap_or_default(), stored.map_or_else(Due::default, |stored| stored.due()));
-        match stored {
-            Some(stored) => _ = self.state.tree.insert(key, stored),
-            None if present.is_some() => self.state.tree.remove_present(key),
-            None => {}
+        let present = self.state.tree.get(key).map(|present| Footprint::of(&present));
+        let due = stored.map_or_else(Due::default, |stored| stored.due());
+        self.expiry.change(key, present.unwrap_or_default().due, due);
+        match (stored, present) {
+            (Some(stored), _) => self.state.tree.insert(key, stored),
+            (None, Some(present)) => self.state.tree.remove_present(key, present),
+            (None, None) => {}
         }
     }
 

@@ -11,8 +11,9 @@ use crate::base::kind::Kind;
 use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::keyspace::read_view::ReadView;
-use crate::storage::elements::Elements;
-use crate::storage::large::{Collection, name_key};
+use crate::storage::large::LargeRef;
+use crate::storage::large::element::name_key;
+use crate::storage::large::trees::Collection;
 use crate::storage::tree::{self, Tree};
 use crate::types::hash::op::HashOp;
 use crate::types::set::op::SetOp;
@@ -24,6 +25,7 @@ type Lookup<'a> = (&'a Tree, Vec<u8>);
 /// The element that an op changes.
 struct Target<'a> {
     collection: &'a Collection,
+    elements: &'a Tree,
     name: &'a [u8],
     /// The score that it gets, if it is a member of a sorted set and the op names one.
     score: Option<Score>,
@@ -50,8 +52,8 @@ impl ReadView {
         let mut pops = BTreeMap::<_, u64>::new();
         let target = |command: &&'a [u8]| {
             let (key, mut rest) = Op::collection_key_of(command)?;
-            let Elements::Large(collection) = self.tree.get(key)?.elements()? else { return None };
-            let (kind, elements) = (collection.kind(), collection.elements());
+            let LargeRef::Trees(collection) = self.tree.get(key)?.large()? else { return None };
+            let (kind, elements) = (collection.kind(), collection.keyed()?);
             if matches!(kind, Kind::List | Kind::Stream) || elements.fits_in_cache() {
                 return None;
             }
@@ -73,7 +75,7 @@ impl ReadView {
                 }
                 _ => return None,
             };
-            Some(Target { collection, name, score })
+            Some(Target { collection, elements, name, score })
         };
         commands.iter().filter_map(target).collect()
     }
@@ -81,16 +83,16 @@ impl ReadView {
 
 impl<'a> Target<'a> {
     fn by_name(&self) -> Lookup<'a> {
-        (self.collection.by_name(), name_key(self.name))
+        (self.collection.by_name().unwrap_or(self.elements), name_key(self.name))
     }
 
     fn by_new_score(&self) -> Option<Lookup<'a>> {
-        Some((self.collection.elements(), self.score?.key(self.name)))
+        Some((self.elements, self.score?.key(self.name)))
     }
 
     fn by_old_score(&self) -> Option<Lookup<'a>> {
         let members = Some(self.collection).filter(|collection| collection.kind() == Kind::SortedSet)?;
-        Some((members.elements(), [Elements::Large(members).find(self.name)?, self.name].concat()))
+        Some((self.elements, [LargeRef::Trees(members).find(self.name)?, self.name].concat()))
     }
 }
 

@@ -133,7 +133,7 @@ fn ops_of_value<E>(key: &[u8], pair: StoredValueRef<'_>, deadline: Expiry, visit
         return visit(Op::Put { key, value: pair.value, condition: Condition::Always, deadline, want_previous: false });
     };
     visit(Op::Delete { keys: vec![key] })?;
-    let all = elements.range(0..u64::MAX);
+    let all = || elements.range(0..u64::MAX);
     match elements.kind() {
         Kind::Hash => {
             let hash = HashRef::of(Some(pair)).expect("it is a hash");
@@ -143,9 +143,9 @@ fn ops_of_value<E>(key: &[u8], pair: StoredValueRef<'_>, deadline: Expiry, visit
                 visit(expire_field(key, field, Expiry::At(at_ms)))?;
             }
         }
-        Kind::List => push(key, End::Back, all.map(|(_, value)| value), visit)?,
-        Kind::Set => in_chunks(all.map(|(member, _)| member), |members| visit(SetOp::Add { members }.on(key)))?,
-        Kind::SortedSet => set_scores(key, all.filter_map(|(key, _)| Score::split_key(key)), visit)?,
+        Kind::List => push(key, End::Back, all().map(|(_, value)| value), visit)?,
+        Kind::Set => in_chunks(all().map(|(member, _)| member), |members| visit(SetOp::Add { members }.on(key)))?,
+        Kind::SortedSet => set_scores(key, all().filter_map(|(key, _)| Score::split_key(key)), visit)?,
         Kind::Stream => ops_of_stream(StreamRef::of(Some(pair)).expect("it is a stream"), &mut |op| visit(op.on(key)))?,
         Kind::String => unreachable!("a string has no elements"),
     }

@@ -14,6 +14,7 @@ use crate::base::fields::{Fields, Source};
 use crate::base::limits::OpError;
 use crate::base::stream_id::StreamId;
 use crate::base::wire::{Reader, Sink};
+use crate::storage::large::element::ElementValue;
 use crate::storage::stream_records;
 
 /// See [`StreamOp`](crate::StreamOp) and [`GroupOp`](crate::GroupOp).
@@ -43,14 +44,13 @@ pub enum StreamOutcome {
 pub struct StreamEntry<'a> {
     /// Its id.
     pub id: StreamId,
-    pub(crate) encoded: &'a [u8],
+    pub(crate) encoded: ElementValue<'a>,
 }
 
 impl<'a> StreamEntry<'a> {
     /// Its fields with their values, as they were given.
     pub fn fields(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let mut reader = Reader::new(self.encoded);
-        std::iter::from_fn(move || stream_records::read_field(&mut reader))
+        self.encoded.fields()
     }
 }
 
@@ -65,7 +65,7 @@ pub struct Delivery {
 impl Delivery {
     /// The entry; `None` if it was removed from the stream while it was pending.
     pub fn entry(&self) -> Option<StreamEntry<'_>> {
-        Some(StreamEntry { id: self.id, encoded: self.encoded.as_ref()? })
+        Some(StreamEntry { id: self.id, encoded: ElementValue::of(self.encoded.as_ref()?) })
     }
 }
 

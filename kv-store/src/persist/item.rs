@@ -20,6 +20,8 @@
 //! hash](crate::storage::digest). A large collection has no value. Its elements follow it in order,
 //! over any number of blocks.
 
+use std::ops::ControlFlow;
+
 use kv_wal::Index;
 
 use crate::base::kind::Kind;
@@ -29,7 +31,6 @@ use crate::base::version::Version;
 use crate::base::wire::Reader;
 use crate::storage::chunks::CHUNKED_BYTES_MIN;
 use crate::storage::digest::{IS_CHUNKED, IS_COLLECTION, IS_PACKED, length_and_form};
-use crate::storage::elements::Elements;
 use crate::storage::packed;
 use crate::storage::value::StoredValueRef;
 
@@ -53,17 +54,18 @@ pub(crate) enum Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// The items of a pair, without the first `skipped` ones.
-    pub(crate) fn all_of(key: &'a [u8], stored: StoredValueRef<'a>, skipped: u64) -> impl Iterator<Item = Item<'a>> {
-        let elements = match stored.elements() {
-            Some(large @ Elements::Large(collection)) => {
-                Some(collection.elements().range_of_ranks(skipped.saturating_sub(1)..large.len()))
-            }
-            _ => None,
-        };
-        let elements =
-            elements.into_iter().flatten().map(|(key, element)| Item::Element(key, element.value, element.deadline_ms));
-        (skipped == 0).then_some(Item::Pair(key, stored)).into_iter().chain(elements)
+    /// Visits the items of a pair, without the first `skipped` ones.
+    pub(crate) fn visit_all<B>(
+        key: &[u8],
+        stored: StoredValueRef<'_>,
+        skipped: u64,
+        mut visit: impl FnMut(Item<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        if skipped == 0 {
+            visit(Item::Pair(key, stored))?;
+        }
+        let Some(large) = stored.large() else { return ControlFlow::Continue(()) };
+        large.visit_from(skipped.saturating_sub(1), |key, one| visit(Item::Element(key, one.value, one.deadline_ms)))
     }
 
     pub(crate) fn key(&self) -> &'a [u8] {
@@ -111,7 +113,7 @@ impl<'a> Item<'a> {
         let stored = match form {
             0 => stored(value()?),
             IS_CHUNKED => stored(value().filter(|value| value.len() >= CHUNKED_BYTES_MIN)?).chunked_in_file(),
-            IS_PACKED => stored(b"").with_packed(value().filter(|value| packed::is_valid(value))?),
+            IS_PACKED => stored(b"").with_inline(value().filter(|value| packed::is_valid(value))?),
             IS_COLLECTION => {
                 let kind = u8::try_from(length & !form).ok().and_then(Kind::of_byte);
                 stored(b"").with_kind(kind.filter(|kind| *kind != Kind::String)?)

@@ -8,9 +8,10 @@ use crate::base::space::{Space, SpaceMap};
 use crate::keyspace::read_view::ReadView;
 use crate::keyspace::store::Store;
 use crate::storage::expiry::{ExpiryIndex, ExpiryIndexBuilder};
+use crate::storage::key_tree::{Footprint, KeyTree};
 use crate::storage::large::CollectionBuilder;
 use crate::storage::tree::Builder;
-use crate::storage::value::{Body, StoredValueRef};
+use crate::storage::value::StoredValueRef;
 
 pub(crate) struct Loading {
     /// The state so far, without the pairs of the open space.
@@ -19,6 +20,7 @@ pub(crate) struct Loading {
     open: Space,
     builder: Builder,
     deadlines: ExpiryIndexBuilder,
+    surcharge_bytes: u64,
     /// The large collection whose elements are arriving, with its key and metadata.
     collection: Option<(Vec<u8>, StoredValueRef<'static>, CollectionBuilder)>,
 }
@@ -33,6 +35,7 @@ impl Loading {
             open: Space::ZERO,
             builder,
             deadlines: ExpiryIndexBuilder::default(),
+            surcharge_bytes: 0,
             collection: None,
         }
     }
@@ -66,15 +69,14 @@ impl Loading {
     #[must_use]
     pub(crate) fn close_collection(&mut self) -> bool {
         let Some((key, stored, elements)) = self.collection.take() else { return true };
-        elements
-            .finish()
-            .is_some_and(|collection| self.push_whole(&key, &stored.with_body(&Body::Collection(collection))))
+        elements.finish().is_some_and(|collection| self.push_whole(&key, &stored.with_large(collection.as_ref(), 0)))
     }
 
     fn push_whole(&mut self, key: &[u8], stored: &StoredValueRef<'_>) -> bool {
         let is_next = self.builder.push(key, stored);
         if is_next {
             self.deadlines.add(key, stored);
+            self.surcharge_bytes += Footprint::of(stored).surcharge_bytes(key);
         }
         is_next
     }
@@ -87,6 +89,7 @@ impl Loading {
 
     fn close_space(&mut self) {
         let tree = mem::replace(&mut self.builder, Builder::new(Some(self.state.secret().clone()))).finish();
+        let tree = KeyTree::of(tree, mem::take(&mut self.surcharge_bytes));
         let expiry = mem::take(&mut self.deadlines).finish();
         self.expiry.replace(self.open, (!expiry.is_empty()).then_some(expiry));
         match self.open {

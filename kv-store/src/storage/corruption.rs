@@ -25,7 +25,7 @@ pub enum Corruption {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AuditedSlice {
-    /// The size of the verified pairs, as [`ReadView::memory_bytes`] counts it.
+    /// The size of the verified pairs, as [`ReadView::data_bytes`] counts it.
     pub bytes: u64,
     /// Where the next slice begins; `None` after the last one.
     pub next: Option<Vec<u8>>,

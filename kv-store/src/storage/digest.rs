@@ -100,7 +100,7 @@ impl Secret {
     /// The contribution of `pair` under `key` to the sum, computed from its bytes.
     pub(crate) fn contribution(&self, key: &[u8], pair: &StoredValueRef<'_>) -> Sum {
         let parts_sum = match pair.elements() {
-            Some(Elements::Large(collection)) => Some(collection.digest_under(self).sum),
+            Some(Elements::Large(collection)) => Some(collection.sum_under(self)),
             _ => pair.is_chunked().then(|| chunks::sum_of(pair.value, self)),
         };
         self.contribution_with(key, pair, parts_sum)
@@ -109,7 +109,7 @@ impl Secret {
     /// The same, but it trusts the sum that a chunked value or a large collection keeps.
     pub(crate) fn kept_contribution(&self, key: &[u8], pair: &StoredValueRef<'_>) -> Sum {
         let parts_sum = match pair.elements() {
-            Some(Elements::Large(collection)) => Some(collection.elements().total().sum),
+            Some(Elements::Large(collection)) => Some(collection.sum(self)),
             _ => pair.chunks().map(chunks::Chunks::sum),
         };
         self.contribution_with(key, pair, parts_sum)

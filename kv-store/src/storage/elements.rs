@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use super::large::{Collection, NAME_HASH_BYTES, name_hash, name_key};
+use super::large::element::{ElementValue, NAME_HASH_BYTES, Number, name_hash};
+use super::large::sequence::Walk;
+use super::large::{LargeRef, Run};
 use super::value::StoredValueRef;
 use super::{packed, tree};
 use crate::base::kind::{Kind, WrongType};
@@ -14,7 +16,7 @@ pub(crate) type Entry<'a> = (&'a [u8], &'a [u8]);
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Elements<'a> {
     Packed(&'a [u8]),
-    Large(&'a Collection),
+    Large(LargeRef<'a>),
 }
 
 impl<'a> Elements<'a> {
@@ -36,7 +38,7 @@ impl<'a> Elements<'a> {
     pub(crate) fn len(self) -> u64 {
         match self {
             Elements::Packed(bytes) => packed::count(bytes),
-            Elements::Large(collection) => collection.elements().total().count,
+            Elements::Large(collection) => collection.len(),
         }
     }
 
@@ -52,7 +54,7 @@ impl<'a> Elements<'a> {
     pub(crate) fn find(self, name: &[u8]) -> Option<&'a [u8]> {
         match self {
             Elements::Packed(bytes) => named_entries(bytes).find(|entry| entry.0 == name).map(|(_, value)| value),
-            Elements::Large(collection) => collection.by_name().get(&name_key(name)).map(|stored| stored.value),
+            Elements::Large(collection) => collection.find(name),
         }
     }
 
@@ -60,20 +62,21 @@ impl<'a> Elements<'a> {
     pub(crate) fn rank(self, key: &[u8]) -> u64 {
         match self {
             Elements::Packed(bytes) => packed::entries(bytes).take_while(|entry| entry.0 < key).count() as u64,
-            Elements::Large(collection) => collection.elements().rank(key),
+            Elements::Large(collection) => collection.rank(key),
         }
     }
 
     pub(crate) fn nth(self, rank: u64) -> Option<Entry<'a>> {
         match self {
             Elements::Packed(bytes) => packed::entries(bytes).nth(usize::try_from(rank).ok()?),
+            Elements::Large(list) if list.kind() == Kind::List => list.nth_numbered(rank).map(list_entry),
             Elements::Large(collection) => {
-                collection.elements().nth(rank).map(|(key, stored)| (&key[prefix_bytes(self.kind())..], stored.value))
+                collection.nth_keyed(rank).map(|(key, stored)| (&key[prefix_bytes(self.kind())..], stored.value))
             }
         }
     }
 
-    /// Those of these ranks that exist.
+    /// Those of these ranks that exist. A stream has other ways to its records.
     pub(crate) fn range(self, ranks: Range<u64>) -> Entries<'a> {
         let end = ranks.end.min(self.len());
         let start = ranks.start.min(end);
@@ -84,30 +87,44 @@ impl<'a> Elements<'a> {
                 let entries: Vec<_> = packed::entries(bytes).take(end as usize).skip(start as usize).collect();
                 Entries::Packed(entries.into_iter())
             }
-            Elements::Large(collection) => {
-                Entries::Large(collection.elements().range_of_ranks(start..end), prefix_bytes(self.kind()))
-            }
+            Elements::Large(list) if list.kind() == Kind::List => Entries::List(list.numbered(start..end)),
+            Elements::Large(collection) => Entries::Large(collection.keyed(start..end), prefix_bytes(self.kind())),
         }
     }
 
     /// About `count` names with what [`find`](Elements::find) returns for them, and the cursor at
     /// which the scan continues; 0 at its end. A packed collection is returned whole.
     pub(crate) fn scan(self, cursor: u32, count: usize) -> (Vec<Entry<'a>>, u32) {
-        let collection = match self {
-            Elements::Packed(bytes) => return (named_entries(bytes).collect(), 0),
-            Elements::Large(collection) => collection,
-        };
-        let mut found: Vec<Entry<'a>> = Vec::new();
-        for (key, stored) in collection.by_name().range(&cursor.to_be_bytes(), None) {
-            let name = &key[NAME_HASH_BYTES..];
-            // No cursor lies between names with the same hash.
-            if found.len() >= count && found.last().is_some_and(|last| name_hash(last.0) != name_hash(name)) {
-                return (found, name_hash(name));
+        match self {
+            Elements::Packed(bytes) => (named_entries(bytes).collect(), 0),
+            Elements::Large(LargeRef::Flat(flat)) => {
+                let mut named: Vec<_> = flat.named().filter(|(name, _)| name_hash(name) >= cursor).collect();
+                named.sort_by_cached_key(|(name, _)| (name_hash(name), *name));
+                page(named.into_iter(), count)
             }
-            found.push((name, stored.value));
+            Elements::Large(LargeRef::Trees(trees)) => {
+                let named = trees.by_name().into_iter().flat_map(|named| named.range(&cursor.to_be_bytes(), None));
+                page(named.map(|(key, stored)| (&key[NAME_HASH_BYTES..], stored.value)), count)
+            }
         }
-        (found, 0)
     }
+}
+
+/// The first of some entries in the order of their name hashes, and the cursor of the others.
+fn page<'a>(named: impl Iterator<Item = Entry<'a>>, count: usize) -> (Vec<Entry<'a>>, u32) {
+    let mut found: Vec<Entry<'a>> = Vec::new();
+    for (name, value) in named {
+        // No cursor lies between names with the same hash.
+        if found.len() >= count && found.last().is_some_and(|last| name_hash(last.0) != name_hash(name)) {
+            return (found, name_hash(name));
+        }
+        found.push((name, value));
+    }
+    (found, 0)
+}
+
+fn list_entry((_, value): (Number, ElementValue<'_>)) -> Entry<'_> {
+    (b"", value.bytes)
 }
 
 fn named_entries(bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
@@ -122,15 +139,15 @@ fn named_entries(bytes: &[u8]) -> impl Iterator<Item = Entry<'_>> {
 fn prefix_bytes(kind: Kind) -> usize {
     match kind {
         Kind::Hash | Kind::Set => NAME_HASH_BYTES,
-        Kind::List => size_of::<u64>(),
-        Kind::String | Kind::SortedSet | Kind::Stream => 0,
+        Kind::String | Kind::List | Kind::SortedSet | Kind::Stream => 0,
     }
 }
 
 pub(crate) enum Entries<'a> {
     One(std::option::IntoIter<Entry<'a>>),
     Packed(std::vec::IntoIter<Entry<'a>>),
-    Large(tree::Range<'a>, usize),
+    Large(Run<tree::Range<'a>>, usize),
+    List(Run<Walk<'a>>),
 }
 
 impl<'a> Iterator for Entries<'a> {
@@ -140,6 +157,7 @@ impl<'a> Iterator for Entries<'a> {
         match self {
             Entries::One(entry) => entry.next(),
             Entries::Packed(entries) => entries.next(),
+            Entries::List(elements) => elements.next().map(list_entry),
             Entries::Large(range, prefix_bytes) => {
                 range.next().map(|(key, stored)| (&key[*prefix_bytes..], stored.value))
             }
@@ -150,6 +168,7 @@ impl<'a> Iterator for Entries<'a> {
         match self {
             Entries::One(entry) => entry.size_hint(),
             Entries::Packed(entries) => entries.size_hint(),
+            Entries::List(elements) => elements.size_hint(),
             Entries::Large(range, _) => range.size_hint(),
         }
     }
@@ -160,6 +179,7 @@ impl<'a> DoubleEndedIterator for Entries<'a> {
         match self {
             Entries::One(entry) => entry.next_back(),
             Entries::Packed(entries) => entries.next_back(),
+            Entries::List(elements) => elements.next_back().map(list_entry),
             Entries::Large(range, prefix_bytes) => {
                 range.next_back().map(|(key, stored)| (&key[*prefix_bytes..], stored.value))
             }

@@ -10,8 +10,9 @@
 
 use kv_wal::Index;
 
-use super::tree::{Builder, Tree};
+use super::tree::{Tree, UnsortedBuilder};
 use super::value::StoredValueRef;
+use super::window::Window;
 use crate::base::space::{Space, Summarized};
 use crate::base::version::Version;
 
@@ -95,6 +96,10 @@ impl ExpiryIndex {
         due.entries(key).all(|entry| self.deadlines.get(&entry).is_some())
     }
 
+    pub(crate) fn compact(&mut self, window: &mut Window) {
+        self.deadlines.compact(window);
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.deadlines.total().count == 0
     }
@@ -136,22 +141,22 @@ impl Summarized for ExpiryIndex {
 
 /// Collects the expiry times of pairs in any order.
 #[derive(Debug, Default)]
-pub(crate) struct ExpiryIndexBuilder(Vec<Vec<u8>>);
+pub(crate) struct ExpiryIndexBuilder {
+    entries: UnsortedBuilder,
+    fields_count: u64,
+}
 
 impl ExpiryIndexBuilder {
     /// Adds the expiry time of a pair, if it has one.
     pub(crate) fn add(&mut self, key: &[u8], stored: &StoredValueRef<'_>) {
-        self.0.extend(stored.due().entries(key));
+        let due = stored.due();
+        due.entries(key).for_each(|entry| self.entries.push(&entry, b""));
+        self.fields_count += u64::from(due.field_ms.is_some());
     }
 
     /// Builds the ordered set. The keys must be distinct.
-    pub(crate) fn finish(mut self) -> ExpiryIndex {
-        self.0.sort_unstable();
-        let mut builder = Builder::new(None);
-        let rise = self.0.iter().all(|entry| builder.push(entry, &NOTHING));
-        assert!(rise, "keys are distinct");
-        let fields_count = self.0.iter().filter(|entry| split(entry).1 == Subject::Field).count() as u64;
-        ExpiryIndex { deadlines: builder.finish(), fields_count }
+    pub(crate) fn finish(self) -> ExpiryIndex {
+        ExpiryIndex { deadlines: self.entries.finish().expect("keys are distinct"), fields_count: self.fields_count }
     }
 }
 

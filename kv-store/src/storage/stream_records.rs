@@ -1,5 +1,5 @@
-//! The records of a stream, as elements of one tree. Its entries come first, so their ranks are
-//! those in the stream. Its head keeps a stream without entries present.
+//! The records of a stream, as the elements of a large collection. Its entries come first, so their
+//! ranks are those in the stream. Its head keeps a stream without entries present.
 //!
 //! | record | key | value |
 //! |---|---|---|
@@ -12,7 +12,6 @@
 //! `name(x)` is the length as a big-endian u32, and `x`. The index has a key `name(group)`,
 //! `name(consumer)`, id for each pending entry.
 
-use super::tree::Tree;
 use crate::base::fields::{Fields, Source};
 use crate::base::limits::OpError;
 use crate::base::stream_id::StreamId;
@@ -117,10 +116,6 @@ pub(crate) fn owned_key_of(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     Some(pending.id.key_after(owned_prefix(group, pending.consumer)))
 }
 
-pub(crate) fn has_head(records: &Tree) -> bool {
-    records.get(&[HEAD]).is_some()
-}
-
 /// Whether bytes from a file are a record.
 pub(crate) fn is_valid(key: &[u8], value: &[u8]) -> bool {
     match key {
@@ -142,7 +137,7 @@ pub(crate) fn are_fields(value: &[u8]) -> bool {
     true
 }
 
-pub(crate) fn read_field<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], &'a [u8])> {
+fn read_field<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], &'a [u8])> {
     let mut from = Source::new(reader);
     from.value().ok().zip(from.value().ok())
 }

@@ -8,8 +8,9 @@ use kv_wal::Index;
 use super::chunks::Chunks;
 use super::elements::Elements;
 use super::expiry::Due;
-use super::large::Collection;
-use super::packed;
+use super::large::LargeRef;
+use super::large::flat::Flat;
+use super::large::trees::Collection;
 use super::tree::Large;
 use crate::base::kind::Kind;
 use crate::base::version::Version;
@@ -47,7 +48,7 @@ enum Holder<'a> {
     ChunksInFile,
     Packed(&'a [u8]),
     /// With the time at which it is seen, which hides the fields that have expired.
-    Collection(&'a Collection, u64),
+    Large(LargeRef<'a>, u64),
     /// A collection whose elements are not at hand.
     Kind(Kind),
 }
@@ -80,15 +81,19 @@ impl<'a> StoredValueRef<'a> {
     pub(crate) fn with_body(self, body: &'a Body) -> Self {
         match body {
             Body::Chunks(chunks) => self.with_chunks(chunks),
-            Body::Collection(collection) => {
-                StoredValueRef { value: b"", holder: Holder::Collection(collection, 0), ..self }
-            }
+            Body::Collection(collection) => self.with_large(LargeRef::Trees(collection), 0),
         }
     }
 
-    /// The pair with this packed collection.
-    pub(crate) fn with_packed(self, packed: &'a [u8]) -> Self {
-        StoredValueRef { value: b"", holder: Holder::Packed(packed), ..self }
+    /// The same with this packed or flat collection.
+    pub(crate) fn with_inline(self, bytes: &'a [u8]) -> Self {
+        let holder = Flat::of(bytes).map_or(Holder::Packed(bytes), |flat| Holder::Large(LargeRef::Flat(flat), 0));
+        StoredValueRef { value: b"", holder, ..self }
+    }
+
+    /// The same with this large collection, whose expired fields are hidden as at `seen_ms`.
+    pub(crate) fn with_large(self, large: LargeRef<'a>, seen_ms: u64) -> Self {
+        StoredValueRef { value: b"", holder: Holder::Large(large, seen_ms), ..self }
     }
 
     /// The pair as one of this kind, without elements.
@@ -127,7 +132,7 @@ impl<'a> StoredValueRef<'a> {
     pub(crate) fn elements(&self) -> Option<Elements<'a>> {
         match self.holder {
             Holder::Packed(bytes) => Some(Elements::Packed(bytes)),
-            Holder::Collection(collection, _) => Some(Elements::Large(collection)),
+            Holder::Large(large, _) => Some(Elements::Large(large)),
             _ => None,
         }
     }
@@ -137,15 +142,28 @@ impl<'a> StoredValueRef<'a> {
         if let Holder::Packed(bytes) = self.holder { bytes } else { self.value }
     }
 
+    pub(crate) fn large(&self) -> Option<LargeRef<'a>> {
+        if let Holder::Large(large, _) = self.holder { Some(large) } else { None }
+    }
+
+    /// The bytes of a collection that is inside its record.
+    pub(crate) fn inline_collection(&self) -> Option<&'a [u8]> {
+        match self.holder {
+            Holder::Packed(bytes) => Some(bytes),
+            Holder::Large(LargeRef::Flat(flat), _) => Some(flat.bytes()),
+            _ => None,
+        }
+    }
+
     /// Whether the value is outside its record.
     pub(crate) fn has_body(&self) -> bool {
-        matches!(self.holder, Holder::Collection(..)) || self.chunks().is_some()
+        matches!(self.holder, Holder::Large(LargeRef::Trees(_), _)) || self.chunks().is_some()
     }
 
     /// A handle to the value, if it is outside its record.
     pub(crate) fn body(&self) -> Option<Body> {
         match self.holder {
-            Holder::Collection(collection, _) => Some(Body::Collection(collection.clone())),
+            Holder::Large(LargeRef::Trees(collection), _) => Some(Body::Collection(collection.clone())),
             _ => self.chunks().cloned().map(Body::Chunks),
         }
     }
@@ -180,21 +198,20 @@ impl<'a> StoredValueRef<'a> {
     }
 
     fn end_ms(&self) -> Option<u64> {
-        let Holder::Collection(collection, _) = self.holder else { return self.deadline_ms };
+        let Holder::Large(collection, _) = self.holder else { return self.deadline_ms };
         self.deadline_ms.into_iter().chain(collection.end_ms()).min()
     }
 
     /// The next time at which the pair or one of its fields expires.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        let Holder::Collection(collection, clock_ms) = self.holder else { return self.deadline_ms };
-        let field = collection.nth_expiry(collection.expired_count(clock_ms));
-        self.deadline_ms.into_iter().chain(field.map(|(deadline_ms, _)| deadline_ms)).min()
+        let Holder::Large(collection, clock_ms) = self.holder else { return self.deadline_ms };
+        self.deadline_ms.into_iter().chain(collection.next_expiry_ms(clock_ms)).min()
     }
 
     /// When the stored pair needs to be removed, and when its first field does.
     pub(crate) fn due(&self) -> Due {
-        let Holder::Collection(collection, _) = self.holder else { return Due::at(self.deadline_ms) };
-        Due { end_ms: self.end_ms(), field_ms: collection.nth_expiry(0).map(|(deadline_ms, _)| deadline_ms) }
+        let Holder::Large(collection, _) = self.holder else { return Due::at(self.deadline_ms) };
+        Due { end_ms: self.end_ms(), field_ms: collection.next_expiry_ms(0) }
     }
 
     /// A stored pair as it is seen at this time; `None` if it has expired.
@@ -204,7 +221,7 @@ impl<'a> StoredValueRef<'a> {
     /// then.
     #[inline]
     pub(crate) fn seen_at(mut self, clock_ms: u64) -> Option<Self> {
-        if let Holder::Collection(collection, seen_ms) = &mut self.holder {
+        if let Holder::Large(collection, seen_ms) = &mut self.holder {
             *seen_ms = clock_ms;
             self.version = self.version.after_expiry_of(collection.expired_count(clock_ms));
         }
@@ -213,7 +230,7 @@ impl<'a> StoredValueRef<'a> {
 
     /// The time that [`seen_at`](StoredValueRef::seen_at) was given, if that matters.
     pub(crate) fn seen_ms(&self) -> u64 {
-        if let Holder::Collection(_, seen_ms) = self.holder { seen_ms } else { 0 }
+        if let Holder::Large(_, seen_ms) = self.holder { seen_ms } else { 0 }
     }
 
     /// The pair with only a part of its value: the bytes from `first` to `last`, both included, as
@@ -265,8 +282,11 @@ impl<'a> StoredValueRef<'a> {
     /// later writes copy the parts of it that they change.
     pub fn to_stored_with_elements(&self) -> StoredValue {
         let held = match self.holder {
-            Holder::Packed(bytes) => Held::Packed(bytes.into()),
-            Holder::Collection(collection, seen_ms) => Held::Body(Body::Collection(collection.clone()), seen_ms),
+            Holder::Packed(bytes) => Held::Inline(bytes.into(), 0),
+            Holder::Large(LargeRef::Flat(flat), seen_ms) => Held::Inline(flat.bytes().into(), seen_ms),
+            Holder::Large(LargeRef::Trees(collection), seen_ms) => {
+                Held::Body(Body::Collection(collection.clone()), seen_ms)
+            }
             _ => return self.to_stored(),
         };
         StoredValue { held: Some(Box::new(held)), ..self.to_stored() }
@@ -311,8 +331,8 @@ pub struct StoredValue {
 /// The stored form of a [`StoredValue`]'s value.
 #[derive(Clone)]
 pub(crate) enum Held {
-    Packed(Box<[u8]>),
-    /// With the time at which it was read, which hides the fields that had expired.
+    /// Each with the time at which it was read, which hides the fields that had expired.
+    Inline(Box<[u8]>, u64),
     Body(Body, u64),
 }
 
@@ -353,9 +373,11 @@ impl StoredValue {
                 pair.with_chunks(chunks)
             }
             Some(Held::Body(Body::Collection(collection), seen_ms)) if collection.kind() == self.kind => {
-                StoredValueRef { value: b"", holder: Holder::Collection(collection, *seen_ms), ..pair }
+                pair.with_large(LargeRef::Trees(collection), *seen_ms)
             }
-            Some(Held::Packed(bytes)) if packed::kind(bytes) == self.kind => pair.with_packed(bytes),
+            Some(Held::Inline(bytes, seen_ms)) if pair.with_inline(bytes).kind() == self.kind => {
+                Flat::of(bytes).map_or(pair.with_inline(bytes), |flat| pair.with_large(LargeRef::Flat(flat), *seen_ms))
+            }
             _ => pair.with_kind(self.kind),
         }
     }

@@ -14,6 +14,7 @@ use crate::keyspace::editor::{Content, Editor};
 use crate::keyspace::results::Fingerprint;
 use crate::outcome::Outcome;
 use crate::storage::elements::Elements;
+use crate::storage::large::LargeBuf;
 
 /// An op that takes more elements than this may be slow.
 pub(crate) const QUICK_COUNT_MAX: u64 = 1000;
@@ -119,10 +120,10 @@ impl Applying<'_> {
     ) -> Result<Outcome, Outcome> {
         let fingerprint = self.fingerprint(sources, |out| write(out.u8(kind as u8)));
         let result = match fingerprint.and_then(|fingerprint| self.results().take(fingerprint)) {
-            Some(built) => self.editor_of(built),
+            Some(built) => self.editor_of(LargeBuf::Trees(built)),
             None => build(self)?,
         };
-        if let (Some(fingerprint), Content::Large(collection)) = (fingerprint, &result.content) {
+        if let (Some(fingerprint), Content::Large(LargeBuf::Trees(collection))) = (fingerprint, &result.content) {
             let state_bytes = self.memory_bytes();
             self.results().keep(fingerprint, collection, state_bytes);
         }
@@ -144,7 +145,7 @@ impl Applying<'_> {
                 Some(Elements::Packed(bytes)) => hash.update(bytes),
                 Some(Elements::Large(large)) => {
                     hash.update([u8::MAX, large.kind() as u8]);
-                    hash.update(large.elements().total().sum.to_bytes());
+                    hash.update(large.sum(self.secret()).to_bytes());
                 }
             }
         }

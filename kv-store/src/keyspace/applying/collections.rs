@@ -8,8 +8,9 @@ use crate::keyspace::editor::{Content, Editor};
 use crate::keyspace::journal::mutation::ExpirySource;
 use crate::keyspace::results::Results;
 use crate::outcome::Outcome;
+use crate::storage::digest::Secret;
 use crate::storage::elements::Elements;
-use crate::storage::large::Collection;
+use crate::storage::large::LargeBuf;
 use crate::storage::packed;
 use crate::storage::value::Body;
 
@@ -33,8 +34,12 @@ impl Applying<'_> {
         Editor::new(Content::Packed(packed::empty(kind).to_vec()), self.store.secret().clone())
     }
 
-    pub(crate) fn editor_of(&self, collection: Collection) -> Editor {
+    pub(crate) fn editor_of(&self, collection: LargeBuf) -> Editor {
         Editor::new(Content::Large(collection), self.store.secret().clone())
+    }
+
+    pub(crate) fn secret(&self) -> &Secret {
+        self.store.secret()
     }
 
     pub(crate) fn level(&self) -> u16 {
@@ -113,7 +118,8 @@ impl Applying<'_> {
 
 fn value_of(editor: Editor) -> Value<'static> {
     match editor.content {
-        Content::Packed(bytes) => Value::Packed(bytes),
-        Content::Large(collection) => Value::Shared(Body::Collection(collection)),
+        Content::Packed(bytes) => Value::Inline(bytes),
+        Content::Large(LargeBuf::Flat(flat)) => Value::Inline(flat.into_bytes()),
+        Content::Large(LargeBuf::Trees(collection)) => Value::Shared(Body::Collection(collection)),
     }
 }

@@ -19,7 +19,8 @@ use crate::base::version::Version;
 use crate::keyspace::store::Store;
 use crate::outcome::Outcome;
 use crate::storage::chunks::{CHUNKED_BYTES_MIN, Chunks};
-use crate::storage::elements::Elements;
+use crate::storage::large::LargeRef;
+use crate::storage::large::flat::Flat;
 use crate::storage::value::{Body, StoredValue, StoredValueRef};
 
 /// Most bytes of an encoded outcome besides the items that it lists.
@@ -60,9 +61,10 @@ pub(crate) struct Draft<'a> {
     deadline_ms: Option<u64>,
 }
 
-enum Value<'a> {
+pub(crate) enum Value<'a> {
     Bytes(Cow<'a, [u8]>),
-    Packed(Vec<u8>),
+    /// A packed or flat collection.
+    Inline(Vec<u8>),
     /// That of a stored key, or a new large collection.
     Shared(Body),
 }
@@ -80,7 +82,9 @@ impl<'a> Draft<'a> {
     fn value_bytes(&self) -> usize {
         match &self.value {
             Value::Bytes(bytes) => bytes.len(),
-            Value::Packed(bytes) => bytes.len(),
+            Value::Inline(bytes) => {
+                Flat::of(bytes).map_or(bytes.len(), |flat| LargeRef::Flat(flat).size_bytes() as usize)
+            }
             Value::Shared(Body::Chunks(chunks)) => chunks.as_ref().len(),
             Value::Shared(Body::Collection(collection)) => collection.size_bytes() as usize,
         }
@@ -172,10 +176,10 @@ impl<'a> Applying<'a> {
         match draft.value {
             Value::Bytes(_) => self.count_written(length, length),
             Value::Shared(Body::Chunks(_)) => self.count_written(length, 0),
-            Value::Packed(_) | Value::Shared(Body::Collection(_)) => {}
+            Value::Inline(_) | Value::Shared(Body::Collection(_)) => {}
         }
         let is_new = match draft.value {
-            Value::Packed(bytes) => self.store.overwrite(key, pair.with_packed(&bytes)),
+            Value::Inline(bytes) => self.store.overwrite(key, pair.with_inline(&bytes)),
             Value::Shared(body) => self.store.overwrite(key, pair.with_body(&body)),
             Value::Bytes(bytes) if length >= CHUNKED_BYTES_MIN && self.store.writes_chunks() => {
                 let chunks = Chunks::new(bytes.into_owned(), Some(self.store.secret()));
@@ -219,11 +223,11 @@ impl<'a> Applying<'a> {
 
     /// A draft with the value of a stored key.
     pub(crate) fn same_value(&self, pair: &StoredValueRef<'_>, deadline_ms: Option<u64>) -> Draft<'static> {
-        let value = match (pair.elements(), self.shared_value(pair)) {
-            (Some(Elements::Packed(bytes)), _) => Value::Packed(bytes.to_vec()),
-            (Some(Elements::Large(collection)), _) => Value::Shared(Body::Collection(collection.clone())),
-            (None, Some(chunks)) => Value::Shared(Body::Chunks(chunks.clone())),
-            (None, None) => return Draft::new(pair.value.to_vec(), deadline_ms),
+        let value = match (pair.inline_collection(), pair.large(), self.shared_value(pair)) {
+            (Some(bytes), ..) => Value::Inline(bytes.to_vec()),
+            (_, Some(LargeRef::Trees(collection)), _) => Value::Shared(Body::Collection(collection.clone())),
+            (.., Some(chunks)) => Value::Shared(Body::Chunks(chunks.clone())),
+            (.., None) => return Draft::new(pair.value.to_vec(), deadline_ms),
         };
         Draft { value, deadline_ms }
     }

@@ -20,7 +20,6 @@ use crate::keyspace::store::Store;
 use crate::persist::item::Item;
 use crate::persist::loading::Loading;
 use crate::storage::digest::Secret;
-use crate::storage::tree::Tree;
 
 /// Size of the read buffer.
 const INPUT_BYTES: usize = 128 << 10;
@@ -37,7 +36,7 @@ pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSumm
     let mut input = Input::new(input);
     let header = input.header()?;
     let BackupSummary { clock_ms, memory_limit_bytes, .. } = header.summary;
-    let mut empty = ReadView::new(Tree::new(Some(Secret::new(secret))), clock_ms, memory_limit_bytes);
+    let mut empty = ReadView::empty(Some(Secret::new(secret)), clock_ms, memory_limit_bytes);
     empty.is_extended = header.is_extended;
     let mut loading = Loading::new(empty);
     let (summary, settings) = scan(input, &header, |item| match item {

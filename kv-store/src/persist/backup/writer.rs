@@ -1,5 +1,6 @@
 //! Writes a backup of a view, piece by piece.
 
+use std::ops::ControlFlow;
 use std::{fmt, mem};
 
 use bytes::Bytes;
@@ -133,7 +134,7 @@ impl Backup {
             kind = KIND_PAIRS_OF_SPACE;
         }
         let (empty_bytes, mut last) = (block.len(), from);
-        'pairs: for (key, stored) in self.view.tree_of(space)?.range(from, None) {
+        for (key, stored) in self.view.tree_of(space)?.range(from, None) {
             let skipped = mem::take(&mut skipped);
             if skipped == 0 {
                 self.hashed += self.view.digest_of_one(key, &stored);
@@ -141,16 +142,22 @@ impl Backup {
             last = key;
             let clock_ms = self.view.clock_ms();
             let Some(stored) = stored.seen_at(clock_ms) else { continue };
-            for (written, item) in (skipped + 1..).zip(Item::all_of(key, stored, skipped)) {
-                if matches!(item, Item::Element(.., Some(deadline_ms)) if deadline_ms <= clock_ms) {
-                    continue;
+            let mut written = skipped;
+            let flow = Item::visit_all(key, stored, skipped, |item| {
+                written += 1;
+                if !matches!(item, Item::Element(.., Some(deadline_ms)) if deadline_ms <= clock_ms) {
+                    item.write(&mut block);
+                    self.content.add(space, &item);
                 }
-                item.write(&mut block);
-                self.content.add(space, &item);
                 if block.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES {
-                    next = Some(Next::Pairs(key.to_vec(), written));
-                    break 'pairs;
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
                 }
+            });
+            if flow.is_break() {
+                next = Some(Next::Pairs(key.to_vec(), written));
+                break;
             }
         }
         if block.len() == empty_bytes {

@@ -44,7 +44,6 @@ use crate::checkpoint::{CheckpointError, Part};
 use crate::keyspace::read_view::ReadView;
 use crate::persist::item::ITEM_BYTES_MAX;
 use crate::storage::digest::{RangeDigest, Secret, Sum};
-use crate::storage::tree::Tree;
 
 /// The newest version of this format that this release reads. It writes the lowest one that has
 /// room for the state.
@@ -176,7 +175,7 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, Checkpo
         _ => return Err(CheckpointError::Malformed { part: Part::Header }),
     };
     let secret = Secret::new(fields.secret);
-    let mut empty = ReadView::new(Tree::new(Some(secret)), fields.clock_ms, memory_limit_bytes);
+    let mut empty = ReadView::empty(Some(secret), fields.clock_ms, memory_limit_bytes);
     empty.is_extended = fields.version == FORMAT_VERSION;
     let last = EntryId::new(Term::new(fields.term), Index::new(fields.index));
     Ok(Header { last, empty, has_settings: fields.version == FORMAT_VERSION_WITH_SETTINGS })

@@ -1,6 +1,7 @@
 //! Writes a checkpoint of a view, block by block.
 
 use std::io::{self, Write};
+use std::ops::ControlFlow;
 
 use crate::base::space::Space;
 use crate::checkpoint::CheckpointMeta;
@@ -68,7 +69,7 @@ pub fn write_owned(mut view: ReadView, meta: &CheckpointMeta, out: &mut dyn Writ
     block.0.extend_from_slice(&settings);
     block.write(Kind::Settings, out)?;
     let spaces = spaces_hash(view.spaces());
-    let trees: Vec<(Space, Tree)> = view.trees().into_iter().map(|(space, tree)| (space, tree.clone())).collect();
+    let trees: Vec<(Space, Tree)> = view.trees().into_iter().map(|(space, tree)| (space, Tree::clone(tree))).collect();
     drop(view);
     for (space, tree) in trees {
         if space != Space::ZERO {
@@ -78,16 +79,15 @@ pub fn write_owned(mut view: ReadView, meta: &CheckpointMeta, out: &mut dyn Writ
         let (total, mut hashed) = (tree.total(), RangeDigest::default());
         tree.drain(|key, pair| {
             hashed += digest_of(key, &pair, Some(&secret));
-            for item in Item::all_of(key, pair, 0) {
+            let written = Item::visit_all(key, pair, 0, |item| {
                 let begin = block.0.len();
                 item.write(&mut block.0);
-                if block.0.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES
-                    || format::ends_block(item.key(), block.0.len() - begin)
-                {
-                    block.write(Kind::Pairs, out)?;
-                }
-            }
-            Ok(())
+                let is_full = block.0.len() >= BLOCK_HEADER_BYTES + BLOCK_BYTES;
+                let ends = is_full || format::ends_block(item.key(), block.0.len() - begin);
+                let failure = ends.then(|| block.write(Kind::Pairs, out).err()).flatten();
+                failure.map_or(ControlFlow::Continue(()), ControlFlow::Break)
+            });
+            written.break_value().map_or(Ok(()), Err)
         })?;
         // A checkpoint that cannot be loaded must not take the place of an older one and its log.
         verify_total(hashed, total).map_err(corrupt)?;

@@ -11,7 +11,6 @@ use super::leaf::Leaf;
 use super::{Node, Subtree, Tree, digest_of, kept_digest_of};
 use crate::storage::corruption::{AuditedSlice, Corruption};
 use crate::storage::digest::Secret;
-use crate::storage::elements::Elements;
 use crate::storage::value::{KEY_OVERHEAD_BYTES, StoredValueRef};
 
 /// The slice that is being verified.
@@ -62,14 +61,14 @@ impl<F: FnMut(&[u8], &StoredValueRef<'_>) -> Result<(), Corruption>> Slice<'_, F
     fn leaf(&mut self, leaf: &Leaf, from: &[u8], to: Option<&[u8]>) -> Progress {
         for at in leaf.find(self.from).unwrap_or_else(|at| at)..leaf.count() {
             let (key, pair) = leaf.stored(at);
+            let large = pair.large().zip(self.secret);
+            large.map_or(Ok(()), |(large, secret)| large.audit(secret))?;
             // The sum of the leaf has covered the bytes of all other pairs.
             if let Some(stored) = leaf.stored_contribution(at) {
-                let computed = match pair.elements() {
-                    Some(Elements::Large(collection)) => {
-                        collection.audit()?;
-                        kept_digest_of(key, &pair, self.secret)
-                    }
-                    _ => digest_of(key, &pair, self.secret),
+                let computed = if large.is_some() {
+                    kept_digest_of(key, &pair, self.secret)
+                } else {
+                    digest_of(key, &pair, self.secret)
                 };
                 require(stored == computed.sum, Corruption::Pairs)?;
             }

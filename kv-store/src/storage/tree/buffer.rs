@@ -8,7 +8,7 @@ use super::leaf::RECORDS_BYTES_MAX;
 
 /// The allocation grows in steps of this size. Small steps waste little memory, which is what
 /// limits a store.
-const STEP_BYTES: usize = 128;
+const STEP_BYTES: usize = 64;
 /// The reference count, which is in the same allocation.
 const COUNT_BYTES: usize = size_of::<usize>();
 /// Copying these is fast in unoptimized builds too, unlike filling from an iterator.

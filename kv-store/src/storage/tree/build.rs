@@ -2,6 +2,7 @@
 
 use std::mem;
 
+use kv_wal::Index;
 use triomphe::Arc;
 
 use super::hashing::{BATCH_LEAVES, Hashing};
@@ -9,6 +10,7 @@ use super::leaf::Leaf;
 use super::remove::refill;
 use super::sorted::Sorted;
 use super::{INNER_CHILDREN_MAX, LEAF_PAIRS_MAX, Node, Subtree, Tree, fill};
+use crate::base::version::Version;
 use crate::storage::chunks::Chunks;
 use crate::storage::digest::{RangeDigest, Secret, Sum};
 use crate::storage::value::StoredValueRef;
@@ -57,12 +59,9 @@ impl Builder {
         }
         self.close_leaf();
         self.hashing.take(self.closed);
-        let (secret, mut level) = (self.secret.as_ref(), self.hashing.finish());
-        refill_last(&mut level, secret);
-        while level.len() > 1 {
-            level = level_above(level, secret);
-        }
-        Tree { root: level.pop().expect("at least one leaf"), secret: self.secret }
+        let mut leaves = self.hashing.finish();
+        refill_last(&mut leaves, self.secret.as_ref());
+        Tree { root: root_above(leaves, self.secret.as_ref()), secret: self.secret }
     }
 
     fn close_leaf(&mut self) {
@@ -72,6 +71,53 @@ impl Builder {
             self.hashing.take(mem::take(&mut self.closed));
         }
     }
+}
+
+/// Receives keys and values in any order, and builds a tree without sums from them.
+#[derive(Debug, Default)]
+pub(crate) struct UnsortedBuilder {
+    /// The keys and values, one after the other.
+    bytes: Vec<u8>,
+    items: Vec<Unsorted>,
+}
+
+#[derive(Debug)]
+struct Unsorted {
+    /// The first bytes of the key, which decide most comparisons without a cache miss.
+    head: u64,
+    start: usize,
+    key_bytes: u32,
+    value_bytes: u32,
+}
+
+impl UnsortedBuilder {
+    pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) {
+        let head = u64::from_be_bytes(std::array::from_fn(|at| key.get(at).copied().unwrap_or(0)));
+        let (key_bytes, value_bytes) = (key.len() as u32, value.len() as u32);
+        self.items.push(Unsorted { head, start: self.bytes.len(), key_bytes, value_bytes });
+        [key, value].into_iter().for_each(|part| self.bytes.extend_from_slice(part));
+    }
+
+    /// `None` if a key came twice.
+    pub(crate) fn finish(self) -> Option<Tree> {
+        let UnsortedBuilder { bytes, mut items } = self;
+        let key = |item: &Unsorted| &bytes[item.start..][..item.key_bytes as usize];
+        items.sort_unstable_by(|a, b| a.head.cmp(&b.head).then_with(|| key(a).cmp(key(b))));
+        let mut builder = Builder::new(None);
+        for item in &items {
+            let value = &bytes[item.start + item.key_bytes as usize..][..item.value_bytes as usize];
+            builder.push(key(item), &StoredValueRef::new(value, Version::default(), Index::ZERO, None)).then_some(())?;
+        }
+        Some(builder.finish())
+    }
+}
+
+/// The root of a tree with these nodes, which have the same depth.
+pub(super) fn root_above(mut level: Vec<Subtree>, secret: Option<&Secret>) -> Subtree {
+    while level.len() > 1 {
+        level = level_above(level, secret);
+    }
+    level.pop().expect("at least one node")
 }
 
 fn level_above(level: Vec<Subtree>, secret: Option<&Secret>) -> Vec<Subtree> {

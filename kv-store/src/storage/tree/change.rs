@@ -5,6 +5,7 @@ use triomphe::Arc;
 use super::{Node, Subtree, Tree};
 use crate::base::version::Version;
 use crate::storage::digest::{RangeDigest, Secret};
+use crate::storage::key_tree::Footprint;
 use crate::storage::value::Body;
 
 /// Returns the changed value, and its version unless it is the same as before.
@@ -13,27 +14,30 @@ pub(crate) trait Change: FnOnce(Body) -> (Body, Option<Version>) {}
 impl<F: FnOnce(Body) -> (Body, Option<Version>)> Change for F {}
 
 impl Tree {
-    /// Changes the value of `key`, which must be present and outside its record.
-    pub(crate) fn change_body(&mut self, key: &[u8], change: impl Change) {
-        self.root.change(key, self.secret.as_ref(), change);
+    /// Changes the value of `key`, which must be present and outside its record. Returns its
+    /// footprints before and after.
+    pub(crate) fn change_body(&mut self, key: &[u8], change: impl Change) -> (Footprint, Footprint) {
+        let [(_, before), (_, after)] = self.root.change(key, self.secret.as_ref(), change);
+        (before, after)
     }
 }
 
 impl Subtree {
-    /// Returns the digests of the pair before and after the change.
-    fn change(&mut self, key: &[u8], secret: Option<&Secret>, change: impl Change) -> (RangeDigest, RangeDigest) {
-        let (removed, added) = match Arc::make_mut(&mut self.node) {
+    /// Describes the pair before and after the change.
+    fn change(&mut self, key: &[u8], secret: Option<&Secret>, change: impl Change) -> [(RangeDigest, Footprint); 2] {
+        let [removed, added] = match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => {
                 let at = leaf.find(key).expect("the key is present");
-                (leaf.digest_at(at, secret), leaf.change_body(at, key, secret, change))
+                let removed = (leaf.digest_at(at, secret), Footprint::of(&leaf.stored(at).1));
+                [removed, (leaf.change_body(at, key, secret, change), Footprint::of(&leaf.stored(at).1))]
             }
             Node::Inner(children) => {
                 let at = children.child_of(key);
                 children.at_mut(at).change(key, secret, change)
             }
         };
-        self.digest += added;
-        self.digest -= removed;
-        (removed, added)
+        self.digest += added.0;
+        self.digest -= removed.0;
+        [removed, added]
     }
 }

@@ -6,7 +6,7 @@ use super::leaf::Leaf;
 use super::sorted::Sorted;
 use super::{INNER_CHILDREN_MAX, Node, Subtree, Tree, kept_digest_of};
 use crate::storage::digest::{RangeDigest, Secret};
-use crate::storage::expiry::Due;
+use crate::storage::key_tree::Footprint;
 use crate::storage::value::StoredValueRef;
 
 /// The pair to insert, and what the leaf has found out.
@@ -20,7 +20,7 @@ struct Insertion<'a, 'b> {
     added: RangeDigest,
     /// The digest of the replaced pair.
     removed: RangeDigest,
-    replaced: Option<Due>,
+    replaced: Option<Footprint>,
     observe: Option<Observe<'b>>,
 }
 
@@ -28,8 +28,8 @@ struct Insertion<'a, 'b> {
 pub(crate) type Observe<'a> = &'a mut dyn FnMut(Option<StoredValueRef<'_>>, StoredValueRef<'_>);
 
 impl Tree {
-    /// Sets the pair of `key`. Returns the expiry times of the pair that it replaces.
-    pub(crate) fn insert(&mut self, key: &[u8], stored: StoredValueRef<'_>) -> Option<Due> {
+    /// Sets the pair of `key`. Returns the footprint of the pair that it replaces.
+    pub(crate) fn insert(&mut self, key: &[u8], stored: StoredValueRef<'_>) -> Option<Footprint> {
         self.set(key, stored, None, None)
     }
 
@@ -41,7 +41,7 @@ impl Tree {
         stored: StoredValueRef<'_>,
         clock_ms: u64,
         observe: Option<Observe<'_>>,
-    ) -> Option<Due> {
+    ) -> Option<Footprint> {
         self.set(key, stored, Some(clock_ms), observe)
     }
 
@@ -51,7 +51,7 @@ impl Tree {
         stored: StoredValueRef<'_>,
         clock_ms: Option<u64>,
         observe: Option<Observe<'_>>,
-    ) -> Option<Due> {
+    ) -> Option<Footprint> {
         if key < &*self.root.from {
             self.root.from = key.into();
         }
@@ -91,7 +91,7 @@ fn insert_pair(leaf: &mut Leaf, mut digest: RangeDigest, insertion: &mut Inserti
                 stored.created = present.created;
             }
             insertion.observe.iter_mut().for_each(|observe| observe(Some(present), stored));
-            insertion.replaced = Some(present.due());
+            insertion.replaced = Some(Footprint::of(&present));
             insertion.removed = leaf.digest_at(at, secret);
             insertion.added = kept_digest_of(key, &stored, secret);
             leaf.replace(at, key, &stored, insertion.added.sum);

@@ -10,6 +10,7 @@ use triomphe::{Arc, ThinArc};
 
 use crate::storage::chunks::Chunks;
 use crate::storage::value::Body;
+use crate::storage::window::{MOVED_BYTES_MAX, Window};
 
 /// The bytes of a record, and its value if that is outside of them.
 #[derive(Clone, Debug)]
@@ -34,6 +35,19 @@ impl Large {
         self.0.with_arc_mut(|shared| {
             if let Some(Body::Chunks(chunks)) = Arc::get_mut(shared).expect("it is not shared").header_mut() {
                 change(chunks);
+            }
+        });
+    }
+
+    /// Moves the record to a new allocation if it begins in the window, and the part of its
+    /// collection that is there.
+    pub(super) fn compact(&mut self, window: Window) {
+        if window.has_start() && self.len() <= MOVED_BYTES_MAX && ThinArc::strong_count(&self.0) == 1 {
+            self.0 = ThinArc::from_header_and_slice(self.body().cloned(), self);
+        }
+        self.0.with_arc_mut(|shared| {
+            if let Some(Some(Body::Collection(collection))) = Arc::get_mut(shared).map(|own| own.header_mut()) {
+                collection.compact(window);
             }
         });
     }

@@ -25,6 +25,7 @@ use super::places::Places;
 use super::{LEAF_PAIRS_MAX, Large, fill, record, sorted};
 use crate::storage::digest::{RangeDigest, Secret, Sum};
 use crate::storage::value::StoredValueRef;
+use crate::storage::window::Window;
 
 /// Longest record inside a leaf. Longer ones get their own allocation.
 const RECORD_BYTES_MAX: usize = 384;
@@ -116,7 +117,7 @@ impl Leaf {
         let (key, stored) = self.stored(at);
         match record::contribution(self.record(at)) {
             Some(contribution) => RangeDigest::of_one(key.len(), stored.size_bytes() as usize, contribution),
-            None => super::digest_of(key, &stored, secret),
+            None => super::kept_digest_of(key, &stored, secret),
         }
     }
 
@@ -274,6 +275,22 @@ impl Leaf {
         self.records.clear();
         self.large.clear();
         taken
+    }
+
+    /// Moves the records that begin in the window to new allocations.
+    pub(super) fn compact(&mut self, mut window: Window) {
+        if window.has_start() && !self.records.is_shared() {
+            self.settle();
+            self.records = Buffer::of(&[&self.records]);
+        }
+        for at in 0..if self.large.is_empty() { 0 } else { self.count() } {
+            let (key, stored) = self.stored(at);
+            let own = window.pass(RangeDigest::of_one(key.len(), stored.size_bytes() as usize, Sum::ZERO));
+            if let Some(own) = own.filter(|_| self.is_large(at)) {
+                let place = self.large_before(at);
+                self.large[place].compact(own);
+            }
+        }
     }
 
     fn is_large(&self, at: usize) -> bool {

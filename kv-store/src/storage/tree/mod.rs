@@ -23,6 +23,7 @@ mod buffer;
 mod build;
 mod cache;
 mod change;
+mod compact;
 mod drain;
 mod fill;
 mod hashing;
@@ -43,14 +44,14 @@ mod sorted;
 
 use triomphe::Arc;
 
-use crate::base::space::{Space, Summarized};
 use crate::storage::digest::{RangeDigest, Secret, Sum};
 use crate::storage::value::StoredValueRef;
 use leaf::Leaf;
 use separator::Separator;
 use sorted::{Keyed, Sorted};
 
-pub(crate) use build::Builder;
+pub(crate) use build::{Builder, UnsortedBuilder};
+pub(crate) use change::Change;
 pub(crate) use insert::Observe;
 pub(crate) use large::Large;
 pub(crate) use prefetch::prefetch_all;
@@ -100,6 +101,10 @@ impl Tree {
         self.root.digest
     }
 
+    pub(crate) fn add_to_sum(&mut self, difference: Sum) {
+        self.root.digest.sum = self.root.digest.sum + difference;
+    }
+
     /// Whether at least `count` pairs are in leaves that no other tree shares.
     pub(crate) fn owns_at_least(&self, count: u64) -> bool {
         self.total().count >= count && self.root.owned_count(count) >= count
@@ -108,19 +113,6 @@ impl Tree {
     /// The key of the contributions.
     pub(crate) fn secret(&self) -> Option<&Secret> {
         self.secret.as_ref()
-    }
-}
-
-impl Summarized for Tree {
-    type Summary = RangeDigest;
-
-    fn summary(&self, _: Space) -> RangeDigest {
-        self.total()
-    }
-
-    fn combine(mut a: RangeDigest, b: RangeDigest) -> RangeDigest {
-        a += b;
-        a
     }
 }
 

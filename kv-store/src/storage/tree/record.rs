@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! record := flags:u8  index  [created]  [op:u32]  [deadline:u64]  [contribution:32]
-//!           key length  key  value, to the end; none if it is chunked or a large collection
+//!           key length  key  value, to the end; none if it is chunked or a collection in trees
 //! flags  := bits 0-2: bytes of `index` and `created`, less one
 //!           bit 3: created is there, and is not the index of the version
 //!           bit 4: op is there, and is not 0
 //!           bit 5: deadline is there
 //!           bit 6: contribution is there
-//!           bit 7: the value is a packed collection
+//!           bit 7: the value is a packed or flat collection
 //! ```
 //!
 //! Each pair adds a hash to the sum of its tree, and takes it away when it is replaced. Splitting
@@ -88,8 +88,9 @@ impl Layout {
         let created = if_so(stored.created != stored.version.index, HAS_CREATED);
         let op = if_so(stored.version.op != 0, HAS_OP);
         let deadline = if_so(stored.deadline_ms.is_some(), HAS_EXPIRY);
-        let is_kept = stored.has_body() || key.len() + stored.stored_bytes().len() >= kept_bytes_min();
-        let (contribution, packed) = (if_so(is_kept, HAS_CONTRIBUTION), if_so(stored.is_packed(), IS_PACKED));
+        let is_kept = stored.has_body() || key.len() + inline_value(stored).len() >= kept_bytes_min();
+        let (contribution, packed) =
+            (if_so(is_kept, HAS_CONTRIBUTION), if_so(stored.inline_collection().is_some(), IS_PACKED));
         Layout::of_flags((width - 1) | created | op | deadline | contribution | packed)
     }
 
@@ -110,7 +111,7 @@ pub(super) fn bytes(key: &[u8], stored: &StoredValueRef<'_>) -> usize {
 }
 
 fn inline_value<'a>(stored: &StoredValueRef<'a>) -> &'a [u8] {
-    if stored.has_body() { b"" } else { stored.stored_bytes() }
+    if stored.has_body() { b"" } else { stored.inline_collection().unwrap_or(stored.value) }
 }
 
 /// Writes the record of a pair to `out`, whose length must be that returned by [`bytes`].
@@ -203,7 +204,7 @@ pub(super) fn read(record: &[u8]) -> (&[u8], StoredValueRef<'_>) {
     let deadline_ms = layout.has(HAS_EXPIRY).then(|| number(8));
     let (key, value) = key_and_value(record, &layout);
     let stored = StoredValueRef::new(value, Version { index, op }, created, deadline_ms);
-    (key, if layout.has(IS_PACKED) { stored.with_packed(value) } else { stored })
+    (key, if layout.has(IS_PACKED) { stored.with_inline(value) } else { stored })
 }
 
 #[cfg(test)]

@@ -2,9 +2,13 @@
 
 use triomphe::Arc;
 
+use super::build::root_above;
 use super::sorted::Sorted;
-use super::{INNER_CHILDREN_MAX, Node, Subtree, Tree};
+use super::{INNER_CHILDREN_MAX, LEAF_PAIRS_MAX, Node, Subtree, Tree};
 use crate::storage::digest::{RangeDigest, Secret};
+
+/// Removing one pair costs about as much as keeping the leaves of so many.
+const CUT_FROM_ONE_IN: u64 = 128;
 
 impl Tree {
     /// Removes `key` and returns its pair. If the key is absent, no node is copied.
@@ -24,9 +28,42 @@ impl Tree {
             self.root = only.clone();
         }
     }
+
+    /// Removes the pairs of these ranks, which must exist. If they are many, the leaves within the
+    /// range are dropped without hashing, and the levels above the others are built anew.
+    pub(crate) fn remove_ranks(&mut self, mut ranks: std::ops::Range<u64>) {
+        let (count, total_count) = (ranks.end - ranks.start, self.total().count);
+        if count > 2 * LEAF_PAIRS_MAX as u64 + total_count / CUT_FROM_ONE_IN {
+            let mut leaves = Vec::new();
+            self.root.add_leaves_outside(0, &ranks, &mut leaves);
+            match leaves.is_empty() {
+                true => *self = Tree::new(self.secret.clone()),
+                false => self.root = root_above(leaves, self.secret.as_ref()),
+            }
+            ranks.end -= total_count - self.total().count;
+        }
+        for _ in ranks.clone() {
+            let key = self.nth(ranks.start).expect("the rank exists").0.to_vec();
+            self.remove_present(&key);
+        }
+    }
 }
 
 impl Subtree {
+    /// Adds its leaves that have a pair outside of `ranks`. `first` is the rank of its first pair.
+    fn add_leaves_outside(&self, first: u64, ranks: &std::ops::Range<u64>, leaves: &mut Vec<Subtree>) {
+        match &*self.node {
+            _ if ranks.start <= first && first + self.digest.count <= ranks.end => {}
+            Node::Leaf(_) => leaves.push(self.clone()),
+            Node::Inner(children) => {
+                children.iter().fold(first, |first, child| {
+                    child.add_leaves_outside(first, ranks, leaves);
+                    first + child.digest.count
+                });
+            }
+        }
+    }
+
     /// Removes `key`, which must be present, and returns the digest of its pair.
     fn remove(&mut self, key: &[u8], secret: Option<&Secret>) -> RangeDigest {
         let removed = match Arc::make_mut(&mut self.node) {

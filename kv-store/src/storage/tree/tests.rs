@@ -58,7 +58,7 @@ fn tree_of(model: &Model) -> Tree {
 fn run(tree: &mut Tree, model: &mut Model, number: u64, step: &TreeEdit) {
     match step {
         TreeEdit::Insert(key) => {
-            let replaced = tree.insert(key, stored(number)).map(|old| old.end_ms);
+            let replaced = tree.insert(key, stored(number)).map(|old| old.due.end_ms);
             assert_eq!(replaced, model.insert(key.clone(), number).map(|number| stored(number).deadline_ms));
         }
         TreeEdit::Remove(key) => remove(tree, model, key),

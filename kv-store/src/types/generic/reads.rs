@@ -6,6 +6,13 @@ use crate::base::limits::{OUTCOME_BYTES_MAX, SCAN_KEYS_MAX};
 use crate::keyspace::applying::{Applying, OUTCOME_HEADER_BYTES_MAX};
 use crate::outcome::{self, Outcome};
 use crate::storage::chunks::CHUNKED_BYTES_MIN;
+use crate::storage::large::flat;
+
+/// A large collection counts as copied within these bounds, whatever its layout. They are part of
+/// the state machine.
+const COPIED_COUNT_MAX: u64 = 64;
+const COPIED_BYTES_MAX: usize = 4096;
+const _: () = assert!(flat::COUNT_MAX <= COPIED_COUNT_MAX && flat::BYTES_MAX <= COPIED_BYTES_MAX);
 
 impl Applying<'_> {
     pub(crate) fn get(&mut self, key: &[u8]) -> Outcome {
@@ -20,10 +27,14 @@ impl Applying<'_> {
         Outcome::Value(stored)
     }
 
-    /// A packed collection is copied, and counts like the result of a scan.
+    /// A small collection is copied, and counts like the result of a scan.
     pub(crate) fn get_elements(&mut self, key: &[u8]) -> Outcome {
         let Some(stored) = self.live(key).filter(|stored| stored.elements().is_some()) else { return self.get(key) };
-        let (copied_bytes, stored) = (stored.stored_bytes().len(), stored.to_stored_with_elements());
+        let mut copied_bytes = 0;
+        if stored.is_packed() || stored.elements_count() <= COPIED_COUNT_MAX {
+            copied_bytes = COPIED_BYTES_MAX.min(stored.size_bytes() as usize);
+        }
+        let stored = stored.to_stored_with_elements();
         self.scanned_bytes += copied_bytes;
         if self.scanned_bytes > OUTCOME_BYTES_MAX { Outcome::TooLarge } else { Outcome::Value(Some(stored)) }
     }

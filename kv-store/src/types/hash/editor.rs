@@ -8,7 +8,7 @@ use crate::keyspace::applying::report::Notices;
 use crate::keyspace::editor::Editor;
 use crate::keyspace::journal::mutation::{Edit, ExpirySource, owned};
 use crate::outcome::Outcome;
-use crate::storage::large::name_key;
+use crate::storage::large::element::name_key;
 
 /// Changes a hash as it is seen at one time.
 pub(super) struct HashEditor<'e> {

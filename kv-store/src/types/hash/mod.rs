@@ -8,7 +8,8 @@ pub(crate) mod op;
 
 use crate::base::kind::{Kind, WrongType};
 use crate::storage::elements::Elements;
-use crate::storage::large::{Collection, NAME_HASH_BYTES, name_key};
+use crate::storage::large::LargeRef;
+use crate::storage::large::element::{NAME_HASH_BYTES, name_key};
 use crate::storage::value::StoredValueRef;
 
 /// The fields of a hash, borrowed from a store or a view. A small hash has them in the order in
@@ -52,7 +53,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// The stored form and the number of its fields that have expired, if any have.
-    fn expired(self) -> Option<(&'a Collection, u64)> {
+    fn expired(self) -> Option<(LargeRef<'a>, u64)> {
         let Elements::Large(stored) = self.elements else { return None };
         Some((stored, stored.expired_count(self.clock_ms))).filter(|(_, count)| *count > 0)
     }
@@ -70,7 +71,7 @@ impl<'a> HashRef<'a> {
     /// The value of a field, and the time of the replicated clock at which it expires.
     pub fn get_with_expiry(self, field: &[u8]) -> Option<(&'a [u8], Option<u64>)> {
         let Elements::Large(stored) = self.elements else { return Some((self.elements.find(field)?, None)) };
-        let found = stored.elements().get(&name_key(field))?.seen_at(self.clock_ms)?;
+        let found = stored.get(&name_key(field))?.seen_at(self.clock_ms)?;
         Some((found.value, found.deadline_ms))
     }
 
@@ -98,7 +99,7 @@ impl<'a> HashRef<'a> {
     pub fn iter(self) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> {
         let mut all = self.elements.range(0..u64::MAX);
         let mut live = self.expired().map(|(stored, _)| {
-            let live = stored.elements().range(b"", None).filter(move |(_, field)| !field.is_expired(self.clock_ms));
+            let live = stored.keyed(0..stored.len()).filter(move |(_, field)| !field.is_expired(self.clock_ms));
             live.map(|(key, field)| (&key[NAME_HASH_BYTES..], field.value))
         });
         (0..self.len() as usize)

@@ -2,7 +2,7 @@
 
 pub(crate) mod op;
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use crate::base::fields::Source;
 use crate::base::kind::{Kind, WrongType};
@@ -101,7 +101,8 @@ impl SetOperator {
             let skipped = if source.kind() == Kind::SortedSet { Score::BYTES } else { 0 };
             source.range(0..u64::MAX).map(move |(key, _)| &key[skipped..])
         });
-        let mut seen = BTreeSet::new();
+        // Only lookups use it, so its order does not matter.
+        let mut seen = HashSet::new();
         names.filter(move |member| match self {
             SetOperator::Union => seen.insert(*member),
             SetOperator::Intersection => others.iter().all(|other| other.find(member).is_some()),

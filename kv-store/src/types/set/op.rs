@@ -157,7 +157,7 @@ fn combine(entry: &Applying<'_>, operator: SetOperator, sources: &[&[u8]], room_
         return entry.editor(Kind::Set).filled(operator.combine(&sets).map(|member| (member, None)), room_bytes);
     };
     // The result shares the tree of that set, so it costs only the others.
-    let mut result = entry.editor_of(shared.clone());
+    let mut result = entry.editor_of(shared.to_buf(entry.secret()));
     for member in sets[..at].iter().chain(&sets[at + 1..]).flat_map(|set| set.iter()) {
         if result.add(member) && result.elements().size_bytes() > room_bytes {
             return Err(Outcome::OutOfMemory);

@@ -29,7 +29,11 @@ use crate::keyspace::applying::report::Notices;
 use crate::keyspace::editor::Editor;
 use crate::keyspace::journal::mutation::{Edit, owned};
 use crate::outcome::Outcome;
-use crate::storage::large::ELEMENT_OVERHEAD_BYTES;
+use crate::storage::elements::Elements;
+use crate::storage::large::element::ELEMENT_OVERHEAD_BYTES;
+use crate::storage::large::trees::Collection;
+use crate::storage::large::{LargeBuf, LargeRef};
+use crate::storage::packed;
 use crate::types::set::SetOperator;
 use crate::types::shared::{QUICK_COUNT_MAX, Reach};
 
@@ -269,7 +273,11 @@ impl<'a> SortedSetOp<'a> {
                 |out| self.write(out),
                 |entry| {
                     let source = SortedSetRef::of(entry.live(source))?;
-                    let members = source.range(source.select_at(entry.level(), selection));
+                    let ranks = source.select_at(entry.level(), selection);
+                    if let Some(shared) = slice_of(source, ranks.clone(), entry.room_for(key)) {
+                        return Ok(entry.editor_of(LargeBuf::Trees(shared)));
+                    }
+                    let members = source.range(ranks);
                     entry
                         .editor(Kind::SortedSet)
                         .filled(members.map(|(member, score)| (member, Some(score))), entry.room_for(key))
@@ -277,6 +285,13 @@ impl<'a> SortedSetOp<'a> {
             ),
         }
     }
+}
+
+/// The members of these ranks without hashing them, if they are a good part of a large set.
+fn slice_of(source: SortedSetRef<'_>, ranks: Range<u64>, room_bytes: u64) -> Option<Collection> {
+    let Elements::Large(LargeRef::Trees(all)) = source.0 else { return None };
+    let is_worthwhile = ranks.end - ranks.start > packed::COUNT_MAX.max(source.len() / 8);
+    (is_worthwhile && all.size_bytes() <= room_bytes).then(|| all.slice(ranks))
 }
 
 fn notices_of_removal(range: SortedRange<'_>) -> Notices {

@@ -6,9 +6,9 @@ use super::group::{Claim, GroupOp};
 use crate::base::stream_id::StreamId;
 use crate::keyspace::editor::Editor;
 use crate::keyspace::journal::mutation::{GroupEdit, StreamEdit, owned};
-use crate::keyspace::read_view::end_of_prefix;
 use crate::outcome::Outcome;
 use crate::outcome::stream::{Delivery, StreamOutcome};
+use crate::storage::large::element::ElementValue;
 use crate::storage::stream_records::{self, Consumer, Group, Pending};
 
 /// [`GroupOp::ClaimIdle`] looks at so many pending entries for each one that it may claim.
@@ -23,9 +23,9 @@ pub(super) struct Room {
 
 impl Room {
     /// `None` if there is no room for it.
-    fn take(&mut self, id: StreamId, encoded: Option<&[u8]>) -> Option<Delivery> {
-        self.left_bytes = self.left_bytes.checked_sub(self.each_bytes + encoded.map_or(0, <[u8]>::len))?;
-        Some(Delivery { id, encoded: encoded.map(Bytes::copy_from_slice) })
+    fn take(&mut self, id: StreamId, encoded: Option<ElementValue<'_>>) -> Option<Delivery> {
+        self.left_bytes = self.left_bytes.checked_sub(self.each_bytes + encoded.map_or(0, ElementValue::len))?;
+        Some(Delivery { id, encoded: encoded.map(|value| Bytes::from(value.to_whole().into_owned())) })
     }
 }
 
@@ -149,9 +149,8 @@ impl GroupEditor<'_> {
     }
 
     fn remove_all(&mut self, prefix: &[u8]) {
-        let end = end_of_prefix(prefix).expect("it begins with a small byte");
         let records = self.stream.elements();
-        self.stream.remove_ranks(records.rank(prefix)..records.rank(&end));
+        self.stream.remove_ranks(records.rank(prefix)..records.rank(&super::end_of(prefix)));
     }
 
     fn read_new(&mut self, consumer: &[u8], count: usize, is_acknowledged: bool) -> Vec<Delivery> {
@@ -213,7 +212,9 @@ impl GroupEditor<'_> {
             (Some(_), None) if force => 1,
             _ => return Some(None),
         };
-        let delivery = self.room.take(id, entry.map(|entry| if claim.ids_only { &[] } else { entry.encoded }))?;
+        let delivery = self
+            .room
+            .take(id, entry.map(|entry| if claim.ids_only { ElementValue::of(b"") } else { entry.encoded }))?;
         let deliveries_count = deliveries_count.unwrap_or(before_count.saturating_add((!claim.ids_only).into()));
         self.set_pending(Pending { id, consumer: claim.consumer, delivered_ms, deliveries_count });
         Some(Some(delivery))

@@ -11,9 +11,9 @@ use crate::base::stream_id::StreamId;
 use crate::keyspace::read_view::end_of_prefix;
 use crate::outcome::stream::StreamEntry;
 use crate::storage::elements::Elements;
-use crate::storage::large::Collection;
+use crate::storage::large::element::{ElementValue, Number};
+use crate::storage::large::{Keyed, LargeRef};
 use crate::storage::stream_records::{self, Consumer, Group, Head, Pending};
-use crate::storage::tree::Tree;
 use crate::storage::value::StoredValueRef;
 
 pub use group::{Claim, GroupOp};
@@ -37,7 +37,7 @@ const VALID: &str = "records are checked when they are loaded";
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Copy, Debug)]
-pub struct StreamRef<'a>(Option<&'a Collection>);
+pub struct StreamRef<'a>(Option<LargeRef<'a>>);
 
 impl<'a> StreamRef<'a> {
     /// The stream of a pair. An absent key is an empty stream.
@@ -53,12 +53,8 @@ impl<'a> StreamRef<'a> {
         StreamRef(if let Elements::Large(records) = elements { Some(records) } else { None })
     }
 
-    fn records(self) -> Option<&'a Tree> {
-        self.0.map(Collection::elements)
-    }
-
     fn record(self, key: &[u8]) -> Option<&'a [u8]> {
-        Some(self.records()?.get(key)?.value)
+        Some(self.0?.get(key)?.value)
     }
 
     fn head(self) -> Head {
@@ -72,7 +68,7 @@ impl<'a> StreamRef<'a> {
 
     /// The number of entries.
     pub fn len(self) -> u64 {
-        self.records().map_or(0, |records| records.rank(&[stream_records::HEAD]))
+        self.rank(&[stream_records::HEAD])
     }
 
     /// Whether it has no entries.
@@ -97,29 +93,51 @@ impl<'a> StreamRef<'a> {
 
     /// The id of the first entry, or zero.
     pub fn first_id(self) -> StreamId {
-        self.records().and_then(|records| StreamId::of_key(records.nth(0)?.0)).unwrap_or_default()
+        self.nth(0).map_or(StreamId::ZERO, |entry| entry.id)
     }
 
     /// The entry with this id.
     pub fn get(self, id: StreamId) -> Option<StreamEntry<'a>> {
-        Some(StreamEntry { id, encoded: self.record(&stream_records::entry_key(id))? })
+        self.nth(self.rank(&stream_records::entry_key(id))).filter(|entry| entry.id == id)
     }
 
     /// The entries with these ids.
     pub fn range(self, ids: RangeInclusive<StreamId>) -> impl DoubleEndedIterator<Item = StreamEntry<'a>> + use<'a> {
-        by_id(self.records(), Vec::new(), ids).map(|(id, encoded)| StreamEntry { id, encoded })
+        let ranks = self.rank(&stream_records::entry_key(*ids.start()))..self.count_until(*ids.end());
+        self.0.into_iter().flat_map(move |records| records.numbered(ranks.clone())).map(entry_of)
     }
 
     /// The number of entries after this id, in O(log n).
     pub fn count_after(self, id: StreamId) -> u64 {
-        let before = |records: &Tree, next| records.rank(&stream_records::entry_key(next));
-        self.records().zip(id.next()).map_or(0, |(records, next)| self.len() - before(records, next))
+        self.len() - self.count_until(id)
+    }
+
+    fn count_until(self, id: StreamId) -> u64 {
+        id.next().map_or_else(|| self.len(), |next| self.rank(&stream_records::entry_key(next)))
+    }
+
+    /// The number of records before a key.
+    fn rank(self, key: &[u8]) -> u64 {
+        self.0.map_or(0, |records| records.rank(key))
+    }
+
+    fn nth(self, rank: u64) -> Option<StreamEntry<'a>> {
+        self.0?.nth_numbered(rank).map(entry_of)
+    }
+
+    /// The records from a key on and before another one, which are not entries.
+    fn records(self, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = Keyed<'a>> + use<'a> {
+        self.0.map(|records| records.keyed(records.rank(from)..records.rank(to))).into_iter().flatten()
+    }
+
+    /// The records whose keys are `prefix` and a name.
+    fn by_name(self, prefix: Vec<u8>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        self.records(&prefix, &end_of(&prefix)).map(move |(key, record)| (&key[prefix.len()..], record.value))
     }
 
     /// The groups in the order of their names.
     pub fn groups(self) -> impl Iterator<Item = Group<'a>> + use<'a> {
-        by_name(self.records(), vec![stream_records::GROUP])
-            .map(|(name, value)| Group::decode(name, value).expect(VALID))
+        self.by_name(vec![stream_records::GROUP]).map(|(name, value)| Group::decode(name, value).expect(VALID))
     }
 
     /// The group with this name.
@@ -129,7 +147,7 @@ impl<'a> StreamRef<'a> {
 
     /// The consumers of a group in the order of their names.
     pub fn consumers(self, group: &[u8]) -> impl Iterator<Item = Consumer<'a>> + use<'a> {
-        let records = by_name(self.records(), stream_records::consumers_prefix(group));
+        let records = self.by_name(stream_records::consumers_prefix(group));
         records.map(|(name, value)| Consumer::decode(name, value).expect(VALID))
     }
 
@@ -143,8 +161,9 @@ impl<'a> StreamRef<'a> {
         group: &[u8],
         ids: RangeInclusive<StreamId>,
     ) -> impl DoubleEndedIterator<Item = Pending<'a>> + use<'a> {
-        let records = by_id(self.records(), stream_records::pending_prefix(group), ids);
-        records.map(|(id, value)| Pending::decode(id, value).expect(VALID))
+        let (skipped, [from, to]) = keys_of(stream_records::pending_prefix(group), &ids);
+        let id_of = move |key: &[u8]| StreamId::of_key(&key[skipped..]).expect(VALID);
+        self.records(&from, &to).map(move |(key, record)| Pending::decode(id_of(key), record.value).expect(VALID))
     }
 
     /// The same for one consumer.
@@ -154,17 +173,26 @@ impl<'a> StreamRef<'a> {
         consumer: &[u8],
         ids: RangeInclusive<StreamId>,
     ) -> impl Iterator<Item = Pending<'a>> + use<'a, 'g> {
-        let owned = by_id(self.0.and_then(Collection::index), stream_records::owned_prefix(group, consumer), ids);
-        owned.filter_map(move |(id, _)| self.pending_entry(group, id))
+        let (skipped, [from, to]) = keys_of(stream_records::owned_prefix(group, consumer), &ids);
+        let index = self.0.and_then(LargeRef::index);
+        let indexed = index.map(|index| index.range(&from, Some(&to))).into_iter().flatten();
+        // Without an index there are only a few.
+        let all = index.is_none().then(|| self.pending(group, ids)).into_iter().flatten();
+        let few: Vec<_> = all.filter(|pending| pending.consumer == consumer).collect();
+        indexed.filter_map(move |(key, _)| self.pending_entry(group, StreamId::of_key(&key[skipped..])?)).chain(few)
     }
 
     /// The number of pending entries of a group, or of one of its consumers, in O(log n).
     pub fn pending_count(self, group: &[u8], consumer: Option<&[u8]>) -> u64 {
-        let (tree, prefix) = match consumer {
-            None => (self.records(), stream_records::pending_prefix(group)),
-            Some(consumer) => (self.0.and_then(Collection::index), stream_records::owned_prefix(group, consumer)),
+        let Some(consumer) = consumer else {
+            let prefix = stream_records::pending_prefix(group);
+            return self.rank(&end_of(&prefix)) - self.rank(&prefix);
         };
-        tree.map_or(0, |tree| tree.range(&prefix, end_of_prefix(&prefix).as_deref()).len() as u64)
+        let prefix = stream_records::owned_prefix(group, consumer);
+        match self.0.and_then(LargeRef::index) {
+            Some(index) => index.range(&prefix, end_of_prefix(&prefix).as_deref()).len() as u64,
+            None => self.pending_of(group, consumer, StreamId::ZERO..=StreamId::MAX).count() as u64,
+        }
     }
 
     fn pending_entry(self, group: &[u8], id: StreamId) -> Option<Pending<'a>> {
@@ -206,23 +234,17 @@ impl<'a> StreamRef<'a> {
     }
 }
 
-/// The records whose keys are `prefix` and one of these ids.
-fn by_id(
-    tree: Option<&Tree>,
-    prefix: Vec<u8>,
-    ids: RangeInclusive<StreamId>,
-) -> impl DoubleEndedIterator<Item = (StreamId, &[u8])> {
-    let (skipped, from, mut to) = (prefix.len(), ids.start().key_after(prefix.clone()), ids.end().key_after(prefix));
-    to.push(0);
-    let records = tree.filter(|_| !ids.is_empty()).map(|tree| tree.range(&from, Some(&to)));
-    records
-        .into_iter()
-        .flatten()
-        .map(move |(key, record)| (StreamId::of_key(&key[skipped..]).expect(VALID), record.value))
+fn entry_of(((ms, sequence), encoded): (Number, ElementValue<'_>)) -> StreamEntry<'_> {
+    StreamEntry { id: StreamId { ms, sequence }, encoded }
 }
 
-/// The records whose keys are `prefix` and a name.
-fn by_name(tree: Option<&Tree>, prefix: Vec<u8>) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let records = tree.map(|tree| tree.range(&prefix, end_of_prefix(&prefix).as_deref()));
-    records.into_iter().flatten().map(move |(key, record)| (&key[prefix.len()..], record.value))
+/// The length of `prefix`, and the range of the keys that are `prefix` and one of these ids.
+fn keys_of(prefix: Vec<u8>, ids: &RangeInclusive<StreamId>) -> (usize, [Vec<u8>; 2]) {
+    let (length, from, mut to) = (prefix.len(), ids.start().key_after(prefix.clone()), ids.end().key_after(prefix));
+    to.push(0);
+    (length, [from, to])
+}
+
+fn end_of(prefix: &[u8]) -> Vec<u8> {
+    end_of_prefix(prefix).expect("it begins with a small byte")
 }

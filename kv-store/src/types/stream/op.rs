@@ -280,7 +280,9 @@ impl Editor {
 
     /// Returns whether the record was present.
     pub(super) fn remove_record(&mut self, key: &[u8]) -> bool {
-        let is_present = self.stream().record(key).is_some();
+        let stream = self.stream();
+        let is_present =
+            StreamId::of_key(key).map_or_else(|| stream.record(key).is_some(), |id| stream.get(id).is_some());
         if is_present {
             self.large().remove(key);
         }

@@ -126,9 +126,9 @@ impl Applying<'_> {
     /// known only then, because later values may be smaller than the values that they replace.
     fn put_many_or_undo(&mut self, pairs: &[(&[u8], &[u8])], deadline: Expiry) -> Outcome {
         let (savepoint, changes, value_bytes) = (self.store.savepoint(), self.changes, self.value_bytes);
-        let before = self.store.memory_bytes();
+        let before = self.store.data_bytes();
         self.write_all(pairs, deadline);
-        if self.store.memory_bytes() <= before || self.may_grow_by(0) {
+        if self.store.data_bytes() <= before || self.may_grow_by(0) {
             return Outcome::Done;
         }
         self.store.restore(savepoint);

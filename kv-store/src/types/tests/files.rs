@@ -44,7 +44,7 @@ fn a_backup_continues_after_the_last_element_whatever_follows() {
 fn a_flipped_bit_in_an_element_is_found() {
     for (kind, count) in KINDS.into_iter().flat_map(|kind| [(kind, 5), (kind, 200)]) {
         let mut store = Replica::with(kind, count).store;
-        store.state.tree.flip_bit(b"k", 0);
+        store.state.tree.unguarded().flip_bit(b"k", 0);
         assert_ne!(store.audited_digest(), store.digest());
         assert_eq!(store.audit_slice(b"", 1).err(), Some(Corruption::Pairs), "{kind:?} of {count}");
         assert!(checkpoint::write(&store, &CheckpointMeta::default(), &mut Vec::new()).is_err());
@@ -63,7 +63,7 @@ fn invalid_elements_are_refused() {
         [Item::Pair(b"k", stored)].into_iter().chain(elements).all(|item| loading.push(Space::ZERO, item))
             && loading.close_collection()
     };
-    let (named, zero, one) = (large::name_key(b"m"), Score::ZERO.key(b"m"), Score::ONE.key(b"m"));
+    let (named, zero, one) = (large::element::name_key(b"m"), Score::ZERO.key(b"m"), Score::ONE.key(b"m"));
     assert!(loads(Kind::Hash, &[(&named, b"v")]) && loads(Kind::Set, &[(&named, b"")]));
     assert!(loads(Kind::List, &[(&[1; 8], b"v")]) && loads(Kind::SortedSet, &[(&one, b"")]));
     assert!(!loads(Kind::String, &[(&named, b"")]), "a string has no elements");

@@ -25,7 +25,12 @@ fn contents(view: &ReadView) -> Vec<String> {
                 sorted(hash.iter().map(|(name, _)| format!("{name:?} {:?}", hash.get_with_expiry(name))).collect())
             }
             (_, Ok(stream)) => {
-                [entries(), vec![format!("{:?}", stream.pending_of(b"g", b"a", all()).count())]].concat()
+                let mut lines = vec![format!("{:?}", stream.pending_of(b"g", b"a", all()).count())];
+                let _ = stored.large().expect("it is never packed").visit_from(0, |key, record| {
+                    lines.push(format!("{key:?} {:?}", record.value));
+                    std::ops::ControlFlow::<()>::Continue(())
+                });
+                lines
             }
             _ if stored.kind() == Kind::Set => sorted(entries()),
             _ => entries(),
@@ -202,4 +207,15 @@ fn a_logged_read_keeps_its_elements_as_they_were() {
         let hash = HashRef::of(view.get(b"k")).unwrap();
         assert_eq!((hash.len(), hash.get(b"0"), hash.get(b"1")), (count as u64 - 1, Some(&b"v"[..]), None));
     }
+}
+
+#[test]
+fn a_long_stream_is_repeated_whole() {
+    let (mut replica, mut copy) = (Replica::new(), Replica::new());
+    let add = |fields| StreamOp::Add { id: NewId::Auto, fields, if_present: false, trim: None }.on(b"k");
+    (0..20).for_each(|_| _ = replica.run(&add(vec![(b"f", b"v")])));
+    replica.store.record_mutations(true);
+    replica.run(&add(Vec::new()));
+    replica.store.take_mutations().iter().for_each(|mutation| repeat(&mut copy, mutation));
+    assert_eq!(contents(&copy.store), contents(&replica.store));
 }

@@ -3,6 +3,7 @@ mod files;
 mod golden;
 mod journal;
 mod member_ranges;
+mod memory;
 mod model;
 mod random;
 mod streams;
@@ -16,7 +17,7 @@ use crate::base::kind::Kind;
 use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::base::work::hashed_bytes;
-use crate::storage::elements::Elements;
+use crate::storage::large::LargeRef;
 use crate::types::hash::op::HashOp;
 use crate::types::list::op::ListOp;
 use crate::types::set::op::SetOp;
@@ -242,10 +243,10 @@ fn an_earlier_copy_owns_only_the_nodes_that_have_changed() {
     let mut replica = Replica::with(Kind::List, 1000);
     let view = replica.store.view();
     replica.run(&ListOp::Move { from: End::Front, target: b"k", to: End::Back }.on(b"k"));
-    let Some(Elements::Large(earlier)) = view.get(b"k").unwrap().elements() else { panic!("it is large") };
-    assert!(earlier.elements().owns_at_least(1) && !earlier.elements().owns_at_least(50));
+    let Some(LargeRef::Trees(earlier)) = view.get(b"k").unwrap().large() else { panic!("it is large") };
+    assert!(earlier.owns_at_least(1) && !earlier.owns_at_least(50));
     drop(replica);
-    assert!(earlier.elements().owns_at_least(1000) && !earlier.elements().owns_at_least(1001));
+    assert!(earlier.owns_at_least(1000) && !earlier.owns_at_least(1001));
 }
 
 #[test]

@@ -182,8 +182,11 @@ fn bytes_of_ops_and_records() {
     replica.clock_ms = 5;
     [add(NewId::Auto, None), of_group(read(b"c", 1))].iter().for_each(|op| drop(replica.run(op)));
     let Some(Elements::Large(stream)) = replica.store.get(b"k").unwrap().elements() else { panic!("it is large") };
-    let records: Vec<_> =
-        stream.elements().range(b"", None).map(|(key, record)| [key, b"=", record.value].concat()).collect();
+    let mut records = Vec::new();
+    let _ = stream.visit_from(0, |key, record| {
+        records.push([key, b"=", record.value].concat());
+        std::ops::ControlFlow::<()>::Continue(())
+    });
     let expected: [&[u8]; _] = [
         b"\x01\x05\0=\x01f\x01v",
         b"\x10=\x05\0\x01\0\0",

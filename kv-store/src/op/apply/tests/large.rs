@@ -90,7 +90,7 @@ fn a_value_of_an_earlier_level_keeps_its_hash_until_it_is_written() {
 #[test]
 fn a_flipped_bit_is_found_also_after_its_chunk_was_written() {
     let mut replica = large();
-    replica.store.state.tree.flip_bit(b"k", 0);
+    replica.store.state.tree.unguarded().flip_bit(b"k", 0);
     assert_eq!(replica.store.audit_slice(b"", 1), Err(Corruption::Pairs));
     apply(&mut replica, &Op::SetRange { key: b"k", offset: LARGE as u64 - 1, value: b"x" });
     assert_eq!(replica.store.audit_slice(b"", 1), Err(Corruption::Pairs));

@@ -1,0 +1,91 @@
+//! The size that counts against the memory limit. It is a formula and no measurement, so that all
+//! replicas refuse the same writes.
+
+use super::read_view::ReadView;
+use crate::storage::value::KEY_OVERHEAD_BYTES;
+
+/// The name of the [setting](crate::Op::SetSetting) whose value is the
+/// [name](MemoryFormula::name) of the formula.
+pub const MEMORY_FORMULA_SETTING: &[u8] = b"maxmemory-formula";
+
+/// Below this level the setting has no effect.
+pub(super) const FORMULAS_SINCE: u16 = 5;
+
+/// How [`ReadView::memory_bytes`] is computed. [`MEMORY_FORMULA_SETTING`] chooses it, since
+/// [level 5](crate::Op#levels).
+///
+/// ```
+/// use kv_store::{Condition, Expiry, Index, MEMORY_FORMULA_SETTING, MemoryFormula, Op, Store};
+///
+/// let mut store = Store::new([7; 32]);
+/// store.set_level(Store::LEVEL_MAX);
+/// let (condition, deadline) = (Condition::Always, Expiry::At(9_000));
+/// let put = Op::Put { key: b"key", value: b"value", condition, deadline, want_previous: false };
+/// store.apply(Index::new(1), 0, &put.encode()?);
+/// assert_eq!(store.memory_bytes(), 3 + 5 + 64);
+///
+/// let value = Some(MemoryFormula::V2.name().as_bytes());
+/// store.apply(Index::new(2), 0, &Op::SetSetting { name: MEMORY_FORMULA_SETTING, value, is_rule: false }.encode()?);
+/// assert_eq!(store.memory_bytes(), 3 + 5 + 64 + 3 + 16);
+/// # Ok::<(), kv_store::OpError>(())
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MemoryFormula {
+    /// The [bytes](ReadView::bytes) of keys and values, and [`KEY_OVERHEAD_BYTES`] for each key.
+    #[default]
+    V1,
+    /// The same, and what indexes take:
+    ///
+    /// - The key and 16 bytes if a key has an expiry time, and again if one of its fields has one.
+    /// - 12 bytes for each element of a large hash or set; 24 for a field with an expiry time, and
+    ///   for a member of a large sorted set.
+    ///
+    /// A write is admitted by its size under `V1`, so the last one may exceed the limit by its
+    /// share of this. Setting the expiry time of a key is never refused.
+    V2,
+}
+
+impl MemoryFormula {
+    /// Its name: `1` or `2`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::V1 => "1",
+            Self::V2 => "2",
+        }
+    }
+
+    /// The formula with this name.
+    pub fn of_name(name: &[u8]) -> Option<MemoryFormula> {
+        [Self::V1, Self::V2].into_iter().find(|formula| formula.name().as_bytes() == name)
+    }
+}
+
+impl ReadView {
+    /// The size of all spaces that counts against the memory limit, by the
+    /// [formula](ReadView::memory_formula) in force. It is the same on every replica.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes_by(self.memory_formula())
+    }
+
+    /// The same by any formula.
+    pub fn memory_bytes_by(&self, formula: MemoryFormula) -> u64 {
+        let (own, (others, others_surcharge_bytes)) = (self.tree.total(), self.others.summary());
+        let bytes = own.bytes + others.bytes + (own.count + others.count) * KEY_OVERHEAD_BYTES;
+        match formula {
+            MemoryFormula::V1 => bytes,
+            MemoryFormula::V2 => bytes + self.tree.surcharge_bytes() + others_surcharge_bytes,
+        }
+    }
+
+    /// The size that tells whether a write has grown the state. It is that of
+    /// [`MemoryFormula::V1`], so that keys can get an expiry time at the memory limit.
+    pub fn data_bytes(&self) -> u64 {
+        self.memory_bytes_by(MemoryFormula::V1)
+    }
+
+    /// The formula in force.
+    pub fn memory_formula(&self) -> MemoryFormula {
+        self.settings.as_ref().filter(|_| self.has_formulas).map_or(MemoryFormula::V1, |settings| settings.formula)
+    }
+}

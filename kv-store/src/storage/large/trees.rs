@@ -1,0 +1,310 @@
+//! The layout of a large collection with many elements: a shared handle to copy-on-write trees.
+
+use std::ops::{ControlFlow, Range};
+use std::thread;
+
+use triomphe::Arc;
+
+use super::LargeRef;
+use super::element::{self, ELEMENT_OVERHEAD_BYTES, NAME_HASH_BYTES, index_entry, number_of};
+use super::flat::{self, FlatBuf};
+use super::sequence::{Hasher, Sequence};
+use crate::base::kind::Kind;
+use crate::storage::corruption::Corruption;
+use crate::storage::digest::{RangeDigest, Secret, Sum};
+use crate::storage::stream_records;
+use crate::storage::tree::{Builder, Tree};
+use crate::storage::value::StoredValueRef;
+use crate::storage::window::Window;
+
+/// Freeing this many elements takes long enough to be worth a thread.
+pub(super) const FREED_ELSEWHERE_MIN: u64 = 100_000;
+/// A range removal from a sorted set rebuilds the index if it takes more than one member in so
+/// many.
+const REINDEXED_FROM_ONE_IN: u64 = 12;
+
+/// Cloning is O(1).
+#[derive(Clone, Debug)]
+pub(crate) struct Collection(Arc<Trees>);
+
+#[derive(Clone, Debug)]
+pub(super) struct Trees {
+    pub(super) kind: Kind,
+    pub(super) secret: Secret,
+    /// The elements of a list, or the entries of a stream. They come before all others.
+    pub(super) numbered: Option<Sequence>,
+    pub(super) keyed: Option<Tree>,
+    /// The elements in a second order, as [`index_entry`] gives it. It is in no file and no hash.
+    pub(super) index: Option<Tree>,
+}
+
+impl From<Trees> for Collection {
+    fn from(trees: Trees) -> Collection {
+        Collection(Arc::new(trees))
+    }
+}
+
+impl Collection {
+    pub(crate) fn new(kind: Kind, secret: &Secret) -> Collection {
+        Trees::new(kind, secret).into()
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        self.0.kind
+    }
+
+    pub(super) fn numbered(&self) -> Option<&Sequence> {
+        self.0.numbered.as_ref()
+    }
+
+    pub(crate) fn keyed(&self) -> Option<&Tree> {
+        self.0.keyed.as_ref()
+    }
+
+    pub(super) fn index(&self) -> Option<&Tree> {
+        self.0.index.as_ref()
+    }
+
+    /// The tree that finds an element by [`name_key`](element::name_key).
+    pub(crate) fn by_name(&self) -> Option<&Tree> {
+        if self.kind() == Kind::SortedSet { self.index() } else { self.keyed() }
+    }
+
+    pub(super) fn numbered_count(&self) -> u64 {
+        self.numbered().map_or(0, |numbered| numbered.total().count)
+    }
+
+    pub(super) fn total(&self) -> RangeDigest {
+        match (self.numbered(), self.keyed()) {
+            (None, Some(keyed)) => keyed.total(),
+            (numbered, keyed) => numbered.map(Sequence::total).into_iter().chain(keyed.map(Tree::total)).sum(),
+        }
+    }
+
+    /// What it counts against the memory limit.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        let size = |total: RangeDigest| total.bytes + total.count * ELEMENT_OVERHEAD_BYTES;
+        size(self.total()) + self.index().map_or(0, |index| size(index.total()))
+    }
+
+    pub(super) fn rank(&self, key: &[u8]) -> u64 {
+        match number_of(self.kind(), key) {
+            Some(number) => self.numbered().map_or(0, |numbered| numbered.find(number).0),
+            None => self.numbered_count() + self.keyed().map_or(0, |keyed| keyed.rank(key)),
+        }
+    }
+
+    pub(super) fn insert(&mut self, key: &[u8], new: StoredValueRef<'_>) {
+        Arc::make_mut(&mut self.0).insert(key, new);
+    }
+
+    /// Removes an element, which must be present.
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        if number_of(self.kind(), key).is_some() {
+            let rank = self.rank(key);
+            return self.remove_ranks(rank..rank + 1);
+        }
+        Arc::make_mut(&mut self.0).unindex(key);
+        self.remove_unindexed(key);
+    }
+
+    /// The same, but its entry in the index stays.
+    pub(super) fn remove_unindexed(&mut self, key: &[u8]) {
+        Arc::make_mut(&mut self.0).keyed.as_mut().expect("the element is present").remove_present(key);
+    }
+
+    /// Removes the elements of these ranks, which must exist.
+    pub(super) fn remove_ranks(&mut self, ranks: Range<u64>) {
+        let (skipped, trees) = (self.numbered_count(), Arc::make_mut(&mut self.0));
+        trees.remove_keyed(ranks.start.saturating_sub(skipped)..ranks.end.saturating_sub(skipped));
+        trees.remove_numbered(ranks.start.min(skipped)..ranks.end.min(skipped));
+    }
+
+    /// A sorted set with only the members of these ranks. It shares their leaves.
+    pub(crate) fn slice(&self, ranks: Range<u64>) -> Collection {
+        let mut trees = Trees::clone(&self.0);
+        let members = trees.keyed.as_mut().expect("the ranks exist");
+        members.remove_ranks(ranks.end..members.total().count);
+        members.remove_ranks(0..ranks.start);
+        let key_at = |rank| Some(self.keyed()?.nth(rank)?.0);
+        trees.filter_index(key_at(ranks.start).unwrap_or_default(), key_at(ranks.end), true);
+        trees.into()
+    }
+
+    /// Takes over the sum that the same elements had in another layout. It differs only if they are
+    /// corrupt, which the audit then finds.
+    pub(super) fn expect_sum(&mut self, sum: Sum) {
+        let difference = sum - self.total().sum;
+        match Arc::make_mut(&mut self.0) {
+            Trees { numbered: Some(numbered), .. } => numbered.add_to_sum(difference),
+            Trees { keyed: Some(keyed), .. } => keyed.add_to_sum(difference),
+            _ => {}
+        }
+    }
+
+    /// The flat layout, if it has shrunk to a fraction of what that holds.
+    pub(crate) fn to_flat_if_small(&self) -> Option<FlatBuf> {
+        let RangeDigest { count, bytes, .. } = self.total();
+        if count == 0 || count > flat::COUNT_MAX / 2 || bytes > flat::BYTES_MAX as u64 * 3 / 4 {
+            return None;
+        }
+        let mut flat = FlatBuf::new(self.kind(), &self.0.secret);
+        let _ = LargeRef::Trees(self).visit_from(0, |key, element| {
+            flat.insert(key, element);
+            ControlFlow::<()>::Continue(())
+        });
+        // Hashing them again must not hide corruption from the audit.
+        (LargeRef::Flat(flat.as_ref()).sum(&self.0.secret) == self.total().sum).then_some(flat)
+    }
+
+    /// Moves the nodes that begin in the window to new allocations.
+    pub(crate) fn compact(&mut self, mut window: Window) {
+        if window.has_start() && self.0.is_unique() {
+            self.0 = Arc::new(Trees::clone(&self.0));
+        }
+        if let Some(trees) = Arc::get_mut(&mut self.0) {
+            trees.numbered.iter_mut().for_each(|numbered| numbered.compact(&mut window));
+            [&mut trees.keyed, &mut trees.index].into_iter().flatten().for_each(|tree| tree.compact(&mut window));
+        }
+    }
+
+    /// Whether at least `count` elements are in memory that no other collection shares.
+    #[cfg(test)]
+    pub(crate) fn owns_at_least(&self, count: u64) -> bool {
+        self.0.owns_at_least(count)
+    }
+
+    /// Flips a bit of an element, as faulty memory would.
+    #[cfg(test)]
+    pub(crate) fn flip_bit(&mut self, from_end: usize) {
+        let trees = Arc::make_mut(&mut self.0);
+        match (&mut trees.numbered, &mut trees.keyed) {
+            (Some(numbered), _) => numbered.flip_bit(from_end),
+            (None, keyed) => {
+                let keyed = keyed.as_mut().expect("it is not empty");
+                keyed.flip_bit(&keyed.nth(0).expect("it is not empty").0.to_vec(), from_end);
+            }
+        }
+    }
+
+    /// Verifies its trees against their sums and each other.
+    pub(super) fn audit(&self, secret: &Secret) -> Result<(), Corruption> {
+        self.numbered().map_or(Ok(()), |numbered| numbered.audit(Hasher { kind: self.kind(), secret }))?;
+        let mut indexed_count = 0;
+        let check = |key: &[u8], element: &StoredValueRef<'_>| {
+            let Some((indexed, value)) = index_entry(self.kind(), key, element) else { return Ok(()) };
+            indexed_count += 1;
+            let found = self.index().and_then(|index| index.get(&indexed));
+            if found.is_some_and(|found| found.value == value) { Ok(()) } else { Err(Corruption::Index) }
+        };
+        self.keyed().map(|keyed| keyed.audit(b"", u64::MAX, check)).transpose()?;
+        let is_whole = indexed_count == self.index().map_or(0, |index| index.total().count);
+        if is_whole { Ok(()) } else { Err(Corruption::Index) }
+    }
+}
+
+impl Trees {
+    pub(super) fn new(kind: Kind, secret: &Secret) -> Trees {
+        Trees { kind, secret: secret.clone(), numbered: None, keyed: None, index: None }
+    }
+
+    pub(super) fn insert(&mut self, key: &[u8], new: StoredValueRef<'_>) {
+        if let Some(number) = number_of(self.kind, key) {
+            if let Some((rank, true)) = self.numbered.as_ref().map(|numbered| numbered.find(number)) {
+                self.remove_numbered(rank..rank + 1);
+            }
+            let hasher = Hasher { kind: self.kind, secret: &self.secret };
+            return match &mut self.numbered {
+                Some(numbered) => numbered.insert(number, new.value, hasher),
+                None => self.numbered = Some(Sequence::of(number, new.value, hasher)),
+            };
+        }
+        if self.kind == Kind::Hash || self.kind == Kind::Stream && stream_records::is_pending(key) {
+            self.unindex(key);
+        }
+        self.keyed.get_or_insert_with(|| Tree::new(Some(self.secret.clone()))).insert(key, new);
+        if let Some((indexed, value)) = index_entry(self.kind, key, &new) {
+            self.index.get_or_insert_with(|| Tree::new(None)).insert(&indexed, element::of(value, None));
+        }
+    }
+
+    /// Removes what the stored element of `key` has in the index.
+    fn unindex(&mut self, key: &[u8]) {
+        let Some(index) = &mut self.index else { return };
+        let stored = match self.kind {
+            // Its key says everything.
+            Kind::SortedSet => Some(element::of(b"", None)),
+            _ => self.keyed.as_ref().and_then(|keyed| keyed.get(key)),
+        };
+        if let Some((indexed, _)) = stored.and_then(|stored| index_entry(self.kind, key, &stored)) {
+            index.remove_present(&indexed);
+        }
+    }
+
+    fn remove_numbered(&mut self, ranks: Range<u64>) {
+        let Some(numbered) = self.numbered.as_mut().filter(|_| !ranks.is_empty()) else { return };
+        if ranks.end - ranks.start < numbered.total().count {
+            numbered.remove_ranks(ranks, Hasher { kind: self.kind, secret: &self.secret });
+        } else if let Some(all) = self.numbered.take().filter(|all| all.owns_at_least(FREED_ELSEWHERE_MIN)) {
+            free_elsewhere(all);
+        }
+    }
+
+    fn remove_keyed(&mut self, ranks: Range<u64>) {
+        let Some(mut keyed) = self.keyed.take_if(|_| !ranks.is_empty()) else { return };
+        let (count, total_count) = (ranks.end - ranks.start, keyed.total().count);
+        if count == total_count {
+            let (kind, secret, index) = (self.kind, self.secret.clone(), self.index.take());
+            return drop(Trees { kind, secret, numbered: None, keyed: Some(keyed), index });
+        }
+        if self.kind == Kind::SortedSet && count > total_count / REINDEXED_FROM_ONE_IN {
+            let key_at = |rank| keyed.nth(rank).map(|(key, _)| key);
+            self.filter_index(key_at(ranks.start).unwrap_or_default(), key_at(ranks.end), false);
+        } else if let Some(index) = &mut self.index {
+            let indexed =
+                keyed.range_of_ranks(ranks.clone()).filter_map(|(key, old)| index_entry(self.kind, key, &old));
+            indexed.for_each(|(key, _)| index.remove_present(&key));
+        }
+        let before = (count >= FREED_ELSEWHERE_MIN).then(|| keyed.clone());
+        keyed.remove_ranks(ranks);
+        before.map(free_elsewhere);
+        self.keyed = Some(keyed);
+    }
+
+    /// Keeps in the index of a sorted set the members with keys from `from` on and before `to`, or
+    /// the others. This is one pass in order, which beats a lookup for each.
+    fn filter_index(&mut self, from: &[u8], to: Option<&[u8]>, keeps_inside: bool) {
+        let Some(index) = self.index.take() else { return };
+        let (mut kept, mut key) = (Builder::new(None), Vec::new());
+        for (named, score) in index.range(b"", None) {
+            key.clear();
+            [score.value, &named[NAME_HASH_BYTES..]].into_iter().for_each(|part| key.extend_from_slice(part));
+            if (from <= &key[..] && to.is_none_or(|to| &key[..] < to)) == keeps_inside {
+                assert!(kept.push(named, &score), "the index is in order");
+            }
+        }
+        self.index = Some(kept.finish());
+        if index.owns_at_least(FREED_ELSEWHERE_MIN) {
+            free_elsewhere(index);
+        }
+    }
+
+    fn owns_at_least(&self, count: u64) -> bool {
+        self.numbered.as_ref().is_some_and(|numbered| numbered.owns_at_least(count))
+            || [&self.keyed, &self.index].into_iter().flatten().any(|tree| tree.owns_at_least(count))
+    }
+}
+
+impl Drop for Trees {
+    fn drop(&mut self) {
+        // The copy in a view or an undo log usually shares all but a few nodes with the store.
+        if self.owns_at_least(FREED_ELSEWHERE_MIN) {
+            free_elsewhere((self.numbered.take(), self.keyed.take(), self.index.take()));
+        }
+    }
+}
+
+/// Drops something on another thread, or here if none can be started.
+pub(super) fn free_elsewhere(garbage: impl Send + 'static) {
+    let _ = thread::Builder::new().name("kv-store-free".to_owned()).spawn(move || drop(garbage));
+}
