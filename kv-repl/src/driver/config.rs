@@ -134,6 +134,11 @@ pub struct ReplicaConfig {
     /// [skip](crate::Replica::skip_entry) it. In both cases the node stops, and the program has to
     /// [open it again](crate::Replica::starts_again). Set it on all nodes. Off by default.
     pub halts_at_fatal_entries: bool,
+    /// A follower loads a checkpoint from the leader while it arrives, beside its present state. If
+    /// that state has at least so many [saved bytes](crate::StateMachine::saved_bytes), it only
+    /// stores the checkpoint and stops, and the program has to [open it
+    /// again](crate::Replica::starts_again). So it never holds two large states. `None` by default.
+    pub reopens_to_catch_up_from_bytes: Option<u64>,
     /// Accepts this node's directory although the other nodes know that it is an older copy. Use
     /// this only if all nodes of the cluster were restored from copies, so that no newer data
     /// exists. Writes confirmed after the copies were made are lost.
@@ -191,6 +196,7 @@ impl ReplicaConfig {
             own_runtime: false,
             outcome_bytes_max: u64::MAX,
             halts_at_fatal_entries: false,
+            reopens_to_catch_up_from_bytes: None,
             trusts_older_copy: false,
             ignores_other_clusters: false,
             founding_mark: None,

@@ -55,7 +55,7 @@ const NEVER: u64 = u64::MAX;
 pub(crate) type CallHandler = dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync;
 
 pub(crate) struct Shared<S: StateMachine> {
-    /// The replicated state. Only the applier writes it.
+    /// The replicated state. Only the applier changes what it holds.
     pub(crate) state: RwLock<Replicated<S>>,
     applied: AtomicU64,
     /// The last entry that is both committed and durable on this node.

@@ -196,10 +196,10 @@ impl Leader {
         }
     }
 
-    /// All followers that were heard lately hold every entry up to here, or are being sent a
-    /// checkpoint that does.
+    /// All followers that were heard lately hold every entry up to here, or are receiving or
+    /// loading a checkpoint that does.
     pub(super) fn held_by_all(&self, now: Duration, options: &Options) -> Option<Index> {
-        self.peers.values().filter(|peer| peer.is_heard(now, options)).map(Peer::holds).min()
+        self.peers.values().filter_map(|peer| peer.needs_after(now, options)).min()
     }
 
     /// The greatest value that a majority has reached. The leader itself has reached `own`, which

@@ -27,6 +27,9 @@ use super::log::Log;
 use super::options::Options;
 use crate::types::{EntryId, Index};
 
+/// How long a follower may take to restart with a checkpoint that it has received.
+const LOADING_TIME_MAX: Duration = Duration::from_secs(600);
+
 /// One other member, as the leader sees it.
 pub(super) struct Peer {
     /// The follower's log equals the leader's up to here, durably.
@@ -52,6 +55,9 @@ pub(super) struct Peer {
     /// If its state differs from the majority's, or did.
     pub(super) healing: Option<Resync>,
     catch_up: CatchUp,
+    /// The checkpoint that it was receiving when its connection ended. It may be restarting to load
+    /// it.
+    loading: Option<Index>,
 }
 
 /// Whether a follower keeps up with the log. This is measured in rounds: a round ends when the
@@ -134,12 +140,16 @@ impl Peer {
             tell_commit_at: None,
             healing: None,
             catch_up: CatchUp { goal: last, since: now, is_done: false },
+            loading: None,
         }
     }
 
     /// There is a new connection, or none. Messages in flight may be lost, so the leader probes
     /// again.
     pub(super) fn reconnect(&mut self, connection: Option<u64>, last: Index) {
+        if let Progress::Snapshot(SnapshotTransfer { wanted: Some((checkpoint, _)), .. }) = self.progress {
+            self.loading = Some(checkpoint.index);
+        }
         self.connection = connection;
         (self.sent_round, self.tell_commit_at) = (0, None);
         self.catch_up.is_done = false;
@@ -188,6 +198,7 @@ impl Peer {
     }
 
     fn replicate(&mut self, next: Index) {
+        self.loading = None;
         self.next_index = next;
         self.progress = Progress::Replicate { in_flight: VecDeque::new(), reading: None };
     }
@@ -295,6 +306,14 @@ impl Peer {
             // them would never end, and as long as replies come, no piece is known to be lost.
             let is_new = *wanted != Some((last, offset));
             (*wanted, *send_at) = (Some((last, offset)), if is_new { now } else { later });
+        }
+    }
+
+    /// The log after this entry should be kept for it; `None` if it is not expected back soon.
+    pub(super) fn needs_after(&self, now: Duration, options: &Options) -> Option<Index> {
+        match self.is_heard(now, options) {
+            true => Some(self.holds()),
+            false => self.loading.filter(|_| now < self.heard_at + LOADING_TIME_MAX),
         }
     }
 

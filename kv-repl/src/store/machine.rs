@@ -101,7 +101,7 @@ impl StateMachine for Store {
 
     fn saved_bytes(view: &ReadView) -> Option<u64> {
         // What it counts for each key is a little more than the format needs.
-        Some(view.memory_bytes())
+        Some(view.data_bytes())
     }
 
     fn load(input: &mut dyn io::Read) -> Result<Store, BoxError> {

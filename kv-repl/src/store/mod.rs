@@ -92,6 +92,13 @@ impl ReplicatedStore {
         Box::pin(async { Ok(Replica::open_as(config, transport, Machines::plain()).await?.into()) })
     }
 
+    /// One step of [`Store::compact`] on this node's state: it defragments about `bytes` of its
+    /// memory. Returns the next position, or `None` at the end. If the state stays in use for a
+    /// millisecond, it does nothing and returns `position`.
+    pub fn compact(&self, position: u64, bytes: u32) -> Option<u64> {
+        self.replica.rearrange(|store| store.compact(position, bytes)).unwrap_or(Some(position))
+    }
+
     /// A backup of this node's state, as an iterator over its bytes. Commands go on meanwhile. The
     /// state may be older than that of other nodes: call [`Replica::barrier`] first if the backup
     /// must have every write that was confirmed.

@@ -130,8 +130,17 @@ impl CheckpointDir {
     }
 
     /// Verifies a checkpoint. A corrupt one is renamed, and the previous one is used instead.
-    pub(crate) fn verify<S: StateMachine>(&self, last: EntryId, machines: &Arc<Machines<S>>) -> io::Result<()> {
-        let Err(error) = self.load(last, machines)? else { return Ok(()) };
+    /// Without `machines` it is not loaded, and only its checksums count.
+    pub(crate) fn verify<S: StateMachine>(&self, last: EntryId, machines: Option<&Arc<Machines<S>>>) -> io::Result<()> {
+        let verified = match machines {
+            Some(machines) => self.load(last, machines)?.map(drop),
+            None => {
+                let mut input = BufReader::new(File::open(self.path(last))?);
+                let skip = |data: &mut dyn io::Read| Ok(io::copy(data, &mut io::sink())?);
+                file::read_with(&mut input, skip).and_then(|(_, meta)| check_name(&meta, last))
+            }
+        };
+        let Err(error) = verified else { return Ok(()) };
         if self.give_up(last)? {
             warn!(
                 checkpoint = %self.path(last).display(), %error,
@@ -312,30 +321,34 @@ impl CheckpointDir {
         last: EntryId,
         file_bytes: u64,
         machines: Arc<Machines<S>>,
+        only_stores: bool,
     ) -> io::Result<Incoming<S>> {
         self.check_room(file_bytes)?;
-        let (temp_file, loading) = (self.create()?, StateLoader::begin(machines)?);
+        let (temp_file, loading) = (self.create()?, StateLoader::begin(machines, only_stores)?);
         Ok(Incoming { last, file_bytes, held_bytes: 0, temp_file, loading })
     }
 
     /// Verifies a complete received file, makes it durable, and returns its state. The file gets
-    /// its final name, unless it replaces a state that differs from the majority's.
+    /// its final name, unless it replaces a state that differs from the majority's. `None` if it is
+    /// only stored.
     pub(crate) fn accept<S: StateMachine>(
         &self,
         incoming: Incoming<S>,
         replaces_state: bool,
-    ) -> io::Result<Received<S>> {
+    ) -> io::Result<Option<Received<S>>> {
         assert!(incoming.is_complete(), "only a complete file is accepted");
         let Incoming { last, mut temp_file, loading, .. } = incoming;
         // The state is still being loaded meanwhile.
         temp_file.sync()?;
         let machines = loading.machines().clone();
-        let state = Box::new(restore(loading.finish()?, last, &machines)?);
+        let (made, meta) = loading.finish()?;
+        check_name(&meta, last)?;
+        let state = made.map(|made| Replicated::restore(made, &meta, &machines)).transpose()?.map(Box::new);
         if replaces_state {
-            return Ok(Received { state, file: Some(temp_file) });
+            return Ok(state.map(|state| Received { state, file: Some(temp_file) }));
         }
         temp_file.publish(&self.path(last))?;
-        Ok(Received { state, file: None })
+        Ok(state.map(|state| Received { state, file: None }))
     }
 
     /// The path of the checkpoint that ends with `last`.
@@ -349,10 +362,15 @@ fn restore<S: StateMachine>(
     last: EntryId,
     machines: &Arc<Machines<S>>,
 ) -> io::Result<Replicated<S>> {
+    check_name(&meta, last)?;
+    Replicated::restore(made, &meta, machines)
+}
+
+fn check_name(meta: &ReplicationState, last: EntryId) -> io::Result<()> {
     if meta.last != last {
         return Err(io::Error::other(format!("the file ends with entry {}, but its name says {last}", meta.last)));
     }
-    Replicated::restore(made, &meta, machines)
+    Ok(())
 }
 
 fn parse_name(name: &str) -> Option<EntryId> {
@@ -466,9 +484,9 @@ mod tests {
         let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
         let files = || fs::read_dir(dir.path()).expect("listed").count();
         let (last, meta) = (state_at(5).applied, state_at(5).replication_state());
-        let mut incoming = checkpoints.receive::<Counter>(last, 10, Machines::plain()).expect("begun");
+        let mut incoming = checkpoints.receive::<Counter>(last, 10, Machines::plain(), false).expect("begun");
         incoming.take(0, Bytes::from_static(b"part")).expect("written");
-        let other = checkpoints.receive::<Counter>(last, 12, Machines::plain()).expect("begun");
+        let other = checkpoints.receive::<Counter>(last, 12, Machines::plain(), false).expect("begun");
         assert_eq!(files(), 2);
         drop(incoming);
         assert_eq!(files(), 1, "the other file is unaffected");

@@ -18,7 +18,8 @@ use crate::driver::traits::StateMachine;
 /// Most pieces that wait to be read.
 const WAITING_MAX: usize = 8;
 
-type Loaded<S> = io::Result<(Made<S>, ReplicationState)>;
+/// Without the state machine, if the file was only verified.
+type Loaded<S> = io::Result<(Option<Made<S>>, ReplicationState)>;
 
 /// Loads a state from pieces of a file. The state is dropped with this.
 pub(crate) struct StateLoader<S> {
@@ -28,12 +29,17 @@ pub(crate) struct StateLoader<S> {
 }
 
 impl<S: StateMachine> StateLoader<S> {
-    pub(crate) fn begin(machines: Arc<Machines<S>>) -> io::Result<Self> {
+    /// If it `only_verifies`, it checks the checksums of the file, and needs no memory for a state.
+    pub(crate) fn begin(machines: Arc<Machines<S>>, only_verifies: bool) -> io::Result<Self> {
         let (pieces, received) = sync_channel(WAITING_MAX);
         let mut input = Pieces { received, piece: Bytes::new() };
         let span = Span::current();
         let makes = machines.clone();
-        let read = move || span.in_scope(|| file::read_with(&mut input, |data| makes.load(data)));
+        let load = move |data: &mut dyn Read| match only_verifies {
+            true => Ok(io::copy(data, &mut io::sink()).map(|_| None)?),
+            false => makes.load(data).map(Some),
+        };
+        let read = move || span.in_scope(|| file::read_with(&mut input, load));
         let thread = thread::Builder::new().name("kv-load".to_owned()).spawn(read)?;
         Ok(StateLoader { pieces: Some(pieces), thread: Some(thread), machines })
     }

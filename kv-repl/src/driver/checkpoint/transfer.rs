@@ -12,6 +12,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
@@ -94,6 +95,8 @@ pub(crate) struct CheckpointTransfer<S: StateMachine> {
     /// How far all files together have been sent, with the blocks that were left out.
     passed_bytes: u64,
     piece_bytes: u64,
+    /// See [`crate::ReplicaConfig::reopens_to_catch_up_from_bytes`].
+    reopens_from_bytes: Option<u64>,
 }
 
 /// Limits the rate of sent pieces while commands arrive, so that commands get the disks and the
@@ -134,8 +137,10 @@ pub(crate) fn start<S: StateMachine>(
     received: ReceivedSlot<S>,
     core: CoreSender,
     bytes_per_second: u64,
+    reopens_from_bytes: Option<u64>,
 ) -> (SnapshotQueue, Ending) {
     let mut transfer = CheckpointTransfer::new(checkpoints, shared.clone(), received, core.clone(), PIECE_BYTES);
+    transfer.reopens_from_bytes = reopens_from_bytes;
     let mut pace = Pace { bytes_per_second, passed: 0, executed: 0, owed: 0.0 };
     let (worker, ending) = Worker::new("snapshot", core, GIVEN_UP_AFTER, move |task| {
         match task {
@@ -180,6 +185,7 @@ impl<S: StateMachine> CheckpointTransfer<S> {
             has_failed: false,
             passed_bytes: 0,
             piece_bytes,
+            reopens_from_bytes: None,
         }
     }
 
@@ -304,7 +310,7 @@ impl<S: StateMachine> CheckpointTransfer<S> {
             return;
         }
         let machines = self.shared.look().machines().clone();
-        match self.checkpoints.verify(last, &machines) {
+        match self.checkpoints.verify(last, (!self.is_state_large()).then_some(&machines)) {
             Ok(()) => self.verified = Some(last),
             Err(error) => {
                 // A newer checkpoint may have taken its place.
@@ -360,7 +366,8 @@ impl<S: StateMachine> CheckpointTransfer<S> {
                 return Ok(SnapshotProgress::Continue { last: piece.last, offset: 0 });
             }
             let machines = self.shared.look().machines().clone();
-            self.incoming = Some(self.checkpoints.receive(piece.last, piece.file_bytes, machines)?);
+            let only_stores = !replaces_state && self.must_reopen();
+            self.incoming = Some(self.checkpoints.receive(piece.last, piece.file_bytes, machines, only_stores)?);
             if let Some(tell) = tell {
                 // The leader forgets the blocks of an earlier attempt.
                 tell(Message::HeldBlocks(HeldBlocks { last: piece.last, first: 0, seed: 0, digests: Bytes::new() }));
@@ -384,7 +391,9 @@ impl<S: StateMachine> CheckpointTransfer<S> {
         let reused_bytes = self.own.take().map_or(0, |own| own.reused_bytes());
         info!(last = %piece.last, file_bytes = piece.file_bytes, reused_bytes, "received a checkpoint (Raft snapshot)");
         let complete = self.incoming.take().expect("the transfer is complete");
-        let received = self.checkpoints.accept(complete, replaces_state)?;
+        let Some(received) = self.checkpoints.accept(complete, replaces_state)? else {
+            return Ok(self.reopen_with(piece.last, piece.file_bytes, replaces_state));
+        };
         if !replaces_state {
             self.shared.has_checkpoint(piece.last);
             self.checkpoints.prune(self.shared.applied())?;
@@ -392,6 +401,33 @@ impl<S: StateMachine> CheckpointTransfer<S> {
         let (stamp_ms, configuration) = (received.state.stamp_ms(), received.state.configuration().clone());
         *self.received.lock() = Some(received);
         Ok(SnapshotProgress::Received { last: piece.last, stamp_ms, configuration })
+    }
+
+    /// Whether the state is too large to load another one beside it.
+    fn is_state_large(&self) -> bool {
+        let saved_bytes = || S::saved_bytes(&self.shared.look().machine.view());
+        self.reopens_from_bytes.is_some_and(|least| saved_bytes() >= Some(least))
+    }
+
+    /// If the last start has skipped a checkpoint, that may have been the leader's: only loading it
+    /// here makes the leader verify it. A leader of an earlier release keeps no log for a node that
+    /// restarts.
+    fn must_reopen(&self) -> bool {
+        self.is_state_large()
+            && self.shared.counters.checkpoints_skipped.get() == 0
+            && self.shared.look().configuration().levels().machine >= S::LEVEL_MAX
+    }
+
+    /// Stops the node, whose next start loads the checkpoint that was just stored. The disk is as
+    /// after a crash between receiving a checkpoint and restoring it.
+    fn reopen_with(&self, last: EntryId, file_bytes: u64, replaces_state: bool) -> SnapshotProgress {
+        if replaces_state || last.index <= self.shared.applied() {
+            return SnapshotProgress::Failed { last };
+        }
+        self.shared.starts_again.store(true, Ordering::Release);
+        let reason = "a checkpoint from the leader is loaded in place of the present state, to save memory";
+        self.core.tell(NodeEvent::Failed(reason.to_owned()));
+        SnapshotProgress::Continue { last, offset: file_bytes }
     }
 
     /// Tells the leader which blocks this node has of those that it may send next.

@@ -358,6 +358,12 @@ impl<S: StateMachine> Replica<S> {
         look(&state.machine, state.applied)
     }
 
+    /// Changes the layout of the state in memory. Nothing that can be read or hashed may change.
+    /// `None` if the state is busy: a waiting writer holds up new readers.
+    pub(crate) fn rearrange<T>(&self, rearrange: impl FnOnce(&mut S) -> T) -> Option<T> {
+        Some(rearrange(&mut self.inner.shared.state.try_write_for(Duration::from_millis(1))?.machine))
+    }
+
     /// The identity of the cluster, if this node belongs to one.
     pub(crate) fn cluster(&self) -> Option<[u8; 32]> {
         *self.inner.cluster.borrow()
@@ -581,8 +587,8 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Whether the node has stopped because it can no longer use its data directory or its state in
-    /// memory, and should be opened again. It then loads a corrupt state from its disk. Otherwise
-    /// it joins as a new member, or waits until the other nodes have a majority without its disk.
+    /// memory, and should be opened again. It then loads its state from its disk, or
+    /// joins as a new member, or waits until the other nodes have a majority without its disk.
     pub fn starts_again(&self) -> bool {
         self.inner.shared.starts_again.load(Ordering::Acquire)
     }

@@ -146,8 +146,7 @@ pub(crate) fn boot<S: StateMachine, L: Log>(
         Ok(lost) => lost,
         Err(reason) => {
             let bootstrap = state.bootstrap.or_else(|| bootstrap_entry(&log.reader()).ok().flatten());
-            let is_known = bootstrap.is_some();
-            let inherited = is_known.then_some(Inherited { bootstrap, is_diverged: node.is_diverged });
+            let inherited = bootstrap.is_some().then_some(Inherited { bootstrap, is_diverged: node.is_diverged });
             return Ok(Boot::BeyondRepair { reason, inherited });
         }
     };

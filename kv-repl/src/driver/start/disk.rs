@@ -36,6 +36,13 @@ const SAVING_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// What a file system may need for a segment beside its bytes.
 const AROUND_SEGMENT_BYTES: u64 = 1 << 20;
 
+/// A node with less data and fewer entries than this is unused. While its disk has so much
+/// room, it makes no reserve, and measures more often.
+const UNUSED_BYTES_MAX: u64 = 256 << 10;
+const UNUSED_ENTRIES_MAX: u64 = 1000;
+const ROOMY_BYTES_MIN: u64 = 2 << 30;
+const UNUSED_PAUSE: Duration = Duration::from_secs(1);
+
 /// Measures the space until the node ends. An idle group with enough room does that rarely.
 pub(super) async fn watch<S: StateMachine>(
     shared: Arc<Shared<S>>,
@@ -47,6 +54,7 @@ pub(super) async fn watch<S: StateMachine>(
     let (segment_bytes, is_group) = (config.log_segment_bytes, config.group.is_some());
     let mut problems = ProblemLog::default();
     let (mut is_full, mut was_short, mut savings) = (false, false, Savings::default());
+    let mut was_deferred = false;
     loop {
         let (applied, release) = (shared.applied(), reserve.on_release.notified());
         let turn = reserve.turn.lock().await;
@@ -58,10 +66,18 @@ pub(super) async fn watch<S: StateMachine>(
             if space.is_low() && dir.remove_kept_files().is_ok_and(|were_there| were_there) {
                 space = measure(&state, &dir, segment_bytes)?;
             }
-            tend_reserve(&state, &kept, space, segment_bytes + AROUND_SEGMENT_BYTES, is_full);
-            Some(space)
+            let reserve_bytes = segment_bytes + AROUND_SEGMENT_BYTES;
+            let is_deferred = !is_group && !is_full && needs_no_reserve(&kept, applied.get(), space, segment_bytes);
+            if !is_deferred {
+                // Another program has taken the room that the reserve would have had.
+                let is_too_late =
+                    was_deferred && !kept.exists() && space.free_bytes < space.needed_bytes + reserve_bytes;
+                tend_reserve(&state, &kept, space, reserve_bytes, is_full || is_too_late);
+            }
+            Some((space, is_deferred))
         });
-        let space = measured.await.ok().flatten();
+        let (space, is_deferred) = measured.await.ok().flatten().unzip();
+        was_deferred = is_deferred.unwrap_or(was_deferred);
         drop(turn);
         *shared.disk.lock() = space;
         if let Some(low) = space.filter(|space| space.is_low())
@@ -81,11 +97,12 @@ pub(super) async fn watch<S: StateMachine>(
             // The event loop of a quiet group would tell its peers late.
             core.tell(NodeEvent::DiskRoom);
         }
-        if savings.is_due(is_short, space.map_or(0, |space| space.needed_bytes), Instant::now()) {
+        // Not at once: the released room is for the log, and a checkpoint would take it.
+        if !is_full && savings.is_due(is_short, space.map_or(0, |space| space.needed_bytes), Instant::now()) {
             core.tell(NodeEvent::CheckpointWanted { needed: shared.applied() });
         }
         let pause = async {
-            sleep(PAUSE).await;
+            sleep(if was_deferred { UNUSED_PAUSE } else { PAUSE }).await;
             if is_group && !is_short && !shared.is_disk_low() {
                 tokio::select! {
                     () = shared.rest_after(applied) => {}
@@ -137,6 +154,11 @@ fn measure<S: StateMachine>(shared: &Shared<S>, dir: &CheckpointDir, segment_byt
     let view = shared.look().machine.view();
     let needed_bytes = 2 * dir.needed_bytes::<S>(&view) + segment_bytes;
     Some(DiskSpace { free_bytes: dir.free_bytes()?, needed_bytes })
+}
+
+fn needs_no_reserve(reserve: &Reserve, entries_count: u64, space: DiskSpace, segment_bytes: u64) -> bool {
+    let is_unused = entries_count < UNUSED_ENTRIES_MAX && space.needed_bytes < segment_bytes + 2 * UNUSED_BYTES_MAX;
+    is_unused && space.free_bytes >= ROOMY_BYTES_MIN.max(8 * segment_bytes) && reserve.released.lock().is_none()
 }
 
 /// Makes the reserve when there is room for more than that, and releases it when the log cannot

@@ -67,7 +67,6 @@ use crate::driver::workers::applier::Applier;
 use crate::driver::workers::apply_queue::ApplyQueue;
 use crate::driver::workers::log_writer;
 use crate::driver::workers::scrub::{self, Scrub};
-use crate::driver::{auditor, rescue};
 use crate::raft::{self, Lost, Raft};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
@@ -186,7 +185,10 @@ impl<S: StateMachine> Replica<S> {
         let (context, links) = connect(&config, identity, transport, peer_events, &shared, gate.clone(), tasks);
         spawn_watchers(&context.tasks, &shared, &core, &booted.checkpoints, common.as_deref(), &config);
         context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()));
-        booted.halting.into_iter().for_each(|halting| context.tasks.spawn(rescue::start(halting, &shared, &core)));
+        booted
+            .halting
+            .into_iter()
+            .for_each(|halting| context.tasks.spawn(crate::driver::rescue::start(halting, &shared, &core)));
         let inner = Inner {
             me: booted.node.me,
             cluster: cluster_seen,
@@ -254,7 +256,7 @@ fn spawn_watchers<S: StateMachine>(
     shared.is_short_of_disk.store(reserve.released.lock().is_some(), Ordering::Release);
     tasks.spawn(disk::watch(shared.clone(), checkpoints.clone(), core.clone(), reserve, config.clone()));
     let turn = common.map(|common| common.audit_turn.clone());
-    tasks.spawn(auditor::run(shared.clone(), core.clone(), config.audit_bytes_per_second, turn));
+    tasks.spawn(crate::driver::auditor::run(shared.clone(), core.clone(), config.audit_bytes_per_second, turn));
 }
 
 fn show_boot<S: StateMachine>(shared: &Shared<S>, is_diverged: bool, checkpoint: EntryId, checkpoints: &CheckpointDir) {
@@ -453,10 +455,11 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         let scrub_thread = self.common.as_ref().map(|common| &common.scrub_thread);
         let (stop_scrubbing, scrub_ending) =
             scrub::start(scrub, self.config.scrub_bytes_per_second, scrub_thread).map_err(other)?;
-        let rate = self.config.checkpoint_bytes_per_second.max(1);
+        let (rate, reopens) =
+            (self.config.checkpoint_bytes_per_second.max(1), self.config.reopens_to_catch_up_from_bytes);
         let (apply, apply_ending) = ApplyQueue::start(applier, self.core.clone());
         let (snapshots, snapshot_ending) =
-            transfer::start(self.checkpoints, self.shared.clone(), received.clone(), self.core.clone(), rate);
+            transfer::start(self.checkpoints, self.shared.clone(), received.clone(), self.core.clone(), rate, reopens);
         let parts = Parts {
             config: &self.config,
             node: self.node,

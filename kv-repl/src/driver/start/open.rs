@@ -107,7 +107,7 @@ impl<S: StateMachine> Replica<S> {
             return Err(StartError::Unfinished { path: home });
         }
         config.dir = home.join("checkpoints");
-        wait_for_earlier(&config.dir, machines.have_homes()).await;
+        wait_for_earlier(&config.dir, machines.have_homes() || config.reopens_to_catch_up_from_bytes.is_some()).await;
         let log = open_log(&home, &config).await?;
         let interrupted = interrupted(&home, &log);
         let mut booted = match read_disk(&config, log, interrupted, &machines).await? {
@@ -128,9 +128,13 @@ impl<S: StateMachine> Replica<S> {
     }
 }
 
+/// A node that is hardly used needs little disk space.
+const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
+
 async fn open_log(home: &Path, config: &ReplicaConfig) -> Result<kv_wal::Log, StartError> {
     let dir = home.join("log");
-    let options = kv_wal::Options::default().with_segment_bytes(config.log_segment_bytes);
+    let mut options = kv_wal::Options::default().with_segment_bytes(config.log_segment_bytes);
+    options.first_segment_bytes = Some(FIRST_SEGMENT_BYTES);
     let (home, peers) = (home.to_owned(), config.peers.clone());
     let open = move || {
         let opened = kv_wal::Log::open(&dir, options)?;

@@ -4,6 +4,7 @@ use super::lone::{SECOND, append, durable_at, elected, follower, heartbeat, outp
 use super::sim::member;
 use super::{id, index};
 use crate::message::{InstallSnapshot, InstallSnapshotReply, Message, Proposal, SnapshotResult, VoteReply};
+use crate::raft::progress::{Peer, Progress, SnapshotTransfer};
 use crate::raft::{Options, ProposeError, Raft, Role, SnapshotProgress};
 use crate::types::{EntryId, Incarnation, Index, Member, kind};
 
@@ -157,4 +158,18 @@ fn the_wait_for_votes_doubles_until_a_term_has_a_leader() {
     raft.handle_message(now, member(1), append(raft.term().get(), id(1, 5), 0, 6..=6));
     outputs(&mut raft, now);
     assert!(campaign(&mut raft).1 <= SECOND);
+}
+
+/// Otherwise it could need the next checkpoint when it is back, again and again.
+#[test]
+fn the_log_is_kept_for_a_follower_that_restarts_with_a_checkpoint() {
+    let (mut peer, options) = (Peer::new(index(20), Some(1), NOW), Options::default());
+    peer.reconnect(None, index(20));
+    assert_eq!(peer.needs_after(NOW, &options), None);
+    peer.reconnect(Some(2), index(20));
+    let transfer = SnapshotTransfer { needed: index(5), wanted: Some((id(1, 9), 50)), send_at: NOW };
+    peer.progress = Progress::Snapshot(transfer);
+    peer.reconnect(None, index(20));
+    assert_eq!(peer.needs_after(NOW + 60 * SECOND, &options), Some(index(9)));
+    assert_eq!(peer.needs_after(NOW + 3600 * SECOND, &options), None);
 }

@@ -5,7 +5,6 @@ use std::sync::mpsc::channel;
 use bytes::Bytes;
 use kv_wal::fs::RealFs;
 use tempfile::TempDir;
-
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -105,7 +104,13 @@ fn a_damaged_checkpoint_is_detected_when_refused_and_the_previous_one_is_sent() 
     std::fs::write(checkpoints.path(newest), vec![0xff; file_bytes as usize]).expect("writable");
 
     let (shared, received) = (Arc::new(Shared::new(state_at(9))), ReceivedSlot::default());
-    let (queue, ending) = start::<Counter>(checkpoints, shared, received, CoreSender::channel().0, u64::MAX);
+    let (queue, ending) = start::<Counter>(
+        checkpoints,
+        shared,
+        received,
+        CoreSender::channel().0,
+        &ReplicaConfig::new(1, "unused", [(1, "one")]),
+    );
     let (sent, pieces) = channel();
     let request = || {
         let sent = sent.clone();
