@@ -124,7 +124,9 @@ fn a_backup_becomes_a_new_cluster() {
         let reason = refusal(command);
         assert!(reason.contains("the backup is corrupt"), "{reason}");
     }
-    assert_eq!(run(&["restore", file, "--dir", dir]), summary);
+    let mut restored = run(&["restore", file, "--dir", dir]);
+    restored.as_object_mut().expect("an object").remove("settings");
+    assert_eq!(restored, summary);
     assert!(refusal(&["restore", file, "--dir", dir]).contains("is not empty"));
     new.run(1);
     new.leader();
@@ -214,8 +216,12 @@ fn a_worker_gets_the_restored_job_and_a_later_one(cluster: &Cluster) {
 
 #[test]
 fn a_restored_cluster_has_the_settings_of_the_old_one() {
-    let expected =
-        [("maxmemory-policy", "allkeys-lru"), ("notify-keyspace-events", "xE"), ("script-timeout-ms", "900")];
+    let expected = [
+        ("maxmemory-policy", "allkeys-lru"),
+        ("maxmemory-formula", "2"),
+        ("notify-keyspace-events", "xE"),
+        ("script-timeout-ms", "900"),
+    ];
     let await_settings = |cluster: &Cluster, expected: &[(&str, &str)]| {
         for (name, value) in expected {
             eventually(name, || {

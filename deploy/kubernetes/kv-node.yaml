@@ -85,10 +85,10 @@ spec:
               value: 1=kv-0.kv-nodes:7101,2=kv-1.kv-nodes:7101,3=kv-2.kv-nodes:7101
             - name: KV_PASSWORD_FILE
               value: /run/secrets/kv/password
-            # The initial memory limit for data. A node that receives a snapshot holds the data twice, so `limits`
-            # is more than twice this value. The output buffer limits follow `limits` by themselves.
+            # The initial memory limit for data: half of `limits`. The limits of client buffers follow `limits` by
+            # themselves.
             - name: KV_MAX_MEMORY
-              value: 512mb
+              value: 1gb
             - name: KV_DROP_IN
               value: "true"
             - name: KV_LOG_FORMAT

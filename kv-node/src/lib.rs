@@ -25,6 +25,7 @@ pub use node::Node;
 pub use node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
 pub use node::status::conditions::Condition;
 pub use node::status::import::ImportStatus;
+pub use node::status::memory::MemoryStatus;
 pub use node::status::{NodeStatus, PeerAddress};
 
 /// The version of Redis that the server reports. Clients use it to decide which features they can

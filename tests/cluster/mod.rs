@@ -209,7 +209,9 @@ impl Cluster {
         if let Some(bytes) = self.memory_cap_bytes {
             command = Command::new("sh");
             let capped = format!("ulimit -c 0 && ulimit -v {} && exec \"$0\" \"$@\"", bytes >> 10);
-            command.args(["-c", &capped]).arg(program);
+            // Each further arena of glibc would take 64 MiB of the address space, and leave none
+            // for threads.
+            command.args(["-c", &capped]).arg(program).env("MALLOC_ARENA_MAX", "1");
         }
         if !self.fast_failover {
             command.env("KV_ELECTION_TIMEOUT_MS", ELECTION_TIMEOUT_MS);

@@ -63,7 +63,7 @@ fn the_memory_limit_and_a_repaired_disk_are_reported_everywhere() {
     client.set::<_, _, ()>("marked", "<a marked value>").expect("confirmed");
     redis::cmd("CONFIG").arg(&["SET", "maxmemory", "100kb"]).exec(&mut client).expect("confirmed");
     client.set::<_, _, ()>("large", vec![0_u8; 200_000]).expect_err("it is above the limit");
-    assert!(!ask(&cluster, 1, &["status"]).1.contains("memory"), "one oversized write is no outage");
+    assert!(!ask(&cluster, 1, &["status"]).1.contains("memory limit"), "one oversized write is no outage");
 
     client.set::<_, _, ()>("large", vec![0_u8; 95_000]).expect("confirmed");
     client.set::<_, _, ()>("more", vec![0_u8; 20_000]).expect_err("it is above the limit");

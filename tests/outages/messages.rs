@@ -75,7 +75,8 @@ fn the_invalidation_of_a_clients_own_write_comes_with_the_reply() {
     let cluster = start(&[PATIENT]);
     for id in &roles(&cluster)[..2] {
         let mut client = connect(&cluster, *id);
-        client.ask_all(&[words("HELLO 3"), words("CLIENT TRACKING ON")]);
+        // The read first: the node may not have applied the writes of the last client yet.
+        client.ask_all(&[words("GET key"), words("HELLO 3"), words("CLIENT TRACKING ON")]);
         for write in ["INCR key", "EVAL return(redis.call('incr',KEYS[1])) 1 key"].repeat(20) {
             client.ask("GET key");
             assert!(client.ask(write).integer().is_some() && client.has_more(), "{write} on node {id}");

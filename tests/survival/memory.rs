@@ -1,4 +1,7 @@
-//! The memory limit is one for the whole cluster. At it, only what adds data is refused.
+//! The memory limit is one for the whole cluster. At it, only what adds data is refused. A node
+//! needs little more than the limit counts.
+
+use std::fs;
 
 use redis::{Commands, Connection};
 
@@ -73,4 +76,79 @@ fn a_cache_refuses_no_write_also_after_its_limit_is_lowered() {
         Ok(1..=5) => Ok(()),
         other => Err(format!("{other:?}")),
     });
+}
+
+fn info(cluster: &Cluster, id: usize, field: &str) -> u64 {
+    let info: redis::InfoDict = redis::cmd("INFO").query(&mut cluster.client(id)).expect("it is answered");
+    info.get(field).expect("the field exists")
+}
+
+#[test]
+fn a_new_node_is_small_on_disk_and_counts_by_the_second_formula() {
+    let mut cluster = Cluster::prepare_one();
+    let usual = cluster.arguments(1).iter().take_while(|word| *word != "--log-segment-bytes").cloned();
+    let (usual, port) = (usual.collect::<Vec<_>>(), cluster.address(1).rsplit(':').next().unwrap().parse().unwrap());
+    cluster.use_arguments(1, port, &usual.iter().map(String::as_str).collect::<Vec<_>>());
+    cluster.run(1);
+    cluster.leader();
+    eventually("the formula", || Some(()).filter(|()| info(&cluster, 1, "maxmemory_formula") == 2).ok_or("not yet"));
+    let files = ["log", "checkpoints"].into_iter().flat_map(|dir| fs::read_dir(cluster.dir(1).join(dir)).unwrap());
+    let bytes: u64 = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
+    assert!(bytes < 10_000_000, "{bytes} bytes");
+
+    cluster.client(1).set::<_, _, ()>("k", vec![7_u8; 300_000]).expect("confirmed");
+    eventually("the reserve of a node in use", || match fs::metadata(cluster.dir(1).join("checkpoints/reserve")) {
+        Ok(file) if file.len() > 64 << 20 => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+}
+
+#[test]
+fn memory_returns_to_the_system_after_scattered_deletions() {
+    let cluster = Cluster::start_one();
+    let mut client = cluster.client(1);
+    let anonymous_kib = || {
+        let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(1))).expect("it runs");
+        status.split("RssAnon:").nth(1).and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap()
+    };
+    let empty_kib = anonymous_kib();
+    for first in (0..50_000).step_by(1000) {
+        let mut writes = redis::pipe();
+        (first..first + 1000).for_each(|key| _ = writes.setrange(key, 2000, "x"));
+        writes.exec(&mut client).expect("confirmed");
+    }
+    // Each page of the allocator keeps some.
+    client.del::<_, ()>((0..50_000).filter(|key| key % 10 > 0).collect::<Vec<_>>()).expect("confirmed");
+    eventually("less than the values took, with the buffers of the node", || {
+        match anonymous_kib().saturating_sub(empty_kib) {
+            ..100_000 => Ok(()),
+            kib => Err(format!("{kib} KiB")),
+        }
+    });
+    assert_eq!(client.strlen::<_, u64>(49_990), Ok(2001));
+}
+
+#[test]
+fn a_follower_with_much_data_restarts_to_load_a_checkpoint() {
+    let arguments = ["--catch-up-restart-bytes=1mb", "--log-segment-bytes", "1mb"].map(str::to_owned).to_vec();
+    let mut cluster = Cluster::start_with(Setup { arguments, ..Setup::default() });
+    cluster.await_databases(&[1, 2, 3]);
+    let leader = cluster.leader();
+    let (mut client, behind) = (cluster.client(leader), leader % 3 + 1);
+    let mut write = |round: u8| {
+        (0..20).for_each(|key| client.set::<_, _, ()>(key, vec![round; 100_000]).expect("confirmed"));
+        redis::cmd("SAVE").exec(&mut client).expect("a checkpoint");
+    };
+    write(0);
+    cluster.settle_on_disks();
+    redis::cmd("SAVE").exec(&mut cluster.client(behind)).expect("a checkpoint");
+    cluster.stop(behind);
+    (1..6).for_each(&mut write);
+    cluster.run(behind);
+    eventually("a restart", || Some(cluster.log(behind)).filter(|log| log.contains("to save memory")).ok_or("none"));
+    write(9);
+    cluster.settle();
+    cluster.expect_match();
+    assert_eq!(cluster.log(behind).matches("received a checkpoint").count(), 1);
+    assert_eq!(cluster.client(behind).get(7), Ok(vec![9_u8; 100_000]));
 }

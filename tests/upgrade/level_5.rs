@@ -54,3 +54,22 @@ fn commands_with_new_ops_work_beside_70b3a89b() {
         nodes.expect_equal();
     }
 }
+
+#[test]
+fn an_upgraded_cluster_keeps_its_formula_until_the_operator_switches() {
+    const FORMULA: &str = "CONFIG GET maxmemory-formula";
+    let mut nodes = Nodes::start_all_patient(Release::Of70b3a89b);
+    // The key takes 66 bytes by the first formula, and 83 by the second.
+    assert_eq!(ask(&mut nodes.client(1, 0), "CONFIG SET maxmemory 140; SET a 1 EX 1000"), "OK");
+    nodes.replace(1, Release::Today);
+    assert!(ask(&mut nodes.client(1, 0), "CONFIG SET maxmemory-formula 2").contains("rolling upgrade"));
+    nodes.replace(2, Release::Today);
+    nodes.replace(3, Release::Today);
+    nodes.upgrade();
+    assert_eq!(ask(&mut nodes.client(2, 0), &format!("SET b 1; DEL b; {FORMULA}")), "[maxmemory-formula 1]");
+
+    assert_eq!(ask(&mut nodes.client(2, 0), "CONFIG SET maxmemory-formula 2"), "OK");
+    nodes.replace(3, Release::Today);
+    assert!(ask(&mut nodes.client(3, 0), "SET b 1").contains("OOM"));
+    nodes.expect_equal();
+}

@@ -5,15 +5,18 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use clap::Args;
+use indicatif::HumanBytes;
 use serde_json::json;
 
 use super::doctor::is_loopback;
 use super::remote::access::Access;
 use super::remote::nodes::{NodeReport, discover};
 use super::{addresses, print_error, print_line};
-pub(super) use crate::node::status::conditions::CLOCK_DIFFERENCE_MS_MAX;
 use crate::node::status::conditions::{Condition, UNDECIDED_TEXT, clock_skew_text, disk_full_text, disk_low_text};
+use crate::node::status::memory::MemoryStatus;
 use crate::util::units::show_seconds;
+
+pub(super) use crate::node::status::conditions::CLOCK_DIFFERENCE_MS_MAX;
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
@@ -47,6 +50,7 @@ pub(super) fn run(args: &StatusArgs) -> ExitCode {
         table(TITLES, &nodes.iter().map(row).collect::<Vec<_>>()).iter().for_each(print_line);
         upgrade(&nodes).iter().for_each(print_line);
         last_election(&nodes).iter().for_each(print_line);
+        memory(&nodes).iter().for_each(print_line);
         nodes.iter().filter_map(problems).for_each(print_line);
         lost_majority(&nodes).iter().for_each(print_line);
         conditions(&nodes).iter().for_each(print_line);
@@ -127,6 +131,19 @@ fn last_election(nodes: &[NodeReport]) -> Option<String> {
     // Older releases do not send the reason.
     let reason = leader.role_reason.as_ref().filter(|reason| !reason.is_empty())?;
     Some(format!("node {} was elected in term {}: {reason}", leader.id, cell(leader.term)))
+}
+
+/// The counts matter to an operator who has a limit, or who may switch the formula.
+fn memory(nodes: &[NodeReport]) -> Option<String> {
+    let MemoryStatus { formula, bytes_by_formula, limit_bytes } = leader(nodes)?.memory.as_ref()?;
+    let used_bytes = *bytes_by_formula.get(formula)?;
+    let others = bytes_by_formula.iter().filter(|(other, _)| *other != formula);
+    if limit_bytes.is_none() && others.clone().all(|(_, bytes)| *bytes <= used_bytes) {
+        return None;
+    }
+    let limit = limit_bytes.map(|bytes| format!(" of {}", HumanBytes(bytes))).unwrap_or_default();
+    let others: Vec<_> = others.map(|(other, bytes)| format!("{} by formula {other}", HumanBytes(*bytes))).collect();
+    Some(format!("memory: {}{limit} by maxmemory-formula {formula} ({})", HumanBytes(used_bytes), others.join(", ")))
 }
 
 fn can_serve(node: &NodeReport) -> bool {

@@ -49,9 +49,9 @@ pub(crate) use self::kv::watch::{next_message, permitted_message};
 pub(crate) use self::pubsub::{ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen};
 pub(crate) use self::read::{CountedView, LONG, LoggedRead, QUICK_COST_MAX, Read, Sharing};
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
-pub(crate) use self::server::info::process_memory_bytes;
 pub(crate) use self::table::catalog;
 pub(crate) use self::transaction::not_allowed;
+pub(crate) use crate::util::memory::process_memory_bytes;
 
 /// The longest value of Redis. A command that asks for more is a mistake of the client.
 const REDIS_VALUE_BYTES_MAX: usize = 512 << 20;

@@ -7,6 +7,7 @@ mod documentation;
 mod expiry;
 mod hashes;
 mod limits;
+mod pages;
 mod passwords;
 mod protection;
 mod recipes;

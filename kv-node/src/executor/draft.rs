@@ -145,7 +145,7 @@ impl Draft {
 
     /// How much larger it has made the state.
     pub(super) fn growth_bytes(&self) -> u64 {
-        self.state.memory_bytes().saturating_sub(self.before.memory_bytes())
+        self.state.data_bytes().saturating_sub(self.before.data_bytes())
     }
 
     /// The size above which the job may not leave a state that it has made larger.

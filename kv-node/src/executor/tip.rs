@@ -124,15 +124,21 @@ impl Tip {
         let latest_ms = (guard != Guard::Lock).then(|| self.state.clock_ms().saturating_add(margin_ms));
         let (before_bytes, ceiling_bytes) = (self.state.memory_bytes(), self.state.memory_ceiling_bytes());
         let (evicts, evicted_count) = (self.state.writes_evict(), self.state.evicted_count());
-        let (commands, after_bytes) = match self.add_as_one_entry(draft, guard, latest_ms) {
-            Ok(last) => (Commands { earlier: Vec::new(), last }, self.state.memory_bytes()),
+        let data_bytes = self.state.data_bytes();
+        let (commands, after_bytes, has_grown) = match self.add_as_one_entry(draft, guard, latest_ms) {
+            Ok(last) => (
+                Commands { earlier: Vec::new(), last },
+                self.state.memory_bytes(),
+                self.state.data_bytes() > data_bytes,
+            ),
             Err(refusal) if guard == Guard::Conditions || !self.has(Feature::Parts) => return Err(refusal),
             // Parts are not applied here, which would take as long as the job.
             Err(_) => {
                 let parts = parts(draft, latest_ms)?;
                 self.is_spoiled = true;
                 let makes_room = evicts && !self.state.eviction_policy().is_volatile();
-                (parts, before_bytes + if makes_room { 0 } else { draft.growth_bytes() })
+                let growth_bytes = if makes_room { 0 } else { draft.growth_bytes() };
+                (parts, before_bytes + growth_bytes, growth_bytes > 0)
             }
         };
         // The job was checked when it ran. But other writes may have taken the room since, and a
@@ -140,6 +146,7 @@ impl Tip {
         let is_checked = if evicts { ceiling_bytes < Some(before_bytes) } else { guard == Guard::LaterLock };
         let is_full = is_checked
             && !draft.is_exempt()
+            && has_grown
             && ceiling_bytes.is_some_and(|ceiling| after_bytes > ceiling.max(before_bytes));
         // The keys that an entry evicts depend on its index.
         self.is_spoiled |= is_full || evicts && self.state.evicted_count() > evicted_count;

@@ -27,8 +27,9 @@ use crate::spec::{Flags, Request};
 pub(super) struct Unit {
     pub(super) draft: Draft,
     is_transaction: bool,
-    /// The size that the state may have at the end.
-    memory_bytes_max: u64,
+    /// At the end, the state must be within the limit or must not have grown: one of these
+    /// suffices.
+    sizes_max: Sizes,
     script: Script,
 }
 
@@ -40,14 +41,26 @@ enum Script {
     /// Its first write decides.
     Undecided,
     /// It does not apply since the state had this size.
-    Exempt { memory_bytes: u64 },
+    Exempt(Sizes),
+}
+
+#[derive(Clone, Copy)]
+struct Sizes {
+    memory_bytes: u64,
+    data_bytes: u64,
+}
+
+impl Sizes {
+    fn of(draft: &Draft) -> Sizes {
+        Sizes { memory_bytes: draft.state().memory_bytes(), data_bytes: draft.state().data_bytes() }
+    }
 }
 
 impl Unit {
     pub(super) fn begin(mut draft: Draft, is_transaction: bool) -> Self {
         draft.limit_each_op(!is_transaction);
-        let memory_bytes_max = draft.ceiling_bytes().unwrap_or(u64::MAX).max(draft.state().memory_bytes());
-        Unit { draft, is_transaction, memory_bytes_max, script: Script::Counted }
+        let sizes_max = Sizes { memory_bytes: draft.ceiling_bytes().unwrap_or(u64::MAX), ..Sizes::of(&draft) };
+        Unit { draft, is_transaction, sizes_max, script: Script::Counted }
     }
 
     pub(super) fn begin_script(&mut self, options: Options) {
@@ -70,15 +83,17 @@ impl Unit {
     fn decide(&mut self, is_exempt: bool) {
         self.draft.limit_each_op(false);
         self.script = match is_exempt && self.draft.exempt() {
-            true => Script::Exempt { memory_bytes: self.draft.state().memory_bytes() },
+            true => Script::Exempt(Sizes::of(&self.draft)),
             false => Script::Counted,
         };
     }
 
     pub(super) fn end_script(&mut self) {
-        if let Script::Exempt { memory_bytes } = std::mem::replace(&mut self.script, Script::Counted) {
-            let growth_bytes = self.draft.state().memory_bytes().saturating_sub(memory_bytes);
-            self.memory_bytes_max = self.memory_bytes_max.saturating_add(growth_bytes);
+        if let Script::Exempt(before) = std::mem::replace(&mut self.script, Script::Counted) {
+            let (after, most) = (Sizes::of(&self.draft), &mut self.sizes_max);
+            most.memory_bytes =
+                most.memory_bytes.saturating_add(after.memory_bytes.saturating_sub(before.memory_bytes));
+            most.data_bytes += after.data_bytes.saturating_sub(before.data_bytes);
         }
     }
 
@@ -90,7 +105,8 @@ impl Unit {
 
     /// Returns the draft, or an error if the unit does not fit into the memory limit.
     pub(super) fn end(self) -> Result<Draft, Frame> {
-        match self.draft.state().memory_bytes() <= self.memory_bytes_max {
+        let (sizes, most) = (Sizes::of(&self.draft), self.sizes_max);
+        match sizes.memory_bytes <= most.memory_bytes || sizes.data_bytes <= most.data_bytes {
             true => Ok(self.draft),
             false => Err(reply_to_write(Outcome::OutOfMemory)),
         }

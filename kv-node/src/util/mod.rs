@@ -4,5 +4,6 @@ pub(crate) mod blocking;
 pub(crate) mod glob;
 pub(crate) mod hex;
 pub(crate) mod home;
+pub(crate) mod memory;
 pub(crate) mod slots;
 pub(crate) mod units;

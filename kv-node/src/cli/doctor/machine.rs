@@ -5,7 +5,8 @@ use std::path::Path;
 
 use super::Finding;
 use super::disk::in_mib;
-use crate::cli::serve::{ServeArgs, budgets, open_files};
+use crate::cli::serve::{ServeArgs, open_files};
+use crate::util::memory::cgroup_limit_bytes;
 
 /// The process id of the node that runs with this directory, if there is one. It holds a lock,
 /// which the system lists.
@@ -41,7 +42,7 @@ pub(super) fn memory(args: &ServeArgs) -> Finding {
     let Some(total) = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| total_bytes(&text)) else {
         return Finding::skipped("memory", "cannot determine the amount of memory", "check it manually");
     };
-    let limit = budgets::cgroup_limit_bytes();
+    let limit = cgroup_limit_bytes();
     judge_memory(total.min(limit.unwrap_or(u64::MAX)), args.data_bytes().max(args.first_settings.max_memory))
 }
 
@@ -52,13 +53,12 @@ fn total_bytes(meminfo: &str) -> Option<u64> {
 
 fn judge_memory(limit: u64, data: u64) -> Finding {
     let found = format!("{} available to this node, for {} of data", in_mib(limit), in_mib(data));
-    let advice = "add memory, or limit the data with CONFIG SET maxmemory";
+    let advice = "add memory, or limit the data to half of it with CONFIG SET maxmemory";
     if data > limit {
         Finding::problem("memory", format!("{found}: the data does not fit in memory"), advice)
     } else if data.saturating_mul(2) > limit {
-        let found = format!(
-            "{found}: a node briefly holds two copies of the data when it receives a checkpoint from the leader"
-        );
+        let found =
+            format!("{found}: at its peak a node needs up to 1.5 times its data, and its clients need the rest");
         Finding::warning("memory", found, advice)
     } else {
         Finding::ok("memory", found)

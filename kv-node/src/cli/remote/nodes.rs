@@ -11,6 +11,7 @@ use super::client::{Client, ClientError};
 use crate::archive::ArchiveStatus;
 use crate::node::status::NodeStatus;
 use crate::node::status::conditions::Condition;
+use crate::node::status::memory::MemoryStatus;
 use crate::resp::Frame;
 
 /// How long a node may take to send its status.
@@ -52,6 +53,7 @@ pub(crate) struct NodeReport {
     pub(crate) disk_free_bytes: Option<u64>,
     pub(crate) disk_low: Option<bool>,
     pub(crate) disk_full: Option<bool>,
+    pub(crate) memory: Option<MemoryStatus>,
     pub(crate) archive: Option<ArchiveStatus>,
     pub(crate) open_to: Option<String>,
     pub(crate) conditions: Option<Vec<Condition>>,
@@ -142,6 +144,7 @@ impl NodeReport {
             role_reason: Some(status.role_reason),
             problems: Some(status.problems),
             disk_free_bytes: status.disk_free_bytes,
+            memory: status.memory,
             disk_low: status.disk_free_bytes.zip(status.disk_needed_bytes).map(|(free, needed)| free < needed),
             disk_full: Some(status.disk_full),
             archive: status.archive,
@@ -184,6 +187,7 @@ impl NodeReport {
             role_reason: None,
             problems: None,
             disk_free_bytes: None,
+            memory: None,
             disk_low: None,
             disk_full: None,
             archive: None,

@@ -7,16 +7,22 @@ use bytes::Bytes;
 use clap::Args;
 use futures::StreamExt;
 use kv_repl::{Consistency, ReadError, Replica, StatusSummary};
-use kv_store::{EVICTION_SETTING, EvictionPolicy, Index, NOTICES_SETTING, Op, Outcome, Store};
+use kv_store::{
+    EVICTION_SETTING, EvictionPolicy, Index, MEMORY_FORMULA_SETTING, MemoryFormula, NOTICES_SETTING, Op, Outcome, Store,
+};
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::cli::settings::units::bytes;
 use crate::node::pubsub::notifications::Classes;
+use crate::node::replication::levels::Feature;
 
 /// How often a node tries to apply a setting. Each time it waits for a leader.
 const ATTEMPTS_COUNT_MAX: usize = 10;
 /// How long it waits each time for the feature level that has settings.
 const READY_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long a new cluster may take to reach the feature level that has formulas.
+const LEVEL_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, Args)]
 pub(in crate::cli) struct FirstSettings {
@@ -54,17 +60,39 @@ impl FirstSettings {
             policy.map(|policy| ("maxmemory-policy", setting(EVICTION_SETTING, policy.name().as_bytes()), is_restored)),
             classes.map(|classes| ("notify-keyspace-events", setting(NOTICES_SETTING, classes), is_restored)),
         ];
+        let has_leader = |summary: &StatusSummary| std::future::ready(summary.leader.is_some());
+        if replica.watch().filter(has_leader).boxed().next().await.is_none() {
+            return;
+        }
         for (option, op, is_new) in wanted.into_iter().flatten() {
-            let has_leader = |summary: &StatusSummary| std::future::ready(summary.leader.is_some());
-            if replica.watch().filter(has_leader).boxed().next().await.is_none() {
-                return;
-            }
             if !is_new && !replica.has_bootstrapped() {
                 info!("--{option} has no effect: it applies at bootstrap only. Use CONFIG SET");
             } else if !set_if_unset(&replica, &op).await {
                 warn!("could not apply --{option}: timed out waiting for a leader. Use CONFIG SET");
             }
         }
+        if replica.has_bootstrapped() {
+            choose_formula(&replica).await;
+        }
+    }
+}
+
+/// A cluster that begins with nodes of an earlier release keeps their formula: it may be full by
+/// the time of its upgrade.
+async fn choose_formula(replica: &Replica<Store>) {
+    let has_level = |_: &StatusSummary| {
+        std::future::ready(Feature::MemoryFormulas.exists_at(replica.local(|store, _| store.level())))
+    };
+    let value = Some(MemoryFormula::V2.name().as_bytes());
+    let is_settled = match timeout(LEVEL_TIME_MAX, replica.watch().filter(has_level).boxed().next()).await {
+        Ok(Some(_)) => {
+            set_if_unset(replica, &Op::SetSetting { name: MEMORY_FORMULA_SETTING, value, is_rule: false }).await
+        }
+        Ok(None) => true,
+        Err(_) => false,
+    };
+    if !is_settled {
+        info!("this cluster counts its memory as earlier releases do; see CONFIG SET maxmemory-formula");
     }
 }
 

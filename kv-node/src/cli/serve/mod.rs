@@ -3,6 +3,7 @@
 pub(super) mod budgets;
 pub(super) mod client_tls;
 pub(super) mod data_directory;
+mod defrag;
 pub(super) mod drop_in;
 mod election_timeout;
 mod first_settings;
@@ -213,9 +214,13 @@ pub(super) struct ServeArgs {
     /// each cluster may acknowledge writes that the other never sees
     #[arg(long)]
     ignore_other_clusters: bool,
-    /// Size of each log segment: a multiple of 4096, from 64 KiB to 1 GiB
+    /// Largest size of a log segment: a multiple of 4096, from 64 KiB to 1 GiB
     #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = bytes)]
     pub(super) log_segment_bytes: u64,
+    /// With this much data, a node that needs a checkpoint from the leader restarts to load it, so
+    /// it never holds the data twice; 0 for never
+    #[arg(long, value_name = "BYTES", default_value = "64mb", value_parser = bytes)]
+    pub(super) catch_up_restart_bytes: u64,
 }
 
 /// Why a node does not run: one line, which says what to do.
@@ -350,6 +355,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         tokio::spawn(warn_if_open(node.clone(), replica.clone()));
     }
     tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored));
+    monitoring.spawn(defrag::run(replica.clone().into()));
     let archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
     info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");
     service_manager::ready(&format!("node {id}, clients at {}", node.client_address()));
@@ -482,6 +488,7 @@ async fn start_replica(
     config.audit_bytes_per_second = args.audit_bytes_per_second;
     config.outcome_bytes_max = args.max_request_memory;
     config.halts_at_fatal_entries = true;
+    config.reopens_to_catch_up_from_bytes = Some(args.catch_up_restart_bytes).filter(|bytes| *bytes > 0);
     config.raises_level = !args.hold_upgrade;
     config.raft = args.election_timeout_ms.raft_options(args.lease_reads);
     if args.drop_in.disconnects() {

@@ -16,6 +16,11 @@ pub(super) const CURSOR: Argument = Argument::integer("cursor");
 pub(super) const MATCH: Argument = Argument::pattern("pattern").after("MATCH").optional();
 pub(super) const COUNT: Argument = Argument::integer("count").after("COUNT").optional();
 
+/// Programs rely on getting a small collection in one call. These bounds cover all that Redis
+/// returns whole by default: 512 fields and values of 64 bytes, each with a TTL.
+const WHOLE_COUNT_MAX: u64 = 512;
+const WHOLE_BYTES_MAX: u64 = 128 << 10;
+
 struct Options {
     pattern: Option<Bytes>,
     count: usize,
@@ -62,17 +67,21 @@ impl Options {
         kind: Kind,
         cursor: u32,
     ) -> Result<(Vec<Frame>, u32), WrongType> {
+        let is_small = |stored: StoredValueRef<'_>| {
+            stored.elements_count() <= WHOLE_COUNT_MAX && stored.size_bytes() <= WHOLE_BYTES_MAX
+        };
+        let count = if stored.is_some_and(is_small) { usize::MAX } else { self.count };
         Ok(match kind {
             Kind::Hash => {
-                let (fields, next) = HashRef::of(stored)?.scan(cursor, self.count);
+                let (fields, next) = HashRef::of(stored)?.scan(cursor, count);
                 (self.items(fields, |value| self.with_values.then(|| bulk(value))), next)
             }
             Kind::SortedSet => {
-                let (members, next) = SortedSetRef::of(stored)?.scan(cursor, self.count);
+                let (members, next) = SortedSetRef::of(stored)?.scan(cursor, count);
                 (self.items(members, |score| Some(Frame::text(number::double(score.get())))), next)
             }
             _ => {
-                let (members, next) = SetRef::of(stored)?.scan(cursor, self.count);
+                let (members, next) = SetRef::of(stored)?.scan(cursor, count);
                 (self.items(members.into_iter().map(|member| (member, ())), |()| None), next)
             }
         })

@@ -1,6 +1,7 @@
 //! `SORT` and `SORT_RO`.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kv_store::{End, HashRef, Kind, ListOp, ListRef, OP_KEYS_MAX, Origin, Score, SetRef, SortedSetRef, WrongType};
@@ -81,7 +82,9 @@ fn sort(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let sort = Sort::read(request)?;
     let (has_patterns, target) = (sort.has_patterns(), sort.store_at.map(|at| request[at].clone()));
     let lookups_count = 1 + sort.get.len();
-    let cost = cost_of(&request[1..2]).map(move |cost| cost.saturating_mul(lookups_count));
+    // A stored set is sorted anyway.
+    let page_count = sort.count.filter(|_| sort.keeps_order && target.is_none()).unwrap_or(usize::MAX);
+    let cost = cost_of(&request[1..2]).map(move |cost| cost.min(page_count).saturating_mul(lookups_count));
     let read = Read::typed(cost, move |view| sort.run(view)).of_elements();
     let read = if has_patterns { read.of_state() } else { read };
     let (Some(target), space) = (target, client.database) else { return Ok(Action::Read(read)) };
@@ -129,28 +132,30 @@ impl Sort {
 
     fn run(mut self, view: &CountedView<'_>) -> Result<Frame, WrongType> {
         let stored = view.get(&self.key);
-        let mut elements: Vec<&[u8]> = match stored.map(|stored| stored.kind()) {
-            Some(Kind::Set) => {
-                // A set has no order to keep, and a stored result should not depend on chance.
-                if self.keeps_order && self.store_at.is_some() {
-                    (self.keeps_order, self.by, self.is_alpha) = (false, None, true);
-                }
-                SetRef::of(stored)?.iter().collect()
-            }
-            Some(Kind::SortedSet) => SortedSetRef::of(stored)?.range(0..u64::MAX).map(|(member, _)| member).collect(),
-            _ => ListRef::of(stored)?.range(0..u64::MAX).collect(),
+        let (kind, len) = stored.map_or((Kind::List, 0), |stored| (stored.kind(), stored.elements_count()));
+        // A set has no order to keep, and a stored result should not depend on chance.
+        if kind == Kind::Set && self.keeps_order && self.store_at.is_some() {
+            (self.keeps_order, self.by, self.is_alpha) = (false, None, true);
+        }
+        let is_reversed = self.keeps_order && self.is_descending && kind != Kind::Set;
+        let ranks = if self.keeps_order { self.take_page(len, is_reversed) } else { 0..len };
+        let mut elements: Vec<&[u8]> = match kind {
+            Kind::Set if ranks == (0..len) => SetRef::of(stored)?.iter().collect(),
+            Kind::Set => SetRef::of(stored).map(|set| ranks.filter_map(|rank| set.nth(rank)).collect())?,
+            Kind::SortedSet => SortedSetRef::of(stored)?.range(ranks).map(|(member, _)| member).collect(),
+            _ => ListRef::of(stored)?.range(ranks).collect(),
         };
         if !self.keeps_order {
             let weighed: Option<Vec<_>> = elements.iter().map(|one| Some((self.weight(view, one)?, *one))).collect();
             let Some(mut weighed) = weighed else {
                 return Ok(Frame::error("ERR One or more scores can't be converted into double"));
             };
-            if self.is_alpha && stored.is_some_and(|stored| stored.kind() == Kind::Set) {
+            if self.is_alpha && kind == Kind::Set {
                 weighed.sort_unstable_by_key(|(_, member)| (parse_integer(member), *member));
             }
             weighed.sort_by(|a, b| self.order(a, b));
             elements = weighed.into_iter().map(|(_, element)| element).collect();
-        } else if self.is_descending && stored.is_some_and(|stored| stored.kind() != Kind::Set) {
+        } else if is_reversed {
             elements.reverse();
         }
         if self.get.is_empty() {
@@ -166,6 +171,14 @@ impl Sort {
             items.push(value.map_or(Frame::Null, bulk));
         }
         Ok(Frame::Array(items))
+    }
+
+    /// The ranks that `LIMIT` selects from elements that are not sorted. It has no effect
+    /// afterwards.
+    fn take_page(&mut self, len: u64, is_reversed: bool) -> Range<u64> {
+        let start = len.min(std::mem::take(&mut self.offset) as u64);
+        let end = self.count.take().map_or(len, |count| len.min(start.saturating_add(count as u64)));
+        if is_reversed { len - end..len - start } else { start..end }
     }
 
     /// `None` if it is not a number, but must be.

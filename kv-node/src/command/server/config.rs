@@ -1,6 +1,6 @@
 //! `CONFIG`: the settings that Redis clients and tools read, and the few that can be changed. The
-//! memory limit, its policy, notifications, the script timeout and protected mode are part of the
-//! replicated state. The others belong to one node.
+//! memory limit, its formula and policy, notifications, the script timeout and protected mode are
+//! part of the replicated state. The others belong to one node.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -8,7 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::{EVICTION_SETTING, EvictionPolicy, NOTICES_SETTING, Op, Outcome, VALUE_BYTES_MAX};
+use kv_store::{
+    EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING, MemoryFormula, NOTICES_SETTING, Op, Outcome,
+    VALUE_BYTES_MAX,
+};
 use tokio::time::timeout;
 
 use crate::command::Action;
@@ -119,6 +122,7 @@ static LIVE: [Live; 3] = [
 
 /// The name of the memory limit, which all nodes have together.
 const MAX_MEMORY: &str = "maxmemory";
+const FORMULA: &str = "maxmemory-formula";
 const POLICY: &str = "maxmemory-policy";
 const NOTIFICATIONS: &str = "notify-keyspace-events";
 /// How long `CONFIG GET` waits for the newest setting that all nodes have together. Then it returns
@@ -132,6 +136,7 @@ enum NewSetting {
     Live(&'static Live, i64),
     /// No limit is `None`.
     MemoryLimit(Option<u64>),
+    Formula(MemoryFormula),
     Policy(EvictionPolicy),
     ProtectedMode(bool),
     Notifications(String),
@@ -146,9 +151,15 @@ fn memory_limit(node: &Node) -> u64 {
     limit_bytes.unwrap_or(0)
 }
 
+fn formula(node: &Node) -> MemoryFormula {
+    let mut formula = MemoryFormula::default();
+    node.backend.read(&mut |view| formula = view.memory_formula());
+    formula
+}
+
 /// Every write is durable on a majority before it is confirmed. In terms of Redis' settings this is
 /// an append-only file with a sync at every write, and no periodic snapshots.
-fn fixed(node: &Node) -> [(&'static str, String); 16] {
+fn fixed(node: &Node) -> [(&'static str, String); 17] {
     [
         ("appendfsync", "always".into()),
         ("appendonly", "yes".into()),
@@ -158,6 +169,7 @@ fn fixed(node: &Node) -> [(&'static str, String); 16] {
         ("dir", node.about.dir.display().to_string()),
         ("maxclients", node.options.clients_count_max.to_string()),
         (MAX_MEMORY, memory_limit(node).to_string()),
+        (FORMULA, formula(node).name().into()),
         (POLICY, node.eviction.policy().name().into()),
         ("port", node.client_port().to_string()),
         // Clients read this as the longest value. The parser accepts a little more, so that a value
@@ -173,7 +185,7 @@ fn fixed(node: &Node) -> [(&'static str, String); 16] {
 
 fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-    let replicated = [MAX_MEMORY, POLICY, NOTIFICATIONS, SCRIPT_TIMEOUT, protection::SETTING];
+    let replicated = [MAX_MEMORY, FORMULA, POLICY, NOTIFICATIONS, SCRIPT_TIMEOUT, protection::SETTING];
     if client.in_transaction_or_script || !replicated.iter().any(|name| is_wanted(&patterns, name)) {
         return Ok(Action::Reply(settings(&client.node, &patterns)));
     }
@@ -218,6 +230,10 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             NewSetting::Policy(policy) if allows_no_policy && policy == client.node.eviction.policy() => {}
             NewSetting::Live(setting, value) => live.push((setting, value)),
             NewSetting::MemoryLimit(bytes) => ops.push(Op::SetMemoryLimit { bytes }.encode()?),
+            NewSetting::Formula(formula) => {
+                let value = Some(formula.name().as_bytes());
+                ops.push(Op::SetSetting { name: MEMORY_FORMULA_SETTING, value, is_rule: false }.encode()?);
+            }
             // First, so that a new limit never evicts by the old policy.
             NewSetting::Policy(policy) => {
                 let value = Some(policy.name().as_bytes()).filter(|_| policy != EvictionPolicy::NoEviction);
@@ -268,6 +284,12 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandE
         let bytes = std::str::from_utf8(value).ok().and_then(parse_bytes);
         let bytes = bytes.ok_or_else(|| refused(name, "argument must be a memory value"))?;
         return Ok(NewSetting::MemoryLimit(Some(bytes).filter(|bytes| *bytes > 0)));
+    }
+    if name.eq_ignore_ascii_case(FORMULA.as_bytes()) {
+        return match MemoryFormula::of_name(value).ok_or_else(|| refused(name, "argument must be 1 or 2"))? {
+            MemoryFormula::V1 if !node.replication.has(Feature::MemoryFormulas) => Ok(NewSetting::None),
+            formula => node.replication.require(Feature::MemoryFormulas).map(|()| NewSetting::Formula(formula)),
+        };
     }
     if name.eq_ignore_ascii_case(POLICY.as_bytes()) {
         let names: Vec<_> = EvictionPolicy::ALL.iter().map(|policy| policy.name()).collect();

@@ -22,12 +22,14 @@ use crate::node::client::Client;
 use crate::node::clients::connections::is_subscriber;
 use crate::node::options::split_address;
 use crate::node::pubsub::subscriptions::Kind;
+use crate::node::status::memory::MemoryStatus;
 use crate::node::status::role_name;
 use crate::resp::Frame;
 use crate::spec::flags::ANY_TIME;
 use crate::spec::{Argument, Category, CommandError, Group};
 use crate::util::blocking::block;
 use crate::util::hex::hex;
+use crate::util::memory::{process_bytes, process_status};
 use crate::{REDIS_VERSION, SERVER_NAME};
 
 /// Units of the processor times in `/proc`: Linux tells programs hundredths of a second.
@@ -147,8 +149,7 @@ fn clients(text: &mut String, Facts { node, .. }: &Facts<'_>) {
 }
 
 fn memory(text: &mut String, Facts { node, .. }: &Facts<'_>) {
-    let (mut data_bytes, mut limit_bytes) = (0, None);
-    node.backend.read(&mut |view| (data_bytes, limit_bytes) = (view.memory_bytes(), view.memory_limit_bytes()));
+    let MemoryStatus { formula, bytes_by_formula, limit_bytes } = MemoryStatus::of(node);
     let limit_bytes = limit_bytes.unwrap_or(0);
     let status = process_status();
     for (names, kernel_name) in [(["used_memory", "used_memory_human"], "VmRSS:"), (PEAK, "VmHWM:")] {
@@ -171,9 +172,13 @@ fn memory(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     field(text, "number_of_libraries", counts.0);
     field(text, "number_of_functions", counts.1);
     // What counts for the limit: it does not depend on the allocator of a node.
-    field(text, "used_memory_dataset", data_bytes);
+    field(text, "used_memory_dataset", bytes_by_formula.get(&formula).unwrap_or(&0));
+    for (formula, bytes) in &bytes_by_formula {
+        field(text, &format!("used_memory_dataset_formula_{formula}"), bytes);
+    }
     field(text, "maxmemory", limit_bytes);
     field(text, "maxmemory_human", in_mib(limit_bytes));
+    field(text, "maxmemory_formula", formula);
     field(text, "maxmemory_policy", node.eviction.policy().name());
 }
 
@@ -182,21 +187,6 @@ fn in_mib(bytes: u64) -> String {
 }
 
 const PEAK: [&str; 2] = ["used_memory_peak", "used_memory_peak_human"];
-
-fn process_status() -> String {
-    std::fs::read_to_string("/proc/self/status").unwrap_or_default()
-}
-
-/// The memory that the process uses; 0 on systems that do not tell.
-pub(crate) fn process_memory_bytes() -> u64 {
-    process_bytes(&process_status(), "VmRSS:")
-}
-
-/// A size in the kernel's status of the process; 0 on systems without one.
-fn process_bytes(status: &str, name: &str) -> u64 {
-    let kib = status.lines().find_map(|line| line.strip_prefix(name));
-    kib.and_then(|kib| kib.trim().trim_end_matches("kB").trim_end().parse::<u64>().ok()).unwrap_or(0) << 10
-}
 
 /// The fields of RDB are about checkpoints, and those of the AOF about the log.
 fn persistence(text: &mut String, Facts { node, status, stats, .. }: &Facts<'_>) {

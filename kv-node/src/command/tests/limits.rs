@@ -250,5 +250,20 @@ fn the_fields_that_a_script_gives_a_ttl_count_as_its_memory() {
         redis.call('hset','h',f,1) redis.call('hexpire','h',9,'FIELDS',1,f) redis.call('hdel','h',f) end";
     let options = NodeOptions { request_bytes_max: 16 << 20, ..NodeOptions::default() };
     let reply = super::talk_with(node(Store::LEVEL_MAX), options, request(["EVAL", script, "0"]).as_bytes());
-    assert!(reply.starts_with('-') && reply.contains("--max-request-memory"), "{reply}");
+    assert!(reply.starts_with('-') && reply.contains("too much memory"), "{reply}");
+}
+
+#[test]
+fn ttls_count_by_the_second_formula_but_are_never_refused() {
+    for way in WAYS {
+        let backend = full_node(Store::LEVEL_MAX);
+        assert_eq!(talk_to(Arc::clone(&backend), b"CONFIG SET maxmemory-formula 2\r\n"), "+OK\r\n");
+        let reply = send(&backend, way, &["SET todo new", "EXPIRE todo 1000"]);
+        assert_eq!(state(&backend), "100 new - -", "{way:?}: {reply}");
+        let info = talk_to(Arc::clone(&backend), b"INFO memory\r\n");
+        assert!(info.contains("dataset:163\r\nused_memory_dataset_formula_1:143\r\n"), "{info}");
+        assert!(send(&backend, way, &["APPEND todo x", "PERSIST todo"]).contains(OOM), "{way:?}");
+    }
+    let reply = talk_to(node(4), b"CONFIG SET maxmemory-formula 1\r\nCONFIG SET maxmemory-formula 2\r\n");
+    assert!(reply.starts_with("+OK\r\n-ERR this command is not available"), "{reply}");
 }

@@ -50,6 +50,8 @@ pub(crate) enum Feature {
     BackupSettings,
     /// A clock that stands still during an import.
     HeldClock,
+    /// The choice of the formula for `maxmemory`.
+    MemoryFormulas,
 }
 
 impl Feature {
@@ -59,7 +61,7 @@ impl Feature {
             Feature::Settings => 3,
             Feature::Databases | Feature::NewerCommands | Feature::Eviction | Feature::WholeTransactions => 4,
             Feature::Parts | Feature::LoggedElements | Feature::TracedJobs => 5,
-            Feature::BackupSettings | Feature::HeldClock => 5,
+            Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas => 5,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_store::{EVICTION_SETTING, NOTICES_SETTING, ReadView};
+use kv_store::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, NOTICES_SETTING, ReadView};
 
 use super::Replication;
 use crate::resp::parse_integer;
@@ -15,7 +15,8 @@ pub(crate) const SCRIPT_TIMEOUT_MS_MAX: i64 = i32::MAX as i64;
 
 /// Users and protected mode are not among them: a backup may be handed on, and a restored cluster
 /// begins closed.
-pub(crate) const KEPT: [&[u8]; 3] = [EVICTION_SETTING, NOTICES_SETTING, SCRIPT_TIMEOUT.as_bytes()];
+pub(crate) const KEPT: [&[u8]; 4] =
+    [EVICTION_SETTING, MEMORY_FORMULA_SETTING, NOTICES_SETTING, SCRIPT_TIMEOUT.as_bytes()];
 
 impl Replication {
     /// How long a script may run, as far as this node knows.

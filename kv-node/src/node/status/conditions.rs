@@ -21,6 +21,7 @@ use crate::node::Node;
 use crate::node::status::halt;
 use crate::node::status::health::is_disk_full;
 use crate::node::status::import::ImportStatus;
+use crate::util::memory::{anonymous_bytes, cgroup_limit_bytes};
 use crate::util::units::{show_bytes, show_seconds};
 
 /// Clients are affected now.
@@ -32,6 +33,8 @@ const WARNING: &str = "warning";
 pub(crate) const CLOCK_DIFFERENCE_MS_MAX: i64 = 1000;
 /// The part of a limit from which it is near.
 const NEAR: f64 = 0.9;
+/// The same for the memory of a container. A checkpoint can take the rest.
+const CONTAINER_NEAR: f64 = 0.85;
 /// How long a refused write counts.
 const REFUSAL_TIME: Duration = Duration::from_secs(60);
 /// How long a repaired corruption counts: an operator should see it the next morning.
@@ -47,6 +50,7 @@ const ALL: &[Rule] = &[
     Rule("halted", CRITICAL, halted),
     Rule("memory_full", CRITICAL, memory_full),
     Rule("memory_high", WARNING, memory_high),
+    Rule("container_memory_high", WARNING, container_memory_high),
     Rule("disk_full", CRITICAL, disk_full),
     Rule("disk_low", WARNING, disk_low),
     Rule("disk_corruption", WARNING, disk_corruption),
@@ -98,6 +102,8 @@ struct Facts {
     /// `maxmemory`.
     memory_limit_bytes: u64,
     has_refused_write: bool,
+    /// The anonymous memory of the process, and the limit of its cgroup.
+    container_memory: Option<(u64, u64)>,
     is_disk_full: bool,
     had_disk_corruption: bool,
     had_memory_corruption: bool,
@@ -123,6 +129,7 @@ impl Facts {
             high_memory: memory.filter(|(used, limit)| is_near(*used, *limit)),
             memory_limit_bytes: node.replication.with_store(|store| store.memory_limit_bytes()).flatten().unwrap_or(0),
             has_refused_write: seen.refusals.has_grown(refusals, now, REFUSAL_TIME),
+            container_memory: cgroup_limit_bytes().map(|limit| (anonymous_bytes(), limit)),
             is_disk_full: is_disk_full(node, &status),
             had_disk_corruption: seen.disk.has_grown(flaws, now, CORRUPTION_TIME),
             had_memory_corruption: seen.memory.has_grown(memory_corruptions(&stats), now, CORRUPTION_TIME),
@@ -168,6 +175,16 @@ fn memory_high(facts: &Facts) -> Option<String> {
     facts.high_memory.filter(|_| memory_full(facts).is_none())?;
     let limit = show_bytes(facts.memory_limit_bytes);
     Some(format!("the data is near the memory limit of {limit}: delete keys, or raise maxmemory"))
+}
+
+fn container_memory_high(facts: &Facts) -> Option<String> {
+    let (_, limit) = facts.container_memory.filter(|(used, limit)| *used as f64 >= *limit as f64 * CONTAINER_NEAR)?;
+    Some(format!(
+        "node {} is near its container's memory limit of {}, at which the system kills it: raise that limit, or set \
+         maxmemory to half of it",
+        facts.id,
+        show_bytes(limit)
+    ))
 }
 
 fn disk_full(facts: &Facts) -> Option<String> {

@@ -6,6 +6,7 @@ pub(crate) mod halt;
 pub(crate) mod health;
 pub(crate) mod history;
 pub(crate) mod import;
+pub(crate) mod memory;
 pub(crate) mod overview;
 pub(crate) mod usage;
 
@@ -119,6 +120,9 @@ pub struct NodeStatus {
     /// How far the archive of the cluster is; `None` if the node keeps none.
     #[serde(default)]
     pub archive: Option<ArchiveStatus>,
+    /// The size of its data; `None` from older releases.
+    #[serde(default)]
+    pub memory: Option<memory::MemoryStatus>,
     /// The unfinished import, if there is one.
     #[serde(default)]
     pub import: Option<import::ImportStatus>,
@@ -205,6 +209,7 @@ impl NodeStatus {
             uptime_s: node.replication.uptime().as_secs(),
             role_reason: status.cause.to_string(),
             problems: problems(node),
+            memory: Some(memory::MemoryStatus::of(node)),
             import: import::ImportStatus::of(node),
             archive: node.options.archive.as_ref().map(|archive| archive.status()),
             disk_free_bytes: status.disk.map(|disk| disk.free_bytes),
