@@ -2,10 +2,11 @@
 """Measures collections, streams and messages on three nodes, beside one server with `appendfsync always`.
 
     data_types.py [--server valkey-server] [--rounds 7] [speed] [memory] [latency] [fanout] [huge] [eviction]
-                  [growth] [expiry]
+                  [growth] [expiry] [scale]
 """
 
 import argparse
+import concurrent.futures
 import contextlib
 import itertools
 import random
@@ -20,6 +21,7 @@ import threading
 import time
 
 import costs
+import shapes
 from servers import RANDOM, ROOT, Cluster, call, free_port, kill, wait_for
 
 MILLION = 1_000_000
@@ -27,16 +29,6 @@ REQUESTS = 12_000
 # The rows of `redis-benchmark`, all on one key but the first of each kind, and those that it lacks.
 WRITES = ["-t set", "-t lpush", "-t rpop", "-t sadd", "-t spop", "-t hset", "-t zadd", "-t zpopmin", "xadd events * field xxx"]
 READS = ["-t get", f"hget myhash element:{RANDOM}", f"zscore myzset element:{RANDOM}", "lrange ranged 0 99", "xrange events - + count 10"]
-# For each shape of data: the start of a request, the words for element number n, and the elements per request.
-SHAPES = {
-    "a million hashes of three fields": (["HSET"], lambda n: (f"user:{n}", "name", f"name-{n}", "age", n % 90, "city", "Lisbon"), 1),
-    "one hash": (["HSET", "k"], lambda n: (f"field:{n}", f"value-{n:010}"), 100),
-    "one list": (["RPUSH", "k"], lambda n: (f"value-{n:010}",), 100),
-    "one list of jobs of 300 bytes": (["LPUSH", "k"], lambda n: (f"{n:0300}",), 100),
-    "one set": (["SADD", "k"], lambda n: (f"value-{n:010}",), 100),
-    "one sorted set": (["ZADD", "k"], lambda n: (n, f"value-{n:010}"), 100),
-    "one stream": (["XADD", "k", "*"], lambda n: ("field", f"value-{n:010}"), 1),
-}
 
 
 class Client:
@@ -46,8 +38,7 @@ class Client:
         self.input = self.socket.makefile("rb")
 
     def send(self, *requests):
-        encode = lambda words: f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in map(str, words))
-        self.socket.sendall("".join(map(encode, requests)).encode())
+        self.socket.sendall(encode(requests))
 
     def receive(self):
         line = self.input.readline()
@@ -66,6 +57,26 @@ class Client:
             for _ in range(2000):
                 self.receive()
 
+    def pour(self, encoded):
+        """Sends requests that `encode` has prepared, as fast as the server takes them."""
+        done = b"$4\r\ndone\r\n"
+        sender = threading.Thread(target=self.socket.sendall, args=(encoded + b"ECHO done\r\n",))
+        sender.start()
+        received = b""
+        while not received.endswith(done):
+            piece = self.input.read1(1 << 20)
+            received = received[-len(done):] + piece
+            assert piece and b"\r\n-" not in received, received[:200]
+        sender.join()
+
+    def info(self, name):
+        return int(re.search(rb"\n%b:(\d+)" % name.encode(), self.ask("INFO"))[1])
+
+
+def encode(requests):
+    one = lambda words: f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in map(str, words))
+    return "".join(map(one, requests)).encode()
+
 
 @contextlib.contextmanager
 def kv(*options):
@@ -81,10 +92,10 @@ def kv(*options):
 
 
 @contextlib.contextmanager
-def peer():
+def peer(*more):
     with tempfile.TemporaryDirectory() as directory:
         port = free_port()
-        options = ["--bind", "127.0.0.1", "--port", str(port), "--appendonly", "yes", "--appendfsync", "always", "--save", ""]
+        options = ["--bind", "127.0.0.1", "--port", str(port), "--appendonly", "yes", "--appendfsync", "always", "--save", "", *more]
         process = subprocess.Popen([ARGS.server, *options], cwd=directory, stdout=subprocess.DEVNULL)
         try:
             wait_for(port)
@@ -129,18 +140,33 @@ def resident_mb(process):
 
 
 def memory():
-    """MiB of anonymous memory that a million elements add to one process."""
-    for name, (start, words, each) in SHAPES.items():
-        sizes, request = [], lambda at: (*start, *(word for n in range(at * each, (at + 1) * each) for word in words(n)))
-        for server in kv(), peer():
-            with server as (ports, process):
-                # This fills the buffers whose size does not depend on the data.
-                Client(ports[0]).fill(lambda n: ("SET", "warm", f"{n:01000}"), 20_000)
-                before = resident_mb(process)
-                Client(ports[0]).fill(request, MILLION // each)
-                time.sleep(2)
-                sizes.append(resident_mb(process) - before)
-        row(name, *sizes, f"{sizes[0] / sizes[1]:.2f}")
+    """MiB that the data add to one process: counted, resident, resident after a restart, and the other server's; two ratios; the rest of the process. They are
+    loaded twice, into two databases, because the first time also fills the buffers whose size does not depend on the data."""
+    def twice(port, process, requests, rest):
+        sizes = []
+        for database in 0, 1:
+            Client(port).pour(encode([("SELECT", database)]) + requests)
+            time.sleep(rest)
+            sizes.append(resident_mb(process))
+        return sizes[1] - sizes[0], sizes[1]
+
+    for name, requests in shapes.SHAPES.items():
+        if not re.search(ARGS.shapes, name):
+            continue
+        requests = encode(requests())
+        with contextlib.closing(Cluster(ROOT, count=1)) as node:
+            port, empty = node.ports[1], resident_mb(node.processes[1])
+            Client(port).ask("RPUSH", "ready", "")
+            ours, total = twice(port, node.processes[1], requests, ARGS.rest)
+            counted = Client(port).info("used_memory_dataset") / 2**21
+            Client(port).ask("SAVE")
+            kill(node.processes.pop(1))
+            node.restart()
+            time.sleep(ARGS.rest / 2)
+            restarted = (resident_mb(node.processes[1]) - empty) / 2
+        with peer("--appendonly", "no") as (ports, process):
+            theirs, _ = twice(ports[0], process, requests, 0.5)
+        row(name, counted, ours, restarted, theirs, f"{max(ours, restarted) / counted:.2f}", f"{ours / theirs:.2f}", total - 2 * ours)
 
 
 def timed_ms(work):
@@ -191,28 +217,36 @@ def fanout():
 
 
 def huge():
-    """Milliseconds for a command on a huge collection, and the longest write of another client meanwhile."""
-    with kv("--write-timeout-ms", "60000") as (ports, _):
-        client, other = Client(ports[0]), Client(ports[0])
+    """Milliseconds for a command on a huge collection, the longest write of another client meanwhile, and the other server's time."""
+    def run(port):
+        client, other, times = Client(port), Client(port), {}
         for first in range(0, ARGS.elements, 5000):
             client.ask("ZADD", "z", *(word for n in range(first, first + 5000) for word in (n, n)))
         for first in range(0, MILLION, 5000):
             client.ask("SADD", f"s{2 * first // MILLION}", *range(first, first + 5000))
-            client.ask("RPUSH", "l", *range(first, first + 5000))
-        term = lambda: re.search(rb'"term":\s*(\d+)', client.ask("KV.STATUS"))[1]
-        first_term = term()
+            client.ask("RPUSH", "l", *range(first, first + 5000), *range(5000))
         for request in ["ZADD z 5 new", "ZRANK z 500000", "ZRANGE z 500000 500000", "ZREM z new", "COPY z y", "ZADD y 1 new",
-                        "RENAME y x", "LRANGE l 0 -1", "SUNIONSTORE u s0 s1", "LTRIM l 0 99", "DEL x", "ZRANGESTORE w z 0 -1",
-                        "SAVE", "DEL z", "PEXPIRE w 500", "BLPOP until-it-has-expired 2"]:
+                        "RENAME y x", "LTRIM l 0 999999", "LRANGE l 0 -1", "SUNIONSTORE u s0 s1", "DEL x", "ZRANGESTORE w z 0 -1",
+                        "SAVE", f"ZREMRANGEBYRANK z 0 {ARGS.elements // 2}", "DEL z", "PEXPIRE w 500", "BLPOP until-it-has-expired 2"]:
             client.send(request.split())
             started, pauses = time.perf_counter(), []
             with selectors.DefaultSelector() as selector:
                 selector.register(client.socket, selectors.EVENT_READ)
                 while not pauses or not selector.select(0):
                     pauses.append(timed_ms(lambda: other.ask("INCR", "n")))
-            row(request, (time.perf_counter() - started) * 1000, max(pauses))
+            times[request] = (time.perf_counter() - started) * 1000, max(pauses)
             client.receive()
-        row("elections", int(term()) - int(first_term))
+        return times
+
+    with kv("--write-timeout-ms", "60000") as (ports, _):
+        term = lambda: int(re.search(rb'"term":\s*(\d+)', Client(ports[0]).ask("KV.STATUS"))[1])
+        first_term, ours = term(), run(ports[0])
+        elections = term() - first_term
+    with peer("--auto-aof-rewrite-percentage", "0") as (ports, _):
+        theirs = run(ports[0])
+    for request, times in ours.items():
+        row(request, *times, theirs[request][0])
+    row("elections", elections)
 
 
 def eviction():
@@ -319,11 +353,68 @@ def expiry():
         row(seconds(ours), seconds(theirs))
 
 
-PARTS = {part.__name__: part for part in (speed, memory, latency, fanout, huge, eviction, growth, expiry)}
+def scale():
+    """Three nodes with many keys and one huge collection of each type, under random writes: seconds for each event, the peak of
+    resident memory as a multiple of the counted one, and the longest write of another client in milliseconds."""
+    with contextlib.closing(Cluster(ROOT, options=("--write-timeout-ms", "60000"))) as cluster:
+        leader = cluster.leader()
+        port, follower = cluster.ports[leader], leader % 3 + 1
+        client, requests = Client(port), shapes.mixed(ARGS.keys)
+        while chunk := encode(itertools.islice(requests, 5000)):
+            client.pour(chunk)
+        counted = client.info("used_memory_dataset") / 2**20
+        row(f"{ARGS.keys:,} keys", f"{counted:,.0f} MiB")
+
+        def observe(name, event):
+            load = f"redis-benchmark -p {port} -q -c 16 -n {10**9} -r {ARGS.keys} set key:{RANDOM} {'w' * shapes.VALUE_BYTES}"
+            writers, other = subprocess.Popen(load.split(), stdout=subprocess.DEVNULL), Client(port)
+            with concurrent.futures.ThreadPoolExecutor() as pool:
+                seconds, peak, pause = pool.submit(lambda: timed_ms(event) / 1000), 0, 0
+                while not seconds.done():
+                    pause = max(pause, timed_ms(lambda: other.ask("INCR", "n")))
+                    with contextlib.suppress(OSError, TypeError):  # A node has just been killed.
+                        peak = max(peak, *map(resident_mb, list(cluster.processes.values())))
+                    time.sleep(0.01)
+            kill(writers)
+            row(name, f"{seconds.result():.1f}", f"{peak / counted:.2f}", pause)
+
+        def start_follower():
+            cluster.start(follower)
+            while ((cluster.status(follower) or {}).get("applied") or 0) < cluster.status(leader)["committed"] - 1000:
+                time.sleep(0.1)
+
+        def checkpoints(count):
+            for _ in range(count):
+                time.sleep(0.1)
+                client.ask("SAVE")
+
+        term = cluster.status(leader)["term"]
+        time.sleep(ARGS.rest)
+        row("at rest", "", f"{max(map(resident_mb, cluster.processes.values())) / counted:.2f}", "")
+        observe("checkpoint", lambda: checkpoints(1))
+        with tempfile.TemporaryDirectory() as directory:
+            observe("backup", lambda: call([cluster.binary, "backup", "--addr", f"127.0.0.1:{port}", "--to", f"{directory}/backup"]))
+        with tempfile.TemporaryDirectory() as directory:
+            observe("export", lambda: call(["redis-cli", "-p", port, "--rdb", f"{directory}/dump.rdb"]))
+        kill(cluster.processes.pop(follower))
+        observe("restart of a follower", start_follower)
+        kill(cluster.processes.pop(follower))
+        # The log then no longer has what the follower lacks.
+        client.pour(encode(("SET", "n", "0" * MILLION) for _ in range(200)) + b"DEL n\r\n")
+        observe("three checkpoints", lambda: checkpoints(3))
+        observe("restart and catch-up by a checkpoint", start_follower)
+        assert "received a checkpoint" in open(f"{cluster.dir}/node{follower}.log").read()
+        row("elections", cluster.status(leader)["term"] - term)
+
+
+PARTS = {part.__name__: part for part in (speed, memory, latency, fanout, huge, eviction, growth, expiry, scale)}
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--server", default="valkey-server", help="the program to compare with")
 parser.add_argument("--rounds", type=int, default=7)
 parser.add_argument("--elements", type=int, default=10 * MILLION, help="the size of the sorted set of `huge`")
+parser.add_argument("--keys", type=int, default=10 * MILLION, help="the size of `scale`: ten million keys make 4 GB")
+parser.add_argument("--shapes", default="", help="a pattern for the rows of `memory`")
+parser.add_argument("--rest", type=int, default=6, help="seconds after which `memory` and `scale` measure a node at rest")
 parser.add_argument("parts", nargs="*", metavar="PART")
 ARGS = parser.parse_args()
 for name in ARGS.parts or PARTS:
