@@ -175,6 +175,11 @@ impl Store {
         self.trial_limit_bytes = Some(bytes);
     }
 
+    /// Ends a [trial limit](Store::set_trial_limit): the memory limit applies again.
+    pub fn clear_trial_limit(&mut self) {
+        self.trial_limit_bytes = None;
+    }
+
     /// For a log that does not say where its level rises. Its conditions on ranges have the sums of
     /// values that were not chunked, and must give the same results when it is replayed.
     #[cfg(feature = "durable")]

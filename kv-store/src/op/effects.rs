@@ -159,6 +159,7 @@ impl<'a> Op<'a> {
     pub(super) fn is_slow(&self) -> bool {
         match self {
             Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::DeleteRange { .. } | Op::Scan { .. } => true,
+            Op::Part { number: 0, is_last: true, ops } => ops.iter().any(Op::is_slow),
             Op::CombineBits { .. } | Op::Part { .. } => true,
             // These can add much, and a cache may have to evict as much.
             Op::SetRange { offset, .. } => *offset >= SLOW_OFFSET_BYTES_MIN,

@@ -81,7 +81,7 @@ impl Store {
             Op::SetSetting { name, value, is_rule } => entry.set_setting(name, value, is_rule),
             Op::SetMemoryLimit { bytes } => entry.set_memory_limit(bytes),
             Op::Part { number, is_last: false, .. } => entry.keep_part(number, command),
-            Op::Part { .. } => entry.run_parts(command),
+            Op::Part { number, ops, .. } => entry.run_parts(number, &ops),
             Op::Transaction { conditions, then, otherwise, failure } => {
                 let held = entry.all_hold(&conditions);
                 let (ops, may_be_refused) =

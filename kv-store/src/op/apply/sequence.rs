@@ -59,13 +59,18 @@ impl Store {
     /// The parts that `command` runs if it is applied next. `None` unless it is the last
     /// [`Op::Part`] of a sequence, and the store has all earlier ones.
     pub fn parts_of(&self, command: &[u8]) -> Option<Parts> {
-        let count = Op::last_part_number_of(command).filter(|number| self.expects_part(*number))?;
+        let Parts(mut parts) = self.parts_before(Op::last_part_number_of(command)?)?;
+        parts.push(Bytes::copy_from_slice(command));
+        Some(Parts(parts))
+    }
+
+    fn parts_before(&self, number: u32) -> Option<Parts> {
+        let count = Some(number).filter(|number| self.expects_part(*number))?;
         let read = |number| {
             let pieces = (0..=u8::MAX).map_while(|piece| self.get_in(Space::SYSTEM, &key_of(number, piece)));
             pieces.map(|stored| stored.value_bytes()).reduce(|all, next| [all, next].concat().into())
         };
-        let last = Bytes::copy_from_slice(command);
-        (0..count).map(read).chain([Some(last)]).collect::<Option<_>>().map(Parts)
+        (0..count).map(read).collect::<Option<_>>().map(Parts)
     }
 
     /// Removes the parts that wait. This is for a [`fork`](Store::fork) that gets the
@@ -104,11 +109,12 @@ impl Applying<'_> {
         Outcome::NotDone
     }
 
-    pub(super) fn run_parts(&mut self, command: &[u8]) -> Outcome {
-        let Some(parts) = self.store.parts_of(command) else { return Outcome::Invalid };
+    pub(super) fn run_parts(&mut self, number: u32, last: &[Op<'_>]) -> Outcome {
+        let Some(earlier) = self.store.parts_before(number) else { return Outcome::Invalid };
         self.store.drop_parts();
         self.making_room(false, |entry| {
-            parts.ops().for_each(|op| entry.run_unlimited(&op));
+            earlier.ops().for_each(|op| entry.run_unlimited(&op));
+            last.iter().for_each(|op| entry.run_unlimited(op));
             Outcome::Done
         })
     }

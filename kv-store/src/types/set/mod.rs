@@ -12,6 +12,10 @@ use crate::base::score::Score;
 use crate::storage::elements::Elements;
 use crate::storage::value::StoredValueRef;
 
+/// A union of so few sources searches the earlier ones for each member. Large sets have the same
+/// order, so these searches stay in the cache, unlike those in a table of all members.
+const SEARCHED_SOURCES_MAX: usize = 4;
+
 /// The members of a set, borrowed from a store or a view. A small set of integers has them in
 /// ascending order.
 ///
@@ -96,17 +100,22 @@ impl SetOperator {
         if self == SetOperator::Intersection {
             sources.sort_by_key(|source| source.len());
         }
-        let others = sources.split_off(if self == SetOperator::Union { sources.len() } else { sources.len().min(1) });
-        let names = sources.into_iter().flat_map(|source| {
+        let walked_count = if self == SetOperator::Union { sources.len() } else { 1 };
+        let names = sources.clone().into_iter().take(walked_count).enumerate().flat_map(|(at, source)| {
             let skipped = if source.kind() == Kind::SortedSet { Score::BYTES } else { 0 };
-            source.range(0..u64::MAX).map(move |(key, _)| &key[skipped..])
+            source.range(0..u64::MAX).map(move |(key, _)| (at, &key[skipped..]))
         });
         // Only lookups use it, so its order does not matter.
         let mut seen = HashSet::new();
-        names.filter(move |member| match self {
-            SetOperator::Union => seen.insert(*member),
-            SetOperator::Intersection => others.iter().all(|other| other.find(member).is_some()),
-            SetOperator::Difference => others.iter().all(|other| other.find(member).is_none()),
+        names.filter_map(move |(at, member)| {
+            let has = |source: &Elements<'_>| source.find(member).is_some();
+            let is_in_result = match self {
+                SetOperator::Union if sources.len() > SEARCHED_SOURCES_MAX => seen.insert(member),
+                SetOperator::Union => !sources[..at].iter().any(has),
+                SetOperator::Intersection => sources[1..].iter().all(has),
+                SetOperator::Difference => !sources[1..].iter().any(has),
+            };
+            is_in_result.then_some(member)
         })
     }
 
