@@ -36,7 +36,7 @@ pub use driver::handle::backup::BackupError;
 pub use driver::handle::log_end::LogEnd;
 pub use driver::handle::log_lock::LogLock;
 pub use driver::handle::replica::Replica;
-pub use driver::lock::{Derived, DerivedCommand, LockError};
+pub use driver::lock::{AppendId, Derived, DerivedCommand, LockError};
 pub use driver::machines::MachineFactory;
 pub use driver::obstacle::Obstacle;
 pub use driver::readiness::NotReady;

@@ -92,6 +92,10 @@ pub enum Mistake {
     LockedBeforeApplied,
     /// Derived commands are appended although other entries came after their lock.
     AppendedAfterOthers,
+    /// A lock is granted behind earlier derived commands although other entries came after them.
+    LockedBehindOthers,
+    /// A follower forgets its short promise when it loses the connection to the leader.
+    PromiseEndsWithConnection,
     /// A derived command is sent to the next leader, like any other.
     DerivedCommandResent,
     /// A receipt counts although its command was not executed.
@@ -158,6 +162,8 @@ impl Mistake {
         Mistake::UnreadableCountsAsDurable,
         Mistake::LockedBeforeApplied,
         Mistake::AppendedAfterOthers,
+        Mistake::LockedBehindOthers,
+        Mistake::PromiseEndsWithConnection,
         Mistake::DerivedCommandResent,
         Mistake::ReceiptAlone,
         Mistake::ResetTakenForDeath,

@@ -116,7 +116,9 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         | Mistake::WipedNodeVotes => ALL_FAULTS,
         Mistake::AcknowledgedBeforeSync | Mistake::SyncOfReplacedEntry => "clients=20",
         Mistake::AgreesWithItself | Mistake::DifferingNodeServes => "clients=6 noise=false wrong=true",
-        Mistake::AppendedAfterOthers | Mistake::LockedBeforeApplied => "noise=false ms=6000 only=Delay",
+        Mistake::AppendedAfterOthers | Mistake::LockedBeforeApplied | Mistake::LockedBehindOthers => {
+            "noise=false ms=6000 only=Delay"
+        }
         Mistake::FoundedByMajority => "clients=2 noise=false ms=4000",
         Mistake::ReadWithoutConfirmation => "noise=false ms=10000 only=Isolation,OneWayCut,Pause",
         Mistake::LostLeaderSkipsPreVote | Mistake::ResetTakenForDeath => "clients=2 noise=false only=Reset",
@@ -149,7 +151,9 @@ fn mix_for_replication(mistake: Mistake) -> Option<&'static str> {
         // kv-repl/src/raft/tests/mend.rs.
         Mistake::UnreadableCountsAsDurable => return None,
         // kv-repl/src/testing/sim/scenarios/failover.rs.
-        Mistake::OwnPauseBlamedOnLeader | Mistake::WaivedLeaseServed => return None,
+        Mistake::OwnPauseBlamedOnLeader | Mistake::PromiseEndsWithConnection | Mistake::WaivedLeaseServed => {
+            return None;
+        }
         // kv-repl/src/testing/sim/scenarios/mod.rs.
         Mistake::DelayedClockCountsAsCurrent
         | Mistake::OlderCopyCounts

@@ -145,6 +145,11 @@ impl<S: StateMachine> Replica<S> {
         self.wait(self.replica.barrier(consistency))
     }
 
+    /// See [`crate::Replica::lock_log_behind`].
+    pub fn lock_log_behind(&self, earlier: crate::AppendId, hold_max: Duration) -> Option<LogLock<S>> {
+        self.wait(self.replica.lock_log_behind(earlier, hold_max))
+    }
+
     /// See [`crate::Replica::lock_log`].
     pub fn lock_log(&self, hold_max: Duration) -> Result<LogLock<S>, LockError> {
         self.wait(self.replica.lock_log(hold_max))

@@ -184,6 +184,21 @@ impl ReplicatedStore {
         self.store.tail(bytes_max)
     }
 
+    /// See [`crate::ReplicatedStore::tail_of_mutations`].
+    pub fn tail_of_mutations(&self, bytes_max: usize) -> Tail {
+        self.store.tail_of_mutations(bytes_max)
+    }
+
+    /// See [`crate::ReplicatedStore::for_each_event_after`].
+    pub fn for_each_event_after(&self, last: Index, visit: impl FnMut(Index, kv_store::Event<'_>)) -> bool {
+        self.store.for_each_event_after(last, visit)
+    }
+
+    /// See [`crate::ReplicatedStore::compact`].
+    pub fn compact(&self, position: u64, bytes: u32) -> Option<u64> {
+        self.store.compact(position, bytes)
+    }
+
     /// See [`crate::ReplicatedStore::backup`].
     pub fn backup(&self) -> Backup {
         self.store.backup()

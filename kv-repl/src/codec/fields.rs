@@ -85,6 +85,8 @@ mod tag {
     pub(super) const APPEND_ENTRIES_WITH_WAIVER: u8 = 42;
     pub(super) const QUIET_HEARTBEAT: u8 = 43;
     pub(super) const QUIET_HEARTBEAT_WITH_WAIVER: u8 = 44;
+    pub(super) const APPEND_ENTRIES_WITH_SHORT_LEASE: u8 = 45;
+    pub(super) const QUIET_HEARTBEAT_WITH_SHORT_LEASE: u8 = 46;
 }
 
 /// Writes the head of `frame` and returns its tag. Entries are not part of the head.
@@ -208,9 +210,10 @@ fn take_message(tag: u8, head: &mut Bytes) -> Option<Message> {
         tag::REQUEST_VOTE_REPLY => Message::RequestVoteReply(take_vote_reply(head)?),
         tag::TIMEOUT_NOW => Message::TimeoutNow(TimeoutNow { term: take_term(head)? }),
         tag::APPEND_ENTRIES | tag::QUIET_HEARTBEAT => Message::AppendEntries(take_append(head, tag, false)?),
-        tag::APPEND_ENTRIES_WITH_WAIVER | tag::QUIET_HEARTBEAT_WITH_WAIVER => {
-            Message::AppendEntries(take_append(head, tag, true)?)
-        }
+        tag::APPEND_ENTRIES_WITH_WAIVER
+        | tag::QUIET_HEARTBEAT_WITH_WAIVER
+        | tag::APPEND_ENTRIES_WITH_SHORT_LEASE
+        | tag::QUIET_HEARTBEAT_WITH_SHORT_LEASE => Message::AppendEntries(take_append(head, tag, true)?),
         tag::APPEND_ENTRIES_REPLY => Message::AppendEntriesReply(take_append_reply(head)?),
         tag::INSTALL_SNAPSHOT => Message::InstallSnapshot(take_install(head, false)?),
         tag::INSTALL_SNAPSHOT_SHORT => Message::InstallSnapshot(take_install(head, true)?),
@@ -300,7 +303,12 @@ fn put_append(append: &AppendEntries, out: &mut BytesMut) -> u8 {
     };
     out.put_u32_le(waiver.round_trip_us);
     out.put_u32_le(waiver.silence_us);
-    if append.is_quiet { tag::QUIET_HEARTBEAT_WITH_WAIVER } else { tag::APPEND_ENTRIES_WITH_WAIVER }
+    match (append.is_quiet, waiver.asks_short_promise) {
+        (false, false) => tag::APPEND_ENTRIES_WITH_WAIVER,
+        (true, false) => tag::QUIET_HEARTBEAT_WITH_WAIVER,
+        (false, true) => tag::APPEND_ENTRIES_WITH_SHORT_LEASE,
+        (true, true) => tag::QUIET_HEARTBEAT_WITH_SHORT_LEASE,
+    }
 }
 
 fn take_append(head: &mut Bytes, tag: u8, has_waiver: bool) -> Option<AppendEntries> {
@@ -310,14 +318,21 @@ fn take_append(head: &mut Bytes, tag: u8, has_waiver: bool) -> Option<AppendEntr
         committed: take_index(head)?,
         round: head.try_get_u64_le().ok()?,
         connection: head.try_get_u64_le().ok()?,
-        waiver: if has_waiver { Some(take_waiver(head)?) } else { None },
-        is_quiet: matches!(tag, tag::QUIET_HEARTBEAT | tag::QUIET_HEARTBEAT_WITH_WAIVER),
+        waiver: if has_waiver { Some(take_waiver(head, tag)?) } else { None },
+        is_quiet: matches!(
+            tag,
+            tag::QUIET_HEARTBEAT | tag::QUIET_HEARTBEAT_WITH_WAIVER | tag::QUIET_HEARTBEAT_WITH_SHORT_LEASE
+        ),
         entries: Entries::default(),
     })
 }
 
-fn take_waiver(head: &mut Bytes) -> Option<LeaseWaiver> {
-    Some(LeaseWaiver { round_trip_us: head.try_get_u32_le().ok()?, silence_us: head.try_get_u32_le().ok()? })
+fn take_waiver(head: &mut Bytes, tag: u8) -> Option<LeaseWaiver> {
+    Some(LeaseWaiver {
+        round_trip_us: head.try_get_u32_le().ok()?,
+        silence_us: head.try_get_u32_le().ok()?,
+        asks_short_promise: matches!(tag, tag::APPEND_ENTRIES_WITH_SHORT_LEASE | tag::QUIET_HEARTBEAT_WITH_SHORT_LEASE),
+    })
 }
 
 fn put_append_reply(reply: &AppendEntriesReply, out: &mut BytesMut) -> u8 {

@@ -239,7 +239,8 @@ mod tests {
             waiver: None,
             is_quiet: false,
         };
-        let waiver = Some(LeaseWaiver { round_trip_us: 13, silence_us: 14 });
+        let waiver = Some(LeaseWaiver { round_trip_us: 13, silence_us: 14, asks_short_promise: false });
+        let short = waiver.map(|waiver| LeaseWaiver { asks_short_promise: true, ..waiver });
         let answer = |result| {
             let term = Term::new(4);
             Message::AppendEntriesReply(AppendEntriesReply { term, round: 11, connection: 12, result })
@@ -264,6 +265,8 @@ mod tests {
             Message::RequestVote(vote),
             Message::RequestVoteReply(VoteReply { granted: false, ..reply }),
             Message::AppendEntries(AppendEntries { waiver, ..append.clone() }),
+            Message::AppendEntries(AppendEntries { waiver: short, ..append.clone() }),
+            Message::AppendEntries(AppendEntries { waiver: short, is_quiet: true, ..append.clone() }),
             Message::AppendEntries(AppendEntries { waiver, is_quiet: true, ..append.clone() }),
             Message::AppendEntries(AppendEntries { is_quiet: true, ..append.clone() }),
             Message::AppendEntries(append),
@@ -395,7 +398,10 @@ mod tests {
     fn the_bytes_of_a_heartbeat_stay() {
         let prev = EntryId::new(Term::new(2), Index::new(3));
         let plain = AppendEntries::new(Term::new(1), prev, Index::new(4), 5, 6, Vec::new().into());
-        let waived = AppendEntries { waiver: Some(LeaseWaiver { round_trip_us: 7, silence_us: 8 }), ..plain.clone() };
+        let waived = AppendEntries {
+            waiver: Some(LeaseWaiver { round_trip_us: 7, silence_us: 8, asks_short_promise: false }),
+            ..plain.clone()
+        };
         let wire = |append| encoded(&Frame::Message(Message::AppendEntries(append)));
         let fields = [1u64, 2, 3, 4, 5, 6].map(u64::to_le_bytes).concat();
         let tags =

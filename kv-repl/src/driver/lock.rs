@@ -53,6 +53,11 @@ pub enum LockError {
     DiskFull,
 }
 
+/// Names the commands that one lock has appended: see
+/// [`Replica::lock_log_behind`](crate::Replica::lock_log_behind).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AppendId(pub(crate) u64);
+
 /// Where and when a lock was granted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grant {
@@ -67,8 +72,9 @@ pub(crate) type OnAppended = Box<dyn FnOnce(Range<u64>) + Send + Sync>;
 
 /// A step in the life of a lock. Each lock has a number.
 pub(crate) enum LockStep {
-    /// Grant it, and hold other writes for this long at most. A refusal drops `reply`.
-    Request { hold_max: Duration, reply: oneshot::Sender<Grant> },
+    /// Grant it, and hold other writes for this long at most. A refusal drops `reply`. With
+    /// `behind`, it is granted at once or refused.
+    Request { hold_max: Duration, behind: Option<AppendId>, reply: oneshot::Sender<Grant> },
     /// Append these commands. A refusal drops `on_appended`.
     Append { commands: Vec<DerivedCommand>, on_appended: OnAppended },
     /// Release it, or forget the request.

@@ -14,12 +14,15 @@ pub struct LeaseWaiver {
     /// needless election, perhaps only its winner knows of that. Ahead of a long entry, the
     /// silence that its transfer may cause.
     pub silence_us: u32,
+    /// The exception: it serves reads under a [short lease](crate::raft::Options::short_lease), so
+    /// the receiver helps to elect no other leader for 40 ms. Sent since feature level 6.
+    pub asks_short_promise: bool,
 }
 
 impl LeaseWaiver {
-    pub(crate) fn new(round_trip: Duration, silence: Duration) -> LeaseWaiver {
+    pub(crate) fn new(round_trip: Duration, silence: Duration, asks_short_promise: bool) -> LeaseWaiver {
         let micros = |time: Duration| time.as_micros().try_into().unwrap_or(u32::MAX);
-        LeaseWaiver { round_trip_us: micros(round_trip), silence_us: micros(silence) }
+        LeaseWaiver { round_trip_us: micros(round_trip), silence_us: micros(silence), asks_short_promise }
     }
 
     pub(crate) fn round_trip(self) -> Duration {

@@ -15,7 +15,8 @@
 //!
 //! Any message of the leader leads back to `Heard`, and a later term ends the watch. `Lost` only
 //! starts a pre-vote, which voters grant if they have lost the leader too. So none of this matters
-//! for safety: a wrong guess of a majority costs an election.
+//! for safety: a wrong guess of a majority costs an election. A leader with a short lease is
+//! watched too, and also gets a promise of [`SHORT_PROMISE`], which outlasts `Lost`.
 //!
 //! The voters lose a leader at nearly the same moment, and must not split their votes. They take
 //! turns in the order of their ids, again and again, since a turn may come before the others have
@@ -25,8 +26,9 @@
 
 use std::time::Duration;
 
+use super::options::SHORT_PROMISE;
 use super::{Cause, Raft, State};
-use crate::levels::WAIVERS_SINCE;
+use crate::levels::{SHORT_LEASES_SINCE, WAIVERS_SINCE};
 use crate::message::LeaseWaiver;
 use crate::planted::{self, Mistake};
 use crate::types::{EntryId, Member, NodeId};
@@ -133,7 +135,10 @@ impl Raft {
     /// What this node tells its followers, if it leads and waives its lease.
     pub(super) fn waiver(&self) -> Option<LeaseWaiver> {
         let State::Leader(leader) = &self.state else { return None };
-        self.waives_lease().then(|| LeaseWaiver::new(leader.round_trip, self.failover.silences.longest(self.now)))
+        let has_short_lease = self.options.served_short_lease().is_some()
+            && self.configuration().levels().replication >= SHORT_LEASES_SINCE;
+        self.waives_lease()
+            .then(|| LeaseWaiver::new(leader.round_trip, self.failover.silences.longest(self.now), has_short_lease))
     }
 
     /// Whether this node refuses to help another node to replace the leader.
@@ -161,6 +166,9 @@ impl Raft {
             self.failover.promised_until = self.now + self.options.election_timeout_min;
             return;
         };
+        if waiver.asks_short_promise {
+            self.failover.promised_until = self.failover.promised_until.max(self.now + SHORT_PROMISE);
+        }
         self.note_silence(before.as_ref().map_or(self.now, |before| before.heard_at));
         let usual = self.failover.silences.longest(self.now).max(waiver.silence()) + waiver.round_trip();
         let timeout = (usual * 2).clamp(TIMEOUT_MIN, self.options.election_timeout_max);
@@ -259,7 +267,11 @@ impl Raft {
     fn lose_leader(&mut self, cause: Cause) {
         let Some(watched) = &mut self.failover.watched else { return };
         watched.stage = Stage::Lost { at: self.now, cause };
-        self.election_at = self.now + self.turns_of(|voter| voter < self.me.id).unwrap_or_default();
+        if planted::is(Mistake::PromiseEndsWithConnection) {
+            self.failover.promised_until = self.now;
+        }
+        let free_at = self.now.max(self.failover.promised_until);
+        self.election_at = free_at + self.turns_of(|voter| voter < self.me.id).unwrap_or_default();
         if planted::is(Mistake::LostLeaderSkipsPreVote) && self.may_campaign() {
             self.start_election(false);
         }

@@ -48,10 +48,12 @@ pub(super) struct Leader {
     pub(super) peers: BTreeMap<Member, Peer>,
     pub(super) reads: ReadQueue,
     /// First entry of this leader's term.
-    first: Index,
+    pub(crate) first: Index,
     /// Number of the last round; see `read_index`. Every heartbeat is a round.
     pub(super) round: u64,
     pub(super) heartbeat_at: Duration,
+    /// When the followers that a round has left out are asked too; see `asking`.
+    pub(super) ask_all_at: Option<Duration>,
     pub(super) activity: Activity,
     /// When this leader was last quiet. Until then no follower owed it a reply.
     pub(super) woke_at: Duration,
@@ -147,6 +149,7 @@ impl Leader {
             first: last.next(),
             round: 0,
             heartbeat_at: raft.now,
+            ask_all_at: None,
             activity: Activity::Busy,
             woke_at: Duration::ZERO,
             round_trip: Duration::ZERO,
@@ -160,7 +163,7 @@ impl Leader {
     /// When the leader has something to do, if there is no input before.
     pub(super) fn deadline(&self) -> Duration {
         let transfer = self.transfer.as_ref().map(|transfer| transfer.until);
-        let reads = self.reads.deadline().into_iter().chain(self.reads.round_at());
+        let reads = self.reads.deadline().into_iter().chain(self.reads.round_at()).chain(self.ask_all_at);
         let commits = self.peers.values().filter_map(|peer| peer.tell_commit_at);
         reads.chain(transfer).chain(commits).fold(self.heartbeat_at, Duration::min)
     }
@@ -172,7 +175,7 @@ impl Leader {
         heard_at.max(self.woke_at).saturating_add(options.election_timeout_max)
     }
 
-    fn begin_round(&mut self, now: Duration) {
+    pub(crate) fn begin_round(&mut self, now: Duration) {
         self.round += 1;
         self.lease.round_begins(self.round, now);
     }
@@ -331,6 +334,7 @@ impl Raft {
             }
             leader.heartbeat_at = self.now + interval;
             leader.begin_round(self.now);
+            leader.ask_all();
             self.replace_wiped_members();
         }
         self.refuse_expired_reads();
@@ -344,7 +348,9 @@ impl Raft {
         if reply.result == AppendResult::StaleTerm || is_of_later_round {
             return;
         }
-        peer.answered_round = peer.answered_round.max(reply.round);
+        if reply.round > peer.answered_round {
+            (peer.answered_round, peer.answered_at) = (reply.round, now);
+        }
         match reply.result {
             AppendResult::Durable(index) => {
                 peer.acknowledged(index, log);
@@ -424,6 +430,9 @@ impl Raft {
         while let State::Leader(leader) = &mut self.state
             && let Some((index, readers)) = leader.reads.confirmed(self.now, round)
         {
+            if !leader.reads.is_asking() {
+                leader.ask_all_at = None;
+            }
             for reader in readers {
                 self.answer_reader(reader, Some(index));
             }
@@ -468,11 +477,7 @@ impl Raft {
     pub(super) fn flush_leader(&mut self) {
         self.update_activity();
         self.confirm_reads();
-        let Some((leader, sending)) = self.leading() else { return };
-        if leader.reads.wants_round(sending.now) && sending.committed >= leader.first {
-            leader.begin_round(sending.now);
-            leader.reads.start_round(sending.now, leader.round, sending.committed);
-        }
+        self.ask_for_reads();
         self.feed_followers();
         self.advance_transfer();
         // A single voter is a majority, and gets no reply that would confirm its reads.
@@ -491,6 +496,9 @@ impl Raft {
     fn leading(&mut self) -> Option<(&mut Leader, Sending<'_>)> {
         let waiver = self.waiver();
         let State::Leader(leader) = &mut self.state else { return None };
+        if waiver.is_some_and(|waiver| waiver.asks_short_promise) {
+            leader.lease.short_since.get_or_insert(self.now);
+        }
         let sending = Sending {
             term: self.hard_state.term,
             log: &self.log,
@@ -531,7 +539,7 @@ impl Sending<'_> {
             }
         }
         let delay = self.options.commit_delay_max;
-        if peer.sent_round < round || peer.must_hear_commit(self.now, self.committed, delay) {
+        if peer.sent_round < peer.due_round || peer.must_hear_commit(self.now, self.committed, delay) {
             self.append(to, peer, round, Entries::default());
         }
         self.snapshot(to, peer);
@@ -542,7 +550,8 @@ impl Sending<'_> {
         let is_long = entries.first().is_some_and(|first| first.frame().len() > LONG_ENTRY_BYTES);
         if let Some(usual) = self.waiver.filter(|_| is_long) {
             // The follower hears nothing until all of it has arrived.
-            self.waiver = Some(LeaseWaiver::new(usual.round_trip(), self.options.election_timeout_min));
+            self.waiver =
+                Some(LeaseWaiver::new(usual.round_trip(), self.options.election_timeout_min, usual.asks_short_promise));
             self.append(to, peer, round, Entries::default());
             self.waiver = Some(usual);
         }

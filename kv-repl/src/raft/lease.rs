@@ -13,7 +13,9 @@
 //! between `election_timeout_min` and `lease`. A voter that has just started may have heard a
 //! leader before, and waits as if it had.
 //!
-//! A leader that serves no lease reads may release the voters from this wait: see `failover`.
+//! A leader that serves no lease reads may release the voters from this wait: see `failover`. One
+//! with a [short lease](Options::short_lease) asks for a shorter wait instead. When its lease has
+//! ended, the next read starts a round, which renews it.
 //!
 //! A leader that has sent TimeoutNow has no lease until its term ends, since that order may arrive
 //! at any time (openraft #1747).
@@ -21,11 +23,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-#[cfg(doc)]
-use super::Options;
 use super::{Raft, State};
 use crate::planted::{self, Mistake};
 use crate::types::Index;
+
+#[cfg(doc)]
+use super::Options;
 
 #[derive(Default)]
 pub(super) struct Lease {
@@ -34,6 +37,8 @@ pub(super) struct Lease {
     /// When the last round that a majority has answered began.
     begun_at: Option<Duration>,
     is_void: bool,
+    /// Since when all messages ask for a short promise.
+    pub(super) short_since: Option<Duration>,
 }
 
 impl Lease {
@@ -75,7 +80,9 @@ impl Raft {
     pub(crate) fn lease(&self) -> Option<(Duration, Index)> {
         let State::Leader(leader) = &self.state else { return None };
         let is_kept = planted::is(Mistake::WaivedLeaseServed);
-        let lease = if is_kept { self.options.lease } else { self.options.served_lease() };
+        let is_promised = leader.lease.short_since.is_some_and(|since| leader.lease.begun_at > Some(since));
+        let short = self.options.served_short_lease().filter(|_| is_promised);
+        let lease = if is_kept { self.options.lease } else { self.options.served_lease().or(short) };
         let is_renewed = planted::is(Mistake::LeaseRunsWhileQuiet) && self.is_quiet();
         let until = if is_renewed { self.now } else { leader.lease.begun_at? } + lease?;
         let is_valid = !leader.lease.is_void && self.committed >= leader.first();

@@ -38,7 +38,7 @@
 // | `progress` | what a leader knows of one follower |
 // | `log`, `writes` | terms and newest entries; what is durable |
 // | `configurations`, `membership` | the configurations in the log; changing them |
-// | `read_index`, `lease` | reads without a log entry |
+// | `read_index`, `asking`, `lease` | reads without a log entry |
 // | `failover` | when a leader is given up; fast elections |
 // | `connections`, `quiet` | who is connected; rare heartbeats in an idle group |
 // | `transfer` | handing leadership over |
@@ -46,6 +46,7 @@
 // | `agreement`, `heal` | comparison of state hashes; replacing a state that differs |
 
 mod agreement;
+mod asking;
 mod candidate;
 mod cause;
 mod configurations;
@@ -78,21 +79,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::time::Duration;
 
-pub use self::agreement::Agreed;
-pub(crate) use self::agreement::MARKS_MAX;
-pub use self::cause::Cause;
-pub use self::io::{
-    Apply, Boot, Durable, LogRead, LogReadResult, Lost, Output, ReadLog, Role, RoleChange, SendSnapshot,
-    SnapshotProgress, Write,
-};
-pub use self::leader::ProposeError;
-pub use self::membership::ChangeError;
-pub use self::options::{Options, OptionsError};
-pub(crate) use self::pace::Pace;
-pub(crate) use self::quiet::QUIET_TIMEOUT;
-pub use self::status::{PeerProgress, ProgressKind, RaftStatus};
-pub use self::transfer::TransferRefused;
-
 use self::candidate::{Candidate, PreCandidate};
 use self::configurations::Configurations;
 use self::entry_repair::EntryRepair;
@@ -107,6 +93,21 @@ use self::writes::Writes;
 use crate::message::Message;
 use crate::planted::{self, Mistake};
 use crate::types::{Entries, Entry, EntryId, HardState, Index, Member, Term};
+
+pub use self::agreement::Agreed;
+pub(crate) use self::agreement::MARKS_MAX;
+pub use self::cause::Cause;
+pub use self::io::{
+    Apply, Boot, Durable, LogRead, LogReadResult, Lost, Output, ReadLog, Role, RoleChange, SendSnapshot,
+    SnapshotProgress, Write,
+};
+pub use self::leader::ProposeError;
+pub use self::membership::ChangeError;
+pub use self::options::{Options, OptionsError};
+pub(crate) use self::pace::Pace;
+pub(crate) use self::quiet::QUIET_TIMEOUT;
+pub use self::status::{PeerProgress, ProgressKind, RaftStatus};
+pub use self::transfer::TransferRefused;
 
 /// Former name of [`RaftStatus`].
 #[deprecated(note = "use `RaftStatus`")]

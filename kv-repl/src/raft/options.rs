@@ -6,6 +6,10 @@ use thiserror::Error;
 
 use crate::message::PROPOSAL_BYTES_MAX;
 
+/// How long a follower helps to elect no other leader after a message of one with a short lease. It
+/// is part of the protocol.
+pub(super) const SHORT_PROMISE: Duration = Duration::from_millis(40);
+
 /// Settings of the core.
 ///
 /// For nodes in distant places:
@@ -60,6 +64,11 @@ pub struct Options {
     /// Whether this node uses `lease` when it leads; true by default. If not, it still respects the
     /// leases of other nodes, and allows a fast failover.
     pub serves_lease_reads: bool,
+    /// Whether the lease that this node serves is a short one, which keeps the
+    /// [fast failover](Options::fast_failover): followers promise 40 ms instead of
+    /// `election_timeout_min`, and `lease` shrinks in the same ratio. Reads renew it. Below feature
+    /// level 6 the node then serves no lease. Without fast failover this has no effect.
+    pub short_lease: bool,
     /// Whether a leader may be replaced before `election_timeout_min`; true by default. Followers
     /// then give it up at once if its connection closes and a new one fails. If it is only silent,
     /// they wait for a time between 200 ms and `election_timeout_max`, which adapts to the round
@@ -137,6 +146,7 @@ impl Default for Options {
             write_stall_max: Duration::from_secs(5),
             lease: None,
             serves_lease_reads: true,
+            short_lease: false,
             fast_failover: true,
             seed: 0,
         }
@@ -176,9 +186,15 @@ impl Options {
         }
     }
 
-    /// The lease that this node has when it leads.
+    /// The long lease that this node has when it leads.
     pub(super) fn served_lease(&self) -> Option<Duration> {
-        self.lease.filter(|_| self.serves_lease_reads)
+        self.lease.filter(|_| self.serves_lease_reads && self.served_short_lease().is_none())
+    }
+
+    /// The short one.
+    pub(super) fn served_short_lease(&self) -> Option<Duration> {
+        let lease = self.lease.filter(|_| self.serves_lease_reads && self.short_lease && self.is_failover_fast())?;
+        Some(SHORT_PROMISE.mul_f64(lease.div_duration_f64(self.election_timeout_min)))
     }
 
     /// Whether `fast_failover` is in effect: configured timeouts keep their meaning.

@@ -43,6 +43,10 @@ pub(super) struct Peer {
     pub(super) heard_at: Duration,
     /// The last round that it answered.
     pub(super) answered_round: u64,
+    /// When it did.
+    pub(super) answered_at: Duration,
+    /// It must be sent this round or a later one.
+    pub(super) due_round: u64,
     /// Round and commit index of the last message sent.
     pub(super) sent_round: u64,
     pub(super) sent_committed: Index,
@@ -133,6 +137,8 @@ impl Peer {
             connection,
             heard_at: now,
             answered_round: 0,
+            answered_at: now,
+            due_round: 0,
             sent_round: 0,
             sent_committed: Index::ZERO,
             sent_committed_at: now,

@@ -79,6 +79,11 @@ impl ReadQueue {
         !self.waiting.is_empty()
     }
 
+    /// The other nodes among the readers that wait.
+    pub(super) fn waiting_peers(&self) -> impl Iterator<Item = Member> {
+        self.waiting.iter().filter_map(|reader| if let Reader::Peer(peer, _) = reader { Some(*peer) } else { None })
+    }
+
     /// Whether a round with readers has not been answered by a majority yet.
     pub(super) fn is_asking(&self) -> bool {
         !self.rounds.is_empty()

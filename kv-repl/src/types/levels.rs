@@ -15,11 +15,12 @@
 //! | 3 | 0.1.1 | removed nodes are told |
 //! | 4 | 0.1.1 | nodes of kv-node do not vote while a leader may have a lease |
 //! | 5 | 0.1.2 | clocks are measured by round trips, and a TTL is never cut short; receipts; fast failover; quiet groups |
+//! | 6 | 0.1.3 | short leases |
 
 use std::fmt;
 
 /// The highest level of replication that this release knows. The lowest is 1.
-pub(crate) const LEVEL_MAX: u16 = 5;
+pub(crate) const LEVEL_MAX: u16 = 6;
 
 /// Since this level the cluster remembers the last epoch of each disk.
 pub(crate) const EPOCHS_SINCE: u16 = 2;
@@ -49,6 +50,9 @@ pub(crate) const WAIVERS_SINCE: u16 = 5;
 
 /// Since this level an idle group sends heartbeats only rarely.
 pub(crate) const QUIET_SINCE: u16 = 5;
+
+/// Since this level a leader can ask its followers for a short promise.
+pub(crate) const SHORT_LEASES_SINCE: u16 = 6;
 
 /// The feature levels of a cluster: the highest that every member knows. They only rise.
 ///

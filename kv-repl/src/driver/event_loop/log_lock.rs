@@ -6,6 +6,9 @@
 //!   `------------------ append, release, or a new term ------------------'
 //! ```
 //!
+//! A lock *behind* the commands of an earlier one does not drain: the program knows their result.
+//! It is granted only while they are the end of the log, so any other write ends such a chain.
+//!
 //! Holding other writes is only for liveness. Safety rests on two rules:
 //!
 //! - Commands are appended only if the log still ends with the entry that the program has seen. By
@@ -24,7 +27,7 @@ use tracing::debug;
 use super::Task;
 use super::time::Reading;
 use crate::driver::config::COMMAND_BYTES_MAX;
-use crate::driver::lock::{DerivedCommand, Grant, LockStep, OnAppended};
+use crate::driver::lock::{AppendId, DerivedCommand, Grant, LockStep, OnAppended};
 use crate::driver::receipts::ReceiptId;
 use crate::driver::state::replicated::SessionCommand;
 use crate::driver::traits::{LogReader, StateMachine};
@@ -43,6 +46,8 @@ pub(super) struct LockState {
     requests: VecDeque<Request>,
     /// Writes of other nodes. Each node limits its unanswered ones.
     held: Vec<(Member, Forward)>,
+    /// The last commands that were appended, and their last entry.
+    appended: Option<(AppendId, EntryId)>,
 }
 
 #[derive(Default)]
@@ -58,6 +63,7 @@ enum Stage {
 struct Request {
     number: u64,
     hold_max: Duration,
+    behind: Option<AppendId>,
     reply: oneshot::Sender<Grant>,
 }
 
@@ -102,7 +108,9 @@ impl LockState {
 impl<S: StateMachine, R: LogReader> Task<S, R> {
     pub(super) fn handle_lock_step(&mut self, now: Duration, number: u64, step: LockStep) {
         match step {
-            LockStep::Request { hold_max, reply } => self.lock.requests.push_back(Request { number, hold_max, reply }),
+            LockStep::Request { hold_max, behind, reply } => {
+                self.lock.requests.push_back(Request { number, hold_max, behind, reply });
+            }
             LockStep::Release => drop(self.lock.end(number)),
             LockStep::Append { commands, on_appended } => {
                 if let Some(granted) = self.lock.end(number) {
@@ -148,16 +156,29 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
 
     /// Grants the lock if the whole log is applied. During a transfer of leadership it waits.
     pub(super) fn grant_lock(&mut self, now: Duration) {
-        if !matches!(self.lock.stage, Stage::Draining(_)) {
-            return;
-        }
+        let Stage::Draining(Request { behind, .. }) = self.lock.stage else { return };
         let last = self.raft.last();
-        let is_applied = self.shared.applied() == last.index || planted::is(Mistake::LockedBeforeApplied);
+        let is_known = match behind {
+            None => {
+                let is_applied = self.shared.applied() == last.index || planted::is(Mistake::LockedBeforeApplied);
+                is_applied && self.origin.is_idle()
+            }
+            Some(behind) => self.lock.appended.is_some_and(|(id, end)| {
+                id == behind
+                    && end.term == self.raft.term()
+                    && (end == last || planted::is(Mistake::LockedBehindOthers))
+            }),
+        };
         let is_open = self.raft.transfer_to().is_none() && self.shared.may_serve();
-        if !is_applied || !is_open || self.origin.idle_place().is_none() {
+        if !is_known || !is_open || self.origin.next_place().is_none() {
+            if behind.is_some() {
+                self.lock.stage = Stage::Free;
+                self.begin_lock();
+                self.grant_lock(now);
+            }
             return;
         }
-        let Stage::Draining(Request { number, hold_max, reply }) = mem::take(&mut self.lock.stage) else { return };
+        let Stage::Draining(Request { number, hold_max, reply, .. }) = mem::take(&mut self.lock.stage) else { return };
         let (at, time) = (Instant::now(), self.read_time());
         self.lock.stage = Stage::Granted(Granted { number, last, time }, now.saturating_add(hold_max));
         // If the program has given up, its release follows.
@@ -178,7 +199,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             && !self.is_refusing()
             && !self.shared.is_forming.load(Ordering::Acquire)
             && commands.iter().all(|command| self.is_valid_derived(command));
-        let Some((session, first)) = self.origin.idle_place().filter(|_| is_valid) else { return };
+        let Some((session, first)) = self.origin.next_place().filter(|_| is_valid) else { return };
         let numbered = |(sequence, derived): (u64, &DerivedCommand)| {
             SessionCommand::new(kind::COMMAND, session, sequence, derived.command.clone())
         };
@@ -193,7 +214,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             entries.push((command.kind, command.payload()));
         }
         match self.propose_at(now, granted.time, entries.iter().copied()) {
-            Ok(_) => on_appended(self.origin.sent_once(now, numbered)),
+            Ok(last) => {
+                self.lock.appended = Some((AppendId(granted.number), last));
+                on_appended(self.origin.sent_once(now, numbered));
+            }
             Err(error) => debug!(?error, "could not propose derived commands"),
         }
     }

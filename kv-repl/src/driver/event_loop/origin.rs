@@ -181,15 +181,20 @@ impl Origin {
         Some(first..end)
     }
 
-    /// The session and the next sequence number, if no command is unanswered.
-    pub(crate) fn idle_place(&self) -> Option<(u64, u64)> {
-        self.session.filter(|_| self.unanswered.is_empty()).map(|session| (session, self.first))
+    pub(crate) fn is_idle(&self) -> bool {
+        self.unanswered.is_empty()
     }
 
-    /// These commands were appended at the [idle place](Origin::idle_place), and are valid only
+    /// The session and the next sequence number, if all commands so far have been sent.
+    pub(crate) fn next_place(&self) -> Option<(u64, u64)> {
+        let are_all_sent = self.next_sent == self.first + self.unanswered.len() as u64;
+        self.session.filter(|_| are_all_sent).map(|session| (session, self.next_sent))
+    }
+
+    /// These commands were appended at the [next place](Origin::next_place), and are valid only
     /// there. Returns their numbers.
     pub(crate) fn sent_once(&mut self, now: Duration, commands: Vec<SessionCommand>) -> Range<u64> {
-        assert!(self.unanswered.is_empty(), "derived commands follow no unanswered ones");
+        let (_, first) = self.next_place().expect("derived commands follow no unsent ones");
         let count = commands.len();
         for mut command in commands {
             if !planted::is(Mistake::DerivedCommandResent) {
@@ -199,7 +204,7 @@ impl Origin {
             self.unanswered.push_back(command);
         }
         self.sent(now, count);
-        self.first..self.next_sent
+        first..self.next_sent
     }
 
     /// Removes all commands before `next`, which were answered.
@@ -437,7 +442,7 @@ mod tests {
     fn a_lost_derived_command_is_never_executed_and_blocks_no_later_one() {
         assert_found(Mistake::DerivedCommandResent, "the derived command was executed", || {
             let mut origin = origin();
-            let (session, sequence) = origin.idle_place().expect("no command is unanswered");
+            let (session, sequence) = origin.next_place().expect("no command is unanswered");
             origin.sent_once(NOW, vec![SessionCommand::new(kind::COMMAND, session, sequence, "derived".into())]);
             origin.take(&submission(1));
             origin.aim(NOW, Some((NodeId::new(3), Term::new(2))));

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::replica::Replica;
 use crate::driver::events::{CoreSender, NodeEvent};
-use crate::driver::lock::{Derived, DerivedCommand, Grant, LockError, LockStep};
+use crate::driver::lock::{AppendId, Derived, DerivedCommand, Grant, LockError, LockStep};
 use crate::driver::receipts::Receipts;
 use crate::driver::shared::{Answer, Shared};
 use crate::driver::traits::StateMachine;
@@ -64,7 +64,7 @@ impl<S: StateMachine> Replica<S> {
                 return None;
             }
             self.pass_gate().await?;
-            let (request, grant) = LockRequest::send(&self.inner.core, hold_max);
+            let (request, grant) = LockRequest::send(&self.inner.core, hold_max, None);
             Some(LogLock { replica: self.clone(), grant: grant.await.ok()?, request })
         };
         let deadline = tokio::time::Instant::now() + self.inner.write_timeout;
@@ -73,6 +73,32 @@ impl<S: StateMachine> Replica<S> {
             None if self.inner.shared.core.borrow().is_disk_full => Err(LockError::DiskFull),
             None => Err(LockError::NoQuorum),
         }
+    }
+
+    /// Locks the end of the log directly behind commands that may not be committed yet, so that the
+    /// next ones can be computed meanwhile. The program needs its own copy of the state after the
+    /// earlier ones. TTLs in that copy may end [earlier](StateMachine::extend_ttls_at) than in the
+    /// replicated state.
+    ///
+    /// The new commands are executed only if the earlier ones are. A result without a command
+    /// counts only when those have been executed. Returns `None`, without waiting, if the earlier
+    /// commands were dropped or are no longer the end of the log, or if the term has ended.
+    ///
+    /// ```
+    #[doc = include_str!("../../doc/ledger.md")]
+    #[doc = include_str!("../../doc/node.md")]
+    /// # use kv_repl::{Derived, DerivedCommand};
+    /// let hold_max = std::time::Duration::from_secs(5);
+    /// let (first, outcomes) = node.lock_log(hold_max).await?.begin_append(vec![DerivedCommand::new("alice 5")]);
+    /// if let Some(lock) = node.lock_log_behind(first, hold_max).await {
+    ///     lock.append(vec![DerivedCommand::new("alice 1")]).await;
+    /// }
+    /// assert!(matches!(outcomes.await[..], [Derived::Executed(_)]));
+    #[doc = include_str!("../../doc/end.md")]
+    /// ```
+    pub async fn lock_log_behind(&self, earlier: AppendId, hold_max: Duration) -> Option<LogLock<S>> {
+        let (request, grant) = LockRequest::send(&self.inner.core, hold_max, Some(earlier));
+        Some(LogLock { replica: self.clone(), grant: grant.await.ok()?, request })
     }
 
     /// Prepares a request to the leader's program that must be executed exactly once, also if the
@@ -132,19 +158,29 @@ impl<S: StateMachine> LogLock<S> {
     /// granted, if this node no longer leads or has a full disk, if a command or note is too long,
     /// or if a receipt is of another term.
     pub async fn append(self, commands: Vec<DerivedCommand>) -> Vec<Derived<S::Outcome>> {
+        if commands.is_empty() { Vec::new() } else { self.begin_append(commands).1.await }
+    }
+
+    /// Like [`append`](LogLock::append), but the commands are on their way when it returns. Returns
+    /// their name for [`Replica::lock_log_behind`], and their outcomes.
+    pub fn begin_append(
+        self,
+        commands: Vec<DerivedCommand>,
+    ) -> (AppendId, impl Future<Output = Vec<Derived<S::Outcome>>> + Send + use<S>) {
         let (count, inner) = (commands.len(), &self.replica.inner);
-        if count == 0 {
-            return Vec::new();
-        }
         let bytes: usize = commands.iter().map(|derived| derived.command.len()).sum();
         let patience = inner.write_timeout.saturating_mul(1 + (bytes / BYTES_PER_TIMEOUT) as u32);
-        let Ok(answers) = self.request.append(&inner.shared, commands).await else {
-            return (0..count).map(|_| Derived::Dropped).collect();
+        let id = self.request.id();
+        let appended = (count > 0).then(|| self.request.append(&inner.shared, commands));
+        let outcomes = async move {
+            let Some(appended) = appended else { return Vec::new() };
+            let Ok(answers) = appended.await else { return (0..count).map(|_| Derived::Dropped).collect() };
+            match timeout(patience, answers).await {
+                Ok(Ok(answers)) => answers.into_iter().map(derived_of).collect(),
+                _ => (0..count).map(|_| Derived::Unknown).collect(),
+            }
         };
-        match timeout(patience, answers).await {
-            Ok(Ok(answers)) => answers.into_iter().map(derived_of).collect(),
-            _ => (0..count).map(|_| Derived::Unknown).collect(),
-        }
+        (id, outcomes)
     }
 }
 
@@ -167,11 +203,19 @@ pub(crate) struct LockRequest {
 }
 
 impl LockRequest {
-    pub(crate) fn send(core: &CoreSender, hold_max: Duration) -> (LockRequest, oneshot::Receiver<Grant>) {
+    pub(crate) fn send(
+        core: &CoreSender,
+        hold_max: Duration,
+        behind: Option<AppendId>,
+    ) -> (LockRequest, oneshot::Receiver<Grant>) {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
         let (number, (reply, grant)) = (NUMBERS.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-        core.tell(NodeEvent::Lock(number, LockStep::Request { hold_max, reply }));
+        core.tell(NodeEvent::Lock(number, LockStep::Request { hold_max, behind, reply }));
         (LockRequest { number, core: Some(core.clone()) }, grant)
+    }
+
+    pub(crate) fn id(&self) -> AppendId {
+        AppendId(self.number)
     }
 
     /// The result is an error if the commands were not appended.

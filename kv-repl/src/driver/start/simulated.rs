@@ -318,8 +318,12 @@ impl<S: StateMachine> SimNode<S> {
     }
 
     /// Requests the lock of the log.
-    pub(crate) fn lock_log(&self, hold_max: Duration) -> (LockRequest, oneshot::Receiver<Grant>) {
-        LockRequest::send(&self.core, hold_max)
+    pub(crate) fn lock_log(
+        &self,
+        hold_max: Duration,
+        behind: Option<crate::AppendId>,
+    ) -> (LockRequest, oneshot::Receiver<Grant>) {
+        LockRequest::send(&self.core, hold_max, behind)
     }
 
     pub(crate) fn append(

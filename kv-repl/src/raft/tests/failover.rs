@@ -17,7 +17,7 @@ const LEADER: usize = 2;
 /// A heartbeat with a waiver arrives.
 fn hear(raft: &mut Raft, now: Duration, round_trip: Duration) {
     let Message::AppendEntries(mut append) = heartbeat(1, id(1, 3), 0) else { unreachable!() };
-    append.waiver = Some(LeaseWaiver::new(round_trip, Duration::ZERO));
+    append.waiver = Some(LeaseWaiver::new(round_trip, Duration::ZERO, false));
     raft.handle_message(now, member(LEADER), Message::AppendEntries(append));
     outputs(raft, now);
 }
@@ -195,4 +195,16 @@ fn the_end_of_the_timeout_counts_only_while_the_follower_runs() {
     let mut raft = watching(SECOND);
     (1..=4).for_each(|step| raft.handle_timeout(SECOND + MS * 300 * step));
     assert_eq!(raft.role(), Role::PreCandidate, "timers that are always late do not prevent an election");
+}
+
+#[test]
+fn a_short_promise_outlasts_the_connection_of_its_leader() {
+    let mut raft = follower(3);
+    let Message::AppendEntries(mut append) = heartbeat(1, id(1, 3), 0) else { unreachable!() };
+    append.waiver = Some(LeaseWaiver::new(Duration::ZERO, Duration::ZERO, true));
+    raft.handle_message(SECOND, member(LEADER), Message::AppendEntries(append));
+    outputs(&mut raft, SECOND);
+    see_death(&mut raft, SECOND + MS);
+    assert!(!grants(&mut raft, SECOND + MS * 39, 3));
+    assert!((SECOND + MS * 40..SECOND + MS * 60).contains(&next_pre_vote(&mut raft)));
 }

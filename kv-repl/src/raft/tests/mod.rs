@@ -3,6 +3,7 @@
 //! gives the same run.
 
 mod agreement;
+mod asking;
 mod damage;
 mod driving;
 mod failover;

@@ -135,6 +135,7 @@ struct Simulation<W: Workload> {
     network: Network,
     clocks: Clocks,
     leases: Leases,
+    chain: Option<scripts::Chain>,
     #[cfg(feature = "store")]
     feeds: feeds::Feeds,
     clients: Vec<Client<W>>,
@@ -176,6 +177,7 @@ impl<W: Workload> Simulation<W> {
             election_timeout_max: times.election_timeout_max / speedup,
             heartbeat_interval: times.heartbeat_interval / speedup,
             lease: random.once_in(3).then_some(times.election_timeout_min * 7 / 8 / speedup),
+            short_lease: seed.is_multiple_of(2),
             // Small limits, so that full windows and reads of entries from the disk are common.
             inflight_messages_max: 4,
             message_bytes_max: [200, 1 << 10][random.below(2) as usize],
@@ -197,6 +199,7 @@ impl<W: Workload> Simulation<W> {
             network: Network::new(seed),
             clocks: Clocks::default(),
             leases: Leases::new(seed),
+            chain: None,
             #[cfg(feature = "store")]
             feeds: feeds::Feeds::new(seed),
             clients: (0..settings.clients).map(|_| Client::default()).collect(),

@@ -6,11 +6,15 @@
 //!        `------------------- the receipt, from its own log -------------'
 //! ```
 //!
+//! A script locks the log behind the last one if it can. The simulator has no copy of the state
+//! after that one, so it does this only for an object that the chain has not written.
+//!
 //! The call may be late or lost, and computing may take longer than the lock holds other writes.
 //! The client gets its result only from receipts, as if the leader never answered. It takes a
 //! script that was not executed when the term has ended for one that had no effect, so the check of
 //! linearizability fails if that is wrong.
 
+use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +25,7 @@ use super::clients::{Answer, Completion, Outcome, Output, Waiting};
 use super::{Event, Simulation, Workload};
 use crate::driver::handle::log_lock::{Answers, LockRequest};
 use crate::driver::lock::Grant;
-use crate::{DerivedCommand, Receipt, Receipts};
+use crate::{AppendId, DerivedCommand, Receipt, Receipts};
 
 /// How long a lock holds other writes.
 const HOLD_MAX: Duration = Duration::from_millis(5);
@@ -37,7 +41,12 @@ pub(super) struct Script<W: Workload> {
     stage: Stage<W>,
     /// What the leader has computed.
     output: Option<Output<W>>,
+    /// The objects that the scripts before it in its chain have written.
+    chained: Vec<u64>,
 }
+
+/// The last commands that a node has appended, and the objects of their chain.
+pub(super) type Chain = (AppendId, Vec<u64>);
 
 enum Stage<W: Workload> {
     Calling,
@@ -71,7 +80,7 @@ impl<W: Workload> Simulation<W> {
     pub(super) fn begin_script(&self, node: usize) -> Option<Script<W>> {
         let receipts = self.machines[node].node.as_ref()?.expect_receipts()?;
         let life = self.machines[receipts.leader().get() as usize - 1].life;
-        Some(Script { receipts, life, stage: Stage::Calling, output: None })
+        Some(Script { receipts, life, stage: Stage::Calling, output: None, chained: Vec::new() })
     }
 
     /// Drops a script. If it has a lock, the leader has to notice that.
@@ -101,11 +110,13 @@ impl<W: Workload> Simulation<W> {
             script.stage = Stage::Silent;
             return self.run_turns_unless_paused(leader);
         };
-        script.stage = match std::mem::replace(&mut script.stage, Stage::Silent) {
+        script.stage = match mem::replace(&mut script.stage, Stage::Silent) {
             stage if machine.paused_until > self.now => stage,
             Stage::Calling if self.network.cuts.contains(&(origin, leader)) => Stage::Silent,
             Stage::Calling => {
-                let (request, grant) = running.lock_log(HOLD_MAX);
+                let chain = self.chain.as_ref().filter(|(_, objects)| !objects.contains(object));
+                script.chained = chain.map_or_else(Vec::new, |(_, objects)| objects.clone());
+                let (request, grant) = running.lock_log(HOLD_MAX, chain.map(|(id, _)| *id));
                 Stage::Locking(request, grant)
             }
             Stage::Locking(request, mut grant) => match grant.try_recv() {
@@ -116,11 +127,16 @@ impl<W: Workload> Simulation<W> {
                     Stage::Computing(request, running.look(|machine| W::script_entries(machine, *object, command)))
                 }
                 Err(TryRecvError::Empty) => Stage::Locking(request, grant),
+                Err(TryRecvError::Closed) if !mem::take(&mut script.chained).is_empty() => {
+                    let (request, grant) = running.lock_log(HOLD_MAX, None);
+                    Stage::Locking(request, grant)
+                }
                 Err(TryRecvError::Closed) => Stage::Refused,
             },
             Stage::Computing(request, commands) => {
                 let mut derived: Vec<DerivedCommand> = commands.into_iter().map(DerivedCommand::new).collect();
                 derived.last_mut().expect("a script has a command").receipt = Some((id, Bytes::new()));
+                self.chain = Some((request.id(), [&script.chained[..], &[*object]].concat()));
                 Stage::Appending(running.append(request, derived))
             }
             Stage::Appending(mut appended) => match appended.try_recv() {

@@ -104,13 +104,7 @@ fn a_damaged_checkpoint_is_detected_when_refused_and_the_previous_one_is_sent() 
     std::fs::write(checkpoints.path(newest), vec![0xff; file_bytes as usize]).expect("writable");
 
     let (shared, received) = (Arc::new(Shared::new(state_at(9))), ReceivedSlot::default());
-    let (queue, ending) = start::<Counter>(
-        checkpoints,
-        shared,
-        received,
-        CoreSender::channel().0,
-        &ReplicaConfig::new(1, "unused", [(1, "one")]),
-    );
+    let (queue, ending) = start::<Counter>(checkpoints, shared, received, CoreSender::channel().0, u64::MAX, None);
     let (sent, pieces) = channel();
     let request = || {
         let sent = sent.clone();

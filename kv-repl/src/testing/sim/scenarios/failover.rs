@@ -93,7 +93,8 @@ impl Cluster {
 #[test]
 fn a_dead_leader_is_replaced_within_100_ms_and_one_term() {
     for seed in 1..=SEEDS {
-        let mut cluster = Cluster::stable(seed, with_lease(), false);
+        let short = Options { short_lease: true, ..with_lease() };
+        let mut cluster = Cluster::stable(seed, short, seed > SEEDS / 2);
         for _ in 0..3 {
             let (leader, term) = (cluster.leader().unwrap(), cluster.term());
             let took = cluster.fail_over(Cluster::kill);
@@ -141,6 +142,24 @@ fn no_leader_is_elected_during_a_lease() {
             cluster.fail_over(|cluster, leader| cluster.isolate(leader, MS * 5000));
         });
     }
+}
+
+/// The leader lives, but its connections close, and it refuses new ones.
+#[test]
+fn a_short_promise_outlasts_the_connection() {
+    assert_found(Mistake::PromiseEndsWithConnection, "during the lease", || {
+        let mut cluster = Cluster::stable(1, Options { short_lease: true, ..with_lease() }, true);
+        let took = cluster.fail_over(|cluster, leader| {
+            let lease = |cluster: &Cluster| Some(cluster.machines[leader].node.as_ref()?.core().lease()?.0);
+            let before = lease(cluster);
+            while lease(cluster) == before {
+                cluster.step();
+            }
+            cluster.isolate(leader, MS * 5000);
+            cluster.disconnect_all(leader);
+        });
+        assert!(took < MS * 150, "{took:?}");
+    });
 }
 
 #[test]
