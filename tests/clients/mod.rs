@@ -7,6 +7,7 @@ mod password;
 mod protected;
 mod renewal;
 mod rights;
+mod rounds;
 mod scripts;
 mod sentinel;
 mod trial;

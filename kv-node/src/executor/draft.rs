@@ -26,7 +26,11 @@ const KEY_NOTE_BYTES: usize = 200;
 
 /// The state while a job runs on it.
 pub(super) struct Draft {
-    before: ReadView,
+    /// The state before the job. One that [runs in place](super::tip) gets it only if it needs it.
+    pub(super) before: Option<ReadView>,
+    before_bytes: u64,
+    /// The size above which the job's entry would evict.
+    evicts_above_bytes: Option<u64>,
     /// The size that the state may have at the end of the job, and meanwhile.
     limits: Option<(u64, u64)>,
     /// What the job may add to the state, and what it may hold beside it.
@@ -49,6 +53,8 @@ pub(super) struct Draft {
     /// Their total [weight](Store::apply_and_weigh).
     weight: u64,
     has_written: bool,
+    /// Whether it has started an idle time in a consumer group, which begins later on the replicas.
+    pub(super) has_delivered: bool,
     /// Whether the keys of reads are added to `traced_reads`.
     pub(super) traces_reads: bool,
     pub(super) traced_reads: ReadKeys,
@@ -76,7 +82,9 @@ impl Draft {
         // The entry of the job will evict what it adds to a cache.
         let limits = |(ceiling, budget)| (if state.writes_evict() { budget } else { ceiling }, budget);
         Draft {
-            before: state.view(),
+            before: None,
+            before_bytes: state.data_bytes(),
+            evicts_above_bytes: state.memory_ceiling_bytes().filter(|_| state.writes_evict()),
             limits: state.memory_ceiling_bytes().zip(state.entry_budget_bytes()).map(limits),
             bytes_max,
             applied,
@@ -90,6 +98,7 @@ impl Draft {
             ops_bytes: 0,
             weight: 0,
             has_written: false,
+            has_delivered: false,
             traces_reads: false,
             traced_reads: ReadKeys::default(),
             is_exempt: false,
@@ -101,6 +110,27 @@ impl Draft {
     /// The present state.
     pub(super) fn state(&self) -> &Store {
         &self.state
+    }
+
+    fn before(&self) -> &ReadView {
+        self.before.as_ref().expect("the tip has completed the draft")
+    }
+
+    /// The state, as the next job may have it.
+    pub(super) fn into_state(self) -> Store {
+        let mut state = self.state.fork();
+        state.clear_trial_limit();
+        state
+    }
+
+    /// Whether the state had a memory limit.
+    pub(super) fn is_limited(&self) -> bool {
+        self.limits.is_some()
+    }
+
+    /// Whether its entry makes room, so that its state is not that of the replicas.
+    pub(super) fn will_evict(&self) -> bool {
+        self.evicts_above_bytes.is_some_and(|ceiling| self.state.memory_bytes() > ceiling)
     }
 
     pub(super) fn index(&self) -> Index {
@@ -145,7 +175,7 @@ impl Draft {
 
     /// How much larger it has made the state.
     pub(super) fn growth_bytes(&self) -> u64 {
-        self.state.data_bytes().saturating_sub(self.before.data_bytes())
+        self.state.data_bytes().saturating_sub(self.before_bytes)
     }
 
     /// The size above which the job may not leave a state that it has made larger.
@@ -216,6 +246,7 @@ impl Draft {
             let changed = op.pin(&outcome, self.state.now_ms()).then(|| op.encode().expect("it was encoded before"));
             self.keep(changed.map_or_else(|| encoded.clone(), Bytes::from));
         }
+        self.has_delivered |= op.postpone_deliveries(0, &mut || 0);
         for mutation in mutations {
             self.held_bytes += if let Mutation::Published { .. } = mutation { mutation.bytes() } else { 0 };
             self.writes.add(mutation);
@@ -263,7 +294,7 @@ impl Draft {
     pub(super) fn has_seen_expiry(&self, stored: &ReadView) -> bool {
         let has_expired = |(space, key): &(Space, Bytes)| {
             let next_ms = stored.get_in(*space, key).and_then(|pair| pair.next_expiry_ms());
-            next_ms.is_some_and(|next_ms| next_ms <= self.before.clock_ms())
+            next_ms.is_some_and(|next_ms| next_ms <= self.state.clock_ms())
         };
         !self.read_spaces.is_empty() || self.read_keys.iter().any(has_expired)
     }
@@ -271,15 +302,15 @@ impl Draft {
     /// Whether the job would read the same in this later state.
     pub(super) fn is_valid_in(&self, now: &Store) -> bool {
         let is_same = |(space, key): &(Space, Bytes)| {
-            let version = version_of(&self.before, *space, key);
+            let version = version_of(self.before(), *space, key);
             version.index <= self.applied && version == version_of(now, *space, key)
         };
         let is_all_same = |space: &Space| {
             let has_expired = now.next_expiry_ms().is_some_and(|deadline_ms| deadline_ms <= now.clock_ms());
             let sum = |state: &ReadView| state.space(*space).range_digest(b"", None).sum;
-            !has_expired && sum(&self.before) == sum(now)
+            !has_expired && sum(self.before()) == sum(now)
         };
-        (self.before.rules(), self.state.level()) == (now.rules(), now.level())
+        (self.before().rules(), self.state.level()) == (now.rules(), now.level())
             && self.read_keys.iter().all(is_same)
             && self.read_spaces.iter().all(is_all_same)
     }
@@ -292,13 +323,13 @@ impl Draft {
         }
         let mut counts = Vec::new();
         let mut range = |key, to| {
-            let digest = self.before.range_digest(key, to);
+            let digest = self.before().range_digest(key, to);
             counts.push(digest.count);
             Compare { key, target: Target::Range { to, sum: digest.sum }, relation: Relation::Equal }
         };
         let mut keys: Vec<(Space, &[u8])> = self.read_keys.iter().map(|(space, key)| (*space, &key[..])).collect();
         keys.sort_unstable();
-        let is_same = |(space, key)| unchanged(space, key, version_of(&self.before, space, key));
+        let is_same = |(space, key)| unchanged(space, key, version_of(self.before(), space, key));
         let mut conditions = match keys[..] {
             // So many keys have one condition together: no key from the first to the last has
             // changed.
@@ -310,7 +341,7 @@ impl Draft {
         if !self.read_spaces.is_empty() {
             conditions.push(range(b"", None));
         }
-        let witness = Witness { applied: self.applied, clock_ms: self.before.clock_ms(), counts };
+        let witness = Witness { applied: self.applied, clock_ms: self.before().clock_ms(), counts };
         Some((conditions, (!witness.counts.is_empty()).then(|| witness.to_key())))
     }
 
@@ -339,6 +370,6 @@ impl Draft {
     /// too long for one entry, or for parts.
     pub(super) fn final_values(&self, may_span_entries: bool) -> Result<Vec<Bytes>, OpError> {
         let bytes_max = if may_span_entries { OPS_BYTES_MAX.min(self.bytes_max / 2) } else { COMMAND_BYTES_MAX };
-        final_values(&self.writes, &self.before, &self.state, |key| self.read_keys.contains(key), bytes_max)
+        final_values(&self.writes, self.before(), &self.state, |key| self.read_keys.contains(key), bytes_max)
     }
 }

@@ -21,7 +21,7 @@ use crate::node::jobs::{Item, Job, Work, keys_count, script_of};
 use crate::node::replication::errors;
 use crate::node::replication::levels::TOO_NEW;
 use crate::resp::Frame;
-use crate::script::{Call, Engine, Host};
+use crate::script::{Call, Callee, Engine, Host};
 use crate::spec::{CommandError, Flags, Request};
 
 /// After waiting this long for other nodes, a job does without them, because all other jobs wait
@@ -40,6 +40,11 @@ pub(super) struct Discarded(pub(super) Frame);
 impl Runner {
     pub(super) fn new(engine: Engine) -> Runner {
         Runner { engine }
+    }
+
+    /// A job that has run does not count. The variables of a library must not remember it.
+    pub(super) fn forget(&mut self) {
+        self.engine.reset_libraries();
     }
 
     /// Runs a job. Returns the draft after it, and its reply.
@@ -70,7 +75,10 @@ impl Runner {
         match replies.and_then(|replies| Ok((unit.end()?, replies))) {
             Ok((draft, replies)) if job.work.is_transaction => Ok((draft, Frame::Array(replies))),
             Ok((draft, mut replies)) => Ok((draft, replies.remove(0))),
-            Err(error) => Err(Discarded(if job.work.is_transaction { errors::aborted(error) } else { error })),
+            Err(error) => {
+                self.forget();
+                Err(Discarded(if job.work.is_transaction { errors::aborted(error) } else { error }))
+            }
         }
     }
 
@@ -148,8 +156,8 @@ impl Runner {
             Err(error) => return Ok(error.into_frame()),
         };
         let is_read_only = request.has_flag(Flags::READONLY);
-        let call =
-            Call { text: &function.source, keys, arguments, is_read_only, function: Some(&function.declaration) };
+        let callee = Callee { declaration: &function.declaration, library: &function.key, version: function.version };
+        let call = Call { text: &function.source, keys, arguments, is_read_only, function: Some(callee) };
         *node.process.function.lock() = Some((request.args.to_vec(), Instant::now()));
         let reply = self.run_script(running, &call);
         *node.process.function.lock() = None;

@@ -12,7 +12,7 @@
 //! | file | job |
 //! |---|---|
 //! | `task` | the [jobs](crate::node::jobs) that wait |
-//! | `log_end` | the rounds of the leader |
+//! | `log_end`, `round`, `settling` | the rounds of the leader: their order, one of them, and its replies |
 //! | `returning` | the short wait before such a round, for the clients of the last one |
 //! | `own_state` | the rounds of any other node: for read-only scripts, or if no leader can be called |
 //! | `job`, `unit` | runs one job, whole or not at all |
@@ -25,6 +25,8 @@ mod job;
 mod log_end;
 mod own_state;
 mod returning;
+mod round;
+mod settling;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -39,7 +41,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 use self::job::Runner;
-use self::returning::Returning;
+use self::log_end::Rounds;
 use self::task::Queues;
 use crate::node::Node;
 use crate::node::jobs::Order;
@@ -65,16 +67,13 @@ pub(crate) fn start(node: Weak<Node>, arrivals: Receiver<Order>, switch: Arc<Kil
 fn serve(mut runner: Runner, node: &Weak<Node>, runtime: &Handle, arrivals: Receiver<Order>) {
     // Handlers such as that of `WAITAOF` make timers.
     let _context = runtime.enter();
-    let (mut queues, mut returning, mut has_waited) = (Queues::new(arrivals), Returning::default(), false);
-    while queues.wait() {
+    let (mut queues, mut rounds, mut has_waited) = (Queues::new(arrivals), Rounds::default(), false);
+    while rounds.wait(&mut queues) {
         let Some(node) = node.upgrade() else { return };
         if !std::mem::replace(&mut has_waited, true) {
             wait_for_level(&node);
         }
-        if !queues.at_log_end.is_empty() {
-            returning.wait(&mut queues);
-            log_end::run_round(&mut queues, &mut returning, &mut runner, &node, runtime);
-        }
+        rounds.step(&mut queues, &mut runner, &node, runtime);
         if !queues.on_own_state.is_empty() {
             own_state::run_round(&mut queues.on_own_state, &mut runner, &node, runtime);
         }

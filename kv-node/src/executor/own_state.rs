@@ -104,10 +104,14 @@ fn run_job(
     if !draft.has_written() {
         return match tip.needs_time(&draft).then(|| runtime.block_on(node.replication.advance_clock(users.version))) {
             None => JobResult::Read(reply),
-            Some(Ok(())) => JobResult::AdvancedClock,
-            Some(Err(refusal)) => JobResult::Wrote(refusal),
+            Some(advanced) => {
+                runner.forget();
+                advanced.map_or_else(JobResult::Wrote, |()| JobResult::AdvancedClock)
+            }
         };
     }
+    // It may not count.
+    runner.forget();
     let command = match tip.add(&draft, Guard::Conditions) {
         Ok(commands) => commands.last,
         Err(refusal) => return JobResult::Read(refusal),

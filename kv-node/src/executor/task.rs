@@ -77,6 +77,14 @@ impl Task {
         &self.jobs[self.first..]
     }
 
+    /// Whether it may run on the state of a round that is not committed yet. The versions in that
+    /// state are not those that a client has watched, and a cancellation needs the whole log
+    /// committed.
+    pub(super) fn may_run_ahead(&self) -> bool {
+        let is_plain = self.failed_rounds == 0 && self.kept.is_empty() && self.next_job().is_some();
+        is_plain && self.jobs().iter().all(|job| job.work.watched.is_empty() && job.work.absent_until.is_none())
+    }
+
     /// The first job without a confirmed reply.
     pub(super) fn next_job(&self) -> Option<&Job> {
         self.jobs().get(self.replies.len())
@@ -127,16 +135,26 @@ impl Queues {
     /// Waits until there is a task. Returns false if none can come any more.
     pub(super) fn wait(&mut self) -> bool {
         loop {
-            self.take_arrivals();
-            // A client that has disconnected needs no reply.
-            self.at_log_end.retain(|task| !task.done.is_closed());
-            self.on_own_state.retain(|task| !task.done.is_closed());
+            self.refresh();
             if !self.at_log_end.is_empty() || !self.on_own_state.is_empty() {
                 return true;
             }
             let Ok(order) = self.arrivals.recv() else { return false };
             self.add(Task::new(order));
         }
+    }
+
+    /// Whether there is a task now, or within this time.
+    pub(super) fn has_task_within(&mut self, time: Duration) -> bool {
+        let has_task = !self.at_log_end.is_empty() || !self.on_own_state.is_empty();
+        has_task || self.arrivals.recv_timeout(time).map(|order| self.add(Task::new(order))).is_ok()
+    }
+
+    /// Takes the new tasks, and drops those whose client has disconnected.
+    pub(super) fn refresh(&mut self) {
+        self.take_arrivals();
+        self.at_log_end.retain(|task| !task.done.is_closed());
+        self.on_own_state.retain(|task| !task.done.is_closed());
     }
 
     pub(super) fn take_arrivals(&mut self) {

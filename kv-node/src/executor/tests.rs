@@ -137,9 +137,8 @@ async fn the_leader_logs_the_ops_of_a_script_without_conditions() {
     };
     assert_eq!(reply, ":2");
     let change = changes.next().await.expect("it goes on").expect("nothing is lost");
-    let Ok(Op::Transaction { conditions, then, .. }) = Op::decode(&change.command) else { panic!("{change:?}") };
-    assert_eq!(conditions, []);
-    assert_eq!(then, [b"x", b"y"].map(|value| Op::Append { key: b"a", value }));
+    let ops = [b"x", b"y"].map(|value| Op::Append { key: b"a", value }).to_vec();
+    assert_eq!(Op::decode(&change.command), Ok(Op::Part { number: 0, is_last: true, ops }));
 
     let forwarded = || cluster.nodes[follower].counters.jobs_forwarded.load(Relaxed);
     assert_eq!(forwarded(), 1);

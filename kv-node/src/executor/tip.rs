@@ -4,6 +4,11 @@
 //! transaction, it has the final values of the keys instead. If that fails too, the one or
 //! the other span several entries, as [parts](Op::Part). The next job gets the state that results
 //! from the encoded command, so it sees what the replicas will have.
+//!
+//! Most jobs run *in place*, one after the other on one copy: a snapshot before each would make it
+//! copy every node that it changes. If a job is discarded, or needs the state before it, that state
+//! is made by applying the earlier commands to the last snapshot. No command is applied again
+//! twice.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -25,6 +30,10 @@ const RULES_BYTES_MAX: usize = 11;
 /// The size of a part. Followers get heartbeats between two of them.
 const PART_BYTES: usize = 512 << 10;
 
+/// A tip that goes on after its round takes a snapshot when it has so many commands to apply again.
+const UNAPPLIED_COUNT_MAX: usize = 256;
+const UNAPPLIED_BYTES_MAX: usize = 1 << 20;
+
 /// How much later than this state the time of an entry is taken to be at most, with and without a
 /// lock on the end of the log.
 const LOCKED_DELAY_MAX_MS: u64 = 1_000;
@@ -34,7 +43,16 @@ const NO_CONDITION: &str = "ERR only the leader can write after reading all keys
      request cannot be sent to it; nothing was written";
 
 pub(super) struct Tip {
+    /// The last snapshot.
     state: Store,
+    /// The commands that it lacks, each with its index and time.
+    unapplied: Vec<(Index, u64, Bytes)>,
+    /// The time of the round.
+    now_ms: u64,
+    /// The state with them, unless a job has taken it.
+    ahead: Option<Store>,
+    /// From this time on it may differ from the replicas, where TTLs and idle times can end later.
+    exact_until_ms: Option<u64>,
     /// The state before its clock was advanced, if keys have expired by that.
     before_expiry: Option<ReadView>,
     /// The keys that its jobs have written; `None` if not all of them are known.
@@ -71,24 +89,119 @@ pub(super) enum Guard {
 impl Tip {
     /// Begins with this copy of the state, at this time.
     pub(super) fn new(mut state: Store, applied: Index, now_ms: u64) -> Tip {
-        let has_expired = state.next_expiry_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
-        let before_expiry = has_expired.then(|| state.view());
-        state.advance_clock(now_ms);
         // Permissions are checked for each request, against the users of this state.
         state.ignore_rules();
-        Tip { state, before_expiry, written: Some(Vec::new()), applied, index: applied, is_spoiled: false }
+        let mut tip = Tip {
+            state,
+            unapplied: Vec::new(),
+            now_ms,
+            ahead: None,
+            exact_until_ms: None,
+            before_expiry: None,
+            written: Some(Vec::new()),
+            applied,
+            index: applied,
+            is_spoiled: false,
+        };
+        tip.advance_clock(now_ms);
+        tip
     }
 
-    pub(super) fn state(&self) -> &Store {
-        &self.state
+    fn advance_clock(&mut self, now_ms: u64) {
+        let state = self.ahead.as_mut().unwrap_or(&mut self.state);
+        let has_expired = state.next_expiry_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
+        self.before_expiry = has_expired.then(|| state.view());
+        state.advance_clock(now_ms);
+        self.now_ms = now_ms;
+    }
+
+    /// Its round has ended. A new snapshot would make the next one copy each node again, so it is
+    /// rare.
+    pub(super) fn end_round(&mut self) {
+        let bytes: usize = self.unapplied.iter().map(|(.., command)| command.len()).sum();
+        if self.ahead.is_none() || self.unapplied.len() >= UNAPPLIED_COUNT_MAX || bytes >= UNAPPLIED_BYTES_MAX {
+            self.catch_up();
+        }
+        (self.before_expiry, self.written) = (None, None);
+    }
+
+    /// The same state for a later round, unless that of the replicas may differ by then.
+    pub(super) fn at(mut self, now_ms: u64) -> Option<Tip> {
+        self.exact_until_ms.is_none_or(|first_ms| first_ms > now_ms).then(|| {
+            self.advance_clock(now_ms);
+            self
+        })
+    }
+
+    /// The state after all jobs that were added.
+    pub(super) fn state(&mut self) -> &Store {
+        if self.ahead.is_none() {
+            self.catch_up();
+        }
+        self.ahead.as_ref().unwrap_or(&self.state)
+    }
+
+    /// Makes that state the snapshot.
+    fn catch_up(&mut self) {
+        if let Some(ahead) = self.ahead.take() {
+            self.state = ahead;
+            return self.unapplied.clear();
+        }
+        for (index, stamp_ms, command) in self.unapplied.drain(..) {
+            self.state.apply(index, stamp_ms, &command);
+        }
+        if self.state.clock_ms() < self.now_ms {
+            self.state.advance_clock(self.now_ms);
+        }
     }
 
     fn has(&self, feature: Feature) -> bool {
         feature.exists_at(self.state.level())
     }
 
-    pub(super) fn draft(&self, bytes_max: usize) -> Draft {
-        Draft::new(self.state.fork(), self.applied, self.index, bytes_max)
+    /// A draft on a copy, for [`Tip::add`].
+    pub(super) fn draft(&mut self, bytes_max: usize) -> Draft {
+        self.catch_up();
+        let mut draft = self.draft_in_place(bytes_max);
+        self.complete(&mut draft);
+        draft
+    }
+
+    /// A draft for [`Tip::add_in_place`].
+    pub(super) fn draft_in_place(&mut self, bytes_max: usize) -> Draft {
+        let state = self.ahead.take().unwrap_or_else(|| self.state().fork());
+        Draft::new(state, self.applied, self.index, bytes_max)
+    }
+
+    /// Makes the last draft fit for [`Tip::add`].
+    pub(super) fn complete(&mut self, draft: &mut Draft) {
+        draft.before.get_or_insert_with(|| self.state().view());
+    }
+
+    /// Goes on with the state of the last draft, and returns its command if it has written. Returns
+    /// the draft if no command is certain to have that result.
+    pub(super) fn add_in_place(&mut self, draft: Draft) -> Result<Option<Commands>, Box<Draft>> {
+        let command = match draft.has_written() {
+            false => None,
+            true => match self.same_as(&draft) {
+                Some(command) => Some(command),
+                None => return Err(Box::new(draft)),
+            },
+        };
+        self.note_writes(&draft);
+        self.index = draft.index();
+        self.unapplied.extend(command.clone().map(|command| (self.index, self.now_ms, command)));
+        self.ahead = Some(draft.into_state());
+        Ok(command.map(|last| Commands { earlier: Vec::new(), last }))
+    }
+
+    fn note_writes(&mut self, draft: &Draft) {
+        match (&mut self.written, draft.writes().keys()) {
+            (Some(written), Some(keys)) => written.extend(keys.cloned()),
+            _ => self.written = None,
+        }
+        let first_ms = if draft.has_delivered { Some(0) } else { draft.writes().first_expiry_ms };
+        self.exact_until_ms = self.exact_until_ms.into_iter().chain(first_ms).min();
     }
 
     /// Whether a job depends on time that no entry has confirmed. Then it counts only after one.
@@ -111,15 +224,14 @@ impl Tip {
     /// Whether replicas will have this state, so that another job may build on it. Below level 4
     /// the memory limit could still refuse a command.
     pub(super) fn is_exact(&self) -> bool {
-        !self.is_spoiled && (self.state.memory_limit_bytes().is_none() || self.has(Feature::WholeTransactions))
+        let state = self.ahead.as_ref().unwrap_or(&self.state);
+        !self.is_spoiled && (state.memory_limit_bytes().is_none() || self.has(Feature::WholeTransactions))
     }
 
     /// Adds the writes of a job. Returns its commands, or the reply if the log cannot take them.
     pub(super) fn add(&mut self, draft: &Draft, guard: Guard) -> Result<Commands, Frame> {
-        match (&mut self.written, draft.writes().keys()) {
-            (Some(written), Some(keys)) => written.extend(keys.cloned()),
-            _ => self.written = None,
-        }
+        self.catch_up();
+        self.note_writes(draft);
         let margin_ms = if guard == Guard::Conditions { UNLOCKED_DELAY_MAX_MS } else { LOCKED_DELAY_MAX_MS };
         let latest_ms = (guard != Guard::Lock).then(|| self.state.clock_ms().saturating_add(margin_ms));
         let (before_bytes, ceiling_bytes) = (self.state.memory_bytes(), self.state.memory_ceiling_bytes());
@@ -156,10 +268,9 @@ impl Tip {
     /// After an error the state is as before.
     fn add_as_one_entry(&mut self, draft: &Draft, guard: Guard, latest_ms: Option<u64>) -> Result<Bytes, Frame> {
         let ops = draft.ops_of_one_entry(latest_ms);
-        if let (Some(ops), Guard::Lock, None) = (ops, guard, self.state.memory_limit_bytes())
-            && let Some(command) = self.same_as(draft, ops)
-        {
+        if let Some(command) = (guard == Guard::Lock).then(|| self.same_as(draft)).flatten() {
             (self.state, self.index) = (draft.state().fork(), draft.index());
+            self.state.clear_trial_limit();
             return Ok(command);
         }
         // Final values are exact at any time.
@@ -174,15 +285,25 @@ impl Tip {
     }
 
     /// A command that is certain to have the draft's result, so that it need not be applied.
-    fn same_as(&self, draft: &Draft, ops: &[Bytes]) -> Option<Bytes> {
-        if let [op] = ops {
+    fn same_as(&self, draft: &Draft) -> Option<Bytes> {
+        let ops = draft.ops_of_one_entry(None).filter(|_| !draft.will_evict())?;
+        if let ([op], false) = (ops, draft.is_limited()) {
             return fits(op.len()).then(|| op.clone());
         }
         if !draft.is_light() || !self.has(Feature::WholeTransactions) {
             return None;
         }
+        // A sole part needs no undo log, for which apply would copy a path of each large
+        // collection.
+        if self.has(Feature::Parts)
+            && let Ok([part]) = <[_; 1]>::try_from(Op::encode_parts(ops, PART_BYTES))
+        {
+            return fits(part.len()).then(|| part.into());
+        }
         let command = self.encode(draft, ops, Guard::Lock).ok()?;
-        debug_assert_eq!(refusal(self.state.fork().apply(self.index.next(), 0, &command)), None);
+        debug_assert!(
+            !self.unapplied.is_empty() || refusal(self.state.fork().apply(self.index.next(), 0, &command)).is_none()
+        );
         Some(command)
     }
 

@@ -24,6 +24,8 @@ pub(super) struct Writes {
     /// The size of all keys and names of fields with a TTL that were noted.
     names_bytes: usize,
     first_fixed_ms: Option<u64>,
+    /// The earliest expiry time that was set, in any way.
+    pub(super) first_expiry_ms: Option<u64>,
     /// Whether keys were written that are not among `keys`.
     has_other_keys: bool,
 }
@@ -78,14 +80,17 @@ impl Writes {
     }
 
     fn add_edit(&mut self, space: Space, key: Bytes, edit: Edit) {
-        let fixed_ms = match &edit {
-            Edit::Expiry(at_ms, ExpirySource::Fixed) | Edit::FieldExpiry(_, at_ms, ExpirySource::Fixed) => *at_ms,
-            Edit::Replaced(stored, source) if *source == ExpirySource::Fixed || stored.kind == Kind::Hash => {
-                stored.as_ref().next_expiry_ms()
+        let (expiry_ms, is_fixed) = match &edit {
+            Edit::Expiry(at_ms, source) | Edit::FieldExpiry(_, at_ms, source) => {
+                (*at_ms, *source == ExpirySource::Fixed)
             }
-            _ => None,
+            Edit::Replaced(stored, source) => {
+                (stored.as_ref().next_expiry_ms(), *source == ExpirySource::Fixed || stored.kind == Kind::Hash)
+            }
+            _ => (None, false),
         };
-        self.first_fixed_ms = self.first_fixed_ms.into_iter().chain(fixed_ms).min();
+        self.first_expiry_ms = self.first_expiry_ms.into_iter().chain(expiry_ms).min();
+        self.first_fixed_ms = self.first_fixed_ms.into_iter().chain(expiry_ms.filter(|_| is_fixed)).min();
         let mut copied = None;
         if let Edit::Copied { space, key, removes_source } = &edit {
             let source = self.keys.get(&(*space, key.clone()));

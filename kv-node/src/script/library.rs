@@ -1,8 +1,7 @@
 //! Libraries of functions: their first line, and `redis.register_function`.
 //!
 //! The top level of a library can only register functions, so it does the same on every run. It
-//! runs again before each call: no variable of a library outlives a call, which may be repeated,
-//! discarded, or made on another node.
+//! runs once more in the interpreter of the executor, before the first call.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -57,14 +56,9 @@ pub(super) enum Registry {
     #[default]
     Closed,
     /// It checks and keeps them.
-    Collecting {
-        functions: Vec<Declaration>,
-        names: HashSet<String>,
-        bytes: usize,
-    },
-    /// It skips so many functions, and takes the next one.
-    Seeking(usize),
-    Found(Function),
+    Collecting { functions: Vec<Declaration>, names: HashSet<String>, bytes: usize },
+    /// It appends their callbacks to this table.
+    Keeping(Table),
 }
 
 impl Library {
@@ -126,7 +120,7 @@ pub(super) fn api(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
     redis.raw_set("register_function", native(lua, run, register)?)?;
     let run = Rc::clone(run);
     let log = move |lua: &Lua, values: Variadic<Value>| {
-        let is_repeated = matches!(*run.registry.borrow(), Registry::Seeking(_) | Registry::Found(_));
+        let is_repeated = matches!(*run.registry.borrow(), Registry::Keeping(_));
         if is_repeated { Ok(()) } else { api::log(lua, values) }
     };
     redis.raw_set("log", lua.create_function(log)?)?;
@@ -140,9 +134,7 @@ fn register(arguments: &Arguments<'_>) -> Result<()> {
         Registry::Closed => {
             return Err(raise_reply("ERR redis.register_function can only be called on FUNCTION LOAD command"));
         }
-        Registry::Seeking(0) => *registry = Registry::Found(read(arguments, 0)?.1),
-        Registry::Seeking(skipped) => *skipped -= 1,
-        Registry::Found(_) => {}
+        Registry::Keeping(callbacks) => callbacks.raw_push(read(arguments, 0)?.1)?,
         Registry::Collecting { functions, names, bytes } => {
             let (function, _) = read(arguments, functions.len())?;
             *bytes += function.texts_bytes();

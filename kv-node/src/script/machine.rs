@@ -6,18 +6,20 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bstr::BStr;
 use bytes::Bytes;
+use kv_store::Version;
 use mlua::{Function, Lua, LuaOptions, RegistryKey, Result, StdLib, Table, Value};
 use xxhash_rust::xxh3::Xxh3Builder;
 
 use super::compiler::{Compiler, SCRIPT_NAME};
 use super::error::{Failure, error_for_client, text_for_client};
 use super::library::{self, Library, LoadError, Registry};
-use super::memory::OUT_OF_MEMORY;
+use super::memory::{DECODED_BYTES_MAX, OUT_OF_MEMORY};
 use super::options::Options;
 use super::reply::Names;
 use super::run::{KillSwitch, Run, VALUE_WORK};
-use super::{Call, Declaration, Digest, Limits, SharedHost, api, bits, builtin, json, msgpack, pace, packing};
+use super::{Call, Callee, Digest, Limits, SharedHost, api, bits, builtin, json, msgpack, pace, packing};
 use crate::resp::Frame;
 
 /// The name of the chunks that set up what scripts see.
@@ -53,6 +55,16 @@ pub(super) struct Machine {
     /// The same for libraries, whose sources are no valid scripts.
     libraries: Compiled,
     compiled_bytes: usize,
+    /// The functions of the libraries whose top level has run, by their keys.
+    loaded: HashMap<Bytes, Loaded>,
+}
+
+struct Loaded {
+    /// The source, and the version of its key.
+    source: Box<[u8]>,
+    version: Version,
+    /// A table, in the order of their registration.
+    callbacks: RegistryKey,
 }
 
 impl Machine {
@@ -96,6 +108,7 @@ impl Machine {
             compiled: HashMap::with_hasher(hasher),
             libraries: HashMap::with_hasher(hasher),
             compiled_bytes: 0,
+            loaded: HashMap::new(),
         })
     }
 
@@ -159,6 +172,7 @@ impl Machine {
         {
             self.compiled.clear();
             self.libraries.clear();
+            self.loaded.clear();
             self.compiled_bytes = 0;
             self.lua.expire_registry_values();
         }
@@ -180,7 +194,7 @@ impl Machine {
         self.run.begin();
         let reply = self.reply_to(script, host);
         let stopped = self.run.end();
-        self.leave();
+        self.leave(stopped.is_some());
         if stopped.is_some() { Err(reply) } else { Ok(reply) }
     }
 
@@ -191,7 +205,7 @@ impl Machine {
                 return self.run.still_runs().map_or_else(|stop| Frame::error(error_for_client(&stop)), |()| refusal);
             }
         };
-        let options = script.function.map_or(options, Declaration::options);
+        let options = script.function.map_or(options, |function| function.declaration.options());
         if script.is_read_only && options.are_given && !options.no_writes {
             return Frame::error("ERR Can not execute a script with write flag using *_ro command.");
         }
@@ -214,7 +228,7 @@ impl Machine {
     }
 
     fn enter(
-        &self,
+        &mut self,
         script: &Call<'_>,
         function: Function,
         host: SharedHost,
@@ -226,36 +240,53 @@ impl Machine {
         self.run.host.replace(Some(host));
         let result = match script.function {
             None => self.enter.call((function, keys, arguments)),
-            Some(declaration) => self.call_function(function, declaration, keys, arguments),
+            Some(wanted) => self.call_function(function, script.text, wanted, keys, arguments),
         };
         self.run.host.take();
         result
     }
 
     fn call_function(
-        &self,
+        &mut self,
         top_level: Function,
-        wanted: &Declaration,
+        source: &[u8],
+        wanted: Callee<'_>,
         keys: Table,
         arguments: Table,
     ) -> Result<(bool, Value)> {
-        self.run.registry.replace(Registry::Seeking(wanted.number));
-        let loaded = self.enter_library.call(top_level);
-        let registry = self.run.registry.take();
-        match (loaded?, registry) {
-            ((true, _), Registry::Found(callback)) => self.enter_function.call((callback, keys, arguments)),
-            ((true, _), _) => Err(mlua::Error::runtime("the library has not registered the function")),
-            (failed, _) => Ok(failed),
+        let is_same = |loaded: &&Loaded| loaded.version == wanted.version && *loaded.source == *source;
+        let callbacks: Table = match self.loaded.get(wanted.library).filter(is_same) {
+            Some(loaded) => self.lua.registry_value(&loaded.callbacks)?,
+            None => {
+                let callbacks = self.lua.create_table()?;
+                self.run.registry.replace(Registry::Keeping(callbacks.clone()));
+                let result = self.enter_library.call(top_level);
+                self.run.registry.take();
+                if let failed @ (false, _) = result? {
+                    return Ok(failed);
+                }
+                let (source, version) = (source.into(), wanted.version);
+                let loaded = Loaded { source, version, callbacks: self.lua.create_registry_value(&callbacks)? };
+                self.loaded.insert(Bytes::copy_from_slice(wanted.library), loaded);
+                callbacks
+            }
+        };
+        match callbacks.raw_get::<Option<Function>>(wanted.declaration.number + 1)? {
+            Some(callback) => self.enter_function.call((callback, keys, arguments)),
+            None => Err(mlua::Error::runtime("the library has not registered the function")),
         }
     }
 
     fn strings(&self, texts: &[Bytes]) -> Result<Table> {
-        let table = self.lua.create_table_with_capacity(texts.len(), 0)?;
-        for (position, text) in texts.iter().enumerate() {
-            self.run.spend(VALUE_WORK)?;
-            table.raw_seti(position + 1, self.lua.create_string(text)?)?;
-        }
-        Ok(table)
+        let heap_bytes = texts.iter().map(|text| text.len() + DECODED_BYTES_MAX).sum();
+        self.run.memory.within(&self.lua, heap_bytes, || {
+            let table = self.lua.create_table_with_capacity(texts.len(), 0)?;
+            for (position, text) in texts.iter().enumerate() {
+                self.run.spend(VALUE_WORK)?;
+                table.raw_seti(position + 1, BStr::new(text))?;
+            }
+            Ok(table)
+        })
     }
 
     /// The reply for an error that the script has not caught.
@@ -266,17 +297,34 @@ impl Machine {
         Frame::error(format!(
             "{} script: {}, on {source}:{line}.",
             super::reply::line(&self.stop_if_out_of_memory(failure.text)),
-            script.function.map_or_else(|| Digest::of(script.text).to_string(), |function| function.name.clone())
+            script
+                .function
+                .map_or_else(|| Digest::of(script.text).to_string(), |function| function.declaration.name.clone())
         ))
     }
 
+    /// Their top levels run again before the next call.
+    pub(super) fn reset_libraries(&mut self) {
+        self.loaded.clear();
+        self.lua.expire_registry_values();
+    }
+
     /// Removes what the script has left.
-    fn leave(&mut self) {
-        if self.lua.used_memory() > GARBAGE_BYTES_MAX {
+    fn leave(&mut self, was_stopped: bool) {
+        // The variables of a library may be half changed, fill the heap, or hold errors outside of
+        // it.
+        let may_hold_errors = self.run.memory.has_large_errors() && !self.loaded.is_empty();
+        if was_stopped || may_hold_errors {
+            self.reset_libraries();
+        }
+        if may_hold_errors || self.lua.used_memory() > GARBAGE_BYTES_MAX {
             // A failure has no consequence: the next script replaces them, and the collector runs
             // again.
             let _ = ["KEYS", "ARGV"].map(|name| self.globals.raw_set(name, Value::Nil));
             let _ = self.lua.gc_collect();
+            if self.lua.used_memory() > GARBAGE_BYTES_MAX && !self.loaded.is_empty() {
+                self.leave(true);
+            }
         }
     }
 }

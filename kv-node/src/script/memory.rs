@@ -18,6 +18,10 @@ const SMALL_BYTES: usize = 4096;
 const ERRORS_BYTES_MAX: usize = 16 << 20;
 const STEPS_PER_CYCLE: usize = 16;
 
+/// Most bytes of the heap that a byte of JSON or MessagePack becomes: a table, and its slot in
+/// another.
+pub(super) const DECODED_BYTES_MAX: usize = 256;
+
 /// The text of Lua's own error.
 pub(super) const OUT_OF_MEMORY: &str = "not enough memory";
 
@@ -61,6 +65,10 @@ impl Memory {
         if self.steps_count.get() == 0 { lua.gc_collect().map(|()| true) } else { Ok(false) }
     }
 
+    pub(super) fn has_large_errors(&self) -> bool {
+        self.large_errors_bytes.get() > 0
+    }
+
     /// The limit of all reservations, and that of a reply.
     pub(super) fn output_bytes_max(&self) -> usize {
         self.bytes_max / 2
@@ -72,6 +80,18 @@ impl Memory {
             reservation.grow(lua, bytes, bytes)?;
         }
         Ok(reservation)
+    }
+
+    /// Runs native code that adds at most `bytes` to the heap. If they are certain to fit, the heap
+    /// has no limit meanwhile: under one, mlua wraps each allocation in a protected call, which
+    /// takes longer than the allocation.
+    pub(super) fn within<T>(&self, lua: &Lua, bytes: usize, run: impl FnOnce() -> Result<T>) -> Result<T> {
+        if bytes > self.available_bytes(lua) {
+            return run();
+        }
+        let limit = lua.set_memory_limit(0)?;
+        let result = run();
+        lua.set_memory_limit(limit).and(result)
     }
 
     fn available_bytes(&self, lua: &Lua) -> usize {
@@ -139,10 +159,17 @@ impl<'a> Buffer<'a> {
         &self.bytes
     }
 
+    #[inline]
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<()> {
         self.make_room(bytes.len())?;
         self.bytes.extend_from_slice(bytes);
         Ok(())
+    }
+
+    /// Moves the bytes from position `from` on back to `to`, before those in between.
+    pub(super) fn move_back(&mut self, from: usize, to: usize) -> Result<()> {
+        self.bytes[to..].rotate_left(from - to);
+        self.run.spend((from - to) / 8)
     }
 
     /// Repeats the contents until they have this length.
@@ -154,17 +181,21 @@ impl<'a> Buffer<'a> {
         Ok(())
     }
 
+    #[inline]
     fn make_room(&mut self, bytes: usize) -> Result<()> {
         self.run.spend(1 + bytes / 8)?;
         let needed = self.bytes.len() + bytes;
-        if needed > self.bytes.capacity() {
-            let mut capacity = needed.max(2 * self.bytes.capacity()).max(64);
-            if capacity > SMALL_BYTES {
-                self.reservation.grow(self.lua, needed, capacity)?;
-                capacity = self.reservation.bytes;
-            }
-            self.bytes.reserve_exact(capacity - self.bytes.len());
+        if needed > self.bytes.capacity() { self.grow(needed) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn grow(&mut self, needed: usize) -> Result<()> {
+        let mut capacity = needed.max(2 * self.bytes.capacity()).max(256);
+        if capacity > SMALL_BYTES {
+            self.reservation.grow(self.lua, needed, capacity)?;
+            capacity = self.reservation.bytes;
         }
+        self.bytes.reserve_exact(capacity - self.bytes.len());
         Ok(())
     }
 

@@ -53,8 +53,9 @@ use sha1::{Digest as _, Sha1};
 
 use crate::resp::Frame;
 use crate::util::hex::{hex, parse_byte};
-pub(crate) use library::{Declaration, Library, LoadError};
 use machine::Machine;
+
+pub(crate) use library::{Declaration, Library, LoadError};
 pub(crate) use options::Options;
 pub(crate) use run::KillSwitch;
 pub(crate) use texts::ScriptCache;
@@ -111,14 +112,23 @@ pub(crate) struct Call<'a> {
     /// Whether commands that write are refused.
     pub(crate) is_read_only: bool,
     /// The function to call, if the text is a library.
-    pub(crate) function: Option<&'a Declaration>,
+    pub(crate) function: Option<Callee<'a>>,
+}
+
+/// A function of a library.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Callee<'a> {
+    pub(crate) declaration: &'a Declaration,
+    /// The key of the library, and its version. Another version has new variables.
+    pub(crate) library: &'a [u8],
+    pub(crate) version: kv_store::Version,
 }
 
 impl Call<'_> {
     /// The flags of the script. It has none if its first line is malformed: it will not run then.
     pub(crate) fn options(&self) -> Options {
         let of_script = || Options::take(self.text).map(|(options, _)| options).unwrap_or_default();
-        self.function.map_or_else(of_script, Declaration::options)
+        self.function.map_or_else(of_script, |function| function.declaration.options())
     }
 }
 
@@ -168,6 +178,11 @@ impl Engine {
     /// Sets the time limit of the next scripts.
     pub(crate) fn set_time_max(&mut self, time_max: Duration) {
         self.limits.time_max = time_max;
+    }
+
+    /// Gives all libraries new variables.
+    pub(crate) fn reset_libraries(&mut self) {
+        self.machine.iter_mut().for_each(Machine::reset_libraries);
     }
 
     /// Runs a script. `host` runs its commands, and is not kept afterwards.

@@ -2,11 +2,12 @@
 
 use std::rc::Rc;
 
+use bstr::BStr;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 use super::arguments::{Arguments, RESULTS_MAX, native};
 use super::error::raise;
-use super::memory::Buffer;
+use super::memory::{Buffer, DECODED_BYTES_MAX};
 use super::run::{Run, VALUE_WORK};
 
 /// Tables that are nested deeper are packed as nil.
@@ -95,14 +96,17 @@ fn put_length(out: &mut Buffer<'_>, [short, long]: [u8; 2], length: usize) -> Re
 fn put_table(run: &Run, out: &mut Buffer<'_>, table: &Table, depth: usize) -> Result<()> {
     // Even a table without items can have millions of slots to walk.
     run.check()?;
-    let (mut max, mut count, mut is_list) = (0, 0, true);
-    table.for_each(|key: Value, _: Value| {
+    // One key that is no index makes it a map, and the first key of a map is rarely one. Its header
+    // is inserted afterwards.
+    let (start, mut max, mut count, mut is_list, mut is_written) = (out.as_bytes().len(), 0, 0, true, false);
+    table.for_each(|key: Value, value: Value| {
         match key {
-            Value::Integer(key) if key > 0 => max = key.max(max),
-            _ => is_list = false,
+            Value::Integer(key @ 1..) => max = key.max(max),
+            _ => (is_list, is_written) = (false, is_written || count == 0),
         }
         count += 1;
-        run.spend(VALUE_WORK)
+        run.spend(VALUE_WORK)?;
+        if is_written { put_pair(run, out, &key, &value, depth) } else { Ok(()) }
     })?;
     let header = |out: &mut Buffer<'_>, small: u8, tags| {
         if count < 16 { out.push(&[small | count as u8]) } else { put_length(out, tags, count) }
@@ -111,12 +115,17 @@ fn put_table(run: &Run, out: &mut Buffer<'_>, table: &Table, depth: usize) -> Re
         header(out, 0x90, [0xDC, 0xDD])?;
         return (1..=max).try_for_each(|place| put(run, out, &table.raw_get::<Value>(place)?, depth));
     }
+    let end = out.as_bytes().len();
     header(out, 0x80, [0xDE, 0xDF])?;
-    table.pairs::<Value, Value>().try_for_each(|stored| {
-        let (key, value) = stored?;
-        put(run, out, &key, depth)?;
-        put(run, out, &value, depth)
-    })
+    if is_written {
+        return out.move_back(end, start);
+    }
+    table.for_each(|key: Value, value: Value| put_pair(run, out, &key, &value, depth))
+}
+
+fn put_pair(run: &Run, out: &mut Buffer<'_>, key: &Value, value: &Value, depth: usize) -> Result<()> {
+    put(run, out, key, depth)?;
+    put(run, out, value, depth)
 }
 
 /// Values from an offset on. With a limit, the offset of the next value goes first; it is -1 after
@@ -140,7 +149,8 @@ fn unpack(arguments: &Arguments<'_>, limit: Option<i64>, offset: i64) -> Result<
             let advice = "use unpack_one or unpack_limit instead.";
             return Err(raise(lua, format_args!("stack overflow (too many return values at once; {advice})")));
         }
-        values.push(input.value(0)?);
+        let heap_bytes = input.rest.len().saturating_mul(DECODED_BYTES_MAX);
+        values.push(arguments.run.memory.within(lua, heap_bytes, || input.value(0))?);
     }
     if limit.is_some() {
         let next = if input.rest.is_empty() { -1 } else { (length - input.rest.len()) as i64 };
@@ -205,6 +215,13 @@ impl<'a> Input<'a> {
         })
     }
 
+    /// The next value, if it is a string of less than 32 bytes.
+    fn short_text(&mut self) -> Result<Option<&'a BStr>> {
+        let Some(tag @ 0xA0..0xC0) = self.rest.first() else { return Ok(None) };
+        self.run.spend(VALUE_WORK)?;
+        Ok(Some(BStr::new(&self.take(1 + usize::from(tag & 0x1F))?[1..])))
+    }
+
     fn text(&mut self, length: usize) -> Result<Value> {
         let text = self.take(length)?;
         self.lua.create_string(text).map(Value::String)
@@ -228,8 +245,14 @@ impl<'a> Input<'a> {
     fn map(&mut self, count: usize, depth: usize) -> Result<Value> {
         let map = self.table(depth)?;
         for _ in 0..count {
-            let key = self.value(depth + 1)?;
-            map.raw_set(key, self.value(depth + 1)?)?;
+            // Short strings need no reference.
+            match self.short_text()? {
+                Some(key) => match self.short_text()? {
+                    Some(text) => map.raw_set(key, text)?,
+                    None => map.raw_set(key, self.value(depth + 1)?)?,
+                },
+                None => map.raw_set(self.value(depth + 1)?, self.value(depth + 1)?)?,
+            }
         }
         Ok(Value::Table(map))
     }

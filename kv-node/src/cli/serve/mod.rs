@@ -135,6 +135,10 @@ pub(super) struct ServeArgs {
     /// relies on clocks that run at the same rate, and slows failover: see docs/configuration.md
     #[arg(long)]
     lease_reads: bool,
+    /// The same under a lease of 32 ms that reads renew, so that a dead leader is still replaced
+    /// within 100 ms. A pause of the clock by 8 ms can then make a read stale
+    #[arg(long, conflicts_with = "lease_reads")]
+    short_lease_reads: bool,
     /// How long a follower waits for its leader before it starts an election. auto replaces a dead
     /// leader at once, and adapts to the network otherwise. With a duration of 500ms or more, it
     /// always waits between that and twice as long. Use the same value on all nodes
@@ -490,7 +494,8 @@ async fn start_replica(
     config.halts_at_fatal_entries = true;
     config.reopens_to_catch_up_from_bytes = Some(args.catch_up_restart_bytes).filter(|bytes| *bytes > 0);
     config.raises_level = !args.hold_upgrade;
-    config.raft = args.election_timeout_ms.raft_options(args.lease_reads);
+    config.raft = args.election_timeout_ms.raft_options(args.lease_reads || args.short_lease_reads);
+    config.raft.short_lease = args.short_lease_reads;
     if args.drop_in.disconnects() {
         config.raft.write_stall_max = STALL_TIME_MAX.max(config.raft.election_timeout_max);
     }
@@ -551,7 +556,7 @@ impl ServeArgs {
             unread_bytes_total_max: usize::try_from(self.max_unread_bytes_total).unwrap_or(usize::MAX),
             request_bytes_max: usize::try_from(self.max_request_memory).unwrap_or(usize::MAX),
             follower_mode: self.follower_mode,
-            lease_reads: self.lease_reads,
+            lease_reads: self.lease_reads || self.short_lease_reads,
             has_strict_ping: self.strict_ping,
             advertised_address: Some(self.announced_address()),
             databases_count: self.databases,

@@ -54,7 +54,7 @@ const FCALL: Command = Command {
         Argument::key("key").optional_multiple(),
         Argument::string("arg").optional_multiple(),
     ],
-    differs: "The local variables of a library are set anew for each call.",
+    differs: "The variables of a library are not replicated, and can start over at any call.",
     run: call,
     ..FUNCTION
 };

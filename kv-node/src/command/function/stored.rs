@@ -30,6 +30,7 @@ pub(crate) struct Callable {
     pub(crate) source: Bytes,
     /// The key of the source in the system space. It is written whenever the function changes.
     pub(crate) key: Bytes,
+    pub(crate) version: kv_store::Version,
 }
 
 /// What happens to the present libraries when others are added.
@@ -50,7 +51,8 @@ impl Libraries {
     pub(crate) fn find(&self, name: &[u8]) -> Option<Callable> {
         let (library, declaration) = self.declaration(name)?;
         let key = library_key(library.as_bytes());
-        Some(Callable { declaration, source: self.0.get(&key)?.value_bytes(), key: key.into() })
+        let stored = self.0.get(&key)?;
+        Some(Callable { declaration, source: stored.value_bytes(), version: stored.version, key: key.into() })
     }
 
     /// The number of libraries, and that of functions.

@@ -257,6 +257,9 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             return Err(refused(name, &format!("{other} and protected-mode must be set in separate commands")));
         }
     }
+    if client.in_transaction_or_script && !ops.is_empty() {
+        return Err(CommandError::other("ERR CONFIG SET of a replicated setting is not allowed inside a transaction"));
+    }
     let (node, users) = (Arc::clone(&client.node), client.users.version);
     let finish = move |node: &Node, outcome| {
         if outcome == Outcome::Done {

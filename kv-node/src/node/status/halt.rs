@@ -17,6 +17,7 @@ pub(crate) fn commands_of(command: &[u8]) -> String {
     let (form, ops) = match if let Op::UnderRules { op, .. } = op { *op } else { op } {
         Op::Transaction { then, failure: Failure::UndoWithoutMemoryLimit, .. } => ("script: ", then),
         Op::Transaction { then, .. } => ("transaction: ", then),
+        Op::Part { number: 0, is_last: true, ops } => ("script: ", ops),
         Op::Part { ops, .. } => ("part of a script: ", ops),
         op => ("", vec![op]),
     };

@@ -3,11 +3,15 @@
 //! It accepts a little more than JSON: control characters in strings, numbers as C reads them, and
 //! with them infinity and NaN.
 
+use std::borrow::Cow;
+
+use bstr::BStr;
 use mlua::{Error, Lua, Result, Value};
 
 use super::{DEPTH_MAX, Settings};
 use crate::script::arguments::Arguments;
 use crate::script::error::raise;
+use crate::script::memory::DECODED_BYTES_MAX;
 use crate::script::run::{Run, VALUE_WORK};
 
 pub(super) fn decode(settings: &Settings, arguments: &Arguments<'_>) -> Result<Value> {
@@ -20,19 +24,20 @@ pub(super) fn decode(settings: &Settings, arguments: &Arguments<'_>) -> Result<V
     let _reservation = arguments.run.memory.reserve(arguments.lua, text.len())?;
     let mut decoder = Decoder { lua: arguments.lua, run: arguments.run, settings, text: &text, position: 0, depth: 0 };
     let first = decoder.next();
-    let value = decoder.value(first)?;
+    let heap_bytes = text.len().saturating_mul(DECODED_BYTES_MAX);
+    let value = arguments.run.memory.within(arguments.lua, heap_bytes, || decoder.value(first))?;
     match decoder.next() {
         (Token::End, _) => Ok(value),
         other => Err(decoder.unexpected("the end", &other)),
     }
 }
 
-enum Token {
+enum Token<'a> {
     ObjectBegin,
     ObjectEnd,
     ArrayBegin,
     ArrayEnd,
-    String(Vec<u8>),
+    String(Cow<'a, [u8]>),
     Number(f64),
     Boolean(bool),
     Null,
@@ -43,7 +48,7 @@ enum Token {
     Invalid(&'static str),
 }
 
-impl Token {
+impl Token<'_> {
     /// The name in error texts.
     fn name(&self) -> &'static str {
         match self {
@@ -64,7 +69,7 @@ impl Token {
 }
 
 /// A token, and the position to name if it is not expected.
-type Found = (Token, usize);
+type Found<'a> = (Token<'a>, usize);
 
 struct Decoder<'a> {
     lua: &'a Lua,
@@ -75,13 +80,13 @@ struct Decoder<'a> {
     depth: i64,
 }
 
-impl Decoder<'_> {
-    fn unexpected(&self, expected: &str, (token, position): &Found) -> Error {
+impl<'a> Decoder<'a> {
+    fn unexpected(&self, expected: &str, (token, position): &Found<'_>) -> Error {
         let found = token.name();
         raise(self.lua, format_args!("Expected {expected} but found {found} at character {}", position + 1))
     }
 
-    fn next(&mut self) -> Found {
+    fn next(&mut self) -> Found<'a> {
         while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.text.get(self.position) {
             self.position += 1;
         }
@@ -102,8 +107,12 @@ impl Decoder<'_> {
     }
 
     /// A number, or a word such as `true`.
-    fn word(&mut self) -> Token {
+    fn word(&mut self) -> Token<'a> {
         let rest = &self.text[self.position..];
+        if let Some((number, length)) = small_integer(rest) {
+            self.position += length;
+            return Token::Number(number);
+        }
         for (word, token) in [("true", Token::Boolean(true)), ("false", Token::Boolean(false)), ("null", Token::Null)] {
             if rest.starts_with(word.as_bytes()) {
                 self.position += word.len();
@@ -126,16 +135,23 @@ impl Decoder<'_> {
         }
     }
 
-    fn string(&mut self) -> std::result::Result<Vec<u8>, Found> {
-        let mut text = Vec::new();
+    fn string(&mut self) -> std::result::Result<Cow<'a, [u8]>, Found<'a>> {
         self.position += 1;
+        let rest = &self.text[self.position..];
+        if let Some(end) =
+            rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0)).filter(|end| rest[*end] == b'"')
+        {
+            self.position += end + 1;
+            return Ok(Cow::Borrowed(&rest[..end]));
+        }
+        let mut text = Vec::new();
         loop {
             let rest = &self.text[self.position..];
             let invalid = |reason| Err((Token::Invalid(reason), self.position));
             let (bytes, length): (&[u8], usize) = match rest {
                 [b'"', ..] => {
                     self.position += 1;
-                    return Ok(text);
+                    return Ok(text.into());
                 }
                 [] | [0, ..] => return invalid("unexpected end of string"),
                 [b'\\', b'u', digits @ ..] => {
@@ -165,10 +181,10 @@ impl Decoder<'_> {
         }
     }
 
-    fn value(&mut self, found: Found) -> Result<Value> {
+    fn value(&mut self, found: Found<'_>) -> Result<Value> {
         self.run.spend(VALUE_WORK)?;
         match found.0 {
-            Token::String(text) => self.lua.create_string(text).map(Value::String),
+            Token::String(text) => self.lua.create_string(&*text).map(Value::String),
             Token::Number(number) => Ok(Value::Number(number)),
             Token::Boolean(value) => Ok(Value::Boolean(value)),
             Token::Null => Ok(Value::NULL),
@@ -203,8 +219,14 @@ impl Decoder<'_> {
                 return Err(self.unexpected("colon", &colon));
             }
             let first = self.next();
-            let value = self.value(first)?;
-            object.raw_set(self.lua.create_string(key)?, value)?;
+            match first {
+                // Without a reference for it.
+                (Token::String(text), _) => {
+                    self.run.spend(VALUE_WORK)?;
+                    object.raw_set(BStr::new(&key), BStr::new(&text))?;
+                }
+                _ => object.raw_set(BStr::new(&key), self.value(first)?)?,
+            }
             let after = self.next();
             match after.0 {
                 Token::ObjectEnd => return Ok(Value::Table(object)),
@@ -248,6 +270,14 @@ fn unicode(text: &[u8]) -> Option<(char, usize)> {
             Some((char::decode_utf16([first, second]).next()?.ok()?, 10))
         }
     }
+}
+
+/// The usual number: a positive integer that a double holds exactly. With its length.
+fn small_integer(text: &[u8]) -> Option<(f64, usize)> {
+    let length = text.iter().take(16).position(|byte| !byte.is_ascii_digit())?;
+    let is_whole = length > 0 && text[0] != b'0' && !matches!(text[length], b'.' | b'e' | b'E');
+    let number = || text[..length].iter().fold(0, |number, digit| number * 10 + i64::from(digit - b'0'));
+    is_whole.then(|| (number() as f64, length))
 }
 
 /// Whether this is a number that C reads and JSON does not have.

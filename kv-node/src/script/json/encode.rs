@@ -1,6 +1,6 @@
 //! `cjson.encode`
 
-use mlua::{Lua, Result, Table, Value};
+use mlua::{Error, Result, Table, Value};
 
 use super::{DEPTH_MAX, Invalid, Settings};
 use crate::script::arguments::{Arguments, type_name};
@@ -11,27 +11,56 @@ use crate::script::run::{Run, VALUE_WORK};
 
 pub(super) fn encode(settings: &Settings, arguments: &Arguments<'_>) -> Result<Value> {
     let (lua, run) = (arguments.lua, arguments.run);
-    let mut encoder = Encoder { lua, run, settings, out: Buffer::new(lua, run) };
-    encoder.value(arguments.get(1).unwrap_or(&Value::Nil), 0)?;
+    let mut encoder = Encoder { run, settings, out: Buffer::new(lua, run), problem: None };
+    let encoded = encoder.value(arguments.get(1).unwrap_or(&Value::Nil), 0);
+    encoder.problem.take().map_or(encoded, |problem| Err(raise(lua, problem)))?;
     encoder.out.finish()
 }
 
 struct Encoder<'a> {
-    lua: &'a Lua,
     run: &'a Run,
     settings: &'a Settings,
     out: Buffer<'a>,
+    /// It is raised at the end: during the walk of a table, the script's line cannot be found.
+    problem: Option<String>,
+}
+
+/// The keys of a table that may be an array.
+#[derive(Clone, Copy, Default)]
+struct Places {
+    max: i64,
+    items: i64,
+    has_other_keys: bool,
+}
+
+impl Places {
+    fn add(&mut self, key: &Value) {
+        match *key {
+            Value::Integer(key @ 1..) => (self.max, self.items) = (key.max(self.max), self.items + 1),
+            _ => self.has_other_keys = true,
+        }
+    }
 }
 
 impl Encoder<'_> {
-    fn refuse<T>(&self, value: &Value, problem: &str) -> Result<T> {
-        Err(raise(self.lua, format_args!("Cannot serialise {}: {problem}", type_name(value))))
+    fn fail<T>(&mut self, problem: String) -> Result<T> {
+        self.problem = Some(problem);
+        Err(Error::runtime(""))
+    }
+
+    fn refuse<T>(&mut self, value: &Value, problem: &str) -> Result<T> {
+        self.fail(format!("Cannot serialise {}: {problem}", type_name(value)))
     }
 
     fn value(&mut self, value: &Value, depth: i64) -> Result<()> {
         match value {
             value if value.is_nil() || value.is_null() => self.out.push(b"null"),
             Value::Boolean(value) => self.out.push(if *value { b"true" } else { b"false" }),
+            Value::Integer(integer)
+                if integer.unsigned_abs() < 10u64.pow(self.settings.digits.get() as u32) && *integer != 0 =>
+            {
+                self.out.push(itoa::Buffer::new().format(*integer).as_bytes())
+            }
             Value::Integer(integer) => self.number(value, *integer as f64),
             Value::Number(number) => self.number(value, *number),
             Value::String(text) => self.string(&text.as_bytes()),
@@ -75,12 +104,29 @@ impl Encoder<'_> {
         // Even a table without items can have millions of slots to walk.
         self.run.check()?;
         if depth > self.settings.encode_depth_max.get().min(DEPTH_MAX) {
-            return Err(raise(self.lua, format_args!("Cannot serialise, excessive nesting ({depth})")));
+            return self.fail(format!("Cannot serialise, excessive nesting ({depth})"));
         }
-        match self.places(table)? {
+        // One key that is no index makes it an object, and the first key of an object is rarely
+        // one.
+        let (mut places, mut is_object) = (Places::default(), false);
+        table.for_each(|key: Value, value: Value| {
+            self.run.spend(VALUE_WORK)?;
+            let is_first = places.items == 0 && !is_object;
+            is_object |= is_first && !matches!(key, Value::Integer(1..));
+            if is_object {
+                self.member(&key, &value, is_first, depth)
+            } else {
+                places.add(&key);
+                Ok(())
+            }
+        })?;
+        if is_object {
+            return self.out.push(b"}");
+        }
+        match self.length(table, places)? {
             0 => self.object(table, depth),
-            places => {
-                for place in 1..=places {
+            length => {
+                for place in 1..=length {
                     self.out.push(if place == 1 { b"[" } else { b"," })?;
                     self.value(&table.raw_get::<Value>(place)?, depth)?;
                 }
@@ -90,17 +136,9 @@ impl Encoder<'_> {
     }
 
     /// How many places the table has as an array; 0 if it is an object.
-    fn places(&self, table: &Table) -> Result<i64> {
-        let (mut max, mut items, mut is_array) = (0, 0, true);
-        table.for_each(|key: Value, _: Value| {
-            match key {
-                Value::Integer(key) if key >= 1 => (max, items) = (key.max(max), items + 1),
-                _ => is_array = false,
-            }
-            self.run.spend(VALUE_WORK)
-        })?;
+    fn length(&mut self, table: &Table, Places { max, items, has_other_keys }: Places) -> Result<i64> {
         let ratio = self.settings.sparse_ratio.get();
-        if !is_array {
+        if has_other_keys {
             Ok(0)
         } else if ratio > 0 && max > items * ratio && max > self.settings.sparse_safe.get() {
             if self.settings.sparse_convert.get() {
@@ -114,25 +152,23 @@ impl Encoder<'_> {
     }
 
     fn object(&mut self, table: &Table, depth: i64) -> Result<()> {
-        self.out.push(b"{")?;
         let mut is_first = true;
-        for stored in table.pairs::<Value, Value>() {
-            let (key, value) = stored?;
-            if !std::mem::take(&mut is_first) {
-                self.out.push(b",")?;
+        table.for_each(|key: Value, value: Value| self.member(&key, &value, std::mem::take(&mut is_first), depth))?;
+        self.out.push(if is_first { b"{}" } else { b"}" })
+    }
+
+    fn member(&mut self, key: &Value, value: &Value, is_first: bool, depth: i64) -> Result<()> {
+        self.out.push(if is_first { b"{" } else { b"," })?;
+        match key {
+            Value::String(text) => self.string(&text.as_bytes())?,
+            Value::Integer(_) | Value::Number(_) => {
+                self.out.push(b"\"")?;
+                self.value(key, depth)?;
+                self.out.push(b"\"")?;
             }
-            match &key {
-                Value::String(text) => self.string(&text.as_bytes())?,
-                Value::Integer(_) | Value::Number(_) => {
-                    self.out.push(b"\"")?;
-                    self.value(&key, depth)?;
-                    self.out.push(b"\"")?;
-                }
-                _ => return self.refuse(&key, "table key must be a number or string"),
-            }
-            self.out.push(b":")?;
-            self.value(&value, depth)?;
+            _ => return self.refuse(key, "table key must be a number or string"),
         }
-        self.out.push(b"}")
+        self.out.push(b":")?;
+        self.value(value, depth)
     }
 }
