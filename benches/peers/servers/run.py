@@ -63,6 +63,7 @@ def cases(grow):
         Case("SET, 256 clients", "SET", 256),
         Case("SET, 64 clients, pipeline of 16", "SET", 64, 16),
         Case("SET, 64 clients, pipeline of 64", "SET", 64, 64),
+        Case("GET, 1 client", "GET", 1),
         Case("GET, 64 clients", "GET", 64),
         Case("GET, 64 clients, pipeline of 16", "GET", 64, 16),
         Case("SET of 4 KiB, 64 clients", "SET", 64, keys=10_000, value_bytes=4096),

@@ -26,6 +26,15 @@ SECONDS_MAX = 120
 RANDOM = "__rand_int__"
 RATE_LIMITER = ("local c = redis.call('INCR', KEYS[1]) if c == 1 then redis.call('EXPIRE', KEYS[1], ARGV[2]) end "
                 "if c > tonumber(ARGV[1]) then return 0 end return 1")
+# What a job queue does for one job.
+JOB = """local options = cmsgpack.unpack(cmsgpack.pack({attempts = 3, delay = 0, name = 'mail', to = ARGV[1]}))
+local id = redis.call('INCR', KEYS[1])
+redis.call('HSET', KEYS[2], 'id', id, 'options', cjson.encode(options))
+redis.call('LPUSH', KEYS[3], id)
+redis.call('RPOP', KEYS[3])
+redis.call('ZADD', KEYS[4], id, ARGV[1])
+redis.call('XADD', KEYS[5], 'MAXLEN', '~', 10000, '*', 'event', 'added', 'id', id)
+return id"""
 # The requests that redis-benchmark lacks, or sends with values of another size.
 REQUESTS = {
     "LPUSH": ["LPUSH", "list", VALUE.decode()],
@@ -33,6 +42,7 @@ REQUESTS = {
     "ZADD": ["ZADD", "sorted", RANDOM, f"member:{RANDOM}"],
     "XADD": ["XADD", "stream", "*", "field", VALUE.decode()],
     "script": ["EVAL", RATE_LIMITER, 1, f"user:{RANDOM}", 1_000_000_000, 60],
+    "job script": ["EVAL", JOB, 5, "id", f"job:{RANDOM}", "waiting", "done", "events", RANDOM],
 }
 
 
@@ -163,6 +173,18 @@ class Kv(RedisLike):
         self.cluster.close(keep_logs=False)
 
 
+class OneKv(Kv):
+    name, title = "kv1", "kv, one node"
+    grows = ("clients",)
+
+    @classmethod
+    def version(cls):
+        return "one node of it"
+
+    def __init__(self, place, _nodes, keys):
+        super().__init__(place, 1, keys)
+
+
 class Redis(RedisLike):
     name, title, packages = "redis", "Redis, synced", "redis-server"
     programs = [os.environ.get("REDIS_SERVER", "redis-server"), "redis-benchmark"]
@@ -202,21 +224,17 @@ class Valkey(Redis):
     programs = [os.environ.get("VALKEY_SERVER", "valkey-server"), "redis-benchmark"]
 
 
-class ReplicatedRedis(Redis):
+class ReplicatedValkey(Valkey):
     """A primary and two replicas. A write counts when WAITAOF says that two of the three have synced it.
 
     redis-benchmark cannot send two commands for one request, so `kv-node bench` makes the load.
     Unless other clients write, WAITAOF waits up to a second for a replica's next periodic
     acknowledgement. So few clients are not measured, and the last wait of a turn does not count.
     """
-    name, title, packages = "waitaof", "Redis, 2 replicas, WAITAOF", "redis-server 7.2 or later"
+    name, title, packages = "waitaof", "Valkey, 2 replicas, WAITAOF", "valkey-server"
     grows = ("clients",)
     commands = ("SET",)
     clients_min = 64
-
-    @classmethod
-    def is_installed(cls):
-        return super().is_installed() and [*map(int, cls.version().split()[1].split("."))] >= [7, 2]
 
     def start(self):
         self.processes.append(self.process(self.dir, self.port, "--repl-diskless-sync-delay", 0))
@@ -319,7 +337,7 @@ class Etcd(Server):
         return int(found["kvs"][0]["version"]) if "kvs" in found else 0
 
 
-SERVERS = [Kv, Valkey, Redis, ReplicatedRedis, Etcd]
+SERVERS = [Kv, OneKv, Valkey, Redis, ReplicatedValkey, Etcd]
 
 
 def start(directory, *command):
