@@ -59,7 +59,7 @@ pub use persist::durable::{
 pub use persist::{backup, checkpoint};
 pub use storage::corruption::{AuditedSlice, Corruption};
 pub use storage::digest::{RangeDigest, Sum};
-pub use storage::stream_records::{Consumer, Group, Pending};
+pub use storage::stream_records::{Consumer, Deduplication, Group, IdempotencyKey, Pending};
 pub use storage::tree::Range;
 pub use storage::value::KEY_OVERHEAD_BYTES;
 pub use storage::value::{StoredValue, StoredValueRef};
@@ -75,7 +75,7 @@ pub use types::set::{SetOperator, SetRef};
 pub use types::sorted_set::{
     Aggregate, Combination, ScoreCondition, Selection, SortedRange, SortedSetOp, SortedSetRef,
 };
-pub use types::stream::{Claim, GroupOp, NewId, StreamOp, StreamRef, Trim, TrimBy};
+pub use types::stream::{Claim, Deliveries, GroupOp, NewId, References, StreamOp, StreamRef, Trim, TrimBy};
 pub use types::string::bit_field::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
 pub use types::string::put::{Condition, PutManyCondition};
 

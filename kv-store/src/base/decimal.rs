@@ -10,6 +10,9 @@ use super::wire::{Reader, Sink};
 /// Most digits after the decimal point.
 pub const DECIMAL_SCALE_MAX: u8 = 30;
 
+/// The decimal places of a number that had too many.
+const ROUNDED_SCALE: u8 = 17;
+
 /// Longest text that is parsed, in bytes.
 pub const DECIMAL_TEXT_BYTES_MAX: usize = 256;
 
@@ -61,6 +64,40 @@ impl Decimal {
     /// The text is anything else (spaces, infinities and hexadecimal are refused), or the number is
     /// out of range.
     pub fn parse(text: &[u8]) -> Result<Self, DecimalError> {
+        Decimal::parse_by(text, magnitude)
+    }
+
+    /// Like [`parse`](Decimal::parse), but a number with too many digits is rounded to 17 decimal
+    /// places, as in Redis, or to as many as fit.
+    ///
+    /// # Errors
+    ///
+    /// The text is no number, or its whole part has too many digits.
+    pub fn parse_rounded(text: &[u8]) -> Result<Self, DecimalError> {
+        Decimal::parse_by(text, |digits, power| {
+            magnitude(digits, power)
+                .or_else(|| (0..=ROUNDED_SCALE).rev().find_map(|scale| rounded(digits, power, scale)))
+        })
+    }
+
+    /// The sum, rounded in the same way.
+    pub fn rounded_add(self, other: Decimal) -> Option<Decimal> {
+        let at_scale = |scale| self.round(scale)?.checked_add(other.round(scale)?);
+        self.checked_add(other).or_else(|| (0..=ROUNDED_SCALE).rev().find_map(at_scale))
+    }
+
+    /// Whether it is below zero.
+    pub fn is_negative(self) -> bool {
+        self.mantissa < 0
+    }
+
+    fn round(self, scale: u8) -> Option<Decimal> {
+        let Some(cut @ 1..) = self.scale.checked_sub(scale) else { return Some(self) };
+        let unit = 10i128.pow(cut.into());
+        Decimal::new(self.mantissa / unit + self.mantissa % unit / (unit / 2), scale)
+    }
+
+    fn parse_by(text: &[u8], magnitude: fn(&[u8], i64) -> Option<Decimal>) -> Result<Self, DecimalError> {
         if text.len() > DECIMAL_TEXT_BYTES_MAX {
             return Err(DecimalError::NotANumber);
         }
@@ -78,7 +115,7 @@ impl Decimal {
             return Err(DecimalError::NotANumber);
         }
         let magnitude = magnitude(&digits, exponent - fraction.len() as i64).ok_or(DecimalError::OutOfRange)?;
-        Ok(if is_negative { Decimal { mantissa: -magnitude.mantissa, ..magnitude } } else { magnitude })
+        Ok(if is_negative { -magnitude } else { magnitude })
     }
 
     /// Adds two numbers, or returns `None` if the result is out of range. Both numbers are first
@@ -137,6 +174,22 @@ fn magnitude(digits: &[u8], power: i64) -> Option<Decimal> {
 }
 
 /// Prints no exponent, no trailing zeros, and at least one digit before the point.
+/// The same number with `scale` decimal places, if it has at least so many. A half rounds up.
+fn rounded(digits: &[u8], power: i64, scale: u8) -> Option<Decimal> {
+    let cut = usize::try_from(-power - i64::from(scale)).ok()?;
+    let (kept, rest) = digits.split_at(digits.len().saturating_sub(cut));
+    let is_up = rest.len() == cut && rest.first() >= Some(&b'5');
+    magnitude(kept, -i64::from(scale))?.checked_add(Decimal::new(is_up.into(), scale)?)
+}
+
+impl std::ops::Neg for Decimal {
+    type Output = Decimal;
+
+    fn neg(self) -> Decimal {
+        Decimal { mantissa: -self.mantissa, ..self }
+    }
+}
+
 impl fmt::Display for Decimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digits = self.mantissa.unsigned_abs().to_string();
@@ -215,6 +268,23 @@ mod tests {
             "at the larger scale the sum has one digit too many"
         );
         assert_eq!(sum(&(-i128::MAX).to_string(), "-1"), None);
+    }
+
+    #[test]
+    fn what_does_not_fit_is_rounded() {
+        let parse = |text: &str| Decimal::parse_rounded(text.as_bytes()).unwrap();
+        for (a, b, sum) in [
+            ("12.5", "5.551115123125783e-17", "12.50000000000000006"),
+            ("-5.551115123125783e-17", "0", "-0.00000000000000006"),
+            ("1e-400", "1", "1"),
+            ("1e-30", "1", "1.000000000000000000000000000001"),
+            ("1e9", "1e-30", "1000000000"),
+            ("1e36", "-0.456", "999999999999999999999999999999999999.54"),
+            ("0.99999999999999999999999999999999999999999", "0", "1"),
+        ] {
+            assert_eq!(parse(a).rounded_add(parse(b)).unwrap().to_string(), sum);
+        }
+        assert_eq!(Decimal::parse_rounded(b"1e39"), Err(DecimalError::OutOfRange));
     }
 
     proptest! {

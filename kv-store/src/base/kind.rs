@@ -7,15 +7,15 @@ pub enum Kind {
     /// Bytes.
     #[default]
     String,
-    /// Fields with values: see [`HashRef`].
+    /// Fields with values: see [`HashRef`](crate::HashRef).
     Hash,
-    /// A sequence of values: see [`ListRef`].
+    /// A sequence of values: see [`ListRef`](crate::ListRef).
     List,
-    /// Distinct members: see [`SetRef`].
+    /// Distinct members: see [`SetRef`](crate::SetRef).
     Set,
-    /// Distinct members in the order of their scores: see [`SortedSetRef`].
+    /// Distinct members in the order of their scores: see [`SortedSetRef`](crate::SortedSetRef).
     SortedSet,
-    /// Entries in the order of their ids, and consumer groups: see [`StreamRef`].
+    /// Entries in the order of their ids, and consumer groups: see [`StreamRef`](crate::StreamRef).
     Stream,
 }
 

@@ -181,8 +181,7 @@ fn read_step(reader: &mut Reader<'_>) -> Result<BitStep, OpError> {
 }
 
 fn read_combine_bits<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
-    let operators = [BitOperator::And, BitOperator::Or, BitOperator::Xor, BitOperator::Nor];
-    let (operator, key) = (operators[usize::from(read_flags(reader, 0b11)?)], read_key(reader)?);
+    let (operator, key) = (BitOperator::ALL[usize::from(read_flags(reader, 0b111)?)], read_key(reader)?);
     Ok(Op::CombineBits { key, operator, sources: read_many(reader, limits::check_key_count, read_key)? })
 }
 

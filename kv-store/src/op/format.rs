@@ -37,7 +37,7 @@
 //! PutManyUntil     := tag 26  flags:u8  many(bytes(key) bytes(value))  [deadline:varint]
 //!                       flags: bits 0-1 condition, as for PutMany    bits 3-4 deadline, as for Put
 //! ChangeBits       := tag 27  bytes(key)  many(step)
-//! CombineBits      := tag 28  operator:u8 (And, Or, Xor, Nor)  bytes(key)  many(bytes(source))
+//! CombineBits      := tag 28  operator:u8 (as in `BitOperator`)  bytes(key)  many(bytes(source))
 //! Collection       := tag 29  bytes(key)  kind:u8  op, as `collection.rs` has it
 //! Publish          := tag 30  is sharded:u8  bytes(channel)  bytes(text)
 //! Evict            := tag 31  count:varint  count x (bytes(key)  version)

@@ -6,7 +6,7 @@
 //! | 2 | 0.1.1 | `ExpireIn`, `Clock`, `Expiry::In`, `Target::Range` |
 //! | 3 | 0.1.1 | `SetSetting`, `UnderRules` |
 //! | 4 | 0.1.2 | spaces; collections; `Publish`; eviction; chunked values; ops on bits; `PutManyUntil`; two `Failure`s; two conditions; transactions of more than 65,536 ops |
-//! | 5 | 0.1.3 | `Part`; `GetElements`; `Rebuild`; HyperLogLogs; `HashOp::Take`; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
+//! | 5 | 0.1.3 | `Part`; `GetElements`; `Rebuild`; HyperLogLogs; the ops and options of Redis 8 on hashes, streams, bits and sorted sets; decimal sums that are rounded; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
 
 use super::Op;
 use super::condition::{Failure, Target};
@@ -34,7 +34,8 @@ impl Op<'_> {
             Op::InSpace { op, .. } => op.level().max(4),
             Op::ClearAll | Op::SwapSpaces { .. } | Op::CopyToSpace { .. } => 4,
             Op::Publish { .. } | Op::Evict { .. } => 4,
-            Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::PutManyUntil { .. } => 4,
+            Op::ChangeBits { .. } | Op::PutManyUntil { .. } => 4,
+            Op::CombineBits { operator, .. } => operator.level(),
             Op::PutMany { condition: PutManyCondition::IfAllPresent, .. }
             | Op::ExpireIn { condition: ExpiryCondition::IfAnyAndEarlier, .. }
             | Op::SetDeadline { condition: ExpiryCondition::IfAnyAndEarlier, .. } => 4,
@@ -77,15 +78,17 @@ impl Op<'_> {
     /// The lowest level at which the op has the effect that it has at the newest one.
     #[cfg(feature = "durable")]
     pub(crate) fn newest_effect_level(&self) -> u16 {
-        if self.has_member_range() { crate::types::sorted_set::ANY_SCORES_SINCE } else { self.level() }
+        if self.is_corrected_at_level_5() { 5 } else { self.level() }
     }
 
     #[cfg(feature = "durable")]
-    fn has_member_range(&self) -> bool {
+    fn is_corrected_at_level_5(&self) -> bool {
         match self {
             Op::Collection { op: crate::CollectionOp::SortedSet(op), .. } => op.has_member_range(),
-            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.has_member_range(),
-            Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::has_member_range),
+            Op::IncrementDecimal { .. }
+            | Op::Collection { op: crate::CollectionOp::Hash(crate::HashOp::IncrementDecimal { .. }), .. } => true,
+            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.is_corrected_at_level_5(),
+            Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::is_corrected_at_level_5),
             _ => false,
         }
     }

@@ -92,9 +92,9 @@ pub enum Op<'a> {
         key: &'a [u8],
     },
     /// Removes all pairs of a key range, or none. Outcome `Count`: the number of keys that were
-    /// present. The outcome is `TooLarge` if more than [`DELETE_RANGE_MAX`] keys are stored in the
-    /// range, including expired ones. Then split the range at a key from
-    /// [`nth`](crate::ReadView::nth).
+    /// present. The outcome is `TooLarge` if more than
+    /// [`DELETE_RANGE_MAX`](crate::DELETE_RANGE_MAX) keys are stored in the range, including
+    /// expired ones. Then split the range at a key from [`nth`](crate::ReadView::nth).
     DeleteRange {
         /// The first key that may be in the range.
         from: &'a [u8],
@@ -162,7 +162,7 @@ pub enum Op<'a> {
     ChangeBits {
         /// The key.
         key: &'a [u8],
-        /// The steps; at most [`OP_KEYS_MAX`].
+        /// The steps; at most [`OP_KEYS_MAX`](crate::OP_KEYS_MAX).
         steps: Vec<BitStep>,
     },
     /// Sets a key to a bitwise combination of values, without an expiry time (Redis: BITOP).
@@ -294,8 +294,8 @@ pub enum Op<'a> {
         last: i64,
     },
     /// Reads a key range at this position in the log, for transactions. Outcome `Pairs`. The
-    /// outcome is `TooLarge` if it would exceed [`OUTCOME_BYTES_MAX`], or if the scan had to read
-    /// more than [`SCAN_KEYS_MAX`] stored keys.
+    /// outcome is `TooLarge` if it would exceed [`OUTCOME_BYTES_MAX`](crate::OUTCOME_BYTES_MAX), or
+    /// if the scan had to read more than [`SCAN_KEYS_MAX`](crate::SCAN_KEYS_MAX) stored keys.
     Scan {
         /// The first key that may be in the range.
         from: &'a [u8],
@@ -373,9 +373,11 @@ pub enum Op<'a> {
     },
     /// Runs several ops, with no other op in between. Conditions choose which ones (etcd: Txn;
     /// Redis: EXEC). Outcome `Transaction`, or `Failed` if an op fails and `failure` is
-    /// [`Failure::Undo`]. If the outcomes exceed [`OUTCOME_BYTES_MAX`], or if the ops write more
-    /// than [`TRANSACTION_VALUE_BYTES_MAX`] bytes of values, the transaction is undone whatever
-    /// `failure` is, and its outcome is `TooLarge`. See [`Compare`] for an example.
+    /// [`Failure::Undo`]. If the outcomes exceed [`OUTCOME_BYTES_MAX`](crate::OUTCOME_BYTES_MAX),
+    /// or if the ops write more than
+    /// [`TRANSACTION_VALUE_BYTES_MAX`](crate::TRANSACTION_VALUE_BYTES_MAX) bytes of values, the
+    /// transaction is undone whatever `failure` is, and its outcome is `TooLarge`. See [`Compare`]
+    /// for an example.
     Transaction {
         /// The conditions on the state before the first op. All must hold.
         conditions: Vec<Compare<'a>>,

@@ -21,7 +21,9 @@ impl<'a> CollectionOp<'a> {
     fn sources(&self) -> Vec<&'a [u8]> {
         match self {
             CollectionOp::Set(SetOp::Combine { sources, .. }) => sources.clone(),
-            CollectionOp::SortedSet(SortedSetOp::Combine(all)) => all.sources.iter().map(|(key, _)| *key).collect(),
+            CollectionOp::SortedSet(SortedSetOp::Combine(all) | SortedSetOp::Tally(all)) => {
+                all.sources.iter().map(|(key, _)| *key).collect()
+            }
             CollectionOp::SortedSet(SortedSetOp::Select { source, .. }) => vec![source],
             _ => Vec::new(),
         }
@@ -31,7 +33,7 @@ impl<'a> CollectionOp<'a> {
     fn visited_count<'p>(&self, get: impl Fn(&[u8]) -> Option<StoredValueRef<'p>>) -> u64 {
         let operator = match self {
             CollectionOp::Set(SetOp::Combine { operator, .. }) => operator,
-            CollectionOp::SortedSet(SortedSetOp::Combine(all)) => &all.operator,
+            CollectionOp::SortedSet(SortedSetOp::Combine(all) | SortedSetOp::Tally(all)) => &all.operator,
             CollectionOp::SortedSet(SortedSetOp::Select { source, selection }) => {
                 let ranks = SortedSetRef::of(get(source)).map(|set| set.select(selection)).unwrap_or_default();
                 return ranks.end.saturating_sub(ranks.start);

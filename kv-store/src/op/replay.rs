@@ -9,7 +9,7 @@ use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::base::stream_id::StreamId;
 use crate::keyspace::journal::mutation::{Edit, ExpirySource, GroupEdit, ListEdit, Mutation, StreamEdit};
-use crate::storage::stream_records::{Consumer, Group};
+use crate::storage::stream_records::{Consumer, Deduplication, Group, IdempotencyKey};
 use crate::storage::value::StoredValueRef;
 use crate::types::hash::HashRef;
 use crate::types::hash::op::HashOp;
@@ -25,8 +25,8 @@ const ELEMENTS_BYTES_MAX: usize = 64 << 10;
 
 impl Mutation {
     /// Calls `visit` with ops that repeat the mutation. An expiry time that was given as a TTL is
-    /// one again, counted from `now_ms`. The ops need at most [level 4](Op#levels), and those on
-    /// strings in space 0 at most level 2.
+    /// one again, counted from `now_ms`. The ops need at most [level 4](Op#levels) unless a stream
+    /// has idempotency keys, and those on strings in space 0 at most level 2.
     ///
     /// # Errors
     ///
@@ -101,6 +101,12 @@ fn op_of_stream(edit: &StreamEdit) -> StreamOp<'_> {
         StreamEdit::Last { last, added_count, greatest_removed } => {
             return StreamOp::SetLast { last, added_count: Some(added_count), greatest_removed };
         }
+        StreamEdit::Remembered(id, ref producer, ref message) => {
+            return StreamOp::Remember { once: IdempotencyKey { producer, message }, id, if_present: false };
+        }
+        StreamEdit::Deduplicated(seconds, count) => {
+            return StreamOp::Deduplicate { seconds: Some(seconds), count: Some(count) };
+        }
         StreamEdit::Group(ref name, ref edit) => (name, edit),
     };
     let op = match *edit {
@@ -161,6 +167,10 @@ fn ops_of_stream<E>(stream: StreamRef<'_>, visit: &mut dyn FnMut(StreamOp<'_>) -
     }
     let (added_count, greatest_removed) = (Some(stream.added_count()), Some(stream.greatest_removed()));
     visit(StreamOp::SetLast { last: stream.last_id(), added_count, greatest_removed })?;
+    if let Some(Deduplication { seconds, count, .. }) = stream.deduplication() {
+        visit(StreamOp::Deduplicate { seconds: Some(seconds), count: Some(count) })?;
+        stream.remembered().try_for_each(|(once, id)| visit(StreamOp::Remember { once, id, if_present: false }))?;
+    }
     for Group { name, last_delivered, read_count } in stream.groups() {
         visit(StreamOp::Group {
             name,

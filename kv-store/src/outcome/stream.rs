@@ -4,6 +4,7 @@
 //! Added     := 0  id
 //! Delivered := 1  count:varint  count x (count:varint  count x (id  optional(bytes(fields))))  next:id
 //! Refused   := 2  key:varint  error:u8
+//! Reclaimed := 3  streams, as for Delivered  count:varint  count x (count:varint  count x (idle:varint  deliveries:varint))
 //! id        := ms:varint  sequence:varint
 //! ```
 
@@ -29,6 +30,14 @@ pub enum StreamOutcome {
         streams: Box<[Vec<Delivery>]>,
         /// Where [`GroupOp::ClaimIdle`](crate::GroupOp::ClaimIdle) can go on; otherwise zero.
         next: StreamId,
+    },
+    /// What a consumer has got, if [some of it](crate::GroupOp::ReadOrClaim) was pending.
+    Reclaimed {
+        /// As for `Delivered`. The claimed entries of a stream come first.
+        streams: Box<[Vec<Delivery>]>,
+        /// For each claimed entry of each stream: how long it was idle, and how often delivered
+        /// before. Streams at the end that have none are left out.
+        claimed: Box<[Vec<(u64, u64)>]>,
     },
     /// Nothing changed.
     Refused {
@@ -87,15 +96,31 @@ pub enum StreamError {
     IdBeforeRemoved,
     /// The stream has more entries than are said to have been added.
     CountTooSmall,
-    /// The name of a group or consumer has more than 1,024 bytes.
+    /// The name of a group, consumer, producer or message has more than 1,024 bytes.
     NameTooLong,
+    /// The stream has no entry with this id.
+    NoEntry,
+    /// The idempotency key is that of another entry.
+    OtherEntry,
 }
 
-const ERRORS: [StreamError; 8] = {
+const ERRORS: [StreamError; 10] = {
     use StreamError::{
-        CountTooSmall, GroupExists, IdBeforeRemoved, IdTooSmall, NameTooLong, NoGroup, NoIdLeft, NoStream,
+        CountTooSmall, GroupExists, IdBeforeRemoved, IdTooSmall, NameTooLong, NoEntry, NoGroup, NoIdLeft, NoStream,
+        OtherEntry,
     };
-    [NoStream, NoGroup, GroupExists, IdTooSmall, NoIdLeft, IdBeforeRemoved, CountTooSmall, NameTooLong]
+    [
+        NoStream,
+        NoGroup,
+        GroupExists,
+        IdTooSmall,
+        NoIdLeft,
+        IdBeforeRemoved,
+        CountTooSmall,
+        NameTooLong,
+        NoEntry,
+        OtherEntry,
+    ]
 };
 
 impl From<StreamError> for Outcome {
@@ -109,11 +134,11 @@ impl StreamOutcome {
         let out = &mut Fields::new(out);
         match self {
             StreamOutcome::Added(id) => out.u8(0).id(*id),
-            StreamOutcome::Delivered { streams, next } => {
-                out.u8(1).many(streams, |out, deliveries| {
-                    out.many(deliveries, |out, one| out.id(one.id).optional(one.encoded.as_deref(), Fields::value))
-                });
-                out.id(*next)
+            StreamOutcome::Delivered { streams, next } => out.u8(1).deliveries(streams).id(*next),
+            StreamOutcome::Reclaimed { streams, claimed } => {
+                out.u8(3).deliveries(streams).many(claimed, |out, claimed| {
+                    out.many(claimed, |out, (idle_ms, count)| out.number(*idle_ms).number(*count))
+                })
             }
             StreamOutcome::Refused { key, error } => out.u8(2).number((*key).into()).u8(*error as u8),
         };
@@ -136,7 +161,19 @@ impl StreamOutcome {
                 next: from.id().ok()?,
             },
             2 => StreamOutcome::Refused { key: from.reader.varint_u32()?, error: from.one_of(&ERRORS).ok()? },
+            3 => StreamOutcome::Reclaimed {
+                streams: from.many(|from| from.many(delivery)).ok()?.into(),
+                claimed: from.many(|from| from.many(|from| Ok((from.number()?, from.number()?)))).ok()?.into(),
+            },
             _ => return None,
+        })
+    }
+}
+
+impl<S: Sink> Fields<'_, S> {
+    fn deliveries(&mut self, streams: &[Vec<Delivery>]) -> &mut Self {
+        self.many(streams, |out, deliveries| {
+            out.many(deliveries, |out, one| out.id(one.id).optional(one.encoded.as_deref(), Fields::value))
         })
     }
 }

@@ -21,11 +21,12 @@ pub enum Corruption {
     Settings,
 }
 
-/// The result of [`Store::audit_slice`] for an intact slice.
+/// The result of [`Store::audit_slice`](crate::Store::audit_slice) for an intact slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AuditedSlice {
-    /// The size of the verified pairs, as [`ReadView::data_bytes`] counts it.
+    /// The size of the verified pairs, as [`ReadView::data_bytes`](crate::ReadView::data_bytes)
+    /// counts it.
     pub bytes: u64,
     /// Where the next slice begins; `None` after the last one.
     pub next: Option<Vec<u8>>,

@@ -8,9 +8,12 @@
 //! | group | 17, group | `last delivered:id  optional(entries read:varint)` |
 //! | consumer | 18, `name(group)`, consumer | `seen:varint  optional(active:varint)` |
 //! | pending entry | 19, `name(group)`, id | `bytes(consumer)  delivered:varint  deliveries:varint` |
+//! | deduplication | 20 | `seconds:varint  count:varint  added:varint  repeated:varint` |
+//! | idempotency key | 21, `name(producer)`, message | `id` |
+//! | the same by age | 22, `name(producer)`, id, message | `id  bytes(message)` |
 //!
-//! `name(x)` is the length as a big-endian u32, and `x`. The index has a key `name(group)`,
-//! `name(consumer)`, id for each pending entry.
+//! The last three exist since level 5. `name(x)` is the length as a big-endian u32, and `x`. The
+//! index has a key `name(group)`, `name(consumer)`, id for each pending entry.
 
 use crate::base::fields::{Fields, Source};
 use crate::base::limits::OpError;
@@ -21,6 +24,9 @@ pub(crate) const HEAD: u8 = 16;
 pub(crate) const GROUP: u8 = 17;
 const CONSUMER: u8 = 18;
 const PENDING: u8 = 19;
+pub(crate) const DEDUPLICATION: u8 = 20;
+const REMEMBERED: u8 = 21;
+pub(crate) const BY_AGE: u8 = 22;
 
 /// A consumer group. See [`GroupOp`](crate::GroupOp).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +64,30 @@ pub struct Pending<'a> {
     pub delivered_ms: u64,
     /// How often it was delivered.
     pub deliveries_count: u64,
+}
+
+/// Names an entry, so that a producer can send it again without adding it twice. See
+/// [`StreamOp::AddWith`](crate::StreamOp::AddWith).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdempotencyKey<'a> {
+    /// The name of the producer.
+    pub producer: &'a [u8],
+    /// Its name for the entry.
+    pub message: &'a [u8],
+}
+
+/// Which [idempotency keys](IdempotencyKey) a stream remembers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Deduplication {
+    /// For how long after the time of the entry's id.
+    pub seconds: u64,
+    /// How many of each producer.
+    pub count: u64,
+    /// How many were ever added.
+    pub added_count: u64,
+    /// How many entries were recognized as repeated.
+    pub repeated_count: u64,
 }
 
 /// What a stream remembers of entries that may be gone.
@@ -123,6 +153,9 @@ pub(crate) fn is_valid(key: &[u8], value: &[u8]) -> bool {
         [GROUP, name @ ..] => Group::decode(name, value).is_some(),
         [CONSUMER, rest @ ..] => split_name(rest).and_then(|(_, name)| Consumer::decode(name, value)).is_some(),
         [PENDING, ..] => owned_key_of(key, value).is_some(),
+        [DEDUPLICATION] => Deduplication::decode(value).is_some(),
+        [REMEMBERED, rest @ ..] => split_name(rest).is_some() && decode_id(value).is_some(),
+        [BY_AGE, ..] => IdempotencyKey::decode(key, value).is_some_and(|(found, id)| found.key_by_age(id) == key),
         _ => StreamId::of_key(key).is_some() && are_fields(value),
     }
 }
@@ -176,6 +209,9 @@ impl<'a> Group<'a> {
 }
 
 impl<'a> Consumer<'a> {
+    /// Stands for the owner of [released](crate::GroupOp::Release) entries.
+    pub const NOBODY: Consumer<'static> = Consumer { name: b"", seen_ms: 0, active_ms: None };
+
     pub(crate) fn encode(self) -> Vec<u8> {
         encode(|out| out.number(self.seen_ms).optional(self.active_ms, Fields::number))
     }
@@ -185,7 +221,62 @@ impl<'a> Consumer<'a> {
     }
 }
 
+pub(crate) fn decode_id(value: &[u8]) -> Option<StreamId> {
+    decode(value, |from| from.id())
+}
+
+/// As in Redis.
+impl Default for Deduplication {
+    fn default() -> Self {
+        Deduplication { seconds: 100, count: 100, added_count: 0, repeated_count: 0 }
+    }
+}
+
+impl Deduplication {
+    /// Whether the key of the entry with this id is forgotten at this time.
+    pub fn has_expired(self, id: StreamId, now_ms: u64) -> bool {
+        now_ms.saturating_sub(id.ms) > self.seconds.saturating_mul(1000)
+    }
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        encode(|out| out.number(self.seconds).number(self.count).number(self.added_count).number(self.repeated_count))
+    }
+
+    pub(crate) fn decode(value: &[u8]) -> Option<Deduplication> {
+        decode(value, |from| {
+            let (seconds, count) = (from.number()?, from.number()?);
+            Ok(Deduplication { seconds, count, added_count: from.number()?, repeated_count: from.number()? })
+        })
+    }
+}
+
+impl<'a> IdempotencyKey<'a> {
+    pub(crate) fn key(self) -> Vec<u8> {
+        [&with_name(vec![REMEMBERED], self.producer), self.message].concat()
+    }
+
+    pub(crate) fn producer_prefix(self) -> Vec<u8> {
+        with_name(vec![BY_AGE], self.producer)
+    }
+
+    pub(crate) fn key_by_age(self, id: StreamId) -> Vec<u8> {
+        [&id.key_after(self.producer_prefix()), self.message].concat()
+    }
+
+    /// Reads its record by age.
+    pub(crate) fn decode(key: &'a [u8], value: &'a [u8]) -> Option<(Self, StreamId)> {
+        let ((producer, _), (id, message)) =
+            (split_name(key.get(1..)?)?, decode(value, |from| Ok((from.id()?, from.key()?)))?);
+        Some((IdempotencyKey { producer, message }, id))
+    }
+}
+
 impl<'a> Pending<'a> {
+    /// Whether it was [released](crate::GroupOp::Release), and belongs to no consumer.
+    pub fn is_released(self) -> bool {
+        self.consumer.is_empty() && self.delivered_ms == 0
+    }
+
     pub(crate) fn encode(self) -> Vec<u8> {
         encode(|out| out.key(self.consumer).number(self.delivered_ms).number(self.deliveries_count))
     }

@@ -44,7 +44,7 @@ use crate::storage::value::StoredValueRef;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ParkOp<'a> {
-    /// Like [`ListOp::Pop`](super::ListOp::Pop), and parks what it takes. Outcome `Invalid` if the
+    /// Like [`ListOp::Pop`](crate::ListOp::Pop), and parks what it takes. Outcome `Invalid` if the
     /// name is in use.
     Pop {
         /// The key of the copy in [`Space::SYSTEM`].

@@ -39,6 +39,7 @@ const COLLECTION: u8 = 3;
 /// A change that apply has made. See [`Events`].
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "it is a view that is never stored")]
 pub enum Event<'a> {
     /// A key was written or removed, or has expired.
     Changed {

@@ -152,6 +152,11 @@ pub enum StreamEdit {
     },
     /// The consumer group of this name has changed.
     Group(Bytes, GroupEdit),
+    /// The entry with this id has the [idempotency key](crate::IdempotencyKey) of this producer and
+    /// message.
+    Remembered(StreamId, Bytes, Bytes),
+    /// The stream remembers such keys for so many seconds, and so many of each producer.
+    Deduplicated(u64, u64),
 }
 
 /// A change of a consumer group: see [`Mutation`].
@@ -243,7 +248,8 @@ impl Edit {
             Edit::Scores(all) => all.iter().map(|(member, _)| each(member)).sum(),
             Edit::Stream(edit) => match &**edit {
                 StreamEdit::Added(_, all) => fields(all),
-                StreamEdit::Trimmed(_) | StreamEdit::Last { .. } => 0,
+                StreamEdit::Trimmed(_) | StreamEdit::Last { .. } | StreamEdit::Deduplicated(..) => 0,
+                StreamEdit::Remembered(_, producer, message) => each(producer) + each(message),
                 StreamEdit::Removed(ids) | StreamEdit::Group(_, GroupEdit::Acknowledged(ids)) => size_of_val(&ids[..]),
                 StreamEdit::Group(group, GroupEdit::Pending { consumer, .. }) => each(group) + each(consumer),
                 StreamEdit::Group(group, _) => each(group),

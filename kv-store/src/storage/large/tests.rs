@@ -31,7 +31,9 @@ fn element_of(kind: Kind, number: u8, variant: u16) -> (Vec<u8>, Vec<u8>, Option
             let fields = stream_records::encode(|out| names.iter().fold(out, |out, name| out.value(name).value(&text)));
             return (key, fields, None);
         }
-        Kind::Hash => return (name_key(&[number]), text, (variant % 3 > 0).then_some(u64::from(variant % 9 + 1))),
+        Kind::Hash => {
+            return (name_key(&[number]), text, (!variant.is_multiple_of(3)).then_some(u64::from(variant % 9 + 1)));
+        }
         _ => return (Score::new(f64::from(number / 4)).unwrap().key(&[number]), Vec::new(), None),
     }
     (key, text, None)

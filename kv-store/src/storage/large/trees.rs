@@ -182,7 +182,8 @@ impl Collection {
             (Some(numbered), _) => numbered.flip_bit(from_end),
             (None, keyed) => {
                 let keyed = keyed.as_mut().expect("it is not empty");
-                keyed.flip_bit(&keyed.nth(0).expect("it is not empty").0.to_vec(), from_end);
+                let key = keyed.nth(0).expect("it is not empty").0.to_vec();
+                keyed.flip_bit(&key, from_end);
             }
         }
     }
@@ -267,7 +268,7 @@ impl Trees {
         }
         let before = (count >= FREED_ELSEWHERE_MIN).then(|| keyed.clone());
         keyed.remove_ranks(ranks);
-        before.map(free_elsewhere);
+        before.into_iter().for_each(free_elsewhere);
         self.keyed = Some(keyed);
     }
 

@@ -50,6 +50,19 @@ impl HashEditor<'_> {
         self.seen().len() > len
     }
 
+    pub(super) fn set_until(&mut self, fields: &[(&[u8], &[u8])], deadline: Expiry) {
+        for (field, value) in fields {
+            let kept = self.seen().get_with_expiry(field).filter(|_| deadline == Expiry::Keep);
+            self.put(field, value, kept.and_then(|(_, deadline_ms)| deadline_ms));
+        }
+        let mut notices: Notices = &["hset"];
+        for (field, _) in fields.iter().filter(|_| matches!(deadline, Expiry::At(_) | Expiry::In(_))) {
+            let stays = self.expire(field, deadline, ExpiryCondition::Always) == 1;
+            notices = if stays { &["hset", "hexpire"] } else { &["hset", "hdel"] };
+        }
+        self.stored.notices = notices;
+    }
+
     /// Returns whether the field was present.
     pub(super) fn remove(&mut self, field: &[u8]) -> bool {
         self.seen().get(field).is_some() && self.stored.remove(field)

@@ -7,6 +7,8 @@
 //! IncrementDecimal := 3  bytes(field)  mantissa:signed  scale:u8
 //! Expire           := 4  condition:u8  deadline  many(bytes(field))
 //! Take             := 5  many(bytes(field))
+//! SetUntil         := 6  optional(key is present:u8)  condition:u8  deadline  many(bytes(field)  bytes(value))
+//! GetUntil         := 7  deadline  many(bytes(field))
 //! deadline         := 0 (none) | 1 (keep) | 2 at:varint | 3 in:varint
 //! ```
 
@@ -24,6 +26,7 @@ use crate::keyspace::applying::report::Notices;
 use crate::outcome::Outcome;
 use crate::types::shared::copies_for_outcome;
 use crate::types::string::numbers::{add_decimal, add_integer};
+use crate::types::string::put::PutManyCondition;
 
 /// The conditions in the order of their bytes.
 const CONDITIONS: [ExpiryCondition; 6] = {
@@ -48,14 +51,15 @@ pub enum HashOp<'a> {
         /// The fields.
         fields: Vec<&'a [u8]>,
     },
-    /// Like [`Op::Increment`], for a field (Redis: HINCRBY).
+    /// Like [`Op::Increment`](crate::Op::Increment), for a field (Redis: HINCRBY).
     Increment {
         /// The field.
         field: &'a [u8],
         /// The number to add.
         by: i64,
     },
-    /// Like [`Op::IncrementDecimal`], for a field (Redis: HINCRBYFLOAT).
+    /// Like [`Op::IncrementDecimal`](crate::Op::IncrementDecimal), for a field (Redis:
+    /// HINCRBYFLOAT).
     IncrementDecimal {
         /// The field.
         field: &'a [u8],
@@ -80,6 +84,27 @@ pub enum HashOp<'a> {
         /// The fields.
         fields: Vec<&'a [u8]>,
     },
+    /// Sets all fields with an expiry time, or none (Redis: HSETEX). Outcome `Done` or `NotDone`.
+    /// Since [level 5](crate::Op#levels).
+    SetUntil {
+        /// The fields with their values.
+        fields: Vec<(&'a [u8], &'a [u8])>,
+        /// Their expiry time.
+        deadline: Expiry,
+        /// Which of them must be present.
+        condition: PutManyCondition,
+        /// Whether the key must be present, or absent.
+        if_key_present: Option<bool>,
+    },
+    /// Returns the values of fields, and sets or removes their expiry times (Redis: HGETEX). The
+    /// outcome is as for `Take`, but a field that stays is there each time it is named. Since
+    /// [level 5](crate::Op#levels).
+    GetUntil {
+        /// The fields.
+        fields: Vec<&'a [u8]>,
+        /// Their expiry time.
+        deadline: Expiry,
+    },
 }
 
 impl<'a> HashOp<'a> {
@@ -92,14 +117,14 @@ impl<'a> HashOp<'a> {
             HashOp::Increment { field, by } => out.u8(2).value(field).signed(*by),
             HashOp::IncrementDecimal { field, by } => out.u8(3).value(field).raw(|out| by.write(out)),
             HashOp::Expire { fields, deadline, condition } => {
-                out.u8(4).u8(*condition as u8);
-                match *deadline {
-                    Expiry::None => out.u8(0),
-                    Expiry::Keep => out.u8(1),
-                    Expiry::At(at_ms) => out.u8(2).number(at_ms),
-                    Expiry::In(after_ms) => out.u8(3).number(after_ms),
-                };
-                out.many(fields, |out, field| out.value(field))
+                out.u8(4).u8(*condition as u8).expiry(*deadline).many(fields, |out, field| out.value(field))
+            }
+            HashOp::SetUntil { fields, deadline, condition, if_key_present } => {
+                out.u8(6).optional(if_key_present.map(u8::from), Fields::u8).u8(*condition as u8).expiry(*deadline);
+                out.many(fields, |out, (field, value)| out.value(field).value(value))
+            }
+            HashOp::GetUntil { fields, deadline } => {
+                out.u8(7).expiry(*deadline).many(fields, |out, field| out.value(field))
             }
             HashOp::Take { fields } => out.u8(5).many(fields, |out, field| out.value(field)),
         };
@@ -116,16 +141,21 @@ impl<'a> HashOp<'a> {
             },
             4 => HashOp::Expire {
                 condition: from.one_of(&CONDITIONS)?,
-                deadline: match from.u8()? {
-                    0 => Expiry::None,
-                    1 => Expiry::Keep,
-                    2 => Expiry::At(from.number()?),
-                    3 => Expiry::In(from.number()?),
-                    found => return Err(OpError::UnknownFlags { found }),
-                },
+                deadline: from.expiry()?,
                 fields: from.many(|from| from.value())?,
             },
             5 => HashOp::Take { fields: from.many(|from| from.value())? },
+            6 => HashOp::SetUntil {
+                if_key_present: from.optional(Source::flag)?,
+                condition: from.one_of(&[
+                    PutManyCondition::Always,
+                    PutManyCondition::IfNonePresent,
+                    PutManyCondition::IfAllPresent,
+                ])?,
+                deadline: from.expiry()?,
+                fields: from.many(|from| Ok((from.value()?, from.value()?)))?,
+            },
+            7 => HashOp::GetUntil { deadline: from.expiry()?, fields: from.many(|from| from.value())? },
             found => return Err(OpError::UnknownTag { found }),
         })
     }
@@ -133,7 +163,9 @@ impl<'a> HashOp<'a> {
     /// The expiry that the op gives to fields, if it gives any.
     pub(crate) fn expiry_mut(&mut self) -> Option<&mut Expiry> {
         match self {
-            HashOp::Expire { deadline, .. } => Some(deadline),
+            HashOp::Expire { deadline, .. } | HashOp::SetUntil { deadline, .. } | HashOp::GetUntil { deadline, .. } => {
+                Some(deadline)
+            }
             HashOp::Set { .. }
             | HashOp::Remove { .. }
             | HashOp::Increment { .. }
@@ -143,11 +175,19 @@ impl<'a> HashOp<'a> {
     }
 
     pub(crate) fn has_fixed_expiry(&self) -> bool {
-        matches!(self, HashOp::Expire { deadline: Expiry::At(_), .. })
+        matches!(
+            self,
+            HashOp::Expire { deadline: Expiry::At(_), .. }
+                | HashOp::SetUntil { deadline: Expiry::At(_), .. }
+                | HashOp::GetUntil { deadline: Expiry::At(_), .. }
+        )
     }
 
     /// Keeps only the fields whose condition has held, and drops it. See [`Op::pin`].
     pub(crate) fn pin(&mut self, outcome: &Outcome) -> bool {
+        if let HashOp::SetUntil { condition, if_key_present, .. } = self {
+            return (std::mem::take(condition), if_key_present.take()) != Default::default();
+        }
         let (HashOp::Expire { fields, condition, .. }, Outcome::Integers(codes)) = (self, outcome) else {
             return false;
         };
@@ -165,20 +205,14 @@ impl<'a> HashOp<'a> {
             | HashOp::Increment { .. }
             | HashOp::IncrementDecimal { .. }
             | HashOp::Expire { .. } => 4,
-            HashOp::Take { .. } => 5,
+            HashOp::Take { .. } | HashOp::SetUntil { .. } | HashOp::GetUntil { .. } => 5,
         }
     }
 
     pub(crate) fn apply(&self, entry: &mut Applying<'_>, key: &[u8]) -> Result<Outcome, Outcome> {
         let (field, number, notices, outcome): (_, _, Notices, _) = match self {
             HashOp::Set { fields, if_absent } => {
-                let sizes = fields.iter().map(|(field, value)| field.len() + value.len());
-                entry.allow_growth(key, sizes).or_else(|full| {
-                    let hash = HashRef::of(entry.live(key))?;
-                    let fits =
-                        |(field, new): &(&[u8], &[u8])| hash.get(field).is_some_and(|old| new.len() <= old.len());
-                    if fields.iter().all(fits) { Ok(()) } else { Err(full) }
-                })?;
+                allow_fields(entry, key, fields)?;
                 return entry.edit_hash(key, &["hset"], |hash| {
                     let is_new = |(field, value): &&(&[u8], &[u8])| hash.set(field, value, *if_absent);
                     Outcome::Count(fields.iter().filter(is_new).count() as u64)
@@ -189,6 +223,16 @@ impl<'a> HashOp<'a> {
                     Outcome::Count(fields.iter().filter(|field| hash.remove(field)).count() as u64)
                 });
             }
+            HashOp::SetUntil { fields, deadline, condition, if_key_present } => {
+                let (stored, hash) = (entry.live(key), HashRef::of(entry.live(key))?);
+                let holds = condition.holds(fields.iter().map(|(field, _)| hash.get(field).is_some()));
+                if !holds || if_key_present.is_some_and(|is_present| is_present != stored.is_some()) {
+                    return Ok(Outcome::NotDone);
+                }
+                allow_fields(entry, key, fields)?;
+                return entry.edit_hash(key, &[], |hash| hash.set_until(fields, *deadline)).map(|()| Outcome::Done);
+            }
+            HashOp::GetUntil { fields, deadline } => return get_until(entry, key, fields, *deadline),
             HashOp::Take { fields } => return entry.edit_hash(key, &["hdel"], |hash| take(hash, fields)),
             HashOp::Expire { fields, deadline, condition } => {
                 let notices: Notices = if *deadline == Expiry::None { &["hpersist"] } else { &["hexpire"] };
@@ -203,7 +247,7 @@ impl<'a> HashOp<'a> {
                 (field, sum.to_string(), &["hincrby"], Outcome::Integer(sum))
             }
             HashOp::IncrementDecimal { field, by } => {
-                let sum = add_decimal(HashRef::of(entry.live(key))?.get(field), *by)?;
+                let sum = add_decimal(HashRef::of(entry.live(key))?.get(field), *by, entry.level())?;
                 (field, sum.to_string(), &["hincrbyfloat"], Outcome::Decimal(sum))
             }
         };
@@ -229,4 +273,54 @@ fn take(hash: &mut HashEditor<'_>, fields: &[&[u8]]) -> Outcome {
         hash.remove(field);
     }
     Outcome::Popped { key: 0, elements, scores: Vec::new() }
+}
+
+/// At the memory limit, fields may still get values that are no longer.
+fn allow_fields(entry: &Applying<'_>, key: &[u8], fields: &[(&[u8], &[u8])]) -> Result<(), Outcome> {
+    let sizes = fields.iter().map(|(field, value)| field.len() + value.len());
+    entry.allow_growth(key, sizes).or_else(|full| {
+        let hash = HashRef::of(entry.live(key))?;
+        let fits = |(field, new): &(&[u8], &[u8])| hash.get(field).is_some_and(|old| new.len() <= old.len());
+        if fields.iter().all(fits) { Ok(()) } else { Err(full) }
+    })
+}
+
+fn get_until(entry: &mut Applying<'_>, key: &[u8], fields: &[&[u8]], deadline: Expiry) -> Result<Outcome, Outcome> {
+    let (notices, condition): (Notices, _) = match deadline {
+        Expiry::At(at_ms) if at_ms <= entry.clock_ms() => {
+            return entry.edit_hash(key, &["hdel"], |hash| take(hash, fields));
+        }
+        Expiry::None => (&["hpersist"], ExpiryCondition::IfAny),
+        _ => (&["hexpire"], ExpiryCondition::Always),
+    };
+    entry.edit_hash(key, notices, |hash| {
+        let seen = hash.seen();
+        let present = fields.iter().filter_map(|&field| Some([field, seen.get(field)?]));
+        let Some(elements) = copies_for_outcome(present.flatten()) else { return Outcome::TooLarge };
+        fields.iter().for_each(|field| _ = hash.expire(field, deadline, condition));
+        Outcome::Popped { key: 0, elements, scores: Vec::new() }
+    })
+}
+
+impl<S: Sink> Fields<'_, S> {
+    fn expiry(&mut self, deadline: Expiry) -> &mut Self {
+        match deadline {
+            Expiry::None => self.u8(0),
+            Expiry::Keep => self.u8(1),
+            Expiry::At(at_ms) => self.u8(2).number(at_ms),
+            Expiry::In(after_ms) => self.u8(3).number(after_ms),
+        }
+    }
+}
+
+impl Source<'_, '_> {
+    fn expiry(&mut self) -> Result<Expiry, OpError> {
+        match self.u8()? {
+            0 => Ok(Expiry::None),
+            1 => Ok(Expiry::Keep),
+            2 => self.number().map(Expiry::At),
+            3 => self.number().map(Expiry::In),
+            found => Err(OpError::UnknownFlags { found }),
+        }
+    }
 }

@@ -236,6 +236,19 @@ impl Combination<'_> {
         &self,
         get: G,
     ) -> Result<impl Iterator<Item = (&'p [u8], Score)> + use<'p, G>, WrongType> {
+        self.members_by(get, false)
+    }
+
+    /// The same. If it `counts`, every score of a source is taken to be 1.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Combination::members`].
+    pub fn members_by<'p, G: Fn(&[u8]) -> Option<StoredValueRef<'p>>>(
+        &self,
+        get: G,
+        counts: bool,
+    ) -> Result<impl Iterator<Item = (&'p [u8], Score)> + use<'p, G>, WrongType> {
         let source = |(key, weight): &(&[u8], Score)| {
             let stored = get(key);
             Ok((Elements::of(stored, Kind::SortedSet).or_else(|_| Elements::of(stored, Kind::Set))?, *weight))
@@ -248,7 +261,8 @@ impl Combination<'_> {
         let is_union = self.operator == SetOperator::Union;
         Ok(members.map(move |member| {
             let mut products = sources.iter().filter_map(|(elements, weight)| {
-                let score = Score::split_key(elements.find(member)?).map_or(Score::ONE, |(_, score)| score);
+                let score =
+                    Score::split_key(elements.find(member)?).filter(|_| !counts).map_or(Score::ONE, |(_, score)| score);
                 Some(score.get() * weight.get())
             });
             let first = or_zero(products.next().expect("a source has the member"));

@@ -8,6 +8,7 @@
 //! Pop         := 4  end:u8 (Front, Back)  count:varint  many(bytes(other key))
 //! Combine     := 5  operator:u8  aggregate:u8 (Sum, Min, Max)  many(bytes(source)  score)
 //! Select      := 6  bytes(source)  range  is reversed:u8  offset:varint  count:varint
+//! Tally       := 7  as for Combine
 //!
 //! condition   := u8: bit 0 adds none, bit 1 lowers none, bit 2 raises none
 //! range       := 0  first:signed  last:signed | 1  bound(score) x 2 | 2  bound(bytes(member)) x 2
@@ -108,6 +109,9 @@ pub enum SortedSetOp<'a> {
     /// Replaces the key, whatever its type, by a combination (Redis: ZUNIONSTORE and its like).
     /// Outcome `Length`.
     Combine(Combination<'a>),
+    /// The same, as if every score of a source were 1 (Redis: AGGREGATE COUNT). Since [level
+    /// 5](crate::Op#levels).
+    Tally(Combination<'a>),
     /// Replaces the key, whatever its type, by a part of a sorted set (Redis: ZRANGESTORE). Outcome
     /// `Length`.
     Select {
@@ -132,8 +136,9 @@ impl<'a> SortedSetOp<'a> {
             SortedSetOp::Pop { end, count, others } => {
                 out.u8(4).u8(*end as u8).number(*count).many(others, |out, key| out.key(key))
             }
-            SortedSetOp::Combine(Combination { operator, sources, aggregate }) => out
-                .u8(5)
+            SortedSetOp::Combine(Combination { operator, sources, aggregate })
+            | SortedSetOp::Tally(Combination { operator, sources, aggregate }) => out
+                .u8(if let SortedSetOp::Combine(_) = self { 5 } else { 7 })
                 .u8(*operator as u8)
                 .u8(*aggregate as u8)
                 .many(sources, |out, (key, weight)| out.key(key).score(*weight)),
@@ -160,7 +165,7 @@ impl<'a> SortedSetOp<'a> {
             4 => {
                 SortedSetOp::Pop { end: End::read(from)?, count: from.number()?, others: from.many(|from| from.key())? }
             }
-            5 => SortedSetOp::Combine(Combination {
+            5 | 7 => (if tag == 5 { SortedSetOp::Combine } else { SortedSetOp::Tally })(Combination {
                 operator: SetOperator::read(from)?,
                 aggregate: from.one_of(&[Aggregate::Sum, Aggregate::Min, Aggregate::Max])?,
                 sources: from.many(|from| Ok((from.key()?, from.score()?)))?,
@@ -190,7 +195,7 @@ impl<'a> SortedSetOp<'a> {
             SortedSetOp::Add { .. } | SortedSetOp::Increment { .. } | SortedSetOp::Remove { .. } => Reach::QUICK,
             SortedSetOp::RemoveRange(_) => Reach { scattered_count: u64::MAX, ..Reach::SLOW },
             SortedSetOp::Pop { count, others, .. } => Reach::taking(*count, others),
-            SortedSetOp::Combine(_) | SortedSetOp::Select { .. } => Reach::REPLACES,
+            SortedSetOp::Combine(_) | SortedSetOp::Tally(_) | SortedSetOp::Select { .. } => Reach::REPLACES,
         }
     }
 
@@ -204,6 +209,7 @@ impl<'a> SortedSetOp<'a> {
             | SortedSetOp::Pop { .. }
             | SortedSetOp::Combine(_)
             | SortedSetOp::Select { .. } => 4,
+            SortedSetOp::Tally(_) => 5,
         }
     }
 
@@ -251,7 +257,7 @@ impl<'a> SortedSetOp<'a> {
                 })
             }
             SortedSetOp::Pop { end, count, ref others } => entry.pop(Kind::SortedSet, key, others, end, count),
-            SortedSetOp::Combine(ref combination) => {
+            SortedSetOp::Combine(ref combination) | SortedSetOp::Tally(ref combination) => {
                 let sources: Vec<_> = combination.sources.iter().map(|(key, _)| *key).collect();
                 entry.store_result(
                     key,
@@ -259,7 +265,8 @@ impl<'a> SortedSetOp<'a> {
                     notices_of_combination(combination.operator),
                     |out| self.write(out),
                     |entry| {
-                        let members = combination.members(|key| entry.live(key))?;
+                        let members =
+                            combination.members_by(|key| entry.live(key), matches!(self, SortedSetOp::Tally(_)))?;
                         entry
                             .editor(Kind::SortedSet)
                             .filled(members.map(|(member, score)| (member, Some(score))), entry.room_for(key))

@@ -11,13 +11,15 @@
 //! Claim          := 7  claim  many(id)  optional(delivered:signed)  optional(deliveries:varint)  force:u8  last:id
 //! ClaimIdle      := 8  claim  id  count:varint
 //! Restore        := 9  bytes(consumer)  seen:varint  optional(active:varint)  many(pending)
+//! ReadOrClaim    := 10  idle:varint  the fields of Read
+//! Release        := 11  (0 (keep) | 1 (undo) | 2 deliveries:varint)  force:u8  many(id)
 //! pending        := id  delivered:varint  deliveries:varint
 //! claim          := bytes(consumer)  idle:varint  ids only:u8
 //! ```
 
-use super::StreamRef;
 use super::group_editor::{GroupEditor, Room};
 use super::op::require;
+use super::{NAME_BYTES_MAX, StreamRef};
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
 use crate::base::limits::{OUTCOME_BYTES_MAX, OpError};
@@ -28,15 +30,15 @@ use crate::keyspace::applying::report::Notices;
 use crate::outcome::Outcome;
 use crate::outcome::stream::{StreamError, StreamOutcome};
 use crate::storage::stream_records::Group;
-use crate::types::shared::Reach;
+use crate::types::shared::{QUICK_COUNT_MAX, Reach};
 
 /// Most bytes of a delivery in an outcome, beside its fields. It also keeps their number below the
 /// limit of a list.
 const DELIVERY_BYTES_MAX: usize = 32;
+/// What a claimed one adds to that.
+const CLAIMED_BYTES_MAX: usize = 20;
 /// What the deliveries of one op may have together. The rest of the outcome is for other things.
 const DELIVERED_BYTES_MAX: usize = OUTCOME_BYTES_MAX / 4 * 3;
-/// Longest name of a group or consumer. Each pending entry stores both names twice.
-const NAME_BYTES_MAX: usize = 1024;
 
 /// A change of a consumer group, which hands each entry of a stream to one of its consumers. The
 /// entry is then *pending* until it is acknowledged. Ops that deliver work at the memory limit, and
@@ -138,13 +140,50 @@ pub enum GroupOp<'a> {
     Restore {
         /// Its name. It is added if it is new.
         consumer: &'a [u8],
-        /// See [`Consumer::seen_ms`].
+        /// See [`Consumer::seen_ms`](crate::Consumer::seen_ms).
         seen_ms: u64,
-        /// See [`Consumer::active_ms`].
+        /// See [`Consumer::active_ms`](crate::Consumer::active_ms).
         active_ms: Option<u64>,
         /// The id of each entry, when it was last delivered, and how often.
         pending: Vec<(StreamId, u64, u64)>,
     },
+    /// Like `Read`, but [idle entries](StreamRef::claimable) go before new ones (Redis: XREADGROUP
+    /// with CLAIM). Outcome `Reclaimed` if there were any. Since [level 5](crate::Op#levels).
+    ReadOrClaim {
+        /// Only entries that were delivered at least so long ago are claimed.
+        idle_ms: u64,
+        /// As for `Read`.
+        consumer: &'a [u8],
+        /// As for `Read`.
+        count: u64,
+        /// As for `Read`.
+        is_acknowledged: bool,
+        /// As for `Read`.
+        others: Vec<&'a [u8]>,
+        /// As for `Read`. With an id, nothing is claimed.
+        after: Vec<Option<StreamId>>,
+    },
+    /// Takes pending entries from their consumers, so that anyone can claim them at once (Redis:
+    /// XNACK). Outcome `Count`. Since [level 5](crate::Op#levels).
+    Release {
+        /// Their ids.
+        ids: Vec<StreamId>,
+        /// How often they count as delivered afterwards.
+        deliveries: Deliveries,
+        /// Whether it also releases entries that are not pending.
+        force: bool,
+    },
+}
+
+/// How often an entry counts as delivered after [`GroupOp::Release`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deliveries {
+    /// As before.
+    Keep,
+    /// Once less.
+    Undo,
+    /// So often.
+    Set(u64),
 }
 
 /// What both ways to claim entries have in common. An entry that was removed from the stream is
@@ -174,6 +213,18 @@ impl<'a> GroupOp<'a> {
             GroupOp::Read { consumer, count, is_acknowledged, ref others, ref after } => {
                 out.u8(5).key(consumer).number(count).u8(is_acknowledged.into());
                 out.many(others, |out, key| out.key(key)).many(after, |out, id| out.optional(*id, Fields::id))
+            }
+            GroupOp::ReadOrClaim { idle_ms, consumer, count, is_acknowledged, ref others, ref after } => {
+                out.u8(10).number(idle_ms).key(consumer).number(count).u8(is_acknowledged.into());
+                out.many(others, |out, key| out.key(key)).many(after, |out, id| out.optional(*id, Fields::id))
+            }
+            GroupOp::Release { ref ids, deliveries, force } => {
+                match deliveries {
+                    Deliveries::Keep => out.u8(11).u8(0),
+                    Deliveries::Undo => out.u8(11).u8(1),
+                    Deliveries::Set(count) => out.u8(11).u8(2).number(count),
+                };
+                out.u8(force.into()).many(ids, |out, id| out.id(*id))
             }
             GroupOp::Acknowledge { ref ids } => out.u8(6).many(ids, |out, id| out.id(*id)),
             GroupOp::Claim { claim, ref ids, delivered_ms, deliveries_count, force, last_delivered } => {
@@ -222,6 +273,24 @@ impl<'a> GroupOp<'a> {
                 active_ms: from.optional(Source::number)?,
                 pending: from.many(|from| Ok((from.id()?, from.number()?, from.number()?)))?,
             },
+            10 => GroupOp::ReadOrClaim {
+                idle_ms: from.number()?,
+                consumer: from.key()?,
+                count: from.number()?,
+                is_acknowledged: from.flag()?,
+                others: from.many(|from| from.key())?,
+                after: from.many(|from| from.optional(Source::id))?,
+            },
+            11 => GroupOp::Release {
+                deliveries: match from.u8()? {
+                    0 => Deliveries::Keep,
+                    1 => Deliveries::Undo,
+                    2 => Deliveries::Set(from.number()?),
+                    found => return Err(OpError::UnknownFlags { found }),
+                },
+                force: from.flag()?,
+                ids: from.many(|from| from.id())?,
+            },
             found => return Err(OpError::UnknownTag { found }),
         })
     }
@@ -235,6 +304,7 @@ impl<'a> GroupOp<'a> {
             GroupOp::RemoveConsumer { .. } => &["xgroup-delconsumer"],
             GroupOp::AddConsumer { .. } | GroupOp::Read { .. } | GroupOp::Acknowledge { .. } => &[],
             GroupOp::Claim { .. } | GroupOp::ClaimIdle { .. } | GroupOp::Restore { .. } => &[],
+            GroupOp::ReadOrClaim { .. } | GroupOp::Release { .. } => &[],
         }
     }
 
@@ -243,6 +313,7 @@ impl<'a> GroupOp<'a> {
     pub(crate) fn idle_threshold_mut(&mut self) -> Option<Option<&mut u64>> {
         match self {
             GroupOp::Read { .. } => Some(None),
+            GroupOp::ReadOrClaim { idle_ms, .. } => Some(Some(idle_ms)),
             GroupOp::Claim { claim, delivered_ms: None, .. } | GroupOp::ClaimIdle { claim, .. } => {
                 Some(Some(&mut claim.idle_ms))
             }
@@ -253,7 +324,7 @@ impl<'a> GroupOp<'a> {
     fn consumer(&self) -> &[u8] {
         match self {
             GroupOp::AddConsumer { consumer } | GroupOp::Read { consumer, .. } => consumer,
-            GroupOp::Restore { consumer, .. } => consumer,
+            GroupOp::Restore { consumer, .. } | GroupOp::ReadOrClaim { consumer, .. } => consumer,
             GroupOp::Claim { claim, .. } | GroupOp::ClaimIdle { claim, .. } => claim.consumer,
             _ => b"",
         }
@@ -263,6 +334,12 @@ impl<'a> GroupOp<'a> {
         match self {
             GroupOp::Read { count, others, .. } => Reach::taking(*count, others),
             GroupOp::ClaimIdle { count, .. } => Reach { scattered_count: *count, ..Reach::taking(*count, &[]) },
+            // It looks at many pending entries of each stream.
+            GroupOp::ReadOrClaim { count, others, .. } => Reach {
+                scattered_count: *count,
+                ..Reach::taking(count.saturating_add(QUICK_COUNT_MAX / 8 * others.len() as u64), others)
+            },
+            GroupOp::Release { .. } => Reach::QUICK,
             GroupOp::Destroy | GroupOp::RemoveConsumer { .. } => Reach::SLOW,
             GroupOp::Create { .. } | GroupOp::Seek { .. } | GroupOp::AddConsumer { .. } => Reach::QUICK,
             GroupOp::Acknowledge { .. } | GroupOp::Claim { .. } | GroupOp::Restore { .. } => Reach::QUICK,
@@ -282,6 +359,7 @@ impl<'a> GroupOp<'a> {
             | GroupOp::Claim { .. }
             | GroupOp::ClaimIdle { .. }
             | GroupOp::Restore { .. } => 4,
+            GroupOp::ReadOrClaim { .. } | GroupOp::Release { .. } => 5,
         }
     }
 
@@ -309,12 +387,16 @@ impl<'a> GroupOp<'a> {
                 let sizes = std::iter::repeat_n(2 * (name.len() + consumer.len()), 1 + pending.len());
                 entry.allow_growth(key, sizes).map(|()| group)?
             }
+            (GroupOp::Release { ids, force: true, .. }, Some(group)) => {
+                entry.allow_growth(key, std::iter::repeat_n(2 * name.len(), ids.len())).map(|()| group)?
+            }
             (_, Some(group)) => group,
             (GroupOp::Acknowledge { .. }, None) => return Ok(Outcome::Count(0)),
             (GroupOp::Destroy, None) if exists => return Ok(Outcome::Count(0)),
             (_, None) => return Err(if exists { StreamError::NoGroup } else { StreamError::NoStream }.into()),
         };
-        let each_bytes = DELIVERY_BYTES_MAX + 2 * (name.len() + self.consumer().len());
+        let claimed_bytes = if let GroupOp::ReadOrClaim { .. } = self { CLAIMED_BYTES_MAX } else { 0 };
+        let each_bytes = DELIVERY_BYTES_MAX + claimed_bytes + 2 * (name.len() + self.consumer().len());
         let mut room = Room { left_bytes: DELIVERED_BYTES_MAX, each_bytes };
         let mut apply_to = |entry: &mut Applying<'_>, key, position| {
             entry.edit(key, Kind::Stream, self.notices(), |stream| {
@@ -322,19 +404,30 @@ impl<'a> GroupOp<'a> {
                 GroupEditor { stream, group, now_ms, room: &mut room }.apply(self, position)
             })
         };
-        let GroupOp::Read { others, .. } = self else { return apply_to(entry, key, 0) };
+        let (GroupOp::Read { others, .. } | GroupOp::ReadOrClaim { others, .. }) = self else {
+            return apply_to(entry, key, 0);
+        };
         for (key, other) in (1..).zip(others) {
             if StreamRef::of(entry.live(other))?.group(name).is_none() {
                 return Err(Outcome::Stream(StreamOutcome::Refused { key, error: StreamError::NoGroup }));
             }
         }
-        let mut all = Vec::with_capacity(1 + others.len());
+        let (mut all, mut all_claimed) = (Vec::with_capacity(1 + others.len()), Vec::new());
         for (position, key) in [key].into_iter().chain(others.iter().copied()).enumerate() {
-            if let Outcome::Stream(StreamOutcome::Delivered { streams, .. }) = apply_to(entry, key, position)? {
-                all.extend(streams);
+            match apply_to(entry, key, position)? {
+                Outcome::Stream(StreamOutcome::Delivered { streams, .. }) => all.extend(streams),
+                Outcome::Stream(StreamOutcome::Reclaimed { streams, claimed }) => {
+                    all_claimed.resize(position, Vec::new());
+                    all_claimed.extend(claimed);
+                    all.extend(streams);
+                }
+                _ => {}
             }
         }
-        Ok(Outcome::Stream(StreamOutcome::Delivered { streams: all.into(), next: StreamId::ZERO }))
+        Ok(Outcome::Stream(match all_claimed.is_empty() {
+            true => StreamOutcome::Delivered { streams: all.into(), next: StreamId::ZERO },
+            false => StreamOutcome::Reclaimed { streams: all.into(), claimed: all_claimed.into() },
+        }))
     }
 }
 

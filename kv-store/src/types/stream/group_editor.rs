@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::group::{Claim, GroupOp};
+use super::LOOKS_PER_CLAIM;
+use super::group::{Claim, Deliveries, GroupOp};
 use crate::base::stream_id::StreamId;
 use crate::keyspace::editor::Editor;
 use crate::keyspace::journal::mutation::{GroupEdit, StreamEdit, owned};
@@ -10,9 +11,6 @@ use crate::outcome::Outcome;
 use crate::outcome::stream::{Delivery, StreamOutcome};
 use crate::storage::large::element::ElementValue;
 use crate::storage::stream_records::{self, Consumer, Group, Pending};
-
-/// [`GroupOp::ClaimIdle`] looks at so many pending entries for each one that it may claim.
-const LOOKS_PER_CLAIM: u64 = 10;
 
 /// Bounds both the outcome of an op, and the pending entries that it adds.
 pub(super) struct Room {
@@ -72,7 +70,16 @@ impl GroupEditor<'_> {
                 Outcome::Count(ids.len() as u64)
             }
             GroupOp::Acknowledge { ref ids } => self.acknowledge(ids),
-            GroupOp::Read { consumer, count, is_acknowledged, ref after, .. } => {
+            GroupOp::Release { ref ids, deliveries, force } => {
+                Outcome::Count(ids.iter().filter(|id| self.release(**id, deliveries, force)).count() as u64)
+            }
+            GroupOp::ReadOrClaim { idle_ms, consumer, count, is_acknowledged, ref after, .. }
+                if after.get(position).is_none_or(Option::is_none) =>
+            {
+                self.claim_and_read(Claim { consumer, idle_ms, ids_only: false }, count, is_acknowledged, after.len())
+            }
+            GroupOp::Read { consumer, count, is_acknowledged, ref after, .. }
+            | GroupOp::ReadOrClaim { consumer, count, is_acknowledged, ref after, .. } => {
                 let count = usize::try_from(count).unwrap_or(usize::MAX);
                 let entries = match after.get(position).copied().flatten() {
                     None => self.read_new(consumer, count, is_acknowledged),
@@ -218,6 +225,41 @@ impl GroupEditor<'_> {
         let deliveries_count = deliveries_count.unwrap_or(before_count.saturating_add((!claim.ids_only).into()));
         self.set_pending(Pending { id, consumer: claim.consumer, delivered_ms, deliveries_count });
         Some(Some(delivery))
+    }
+
+    /// Returns whether it has released the entry.
+    fn release(&mut self, id: StreamId, deliveries: Deliveries, force: bool) -> bool {
+        let (stream, Consumer { name, seen_ms, active_ms }) = (self.stream.stream(), Consumer::NOBODY);
+        let before = stream.pending_entry(self.group.name, id).map(|pending| pending.deliveries_count);
+        let Some(before) = before.or_else(|| (force && stream.get(id).is_some()).then_some(0)) else { return false };
+        if stream.consumer(self.group.name, name).is_none() {
+            self.stream
+                .large()
+                .insert(&stream_records::consumer_key(self.group.name, name), &Consumer::NOBODY.encode());
+            self.note(|| GroupEdit::Consumer { name: owned(name), seen_ms, active_ms, is_new: true });
+        }
+        let deliveries_count = match deliveries {
+            Deliveries::Keep => before,
+            Deliveries::Undo => before.saturating_sub(1),
+            Deliveries::Set(count) => count,
+        };
+        self.set_pending(Pending { id, consumer: name, delivered_ms: 0, deliveries_count });
+        true
+    }
+
+    fn claim_and_read(&mut self, claim: Claim<'_>, count: u64, is_acknowledged: bool, streams_count: usize) -> Outcome {
+        let describe = |one: Pending<'_>| (one.id, self.now_ms.saturating_sub(one.delivered_ms), one.deliveries_count);
+        let idle: Vec<_> =
+            self.stream.stream().claimable(self.group.name, count, streams_count).into_iter().map(describe).collect();
+        let take = |(id, idle_ms, before)| Some((self.claim(id, claim, self.now_ms, None, false)??, (idle_ms, before)));
+        let (mut entries, claimed): (Vec<_>, Vec<_>) = idle.into_iter().map_while(take).unzip();
+        let left_count = usize::try_from(count).unwrap_or(usize::MAX) - entries.len();
+        entries.extend(self.read_new(claim.consumer, left_count, is_acknowledged));
+        if claimed.is_empty() {
+            return delivered(entries, StreamId::ZERO);
+        }
+        self.see(claim.consumer, true);
+        Outcome::Stream(StreamOutcome::Reclaimed { streams: Box::new([entries]), claimed: Box::new([claimed]) })
     }
 
     fn claim_idle(&mut self, claim: Claim<'_>, from: StreamId, count: u64) -> Outcome {

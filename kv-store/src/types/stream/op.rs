@@ -6,11 +6,18 @@
 //! Remove  := 2  many(id)
 //! SetLast := 3  id  optional(added:varint)  optional(id)
 //! Group   := 4  bytes(group)  op, as `group.rs` has it
+//! AddWith     := 5  references  optional(once)  the fields of Add
+//! TrimWith    := 6  references  trim
+//! Discard     := 7  references  optional(bytes(group))  many(id)
+//! Remember    := 8  once  id  if present:u8
+//! Deduplicate := 9  optional(seconds:varint)  optional(count:varint)
+//! references  := 0 (keep) | 1 (remove) | 2 (respect)
+//! once        := bytes(producer)  bytes(message)
 //! new id  := 0 | 1 ms:varint | 2 id
 //! trim    := (0 length:varint | 1 id)  limit:varint
 //! ```
 
-use super::{GroupOp, StreamRef};
+use super::{GroupOp, References, StreamRef};
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::Kind;
 use crate::base::limits::{OpError, VALUE_BYTES_MAX};
@@ -21,7 +28,7 @@ use crate::keyspace::editor::Editor;
 use crate::keyspace::journal::mutation::{Edit, StreamEdit, owned};
 use crate::outcome::Outcome;
 use crate::outcome::stream::{StreamError, StreamOutcome};
-use crate::storage::stream_records::{self, Head};
+use crate::storage::stream_records::{self, Head, IdempotencyKey};
 use crate::types::shared::Reach;
 
 /// A trim with this limit is quick. It is the one that Redis has unless it is given.
@@ -95,19 +102,68 @@ pub enum StreamOp<'a> {
         /// The change.
         op: GroupOp<'a>,
     },
+    /// Like `Add`, with the options of Redis 8. This and the following ops exist since [level
+    /// 5](crate::Op#levels).
+    AddWith {
+        /// Its id.
+        id: NewId,
+        /// Its fields with their values.
+        fields: Vec<(&'a [u8], &'a [u8])>,
+        /// Whether an absent key stays absent.
+        if_present: bool,
+        /// What is removed afterwards.
+        trim: Option<Trim>,
+        /// How that treats entries that are not acknowledged.
+        references: References,
+        /// If the stream [remembers](StreamRef::deduplication) this key, nothing is added, and the
+        /// outcome has the id of the earlier entry.
+        once: Option<IdempotencyKey<'a>>,
+    },
+    /// Like `Trim`, with regard to the groups.
+    TrimWith(Trim, References),
+    /// Removes entries (Redis: XDELEX, XACKDEL). Outcome `Integers`, with a code for each: 1 if it
+    /// is gone, 2 if a reference has kept it, and -1 if it was absent, or not pending in `group`.
+    Discard {
+        /// Their ids.
+        ids: Vec<StreamId>,
+        /// The group in which they are acknowledged first.
+        group: Option<&'a [u8]>,
+        /// How it treats entries that are not acknowledged.
+        references: References,
+    },
+    /// Gives an entry an idempotency key (Redis: XIDMPRECORD). Outcome `Done`.
+    Remember {
+        /// The key.
+        once: IdempotencyKey<'a>,
+        /// The id of the entry.
+        id: StreamId,
+        /// Whether it fails if the entry is absent, or the key is that of another one.
+        if_present: bool,
+    },
+    /// Changes the [`Deduplication`](crate::Deduplication), and then forgets all keys (Redis:
+    /// XCFGSET). Outcome `Done`.
+    Deduplicate {
+        /// For how long keys are remembered.
+        seconds: Option<u64>,
+        /// How many of each producer.
+        count: Option<u64>,
+    },
 }
 
 impl<'a> StreamOp<'a> {
     pub(crate) fn write<S: Sink>(&self, out: &mut Fields<'_, S>) {
         match self {
-            StreamOp::Add { id, fields, if_present, trim } => {
-                match *id {
-                    NewId::Auto => out.u8(0).u8(0),
-                    NewId::At(ms) => out.u8(0).u8(1).number(ms),
-                    NewId::Exact(id) => out.u8(0).u8(2).id(id),
-                };
-                out.u8((*if_present).into()).optional(*trim, Fields::trim);
-                out.many(fields, |out, (field, value)| out.value(field).value(value))
+            StreamOp::Add { id, fields, if_present, trim } => out.u8(0).entry(*id, *if_present, *trim, fields),
+            StreamOp::AddWith { id, fields, if_present, trim, references, once } => {
+                out.u8(5).u8(*references as u8).optional(*once, Fields::once).entry(*id, *if_present, *trim, fields)
+            }
+            StreamOp::TrimWith(trim, references) => out.u8(6).u8(*references as u8).trim(*trim),
+            StreamOp::Discard { ids, group, references } => {
+                out.u8(7).u8(*references as u8).optional(*group, Fields::key).many(ids, |out, id| out.id(*id))
+            }
+            StreamOp::Remember { once, id, if_present } => out.u8(8).once(*once).id(*id).u8((*if_present).into()),
+            StreamOp::Deduplicate { seconds, count } => {
+                out.u8(9).optional(*seconds, Fields::number).optional(*count, Fields::number)
             }
             StreamOp::Trim(trim) => out.u8(1).trim(*trim),
             StreamOp::Remove { ids } => out.u8(2).many(ids, |out, id| out.id(*id)),
@@ -124,12 +180,7 @@ impl<'a> StreamOp<'a> {
     pub(crate) fn read(tag: u8, from: &mut Source<'_, 'a>) -> Result<Self, OpError> {
         Ok(match tag {
             0 => StreamOp::Add {
-                id: match from.u8()? {
-                    0 => NewId::Auto,
-                    1 => NewId::At(from.number()?),
-                    2 => NewId::Exact(from.id()?),
-                    found => return Err(OpError::UnknownFlags { found }),
-                },
+                id: from.new_id()?,
                 if_present: from.flag()?,
                 trim: from.optional(Source::trim)?,
                 fields: from.many(|from| Ok((from.value()?, from.value()?)))?,
@@ -142,18 +193,47 @@ impl<'a> StreamOp<'a> {
                 greatest_removed: from.optional(Source::id)?,
             },
             4 => StreamOp::Group { name: from.key()?, op: GroupOp::read(from.u8()?, from)? },
+            5 => StreamOp::AddWith {
+                references: from.one_of(&References::ALL)?,
+                once: from.optional(Source::once)?,
+                id: from.new_id()?,
+                if_present: from.flag()?,
+                trim: from.optional(Source::trim)?,
+                fields: from.many(|from| Ok((from.value()?, from.value()?)))?,
+            },
+            6 => {
+                let references = from.one_of(&References::ALL)?;
+                StreamOp::TrimWith(from.trim()?, references)
+            }
+            7 => StreamOp::Discard {
+                references: from.one_of(&References::ALL)?,
+                group: from.optional(Source::key)?,
+                ids: from.many(|from| from.id())?,
+            },
+            8 => StreamOp::Remember { once: from.once()?, id: from.id()?, if_present: from.flag()? },
+            9 => {
+                StreamOp::Deduplicate { seconds: from.optional(Source::number)?, count: from.optional(Source::number)? }
+            }
             found => return Err(OpError::UnknownTag { found }),
         })
     }
 
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
-            StreamOp::Add { trim: Some(trim), .. } | StreamOp::Trim(trim) if trim.limit > QUICK_LIMIT_MAX => {
+            StreamOp::Add { trim: Some(trim), .. }
+            | StreamOp::AddWith { trim: Some(trim), .. }
+            | StreamOp::Trim(trim)
+            | StreamOp::TrimWith(trim, _)
+                if trim.limit > QUICK_LIMIT_MAX =>
+            {
                 Reach::SLOW
             }
             StreamOp::Add { .. } | StreamOp::Trim(_) | StreamOp::Remove { .. } | StreamOp::SetLast { .. } => {
                 Reach::QUICK
             }
+            StreamOp::AddWith { .. } | StreamOp::TrimWith(..) | StreamOp::Discard { .. } => Reach::QUICK,
+            StreamOp::Remember { .. } => Reach::QUICK,
+            StreamOp::Deduplicate { .. } => Reach::SLOW,
             StreamOp::Group { op, .. } => op.reach(),
         }
     }
@@ -162,6 +242,8 @@ impl<'a> StreamOp<'a> {
     pub(crate) fn level(&self) -> u16 {
         match self {
             StreamOp::Add { .. } | StreamOp::Trim(_) | StreamOp::Remove { .. } | StreamOp::SetLast { .. } => 4,
+            StreamOp::AddWith { .. } | StreamOp::TrimWith(..) | StreamOp::Discard { .. } => 5,
+            StreamOp::Remember { .. } | StreamOp::Deduplicate { .. } => 5,
             StreamOp::Group { op, .. } => op.level(),
         }
     }
@@ -169,46 +251,39 @@ impl<'a> StreamOp<'a> {
     pub(crate) fn apply(&self, entry: &mut Applying<'_>, key: &[u8], now_ms: u64) -> Result<Outcome, Outcome> {
         let stream = StreamRef::of(entry.live(key))?;
         match *self {
-            StreamOp::Add { if_present: true, .. } if !stream.exists() => Ok(Outcome::NotDone),
+            StreamOp::Add { if_present: true, .. } | StreamOp::AddWith { if_present: true, .. } if !stream.exists() => {
+                Ok(Outcome::NotDone)
+            }
             StreamOp::Add { id, ref fields, trim, .. } => {
-                let head = stream.head();
-                let id = id.after(head.last, now_ms)?;
-                let encoded = stream_records::encode(|out| {
-                    fields.iter().fold(out, |out, (field, value)| out.value(field).value(value))
-                });
-                if encoded.len() > VALUE_BYTES_MAX {
-                    return Err(Outcome::TooLarge);
-                }
-                entry.allow_growth(key, [encoded.len()])?;
-                entry.edit(key, Kind::Stream, &["xadd"], |stream| {
-                    stream.large().insert(&stream_records::entry_key(id), &encoded);
-                    stream.set_head(Head { last: id, added_count: head.added_count.saturating_add(1), ..head });
-                    stream.note_stream(|| {
-                        StreamEdit::Added(id, fields.iter().map(|(name, value)| (owned(name), owned(value))).collect())
-                    });
-                    if trim.is_some_and(|trim| stream.trim(trim) > 0) {
-                        stream.notices = &["xadd", "xtrim"];
-                    }
-                    // An empty stream is restored so, but Redis has no entries without fields.
-                    if fields.is_empty() {
-                        stream.note_whole();
-                    }
-                    Outcome::Stream(StreamOutcome::Added(id))
-                })
+                Addition { id, fields, trim, references: References::Keep, once: None }.apply(entry, key, now_ms)
             }
-            StreamOp::Trim(trim) => {
-                entry.edit(key, Kind::Stream, &["xtrim"], |stream| Outcome::Count(stream.trim(trim)))
+            StreamOp::AddWith { id, ref fields, trim, references, once, .. } => {
+                Addition { id, fields, trim, references, once }.apply(entry, key, now_ms)
             }
-            StreamOp::Remove { ref ids } => entry.edit(key, Kind::Stream, &["xdel"], |stream| {
-                let removed: Vec<_> =
-                    ids.iter().copied().filter(|id| stream.remove_record(&stream_records::entry_key(*id))).collect();
-                if let Some(greatest) = removed.iter().max() {
-                    let head = stream.stream().head();
-                    stream.set_head(Head { greatest_removed: head.greatest_removed.max(*greatest), ..head });
-                    stream.note_stream(|| StreamEdit::Removed(removed.clone()));
-                }
-                Outcome::Count(removed.len() as u64)
+            StreamOp::Trim(trim) => StreamOp::TrimWith(trim, References::Keep).apply(entry, key, now_ms),
+            StreamOp::TrimWith(trim, references) => {
+                entry.edit(key, Kind::Stream, &["xtrim"], |stream| Outcome::Count(stream.trim(trim, references)))
+            }
+            StreamOp::Remove { ref ids } => {
+                entry.edit(key, Kind::Stream, &["xdel"], |stream| Outcome::Count(stream.remove_entries(ids)))
+            }
+            StreamOp::Discard { ref ids, group, references } => entry.edit(key, Kind::Stream, &[], |stream| {
+                Outcome::Integers(ids.iter().map(|id| Some(stream.discard(*id, group, references))).collect())
             }),
+            StreamOp::Remember { once, id, if_present } => {
+                require(stream.exists(), StreamError::NoStream)?;
+                require(!if_present || stream.get(id).is_some(), StreamError::NoEntry)?;
+                match stream.id_of(once, now_ms)? {
+                    Some(known) if known == id => return Ok(Outcome::Done),
+                    Some(_) if if_present => return Err(StreamError::OtherEntry.into()),
+                    _ => entry.allow_growth(key, once.sizes())?,
+                }
+                entry.edit(key, Kind::Stream, &[], |stream| stream.remember(once, id, now_ms)).map(|()| Outcome::Done)
+            }
+            StreamOp::Deduplicate { seconds, count } => {
+                require(stream.exists(), StreamError::NoStream)?;
+                entry.edit(key, Kind::Stream, &[], |stream| stream.deduplicate(seconds, count)).map(|()| Outcome::Done)
+            }
             StreamOp::SetLast { last, added_count, greatest_removed } => {
                 let head = stream.head();
                 let newest = stream.range(StreamId::ZERO..=StreamId::MAX).next_back();
@@ -232,6 +307,51 @@ impl<'a> StreamOp<'a> {
     }
 }
 
+/// What both ops that add an entry have in common.
+struct Addition<'o, 'a> {
+    id: NewId,
+    fields: &'o [(&'a [u8], &'a [u8])],
+    trim: Option<Trim>,
+    references: References,
+    once: Option<IdempotencyKey<'a>>,
+}
+
+impl Addition<'_, '_> {
+    fn apply(self, entry: &mut Applying<'_>, key: &[u8], now_ms: u64) -> Result<Outcome, Outcome> {
+        let (Addition { id, fields, trim, references, once }, stream) = (self, StreamRef::of(entry.live(key))?);
+        if let Some(once) = once
+            && let Some(id) = stream.id_of(once, now_ms)?
+        {
+            entry.edit(key, Kind::Stream, &[], |stream| stream.count_repetition(once, id))?;
+            return Ok(Outcome::Stream(StreamOutcome::Added(id)));
+        }
+        let head = stream.head();
+        let id = id.after(head.last, now_ms)?;
+        let encoded =
+            stream_records::encode(|out| fields.iter().fold(out, |out, (field, value)| out.value(field).value(value)));
+        if encoded.len() > VALUE_BYTES_MAX {
+            return Err(Outcome::TooLarge);
+        }
+        entry.allow_growth(key, once.into_iter().flat_map(IdempotencyKey::sizes).chain([encoded.len()]))?;
+        entry.edit(key, Kind::Stream, &["xadd"], |stream| {
+            stream.large().insert(&stream_records::entry_key(id), &encoded);
+            stream.set_head(Head { last: id, added_count: head.added_count.saturating_add(1), ..head });
+            stream.note_stream(|| {
+                StreamEdit::Added(id, fields.iter().map(|(name, value)| (owned(name), owned(value))).collect())
+            });
+            once.into_iter().for_each(|once| stream.remember(once, id, now_ms));
+            if trim.is_some_and(|trim| stream.trim(trim, references) > 0) {
+                stream.notices = &["xadd", "xtrim"];
+            }
+            // An empty stream is restored so, but Redis has no entries without fields.
+            if fields.is_empty() {
+                stream.note_whole();
+            }
+            Outcome::Stream(StreamOutcome::Added(id))
+        })
+    }
+}
+
 pub(super) fn require(holds: bool, otherwise: StreamError) -> Result<(), StreamError> {
     if holds { Ok(()) } else { Err(otherwise) }
 }
@@ -250,6 +370,20 @@ impl NewId {
 }
 
 impl<S: Sink> Fields<'_, S> {
+    fn entry(&mut self, id: NewId, if_present: bool, trim: Option<Trim>, fields: &[(&[u8], &[u8])]) -> &mut Self {
+        match id {
+            NewId::Auto => self.u8(0),
+            NewId::At(ms) => self.u8(1).number(ms),
+            NewId::Exact(id) => self.u8(2).id(id),
+        };
+        self.u8(if_present.into()).optional(trim, Fields::trim);
+        self.many(fields, |out, (field, value)| out.value(field).value(value))
+    }
+
+    fn once(&mut self, once: IdempotencyKey<'_>) -> &mut Self {
+        self.key(once.producer).key(once.message)
+    }
+
     fn trim(&mut self, trim: Trim) -> &mut Self {
         match trim.by {
             TrimBy::Length(len) => self.u8(0).number(len).number(trim.limit),
@@ -258,7 +392,20 @@ impl<S: Sink> Fields<'_, S> {
     }
 }
 
-impl Source<'_, '_> {
+impl<'a> Source<'_, 'a> {
+    fn new_id(&mut self) -> Result<NewId, OpError> {
+        match self.u8()? {
+            0 => Ok(NewId::Auto),
+            1 => self.number().map(NewId::At),
+            2 => self.id().map(NewId::Exact),
+            found => Err(OpError::UnknownFlags { found }),
+        }
+    }
+
+    fn once(&mut self) -> Result<IdempotencyKey<'a>, OpError> {
+        Ok(IdempotencyKey { producer: self.key()?, message: self.key()? })
+    }
+
     fn trim(&mut self) -> Result<Trim, OpError> {
         let by = if self.flag()? { TrimBy::Id(self.id()?) } else { TrimBy::Length(self.number()?) };
         Ok(Trim { by, limit: self.number()? })
@@ -287,20 +434,5 @@ impl Editor {
             self.large().remove(key);
         }
         is_present
-    }
-
-    /// Returns how many entries it has removed.
-    fn trim(&mut self, trim: Trim) -> u64 {
-        let stream = self.stream();
-        let kept = match trim.by {
-            TrimBy::Length(len) => len,
-            TrimBy::Id(first) => first.previous().map_or(u64::MAX, |before| stream.count_after(before)),
-        };
-        let (len, count) = (stream.len(), stream.len().saturating_sub(kept).min(trim.limit));
-        if count > 0 {
-            self.remove_ranks(0..count);
-            self.note_stream(|| StreamEdit::Trimmed(len - count));
-        }
-        count
     }
 }

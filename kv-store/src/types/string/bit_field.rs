@@ -72,6 +72,27 @@ pub enum BitOperator {
     Xor,
     /// The bits that are set in no value. For one value, that is its complement.
     Nor,
+    /// The bits of the first value that are set in no other. This and the following ones exist
+    /// since [level 5](crate::Op#levels).
+    OnlyFirst,
+    /// The bits that are set in another value, but not in the first.
+    OnlyOthers,
+    /// The bits of the first value that are set in another one too.
+    FirstAndOthers,
+    /// The bits that are set in exactly one value.
+    One,
+}
+
+impl BitOperator {
+    /// In the order of their bytes.
+    pub(crate) const ALL: [BitOperator; 8] = {
+        use BitOperator::{And, FirstAndOthers, Nor, One, OnlyFirst, OnlyOthers, Or, Xor};
+        [And, Or, Xor, Nor, OnlyFirst, OnlyOthers, FirstAndOthers, One]
+    };
+
+    pub(crate) fn level(self) -> u16 {
+        if self as u8 > BitOperator::Nor as u8 { 5 } else { 4 }
+    }
 }
 
 impl BitField {

@@ -59,6 +59,8 @@ impl Applying<'_> {
             return Outcome::OutOfMemory;
         }
         let mut result = vec![if operator == BitOperator::And { u8::MAX } else { 0 }; length];
+        // The bits that are set in several values.
+        let mut repeated = vec![0; if operator == BitOperator::One { length } else { 0 }];
         for (source, count) in counts {
             let (bytes, shortest) = (result.iter_mut().zip(value(source)), value(source).len());
             match operator {
@@ -67,13 +69,31 @@ impl Applying<'_> {
                     result.truncate(shortest);
                 }
                 BitOperator::Or | BitOperator::Nor => bytes.for_each(|(byte, other)| *byte |= other),
+                BitOperator::One => bytes.zip(&mut repeated).for_each(|((byte, other), repeated)| {
+                    *repeated |= if count > 1 { *other } else { *byte & other };
+                    *byte |= other;
+                }),
+                BitOperator::OnlyFirst | BitOperator::OnlyOthers | BitOperator::FirstAndOthers => {
+                    if source != sources[0] || count > 1 {
+                        bytes.for_each(|(byte, other)| *byte |= other);
+                    }
+                }
                 BitOperator::Xor if count % 2 == 0 => {}
                 BitOperator::Xor => bytes.for_each(|(byte, other)| *byte ^= other),
             }
         }
         result.resize(length, 0);
-        if operator == BitOperator::Nor {
-            result.iter_mut().for_each(|byte| *byte = !*byte);
+        let mut finish = |with: &[u8], combine: fn(u8, u8) -> u8| {
+            let with = with.iter().chain(std::iter::repeat(&0));
+            result.iter_mut().zip(with).for_each(|(byte, other)| *byte = combine(*byte, *other));
+        };
+        match operator {
+            BitOperator::And | BitOperator::Or | BitOperator::Xor => {}
+            BitOperator::Nor => result.iter_mut().for_each(|byte| *byte = !*byte),
+            BitOperator::OnlyFirst => finish(value(sources[0]), |others, first| first & !others),
+            BitOperator::OnlyOthers => finish(value(sources[0]), |others, first| others & !first),
+            BitOperator::FirstAndOthers => finish(value(sources[0]), |others, first| first & others),
+            BitOperator::One => finish(&repeated, |any, repeated| any & !repeated),
         }
         self.write(key, Draft::new(result, None), Report::whole(&["set"], ExpirySource::Fixed));
         Outcome::Length(length as u64)

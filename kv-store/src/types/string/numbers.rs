@@ -7,13 +7,17 @@ use crate::keyspace::applying::{Applying, Draft};
 use crate::keyspace::journal::mutation::ExpirySource;
 use crate::outcome::Outcome;
 
+/// Below this level, a decimal sum that is not exact is refused.
+const ROUNDED_SINCE: u16 = 5;
+
 impl Applying<'_> {
     pub(crate) fn increment(&mut self, key: &[u8], by: i64) -> Outcome {
         self.write_number(key, &["incrby"], |text| add_integer(text, by), Outcome::Integer)
     }
 
     pub(crate) fn increment_decimal(&mut self, key: &[u8], by: Decimal) -> Outcome {
-        self.write_number(key, &["incrbyfloat"], |text| add_decimal(text, by), Outcome::Decimal)
+        let level = self.level();
+        self.write_number(key, &["incrbyfloat"], |text| add_decimal(text, by, level), Outcome::Decimal)
     }
 
     fn write_number<N: ToString>(
@@ -42,8 +46,10 @@ pub(crate) fn add_integer(text: Option<&[u8]>, by: i64) -> Result<i64, Outcome> 
 }
 
 /// The same for a decimal number.
-pub(crate) fn add_decimal(text: Option<&[u8]>, by: Decimal) -> Result<Decimal, Outcome> {
-    match text.map_or(Ok(Decimal::default()), Decimal::parse) {
+pub(crate) fn add_decimal(text: Option<&[u8]>, by: Decimal, level: u16) -> Result<Decimal, Outcome> {
+    let rounds = level >= ROUNDED_SINCE;
+    match text.map_or(Ok(Decimal::default()), if rounds { Decimal::parse_rounded } else { Decimal::parse }) {
+        Ok(number) if rounds => number.rounded_add(by).ok_or(Outcome::Overflow),
         Ok(number) => number.checked_add(by).ok_or(Outcome::Overflow),
         Err(DecimalError::NotANumber) => Err(Outcome::NotANumber),
         Err(DecimalError::OutOfRange) => Err(Outcome::Overflow),

@@ -51,6 +51,16 @@ pub enum PutManyCondition {
 /// How many pairs of one op are prefetched at a time.
 pub(crate) const PREFETCHED_KEYS: usize = 64;
 
+impl PutManyCondition {
+    pub(crate) fn holds(self, mut present: impl Iterator<Item = bool>) -> bool {
+        match self {
+            PutManyCondition::Always => true,
+            PutManyCondition::IfNonePresent => !present.any(|is_present| is_present),
+            PutManyCondition::IfAllPresent => present.all(|is_present| is_present),
+        }
+    }
+}
+
 impl Applying<'_> {
     pub(crate) fn put(
         &mut self,
@@ -104,13 +114,7 @@ impl Applying<'_> {
         condition: PutManyCondition,
         deadline: Expiry,
     ) -> Outcome {
-        let mut present = pairs.iter().map(|(key, _)| self.live(key).is_some());
-        let holds = match condition {
-            PutManyCondition::Always => true,
-            PutManyCondition::IfNonePresent => !present.any(|is_present| is_present),
-            PutManyCondition::IfAllPresent => present.all(|is_present| is_present),
-        };
-        if !holds {
+        if !condition.holds(pairs.iter().map(|(key, _)| self.live(key).is_some())) {
             return Outcome::NotDone;
         }
         // If even new keys would fit, no key can be refused, and no savepoint is needed.

@@ -123,8 +123,13 @@ impl Model {
                 hash.insert(field.to_vec(), sum.to_string().into_bytes());
                 Outcome::Integer(sum)
             }
+            HashOp::SetUntil { .. } | HashOp::GetUntil { .. } => unreachable!("they are compared with Redis"),
             HashOp::IncrementDecimal { field, by } => {
-                let sum = crate::types::string::numbers::add_decimal(hash.get(field).map(Vec::as_slice), by)?;
+                let sum = crate::types::string::numbers::add_decimal(
+                    hash.get(field).map(Vec::as_slice),
+                    by,
+                    crate::Store::LEVEL_MAX,
+                )?;
                 hash.insert(field.to_vec(), sum.to_string().into_bytes());
                 Outcome::Decimal(sum)
             }
@@ -255,6 +260,7 @@ impl Model {
                 set.retain(|member, _| !members.contains(member));
                 popped(position, members, scores)
             }
+            SortedSetOp::Tally(_) => unreachable!("it is compared with Redis"),
             SortedSetOp::Combine(ref combination) => {
                 set = self.combination(combination)?;
                 Outcome::Length(set.len() as u64)

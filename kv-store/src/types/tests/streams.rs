@@ -244,3 +244,37 @@ proptest! {
         check_copies(&replica.store);
     }
 }
+
+#[test]
+fn idempotency_keys_are_bounded_expire_and_are_journaled_one_by_one() {
+    use crate::{Edit, IdempotencyKey, Index, Mutation, NewId, References, Store, StreamOp, StreamRef};
+
+    let (mut store, mut index) = (Store::new([7; 32]), 0);
+    store.set_level(Store::LEVEL_MAX);
+    store.record_mutations(true);
+    let mut add = |now_ms, producer: u32, message: u32| {
+        let [producer, message] = [producer, message].map(u32::to_be_bytes);
+        let (once, fields) =
+            (Some(IdempotencyKey { producer: &producer, message: &message }), vec![(&b"a"[..], &b"b"[..])]);
+        let op = StreamOp::AddWith {
+            id: NewId::Auto,
+            fields,
+            if_present: false,
+            trim: None,
+            references: References::Keep,
+            once,
+        };
+        index += 1;
+        let outcome = store.apply(Index::new(index), now_ms, &op.on(b"s").encode().unwrap());
+        let is_edit = |mutation: &Mutation| matches!(mutation, Mutation::Key { edit: Edit::Stream(_), .. });
+        assert!(store.take_mutations().iter().all(is_edit));
+        (outcome, StreamRef::of(store.get(b"s")).unwrap().remembered().count())
+    };
+    let first = add(1000, 0, 0).0;
+    assert_eq!(add(101_000, 0, 0).0, first);
+    assert_ne!(add(101_001, 0, 0).0, first);
+    assert_eq!((0..300).map(|message| add(101_001, 0, message).1).max(), Some(100));
+    // Each producer leaves after one entry, so a hundred keys are live.
+    let counts = (1..1000).map(|producer| add(101_001 + 1000 * u64::from(producer), producer, 0).1);
+    assert!(counts.last() < Some(200));
+}

@@ -220,9 +220,12 @@ fn a_decimal_increment_is_exact() {
     assert_eq!(replica.value(b"n"), Some(&b"5200"[..]));
     assert_eq!(replica.run(by("-5200")), is("0"));
     replica.set(b"n", b"1e-31");
-    assert_eq!(replica.run(by("1")), Outcome::Overflow);
-    replica.set(b"n", b"1e30");
-    assert_eq!(replica.run(by("1e-30")), Outcome::Overflow);
+    assert_eq!(replica.run(by("1")), is("1"));
+    replica.set(b"n", b"1e38");
+    assert_eq!(replica.run(by("1e38")), Outcome::Overflow);
+    replica.store.set_level(4);
+    replica.set(b"n", b"1e-31");
+    assert_eq!(replica.run(by("1")), Outcome::Overflow, "as release 0.1.2 applies it");
     replica.set(b"n", b"nan");
     assert_eq!(replica.run(by("1")), Outcome::NotANumber);
     assert_eq!(replica.value(b"n"), Some(&b"nan"[..]));
