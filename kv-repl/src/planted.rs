@@ -123,7 +123,7 @@ pub enum Mistake {
 impl Mistake {
     /// All mistakes.
     #[cfg(feature = "planted")]
-    pub const ALL: [Mistake; 49] = [
+    pub const ALL: [Mistake; 51] = [
         Mistake::VoteClearedOnStepDown,
         Mistake::FeedWithoutGap,
         Mistake::VoteBeforeSync,

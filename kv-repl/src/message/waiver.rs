@@ -25,6 +25,10 @@ impl LeaseWaiver {
         LeaseWaiver { round_trip_us: micros(round_trip), silence_us: micros(silence), asks_short_promise }
     }
 
+    pub(crate) fn with_silence(self, silence: Duration) -> LeaseWaiver {
+        LeaseWaiver::new(self.round_trip(), silence, self.asks_short_promise)
+    }
+
     pub(crate) fn round_trip(self) -> Duration {
         Duration::from_micros(self.round_trip_us.into())
     }

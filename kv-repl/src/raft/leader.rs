@@ -550,8 +550,7 @@ impl Sending<'_> {
         let is_long = entries.first().is_some_and(|first| first.frame().len() > LONG_ENTRY_BYTES);
         if let Some(usual) = self.waiver.filter(|_| is_long) {
             // The follower hears nothing until all of it has arrived.
-            self.waiver =
-                Some(LeaseWaiver::new(usual.round_trip(), self.options.election_timeout_min, usual.asks_short_promise));
+            self.waiver = Some(usual.with_silence(self.options.election_timeout_min));
             self.append(to, peer, round, Entries::default());
             self.waiver = Some(usual);
         }

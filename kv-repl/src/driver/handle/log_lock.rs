@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use kv_store::Index;
+use kv_wal::Index;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 

@@ -360,6 +360,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Changes the layout of the state in memory. Nothing that can be read or hashed may change.
     /// `None` if the state is busy: a waiting writer holds up new readers.
+    #[cfg(feature = "store")]
     pub(crate) fn rearrange<T>(&self, rearrange: impl FnOnce(&mut S) -> T) -> Option<T> {
         Some(rearrange(&mut self.inner.shared.state.try_write_for(Duration::from_millis(1))?.machine))
     }

@@ -31,6 +31,10 @@ fn a_read_asks_one_follower_of_two_and_the_other_if_that_is_late() {
     outputs(&mut raft, now);
     [1, 2].into_iter().for_each(|from| durable_at(&mut raft, from, 6));
     outputs(&mut raft, now);
+    // Both learn of the commit.
+    let now = now + MS * 10;
+    raft.handle_timeout(now);
+    outputs(&mut raft, now);
     raft.read(now, 1);
     let [first] = asked(&mut raft)[..] else { panic!("one answer is a quorum") };
     answer(&mut raft, now + MS, first);

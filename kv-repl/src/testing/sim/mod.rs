@@ -53,7 +53,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -163,7 +163,7 @@ struct Simulation<W: Workload> {
 
 impl<W: Workload> Simulation<W> {
     fn new(workload: W, seed: u64, settings: Settings) -> io::Result<Simulation<W>> {
-        let scratch = scratch()?;
+        let scratch = disk::scratch()?;
         let mut random = Random::new(seed);
         let id = |node: usize| NodeId::new(node as u64 + 1);
         let home = |node: usize| -> PathBuf { scratch.path().join(format!("{}", node + 1)) };
@@ -591,12 +591,4 @@ impl<W: Workload> Simulation<W> {
     fn describe(&self) -> String {
         self.machines.iter().map(Machine::describe).collect::<Vec<_>>().join("\n")
     }
-}
-
-/// Creates a directory for the files, in memory if `/dev/shm` exists.
-fn scratch() -> io::Result<TempDir> {
-    let memory = Path::new("/dev/shm");
-    let mut builder = tempfile::Builder::new();
-    builder.prefix("kv-sim-");
-    if memory.is_dir() { builder.tempdir_in(memory).or_else(|_| builder.tempdir()) } else { builder.tempdir() }
 }
