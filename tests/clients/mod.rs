@@ -2,6 +2,7 @@
 
 mod caching;
 mod encrypted;
+mod habits;
 mod libraries;
 mod password;
 mod protected;

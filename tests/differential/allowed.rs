@@ -27,11 +27,6 @@ const EXAMPLES: &str = "ACL DELUSER none; ACL DRYRUN default PING; ACL GETUSER d
 /// What this server refuses although Redis allows it, or the reverse, and why.
 const DIFFERENT: &[(&str, Way, &str)] = &[
     ("acl|setuser acl|deluser config|set", Way::Multi, "a transaction cannot roll settings back"),
-    (
-        "subscribe psubscribe unsubscribe punsubscribe sunsubscribe",
-        Way::Multi,
-        "the replies would not fit into one array",
-    ),
     ("migrate", Way::Multi, "all nodes would wait for the other server"),
     ("migrate", Way::Script, "all scripts would wait for the other server"),
     ("pfcount", Way::ReadOnlyScript, "it caches no count in the value"),

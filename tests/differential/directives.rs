@@ -32,7 +32,7 @@ fn a_redis_conf_is_told_from_a_wrong_file_of_settings() {
     let expected = "line 2: port: use the setting listen (HOST:PORT)\n\
                     line 3: save: not needed: every write is on disk before it is acknowledged\n\
                     line 5: maxmemory-policy: use the setting maxmemory-policy (later CONFIG SET)\n\
-                    line 6: timeout: no equivalent: idle clients stay connected\n\
+                    line 6: timeout: use CONFIG SET, once for the cluster\n\
                     line 7: prot: no equivalent: not a directive of Redis 7.4\n";
     assert!(report.starts_with(expected), "{report}");
     let (is_valid, report) = check("id = 1\ndir /data\n");

@@ -127,7 +127,7 @@ fn a_function_is_whole_or_absent_and_leaves_nothing_behind() {
         redis.register_function{function_name = 'force', callback = fill, flags = {'allow-oom'}}";
     let (mut other, kv) = (pair.connect(), &mut pair.kv);
     kv.ask_all(&[load("l", body)]);
-    (0..2).for_each(|_| expect(kv, "FCALL calls 0", ":1"));
+    expect(kv, "FCALL calls 0", ":1");
 
     other.send(&[words("FCALL loop 0")]);
     eventually("the function runs", || {

@@ -11,6 +11,7 @@ pub(crate) mod functions;
 pub(crate) mod geo;
 pub(crate) mod hyperloglog;
 mod messages;
+mod newer;
 mod process;
 pub(crate) mod requests;
 mod rules;
@@ -66,10 +67,14 @@ struct Redis {
 
 impl Redis {
     fn start() -> Redis {
+        Redis::start_program(redis_server())
+    }
+
+    fn start_program(program: &str) -> Redis {
         let (port, dir) = (free_port(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
         let options =
             format!("--port {port} --bind 127.0.0.1 --databases 16 --proto-max-bulk-len 16777216 --appendonly no");
-        let mut command = Command::new(redis_server());
+        let mut command = Command::new(program);
         // Redis looks for timeouts that have passed `hz` times a second.
         command.args(options.split(' ')).args(["--hz", "500"]).args(["--save", ""]).arg("--dir").arg(dir.path());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("redis-server starts");
@@ -315,6 +320,8 @@ fn every_command_on_data_is_compared() {
         .chain(collections::STREAM_FORMS)
         .chain(geo::FORMS)
         .chain(hyperloglog::FORMS)
+        .copied()
+        .chain([newer::OF_REDIS, newer::ON_STREAMS, newer::OF_VALKEY].into_iter().flat_map(|forms| forms.split("; ")))
         .flat_map(|form| form.split(' ').next())
         .flat_map(|name| name.split('|'))
         .map(str::to_lowercase)
@@ -324,7 +331,7 @@ fn every_command_on_data_is_compared() {
         let names = kv.ask(&format!("COMMAND LIST FILTERBY ACLCAT {category}"));
         assert!(!names.items().is_empty(), "no command is in {category}");
         for name in names.items().iter().filter_map(Reply::text) {
-            let container = name.split('|').next().filter(|_| category == "stream").unwrap_or(&name);
+            let container = name.split('|').next().unwrap_or(&name);
             assert!(compared.iter().any(|form| form == container), "{name} is not among the FORMS of random requests");
         }
     }

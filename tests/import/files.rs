@@ -73,7 +73,7 @@ fn damage_and_what_does_not_fit_are_found_before_the_first_write() {
     for (content, expected) in [
         (&bytes[..value_at], format!("truncated at offset {value_at}")),
         (&flipped, format!("corrupt at offset {}: invalid checksum", bytes.len())),
-        (&aof_of(&several("SET k v; BITOP DIFF a k k")), "\"BITOP\" \"DIFF\" has a form that is not supported".into()),
+        (&aof_of(&several("SET k v; BITOP NAND a k k")), "\"BITOP\" \"NAND\" has a form that is not supported".into()),
         (&aof_of(&several("SET k v; SHUTDOWN")), "the command \"SHUTDOWN\" is not supported".into()),
         (b"BZh91AY&SY", "it is compressed with bzip2".into()),
         (&[&bytes[..], set, b"\0\0"].concat(), format!("corrupt at offset {}", bytes.len() + 27)),

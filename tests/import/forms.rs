@@ -57,13 +57,13 @@ hgetex h EX|PX|EXAT|PXAT TIME FIELDS 1 f; hgetex h PERSIST FIELDS 1 t; hsetex h 
 hsetex h|d NX|XX|FNX|FXX EX|PX|EXAT|PXAT TIME FIELDS 1 f x
 increx n BYFLOAT|BYINT 9 LBOUND 0 UBOUND 5 SATURATE EX|PX|EXAT|PXAT TIME ENX; increx t PERSIST
 xadd x KEEPREF MAXLEN 1 * f v; xtrim x KEEPREF MAXLEN 1; xtrim x MAXLEN 1 KEEPREF; xadd x IDMPAUTO p * f v; xadd x IDMP p i * f v
-xcfgset x IDMP-DURATION 9 IDMP-MAXSIZE 9; xidmprecord x p i 1-0; xreadgroup GROUP g other CLAIM 0 STREAMS x >";
+xcfgset x IDMP-DURATION 9 IDMP-MAXSIZE 9; xidmprecord x p i 1-0; xreadgroup GROUP g other CLAIM 0 STREAMS x >
+bitop DIFF|DIFF1|ANDOR|ONE d s n; zinterstore|zunionstore d 1 z AGGREGATE COUNT; geosearchstore d g BYPOLYGON 3 0 0 0 9 9 0
+xadd x DELREF|ACKED MAXLEN 1 * f v; xtrim x MAXLEN 1 DELREF|ACKED; xdelex x KEEPREF|DELREF|ACKED IDS 1 1
+xackdel x g KEEPREF|DELREF|ACKED IDS 1 1; xnack x g SILENT|FAIL|FATAL IDS 1 1 RETRYCOUNT 2 FORCE";
 
 /// The cluster has no command with their effect.
 const REFUSED: &str = "
-bitop DIFF|DIFF1|ANDOR|ONE d s n; zinterstore|zunionstore d 1 z AGGREGATE COUNT; geosearchstore d g BYPOLYGON 3 0 0 0 9 9 0
-xadd x DELREF|ACKED MAXLEN 1 * f v; xtrim x MAXLEN 1 DELREF|ACKED; xdelex x KEEPREF|DELREF|ACKED IDS 1 1
-xackdel x g KEEPREF|DELREF|ACKED IDS 1 1; xnack x g SILENT|FAIL|FATAL IDS 1 1 RETRYCOUNT 2 FORCE
 arset|armset d 0 x; arinsert d x; arring d 2 x; ardel|arseek a 0; ardelrange a 0 1; pfdebug TODENSE p";
 
 /// `MIGRATE` is passed on as `DEL`. The others work only in a Redis Cluster, or are of a module.

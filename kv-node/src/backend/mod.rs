@@ -73,7 +73,14 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// How many keys have an expiry time.
+    #[expect(deprecated, reason = "earlier programs implement that one")]
     fn expiring_count(&self) -> u64 {
+        self.deadlines_count()
+    }
+
+    /// The earlier name of [`expiring_count`](Backend::expiring_count).
+    #[deprecated(since = "0.1.3", note = "renamed to `expiring_count`")]
+    fn deadlines_count(&self) -> u64 {
         0
     }
 
@@ -294,6 +301,10 @@ impl Backend for Replica<Store> {
 
     fn founding_mark(&self) -> Option<[u8; 8]> {
         Replica::bootstrap_mark(self)
+    }
+
+    fn deadlines_count(&self) -> u64 {
+        self.expiring_count()
     }
 
     fn expiring_count(&self) -> u64 {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use kv_store::{Kind, Outcome, StreamOutcome};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{catalog, check_permissions};
 use crate::node::Node;
@@ -25,6 +25,8 @@ use crate::spec::CommandError;
 
 /// How often a waiting client makes sure that its node still follows a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A consumer that waits for idle entries looks for them at most this often.
+const CLAIM_PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// Copies of arguments that are kept for long: a slice would keep the whole input buffer in memory.
 pub(super) fn copies(arguments: &[Bytes]) -> Vec<Bytes> {
@@ -91,6 +93,7 @@ impl Blocked {
         }
         // A client that has left during the barrier must not take what was pushed meanwhile.
         let mut may_take_at_once = !(is_current && self.connection.is_ending()) && node.pause.paused().is_none();
+        let mut checked_at = Instant::now();
         loop {
             if std::mem::take(&mut may_take_at_once)
                 && let Some(_claim) = place.turn().now_or_never()
@@ -108,8 +111,25 @@ impl Blocked {
                 }
                 claim
             };
+            // An entry becomes idle without a change of its key.
+            let due =
+                wanted.time_to_next_claim(&node.replication).map(|time| time.clamp(CLAIM_PAUSE_MIN, CHECK_INTERVAL));
+            let turn = async {
+                match due {
+                    Some(due) => timeout(due, turn).await.ok(),
+                    None => Some(turn.await),
+                }
+            };
             let _claim = match self.wait(turn).await? {
-                Woken::By(claim) => claim,
+                Woken::By(Some(claim)) => claim,
+                // Such waits end before their own check.
+                Woken::By(None) => {
+                    if checked_at.elapsed() >= CHECK_INTERVAL {
+                        self.catch_up().await?;
+                        checked_at = Instant::now();
+                    }
+                    continue;
+                }
                 Woken::Unblocked => return Ok(Outcome::NotDone),
                 Woken::Timeout => {
                     if !is_current {

@@ -46,7 +46,9 @@ pub(crate) use self::action::{Action, Derive, Reply, Report, Scope, SessionActio
 pub(crate) use self::function::Libraries;
 pub(crate) use self::kv::import::hold_clock;
 pub(crate) use self::kv::watch::{next_message, permitted_message};
-pub(crate) use self::pubsub::{ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen};
+pub(crate) use self::pubsub::{
+    ends_subscriptions, is_confirmed_by_mail, listening_check, may_listen, restore_subscriptions,
+};
 pub(crate) use self::read::{CountedView, LONG, LoggedRead, QUICK_COST_MAX, Read, Sharing};
 pub(crate) use self::scripting::{NOT_IN_SCRIPT, check_in_script, with_loaded_script};
 pub(crate) use self::table::catalog;
@@ -121,7 +123,8 @@ fn check_permissions_to(client: &Client, command: &'static Spec, request: Reques
     }
     let user = &client.login.user;
     client.users.check(user, command, request.args).map_err(|denied| {
-        let context = if client.transaction.is_some() { Context::Transaction } else { Context::TopLevel };
+        let is_queued = client.transaction.is_some() || client.in_transaction_or_script;
+        let context = if is_queued { Context::Transaction } else { Context::TopLevel };
         client.node.access.refusals.note(&denied, context, user, connection_line(catalog(), &client.connection));
         CommandError::Denied(denied.text(user))
     })
@@ -293,7 +296,11 @@ pub(crate) fn is_paused(client: &Client, request: Request<'_>, paused: Paused) -
     let Some(command) = request.command else { return false };
     match paused {
         Paused::Everything => !command.handling.contains(Handling::NOT_PAUSED),
-        Paused::Writes if client.transaction.is_none() => command.may_write(),
+        Paused::Writes if client.transaction.is_none() => {
+            command.may_write()
+                && command.accepts(request.args.len())
+                && !scripting::declares_no_writes(&client.node, command, request.args)
+        }
         Paused::Writes => {
             command.handling.contains(Handling::RUNS_QUEUED)
                 && client.transaction.as_ref().is_some_and(|open| open.writes)

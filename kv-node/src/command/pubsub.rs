@@ -47,7 +47,6 @@ const PUBLISH: Command = Command {
     complexity: "O(receivers + patterns)",
     summary: "Sends a message to the subscribers on all nodes, and returns their number.",
     arguments: &[CHANNEL, Argument::string("message")],
-    differs: "A message is committed like a write, so it needs a quorum.",
     run: |client, request| publish(client, request, Kind::Channel),
     ..SUBSCRIPTION
 };
@@ -182,10 +181,14 @@ pub(super) const COMMANDS: &[Command] = &[
 /// because messages differ from replies.
 pub(super) fn check(client: &Client, command: &Spec) -> Result<(), CommandError> {
     let is_allowed = command.handling.contains(Handling::WHILE_SUBSCRIBED);
-    if is_allowed && command.group == Group::PubSub && client.transaction.is_some() {
+    if command.name == "ssubscribe" && client.transaction.is_some() {
         return Err(CommandError::other("ERR Command not allowed inside a transaction"));
     }
-    if is_allowed || client.subscriptions.is_empty() || client.protocol == Protocol::Resp3 {
+    if is_allowed
+        || client.in_transaction_or_script
+        || client.subscriptions.is_empty()
+        || client.protocol == Protocol::Resp3
+    {
         return Ok(());
     }
     Err(CommandError::other(format!(
@@ -244,7 +247,28 @@ fn name_of(kind: Kind, command: &str) -> String {
     ["", "p", "s"][kind as usize].to_owned() + command
 }
 
+fn note_change(client: &mut Client) {
+    if client.in_transaction_or_script && client.subscribed_before.is_none() {
+        client.subscribed_before =
+            Some(Box::new(KINDS.map(|kind| client.subscriptions.names(kind).cloned().collect())));
+    }
+}
+
+/// Undoes the changes of a transaction that was not executed. The names are sorted.
+pub(crate) fn restore_subscriptions(client: &mut Client, before: &[Vec<Bytes>; 3]) {
+    let subscriber =
+        Subscriber { connection: Arc::clone(&client.connection), start: Start::now(&client.node.pubsub.timeline) };
+    for (kind, names) in KINDS.into_iter().zip(before) {
+        let added: Vec<_> =
+            client.subscriptions.names(kind).filter(|name| names.binary_search(name).is_err()).cloned().collect();
+        added.iter().for_each(|name| client.subscriptions.remove(kind, name));
+        names.iter().for_each(|name| client.subscriptions.add(&client.node.pubsub, &subscriber, kind, name));
+    }
+    drop(confirm(client, Vec::new()));
+}
+
 fn subscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
+    note_change(client);
     let (names, subscriptions) = (&request[1..], &client.subscriptions);
     let bytes: usize = names.iter().map(Bytes::len).sum();
     if subscriptions.len() + names.len() > COUNT_MAX || subscriptions.bytes + bytes > BYTES_MAX {
@@ -264,6 +288,7 @@ fn unsubscribe(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Act
     if !may_listen(client) {
         return Ok(Action::Session(SessionAction::Abort));
     }
+    note_change(client);
     let names: Vec<Bytes> = match &request[1..] {
         [] => client.subscriptions.names(kind).cloned().collect(),
         names => names.to_vec(),
@@ -296,14 +321,16 @@ fn confirm(client: &mut Client, replies: Vec<Frame>) -> Result<Action, CommandEr
     for (kind, shown) in KINDS.into_iter().zip(&client.connection.activity.subscriptions) {
         shown.store(client.subscriptions.names(kind).len(), Relaxed);
     }
+    // Those of a transaction are a part of its reply.
+    let (mailed, direct) = if client.in_transaction_or_script { (Vec::new(), replies) } else { (replies, Vec::new()) };
     // A letter, so that later changes need not wait for this one: many clients count on a
     // subscription as soon as they have sent it.
-    let (presence, letter) = (client.node.presence.clone(), Letter::at(Letter::UNLOGGED, Frame::Several(replies)));
+    let (presence, letter) = (client.node.presence.clone(), Letter::at(Letter::UNLOGGED, Frame::Several(mailed)));
     let version = if client.connection.is_sentinel() { 0 } else { presence.version() };
     let counted = async move { presence.spread(version).await }.map(|()| Index::ZERO);
     client.node.connections.post_behind(Some(counted.boxed().shared()), &client.connection, &letter);
     client.has_confirmations = true;
-    Ok(Action::Reply(Frame::Several(Vec::new())))
+    Ok(Action::Reply(Frame::Several(direct)))
 }
 
 /// Whether the reply to a request will go through the mailbox.
@@ -312,7 +339,7 @@ pub(crate) fn is_confirmed_by_mail(client: &Client, request: Request<'_>) -> boo
         |command: &Spec| command.group == Group::PubSub && command.handling.contains(Handling::WHILE_SUBSCRIBED);
     let is_valid =
         request.command.is_some_and(|command| is_subscription(command) && command.accepts(request.args.len()));
-    is_valid && !client.needs_auth && may_send(client, request) == Some(true)
+    is_valid && client.transaction.is_none() && !client.needs_auth && may_send(client, request) == Some(true)
 }
 
 fn publish(client: &mut Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {

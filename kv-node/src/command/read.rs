@@ -119,8 +119,10 @@ pub(crate) struct Read {
 pub(super) enum Cost {
     Fixed(usize),
     /// It depends on the size of collections in this database of the state.
-    Measured(Box<dyn Fn(&ReadView, Space) -> usize + Send>),
+    Measured(Measure),
 }
+
+type Measure = Box<dyn Fn(&ReadView, Space) -> usize + Send>;
 
 impl From<usize> for Cost {
     fn from(keys_count: usize) -> Cost {

@@ -11,16 +11,16 @@ use bytes::Bytes;
 use kv_store::{Condition, Expiry, Op, Outcome, ReadView, Space, VALUE_BYTES_MAX, end_of_prefix};
 
 use super::table::{Command, help};
-use super::{Action, Read};
+use super::{Action, Libraries, Read};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::jobs::{Work, keys_count};
 use crate::node::replication::errors::reply_to_write;
 use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
-use crate::script::{Digest, ScriptCache};
+use crate::script::{Call, Digest, ScriptCache};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, Request, Spec};
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
@@ -97,6 +97,15 @@ pub(super) const COMMANDS: &[Command] = &[
                 summary: "Checks which of the given scripts are cached.",
                 arguments: &[Argument::string("sha1").multiple()],
                 run: exists,
+                ..SCRIPTING
+            },
+            Command {
+                name: "script|show",
+                arity: 3,
+                since: "8.0.0",
+                summary: "Returns the source of a cached script.",
+                arguments: &[Argument::string("sha1")],
+                run: show,
                 ..SCRIPTING
             },
             Command {
@@ -192,6 +201,35 @@ pub(crate) fn with_loaded_script(state: &ReadView, request: &[Bytes]) -> Option<
     Some(loaded.map(|stored| with_text(request, name, stored.value_bytes())).ok_or(Frame::error(NO_SCRIPT)))
 }
 
+fn any_text(node: &Node, digest: Digest) -> Option<Bytes> {
+    let mut text = node.scripts.get(digest);
+    node.backend.read(&mut |state| {
+        text = text.take().or_else(|| Some(state.get_in(Space::SYSTEM, &key_of(digest))?.value_bytes()))
+    });
+    text
+}
+
+/// Whether a request runs a script or function with the flag `no-writes`, as far as this node
+/// knows.
+pub(super) fn declares_no_writes(node: &Node, command: &Spec, request: &[Bytes]) -> bool {
+    let has_flag =
+        |text: &[u8]| Call { text, keys: &[], arguments: &[], is_read_only: false, function: None }.options().no_writes;
+    let mut is_flagged = false;
+    match command.name {
+        "eval" => is_flagged = has_flag(&request[1]),
+        "evalsha" => {
+            is_flagged =
+                Digest::parse(&request[1]).and_then(|digest| any_text(node, digest)).is_some_and(|text| has_flag(&text))
+        }
+        "fcall" => node.backend.read(&mut |state| {
+            is_flagged =
+                Libraries::of(state).find(&request[1]).is_some_and(|found| found.declaration.options().no_writes);
+        }),
+        _ => {}
+    }
+    is_flagged
+}
+
 fn key_of(digest: Digest) -> Vec<u8> {
     [KEY_PREFIX.as_bytes(), &digest.to_hex()].concat()
 }
@@ -265,6 +303,17 @@ fn exists(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
         return Ok(Action::Reply(frame));
     }
     Ok(Action::Read(Read::new(count, move |view| reply(view.state())).of_state()))
+}
+
+fn show(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    const UNKNOWN: &str = "NOSCRIPT No matching script.";
+    let digest = Digest::parse(&request[2]).ok_or(CommandError::other(UNKNOWN))?;
+    let cached = client.node.scripts.get(digest);
+    let read = Read::new(1, move |view| {
+        let loaded = || Some(view.state().get_in(Space::SYSTEM, &key_of(digest))?.value_bytes());
+        cached.or_else(loaded).map_or(Frame::error(UNKNOWN), Frame::Bulk)
+    });
+    Ok(Action::Read(read.of_state()))
 }
 
 fn flush(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -10,7 +10,7 @@ use super::connection::{self, client};
 use super::generic::{dump, expiry, keyspace, migrate, object, restore, sort};
 use super::kv::{admin, backup, import, members, skip, watch};
 use super::server::{acl, command_info, config, info, process, replicas, saving, sentinel, slow, sync};
-use super::string::{self, bitfield, bits, lcs, numbers, put};
+use super::string::{self, bitfield, bits, conditional, lcs, numbers, put};
 use super::{Action, Handler, cluster, function, geo, hyperloglog, pubsub, scripting, stream, transaction};
 use crate::node::client::Client;
 use crate::resp::Frame;
@@ -63,6 +63,7 @@ static FAMILIES: &[&[Command]] = &[
     string::COMMANDS,
     put::COMMANDS,
     numbers::COMMANDS,
+    conditional::COMMANDS,
     expiry::COMMANDS,
     keyspace::COMMANDS,
     object::COMMANDS,
@@ -84,6 +85,8 @@ static FAMILIES: &[&[Command]] = &[
     stream::entries::COMMANDS,
     stream::reading::COMMANDS,
     stream::groups::COMMANDS,
+    stream::settling::COMMANDS,
+    stream::idempotency::COMMANDS,
     stream::info::COMMANDS,
     geo::COMMANDS,
     geo::search::COMMANDS,

@@ -119,6 +119,8 @@ fn exec(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
         return Err(CommandError::other("EXECABORT Transaction discarded because a WATCH before it has failed."));
     }
     let Tracked::Unwritten(absent_until) = watched.tracked() else { return Ok(Action::Reply(Frame::NullArray)) };
+    let commands = transaction.requests.iter().filter_map(|request| catalog().resolve(request).command);
+    client.ran_queued = commands.map(|command| command.number).collect();
     let parts = match parts(client, &transaction) {
         Ok(parts) => parts,
         Err(limit) => return Ok(Action::Reply(errors::aborted(limit.into_frame()))),

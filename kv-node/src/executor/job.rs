@@ -202,7 +202,9 @@ impl Host for Running {
         let reply = match call(&mut self.client, &mut self.unit.draft, request) {
             Ok(reply) => {
                 self.unit.script_has_run(request);
-                reply.unwrap_or(Frame::error(command::NOT_IN_SCRIPT))
+                let reply = reply.unwrap_or(Frame::error(command::NOT_IN_SCRIPT));
+                request.command.into_iter().for_each(|command| self.client.node.count_nested(command.number, &reply));
+                reply
             }
             Err(Limit(error)) => self.unit.meet_limit(error).map_err(|error| {
                 self.limit = Some(error);

@@ -30,6 +30,8 @@ struct Row {
     /// Those that were answered with an error, and those that were refused before they ran.
     failed: AtomicU64,
     refused: AtomicU64,
+    /// Those in transactions and scripts, which are in no range.
+    nested: AtomicU64,
 }
 
 /// What `INFO commandstats` shows of a command.
@@ -53,6 +55,10 @@ impl Latencies {
         row.sum_ns.fetch_add(took_ns * count as u64, Relaxed);
     }
 
+    pub(crate) fn add_nested(&self, command: u16) {
+        self.0[usize::from(command)].nested.fetch_add(1, Relaxed);
+    }
+
     /// Counts an error reply to this command.
     pub(crate) fn add_failed(&self, command: u16, has_run: bool) {
         let row = &self.0[usize::from(command)];
@@ -62,7 +68,7 @@ impl Latencies {
     /// The requests of each command.
     pub(crate) fn totals(&self) -> impl Iterator<Item = Totals> {
         self.0.iter().map(|row| Totals {
-            count: row.ranges.iter().map(|count| count.load(Relaxed)).sum(),
+            count: row.ranges.iter().chain([&row.nested]).map(|count| count.load(Relaxed)).sum(),
             time: Duration::from_nanos(row.sum_ns.load(Relaxed)),
             failed: row.failed.load(Relaxed),
             refused: row.refused.load(Relaxed),
@@ -106,7 +112,7 @@ impl Latencies {
     /// Begins to count again.
     pub(crate) fn reset(&self) {
         for row in &self.0 {
-            let others = [&row.sum_ns, &row.failed, &row.refused];
+            let others = [&row.sum_ns, &row.failed, &row.refused, &row.nested];
             row.ranges.iter().chain(others).for_each(|count| count.store(0, Relaxed));
         }
     }

@@ -64,6 +64,7 @@ use crate::backend::{Backend, wall_clock_ms};
 use crate::monitor::counters::Counters;
 use crate::monitor::latencies::Latencies;
 use crate::monitor::slow::Slow;
+use crate::resp::Frame;
 use crate::script::{KillSwitch, Limits, ScriptCache};
 use crate::spec::Catalog;
 
@@ -215,6 +216,26 @@ impl Node {
             self.replication.watch_availability(on_down),
             self.sentinel.run()
         );
+    }
+
+    /// Counts a command that has run in a transaction or script. It has no latency of its own.
+    pub(crate) fn count_nested(&self, command: u16, reply: &Frame) {
+        self.latencies.add_nested(command);
+        if self.counters.note(reply) {
+            self.latencies.add_failed(command, true);
+        }
+    }
+
+    /// The same for all commands of a transaction, if it was executed.
+    pub(crate) fn count_transaction(&self, commands: &[u16], reply: &Frame) {
+        match reply {
+            Frame::Array(replies) => {
+                commands.iter().zip(replies).for_each(|(command, reply)| self.count_nested(*command, reply))
+            }
+            // As the leader has encoded it.
+            _ if reply.is_array() => commands.iter().for_each(|command| self.latencies.add_nested(*command)),
+            _ => {}
+        }
     }
 
     /// Hands the call of another node to its service.

@@ -78,7 +78,7 @@ impl Declaration {
         FLAGS.into_iter().filter(|flag| names.clone().any(|name| name.eq_ignore_ascii_case(flag.as_bytes()))).collect()
     }
 
-    pub(super) fn options(&self) -> Options {
+    pub(crate) fn options(&self) -> Options {
         let has = |flag| self.flags.contains(&flag);
         Options { are_given: true, no_writes: has("no-writes"), allow_oom: has("allow-oom") }
     }

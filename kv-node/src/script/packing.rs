@@ -81,7 +81,9 @@ impl<'a> Format<'a> {
             return Err(raise(self.arguments.lua, problem));
         }
         let unit = if option == b'c' { 0 } else { size.min(self.alignment) };
-        Ok(Some(Item { option, size, padding: if unit == 0 { 0 } else { before.next_multiple_of(unit) - before } }))
+        // As in the original, which masks even if the size is no power of two.
+        let padding = unit.checked_sub(1).map_or(0, |mask| (unit - (before & mask)) & mask);
+        Ok(Some(Item { option, size, padding }))
     }
 
     /// Byte order and alignment.
@@ -191,7 +193,7 @@ fn unpack(arguments: &Arguments<'_>) -> Result<MultiValue> {
             }
             b'c' => {
                 if size == 0 {
-                    let length = results.pop().and_then(|length| length.as_f64());
+                    let length = results.pop().map(|length| lua.coerce_number(length)).transpose()?.flatten();
                     let length = length.ok_or_else(|| raise(lua, "format 'c0' needs a previous size"))?;
                     bytes = slice(position, if length < 0.0 { usize::MAX } else { length as usize })?;
                 }

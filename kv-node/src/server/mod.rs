@@ -17,10 +17,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
@@ -65,10 +66,20 @@ const NODE_IDS: u64 = 1000;
 ///
 /// If a session has panicked.
 pub async fn run(listener: TcpListener, node: Arc<Node>, stop: CancellationToken) {
-    run_port(listener, Port::Clients, node, stop).await;
+    run_port(Either::Left(listener), Port::Clients, node, stop).await;
 }
 
-pub(crate) async fn run_port(listener: TcpListener, port: Port, node: Arc<Node>, stop: CancellationToken) {
+pub(crate) type Listener = Either<TcpListener, UnixListener>;
+type Stream = Either<TcpStream, UnixStream>;
+
+async fn accept(listener: &Listener) -> io::Result<Stream> {
+    match listener {
+        Either::Left(listener) => listener.accept().await.map(|(stream, _)| Either::Left(stream)),
+        Either::Right(listener) => listener.accept().await.map(|(stream, _)| Either::Right(stream)),
+    }
+}
+
+pub(crate) async fn run_port(listener: Listener, port: Port, node: Arc<Node>, stop: CancellationToken) {
     let mut sessions = JoinSet::new();
     let mut background = JoinSet::new();
     background.spawn(Arc::clone(&node).serve_in_background());
@@ -77,9 +88,10 @@ pub(crate) async fn run_port(listener: TcpListener, port: Port, node: Arc<Node>,
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = accept(&listener) => accepted,
             _ = look.tick() => {
                 node.access.reload_users();
+                node.replication.idle_time_max().into_iter().for_each(|time_max| node.connections.end_idle(time_max));
                 continue;
             }
             Some(ended) = sessions.join_next() => {
@@ -90,7 +102,7 @@ pub(crate) async fn run_port(listener: TcpListener, port: Port, node: Arc<Node>,
             () = stop.cancelled() => break,
         };
         match accepted {
-            Ok((stream, _)) => {
+            Ok(stream) => {
                 has_failed = false;
                 match Arc::clone(&node.client_permits).try_acquire_owned() {
                     Ok(place) => drop(sessions.spawn(serve(stream, port, Arc::clone(&node), stop.clone(), place))),
@@ -143,45 +155,62 @@ fn endpoints(stream: &TcpStream, port: Port) -> Endpoints {
     }
 }
 
-async fn serve(stream: TcpStream, port: Port, node: Arc<Node>, stop: CancellationToken, _place: OwnedSemaphorePermit) {
+/// Like Redis, it gives the path of the socket and port 0 for both ends.
+fn unix_endpoints(stream: &UnixStream, port: Port) -> Endpoints {
+    let path = stream.local_addr().ok().and_then(|address| Some(format!("{}:0", address.as_pathname()?.display())));
+    let path = path.unwrap_or_default();
+    Endpoints { client: path.clone(), local: path, descriptor: stream.as_raw_fd(), port }
+}
+
+async fn serve(stream: Stream, port: Port, node: Arc<Node>, stop: CancellationToken, _place: OwnedSemaphorePermit) {
     // Behind a load balancer, `CLIENT TRACKING ... REDIRECT` can name a client of another node.
     // That must fail, and not reach a stranger.
     let id = increment(&node.counters.connection_ids) * NODE_IDS + node.replication.id().get() % NODE_IDS;
     increment(&node.counters.connections_accepted);
-    if let Err(error) = prepare(&stream) {
-        debug!(%error, id, "the client disconnected immediately");
-        return;
-    }
+    let (endpoints, is_local) = match &stream {
+        Either::Left(stream) => match prepare(stream) {
+            // A client that has disconnected has no address, and counts as one from elsewhere.
+            Ok(()) => (endpoints(stream, port), stream.peer_addr().is_ok_and(|address| is_loopback(&address))),
+            Err(error) => return debug!(%error, id, "the client disconnected immediately"),
+        },
+        Either::Right(stream) => (unix_endpoints(stream, port), true),
+    };
     increment(&node.counters.connections_open);
-    let mut client = Client::with_endpoints(id, endpoints(&stream, port), Arc::clone(&node));
-    // A client that has disconnected has no address, and counts as one from elsewhere.
-    let is_local = stream.peer_addr().is_ok_and(|address| is_loopback(&address));
+    let mut client = Client::with_endpoints(id, endpoints, Arc::clone(&node));
     client.admission_pending = !is_local && !node.access.always_authenticates();
-    match &node.options.tls {
-        None => session::serve(stream, client, stop).await,
+    match (stream, &node.options.tls) {
+        (Either::Left(stream), None) => session::serve(stream, client, stop).await,
         // In a box, so that other connections take no memory for it.
-        Some(tls) => Box::pin(serve_encrypted(tls, stream, client, stop)).await,
+        (stream, tls) => Box::pin(serve_other(tls.as_ref(), stream, client, stop)).await,
     }
     node.counters.connections_open.fetch_sub(1, Relaxed);
 }
 
-async fn serve_encrypted(tls: &ClientTls, stream: TcpStream, client: Client, stop: CancellationToken) {
-    match stop.run_until_cancelled(tls.accept_client(stream)).await {
-        Some(Ok(stream)) => session::serve(stream, client, stop).await,
-        // TLS itself has told the client.
-        Some(Err(error)) => tls.refused.log(&client.connection.endpoints.client, &error),
-        None => {}
-    }
+/// A connection with TLS, or one through a Unix socket, which never has it.
+async fn serve_other(tls: Option<&ClientTls>, stream: Stream, client: Client, stop: CancellationToken) {
+    let stream = match (stream, tls) {
+        (Either::Left(stream), Some(tls)) => match stop.run_until_cancelled(tls.accept_client(stream)).await {
+            Some(Ok(stream)) => Either::Left(stream),
+            // TLS itself has told the client.
+            Some(Err(error)) => return tls.refused.log(&client.connection.endpoints.client, &error),
+            None => return,
+        },
+        (stream, _) => Either::Right(stream),
+    };
+    session::serve(stream, client, stop).await;
 }
 
 /// Sends Redis' error for too many clients, without waiting for the client to read it.
-fn refuse(stream: &TcpStream, node: &Node) {
+fn refuse(stream: &Stream, node: &Node) {
+    const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
     increment(&node.counters.connections_refused);
-    if node.options.tls.is_some() {
+    let written = match stream {
         // Without a handshake, the client could not read it.
-        return;
-    }
-    match stream.try_write(b"-ERR max number of clients reached\r\n") {
+        Either::Left(_) if node.options.tls.is_some() => return,
+        Either::Left(stream) => stream.try_write(REFUSAL),
+        Either::Right(stream) => stream.try_write(REFUSAL),
+    };
+    match written {
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
         Err(error) => debug!(%error, "the client disconnected before it was refused"),

@@ -9,12 +9,12 @@ const COMMANDS: &str = "\
     cluster|slaves debug failover latency|graph memory|malloc-stats memory|purge module|load module|loadex \
     module|unload pfdebug pfselftest replicaof restore-asking slaveof \
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop \
-    arring arscan arseek arset client|capa client|import-source clusterscan cluster|cancelslotmigrations \
+    arring arscan arseek arset client|import-source clusterscan cluster|cancelslotmigrations \
     cluster|flushslot cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats \
-    cluster|syncslots commandlog commandlog|get commandlog|help commandlog|len commandlog|reset delex delifeq \
-    digest hgetex hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop hsetex increx \
-    script|show trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr \
-    vsim xackdel xcfgset xdelex xidmprecord xnack";
+    cluster|syncslots commandlog commandlog|get commandlog|help commandlog|len commandlog|reset \
+    hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop \
+    trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr \
+    vsim";
 
 /// Those of the modules that Redis 8 ships with.
 const CATEGORIES: [&str; 8] = ["search", "json", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest"];

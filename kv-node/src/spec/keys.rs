@@ -261,7 +261,7 @@ fn after_streams(request: &[Bytes]) -> Option<usize> {
         at += match &request.get(at)?.to_ascii_uppercase()[..] {
             b"STREAMS" => return Some(at + 1),
             b"GROUP" => 3,
-            b"COUNT" | b"BLOCK" => 2,
+            b"COUNT" | b"BLOCK" | b"CLAIM" => 2,
             _ => 1,
         };
     }

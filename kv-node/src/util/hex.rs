@@ -18,6 +18,21 @@ pub(crate) fn parse_byte(digits: [u8; 2]) -> Option<u8> {
     Some((high? << 4 | low?) as u8)
 }
 
+/// A number such as `0x1.8p3`, as C's `strtod` reads it.
+pub(crate) fn parse_float(text: &[u8]) -> Option<f64> {
+    let text = str::from_utf8(text).ok()?;
+    let (sign, text) =
+        text.strip_prefix('-').map_or((1.0, text.strip_prefix('+').unwrap_or(text)), |rest| (-1.0, rest));
+    let text = text.strip_prefix("0x").or(text.strip_prefix("0X"))?;
+    let (digits, exponent) = text.split_once(['p', 'P']).unwrap_or((text, "0"));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let digits = whole.chars().chain(fraction.chars());
+    let mantissa =
+        digits.map(|digit| digit.to_digit(16).map(f64::from)).reduce(|sum, digit| Some(sum? * 16.0 + digit?))??;
+    let power = exponent.parse::<i32>().ok()?.checked_sub(i32::try_from(4 * fraction.len()).ok()?)?;
+    Some(sign * mantissa * 2f64.powi(power)).filter(|number| number.is_finite())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

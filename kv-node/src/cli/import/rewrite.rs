@@ -167,11 +167,10 @@ fn remove_stream_options(command: &mut Vec<Bytes>) -> Option<()> {
     while let Some(option) = command.get(at) {
         let (kept, removed) = match &option.to_ascii_uppercase()[..] {
             b"MAXLEN" | b"MINID" => (if matches!(&command.get(at + 1)?[..], b"=" | b"~") { 3 } else { 2 }, 0),
-            b"NOMKSTREAM" => (1, 0),
+            b"NOMKSTREAM" | b"DELREF" | b"ACKED" => (1, 0),
             b"KEEPREF" => (0, 1),
             b"LIMIT" | b"IDMPAUTO" => (0, 2),
             b"IDMP" => (0, 3),
-            b"DELREF" | b"ACKED" => return None,
             _ => break,
         };
         command.drain(at..command.len().min(at + removed));

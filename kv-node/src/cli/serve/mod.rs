@@ -13,8 +13,10 @@ pub(super) mod own_id;
 pub(super) mod password_file;
 pub(super) mod peer_tls;
 pub(super) mod protected_mode;
-pub(super) mod service_manager;
+pub(super) mod servers;
+mod service_manager;
 pub(super) mod signals;
+mod unix_socket;
 pub(super) mod watched_files;
 
 use std::path::{Path, PathBuf};
@@ -35,7 +37,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use self::client_tls::{ClientTlsArgs, ClientTlsError};
 use self::drop_in::DropIn;
@@ -55,13 +57,13 @@ use super::settings::units::{bytes, some_bytes, some_milliseconds};
 use super::settings::unknown_variables;
 use crate::archive::{Archive, Archiving};
 use crate::backend::starting::Starting;
+use crate::http;
 use crate::monitor::counters::EARLIER_CORRUPTIONS;
 use crate::node::Node;
 use crate::node::access::protection::is_loopback;
-use crate::node::clients::connections::Port;
 use crate::node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
 use crate::node::status::history;
-use crate::{http, server};
+use servers::Server;
 
 const AFTER_HELP: &str = "Sizes accept kb, mb or gb, and durations ms, s, m or h: 64MiB, 10s.";
 
@@ -181,6 +183,8 @@ pub(super) struct ServeArgs {
     /// interfaces. Off by default
     #[arg(long, value_name = "ADDR", value_parser = ListenAddress::parse)]
     pub(super) sentinel_listen: Option<ListenAddress>,
+    #[command(flatten)]
+    unix_socket: unix_socket::UnixSocket,
     /// Master name that Sentinel clients ask for
     #[arg(long, value_name = "NAME", default_value = "mymaster")]
     sentinel_name: String,
@@ -230,6 +234,8 @@ pub(super) struct ServeArgs {
 /// Why a node does not run: one line, which says what to do.
 #[derive(Debug, Error)]
 enum ServeError {
+    #[error("{0}")]
+    UnixSocket(String),
     #[error("cannot create the directory {}: {source}; choose another with --dir", path.display())]
     Directory { path: PathBuf, source: std::io::Error },
     #[error("cannot listen on {address}: {source}; stop the process that uses the address, or set another {option}")]
@@ -321,6 +327,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let is_restored = args.dir.join("checkpoints/restored").exists();
     let clients = listen("--listen", &args.listen).await?;
     let sentinels = listen_if_set("--sentinel-listen", &args.sentinel_listen).await?;
+    let (socket, _socket_file) = args.unix_socket.listen().await.map_err(ServeError::UnixSocket)?.unzip();
     options.sentinel_port = sentinels.first().and_then(|listener| Some(listener.local_addr().ok()?.port()));
     let is_reachable = !clients.iter().chain(&sentinels).all(is_local);
     let peers = listen("--peer-listen", &args.peer_listen).await?.remove(0);
@@ -341,7 +348,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let mut opening = pin!(start_replica(args, id, node.client_address(), peers));
     // If the data takes longer to read, clients may connect meanwhile and get `-LOADING`.
     let opened = timeout(QUIET_START_MAX, &mut opening).await;
-    let mut server = Server::start(clients, sentinels, &node, &stop);
+    let mut server = Server::start(clients, sentinels, socket, &node, &stop);
     let replica = match opened {
         Ok(opened) => opened?,
         Err(_) => tokio::select! {
@@ -415,38 +422,6 @@ async fn spare_replay(replica: &Replica<Store>) {
     {
         // The log has everything anyway.
         let _ = timeout(LAST_CHECKPOINT_TIME_MAX, replica.checkpoint()).await;
-    }
-}
-
-/// The tasks that accept clients, one for each address.
-struct Server(JoinSet<()>);
-
-impl Server {
-    fn start(
-        clients: Vec<TcpListener>,
-        sentinels: Vec<TcpListener>,
-        node: &Arc<Node>,
-        stop: &CancellationToken,
-    ) -> Server {
-        let all = [(clients, Port::Clients), (sentinels, Port::Sentinel)].into_iter();
-        let all = all.flat_map(|(listeners, port)| listeners.into_iter().map(move |listener| (listener, port)));
-        Server(all.map(|(listener, port)| server::run_port(listener, port, node.clone(), stop.clone())).collect())
-    }
-
-    /// Waits until one of them ends, which only a defect causes.
-    async fn failure(&mut self) -> String {
-        match self.0.join_next().await {
-            Some(Err(panic)) => format!("the client listener panicked: {panic}"),
-            _ => "the client listener exited".to_owned(),
-        }
-    }
-
-    async fn end(&mut self) {
-        while let Some(ended) = self.0.join_next().await {
-            if let Err(panic) = ended {
-                error!(%panic, "the client listener panicked during shutdown");
-            }
-        }
     }
 }
 

@@ -81,8 +81,9 @@ const DIRECTIVES: &[(&str, Advice)] = &[
     ("sanitize-dump-payload", Needless("payloads are always checked")),
     ("enable-*", Needless("what it guards does not exist")),
     ("tcp-keepalive", Absent("silent clients are probed after 300 seconds")),
-    ("timeout", Absent("idle clients stay connected")),
-    ("unixsocket*", Absent("clients connect over TCP")),
+    ("timeout", Advice::Other("CONFIG SET, once for the cluster")),
+    ("unixsocket", Setting("unix-socket", "")),
+    ("unixsocketperm", Setting("unix-socket-mode", "")),
     ("loadmodule", Absent("modules are not supported")),
     (
         "proto-max-bulk-len client-query-buffer-limit acllog-max-len tracking-table-max-keys",

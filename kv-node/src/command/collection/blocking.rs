@@ -165,7 +165,14 @@ fn wait(
         return Action::write(&op, reply);
     }
     let op = op.in_space(client.database).encode()?.into();
-    let wanted = Wanted { space: client.database, keys: copies(pop.keys), kind, group: Bytes::new(), count: pop.count };
+    let wanted = Wanted {
+        space: client.database,
+        keys: copies(pop.keys),
+        kind,
+        group: Bytes::new(),
+        count: pop.count,
+        claims_idle_ms: None,
+    };
     let mut blocked = Blocked::new(client, request, until);
     Action::wait(async move {
         let taken = blocked.take(&wanted, &op).await;

@@ -1,11 +1,12 @@
-//! The commands on hashes that take `FIELDS`: those on the TTLs of fields, and `HGETDEL`.
+//! The commands on hashes that take `FIELDS`: those on the TTLs of fields, and those of Redis 8.
 
 use bytes::Bytes;
-use kv_store::{Expiry, ExpiryCondition, HashOp, HashRef, Outcome};
+use kv_store::{Expiry, ExpiryCondition, HashOp, HashRef, Outcome, PutManyCondition};
 
 use super::{HASH, KEY, PER_ELEMENT, at_least, reply_to_pop, slices};
 use crate::command::args::Arguments;
 use crate::command::blocked::copies;
+use crate::command::generic::expiry::TIMES;
 use crate::command::table::Command;
 use crate::command::{Action, Read};
 use crate::node::client::Client;
@@ -13,7 +14,7 @@ use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ_FAST, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, quote};
 
 /// The latest expiry time that Redis accepts for a field.
 const EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
@@ -21,6 +22,7 @@ const EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
 const FIELD_EXPIRY: Command = Command { since: "7.4.0", complexity: PER_ELEMENT, ..HASH };
 const FIELDS: Argument =
     Argument::block("fields", &[Argument::integer("numfields"), Argument::string("field").multiple()]).after("FIELDS");
+const PAIRS: Argument = Argument::block("data", &[Argument::string("field"), Argument::string("value")]).multiple();
 const CONDITION: Argument = Argument::one_of(
     "condition",
     &[Argument::word("nx", "NX"), Argument::word("xx", "XX"), Argument::word("gt", "GT"), Argument::word("lt", "LT")],
@@ -126,6 +128,46 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: take,
         ..HASH
     },
+    Command {
+        name: "hgetex",
+        arity: -5,
+        flags: REMOVE_FAST,
+        keys: Keys::one(keys::READ_AND_CHANGE),
+        since: "8.0.0",
+        summary: "Returns the values of fields, and optionally sets or removes their TTL.",
+        arguments: &[
+            KEY,
+            Argument::one_of(
+                "expiration",
+                &[TIMES[0], TIMES[1], TIMES[2], TIMES[3], Argument::word("persist", "PERSIST")],
+            )
+            .optional(),
+            FIELDS,
+        ],
+        run: get_until,
+        ..FIELD_EXPIRY
+    },
+    Command {
+        name: "hsetex",
+        arity: -6,
+        flags: WRITE_FAST,
+        keys: Keys::one(keys::CHANGE),
+        since: "8.0.0",
+        summary: "Sets fields and their TTL.",
+        arguments: &[
+            KEY,
+            Argument::one_of("key-condition", &[Argument::word("nx", "NX"), Argument::word("xx", "XX")]).optional(),
+            Argument::one_of("condition", &[Argument::word("fnx", "FNX"), Argument::word("fxx", "FXX")]).optional(),
+            Argument::one_of(
+                "expiration",
+                &[TIMES[0], TIMES[1], TIMES[2], TIMES[3], Argument::word("keepttl", "KEEPTTL")],
+            )
+            .optional(),
+            Argument::block("fields", &[Argument::integer("numfields"), PAIRS]).after("FIELDS"),
+        ],
+        run: set_until,
+        ..FIELD_EXPIRY
+    },
 ];
 
 /// From when a time counts.
@@ -147,16 +189,20 @@ fn fields<'a>(mut arguments: Arguments<'a>, no_count: &'static str) -> Result<&'
 
 const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
-fn expire(client: &Client, request: &[Bytes], unit_ms: u64, base: Base) -> Result<Action, CommandError> {
-    let mut arguments = Arguments::new(&request[2..]);
-    let time = u64::try_from(arguments.integer()?)
-        .map_err(|_| CommandError::other("ERR invalid expire time, must be >= 0"))?;
+fn deadline(client: &Client, request: &[Bytes], time: i64, unit_ms: u64, base: Base) -> Result<Expiry, CommandError> {
+    let time = u64::try_from(time).map_err(|_| CommandError::other("ERR invalid expire time, must be >= 0"))?;
     let (ms, base_ms) =
         (time.saturating_mul(unit_ms), if base == Base::Now { client.node.backend.clock_ms() } else { 0 });
     if ms.saturating_add(base_ms) > EXPIRY_MS_MAX {
         let name = String::from_utf8_lossy(&request[0]).to_lowercase();
         return Err(CommandError::other(format!("ERR invalid expire time in '{name}' command")));
     }
+    Ok(if base == Base::Now && ms > 0 { Expiry::In(ms) } else { Expiry::At(ms) })
+}
+
+fn expire(client: &Client, request: &[Bytes], unit_ms: u64, base: Base) -> Result<Action, CommandError> {
+    let mut arguments = Arguments::new(&request[2..]);
+    let deadline = deadline(client, request, arguments.integer()?, unit_ms, base)?;
     let conditions = [
         ("NX", ExpiryCondition::IfNone),
         ("XX", ExpiryCondition::IfAny),
@@ -165,7 +211,6 @@ fn expire(client: &Client, request: &[Bytes], unit_ms: u64, base: Base) -> Resul
     ];
     let condition = conditions.into_iter().find(|(word, _)| arguments.accept(word)).map(|(_, condition)| condition);
     let fields = slices(fields(arguments, "ERR Parameter `numFields` should be greater than 0")?);
-    let deadline = if base == Base::Now && ms > 0 { Expiry::In(ms) } else { Expiry::At(ms) };
     Action::write(
         &HashOp::Expire { fields, deadline, condition: condition.unwrap_or_default() }.on(&request[1]),
         reply_to_write,
@@ -185,16 +230,95 @@ fn persist(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 
 fn take(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let fields = fields(Arguments::new(&request[2..]), NOT_POSITIVE)?;
+    write_for_values(HashOp::Take { fields: slices(fields) }, &request[1], fields)
+}
+
+fn write_for_values(op: HashOp<'_>, key: &[u8], fields: &[Bytes]) -> Result<Action, CommandError> {
     let named = copies(fields);
-    Action::write(&HashOp::Take { fields: slices(fields) }.on(&request[1]), move |outcome| {
+    Action::write(&op.on(key), move |outcome| {
         reply_to_pop(outcome, Frame::NullArray, |popped| {
-            // The pairs are in the order of the request, and a field that is named again has none.
+            // The pairs are in the order of the request, and a field that was removed has only one.
             let mut pairs = popped.elements.as_chunks().0.iter().peekable();
             let value = |field: &Bytes| {
                 pairs.next_if(|[taken, _]| taken == field).map_or(Frame::Null, |[_, value]| Frame::Bulk(value.clone()))
             };
             Frame::Array(named.iter().map(value).collect())
         })
+    })
+}
+
+/// The arguments of `HGETEX` and `HSETEX`, in any order.
+#[derive(Default)]
+struct Options<'a> {
+    items: Option<&'a [Bytes]>,
+    deadline: Option<Expiry>,
+    condition: Option<PutManyCondition>,
+    if_key_present: Option<bool>,
+}
+
+impl<'a> Options<'a> {
+    fn read(client: &Client, request: &'a [Bytes], is_set: bool) -> Result<Options<'a>, CommandError> {
+        let (mut found, mut arguments) = (Options::default(), Arguments::new(&request[2..]));
+        let only_one = |names: &str| CommandError::other(format!("ERR Only one of {names} arguments can be specified"));
+        while let Some(option) = arguments.keyword() {
+            let mut time = |unit_ms, base| deadline(client, request, arguments.integer()?, unit_ms, base).map(Some);
+            match (option.upper(), is_set) {
+                (b"EX" | b"PX" | b"EXAT" | b"PXAT", _) | (b"KEEPTTL", true) | (b"PERSIST", false)
+                    if found.deadline.is_some() =>
+                {
+                    return Err(only_one(if is_set {
+                        "EX, PX, EXAT, PXAT or KEEPTTL"
+                    } else {
+                        "EX, PX, EXAT, PXAT or PERSIST"
+                    }));
+                }
+                (b"EX", _) => found.deadline = time(1000, Base::Now)?,
+                (b"PX", _) => found.deadline = time(1, Base::Now)?,
+                (b"EXAT", _) => found.deadline = time(1000, Base::Epoch)?,
+                (b"PXAT", _) => found.deadline = time(1, Base::Epoch)?,
+                (b"KEEPTTL", true) => found.deadline = Some(Expiry::Keep),
+                (b"PERSIST", false) => found.deadline = Some(Expiry::None),
+                (b"FNX" | b"FXX", true) if found.condition.is_some() => return Err(only_one("FXX or FNX")),
+                (b"FNX", true) => found.condition = Some(PutManyCondition::IfNonePresent),
+                (b"FXX", true) => found.condition = Some(PutManyCondition::IfAllPresent),
+                (b"NX" | b"XX", true) if found.if_key_present.is_some() => return Err(only_one("XX or NX")),
+                (name @ (b"NX" | b"XX"), true) => found.if_key_present = Some(name == b"XX"),
+                (b"FIELDS", _) if found.items.is_none() => {
+                    let count = at_least(1, arguments.value()?, "ERR invalid number of fields")?;
+                    let items = arguments.several(count.saturating_mul(1 + u64::from(is_set)));
+                    found.items = Some(items.map_err(|_| CommandError::other("ERR wrong number of arguments"))?);
+                }
+                _ => return Err(CommandError::other(format!("ERR unknown argument: {}", quote(option.written, 128)))),
+            }
+        }
+        Ok(found)
+    }
+
+    fn items(&self) -> Result<&'a [Bytes], CommandError> {
+        self.items.ok_or(CommandError::other("ERR missing FIELDS argument"))
+    }
+}
+
+fn get_until(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let options = Options::read(client, request, false)?;
+    let fields = options.items()?;
+    if let Some(deadline) = options.deadline {
+        return write_for_values(HashOp::GetUntil { fields: slices(fields), deadline }, &request[1], fields);
+    }
+    super::hash::get_many(client, &[&request[..2], fields].concat())
+}
+
+fn set_until(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let options = Options::read(client, request, true)?;
+    let op = HashOp::SetUntil {
+        fields: options.items()?.as_chunks().0.iter().map(|[field, value]| (&field[..], &value[..])).collect(),
+        deadline: options.deadline.unwrap_or_default(),
+        condition: options.condition.unwrap_or_default(),
+        if_key_present: options.if_key_present,
+    };
+    Action::write(&op.on(&request[1]), |outcome| match outcome {
+        Outcome::Done | Outcome::NotDone => Frame::Integer((outcome == Outcome::Done).into()),
+        refused => reply_to_write(refused),
     })
 }
 

@@ -90,7 +90,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Increments the decimal number in a field.",
         arguments: &[KEY, FIELD, Argument::double("increment")],
-        differs: "Arithmetic is decimal and exact, as in `INCRBYFLOAT`.",
         run: increment_decimal,
         ..HASH
     },
@@ -248,7 +247,7 @@ fn read_field(request: &[Bytes], reply: fn(Option<&[u8]>) -> Frame) -> Result<Ac
     read(&request[1], 1, move |stored| Ok(reply(HashRef::of(stored)?.get(&field))))
 }
 
-fn get_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+pub(super) fn get_many(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (fields, bytes_max) = (request[2..].to_vec(), client.node.options.request_bytes_max);
     read(&request[1], fields.len(), move |stored| {
         let hash = HashRef::of(stored)?;

@@ -129,10 +129,10 @@ fn scored<'a>(members: impl Iterator<Item = (&'a [u8], Score)>, with_scores: boo
     }
 }
 
-/// A number in decimal notation, or an infinity.
+/// A number in decimal or hexadecimal notation, or an infinity.
 pub(super) fn parse_score(argument: &[u8]) -> Option<Score> {
     let text = str::from_utf8(argument).ok()?;
-    let number: f64 = text.parse().ok()?;
+    let Ok(number) = text.parse::<f64>() else { return crate::util::hex::parse_float(argument).and_then(Score::new) };
     let digits = text.split(['e', 'E']).next()?;
     let is_out_of_range =
         (number.is_infinite() || number == 0.0) && digits.bytes().any(|byte| matches!(byte, b'1'..=b'9'));

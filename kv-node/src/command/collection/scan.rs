@@ -54,6 +54,7 @@ impl Options {
                 b"MATCH" => options.pattern = Some(arguments.value()?.clone()),
                 b"COUNT" => options.count = parse_count(arguments.value()?)?,
                 b"NOVALUES" if kind == Kind::Hash => options.with_values = false,
+                b"NOSCORES" if kind == Kind::SortedSet => options.with_values = false,
                 _ => return Err(CommandError::Syntax),
             }
         }
@@ -78,7 +79,7 @@ impl Options {
             }
             Kind::SortedSet => {
                 let (members, next) = SortedSetRef::of(stored)?.scan(cursor, count);
-                (self.items(members, |score| Some(Frame::text(number::double(score.get())))), next)
+                (self.items(members, |score| self.with_values.then(|| Frame::text(number::double(score.get())))), next)
             }
             _ => {
                 let (members, next) = SetRef::of(stored)?.scan(cursor, count);

@@ -17,8 +17,12 @@ use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError};
 
 const WEIGHTS: Argument = Argument::double("weight").after("WEIGHTS").optional_multiple();
-const AGGREGATES: &[Argument] =
-    &[Argument::word("sum", "SUM"), Argument::word("min", "MIN"), Argument::word("max", "MAX")];
+const AGGREGATES: &[Argument] = &[
+    Argument::word("sum", "SUM"),
+    Argument::word("min", "MIN"),
+    Argument::word("max", "MAX"),
+    Argument::word("count", "COUNT"),
+];
 const AGGREGATE: Argument = Argument::one_of("aggregate", AGGREGATES).after("AGGREGATE").optional();
 const SOURCES: Argument = KEY.at(1).multiple();
 
@@ -121,6 +125,8 @@ struct Query {
     operator: SetOperator,
     sources: Vec<(Bytes, Score)>,
     aggregate: Aggregate,
+    /// Whether every score counts as 1.
+    counts: bool,
     with_scores: bool,
     limit: usize,
 }
@@ -138,8 +144,10 @@ impl Query {
                     }
                 }
                 b"AGGREGATE" if has_weights => {
-                    self.aggregate = match Keyword::new(options.value()?).upper() {
-                        b"SUM" => Aggregate::Sum,
+                    let aggregate = Keyword::new(options.value()?);
+                    self.counts = aggregate.upper() == b"COUNT";
+                    self.aggregate = match aggregate.upper() {
+                        b"SUM" | b"COUNT" => Aggregate::Sum,
                         b"MIN" => Aggregate::Min,
                         b"MAX" => Aggregate::Max,
                         _ => return Err(CommandError::Syntax),
@@ -168,14 +176,16 @@ fn combine(request: &[Bytes], name: &str, operator: SetOperator, used: Use) -> R
     let split = usize::try_from(keys_count).ok().and_then(|count| arguments[1..].split_at_checked(count));
     let (keys, options) = split.ok_or(CommandError::Syntax)?;
     let sources = keys.iter().map(|key| (key.clone(), Score::ONE)).collect();
-    let mut query = Query { operator, sources, aggregate: Aggregate::Sum, with_scores: false, limit: usize::MAX };
+    let mut query =
+        Query { operator, sources, aggregate: Aggregate::Sum, counts: false, with_scores: false, limit: usize::MAX };
     let checked = query.read_options(options, used);
     if checked.is_ok() && used == Use::Store {
-        return Action::write(&SortedSetOp::Combine(query.combination()).on(&request[1]), reply_to_write);
+        let op = if query.counts { SortedSetOp::Tally } else { SortedSetOp::Combine };
+        return Action::write(&op(query.combination()).on(&request[1]), reply_to_write);
     }
     read_many(cost_of(keys), move |view| {
         // As in Redis, the keys are looked at before the options.
-        let members = query.combination().members(|key| view.get(key))?;
+        let members = query.combination().members_by(|key| view.get(key), query.counts)?;
         Ok(match checked {
             Err(error) => error.into_frame(),
             Ok(()) if used == Use::Count => Frame::count(members.take(query.limit).count()),

@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Argument::word("increment", "INCR").optional(),
             Argument::block("data", &[Argument::double("score"), MEMBER]).multiple(),
         ],
-        differs: "The score -0 is stored as 0. Hexadecimal scores are rejected.",
+        differs: "The score -0 is always stored as 0. Redis keeps its sign in large sets.",
         run: add,
         ..SORTED_SET
     },
@@ -178,7 +178,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.8.0",
         complexity: PER_RANGE,
         summary: "Iterates over members and scores.",
-        arguments: &[KEY, scan::CURSOR, scan::MATCH, scan::COUNT],
+        arguments: &[KEY, scan::CURSOR, scan::MATCH, scan::COUNT, Argument::word("noscores", "NOSCORES").optional()],
         run: |_, request| scan::scan(request, Kind::SortedSet),
         ..SORTED_SET
     },

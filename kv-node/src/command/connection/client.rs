@@ -7,19 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::filter::{Filter, id_of};
 use super::tracking;
-use crate::auth::users::Users;
 use crate::command::action::SessionAction;
-use crate::command::args::{Arguments, Keyword};
+use crate::command::args::Keyword;
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, integer};
 use crate::node::client::{Client, Replies};
-use crate::node::clients::connections::{Connection, Unblocked, is_subscriber};
+use crate::node::clients::connections::{Connection, Unblocked};
 use crate::node::clients::list::{connection_line, lines_of_other_nodes};
 use crate::node::clients::pause::Paused;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME, OUTSIDE};
-use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
+use crate::spec::{Argument, CommandError, Flags, Group, Handling, keys, quote};
 
 const CLIENT: Command = Command {
     handling: Handling::NOT_IN_SCRIPTS.union(Handling::NOT_PAUSED),
@@ -131,6 +131,18 @@ const SUBCOMMANDS: &[Command] = &[
             &[Argument::string("libname").after("LIB-NAME"), Argument::string("libver").after("LIB-VER")],
         )],
         run: set_info,
+        ..CLIENT
+    },
+    Command {
+        name: "client|capa",
+        arity: -3,
+        since: "8.0.0",
+        summary: "Tells the server what the client can do. No reply depends on it, because every node accepts writes.",
+        arguments: &[Argument::string("capability").multiple()],
+        run: |client, request| {
+            client.connection.activity.follows_redirects.fetch_or(keys::has_option(request, 2, &["redirect"]), Relaxed);
+            Ok(Action::Reply(Frame::OK))
+        },
         ..CLIENT
     },
     Command {
@@ -263,31 +275,24 @@ pub(super) fn is_on(word: &Bytes) -> Result<bool, CommandError> {
     }
 }
 
-/// Whether `kind` selects subscribers, or all other connections. `None` for types that no
-/// connection here has, because nodes do not replicate over client connections.
-fn subscribers(kind: &Bytes) -> Result<Option<bool>, CommandError> {
-    match Keyword::new(kind).upper() {
-        b"NORMAL" => Ok(Some(false)),
-        b"PUBSUB" => Ok(Some(true)),
-        b"MASTER" | b"REPLICA" | b"SLAVE" => Ok(None),
-        _ => Err(CommandError::other(format!("ERR Unknown client type '{}'", quote(kind, 128)))),
-    }
-}
-
 fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     client.publish();
     let connections = &client.node.connections;
     let listed: Vec<Arc<Connection>> = match &request[2..] {
         [] => connections.all(),
-        [by, kind] if by.eq_ignore_ascii_case(b"type") => {
-            let wanted = subscribers(kind)?;
-            connections.all().into_iter().filter(|one| Some(is_subscriber(one)) == wanted).collect()
-        }
-        [by, ids @ ..] if by.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
+        [by, ids @ ..]
+            if by.eq_ignore_ascii_case(b"id")
+                && (ids.len() == 1 || ids.len() > 1 && ids.iter().all(|id| parse_integer(id).is_some())) =>
+        {
             let ids = ids.iter().map(|id| id_of(id).ok_or(CommandError::other("ERR Invalid client ID")));
             ids.collect::<Result<Vec<u64>, _>>()?.into_iter().filter_map(|id| connections.get(id)).collect()
         }
-        _ => return Err(CommandError::Syntax),
+        options => {
+            let filter = Filter::parse(options, &client.users, false)?;
+            let is_listed =
+                |one: &Arc<Connection>| filter.matches(one) && !(filter.spares_caller && one.id == client.id());
+            connections.all().into_iter().filter(is_listed).collect()
+        }
     };
     let lines: String = listed.iter().map(|connection| connection_line(catalog(), connection)).collect();
     if request.len() > 2 || !client.node.options.lists_all_clients || client.in_transaction_or_script {
@@ -297,70 +302,11 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     Action::wait(async move { Ok(Frame::verbatim(lines + &lines_of_other_nodes(&*node.backend).await)) })
 }
 
-fn id_of(id: &[u8]) -> Option<u64> {
-    parse_integer(id).and_then(|id| u64::try_from(id).ok()).filter(|id| *id > 0)
-}
-
-/// The connections that `CLIENT KILL` closes: those that match all that is set.
-#[derive(Default)]
-struct Filter<'a> {
-    id: Option<u64>,
-    subscribers: Option<Option<bool>>,
-    address: Option<&'a Bytes>,
-    local_address: Option<&'a Bytes>,
-    user: Option<&'a Bytes>,
-    age_min: Duration,
-    spares_caller: bool,
-}
-
-impl<'a> Filter<'a> {
-    fn parse(options: &'a [Bytes], users: &Users) -> Result<Self, CommandError> {
-        let mut filter = Filter { spares_caller: true, ..Filter::default() };
-        let mut options = Arguments::new(options);
-        while let Some(name) = options.keyword() {
-            let value = options.value()?;
-            match name.upper() {
-                b"ID" => {
-                    let id = id_of(value).ok_or(CommandError::other("ERR client-id should be greater than 0"))?;
-                    filter.id = Some(id);
-                }
-                b"TYPE" => filter.subscribers = Some(subscribers(value)?),
-                b"ADDR" => filter.address = Some(value),
-                b"LADDR" => filter.local_address = Some(value),
-                b"USER" if users.get(value).is_some() => filter.user = Some(value),
-                b"USER" => {
-                    return Err(CommandError::other(format!("ERR No such user '{}'", quote(value, 128))));
-                }
-                b"MAXAGE" => {
-                    let seconds =
-                        id_of(value).ok_or(CommandError::other("ERR maxage is not an integer or out of range"))?;
-                    filter.age_min = Duration::from_secs(seconds);
-                }
-                b"SKIPME" if value.eq_ignore_ascii_case(b"YES") => filter.spares_caller = true,
-                b"SKIPME" if value.eq_ignore_ascii_case(b"NO") => filter.spares_caller = false,
-                _ => return Err(CommandError::Syntax),
-            }
-        }
-        Ok(filter)
-    }
-
-    fn matches(&self, connection: &Connection) -> bool {
-        let is =
-            |address: Option<&Bytes>, present: &str| address.is_none_or(|wanted| &wanted[..] == present.as_bytes());
-        self.id.is_none_or(|id| id == connection.id)
-            && self.subscribers.is_none_or(|wanted| wanted == Some(is_subscriber(connection)))
-            && is(self.address, &connection.endpoints.client)
-            && is(self.local_address, &connection.endpoints.local)
-            && self.user.is_none_or(|user| *user == connection.names().user)
-            && connection.age() >= self.age_min
-    }
-}
-
 fn kill(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     // The old form has only an address, and answers differently.
     let (filter, is_old) = match &request[2..] {
-        [address] => (Filter { address: Some(address), ..Filter::default() }, true),
-        options => (Filter::parse(options, &client.users)?, false),
+        [address] => (Filter::of_address(address), true),
+        options => (Filter::parse(options, &client.users, true)?, false),
     };
     let connections = &client.node.connections;
     let (mut killed_count, mut kills_caller) = (0, false);

@@ -145,7 +145,6 @@ const SUBCOMMANDS: &[Command] = &[
         name: "function|dump",
         complexity: "O(length of the libraries)",
         summary: "Serializes all libraries in Redis' format.",
-        differs: "The payload is uncompressed, and has the RDB version of Redis 7.0.",
         run: |_, _| {
             Ok(read(|libraries| Frame::Bulk(payload::encode(libraries.sources().map(|(_, source)| source)).into())))
         },

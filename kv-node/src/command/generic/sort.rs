@@ -37,7 +37,7 @@ const SORT_RO: Command = Command {
     complexity: "O(n log n)",
     summary: "Returns the elements of a list, set or sorted set in order.",
     arguments: &[KEY, BY, LIMIT, GET, ORDER, ALPHA],
-    differs: "`ALPHA` compares bytes, whatever the locale. `STORE` notifies of `del` and `rpush`, not of `sortstore`.",
+    differs: "`ALPHA` compares bytes, whatever the locale.",
     run: sort,
     ..Command::DEFAULT
 };

@@ -2,6 +2,7 @@
 
 mod area;
 mod cell;
+mod polygon;
 pub(super) mod search;
 
 use bytes::Bytes;

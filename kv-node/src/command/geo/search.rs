@@ -8,6 +8,7 @@ use kv_store::{OP_KEYS_MAX, Origin, Score, ScoreCondition, SortedSetOp, SortedSe
 
 use super::area::{Area, Found, Shape};
 use super::cell::Point;
+use super::polygon::Polygon;
 use super::{GEO, LATITUDE, LONGITUDE, MEMBER, UNIT, coordinates, distance, number, point, unit_m};
 use crate::command::Action;
 use crate::command::args::Arguments;
@@ -30,6 +31,11 @@ const BY: Argument = Argument::one_of(
     &[
         Argument::block("circle", &[RADIUS, UNIT]).after("BYRADIUS"),
         Argument::block("box", &[Argument::double("width"), Argument::double("height"), UNIT]).after("BYBOX"),
+        Argument::block(
+            "polygon",
+            &[Argument::integer("num-vertices"), Argument::block("vertices", &[LONGITUDE, LATITUDE]).multiple()],
+        )
+        .after("BYPOLYGON"),
     ],
 );
 const ORDER: Argument =
@@ -60,7 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: -7,
         since: "6.2.0",
         summary: "Returns the members within a circle or box.",
-        arguments: &[KEY, FROM, BY, ORDER, LIMIT, WITH],
+        arguments: &[KEY, FROM.optional(), BY, ORDER, LIMIT, WITH],
         differs: "Members at the same distance may come in another order, in all geo searches.",
         run: |client, request| search(client, request, Form::Search),
         ..SEARCH
@@ -81,7 +87,6 @@ pub(crate) const COMMANDS: &[Command] = &[
             LIMIT,
             Argument::word("storedist", "STOREDIST").optional(),
         ],
-        differs: "Notifies of `del` and `zadd`, not of `geosearchstore`. So does `STORE` of `GEORADIUS`.",
         run: |client, request| search(client, request, Form::SearchAndStore),
         ..SEARCH
     },
@@ -148,6 +153,8 @@ struct Options {
     is_from_member: bool,
     /// With its unit in meters.
     shape: Option<(Shape, f64)>,
+    /// In place of both. The area is then a circle around it.
+    polygon: Option<Polygon>,
     is_descending: Option<bool>,
     count: Option<usize>,
     /// Whether any `count` members will do, instead of the nearest.
@@ -204,7 +211,11 @@ fn target_at(request: &[Bytes], from: usize, words: &[&str]) -> Option<usize> {
 /// About how many members a search will look at.
 fn cost(key: Bytes, request: Vec<Bytes>, form: Form) -> Cost {
     Cost::measured(move |state, space| {
-        let candidates_count = |set| parse(&request, form, set).map_or(0, |(area, _)| area.candidates_count(set));
+        let candidates_count = |set| {
+            parse(&request, form, set).map_or(0, |(area, options)| {
+                area.candidates_count(set) * options.polygon.map_or(1, |polygon| polygon.cost())
+            })
+        };
         1 + SortedSetRef::of(state.get_in(space, &key)).map_or(0, candidates_count) as usize
     })
 }
@@ -229,6 +240,13 @@ fn parse(request: &[Bytes], form: Form, set: SortedSetRef<'_>) -> Result<(Area, 
         }
     }
     options.read(arguments, form, set)?;
+    if let Some(polygon) = &options.polygon {
+        if options.center.is_some() || options.shape.is_some() {
+            return Err(CommandError::Syntax);
+        }
+        let (center, radius) = polygon.circle();
+        (options.center, options.shape) = (Some(center), Some((Shape::Circle { radius }, 1.0)));
+    }
     if options.stores && options.has_details() {
         let what = if form == Form::SearchAndStore { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
         return Err(CommandError::other(format!(
@@ -304,6 +322,7 @@ impl Options {
                 b"BYBOX" if names_area && left >= 3 && !matches!(self.shape, Some((Shape::Circle { .. }, _))) => {
                     self.shape = Some(rectangle(&mut arguments)?);
                 }
+                b"BYPOLYGON" if names_area && left >= 2 => self.polygon = Some(Polygon::read(&mut arguments)?),
                 _ => return Err(CommandError::Syntax),
             }
         }
@@ -316,7 +335,10 @@ impl Options {
 
     fn find<'a>(&self, area: Area, set: SortedSetRef<'a>) -> Vec<Found<'a>> {
         let count = self.count.unwrap_or(usize::MAX);
-        let mut found: Vec<_> = area.members(set).take(if self.takes_any { count } else { usize::MAX }).collect();
+        let is_inside =
+            |found: &Found<'_>| self.polygon.as_ref().is_none_or(|all| all.contains(Point::of(found.score)));
+        let mut found: Vec<_> =
+            area.members(set).filter(is_inside).take(if self.takes_any { count } else { usize::MAX }).collect();
         match self.is_descending.or((self.count.is_some() && !self.takes_any).then_some(false)) {
             Some(false) => found.sort_by(|a, b| a.distance_m.total_cmp(&b.distance_m)),
             Some(true) => found.sort_by(|a, b| b.distance_m.total_cmp(&a.distance_m)),

@@ -63,7 +63,6 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 2,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         summary: "Replies OK: users are always on disk.",
-        differs: "Has no effect: every change of a user is replicated and on disk. There is no ACL file.",
         run: |_, _| Ok(Action::Reply(Frame::OK)),
         ..ADMIN
     },
@@ -95,7 +94,7 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(users)",
         summary: "Creates or updates a user on all nodes.",
         arguments: &[USER, Argument::string("rule").optional_multiple()],
-        differs: "Refused if it would leave no user who can run it. Not allowed in a transaction.",
+        differs: "Like `ACL DELUSER`, it is refused in a transaction, and if it would leave no user who can run it.",
         run: set_user,
         ..ADMIN
     },
@@ -106,7 +105,6 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(users)",
         summary: "Deletes users on all nodes, and closes their connections.",
         arguments: &[USER.multiple()],
-        differs: "Refused if it would leave no user who can run `ACL SETUSER`. Not allowed in a transaction.",
         run: delete_users,
         ..ADMIN
     },
@@ -253,6 +251,12 @@ fn set_user(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
         }
         Ok(Frame::OK)
     })
+}
+
+/// `CONFIG SET requirepass`. It needs the permission for the `ACL SETUSER` that it stands for.
+pub(super) fn require_password(client: &mut Client, password: &[u8]) -> Result<Action, CommandError> {
+    let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
+    set_user(client, &["ACL".into(), "SETUSER".into(), DEFAULT_USER.into(), "resetpass".into(), rule.into()])
 }
 
 /// A rule as errors have it. Passwords are left out, because client libraries log errors.

@@ -8,7 +8,7 @@ use crate::command::{Action, catalog};
 use crate::node::client::Client;
 use crate::resp::Frame;
 use crate::spec::flags::ANY_TIME;
-use crate::spec::keys::{KeyFlags, KeyGroup, KeyPositions};
+use crate::spec::keys::{KeyFlags, KeyGroup, KeyPositions, Reach};
 use crate::spec::{Argument, ArgumentKind, Category, CommandError, Group, Spec};
 use crate::util::glob;
 
@@ -218,7 +218,7 @@ fn list(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let names = |wanted: &dyn Fn(&'static Spec) -> bool| {
         Frame::Array(
             catalog()
-                .commands()
+                .by_number()
                 .iter()
                 .filter(|command| wanted(command))
                 .map(|command| Frame::text(command.name))
@@ -262,5 +262,9 @@ fn keys(request: &[Bytes]) -> Result<Vec<(&Bytes, KeyFlags)>, CommandError> {
     if !command.accepts(request.len()) {
         return Err(CommandError::other("ERR Invalid number of arguments specified for command"));
     }
-    command.keys.of(request)
+    let mut keys = command.keys.of(request)?;
+    if let Reach::KeysAs(flags) = command.reach {
+        keys.iter_mut().for_each(|(_, used)| *used = flags(request));
+    }
+    Ok(keys)
 }

@@ -1,5 +1,5 @@
 //! `CONFIG`: the settings that Redis clients and tools read, and the few that can be changed. The
-//! memory limit, its formula and policy, notifications, the script timeout and protected mode are
+//! memory limit, its formula and policy, notifications, the timeouts and protected mode are
 //! part of the replicated state. The others belong to one node.
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::node::options::split_address;
 use crate::node::pubsub::notifications::Classes;
 use crate::node::replication::errors::reply_to_write;
 use crate::node::replication::levels::Feature;
-use crate::node::replication::settings::{SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
+use crate::node::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ADMIN_OUTSIDE, ANY_TIME};
 use crate::spec::secrets::follows;
@@ -40,7 +40,7 @@ const CONFIG: Command = Command {
     ..Command::DEFAULT
 };
 
-/// These settings are refused, but programs try them.
+/// Programs try these, although all but the first are refused.
 const PASSWORDS_OF_REDIS: [&str; 5] =
     ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
 
@@ -140,8 +140,8 @@ enum NewSetting {
     Policy(EvictionPolicy),
     ProtectedMode(bool),
     Notifications(String),
-    /// In milliseconds. With 0, each node goes by its flag.
-    ScriptTimeout(i64),
+    /// With 0, the setting of this name has its default.
+    Timeout(&'static str, i64),
 }
 
 /// The memory limit as this node knows it; 0 if there is none.
@@ -179,13 +179,13 @@ fn fixed(node: &Node) -> [(&'static str, String); 17] {
         ("save", String::new()),
         (SCRIPT_TIMEOUT, node.replication.script_time_max().as_millis().to_string()),
         ("tcp-keepalive", PROBE_AFTER.as_secs().to_string()),
-        ("timeout", "0".into()),
+        (IDLE_TIMEOUT, node.replication.idle_time_max().unwrap_or_default().as_secs().to_string()),
     ]
 }
 
 fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-    let replicated = [MAX_MEMORY, FORMULA, POLICY, NOTIFICATIONS, SCRIPT_TIMEOUT, protection::SETTING];
+    let replicated = [MAX_MEMORY, FORMULA, POLICY, NOTIFICATIONS, SCRIPT_TIMEOUT, IDLE_TIMEOUT, protection::SETTING];
     if client.in_transaction_or_script || !replicated.iter().any(|name| is_wanted(&patterns, name)) {
         return Ok(Action::Reply(settings(&client.node, &patterns)));
     }
@@ -217,9 +217,16 @@ fn settings(node: &Node, patterns: &[Vec<u8>]) -> Frame {
 
 fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (pairs, []) = request[2..].as_chunks::<2>() else { return Err(CommandError::Arity("config|set")) };
+    if let Some([name, password]) = pairs.iter().find(|[name, _]| name.eq_ignore_ascii_case(b"requirepass")) {
+        return if pairs.len() == 1 {
+            super::acl::require_password(client, password)
+        } else {
+            Err(refused(name, "it must be set in a command of its own"))
+        };
+    }
     let (mut live, mut ops) = (Vec::with_capacity(pairs.len()), Vec::new());
     let has_protected_mode = pairs.iter().any(|[name, _]| name.eq_ignore_ascii_case(protection::SETTING.as_bytes()));
-    // The op cannot stand there, but naming the present policy is no error.
+    // The op cannot stand there, but naming the present policy or timeout is no error.
     let allows_no_policy = client.in_transaction_or_script || has_protected_mode;
     for (position, [name, value]) in pairs.iter().enumerate() {
         if pairs[..position].iter().any(|[other, _]| other.eq_ignore_ascii_case(name)) {
@@ -228,6 +235,8 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         match change(&client.node, name, value)? {
             NewSetting::None => {}
             NewSetting::Policy(policy) if allows_no_policy && policy == client.node.eviction.policy() => {}
+            NewSetting::Timeout(IDLE_TIMEOUT, 0)
+                if allows_no_policy && client.node.replication.idle_time_max().is_none() => {}
             NewSetting::Live(setting, value) => live.push((setting, value)),
             NewSetting::MemoryLimit(bytes) => ops.push(Op::SetMemoryLimit { bytes }.encode()?),
             NewSetting::Formula(formula) => {
@@ -240,10 +249,10 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
                 ops.insert(0, Op::SetSetting { name: EVICTION_SETTING, value, is_rule: false }.encode()?);
             }
             NewSetting::ProtectedMode(is_on) => ops.push(protection::op(is_on).encode()?),
-            NewSetting::ScriptTimeout(ms) => {
-                let text = ms.to_string();
-                let value = Some(text.as_bytes()).filter(|_| ms > 0);
-                ops.push(Op::SetSetting { name: SCRIPT_TIMEOUT.as_bytes(), value, is_rule: false }.encode()?);
+            NewSetting::Timeout(name, time) => {
+                let text = time.to_string();
+                let value = Some(text.as_bytes()).filter(|_| time > 0);
+                ops.push(Op::SetSetting { name: name.as_bytes(), value, is_rule: false }.encode()?);
             }
             NewSetting::Notifications(classes) => {
                 let value = Some(classes.as_bytes()).filter(|classes| !classes.is_empty());
@@ -307,7 +316,13 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandE
         return Ok(NewSetting::Notifications(Classes::parse(value).ok_or_else(invalid)?.text()));
     }
     if name.eq_ignore_ascii_case(SCRIPT_TIMEOUT.as_bytes()) {
-        return number_within(name, value, 0, SCRIPT_TIMEOUT_MS_MAX).map(NewSetting::ScriptTimeout);
+        return number_within(name, value, 0, SCRIPT_TIMEOUT_MS_MAX).map(|ms| NewSetting::Timeout(SCRIPT_TIMEOUT, ms));
+    }
+    if name.eq_ignore_ascii_case(IDLE_TIMEOUT.as_bytes()) {
+        return match number_within(name, value, 0, i32::MAX.into())? {
+            0 if !node.replication.has(Feature::Settings) => Ok(NewSetting::None),
+            seconds => Ok(NewSetting::Timeout(IDLE_TIMEOUT, seconds)),
+        };
     }
     if name.eq_ignore_ascii_case(protection::SETTING.as_bytes()) {
         let is_on = match &value.to_ascii_lowercase()[..] {

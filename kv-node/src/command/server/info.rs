@@ -142,7 +142,14 @@ fn clients(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     field(text, "connected_clients", node.counters.connections_open.load(Relaxed));
     field(text, "maxclients", node.options.clients_count_max);
     let all = node.connections.all();
-    field(text, "blocked_clients", all.iter().filter(|one| one.is_blocked()).count());
+    field(
+        text,
+        "blocked_clients",
+        all.iter().filter(|one| one.is_blocked() || one.activity.is_paused.load(Relaxed)).count(),
+    );
+    let unread_bytes = all.iter().map(|one| one.activity.unread_bytes.load(Relaxed));
+    field(text, "client_recent_max_output_buffer", unread_bytes.max().unwrap_or(0));
+    field(text, "total_watched_keys", all.iter().map(|one| one.activity.watched.load(Relaxed)).sum::<usize>());
     field(text, "tracking_clients", all.iter().filter(|one| one.activity.redirect.load(Relaxed) >= 0).count());
     field(text, "pubsub_clients", all.iter().filter(|one| is_subscriber(one)).count());
     field(text, "watching_clients", all.iter().filter(|one| one.activity.watched.load(Relaxed) > 0).count());

@@ -22,9 +22,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "monitor",
         reach: Reach::AllValues,
         summary: "Streams the requests that this node receives.",
-        differs: "Shows the requests of this node's clients when they arrive, and those of scripts on the node that \
-                  runs them. A line is cut after 1 MiB of a request. A monitor with 32 MiB of unread lines is \
-                  disconnected. Its user needs read access to all keys.",
+        differs: "A line is cut after 1 MiB. Its user needs read access to all keys.",
         run: monitor,
         ..SERVER
     },
@@ -52,7 +50,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "5.0.0",
         summary: "Returns the version.",
         arguments: &[Argument::integer("version").after("VERSION").optional()],
-        differs: "Draws nothing.",
         run: |_, _| {
             let version = env!("CARGO_PKG_VERSION");
             Ok(Action::Reply(Frame::verbatim(format!("{SERVER_NAME} {version}, Redis ver. {REDIS_VERSION}\n"))))

@@ -36,7 +36,6 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "save",
         flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING).union(Flags::NO_MULTI),
         summary: "Writes a checkpoint on this node, and returns when it is on disk.",
-        differs: "Does not block other clients.",
         run: |client, _| {
             let node = Arc::clone(&client.node);
             Action::wait(async move { save(node).await.map(|()| Frame::OK) })

@@ -1,9 +1,10 @@
 //! Adds and removes the entries of streams.
 
 use bytes::Bytes;
-use kv_store::{NewId, StreamError, StreamId, StreamOp, StreamRef, Trim, TrimBy};
+use kv_store::{IdempotencyKey, NewId, References, StreamError, StreamId, StreamOp, StreamRef, Trim, TrimBy};
 
-use super::{ID, STREAM, id, number, reply};
+use super::idempotency::{ONCE, Once};
+use super::{ID, REFERENCES, STREAM, id, number, references, reply};
 use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
 use crate::command::collection::{KEY, PER_ELEMENT, RANDOM, read};
@@ -42,7 +43,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::CHANGE),
         tips: RANDOM,
         summary: "Adds an entry, and returns its id.",
-        arguments: &[KEY, Argument::word("nomkstream", "NOMKSTREAM").optional(), TRIM.optional(), NEW_ID, DATA],
+        arguments: &[
+            KEY,
+            Argument::word("nomkstream", "NOMKSTREAM").optional(),
+            REFERENCES,
+            ONCE,
+            TRIM.optional(),
+            NEW_ID,
+            DATA,
+        ],
         differs: EXACT,
         run: add,
         ..STREAM
@@ -55,7 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         tips: RANDOM,
         complexity: PER_ELEMENT,
         summary: "Deletes the oldest entries.",
-        arguments: &[KEY, TRIM],
+        arguments: &[KEY, TRIM, REFERENCES],
         differs: EXACT,
         run: trim,
         ..STREAM
@@ -99,6 +108,7 @@ struct TrimOptions {
     by: Option<TrimBy>,
     is_approximate: bool,
     limit: Option<u64>,
+    references: Option<References>,
 }
 
 impl TrimOptions {
@@ -108,6 +118,7 @@ impl TrimOptions {
             u64::try_from(number).map_err(|_| CommandError::other(format!("ERR The {name} argument must be >= 0.")))
         };
         match option.upper() {
+            name if self.references.is_none() && references(name).is_some() => self.references = references(name),
             _ if arguments.rest().is_empty() => return Ok(false),
             b"MAXLEN" | b"MINID" if self.by.is_some() => {
                 return Err(CommandError::other(
@@ -129,7 +140,7 @@ impl TrimOptions {
         Ok(true)
     }
 
-    fn finish(self, is_required: bool) -> Result<Option<Trim>, CommandError> {
+    fn finish(&self, is_required: bool) -> Result<Option<Trim>, CommandError> {
         let refuse = |why| Err(CommandError::other(format!("ERR syntax error, {why}")));
         let limit = match (self.by, self.limit, self.is_approximate) {
             (None, Some(1..), _) => return refuse("LIMIT cannot be used without specifying a trimming strategy"),
@@ -145,17 +156,26 @@ impl TrimOptions {
 
 fn add(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (mut arguments, mut trim, mut if_present) = (Arguments::new(&request[2..]), TrimOptions::default(), false);
+    let mut once = None;
     let new = loop {
         let Some(option) = arguments.keyword() else { break None };
         match (option.upper(), option.written.strip_suffix(b"-*")) {
             (b"*", _) => break Some(NewId::Auto),
             (b"NOMKSTREAM", _) => if_present = true,
+            (name @ (b"IDMP" | b"IDMPAUTO"), _) if !arguments.rest().is_empty() => {
+                if once.replace(Once::read(&mut arguments, name == b"IDMP")?).is_some() {
+                    return Err(CommandError::other("ERR syntax error, IDMP/IDMPAUTO specified multiple times"));
+                }
+            }
             (_, Some(ms)) => break Some(NewId::At(number(ms)?)),
             _ if trim.read(&option, &mut arguments)? => {}
             _ => break Some(NewId::Exact(id(option.written)?)),
         }
     };
-    let trim = trim.finish(false)?;
+    if once.is_some() && new.is_some_and(|id| id != NewId::Auto) {
+        return Err(CommandError::other("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
+    }
+    let (references, trim) = (trim.references.unwrap_or_default(), trim.finish(false)?);
     let (Some(id), (pairs @ [_, ..], [])) = (new, arguments.rest().as_chunks()) else {
         return Err(CommandError::Arity("xadd"));
     };
@@ -163,7 +183,12 @@ fn add(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         return Err(CommandError::other("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let fields = pairs.iter().map(|[field, value]| (&field[..], &value[..])).collect();
-    Action::write(&StreamOp::Add { id, fields, if_present, trim }.on(&request[1]), |outcome| {
+    let names = once.map(|once| (once.producer, once.message(pairs)));
+    let op = match (names.as_ref().map(|(producer, message)| IdempotencyKey { producer, message }), references) {
+        (None, References::Keep) => StreamOp::Add { id, fields, if_present, trim },
+        (once, references) => StreamOp::AddWith { id, fields, if_present, trim, references, once },
+    };
+    Action::write(&op.on(&request[1]), |outcome| {
         reply(outcome, |error| match error {
             StreamError::NoIdLeft => {
                 "ERR The stream has exhausted the last possible ID, unable to add more items".into()
@@ -180,8 +205,11 @@ fn trim(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             return Err(CommandError::Syntax);
         }
     }
-    let trim = trim.finish(true)?.ok_or(CommandError::Syntax)?;
-    Action::write(&StreamOp::Trim(trim).on(&request[1]), reply_to_write)
+    let op = match (trim.finish(true)?.ok_or(CommandError::Syntax)?, trim.references) {
+        (trim, None | Some(References::Keep)) => StreamOp::Trim(trim),
+        (trim, Some(references)) => StreamOp::TrimWith(trim, references),
+    };
+    Action::write(&op.on(&request[1]), reply_to_write)
 }
 
 fn delete(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use kv_store::{Consumer, Group, Pending, StreamRef};
 
 use super::{
-    ALL, CONSUMER, COUNT, END, GROUP, START, STREAM, end, entry_frame, id_frame, no_group, no_key_or_group, start,
+    ALL, CONSUMER, COUNT, END, GROUP, START, STREAM, end, entry_frame, id_frame, idempotency, no_group,
+    no_key_or_group, start,
 };
 use crate::command::args::Arguments;
 use crate::command::collection::{KEY, LINEAR, PER_RANGE, RANDOM, bulk, cost_of_up_to};
@@ -116,6 +117,10 @@ fn array<T>(items: impl Iterator<Item = T>, frame: impl FnMut(T) -> Frame) -> Fr
     Frame::Array(items.map(frame).collect())
 }
 
+fn consumers_of<'a>(stream: StreamRef<'a>, group: &[u8]) -> impl Iterator<Item = Consumer<'a>> + use<'a> {
+    stream.consumers(group).filter(|consumer| *consumer != Consumer::NOBODY)
+}
+
 fn known(count: Option<u64>) -> Frame {
     count.map_or(Frame::Null, Frame::count)
 }
@@ -146,7 +151,7 @@ fn pending(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             Frame::Array(vec![
                 id_frame(one.id),
                 bulk(one.consumer),
-                Frame::count(ms),
+                if one.is_released() { Frame::Integer(-1) } else { Frame::count(ms) },
                 Frame::count(one.deliveries_count),
             ])
         })
@@ -157,7 +162,7 @@ fn pending(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 fn summary(stream: StreamRef<'_>, group: &[u8]) -> Frame {
     let ends = [stream.pending(group, ALL).next(), stream.pending(group, ALL).next_back()];
     let [first, last] = ends.map(|end| end.map_or(Frame::Null, |end| id_frame(end.id)));
-    let counts = stream.consumers(group).map(|one| (one.name, stream.pending_count(group, Some(one.name))));
+    let counts = consumers_of(stream, group).map(|one| (one.name, stream.pending_count(group, Some(one.name))));
     let owners = array(counts.filter(|(_, count)| *count > 0), |(name, count)| {
         Frame::Array(vec![bulk(name), Frame::text(count.to_string())])
     });
@@ -170,7 +175,7 @@ fn groups(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         array(stream.groups(), |group| {
             Frame::map([
                 ("name", bulk(group.name)),
-                ("consumers", Frame::count(stream.consumers(group.name).count())),
+                ("consumers", Frame::count(consumers_of(stream, group.name).count())),
                 ("pending", Frame::count(stream.pending_count(group.name, None))),
                 ("last-delivered-id", id_frame(group.last_delivered)),
                 ("entries-read", known(group.read_count)),
@@ -192,7 +197,7 @@ fn consumers(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
                 ("inactive", consumer.active_ms.map_or(Frame::Integer(-1), since)),
             ])
         };
-        stream.group(&group).map_or_else(|| Frame::error(missing), |_| array(stream.consumers(&group), describe))
+        stream.group(&group).map_or_else(|| Frame::error(missing), |_| array(consumers_of(stream, &group), describe))
     });
     Ok(Action::Read(read.timed()))
 }
@@ -210,7 +215,7 @@ fn describe(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     if !options.rest().is_empty() {
         return Err(misused_subcommand(request));
     }
-    Ok(Action::Read(read_present(&request[2], count.map_or(1, |_| usize::MAX), move |stream, _| {
+    Ok(Action::Read(read_present(&request[2], count.map_or(1, |_| usize::MAX), move |stream, now_ms| {
         let mut fields = vec![
             ("length", Frame::count(stream.len())),
             ("radix-tree-keys", Frame::Integer(0)),
@@ -220,6 +225,7 @@ fn describe(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             ("entries-added", Frame::count(stream.added_count())),
             ("recorded-first-entry-id", id_frame(stream.first_id())),
         ];
+        fields.extend(idempotency::report(stream, now_ms));
         match count {
             None => fields.extend([
                 ("groups", Frame::count(stream.groups().count())),
@@ -262,6 +268,6 @@ fn whole_group(stream: StreamRef<'_>, group: Group<'_>, count: usize) -> Frame {
         ("lag", known(stream.lag(group))),
         ("pel-count", Frame::count(stream.pending_count(group.name, None))),
         ("pending", array(stream.pending(group.name, ALL).take(count), |one| pending(one, true))),
-        ("consumers", array(stream.consumers(group.name), consumer)),
+        ("consumers", array(consumers_of(stream, group.name), consumer)),
     ])
 }

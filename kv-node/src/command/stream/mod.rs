@@ -2,13 +2,15 @@
 
 pub(super) mod entries;
 pub(super) mod groups;
+pub(super) mod idempotency;
 pub(super) mod info;
 pub(super) mod reading;
+pub(super) mod settling;
 
 use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
-use kv_store::{Delivery, Outcome, StreamEntry, StreamError, StreamId, StreamOutcome};
+use kv_store::{Delivery, Outcome, References, StreamEntry, StreamError, StreamId, StreamOutcome};
 
 use super::collection::bulk;
 use super::table::Command;
@@ -26,6 +28,12 @@ const CONSUMER: Argument = Argument::string("consumer");
 const START: Argument = Argument::string("start");
 const END: Argument = Argument::string("end");
 const COUNT: Argument = Argument::integer("count").after("COUNT").optional();
+
+const REFERENCES: Argument = Argument::one_of(
+    "condition",
+    &[Argument::word("keepref", "KEEPREF"), Argument::word("delref", "DELREF"), Argument::word("acked", "ACKED")],
+)
+.optional();
 
 const ALL: RangeInclusive<StreamId> = StreamId::ZERO..=StreamId::MAX;
 const INVALID_ID: &str = "ERR Invalid stream ID specified as stream command argument";
@@ -66,6 +74,16 @@ fn start(argument: &[u8]) -> Result<StreamId, CommandError> {
 fn end(argument: &[u8]) -> Result<StreamId, CommandError> {
     let Some(excluded) = argument.strip_prefix(b"(") else { return bound(argument, u64::MAX) };
     id_or(excluded, u64::MAX)?.previous().ok_or(CommandError::other("ERR invalid end ID for the interval"))
+}
+
+/// Reads one of [`REFERENCES`].
+fn references(option: &[u8]) -> Option<References> {
+    match option {
+        b"KEEPREF" => Some(References::Keep),
+        b"DELREF" => Some(References::Remove),
+        b"ACKED" => Some(References::Respect),
+        _ => None,
+    }
 }
 
 fn id_frame(id: StreamId) -> Frame {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::select_all;
-use kv_store::{GroupOp, Kind, Outcome, ReadView, Space, StreamId, StreamOutcome, StreamRef, WrongType};
+use kv_store::{Delivery, GroupOp, Kind, Outcome, ReadView, Space, StreamId, StreamOutcome, StreamRef, WrongType};
 use tokio::time::Instant;
 
 use super::{
@@ -70,8 +70,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::streams(keys::READ, 4),
         complexity: PER_RANGE,
         summary: "Delivers entries to a consumer of a group, or waits for one.",
-        arguments: &[AS_CONSUMER, COUNT, BLOCK, Argument::word("noack", "NOACK").optional(), STREAMS],
-        differs: "It delivers at most 24 MiB at a time. Like every change of a group, it counts as a write of the key for `WATCH`.",
+        arguments: &[
+            AS_CONSUMER,
+            COUNT,
+            BLOCK,
+            Argument::integer("min-idle-time").after("CLAIM").optional(),
+            Argument::word("noack", "NOACK").optional(),
+            STREAMS,
+        ],
+        differs: "It delivers at most 24 MiB at a time.",
         run: read_as_consumer,
         ..STREAM
     },
@@ -109,14 +116,22 @@ struct Options<'a> {
     /// The group and the consumer.
     consumer: Option<&'a [Bytes]>,
     is_acknowledged: bool,
+    claims_idle_ms: Option<u64>,
     keys: &'a [Bytes],
     ids: &'a [Bytes],
 }
 
 impl<'a> Options<'a> {
     fn read(client: &Client, request: &'a [Bytes], has_group: bool) -> Result<Options<'a>, CommandError> {
-        let mut options =
-            Options { count: u64::MAX, block: None, consumer: None, is_acknowledged: false, keys: &[], ids: &[] };
+        let mut options = Options {
+            count: u64::MAX,
+            block: None,
+            consumer: None,
+            is_acknowledged: false,
+            claims_idle_ms: None,
+            keys: &[],
+            ids: &[],
+        };
         let mut arguments = Arguments::new(&request[1..]);
         let only_in_group = |name| {
             CommandError::other(format!(
@@ -138,6 +153,14 @@ impl<'a> Options<'a> {
                 }
                 (b"GROUP", 2..) if !has_group => return Err(only_in_group("GROUP")),
                 (b"GROUP", _) => options.consumer = Some(arguments.several(2)?),
+                (b"CLAIM", 1..) if !has_group => return Err(only_in_group("CLAIM")),
+                (b"CLAIM", _) => {
+                    let idle_ms = parse_integer(arguments.value()?);
+                    let idle_ms =
+                        idle_ms.ok_or(CommandError::other("ERR min-idle-time is not an integer or out of range"))?;
+                    let negative = |_| CommandError::other("ERR min-idle-time must be a positive integer");
+                    options.claims_idle_ms = Some(u64::try_from(idle_ms).map_err(negative)?);
+                }
                 (b"NOACK", _) if !has_group => return Err(only_in_group("NOACK")),
                 (b"NOACK", _) => options.is_acknowledged = true,
                 (b"STREAMS", left @ 1..) if left.is_multiple_of(2) => break,
@@ -274,7 +297,8 @@ fn read_streams(client: &mut Client, request: &[Bytes]) -> Result<Action, Comman
 }
 
 fn read_as_consumer(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let Options { count, block, consumer, is_acknowledged, keys, ids } = Options::read(client, request, true)?;
+    let Options { count, block, consumer, is_acknowledged, claims_idle_ms, keys, ids } =
+        Options::read(client, request, true)?;
     let Some([group, consumer]) = consumer else {
         return Err(CommandError::other("ERR Missing GROUP option for XREADGROUP"));
     };
@@ -291,14 +315,21 @@ fn read_as_consumer(client: &mut Client, request: &[Bytes]) -> Result<Action, Co
         _ => id(argument).map(Some),
     };
     let after = ids.iter().map(after).collect::<Result<Vec<_>, _>>()?;
-    let op = GroupOp::Read { consumer, count, is_acknowledged, others: slices(&keys[1..]), after: after.clone() }
-        .on(&keys[0], group);
+    let others = slices(&keys[1..]);
+    let op = match claims_idle_ms {
+        None => GroupOp::Read { consumer, count, is_acknowledged, others, after: after.clone() },
+        Some(idle_ms) => {
+            GroupOp::ReadOrClaim { idle_ms, consumer, count, is_acknowledged, others, after: after.clone() }
+        }
+    };
+    let op = op.on(&keys[0], group);
     let wanted = Wanted {
         space: client.database,
         keys: copies(keys),
         kind: Kind::Stream,
         group: Bytes::copy_from_slice(group),
         count,
+        claims_idle_ms,
     };
     // Pending entries are there or not: nobody waits for those.
     let Some(until) = block.filter(|_| after.iter().all(Option::is_none)) else {
@@ -315,17 +346,9 @@ fn read_as_consumer(client: &mut Client, request: &[Bytes]) -> Result<Action, Co
 
 fn delivered(outcome: Outcome, wanted: &Wanted, after: &[Option<StreamId>]) -> Frame {
     match outcome {
-        Outcome::Stream(StreamOutcome::Delivered { streams, .. }) => {
-            let shown = wanted
-                .keys
-                .iter()
-                .zip(streams)
-                .zip(after)
-                .filter(|((_, entries), after)| after.is_some() || !entries.is_empty());
-            let named = shown.map(|((key, entries), _)| {
-                (Frame::Bulk(key.clone()), Frame::Array(entries.iter().map(delivery_frame).collect()))
-            });
-            Some(named.collect::<Vec<_>>()).filter(|named| !named.is_empty()).map_or(Frame::NullArray, Frame::Named)
+        Outcome::Stream(StreamOutcome::Delivered { streams, .. }) => streams_frame(&streams, &[], wanted, after),
+        Outcome::Stream(StreamOutcome::Reclaimed { streams, claimed }) => {
+            streams_frame(&streams, &claimed, wanted, after)
         }
         Outcome::Stream(StreamOutcome::Refused { key, .. }) => reply(outcome, |_| {
             no_key_or_group(&wanted.keys[key as usize], &wanted.group) + " in XREADGROUP with GROUP option"
@@ -333,4 +356,27 @@ fn delivered(outcome: Outcome, wanted: &Wanted, after: &[Option<StreamId>]) -> F
         Outcome::NotDone => Frame::NullArray,
         other => reply_to_write(other),
     }
+}
+
+/// With `CLAIM`, an entry also tells how long it was idle, and how often it was delivered before.
+fn streams_frame(
+    streams: &[Vec<Delivery>],
+    claimed: &[Vec<(u64, u64)>],
+    wanted: &Wanted,
+    after: &[Option<StreamId>],
+) -> Frame {
+    let entry = |stream: usize, (at, delivery): (usize, &Delivery)| match delivery_frame(delivery) {
+        Frame::Array(mut items) if wanted.claims_idle_ms.is_some() && after[stream].is_none() => {
+            let (idle_ms, count) = claimed.get(stream).and_then(|all| all.get(at)).copied().unwrap_or_default();
+            items.extend([idle_ms, count].map(Frame::count));
+            Frame::Array(items)
+        }
+        frame => frame,
+    };
+    let shown = streams.iter().enumerate().filter(|(stream, entries)| after[*stream].is_some() || !entries.is_empty());
+    let named = shown.map(|(stream, entries)| {
+        let entries = entries.iter().enumerate().map(|one| entry(stream, one));
+        (Frame::Bulk(wanted.keys[stream].clone()), Frame::Array(entries.collect()))
+    });
+    Some(named.collect::<Vec<_>>()).filter(|named| !named.is_empty()).map_or(Frame::NullArray, Frame::Named)
 }

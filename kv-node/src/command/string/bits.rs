@@ -95,6 +95,10 @@ pub(crate) const COMMANDS: &[Command] = &[
                     Argument::word("or", "OR"),
                     Argument::word("xor", "XOR"),
                     Argument::word("not", "NOT"),
+                    Argument::word("diff", "DIFF"),
+                    Argument::word("diff1", "DIFF1"),
+                    Argument::word("andor", "ANDOR"),
+                    Argument::word("one", "ONE"),
                 ],
             ),
             Argument::key("destkey"),
@@ -253,10 +257,19 @@ fn combine(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         b"XOR" => BitOperator::Xor,
         b"NOT" if request.len() == 4 => BitOperator::Nor,
         b"NOT" => return Err(CommandError::other("ERR BITOP NOT must be called with a single source key.")),
+        b"ONE" => BitOperator::One,
+        name @ (b"DIFF" | b"DIFF1" | b"ANDOR") if request.len() == 4 => {
+            let name = String::from_utf8_lossy(name);
+            return Err(CommandError::other(format!("ERR BITOP {name} must be called with at least two source keys.")));
+        }
+        b"DIFF" => BitOperator::OnlyFirst,
+        b"DIFF1" => BitOperator::OnlyOthers,
+        b"ANDOR" => BitOperator::FirstAndOthers,
         _ => return Err(CommandError::Syntax),
     };
-    // A key above the limit cannot exist, and an absent value changes only the result of AND.
-    let counts = |key: &&[u8]| key.len() <= KEY_BYTES_MAX || operator == BitOperator::And;
+    // A key above the limit cannot exist, and an absent value does not change these results.
+    let ignores_absent = matches!(operator, BitOperator::Or | BitOperator::Xor | BitOperator::Nor | BitOperator::One);
+    let counts = |key: &&[u8]| key.len() <= KEY_BYTES_MAX || !ignores_absent;
     let sources = request[3..].iter().map(|key| &key[..]).filter(counts).collect();
     Action::write(&Op::CombineBits { key: &request[2], operator, sources }, reply_to_write)
 }

@@ -50,8 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Increments a decimal value by the given amount.",
         arguments: &[KEY, Argument::double("increment")],
-        differs: "Arithmetic is decimal and exact, with up to 38 digits and 30 decimal places. Redis rounds to 64 bits \
-             (about 19 digits) and 17 decimal places. Hexadecimal numbers are rejected.",
+        differs: "Arithmetic is decimal, so that all nodes agree: exact up to 38 digits, and rounded beyond. Sums above 1e38 are refused.",
         run: increment_decimal,
         ..WRITE_ONE
     },
@@ -66,11 +65,12 @@ fn decrby(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     increment(&request[1], by.ok_or(CommandError::other("ERR decrement would overflow"))?)
 }
 
-pub(crate) const OUT_OF_RANGE: &str = "ERR the number would have more than 38 digits, or more than 30 decimal places";
+pub(crate) const OUT_OF_RANGE: &str = "ERR the number would have more than 38 digits";
 
 /// Reads a decimal increment. `if_infinite` is the error for an infinity.
 pub(crate) fn decimal(argument: &[u8], if_infinite: &'static str) -> Result<Decimal, CommandError> {
-    Decimal::parse(argument).map_err(|error| match error {
+    let from_hex = crate::util::hex::parse_float(argument).map(|number| format!("{number:e}"));
+    Decimal::parse_rounded(from_hex.as_ref().map_or(argument, String::as_bytes)).map_err(|error| match error {
         DecimalError::OutOfRange => CommandError::other(OUT_OF_RANGE),
         _ if is_infinity(argument) => CommandError::other(if_infinite),
         _ => CommandError::other("ERR value is not a valid float"),

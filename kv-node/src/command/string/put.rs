@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kv_store::{Condition, Expiry, ExpiryCondition, KEY_BYTES_MAX, Op, Outcome, PutManyCondition};
 
+use super::conditional::{COMPARISONS, Comparison, set_if};
 use super::{KEY, VALUE, WRITE_ONE, get, one_if_done};
 use crate::command::Action;
 use crate::command::args::Arguments;
@@ -16,7 +17,7 @@ use crate::spec::keys::{self, Keys, Reach};
 use crate::spec::{Argument, CommandError};
 
 /// The arguments EX, PX, EXAT and PXAT, and one more.
-const fn time_or(other: Argument) -> [Argument; 5] {
+pub(super) const fn time_or(other: Argument) -> [Argument; 5] {
     [TIMES[0], TIMES[1], TIMES[2], TIMES[3], other]
 }
 
@@ -24,7 +25,11 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "set",
         reach: Reach::KeysAs(|request| {
-            if keys::has_option(request, 3, &["get", "ifeq"]) { keys::READ_AND_CHANGE } else { keys::REPLACE }
+            if keys::has_option(request, 3, &["get", "ifeq", "ifne", "ifdeq", "ifdne"]) {
+                keys::READ_AND_CHANGE
+            } else {
+                keys::REPLACE
+            }
         }),
         arity: -3,
         flags: WRITE,
@@ -38,14 +43,16 @@ pub(crate) const COMMANDS: &[Command] = &[
                 &[
                     Argument::word("nx", "NX"),
                     Argument::word("xx", "XX"),
-                    Argument::string("comparison-value").after("IFEQ"),
+                    COMPARISONS[0],
+                    COMPARISONS[1],
+                    COMPARISONS[2],
+                    COMPARISONS[3],
                 ],
             )
             .optional(),
             Argument::word("get", "GET").optional(),
             Argument::one_of("expiration", &time_or(Argument::word("keepttl", "KEEPTTL"))).optional(),
         ],
-        differs: "Also supports `IFEQ value` from Valkey 8.1, which sets the key only if it has this value.",
         run: set,
         ..WRITE_ONE
     },
@@ -132,6 +139,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 #[derive(Default)]
 struct Options<'a> {
     condition: Condition<'a>,
+    /// In place of a condition.
+    comparison: Option<(Comparison, &'a Bytes)>,
     wants_previous: bool,
     time: Option<Time<'a>>,
 }
@@ -167,10 +176,19 @@ impl<'a> Options<'a> {
                 }
                 (b"KEEPTTL", true) => found.set_time(Time::Kept)?,
                 (b"PERSIST", false) => found.set_time(Time::Removed)?,
+                (_, true) => {
+                    let is_only = |new: &Comparison| found.comparison.is_none_or(|(before, _)| before == *new);
+                    let comparison = Comparison::of(name).filter(is_only).ok_or(CommandError::Syntax)?;
+                    found.comparison = Some((comparison, options.value()?));
+                }
                 _ => return Err(CommandError::Syntax),
             }
         }
-        Ok(found)
+        if found.comparison.is_some() && found.condition != Condition::Always {
+            Err(CommandError::Syntax)
+        } else {
+            Ok(found)
+        }
     }
 
     /// The expiry time for a put. `command` is named in the error.
@@ -204,9 +222,12 @@ impl<'a> Options<'a> {
     }
 }
 
-fn set(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let options = Options::read(&request[3..], true)?;
     let deadline = options.deadline("set")?;
+    if let Some(comparison) = options.comparison {
+        return set_if(client, request, comparison, deadline, options.wants_previous);
+    }
     put(&request[1], &request[2], options.condition, deadline, options.wants_previous, reply_to_write)
 }
 
@@ -266,7 +287,7 @@ fn msetex(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (pairs, options) = split.ok_or(CommandError::other("ERR wrong number of key-value pairs"))?;
     let options = Options::read(options, true)?;
     let condition = match options.condition {
-        _ if options.wants_previous => return Err(CommandError::Syntax),
+        _ if options.wants_previous || options.comparison.is_some() => return Err(CommandError::Syntax),
         Condition::Always => PutManyCondition::Always,
         Condition::IfAbsent => PutManyCondition::IfNonePresent,
         Condition::IfPresent => PutManyCondition::IfAllPresent,

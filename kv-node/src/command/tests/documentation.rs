@@ -1,4 +1,5 @@
-//! `docs/commands.md` has parts that are made from the table of commands.
+//! `docs/commands.md` and `docs/differences.md` have parts that are made from the table of
+//! commands.
 //!
 //! `KV_UPDATE=1` rewrites them.
 
@@ -58,10 +59,16 @@ fn with_subcommands(command: &Spec) -> String {
 
 fn differences() -> String {
     let mut text = String::from("| command | behaviour |\n|---|---|\n");
-    for command in catalog().commands().iter().flat_map(|command| std::iter::once(command).chain(command.subcommands)) {
-        if !command.differs.is_empty() {
-            writeln!(text, "| {} | {} |", shown(command.name), command.differs).unwrap();
+    let mut rows: Vec<(Vec<String>, &str)> = Vec::new();
+    let all = catalog().commands().iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
+    for command in all.filter(|command| !command.differs.is_empty()) {
+        match rows.iter_mut().find(|(_, differs)| *differs == command.differs) {
+            Some((names, _)) => names.push(shown(command.name)),
+            None => rows.push((vec![shown(command.name)], command.differs)),
         }
+    }
+    for (names, differs) in rows {
+        writeln!(text, "| {} | {differs} |", names.join(" ")).unwrap();
     }
     text
 }
@@ -75,19 +82,20 @@ fn replace(page: &str, part: &str, text: &str) -> String {
 }
 
 #[test]
-fn the_page_of_commands_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/commands.md");
-    let page = std::fs::read_to_string(&path).expect("docs/commands.md");
-    let mut wanted = page.clone();
-    for (part, text) in [("supported", supported()), ("differences", differences())] {
-        wanted = replace(&wanted, part, &text);
+fn the_pages_are_up_to_date() {
+    for (name, part, text) in
+        [("commands.md", "supported", supported()), ("differences.md", "differences", differences())]
+    {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name);
+        let page = std::fs::read_to_string(&path).expect(name);
+        let wanted = replace(&page, part, &text);
+        if std::env::var_os("KV_UPDATE").is_some() {
+            std::fs::write(&path, wanted).expect("the page can be written");
+            continue;
+        }
+        let line = wanted.lines().zip(page.lines()).find(|(wanted, page)| wanted != page);
+        assert!(wanted == page, "docs/{name} is outdated: KV_UPDATE=1 rewrites it. First difference:\n{line:#?}");
     }
-    if std::env::var_os("KV_UPDATE").is_some() {
-        std::fs::write(&path, wanted).expect("docs/commands.md can be written");
-        return;
-    }
-    let line = wanted.lines().zip(page.lines()).find(|(wanted, page)| wanted != page);
-    assert!(wanted == page, "docs/commands.md is outdated: KV_UPDATE=1 rewrites it. First difference:\n{line:#?}");
 }
 
 /// Every command is in a family that the page has.

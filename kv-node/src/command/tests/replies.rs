@@ -228,7 +228,7 @@ fn command_describes_the_table() {
         &["COMMAND GETKEYS mset a 1 b 2", "COMMAND GETKEYS ping", "COMMAND GETKEYS nothing"],
         "*2\r\n$1\r\na\r\n$1\r\nb\r\n-ERR The command has no key arguments\r\n-ERR Invalid command specified\r\n",
     );
-    check(&["COMMAND LIST FILTERBY PATTERN inc?*"], "*3\r\n$4\r\nincr\r\n$6\r\nincrby\r\n$11\r\nincrbyfloat\r\n");
+    check(&["COMMAND LIST FILTERBY PATTERN inc?b*"], "*2\r\n$6\r\nincrby\r\n$11\r\nincrbyfloat\r\n");
     check(
         &["COMMAND GETKEYSANDFLAGS rename a b"],
         "*2\r\n*2\r\n$1\r\na\r\n*3\r\n+RW\r\n+access\r\n+delete\r\n*2\r\n$1\r\nb\r\n*2\r\n+OW\r\n+update\r\n",

@@ -121,7 +121,7 @@ fn the_work_of_each_command_is_counted() {
     assert!(number("total_net_input_bytes") >= requests.len(), "{info}");
     assert!(number("total_net_output_bytes") >= replies.len(), "{info}");
     let of = |name: &str| info.lines().find(|line| line.starts_with(&format!("cmdstat_{name}:"))).expect("counted");
-    assert!(of("get").starts_with("cmdstat_get:calls=2,usec="), "{}", of("get"));
+    assert!(of("get").starts_with("cmdstat_get:calls=3,usec="), "{}", of("get"));
     assert!(of("get").ends_with(",rejected_calls=1,failed_calls=0"), "{}", of("get"));
     assert!(of("incrby").ends_with(",rejected_calls=0,failed_calls=1"), "{}", of("incrby"));
     assert!(info.contains("latency_percentiles_usec_set:p50="), "{info}");
@@ -242,9 +242,7 @@ fn subscribers_send_little_else() {
     check(&["UNSUBSCRIBE", "UNSUBSCRIBE a"], &("*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:0\r\n".to_owned() + ended));
     check(&["SUBSCRIBE a", "RESET", "PING"], &(subscribed(1) + "+RESET\r\n+PONG\r\n"));
     check(&["SUBSCRIBE a", "QUIT"], &(subscribed(1) + "+OK\r\n"));
-    let not_allowed = "-ERR Command not allowed inside a transaction\r\n";
-    let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
-    check(&["MULTI", "SUBSCRIBE a", "EXEC"], &format!("+OK\r\n{not_allowed}{aborted}"));
+    check(&["MULTI", "SUBSCRIBE a", "EXEC"], &format!("+OK\r\n+QUEUED\r\n*1\r\n{}", subscribed(1)));
     let pushed = talk("HELLO 3\r\nSUBSCRIBE a\r\nGET a\r\nPING\r\n");
     assert!(pushed.ends_with(">3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n_\r\n+PONG\r\n"), "{pushed}");
 }

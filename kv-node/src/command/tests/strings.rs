@@ -66,7 +66,11 @@ fn numbers_with_a_fraction() {
     check(&["SET a x", "INCRBYFLOAT a 1", "INCRBYFLOAT b x"], &format!("+OK\r\n{not_a_float}{not_a_float}"));
     check(&["INCRBYFLOAT a -inf"], "-ERR increment would produce NaN or Infinity\r\n");
     assert!(talk("INCRBYFLOAT a 1e40\r\n").contains("more than 38 digits"));
-    assert!(talk("INCRBYFLOAT a 1e37\r\nINCRBYFLOAT a 1e-30\r\n").contains("more than 38 digits"));
+    assert!(talk("INCRBYFLOAT a 1e38\r\nINCRBYFLOAT a 1e38\r\n").contains("more than 38 digits"));
+    check(
+        &["INCRBYFLOAT a 0x1.8p3", "INCRBYFLOAT a 5.551115123125783e-17"],
+        "$2\r\n12\r\n$20\r\n12.00000000000000006\r\n",
+    );
 }
 
 #[test]

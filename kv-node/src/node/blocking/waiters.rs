@@ -42,6 +42,8 @@ pub(crate) struct Wanted {
     pub(crate) group: Bytes,
     /// Most elements that it takes.
     pub(crate) count: u64,
+    /// For a consumer that also takes pending entries: how long they must have been idle.
+    pub(crate) claims_idle_ms: Option<u64>,
 }
 
 /// The queues of this node. Clients that wait for another type or group have another queue.
@@ -128,7 +130,25 @@ impl Wanted {
     fn available(&self, replication: &Replication, key: &[u8]) -> u64 {
         let mut count = 0;
         replication.backend.read(&mut |state| count = self.count_in(state.get_in(self.space, key)));
-        count
+        count + u64::from(self.time_to_claim(replication, key).is_some_and(|time| time.is_zero()))
+    }
+
+    /// For a consumer that claims entries: how long it takes at least until one is idle enough.
+    pub(crate) fn time_to_next_claim(&self, replication: &Replication) -> Option<Duration> {
+        let idle = Duration::from_millis(self.claims_idle_ms.filter(|ms| *ms > 0)?);
+        Some(self.keys.iter().filter_map(|key| self.time_to_claim(replication, key)).fold(idle, Duration::min))
+    }
+
+    fn time_to_claim(&self, replication: &Replication, key: &[u8]) -> Option<Duration> {
+        let (idle_ms, mut delivered_ms) = (self.claims_idle_ms?, None);
+        replication.backend.read(&mut |state| {
+            let stream = StreamRef::of(state.get_in(self.space, key)).ok();
+            delivered_ms =
+                stream.and_then(|stream| Some(stream.claimable(&self.group, 1, self.keys.len()).first()?.delivered_ms));
+        });
+        Some(Duration::from_millis(
+            delivered_ms?.saturating_add(idle_ms).saturating_sub(replication.backend.clock_ms()),
+        ))
     }
 
     fn count_in(&self, stored: Option<StoredValueRef<'_>>) -> u64 {
@@ -145,6 +165,8 @@ impl Wanted {
     fn queue_names(&self) -> Vec<Bytes> {
         let common = Sha256::new().chain_update([self.kind as u8]).chain_update(self.space.get().to_le_bytes());
         let common = common.chain_update((self.group.len() as u64).to_le_bytes()).chain_update(&self.group);
+        // Consumers that claim have queues of their own, because only the first of a queue looks.
+        let common = self.claims_idle_ms.into_iter().fold(common, |name, ms| name.chain_update(ms.to_le_bytes()));
         self.keys
             .iter()
             .map(|key| [&[TOPIC], &common.clone().chain_update(key).finalize()[..16]].concat().into())

@@ -46,10 +46,14 @@ pub(crate) struct Client {
     pub(crate) replies: Replies,
     /// The number of the command that has just run; `None` if the request was refused or queued.
     pub(crate) ran: Option<u16>,
+    /// The same for the commands of the transaction that `EXEC` has just begun.
+    pub(crate) ran_queued: Vec<u16>,
     /// Whether a write has got `UNKNOWN`, and could still be executed.
     pub(crate) is_unsettled: bool,
     staleness: Staleness,
     pub(crate) subscriptions: Subscriptions,
+    /// Its subscriptions before the transaction that `EXEC` has just begun, if that changes them.
+    pub(crate) subscribed_before: Option<Box<[Vec<Bytes>; 3]>>,
     /// Whether its mailbox may have replies, which later ones must not overtake.
     pub(crate) has_confirmations: bool,
     /// Whether its mailbox may have invalidations that must leave with the next replies.
@@ -101,6 +105,11 @@ impl Client {
         Client::with_endpoints(id, Endpoints::default(), node)
     }
 
+    /// Whether it may be silent for long because it waits for messages.
+    pub(crate) fn expects_messages(&self) -> bool {
+        !self.subscriptions.is_empty() || self.monitor.is_some() || self.key_watch.is_some()
+    }
+
     pub(crate) fn with_endpoints(id: u64, endpoints: Endpoints, node: Arc<Node>) -> Client {
         let users = node.access.users.current();
         Client {
@@ -112,6 +121,8 @@ impl Client {
             protocol: Protocol::default(),
             replies: Replies::default(),
             ran: None,
+            subscribed_before: None,
+            ran_queued: Vec::new(),
             is_unsettled: false,
             staleness: Staleness::default(),
             subscriptions: Subscriptions::default(),

@@ -66,6 +66,12 @@ impl Connections {
         }
     }
 
+    /// Closes the connections that have been idle for longer than this.
+    pub(crate) fn end_idle(&self, time_max: Duration) {
+        let is_due = |one: &Connection| one.activity.is_idle.load(Relaxed) && one.idle() > time_max;
+        self.0.lock().values().filter(|open| is_due(&open.connection)).for_each(|open| open.stop.cancel());
+    }
+
     /// Closes a connection at once. Returns whether it was open.
     pub(crate) fn kill(&self, id: u64) -> bool {
         let open = self.0.lock();
@@ -193,6 +199,12 @@ pub(crate) struct Activity {
     pub(crate) is_never_evicted: AtomicBool,
     /// Whether its requests do not count as uses of their keys.
     pub(crate) touches_nothing: AtomicBool,
+    /// Set by `CLIENT CAPA`.
+    pub(crate) follows_redirects: AtomicBool,
+    /// Whether `CLIENT PAUSE` holds one of its requests.
+    pub(crate) is_paused: AtomicBool,
+    /// Whether it waits for requests, and for nothing else.
+    pub(crate) is_idle: AtomicBool,
 }
 
 /// The reply after `CLIENT UNBLOCK ... ERROR`.
@@ -250,6 +262,9 @@ impl Connection {
                 uses_data: AtomicBool::new(false),
                 is_never_evicted: AtomicBool::new(false),
                 touches_nothing: AtomicBool::new(false),
+                follows_redirects: AtomicBool::new(false),
+                is_paused: AtomicBool::new(false),
+                is_idle: AtomicBool::new(false),
             },
         }
     }
@@ -280,7 +295,7 @@ impl Connection {
         }
     }
 
-    /// Notes that requests have arrived.
+    /// Notes that requests have arrived, or a long one has ended.
     pub(crate) fn is_active_at(&self, now: Instant) {
         self.activity.last_ms.store(now.saturating_duration_since(self.started).as_millis() as u64, Relaxed);
     }

@@ -64,7 +64,7 @@ pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> Str
     line
 }
 
-fn flags(connection: &Connection) -> String {
+pub(crate) fn flags(connection: &Connection) -> String {
     let activity = &connection.activity;
     let flags = [
         ('P', is_subscriber(connection)),

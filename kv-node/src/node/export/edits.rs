@@ -109,6 +109,8 @@ impl KeyCommands<'_> {
                 let arguments = [text(last), text("ENTRIESADDED"), text(added_count)].into_iter().chain(removed);
                 self.add_list("XSETID", &[], &arguments.collect::<Vec<_>>());
             }
+            // As in `DUMP`, because Redis before 8.6 has no such thing.
+            StreamEdit::Remembered(..) | StreamEdit::Deduplicated(..) => {}
             StreamEdit::Group(name, edit) => self.group(name, edit),
         }
     }
@@ -132,7 +134,8 @@ impl KeyCommands<'_> {
             GroupEdit::Consumer { is_new: false, .. } => {}
             GroupEdit::ConsumerRemoved(name) => add("DELCONSUMER", &[name]),
             GroupEdit::Pending { id, consumer, delivered_ms, deliveries_count } => {
-                let (id, time, count) = (text(id), text(delivered_ms), text(deliveries_count));
+                let (id, time, count) =
+                    (text(id), text(delivered_ms), text(deliveries_count.min(&i64::MAX.unsigned_abs())));
                 self.add(
                     "XCLAIM",
                     &[group, consumer, b"0", &id, b"TIME", &time, b"RETRYCOUNT", &count, b"FORCE", b"JUSTID"],

@@ -52,6 +52,8 @@ pub(crate) enum Feature {
     HeldClock,
     /// The choice of the formula for `maxmemory`.
     MemoryFormulas,
+    /// The commands and options of Redis 8 that the leader runs.
+    Redis8Commands,
 }
 
 impl Feature {
@@ -61,7 +63,7 @@ impl Feature {
             Feature::Settings => 3,
             Feature::Databases | Feature::NewerCommands | Feature::Eviction | Feature::WholeTransactions => 4,
             Feature::Parts | Feature::LoggedElements | Feature::TracedJobs => 5,
-            Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas => 5,
+            Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
         }
     }
 

@@ -13,10 +13,13 @@ pub(crate) const SCRIPT_TIMEOUT: &str = "script-timeout-ms";
 /// Longer timeouts are refused.
 pub(crate) const SCRIPT_TIMEOUT_MS_MAX: i64 = i32::MAX as i64;
 
+/// The name of the time after which idle clients are disconnected, in seconds.
+pub(crate) const IDLE_TIMEOUT: &str = "timeout";
+
 /// Users and protected mode are not among them: a backup may be handed on, and a restored cluster
 /// begins closed.
-pub(crate) const KEPT: [&[u8]; 4] =
-    [EVICTION_SETTING, MEMORY_FORMULA_SETTING, NOTICES_SETTING, SCRIPT_TIMEOUT.as_bytes()];
+pub(crate) const KEPT: [&[u8]; 5] =
+    [EVICTION_SETTING, MEMORY_FORMULA_SETTING, NOTICES_SETTING, SCRIPT_TIMEOUT.as_bytes(), IDLE_TIMEOUT.as_bytes()];
 
 impl Replication {
     /// How long a script may run, as far as this node knows.
@@ -24,6 +27,13 @@ impl Replication {
         let mut time_max = self.script_time_default;
         self.backend.read(&mut |state| time_max = self.script_time_max_in(state));
         time_max
+    }
+
+    pub(crate) fn idle_time_max(&self) -> Option<Duration> {
+        let mut seconds = None;
+        self.backend
+            .read(&mut |state| seconds = state.setting(IDLE_TIMEOUT.as_bytes()).and_then(|text| parse_integer(text)));
+        seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs()))
     }
 
     pub(crate) fn script_time_max_in(&self, state: &ReadView) -> Duration {

@@ -89,6 +89,8 @@ fn name_on_collection(op: &CollectionOp<'_>) -> &'static str {
         CollectionOp::Hash(HashOp::Set { .. }) => "HSET",
         CollectionOp::Hash(HashOp::Remove { .. }) => "HDEL",
         CollectionOp::Hash(HashOp::Take { .. }) => "HGETDEL",
+        CollectionOp::Hash(HashOp::SetUntil { .. }) => "HSETEX",
+        CollectionOp::Hash(HashOp::GetUntil { .. }) => "HGETEX",
         CollectionOp::Hash(HashOp::Expire { .. }) => "HEXPIRE",
         CollectionOp::Hash(HashOp::Increment { .. } | HashOp::IncrementDecimal { .. }) => "HINCRBY",
         CollectionOp::List(ListOp::Push { end, .. }) => by_end(end, ["LPUSH", "RPUSH"]),
@@ -110,15 +112,16 @@ fn name_on_collection(op: &CollectionOp<'_>) -> &'static str {
         CollectionOp::SortedSet(SortedSetOp::Remove { .. }) => "ZREM",
         CollectionOp::SortedSet(SortedSetOp::RemoveRange(_)) => "ZREMRANGE",
         CollectionOp::SortedSet(SortedSetOp::Pop { end, .. }) => by_end(end, ["ZPOPMIN", "ZPOPMAX"]),
-        CollectionOp::SortedSet(SortedSetOp::Combine(all)) => {
+        CollectionOp::SortedSet(SortedSetOp::Combine(all) | SortedSetOp::Tally(all)) => {
             by_operator(all.operator, ["ZUNIONSTORE", "ZINTERSTORE", "ZDIFFSTORE"])
         }
         CollectionOp::SortedSet(SortedSetOp::Select { .. }) => "ZRANGESTORE",
-        CollectionOp::Stream { op: StreamOp::Add { .. }, .. } => "XADD",
-        CollectionOp::Stream { op: StreamOp::Trim(_), .. } => "XTRIM",
-        CollectionOp::Stream { op: StreamOp::Remove { .. }, .. } => "XDEL",
+        CollectionOp::Stream { op: StreamOp::Add { .. } | StreamOp::AddWith { .. }, .. } => "XADD",
+        CollectionOp::Stream { op: StreamOp::Trim(_) | StreamOp::TrimWith(..), .. } => "XTRIM",
+        CollectionOp::Stream { op: StreamOp::Remove { .. } | StreamOp::Discard { .. }, .. } => "XDEL",
         CollectionOp::Stream { op: StreamOp::Group { op, .. }, .. } => match op {
-            GroupOp::Read { .. } => "XREADGROUP",
+            GroupOp::Read { .. } | GroupOp::ReadOrClaim { .. } => "XREADGROUP",
+            GroupOp::Release { .. } => "XNACK",
             GroupOp::Acknowledge { .. } => "XACK",
             GroupOp::Claim { .. } | GroupOp::ClaimIdle { .. } => "XCLAIM",
             _ => "XGROUP",

@@ -9,6 +9,9 @@ use crate::script::memory::Buffer;
 use crate::script::number;
 use crate::script::run::{Run, VALUE_WORK};
 
+/// A table with a greater key is an object.
+const INDEX_MAX: i64 = i32::MAX as i64;
+
 pub(super) fn encode(settings: &Settings, arguments: &Arguments<'_>) -> Result<Value> {
     let (lua, run) = (arguments.lua, arguments.run);
     let mut encoder = Encoder { run, settings, out: Buffer::new(lua, run), problem: None };
@@ -36,7 +39,7 @@ struct Places {
 impl Places {
     fn add(&mut self, key: &Value) {
         match *key {
-            Value::Integer(key @ 1..) => (self.max, self.items) = (key.max(self.max), self.items + 1),
+            Value::Integer(key @ 1..=INDEX_MAX) => (self.max, self.items) = (key.max(self.max), self.items + 1),
             _ => self.has_other_keys = true,
         }
     }

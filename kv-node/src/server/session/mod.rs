@@ -173,6 +173,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             {
                 let held_bytes = received.held_bytes();
                 self.waiting_bytes -= held_bytes;
+                self.connection.activity.is_idle.store(false, Relaxed);
                 if let Some(end) = self.answer(received, stopped.as_mut()).await {
                     return end;
                 }
@@ -195,6 +196,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 || self.client.monitor.is_some()
                 || self.client.has_confirmations;
             let may_get_messages = is_listening && self.outbox.is_empty();
+            self.connection.activity.is_idle.store(self.outbox.is_empty() && !self.client.expects_messages(), Relaxed);
             tokio::select! {
                 received = receive(&mut self.requests, self.input_ended, count_max) => self.queue(received),
                 sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {

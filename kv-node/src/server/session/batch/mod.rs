@@ -120,6 +120,8 @@ pub(super) struct Batch<'a> {
     unwanted: Vec<usize>,
     /// The places of the requests that have selected another database, each with the one before.
     deselected: Vec<(usize, Space)>,
+    /// The places of transactions, each with the numbers of its commands.
+    transactions: Vec<(usize, Vec<u16>)>,
     /// How many requests are counted in the histograms of their commands.
     counted: usize,
     began: Instant,
@@ -147,6 +149,7 @@ impl<'a> Batch<'a> {
             steps: VecDeque::with_capacity(requests.len()),
             unwanted: Vec::new(),
             deselected: Vec::new(),
+            transactions: Vec::new(),
             counted: 0,
             began,
             fence,
@@ -187,6 +190,9 @@ impl<'a> Batch<'a> {
             {
                 client.node.latencies.add_failed(command, reply.command.is_some());
             }
+        }
+        for (slot, commands) in self.transactions.extract_if(.., |(slot, _)| *slot < end) {
+            client.node.count_transaction(&commands, &self.replies[slot].frame);
         }
         for slot in self.unwanted.extract_if(.., |slot| *slot < end) {
             self.replies[slot].frame = Frame::Several(Vec::new());
@@ -252,6 +258,13 @@ impl<'a> Batch<'a> {
             Planned::Reply(frame) => self.reply_at_once(client, slot, frame),
             Planned::Session(action) => return Box::pin(self.serve_session(client, slot, action)).await,
         }
+        if let Some(before) = client.subscribed_before.take() {
+            // What a transaction has subscribed to counts only if it is executed.
+            self.finish(client, slot + 1).await;
+            if !self.replies[slot].frame.is_array() {
+                command::restore_subscriptions(client, &before);
+            }
+        }
         (client.database != database && !self.deselect(client, slot, database).await).then_some(Next::Close)
     }
 
@@ -284,9 +297,12 @@ impl<'a> Batch<'a> {
     async fn end_wait(&mut self, client: &mut Client, wait: Wait) {
         match wait {
             Wait::Pause => {
+                client.connection.activity.is_paused.store(true, Relaxed);
                 while is_paused(client, self.requests[self.replies.len()]) {
                     client.node.pause.changed().await;
                 }
+                client.connection.activity.is_paused.store(false, Relaxed);
+                client.connection.is_active_at(Instant::now());
             }
             Wait::Reply(answer) => self.await_reply(client, answer).await,
             // A pause may have begun since the writes were handled.
@@ -325,6 +341,7 @@ impl<'a> Batch<'a> {
             self.fence.close_at(slot);
         }
         self.count(&client.node, slot + 1, started.elapsed());
+        client.connection.is_active_at(Instant::now());
     }
 
     fn reply_at_once(&mut self, client: &mut Client, slot: usize, frame: Frame) {
@@ -410,6 +427,9 @@ impl<'a> Batch<'a> {
         if request.command.is_some_and(fence::uses_data) {
             client.connection.activity.uses_data.store(true, Relaxed);
         }
+        if !client.ran_queued.is_empty() {
+            self.transactions.push((slot, mem::take(&mut client.ran_queued)));
+        }
         if !client.takes_reply() {
             self.unwanted.push(slot);
         }
@@ -471,6 +491,7 @@ impl<'a> Batch<'a> {
             let end = self.steps.front().map_or(count, |(slot, _)| *slot);
             client.is_unsettled |= self.replies[first..end].iter().any(|reply| reply.frame.is_unknown());
             let took = started.elapsed();
+            client.connection.is_active_at(started + took);
             node.slow.note(kind, took, &self.requests[first..end], || client.connection.address_and_name());
             self.count(&node, end, took);
             self.see_refusals(&node, first..end);

@@ -1,0 +1,48 @@
+//! The tasks that accept the clients of a node, one for each listener.
+
+use std::sync::Arc;
+
+use tokio::net::{TcpListener, UnixListener};
+use tokio::task::JoinSet;
+use tokio_util::either::Either;
+use tokio_util::sync::CancellationToken;
+use tracing::error;
+
+use crate::node::Node;
+use crate::node::clients::connections::Port;
+use crate::server;
+
+/// The tasks that accept clients, one for each address.
+pub(super) struct Server(JoinSet<()>);
+
+impl Server {
+    pub(super) fn start(
+        clients: Vec<TcpListener>,
+        sentinels: Vec<TcpListener>,
+        socket: Option<UnixListener>,
+        node: &Arc<Node>,
+        stop: &CancellationToken,
+    ) -> Server {
+        let all = [(clients, Port::Clients), (sentinels, Port::Sentinel)].into_iter();
+        let all =
+            all.flat_map(|(listeners, port)| listeners.into_iter().map(move |listener| (Either::Left(listener), port)));
+        let all = all.chain(socket.map(|listener| (Either::Right(listener), Port::Clients)));
+        Server(all.map(|(listener, port)| server::run_port(listener, port, node.clone(), stop.clone())).collect())
+    }
+
+    /// Waits until one of them ends, which only a defect causes.
+    pub(super) async fn failure(&mut self) -> String {
+        match self.0.join_next().await {
+            Some(Err(panic)) => format!("the client listener panicked: {panic}"),
+            _ => "the client listener exited".to_owned(),
+        }
+    }
+
+    pub(super) async fn end(&mut self) {
+        while let Some(ended) = self.0.join_next().await {
+            if let Err(panic) = ended {
+                error!(%panic, "the client listener panicked during shutdown");
+            }
+        }
+    }
+}
