@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod base;
+pub mod collections;
 mod keyspace;
 mod op;
 mod outcome;
@@ -70,6 +71,7 @@ pub use types::hyperloglog::op::HyperLogLogOp;
 pub use types::list::ListRef;
 pub use types::list::op::ListOp;
 pub use types::parking::{ParkOp, Parked};
+pub use types::requirement::Requirement;
 pub use types::set::op::SetOp;
 pub use types::set::{SetOperator, SetRef};
 pub use types::sorted_set::{

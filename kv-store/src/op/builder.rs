@@ -1,7 +1,8 @@
 //! A builder for the usual transactions: conditions, and ops that run if all of them hold.
 //!
 //! It makes an [`Op::Transaction`]. The other branch of that op reads the keys of the conditions,
-//! so that the outcome shows which condition did not hold.
+//! so that the outcome shows which condition did not hold. Conditions on elements are its first
+//! ops.
 
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use crate::base::version::Version;
 use crate::outcome::Outcome;
 use crate::storage::digest::RangeDigest;
 use crate::storage::value::StoredValue;
+use crate::types::requirement::Requirement;
 use crate::types::string::put::Condition;
 
 /// A transaction: if all conditions hold, its ops run in order, with no other op in between. If an
@@ -35,6 +37,8 @@ use crate::types::string::put::Condition;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction<'a> {
     conditions: Vec<Compare<'a>>,
+    /// The conditions on elements, each with its position among all conditions.
+    requirements: Vec<(usize, Op<'a>)>,
     ops: Vec<Op<'a>>,
 }
 
@@ -61,9 +65,11 @@ pub enum TransactionOutcome {
     /// A condition did not hold. Nothing has changed.
     Refused {
         /// The position of the first condition that did not hold, from 0. Those on a
-        /// [range](Transaction::if_unchanged) count after all others.
+        /// [range](Transaction::if_unchanged) count after those on keys, and those on elements
+        /// last.
         condition: usize,
-        /// The version of that condition's key; 0.0 if it was absent, and for a range.
+        /// The version of that condition's key; 0.0 if it was absent, and for a range or an
+        /// element.
         version: Version,
     },
 }
@@ -100,25 +106,25 @@ impl<'a> Transaction<'a> {
     /// Requires that the key has this value.
     #[must_use]
     pub fn if_value(self, key: &'a [u8], value: &'a [u8]) -> Self {
-        self.only_if(key, Target::Value(value), Relation::Equal)
+        self.compare(key, Target::Value(value), Relation::Equal)
     }
 
     /// Requires that the key has this version. An absent key has version 0.0.
     #[must_use]
     pub fn if_version(self, key: &'a [u8], version: Version) -> Self {
-        self.only_if(key, Target::Version(version), Relation::Equal)
+        self.compare(key, Target::Version(version), Relation::Equal)
     }
 
     /// Requires that the key is present.
     #[must_use]
     pub fn if_present(self, key: &'a [u8]) -> Self {
-        self.only_if(key, Target::Present, Relation::Equal)
+        self.compare(key, Target::Present, Relation::Equal)
     }
 
     /// Requires that the key is absent.
     #[must_use]
     pub fn if_absent(self, key: &'a [u8]) -> Self {
-        self.only_if(key, Target::Present, Relation::NotEqual)
+        self.compare(key, Target::Present, Relation::NotEqual)
     }
 
     /// Requires that all pairs of a key range are as they were when
@@ -127,10 +133,17 @@ impl<'a> Transaction<'a> {
     /// [level 2](Op#levels).
     #[must_use]
     pub fn if_unchanged(self, from: &'a [u8], to: Option<&'a [u8]>, digest: RangeDigest) -> Self {
-        self.only_if(from, Target::Range { to, sum: digest.sum }, Relation::Equal)
+        self.compare(from, Target::Range { to, sum: digest.sum }, Relation::Equal)
     }
 
-    fn only_if(mut self, key: &'a [u8], target: Target<'a>, relation: Relation) -> Self {
+    /// Requires that an element of the collection of `key` is as `requirement` says.
+    #[must_use]
+    pub fn if_element(mut self, key: &'a [u8], requirement: Requirement<'a>) -> Self {
+        self.requirements.push((self.conditions.len() + self.requirements.len(), requirement.on(key)));
+        self
+    }
+
+    fn compare(mut self, key: &'a [u8], target: Target<'a>, relation: Relation) -> Self {
         self.conditions.push(Compare { key, target, relation });
         self
     }
@@ -221,7 +234,7 @@ impl<'a> Transaction<'a> {
         };
         Op::Transaction {
             conditions: self.conditions.clone(),
-            then: self.ops.clone(),
+            then: self.requirements.iter().map(|(_, op)| op).chain(&self.ops).cloned().collect(),
             otherwise: self.conditions.iter().map(read).collect(),
             failure: Failure::Undo,
         }
@@ -234,8 +247,16 @@ impl<'a> Transaction<'a> {
     /// Returns the outcome if an op failed, or if the transaction exceeds a limit. Nothing has
     /// changed then.
     pub fn outcome(&self, outcome: Outcome) -> Result<TransactionOutcome, Outcome> {
-        let Outcome::Transaction { held, outcomes } = outcome else { return Err(outcome) };
+        if let Outcome::Failed { op, outcome } = outcome {
+            let Some((condition, _)) = self.requirements.get(op as usize) else {
+                return Err(Outcome::Failed { op: op - self.requirements.len() as u32, outcome });
+            };
+            let refused = TransactionOutcome::Refused { condition: *condition, version: Version::default() };
+            return if *outcome == Outcome::NoSource { Ok(refused) } else { Err(*outcome) };
+        }
+        let Outcome::Transaction { held, mut outcomes } = outcome else { return Err(outcome) };
         if held {
+            outcomes.drain(..self.requirements.len().min(outcomes.len()));
             return Ok(TransactionOutcome::Done { outcomes });
         }
         let is_range = |compare: &Compare<'_>| matches!(compare.target, Target::Range { .. });
@@ -252,12 +273,13 @@ impl<'a> Transaction<'a> {
         let range = || Some((self.conditions.iter().position(is_range)?, Version::default()));
         let refused = refused.or_else(range);
         let Some((condition, version)) = refused else { return Err(Outcome::Transaction { held, outcomes }) };
-        Ok(TransactionOutcome::Refused { condition, version })
+        let among_all = |position, (before, _): &(usize, _)| position + usize::from(*before <= position);
+        Ok(TransactionOutcome::Refused { condition: self.requirements.iter().fold(condition, among_all), version })
     }
 }
 
 /// Rounds up, so that a short time is never rounded to nothing.
-fn whole_ms(ttl: Duration) -> u64 {
+pub(crate) fn whole_ms(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 

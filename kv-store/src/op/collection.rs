@@ -5,6 +5,7 @@
 //!     | 5  optional(time:varint)  op of a stream
 //!     | 0  op of `parking`
 //!     | 6  op of a HyperLogLog
+//!     | 7  requirement
 //! optional(x) := 0 | 1 x
 //! ```
 
@@ -21,6 +22,7 @@ use crate::types::hash::op::HashOp;
 use crate::types::hyperloglog::op::HyperLogLogOp;
 use crate::types::list::op::ListOp;
 use crate::types::parking::ParkOp;
+use crate::types::requirement::Requirement;
 use crate::types::set::op::SetOp;
 use crate::types::shared::{QUICK_COUNT_MAX, Reach};
 use crate::types::sorted_set::SortedSetOp;
@@ -29,6 +31,7 @@ use crate::types::stream::{GroupOp, StreamOp};
 /// These stand in place of a kind.
 const PARKING: u8 = Kind::String as u8;
 const HYPERLOGLOG: u8 = 6;
+const REQUIREMENT: u8 = 7;
 
 /// An op on a collection: see [`Op::Collection`]. `on` of each type makes the whole op.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +56,8 @@ pub enum CollectionOp<'a> {
     Park(ParkOp<'a>),
     /// On a string that is a HyperLogLog.
     HyperLogLog(HyperLogLogOp<'a>),
+    /// A condition on an element.
+    Require(Requirement<'a>),
 }
 
 impl<'a> CollectionOp<'a> {
@@ -81,13 +86,16 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::Stream { op, at_ms } => op.write(out.u8(Kind::Stream as u8).optional(*at_ms, Fields::number)),
             CollectionOp::Park(op) => op.write(out.u8(PARKING)),
             CollectionOp::HyperLogLog(op) => op.write(out.u8(HYPERLOGLOG)),
+            CollectionOp::Require(op) => op.write(out.u8(REQUIREMENT)),
         }
     }
 
     pub(crate) fn read(from: &mut Source<'_, 'a>) -> Result<CollectionOp<'a>, OpError> {
         let found = from.u8()?;
-        if found == HYPERLOGLOG {
-            return Ok(CollectionOp::HyperLogLog(HyperLogLogOp::read(from.u8()?, from)?));
+        match found {
+            HYPERLOGLOG => return Ok(CollectionOp::HyperLogLog(HyperLogLogOp::read(from.u8()?, from)?)),
+            REQUIREMENT => return Ok(CollectionOp::Require(Requirement::read(from.u8()?, from)?)),
+            _ => {}
         }
         Ok(match Kind::of_byte(found).ok_or(OpError::UnknownFlags { found })? {
             Kind::Hash => CollectionOp::Hash(HashOp::read(from.u8()?, from)?),
@@ -110,12 +118,13 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::Stream { op, .. } => op.level(),
             CollectionOp::Park(op) => op.level(),
             CollectionOp::HyperLogLog(op) => op.level(),
+            CollectionOp::Require(_) => 5,
         }
     }
 
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
-            CollectionOp::Hash(_) => Reach::QUICK,
+            CollectionOp::Hash(_) | CollectionOp::Require(_) => Reach::QUICK,
             CollectionOp::List(op) => op.reach(),
             CollectionOp::Set(op) => op.reach(),
             CollectionOp::SortedSet(op) => op.reach(),
@@ -129,6 +138,7 @@ impl<'a> CollectionOp<'a> {
     pub(crate) fn for_each_effect(&self, space: Space, key: &'a [u8], visit: &mut dyn FnMut(Effect<'a>)) {
         let Reach { others, replaces, .. } = self.reach();
         let deadline = match self {
+            CollectionOp::Require(_) => return,
             CollectionOp::Hash(op) if op.has_fixed_expiry() => NewExpiry::Fixed,
             _ if replaces => NewExpiry::None,
             _ => NewExpiry::Kept,
@@ -164,6 +174,7 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::Stream { op, at_ms } => op.apply(entry, key, at_ms.unwrap_or(entry.now_ms())),
             CollectionOp::Park(op) => op.apply(entry, key),
             CollectionOp::HyperLogLog(op) => op.apply(entry, key),
+            CollectionOp::Require(op) => op.apply(entry.live(key)),
         };
         applied.unwrap_or_else(|failure| failure)
     }
@@ -222,5 +233,12 @@ impl<'a> HyperLogLogOp<'a> {
     /// The op for the HyperLogLog of this key.
     pub fn on(self, key: &'a [u8]) -> Op<'a> {
         CollectionOp::HyperLogLog(self).on(key)
+    }
+}
+
+impl<'a> Requirement<'a> {
+    /// The op for the collection of this key.
+    pub fn on(self, key: &'a [u8]) -> Op<'a> {
+        CollectionOp::Require(self).on(key)
     }
 }

@@ -99,7 +99,8 @@ pub enum Outcome {
     WrongType,
     /// A string is not a valid HyperLogLog. Nothing changed.
     NotHyperLogLog(HyperLogLogError),
-    /// The key to copy is absent. Nothing changed.
+    /// The key to copy is absent, or a [`Requirement`](crate::Requirement) does not hold. Nothing
+    /// changed.
     NoSource,
     /// The state would grow above its memory limit. Nothing changed.
     OutOfMemory,

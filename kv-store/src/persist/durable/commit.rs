@@ -255,6 +255,7 @@ impl Shared {
             staged.into_iter().map(|(request, entries)| (request, self.apply_durable(&entries))).collect();
         self.update_expiry();
         answers.into_iter().for_each(|(request, outcomes)| request.answer(Ok(outcomes)));
+        self.writes.notify();
         is_due
     }
 

@@ -23,6 +23,9 @@ pub enum DurableError {
     /// contain.
     #[error(transparent)]
     Op(#[from] OpError),
+    /// The caller: an element does not fit the codec of its collection.
+    #[error(transparent)]
+    Element(#[from] crate::collections::ElementError),
     /// The caller: the ops of one call are too large together.
     #[error("the ops of this call total {bytes} bytes, which exceeds the limit of {bytes_max}")]
     TooLarge {

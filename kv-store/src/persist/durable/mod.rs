@@ -14,6 +14,7 @@
 mod background;
 mod calls;
 mod checkpoints;
+mod collections;
 mod commit;
 pub(crate) mod error;
 mod identity;
@@ -290,7 +291,9 @@ impl Inner {
             // The panic has already been reported, and nothing depends on the thread's result.
             let _ = thread.join();
         }
-        self.shared.close()
+        let closed = self.shared.close();
+        self.shared.writes.notify();
+        closed
     }
 }
 

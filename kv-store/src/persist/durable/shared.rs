@@ -10,6 +10,7 @@ use kv_wal::Index;
 use super::DurableError;
 use super::background::Schedule;
 use super::checkpoints::Checkpoints;
+use super::collections::Writes;
 use super::commit::{Commit, CommitState};
 use super::journal::{AppliedState, Journal, WriteRequest};
 use super::recovery::Opened;
@@ -28,6 +29,7 @@ pub(super) struct Shared {
     /// Whether the background thread runs. It writes the checkpoints then.
     in_background: bool,
     pub(super) schedule: Schedule,
+    pub(super) writes: Writes,
     progress: Mutex<Progress>,
 }
 
@@ -77,6 +79,7 @@ impl Shared {
             checkpoint_log_bytes,
             in_background,
             schedule: Schedule::default(),
+            writes: Writes::default(),
             progress: Mutex::new(progress),
         })
     }

@@ -1,0 +1,118 @@
+//! Runs the calls of collection handles on a durable store.
+
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::shared::lock;
+use super::{DurableError, DurableStore};
+use crate::collections::{Attempt, Reader, Runner, Step, StepError, Wait};
+use crate::collections::{Collection, Hash, List, Queue, Set, SortedSet, Stream, kind};
+use crate::keyspace::read_view::ReadView;
+
+/// Wakes the calls that wait for a write.
+#[derive(Default)]
+pub(super) struct Writes {
+    /// Grows with each round of writes, and when the store is closed.
+    count: Mutex<u64>,
+    grown: Condvar,
+}
+
+impl Writes {
+    pub(super) fn notify(&self) {
+        *lock(&self.count) += 1;
+        self.grown.notify_all();
+    }
+
+    fn wait(&self, seen_count: u64, timeout: Duration) {
+        let woken = self.grown.wait_timeout_while(lock(&self.count), timeout, |count| *count == seen_count);
+        drop(woken.unwrap_or_else(PoisonError::into_inner));
+    }
+}
+
+impl DurableStore {
+    /// The list of a key: see [`collections`](crate::collections).
+    pub fn list(&self, key: impl AsRef<[u8]>) -> List<Self> {
+        Collection::new(self.clone(), key, kind::List)
+    }
+
+    /// The hash of a key.
+    pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash<Self> {
+        Collection::new(self.clone(), key, kind::Hash)
+    }
+
+    /// The set of a key.
+    pub fn set(&self, key: impl AsRef<[u8]>) -> Set<Self> {
+        Collection::new(self.clone(), key, kind::Set)
+    }
+
+    /// The sorted set of a key.
+    pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet<Self> {
+        Collection::new(self.clone(), key, kind::SortedSet)
+    }
+
+    /// The stream of a key.
+    pub fn stream(&self, key: impl AsRef<[u8]>) -> Stream<Self> {
+        Collection::new(self.clone(), key, kind::Stream)
+    }
+
+    /// The job queue of a key. A job that is not acknowledged within `visibility_timeout` is
+    /// delivered again; all workers should use the same one.
+    pub fn queue(&self, key: impl AsRef<[u8]>, visibility_timeout: Duration) -> Queue<Self> {
+        Collection::new(self.clone(), key, kind::Queue { visibility_timeout })
+    }
+}
+
+impl Runner for DurableStore {
+    type Output<R: Send + 'static> = Result<R, DurableError>;
+
+    fn run_step<R: Send + 'static>(&self, step: Result<Step<R>, StepError>) -> Self::Output<R> {
+        let step = step?;
+        let (command, _) = step.command()?;
+        Ok(step.result(self.apply(&crate::Op::decode(&command)?)?)?)
+    }
+}
+
+impl Reader for DurableStore {
+    fn run_read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&ReadView) -> Result<R, StepError> + Send + 'static,
+    ) -> Self::Output<R> {
+        Ok(read(&self.view())?)
+    }
+
+    fn run_wait<R: Send + 'static>(&self, wait: Wait<R>) -> Self::Output<Option<R>> {
+        let (shared, started, mut has_missed) = (&self.inner.shared, Instant::now(), false);
+        loop {
+            let seen_count = *lock(&shared.writes.count);
+            let view = self.view();
+            let attempt = (wait.attempt)(&view, view.clock_ms().max((shared.clock)()))?;
+            drop(view);
+            let left = wait.timeout.saturating_sub(started.elapsed());
+            match attempt {
+                Attempt::Ready(result) => return Ok(Some(result)),
+                Attempt::Prepare(step) => self.run_step(Ok(step))?,
+                Attempt::Run(step) => match self.run_step(Ok(step))? {
+                    None if !left.is_zero() && has_missed => std::thread::sleep(Wait::<R>::PAUSE),
+                    None if !left.is_zero() => has_missed = true,
+                    result => return Ok(result),
+                },
+                Attempt::Sleep(_) if left.is_zero() => return Ok(None),
+                Attempt::Sleep(time) => {
+                    self.status().refuses_writes.map_or(Ok(()), Err)?;
+                    has_missed = false;
+                    shared.writes.wait(seen_count, time.min(left));
+                }
+            }
+        }
+    }
+}
+
+impl From<StepError> for DurableError {
+    fn from(error: StepError) -> Self {
+        match error {
+            StepError::Op(error) => error.into(),
+            StepError::Element(error) => error.into(),
+            StepError::Refused(outcome) => outcome.into(),
+        }
+    }
+}
