@@ -4,6 +4,8 @@
 pub mod blocking;
 pub mod codec;
 #[cfg(feature = "store")]
+pub mod collections;
+#[cfg(feature = "store")]
 pub mod concurrency;
 mod driver;
 mod groups;

@@ -31,6 +31,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+#[cfg(feature = "store")]
+mod collections;
 mod groups;
 mod runtime;
 mod start;
@@ -58,6 +60,8 @@ use crate::{
     TransferError, WriteError,
 };
 
+#[cfg(feature = "store")]
+pub use self::collections::{ElementWatch, Subscription};
 pub use self::groups::Groups;
 #[cfg(feature = "store")]
 pub use self::store::{ReplicatedStore, Watch};
@@ -263,8 +267,17 @@ impl<S: StateMachine> Replica<S> {
     /// See [`crate::Replica::serve_calls`]. Each call runs on a thread that may block, so `handler`
     /// can use the calls of this type.
     pub fn serve_calls(&self, handler: impl Fn(NodeId, Bytes) -> Bytes + Send + Sync + 'static) {
+        self.serve_calls_with_prefix(b"", handler);
+    }
+
+    /// See [`crate::Replica::serve_calls_with_prefix`].
+    pub fn serve_calls_with_prefix(
+        &self,
+        prefix: &'static [u8],
+        handler: impl Fn(NodeId, Bytes) -> Bytes + Send + Sync + 'static,
+    ) {
         let handler = Arc::new(handler);
-        self.replica.serve_calls(move |from, request| {
+        self.replica.serve_calls_with_prefix(prefix, move |from, request| {
             let handler = handler.clone();
             let answered = async move {
                 match spawn_blocking(move || handler(from, request)).await.map_err(JoinError::try_into_panic) {

@@ -209,6 +209,11 @@ impl ReplicatedStore {
         self.store.backup_for_replay()
     }
 
+    /// See [`crate::ReplicatedStore::open_backup`].
+    pub fn open_backup<'a>(input: impl Read + 'a, settings: &[&[u8]]) -> std::io::Result<Box<dyn Read + 'a>> {
+        crate::ReplicatedStore::open_backup(input, settings)
+    }
+
     /// See [`crate::ReplicatedStore::restore`].
     pub fn restore(
         dir: &Path,

@@ -30,6 +30,7 @@ use tokio::time::timeout;
 use super::{Leader, LeaseError};
 use crate::StoreError;
 use crate::blocking::ReplicatedStore;
+use kv_store::collections::Check;
 
 /// Waits for a call, or cancels it after this time.
 fn wait_within<T>(store: &ReplicatedStore, within: Duration, call: impl Future<Output = T>) -> Option<T> {
@@ -137,6 +138,11 @@ impl MutexGuard {
         self.guard.transaction()
     }
 
+    /// See [`super::MutexGuard::fence`].
+    pub fn fence(&self) -> Check {
+        self.guard.fence()
+    }
+
     /// See [`super::MutexGuard::is_held`].
     pub fn is_held(&self) -> bool {
         self.guard.is_held()
@@ -220,6 +226,11 @@ impl Leadership {
     /// See [`super::Leadership::transaction`].
     pub fn transaction(&self) -> Transaction<'_> {
         self.leadership.transaction()
+    }
+
+    /// See [`super::Leadership::fence`].
+    pub fn fence(&self) -> Check {
+        self.leadership.fence()
     }
 
     /// See [`super::Leadership::is_held`].

@@ -10,6 +10,7 @@ use kv_store::{ReadView, Transaction};
 use super::protocol::Queue;
 use super::{Lease, LeaseError, MutexGuard};
 use crate::{Consistency, ReplicatedStore, StoreError, Watch};
+use kv_store::collections::Check;
 
 /// Chooses one leader among the candidates that campaign under the same name, in the order of their
 /// requests. It is independent of which node leads the Raft cluster.
@@ -140,6 +141,11 @@ impl Leadership {
     /// [`MutexGuard::transaction`].
     pub fn transaction(&self) -> Transaction<'_> {
         self.0.transaction()
+    }
+
+    /// That condition alone: see [`MutexGuard::fence`].
+    pub fn fence(&self) -> Check {
+        self.0.fence()
     }
 
     /// Whether this certainly is the leader now.

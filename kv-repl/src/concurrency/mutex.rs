@@ -6,6 +6,7 @@ use kv_store::{Space, Transaction};
 use super::protocol::{Queue, Turn};
 use super::{Lease, LeaseError};
 use crate::{ReadError, StoreError};
+use kv_store::collections::Check;
 
 /// A lock that all nodes of a cluster share by its name. Callers get it in the order in which their
 /// requests were committed. The [module](super) has an example.
@@ -89,6 +90,11 @@ impl MutexGuard {
     /// lease refuses it.
     pub fn transaction(&self) -> Transaction<'_> {
         Transaction::new().if_present(self.key())
+    }
+
+    /// That condition alone, for `only_if` of a [`Transaction`] or of a typed one.
+    pub fn fence(&self) -> Check {
+        Check::key_present(self.key())
     }
 
     /// Whether this guard certainly has the lock now.

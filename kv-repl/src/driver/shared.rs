@@ -115,7 +115,8 @@ pub(crate) struct Shared<S: StateMachine> {
     pub(crate) observation: Observation<S>,
     /// The addresses and connections of the other nodes.
     pub(crate) peers: Mutex<BTreeMap<NodeId, PeerView>>,
-    call_handler: RwLock<Option<Arc<CallHandler>>>,
+    /// By the prefix of their requests.
+    call_handlers: RwLock<BTreeMap<&'static [u8], Arc<CallHandler>>>,
     pub(crate) time: SharedTime,
     /// Why the node has stopped; an empty reason if it was asked to. `None` while it runs.
     pub(crate) stopped: watch::Sender<Option<String>>,
@@ -276,7 +277,7 @@ impl<S: StateMachine> Shared<S> {
             changes,
             observation: Observation::default(),
             peers: Mutex::new(BTreeMap::new()),
-            call_handler: RwLock::new(None),
+            call_handlers: RwLock::default(),
             time: SharedTime::default(),
             stopped: watch::Sender::new(None),
         }
@@ -412,15 +413,26 @@ impl<S: StateMachine> Shared<S> {
         self.is_awaited.load(Ordering::SeqCst) && self.is_awaited.swap(false, Ordering::SeqCst)
     }
 
-    pub(crate) fn call_handler(&self) -> Option<Arc<CallHandler>> {
-        self.call_handler.read().clone()
+    pub(crate) fn call_handler(&self, request: &[u8]) -> Option<Arc<CallHandler>> {
+        // The longest prefix that matches is the last one.
+        self.call_handlers
+            .read()
+            .iter()
+            .rfind(|(prefix, _)| request.starts_with(prefix))
+            .map(|(_, found)| found.clone())
     }
 
     /// Sets the function that answers calls. A node that has stopped drops it, because it may hold
     /// the handle of this node.
-    pub(crate) fn serve_calls(&self, handler: Option<Arc<CallHandler>>) {
-        let mut present = self.call_handler.write();
-        *present = handler.filter(|_| self.stopped.borrow().is_none());
+    pub(crate) fn serve_calls(&self, prefix: &'static [u8], handler: Arc<CallHandler>) {
+        let mut handlers = self.call_handlers.write();
+        if self.stopped.borrow().is_none() {
+            handlers.insert(prefix, handler);
+        }
+    }
+
+    pub(crate) fn drop_call_handlers(&self) {
+        self.call_handlers.write().clear();
     }
 
     /// The node stops: drops everything that waits for an answer.

@@ -3,8 +3,10 @@
 //! They share a port, a log with its syncs, and threads.
 
 mod home;
+mod levels;
 pub(crate) mod log;
 
+use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::path::Path;
@@ -31,7 +33,7 @@ use crate::driver::traits::{Log, LogError, StateMachine};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
 use crate::transport::mux::MuxPort;
-use crate::types::NodeId;
+use crate::types::{Configuration, Levels, NodeId};
 
 /// The data of state machines that have a disk of their own.
 const MACHINES: &str = "machines";
@@ -128,6 +130,9 @@ struct Running {
     stop: Box<dyn Fn() -> BoxFuture<'static, ()> + Send>,
     /// Whether it certainly is not in this cluster, and cannot join it.
     is_apart_from: Box<dyn Fn([u8; 32]) -> bool + Send>,
+    machine: TypeId,
+    /// Its members and feature levels, while it runs and has a cluster.
+    configuration: Box<dyn Fn() -> Option<Configuration> + Send>,
 }
 
 impl<T: Transport> fmt::Debug for Groups<T> {
@@ -210,13 +215,15 @@ impl<T: Transport> Groups<T> {
     ///
     /// Call this on **one** node, and `start` on the others, in any order. A node that was down
     /// calls `start` when it is back, and gets the data and its vote by itself. Until then the
-    /// group has one copy less, and stays at the first [feature level](StateMachine::set_level),
-    /// because the release of that node is unknown.
+    /// group has one copy less.
     ///
-    /// If this node has the group already, this is the same as `start`. Otherwise it never joins a
-    /// group that exists on other nodes, so **use `start` after a lost disk**. `create` would wait
-    /// for a majority without data. If it finds one, for example with a node that comes late and
-    /// never had the group, it founds a second, empty cluster beside the one that has the data.
+    /// The group starts at this node's [feature level](StateMachine::set_level), unless another
+    /// group of the absent node is at a lower one: then an upgrade may be under way, and the new
+    /// group waits at that level too. So start this node's other groups first.
+    ///
+    /// If this node has the group already, or a peer that runs it can be reached, this is the same
+    /// as `start`. But **prefer `start` after a lost disk**: if no node with the data answers, and
+    /// a majority has none, nothing shows that the group exists, and `create` makes a second one.
     ///
     /// Only nodes with the same ids in `config.peers` count. If two nodes create a group, at most
     /// one of them gets a quorum. Then [remove](Groups::remove) it from the other one, and `start`
@@ -270,6 +277,7 @@ impl<T: Transport> Groups<T> {
         let port = self.port.clone();
         let transport = move || port.group(group);
         let refused = self.home.destroyed(group);
+        let creates = if creates { Some(self.assumed_levels::<S>(group, &config).await) } else { None };
         let rules = || BootstrapRules::new(creates, self.home.destroyed(group));
         let replica = Replica::open_group(config, open, transport, machines, rules, self.common.clone()).await?;
         let node = Arc::downgrade(&replica.inner);
@@ -277,9 +285,27 @@ impl<T: Transport> Groups<T> {
         let is_apart_from = Box::new(move |cluster: [u8; 32]| {
             own.borrow().map_or_else(|| refused.contains(&hex(&cluster)), |own| own != cluster)
         });
+        let shown = node.clone();
+        let configuration = Box::new(move || {
+            let status = Replica { inner: shown.upgrade()? }.status();
+            status.cluster.map(|_| Configuration::clone(&status.configuration))
+        });
         let stop = Box::new(move || stop(node.clone()).boxed());
-        self.running.lock().insert(group, Running { stop, is_apart_from });
+        self.running.lock().insert(group, Running { stop, is_apart_from, machine: TypeId::of::<S>(), configuration });
         Ok(replica)
+    }
+
+    /// The levels that each peer of a new group is taken to support: see [`levels`].
+    async fn assumed_levels<S: StateMachine>(&self, group: u64, config: &ReplicaConfig) -> BTreeMap<NodeId, Levels> {
+        let stored = self.list().await;
+        let running = self.running.lock();
+        let others: Vec<_> = running
+            .values()
+            .filter_map(|other| Some(((other.configuration)()?, other.machine == TypeId::of::<S>())))
+            .collect();
+        let are_all =
+            stored.is_ok_and(|stored| stored.iter().all(|other| *other == group || running.contains_key(other)));
+        config.peers.iter().map(|(id, _)| (*id, levels::assume(*id, config.levels::<S>(), &others, are_all))).collect()
     }
 
     /// The numbers of the groups that this node has on its disk, in ascending order, whether they

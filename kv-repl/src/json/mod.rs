@@ -99,3 +99,23 @@ impl<T: Serialize> From<Json<T>> for Bytes {
         serde_json::to_vec(&value).expect("the value has a form in JSON").into()
     }
 }
+
+/// Stores the elements of a [collection](crate::collections) as JSON, with the guarantees of
+/// [`TypedStore`] for values.
+///
+/// ```
+#[doc = include_str!("../doc/store.md")]
+/// #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+/// struct Mail {
+///     to: String,
+/// }
+///
+/// let outbox = store.list("outbox").with(json::codec::<Mail>());
+/// outbox.push_back(&Mail { to: "ada".into() }).await?;
+/// assert_eq!(outbox.pop_front().await?, Some(Mail { to: "ada".into() }));
+#[doc = include_str!("../doc/store_end.md")]
+/// ```
+#[cfg(feature = "store")]
+pub fn codec<T: Serialize + DeserializeOwned>() -> kv_store::collections::Codec<T> {
+    kv_store::collections::Codec::new(|value| Ok(stored::to_vec(value)?), |json| Ok(stored::read(json)?))
+}

@@ -3,6 +3,7 @@
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use kv_store::collections::StepError;
 use kv_store::{Transaction, Version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -35,6 +36,13 @@ use crate::{ReplicatedStore, StoreError};
 /// assert!(users.get(&9).await?.is_none());
 #[doc = include_str!("../doc/store_end.md")]
 /// ```
+///
+/// # Prefixes
+///
+/// A collection has every key of the store that begins with its prefix. So **no prefix may begin
+/// with another one**: the key `1` of `"user2"` is also the key `21` of `"user"`, and the keys of
+/// `"user:admin:"` are unreadable ones of `"user:"`. End all prefixes with one separator that they
+/// have nowhere else. [`TypedStore::overlaps`] checks two of them.
 ///
 /// # Values
 ///
@@ -79,6 +87,12 @@ pub enum TypedError {
     OtherStore,
 }
 
+impl From<StepError> for TypedError {
+    fn from(error: StepError) -> Self {
+        TypedError::Store(error.into())
+    }
+}
+
 impl<K, V> Clone for TypedStore<K, V> {
     fn clone(&self) -> Self {
         TypedStore { store: self.store.clone(), prefix: self.prefix.clone(), types: PhantomData }
@@ -89,6 +103,12 @@ impl<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> TypedStor
     /// The collection whose keys begin with `prefix`.
     pub fn new(store: &ReplicatedStore, prefix: impl Into<Vec<u8>>) -> Self {
         TypedStore { store: store.clone(), prefix: prefix.into(), types: PhantomData }
+    }
+
+    /// Whether the prefix of one collection begins with that of the other, so that they can see and
+    /// overwrite each other's keys.
+    pub fn overlaps<L, W>(&self, other: &TypedStore<L, W>) -> bool {
+        self.prefix.starts_with(&other.prefix) || other.prefix.starts_with(&self.prefix)
     }
 
     /// The key in the store, for the methods of [`ReplicatedStore`].

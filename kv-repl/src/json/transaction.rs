@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_store::collections::{Check, Step};
 use kv_store::{Transaction, TransactionOutcome, Version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -37,9 +38,17 @@ use crate::ReplicatedStore;
 pub struct TypedTransaction {
     /// The store of the collections.
     store: Option<ReplicatedStore>,
-    steps: Vec<(Vec<u8>, KeyAction)>,
+    steps: Vec<Part>,
     /// The first step that could not be added.
     error: Option<TypedError>,
+}
+
+/// A condition or a write.
+#[derive(Debug)]
+enum Part {
+    Key(Vec<u8>, KeyAction),
+    Check(Check),
+    Step(Step<()>),
 }
 
 /// What a transaction does with a key.
@@ -107,6 +116,19 @@ impl TypedTransaction {
         self.with(collection, key, Ok(KeyAction::Delete))
     }
 
+    /// Adds a condition on an element of a [collection](crate::collections), or the
+    /// [fence](crate::concurrency::MutexGuard::fence) of a lock.
+    pub fn only_if(mut self, check: &Check) -> Self {
+        self.steps.push(Part::Check(check.clone()));
+        self
+    }
+
+    /// Adds a write on a list, a queue or another [collection](crate::collections).
+    pub fn step<R>(mut self, step: &Step<R>) -> Self {
+        self.steps.push(Part::Step(step.untyped()));
+        self
+    }
+
     fn with<K: Stored, V: Stored>(
         mut self,
         collection: &TypedStore<K, V>,
@@ -118,7 +140,7 @@ impl TypedTransaction {
             _ => collection.key(key),
         };
         match self.use_store(&collection.store).and_then(|()| Ok((key?, step?))) {
-            Ok(step) => self.steps.push(step),
+            Ok((key, action)) => self.steps.push(Part::Key(key, action)),
             Err(error) => self.error = self.error.or(Some(error)),
         }
         self
@@ -130,14 +152,18 @@ impl TypedTransaction {
     }
 
     fn untyped(&self) -> Transaction<'_> {
-        self.steps.iter().fold(Transaction::new(), |transaction, (key, step)| match step {
-            KeyAction::IfVersion(version) => transaction.if_version(key, *version),
-            KeyAction::IfPresent => transaction.if_present(key),
-            KeyAction::IfAbsent => transaction.if_absent(key),
-            KeyAction::Put(value) => transaction.put(key, value),
-            KeyAction::PutKeepingTtl(value) => transaction.put_keeping_ttl(key, value),
-            KeyAction::PutWithTtl(value, ttl) => transaction.put_with_ttl(key, value, *ttl),
-            KeyAction::Delete => transaction.delete(key),
+        self.steps.iter().fold(Transaction::new(), |transaction, part| match part {
+            Part::Check(check) => transaction.only_if(check),
+            Part::Step(step) => transaction.step(step),
+            Part::Key(key, action) => match action {
+                KeyAction::IfVersion(version) => transaction.if_version(key, *version),
+                KeyAction::IfPresent => transaction.if_present(key),
+                KeyAction::IfAbsent => transaction.if_absent(key),
+                KeyAction::Put(value) => transaction.put(key, value),
+                KeyAction::PutKeepingTtl(value) => transaction.put_keeping_ttl(key, value),
+                KeyAction::PutWithTtl(value, ttl) => transaction.put_with_ttl(key, value, *ttl),
+                KeyAction::Delete => transaction.delete(key),
+            },
         })
     }
 }

@@ -24,12 +24,16 @@ impl ReplicatedStore {
     /// The op is above a limit, or the write has no outcome. [`StoreError::Refused`] with
     /// [`Outcome::Invalid`] if the cluster does not support the op, because an upgrade is not
     /// complete. An op that the store supports but could not do is not an error here: its
-    /// [`Outcome`] says why.
+    /// [`Outcome`] says why. The [handles of collections](crate::collections) return errors for
+    /// those.
     pub async fn apply(&self, op: &Op<'_>) -> Result<Outcome, StoreError> {
-        let command = Bytes::from(op.encode()?);
-        if self.is_too_new(op) {
+        self.apply_encoded(op.encode()?.into(), op.level()).await
+    }
+
+    pub(super) async fn apply_encoded(&self, command: Bytes, level: u16) -> Result<Outcome, StoreError> {
+        if self.is_below(level) {
             Box::pin(self.replica.wait_ready(self.replica.inner.write_timeout)).await.map_err(unsent)?;
-            if self.is_too_new(op) {
+            if self.is_below(level) {
                 return Err(StoreError::Refused(Outcome::Invalid));
             }
         }
@@ -37,9 +41,9 @@ impl ReplicatedStore {
     }
 
     /// Whether this node's state is below the level of an op. A level never falls.
-    fn is_too_new(&self, op: &Op<'_>) -> bool {
+    fn is_below(&self, needed: u16) -> bool {
         // A look at the state can wait for a slow op.
-        let (needed, seen) = (op.level(), &self.replica.inner.store_level_seen);
+        let seen = &self.replica.inner.store_level_seen;
         if needed > seen.load(Relaxed) {
             seen.fetch_max(self.replica.local(|store, _| store.level()), Relaxed);
         }
@@ -219,11 +223,11 @@ impl ReplicatedStore {
     /// limit; nothing has changed then.
     pub async fn transact(&self, transaction: &Transaction<'_>) -> Result<TransactionOutcome, StoreError> {
         let mut op = transaction.to_op();
-        if self.is_too_new(&op) {
+        if self.is_below(op.level()) {
             // A node that has just started knows neither the level nor the time.
             self.replica.barrier(Consistency::Linearizable).await?;
         }
-        if self.is_too_new(&op) {
+        if self.is_below(op.level()) {
             use_absolute_expiry(&mut op, self.replica.latest_clock_ms());
         }
         transaction.outcome(self.apply(&op).await?).map_err(StoreError::Refused)

@@ -1,5 +1,6 @@
 //! Errors of the replicated store.
 
+use kv_store::collections::{ElementError, StepError};
 use kv_store::{OpError, Outcome};
 use thiserror::Error;
 
@@ -40,11 +41,26 @@ pub enum StoreError {
     /// [`Outcome::Invalid`] means that the cluster is below the op's feature level.
     #[error("the store could not execute the op: {:?}{}", .0, advice(.0))]
     Refused(Outcome),
+    /// An element does not fit the codec of its collection.
+    #[error(transparent)]
+    Element(#[from] ElementError),
+}
+
+impl From<StepError> for StoreError {
+    fn from(error: StepError) -> Self {
+        match error {
+            StepError::Op(error) => error.into(),
+            StepError::Element(error) => error.into(),
+            StepError::Refused(outcome) => StoreError::Refused(outcome),
+        }
+    }
 }
 
 fn advice(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Invalid => "; it needs a higher feature level: start or upgrade all members, and let the level rise",
+        Outcome::WrongType => "; the key holds a value of another type",
+        Outcome::OutOfMemory => "; the store is at its memory limit: delete keys, or raise the limit",
         _ => "",
     }
 }

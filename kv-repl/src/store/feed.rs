@@ -62,6 +62,8 @@ pub struct Feed(Arc<Queue>);
 struct Queue {
     waiting: Mutex<Waiting>,
     news: Notify,
+    /// If it is set, the feed has only the messages of this channel.
+    channel: Option<Bytes>,
 }
 
 #[derive(Default)]
@@ -74,7 +76,11 @@ struct Waiting {
 impl Feed {
     /// A feed of this node. Its history has at most `history_bytes`, unless it has one already.
     pub(crate) fn of(shared: &Shared<Store>, history_bytes: usize) -> Feed {
-        let queue = Arc::<Queue>::default();
+        Feed::begin(shared, history_bytes, Queue::default())
+    }
+
+    fn begin(shared: &Shared<Store>, history_bytes: usize, queue: Queue) -> Feed {
+        let queue = Arc::new(queue);
         History::with(shared, history_bytes, |history| history.add_feed(Feeding(Arc::downgrade(&queue))));
         Feed(queue)
     }
@@ -120,6 +126,11 @@ impl ReplicatedStore {
     pub fn feed(&self) -> Feed {
         Feed::of(&self.replica.inner.shared, self.replica.inner.watch_bytes_max)
     }
+
+    pub(super) fn feed_of_channel(&self, channel: Bytes) -> Feed {
+        let queue = Queue { channel: Some(channel), ..Queue::default() };
+        Feed::begin(&self.replica.inner.shared, self.replica.inner.watch_bytes_max, queue)
+    }
 }
 
 /// The applier's end of a feed.
@@ -141,7 +152,9 @@ impl Feeding {
                 _ => {}
             });
         }
-        messages.iter().for_each(|message| waiting.push(index, FeedItem::Message(message.clone()), FeedCause::Op));
+        for message in messages.iter().filter(|message| queue.wants(message)) {
+            waiting.push(index, FeedItem::Message(message.clone()), FeedCause::Op);
+        }
         if was_empty && !waiting.items.is_empty() {
             queue.news.notify_one();
         }
@@ -153,6 +166,14 @@ impl Feeding {
             queue.waiting.lock().push(Index::ZERO, FeedItem::Gap, FeedCause::Op);
             queue.news.notify_one();
         }
+    }
+}
+
+impl Queue {
+    fn wants(&self, message: &Message) -> bool {
+        self.channel.as_ref().is_none_or(
+            |wanted| matches!(message, Message::Published { channel, is_sharded: false, .. } if channel == wanted),
+        )
     }
 }
 

@@ -1,6 +1,9 @@
 //! A replicated key-value store: kv-store as the state machine, and a method for each common op.
 
 mod calls;
+mod channel;
+mod collections;
+mod elements;
 mod error;
 mod feed;
 mod history;
@@ -16,12 +19,13 @@ use std::ops::Deref;
 
 use futures::future::BoxFuture;
 use kv_store::{Backup, Store};
-use sha2::{Digest, Sha256};
 
 use crate::driver::handle::replica::Replica;
 use crate::driver::machines::Machines;
 use crate::transport::any::AnyTransport;
 
+pub use self::channel::{Channel, MessageError, Subscription};
+pub use self::elements::{ElementUpdate, ElementWatch};
 pub use self::error::StoreError;
 pub use self::feed::{Feed, FeedCause, FeedItem};
 pub use self::history::Update;
@@ -154,7 +158,7 @@ impl ReplicatedStore {
 
     /// Makes the directory of a node of a new cluster, with the data of a backup:
     /// see [`Replica::restore`]. The whole backup is verified before the directory is touched.
-    /// Returns what is in it.
+    /// Returns what is in it. It also takes a file of [`Replica::backup_to`].
     ///
     /// To restore a service of three nodes, restore the same backup on each, and start them as
     /// usual. It is enough to restore one of them: the others can have empty directories.
@@ -188,11 +192,25 @@ impl ReplicatedStore {
     ) -> Result<kv_store::BackupSummary, crate::RestoreError> {
         let mut summary = None;
         Replica::restore_saved(dir, id, None, |secret| {
-            let (machine, read) = kv_store::backup::read(backup, secret)?;
+            let (machine, read) = kv_store::backup::read(&mut Self::open_backup(backup, &[])?, secret)?;
             summary = Some(read);
             Ok(crate::SavedState::of_backup(machine, &read))
         })?;
         Ok(summary.expect("the backup was read"))
+    }
+
+    /// Makes any backup of a store readable for [`kv_store::backup`]. One of
+    /// [`backup`](ReplicatedStore::backup) is passed through. One of [`Replica::backup_to`] is
+    /// loaded into memory and converted, and keeps only these [settings](crate::Op::SetSetting).
+    ///
+    /// # Errors
+    ///
+    /// The input cannot be read, or is a corrupt file of `backup_to`.
+    pub fn open_backup<'a>(
+        input: impl std::io::Read + 'a,
+        settings: &[&[u8]],
+    ) -> std::io::Result<Box<dyn std::io::Read + 'a>> {
+        crate::driver::checkpoint::store_backup::convert(input, settings)
     }
 }
 
@@ -200,12 +218,7 @@ impl crate::SavedState<Store> {
     /// The state of a backup, from what [`kv_store::backup::read`] returns. See
     /// [`Replica::restore_saved`].
     pub fn of_backup(machine: Store, backup: &kv_store::BackupSummary) -> Self {
-        let mut hash = Sha256::new();
-        hash.update(backup.hash);
-        hash.update(backup.cluster);
-        let state = crate::InitialState { machine, last: backup.last, clock_ms: backup.clock_ms };
-        // A backup has nothing that needs a higher level.
-        crate::SavedState { state, level: Some(1), fingerprint: Some(hash.finalize().into()) }
+        Self::of_summary(machine, backup)
     }
 }
 

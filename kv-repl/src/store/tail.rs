@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use kv_store::{Condition, Event, Mutation, Op, Outcome, Parts, Space, Store};
+use kv_store::{Condition, Edit, Event, ExpirySource, Mutation, Op, Outcome, Parts, Space, Store};
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::Notify;
@@ -32,7 +32,19 @@ use crate::types::{Entry, Index};
 /// ```
 pub struct Tail {
     store: ReplicatedStore,
-    queue: Arc<Queue>,
+    entries: Entries,
+}
+
+/// The reader's end of a tail.
+pub(super) struct Entries(Arc<Queue>);
+
+/// What a tail keeps of each entry.
+#[derive(PartialEq)]
+enum Content {
+    Ops,
+    Mutations,
+    /// Only the mutations of this key of space 0, and only the entries that have any.
+    MutationsOf(Bytes),
 }
 
 /// An entry, with what became of it. See [`Tail`].
@@ -75,7 +87,7 @@ pub enum TailError {
 struct Queue {
     waiting: Mutex<Result<Waiting, TailError>>,
     bytes_max: usize,
-    wants_mutations: bool,
+    content: Content,
     news: Notify,
 }
 
@@ -150,6 +162,28 @@ impl Applied {
     }
 }
 
+/// The mutations of one key of space 0. If any involves other keys, they are replaced by the value
+/// that the key has after the entry.
+fn mutations_of(wanted: &Bytes, all: &[Mutation], store: &Store) -> Vec<Mutation> {
+    let is_wanted = |space: &Space, key: &Bytes| *space == Space::ZERO && key == wanted;
+    let is_indirect = |mutation: &Mutation| match mutation {
+        Mutation::Key { space, key, edit: Edit::Copied { space: from_space, key: from, removes_source } } => {
+            is_wanted(space, key) || *removes_source && is_wanted(from_space, from)
+        }
+        Mutation::Cleared(space) => *space == Space::ZERO,
+        Mutation::Swapped(one, other) => [one, other].contains(&&Space::ZERO),
+        Mutation::ClearedAll => true,
+        _ => false,
+    };
+    if all.iter().any(is_indirect) {
+        let value = store.get(wanted).map(|stored| stored.to_stored_with_elements());
+        let edit = value.map_or(Edit::Removed, |value| Edit::Replaced(value, ExpirySource::Fixed));
+        return vec![Mutation::Key { space: Space::ZERO, key: wanted.clone(), edit }];
+    }
+    let is_own = |mutation: &&Mutation| matches!(mutation, Mutation::Key { space, key, .. } if is_wanted(space, key));
+    all.iter().filter(is_own).cloned().collect()
+}
+
 fn may_have_effect(outcome: &Outcome) -> bool {
     !outcome.is_failure() && !matches!(outcome, Outcome::NotDone | Outcome::Previous { done: false, .. })
 }
@@ -169,7 +203,7 @@ impl Tail {
     ///
     /// Entries are missing. All later calls fail too.
     pub fn take(&self) -> Result<Vec<Applied>, TailError> {
-        self.queue.waiting.lock().as_mut().map(|waiting| std::mem::take(waiting).entries).map_err(|error| *error)
+        self.entries.take()
     }
 
     /// The same, with a [fork](Store::fork) of the state after them, and the index of its last
@@ -184,13 +218,23 @@ impl Tail {
 
     /// Why it has ended, if it has.
     pub fn error(&self) -> Option<TailError> {
-        self.queue.waiting.lock().as_ref().err().copied()
+        self.entries.0.waiting.lock().as_ref().err().copied()
     }
 
     /// Waits until there is an entry or an error. Only one task may wait at a time. Cancel safe.
     pub async fn ready(&self) {
-        while self.queue.waiting.lock().as_ref().is_ok_and(|waiting| waiting.entries.is_empty()) {
-            self.queue.news.notified().await;
+        self.entries.ready().await;
+    }
+}
+
+impl Entries {
+    pub(super) fn take(&self) -> Result<Vec<Applied>, TailError> {
+        self.0.waiting.lock().as_mut().map(|waiting| std::mem::take(waiting).entries).map_err(|error| *error)
+    }
+
+    pub(super) async fn ready(&self) {
+        while self.0.waiting.lock().as_ref().is_ok_and(|waiting| waiting.entries.is_empty()) {
+            self.0.news.notified().await;
         }
     }
 }
@@ -205,24 +249,24 @@ impl ReplicatedStore {
     /// A tail that begins with the next entry, and ends when more than `bytes_max` of entries wait.
     /// It [keeps the history](Self::keep_history) too.
     pub fn tail(&self, bytes_max: usize) -> Tail {
-        self.begin_tail(bytes_max, false)
+        Tail { store: self.clone(), entries: self.begin_tail(bytes_max, Content::Ops) }
     }
 
     /// The same, but its entries have their [mutations](Applied::mutations), and neither ops nor
     /// removed keys. A copy that repeats these needs no state of its own to know their results.
     pub fn tail_of_mutations(&self, bytes_max: usize) -> Tail {
-        self.begin_tail(bytes_max, true)
+        Tail { store: self.clone(), entries: self.begin_tail(bytes_max, Content::Mutations) }
     }
 
-    fn begin_tail(&self, bytes_max: usize, wants_mutations: bool) -> Tail {
-        let queue = Arc::new(Queue {
-            waiting: Mutex::new(Ok(Waiting::default())),
-            bytes_max,
-            wants_mutations,
-            news: Notify::new(),
-        });
+    pub(super) fn entries_of_key(&self, key: Bytes) -> Entries {
+        self.begin_tail(self.inner.watch_bytes_max, Content::MutationsOf(key))
+    }
+
+    fn begin_tail(&self, bytes_max: usize, content: Content) -> Entries {
+        let queue =
+            Arc::new(Queue { waiting: Mutex::new(Ok(Waiting::default())), bytes_max, content, news: Notify::new() });
         self.with_history(|history| history.add_tail(Tailing(Arc::downgrade(&queue))));
-        Tail { store: self.clone(), queue }
+        Entries(queue)
     }
 }
 
@@ -231,7 +275,7 @@ pub(super) struct Tailing(Weak<Queue>);
 
 impl Tailing {
     pub(super) fn wants_mutations(&self) -> bool {
-        self.0.upgrade().is_some_and(|queue| queue.wants_mutations)
+        self.0.upgrade().is_some_and(|queue| queue.content != Content::Ops)
     }
 
     /// Adds the entry that `store` has just applied, with the parts that it could run. Returns
@@ -245,9 +289,13 @@ impl Tailing {
         store: &mut Store,
     ) -> bool {
         let Some(queue) = self.0.upgrade() else { return false };
-        let applied = match queue.wants_mutations {
-            true => Applied::of_mutations(entry, mutations.to_vec(), store),
-            false => Applied::of_ops(entry, parts, effect, store),
+        let applied = match &queue.content {
+            Content::Ops => Applied::of_ops(entry, parts, effect, store),
+            Content::Mutations => Applied::of_mutations(entry, mutations.to_vec(), store),
+            Content::MutationsOf(key) => match mutations_of(key, mutations, store) {
+                own if own.is_empty() => return true,
+                own => Applied::of_mutations(entry, own, store),
+            },
         };
         let state = &mut *queue.waiting.lock();
         let Ok(waiting) = state else { return false };

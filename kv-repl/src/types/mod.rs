@@ -114,7 +114,23 @@ impl NodeId {
     }
 }
 
+/// The upper 40 bits of a placeholder. A disk draws them by chance once in 10^12 times. The leader
+/// would then assume levels for that node while it is away.
+const PLACEHOLDER: u64 = 0x00_ab5e_7700;
+
 impl Incarnation {
+    /// The incarnation of a founder that was away when its group was created. No disk has it. It
+    /// holds the levels that the node is taken to support; earlier releases see a random number.
+    pub(crate) fn placeholder(assumed: Levels) -> Self {
+        Incarnation(PLACEHOLDER << 24 | u64::from(assumed.replication.min(0xff)) << 16 | u64::from(assumed.machine))
+    }
+
+    /// The levels in a [placeholder](Self::placeholder).
+    pub(crate) fn assumed_levels(self) -> Option<Levels> {
+        let levels = Levels { replication: (self.0 >> 16 & 0xff) as u16, machine: self.0 as u16 };
+        (self.0 >> 24 == PLACEHOLDER).then_some(levels)
+    }
+
     /// The incarnation with this number.
     pub const fn new(value: u64) -> Self {
         Incarnation(value)

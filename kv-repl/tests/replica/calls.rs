@@ -128,3 +128,16 @@ async fn a_panic_in_the_function_stops_its_node() {
     let reason = cluster.node(1).stopped().await.expect("it has failed");
     assert!(reason.contains("a planted mistake"), "{reason}");
 }
+
+#[tokio::test]
+async fn the_longest_prefix_gets_a_call() {
+    let cluster = crate::Cluster::start_with(64 << 20, crate::PATIENCE).await;
+    let node = cluster.node(0);
+    node.wait_ready(crate::PATIENCE).await.expect("ready");
+    node.serve_calls(|_, _| Box::pin(async { "program".into() }));
+    node.serve_calls_with_prefix(b"ab", |_, _| Box::pin(async { "long".into() }));
+    node.serve_calls_with_prefix(b"a", |_, _| Box::pin(async { "short".into() }));
+    for (request, expected) in [("", "program"), ("b", "program"), ("ac", "short"), ("abc", "long")] {
+        assert_eq!(node.call(node.status().me.id, request.into()).await.expect("answered"), expected);
+    }
+}

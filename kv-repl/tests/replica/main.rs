@@ -4,6 +4,7 @@
 mod audit;
 mod blocking;
 mod calls;
+mod collections;
 mod concurrency;
 mod databases;
 mod disks;

@@ -21,7 +21,7 @@ use crate::driver::state::replicated::{ReplicationState, newer_version};
 use crate::driver::traits::{BoxError, StateMachine};
 use crate::types::EntryId;
 
-const NAME: &[u8; 14] = b"kv-repl backup";
+pub(super) const NAME: &[u8; 14] = b"kv-repl backup";
 const VERSION: u16 = 1;
 
 /// What a backup file contains. See [`Replica::backup_to`](crate::Replica::backup_to) for an
@@ -47,12 +47,19 @@ impl BackupInfo {
     /// Reads a whole backup file and verifies its checksums. It needs no state machine, and little
     /// memory. The call blocks.
     ///
+    /// It also takes a backup of `ReplicatedStore::backup` or `kv-node backup`. That has level 1,
+    /// no mark, and the hash of its contents as the checksum.
+    ///
     /// # Errors
     ///
     /// [`InvalidData`](io::ErrorKind::InvalidData) if the file is truncated, corrupt or no backup.
     /// [`Unsupported`](io::ErrorKind::Unsupported) if a newer version has written it. Otherwise the
     /// error of the system.
     pub fn verify(file: &Path) -> io::Result<BackupInfo> {
+        #[cfg(feature = "store")]
+        if super::store_backup::is_one(file)? {
+            return super::store_backup::verify(file);
+        }
         read(BufReader::new(File::open(file)?), |_| Ok(())).map(|((), info)| info)
     }
 
@@ -94,7 +101,7 @@ pub(crate) fn load<S: StateMachine>(file: &Path, verified: &BackupInfo) -> io::R
     if info == *verified { Ok(machine) } else { Err(invalid("the file was replaced while it was read")) }
 }
 
-fn read<M>(
+pub(super) fn read<M>(
     mut input: impl Read,
     load: impl FnOnce(&mut dyn Read) -> Result<M, BoxError>,
 ) -> io::Result<(M, BackupInfo)> {

@@ -9,5 +9,7 @@ pub(crate) mod pieces;
 pub(crate) mod reserve;
 mod reuse;
 pub(crate) mod scrub;
+#[cfg(feature = "store")]
+pub(crate) mod store_backup;
 pub(crate) mod transfer;
 pub(crate) mod writer;

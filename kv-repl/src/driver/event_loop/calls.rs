@@ -191,7 +191,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if let Some(party) = is_call(&request).then(|| Party::of(&self.shared, &self.core)).flatten() {
             return self.peer_set.spawn(Box::pin(async move { reply(Ok(party.answer(from, request).await)) }));
         }
-        let Some(handler) = self.shared.call_handler() else { return reply(Err(CallRefusal::NotServed)) };
+        let Some(handler) = self.shared.call_handler(&request) else { return reply(Err(CallRefusal::NotServed)) };
         let Ok(room) = self.calls.answering.clone().try_acquire_many_owned(room_for(&request)) else {
             return reply(Err(CallRefusal::Busy));
         };

@@ -178,9 +178,10 @@ impl Introductions {
         configuration.members().map(|member| self.levels_of(member)).fold(self.own_levels, Levels::common)
     }
 
-    /// The levels that a member supports; zero if it has not reported them.
+    /// The levels that a member supports; zero if it has not reported them, unless the creator of
+    /// the group has assumed some.
     pub(crate) fn levels_of(&self, member: Member) -> Levels {
-        let nothing = Levels { replication: 0, machine: 0 };
+        let nothing = member.incarnation.assumed_levels().unwrap_or(Levels { replication: 0, machine: 0 });
         if member == self.me { self.own_levels } else { self.peers.get(&member).map_or(nothing, |peer| peer.levels) }
     }
 

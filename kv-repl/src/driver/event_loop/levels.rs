@@ -151,7 +151,10 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             (1..own.replication).contains(&known.replication) || (1..own.machine).contains(&known.machine)
         };
         let is_away = |member| self.introductions.levels_of(member).replication == 0;
-        if !self.raising.is_automatic || configuration.members().any(is_older) && self.next_levels().is_none() {
+        let is_new =
+            |member| self.introductions.is_present(member) && !self.introductions.has_introduced_itself(member);
+        let is_at_limit = self.next_levels().is_none() && !configuration.members().any(is_new);
+        if !self.raising.is_automatic || configuration.members().any(is_older) && is_at_limit {
             LevelRise::Held
         } else if configuration.members().any(is_away) {
             LevelRise::Possible

@@ -93,6 +93,11 @@ impl<S: StateMachine> Replica<S> {
         })
     }
 
+    /// The data directory of this node.
+    pub fn dir(&self) -> &Path {
+        &self.inner.dir
+    }
+
     fn state_to_back_up(&self) -> Result<(S::View, BackupInfo), BackupError> {
         let state = self.inner.shared.look();
         if !self.inner.shared.may_serve() {

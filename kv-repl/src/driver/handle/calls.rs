@@ -40,9 +40,19 @@ impl<S: StateMachine> Replica<S> {
     #[doc = include_str!("../../doc/end.md")]
     /// ```
     pub fn serve_calls(&self, handler: impl Fn(NodeId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync + 'static) {
+        self.serve_calls_with_prefix(b"", handler);
+    }
+
+    /// The same for only the requests that begin with `prefix`, so that a library can make calls
+    /// beside its program. The function with the longest such prefix gets the whole request.
+    pub fn serve_calls_with_prefix(
+        &self,
+        prefix: &'static [u8],
+        handler: impl Fn(NodeId, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync + 'static,
+    ) {
         let handler = Arc::new(handler);
         let program = Handle::try_current().ok().filter(|_| self.inner.own_runtime);
-        let Some(program) = program else { return self.inner.shared.serve_calls(Some(handler)) };
+        let Some(program) = program else { return self.inner.shared.serve_calls(prefix, handler) };
         // On the program's runtime: the function may block it, but not the node's.
         let aside = move |from: NodeId, request: Bytes| {
             let handler = handler.clone();
@@ -57,7 +67,7 @@ impl<S: StateMachine> Replica<S> {
             };
             Box::pin(answered) as BoxFuture<'static, Bytes>
         };
-        self.inner.shared.serve_calls(Some(Arc::new(aside)));
+        self.inner.shared.serve_calls(prefix, Arc::new(aside));
     }
 
     /// Sends a request to the program of another member, and returns its answer. A call to this

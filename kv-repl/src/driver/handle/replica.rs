@@ -87,6 +87,7 @@ pub(crate) struct Inner<S: StateMachine> {
     pub(crate) hopeless_timeout: Duration,
     pub(crate) levels_known: Levels,
     pub(crate) own_runtime: bool,
+    pub(crate) dir: std::path::PathBuf,
     #[cfg(feature = "store")]
     pub(crate) watch_bytes_max: usize,
     /// The highest feature level that the store was seen to have.

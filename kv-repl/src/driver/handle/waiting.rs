@@ -89,12 +89,18 @@ impl<S: StateMachine> Replica<S> {
         let (mut moved, mut stopped) = (shared.moved.subscribe(), shared.stopped.subscribe());
         loop {
             moved.mark_unchanged();
-            if shared.look().configuration().levels().covers(self.inner.levels_known) {
+            let applied = shared.look().configuration().levels();
+            if applied.covers(self.inner.levels_known) {
                 return;
             }
-            let rise = shared.core.borrow().level_rise;
+            let (rise, logged) = {
+                let core = shared.core.borrow();
+                (core.level_rise, core.configuration.levels())
+            };
             let within = match rise {
-                LevelRise::Held => return,
+                LevelRise::Held if applied.covers(logged) => return,
+                // It has risen as far as an older member allows, but that is not applied yet.
+                LevelRise::Held => LEVEL_EXPECTED_WITHIN,
                 LevelRise::Possible => LEVEL_POSSIBLE_WITHIN,
                 LevelRise::Expected => LEVEL_EXPECTED_WITHIN,
             };

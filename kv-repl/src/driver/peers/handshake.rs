@@ -246,6 +246,12 @@ impl PeerProblem {
     pub fn is_other_cluster(&self) -> bool {
         matches!(self, PeerProblem::Refused { reason } if matches!(answer_in(reason), Answer::OtherCluster))
     }
+
+    /// The first digits of the id of that cluster.
+    pub(crate) fn other_cluster(&self) -> Option<&str> {
+        let PeerProblem::Refused { reason } = self else { return None };
+        reason.split_once(IN_CLUSTER)?.1.split(',').next().filter(|_| self.is_other_cluster())
+    }
 }
 
 /// The origin of the restored state that has this hash.

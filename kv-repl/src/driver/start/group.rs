@@ -1,6 +1,6 @@
 //! Starts a node of a group, which shares its log with other groups of this process.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::driver::traits::{Log, LogError, LogReader, StateMachine};
 use crate::driver::workers::log_thread::LogThread;
 use crate::driver::workers::scrub_thread::{LogStep, ScrubThread};
 use crate::transport::any::AnyTransport;
-use crate::types::{EntryId, Member};
+use crate::types::{EntryId, Levels, Member, NodeId};
 
 /// The directory of a copy that is being written.
 const UNFINISHED: &str = "log.unfinished";
@@ -62,16 +62,22 @@ impl Common {
 /// How a node without a cluster gets one, if it differs from a plain node in that.
 #[derive(Default)]
 pub(crate) struct BootstrapRules {
-    /// It founds a cluster with a majority of its peers, and joins none: see `creation`.
-    pub(crate) creates: bool,
+    /// Set if it founds a cluster with a majority of its peers: see `creation`. These are the
+    /// levels that it assumes for each peer that is away.
+    pub(crate) creates: Option<BTreeMap<NodeId, Levels>>,
     /// The ids of the clusters that it must not join, in hexadecimal.
     destroyed: BTreeSet<String>,
     has_warned: bool,
 }
 
 impl BootstrapRules {
-    pub(crate) fn new(creates: bool, destroyed: BTreeSet<String>) -> BootstrapRules {
+    pub(crate) fn new(creates: Option<BTreeMap<NodeId, Levels>>, destroyed: BTreeSet<String>) -> BootstrapRules {
         BootstrapRules { creates, destroyed, has_warned: false }
+    }
+
+    /// Whether the cluster whose id begins with these digits was destroyed.
+    pub(super) fn is_destroyed(&self, digits: &str) -> bool {
+        self.destroyed.iter().any(|cluster| cluster.starts_with(digits))
     }
 
     /// Whether a peer offers a cluster that was destroyed. The first refusal is logged.

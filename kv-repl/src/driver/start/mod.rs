@@ -205,6 +205,7 @@ impl<S: StateMachine> Replica<S> {
             hopeless_timeout: config.hopeless_timeout,
             levels_known: config.levels::<S>(),
             own_runtime: config.own_runtime,
+            dir: config.dir.clone(),
             #[cfg(feature = "store")]
             watch_bytes_max: config.watch_bytes_max,
             #[cfg(feature = "store")]
@@ -269,7 +270,9 @@ fn show_boot<S: StateMachine>(shared: &Shared<S>, is_diverged: bool, checkpoint:
 fn origin<S: StateMachine, L: Log>(booted: &Booted<S, L>) -> Option<[u8; 32]> {
     match &booted.restored {
         Some(note) => Some(note.origin),
-        None => (booted.rules.creates && booted.bootstrap.is_none()).then(|| creation::origin(booted.node.me)),
+        None => {
+            (booted.rules.creates.is_some() && booted.bootstrap.is_none()).then(|| creation::origin(booted.node.me))
+        }
     }
 }
 
@@ -294,7 +297,7 @@ impl<S: StateMachine> Drop for EndReport<S> {
         let reason = self.reason.take();
         // Before logging, which may fail too.
         self.shared.stopped.send_replace(Some(reason.clone().unwrap_or_default()));
-        self.shared.serve_calls(None);
+        self.shared.drop_call_handlers();
         match &reason {
             Some(reason) => error!(%reason, "this node has stopped"),
             None => info!("this node has stopped"),
@@ -326,7 +329,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
         let record = match (self.restored.take(), bootstrap) {
             (Some(note), _) => self.bootstrap(note, &mut inboxes).await,
             (None, Some(record)) => Ok(Some(record)),
-            (None, None) if self.rules.creates => self.create(&mut inboxes).await,
+            (None, None) if self.rules.creates.is_some() => self.create(&mut inboxes).await,
             (None, None) => self.found(&mut inboxes).await,
         };
         match record {

@@ -27,6 +27,8 @@ use super::restored::Restored;
 use super::saved::{InitialState, Prepared, SavedState};
 use crate::driver::checkpoint::backup::{self, BackupInfo};
 use crate::driver::checkpoint::directory::CheckpointDir;
+#[cfg(feature = "store")]
+use crate::driver::checkpoint::store_backup;
 use crate::driver::handle::replica::Replica;
 use crate::driver::host::{Host, RealHost};
 use crate::driver::state::bootstrap::{BootstrapRecord, marked};
@@ -91,6 +93,14 @@ impl<S: StateMachine> Replica<S> {
         };
         check_empty(dir)?;
         let info = BackupInfo::verify(file).map_err(|error| RestoreError::State(unusable(error)))?;
+        #[cfg(feature = "store")]
+        if store_backup::is_one(file).map_err(|error| RestoreError::State(unusable(error)))? {
+            Self::restore_saved(dir, id, None, |secret| {
+                let (machine, summary) = store_backup::load(file, secret)?;
+                Ok(SavedState::of_summary(machine, &summary))
+            })?;
+            return Ok(info);
+        }
         Self::restore_saved(dir, id, Some(info.founding_mark), |_secret| {
             let machine = backup::load(file, &info).map_err(unusable)?;
             let state = InitialState { machine, last: info.last, clock_ms: info.clock_ms };

@@ -56,6 +56,17 @@ pub(super) struct Prepared<S> {
 }
 
 impl<S: StateMachine> SavedState<S> {
+    /// The state in a backup of kv-store.
+    #[cfg(feature = "store")]
+    pub(crate) fn of_summary(machine: S, backup: &kv_store::BackupSummary) -> Self {
+        let mut hash = Sha256::new();
+        hash.update(backup.hash);
+        hash.update(backup.cluster);
+        let state = InitialState { machine, last: backup.last, clock_ms: backup.clock_ms };
+        // A backup has nothing that needs a higher level.
+        SavedState { state, level: Some(1), fingerprint: Some(hash.finalize().into()) }
+    }
+
     pub(super) fn prepare(self, mark: Option<[u8; 8]>) -> Result<Prepared<S>, BoxError> {
         let SavedState { state: InitialState { mut machine, last, clock_ms }, level, fingerprint } = self;
         let (machine, level) = match level.or((S::LEVEL_MAX == 1).then_some(1)) {

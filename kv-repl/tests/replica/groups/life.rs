@@ -10,6 +10,8 @@ use kv_store::Store;
 
 use super::{Node, Nodes, PEERS};
 use crate::{PATIENCE, eventually, expect_equal_states, put, read, write};
+use kv_repl::ReplicatedStore;
+use kv_repl::testing::limit_machine_level;
 
 impl Nodes {
     /// Three nodes that run no group.
@@ -85,6 +87,48 @@ async fn a_group_is_created_while_a_node_is_down_which_gets_its_vote_later() {
     write(&one, put("name", "later")).await.expect("the late node is part of the quorum");
     all.open(2).await;
     assert_eq!(name(&all.create_on(2, 7).await).await.as_deref(), Some("later"), "it has the group already");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_is_created_while_a_node_is_down_has_collections() {
+    let mut all = Nodes::without_groups().await;
+    all.stop(0).await;
+    let (_three, two) = (all.create_on(2, 7).await, all.start_on(1, 7).await);
+    assert_eq!(ReplicatedStore::from(two).list("jobs").push_back("first").await, Ok(1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_is_created_during_an_upgrade_stays_at_the_level_of_the_absent_node() {
+    let mut all = Nodes::without_groups().await;
+    let mut older = all.config(0);
+    limit_machine_level(&mut older, 4);
+    let first: Replica<Store> = all.node(0).groups.start(1, older.clone()).await.expect("it starts");
+    let others = [all.start_on(1, 1).await, all.start_on(2, 1).await];
+    let level = |replica: &Replica<Store>| replica.local(|store, _| store.level());
+    eventually("the common level", || (level(&others[1]) == 4).then_some(())).await;
+    drop(first);
+    all.stop(0).await;
+
+    let (three, _two) = (all.create_on(2, 7).await, all.start_on(1, 7).await);
+    assert_eq!(ReplicatedStore::from(three.clone()).list("jobs").push_back("first").await, Ok(1));
+    all.open(0).await;
+    until_it_votes(&all.node(0).groups.start(7, older).await.expect("it starts")).await;
+    assert_eq!(level(&three), 4);
+}
+
+/// The creator and the node that never had the group are a majority without data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_creator_that_has_lost_its_disk_joins_the_group() {
+    let mut all = Nodes::without_groups().await;
+    let (three, two) = (all.create_on(2, 7).await, all.start_on(1, 7).await);
+    write(&three, put("name", "kept")).await.expect("confirmed");
+    all.node(2).groups.remove(7).await.expect("removed");
+    drop(three);
+    all.stop(2).await;
+    all.open(2).await;
+
+    let (_one, three) = (all.start_on(0, 7).await, all.create_on(2, 7).await);
+    assert_eq!(eventually("a cluster", || three.status().cluster).await, id(&two));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,115 @@
+//! Runs the calls of collection handles on a replicated store.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use kv_store::ReadView;
+use kv_store::Space;
+use kv_store::collections::{Attempt, Reader, Runner, Step, StepError, Wait};
+use kv_store::collections::{Collection, Hash, List, Queue, Set, SortedSet, Stream, kind};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Channel, ReplicatedStore, StoreError};
+use crate::driver::error::ReadError;
+
+/// A waiting call reads again after this time. So it fails on a node that is cut off, whose state
+/// never changes.
+const SLEEP_MAX: Duration = Duration::from_secs(5);
+/// The same while a test sets the time, which can jump.
+const MANUAL_SLEEP_MAX: Duration = Duration::from_millis(10);
+
+impl ReplicatedStore {
+    /// The list of a key: see [`collections`](crate::collections).
+    pub fn list(&self, key: impl AsRef<[u8]>) -> List<Self> {
+        Collection::new(self.clone(), key, kind::List)
+    }
+
+    /// The hash of a key.
+    pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash<Self> {
+        Collection::new(self.clone(), key, kind::Hash)
+    }
+
+    /// The set of a key.
+    pub fn set(&self, key: impl AsRef<[u8]>) -> Set<Self> {
+        Collection::new(self.clone(), key, kind::Set)
+    }
+
+    /// The sorted set of a key.
+    pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet<Self> {
+        Collection::new(self.clone(), key, kind::SortedSet)
+    }
+
+    /// The stream of a key.
+    pub fn stream(&self, key: impl AsRef<[u8]>) -> Stream<Self> {
+        Collection::new(self.clone(), key, kind::Stream)
+    }
+
+    /// The job queue of a key. A job that is not acknowledged within `visibility_timeout` is
+    /// delivered again; all workers should use the same one.
+    pub fn queue(&self, key: impl AsRef<[u8]>, visibility_timeout: Duration) -> Queue<Self> {
+        Collection::new(self.clone(), key, kind::Queue { visibility_timeout })
+    }
+
+    /// The Pub/Sub channel with this name.
+    pub fn channel(&self, name: impl AsRef<[u8]>) -> Channel<Self> {
+        Channel::new(self.clone(), name.as_ref())
+    }
+
+    async fn execute<R>(&self, step: Step<R>) -> Result<R, StoreError> {
+        let (command, level) = step.command()?;
+        Ok(step.result(self.apply_encoded(command, level).await?)?)
+    }
+
+    async fn attempt_until<R>(&self, wait: Wait<R>) -> Result<Option<R>, StoreError> {
+        // It begins before the first read, so it notices every write after that.
+        let mut tracker = (!wait.timeout.is_zero()).then(|| self.track_key(Space::ZERO, &wait.key));
+        let sleep_max = if self.inner.shared.time.manual_ms().is_some() { MANUAL_SLEEP_MAX } else { SLEEP_MAX };
+        let (started, mut has_missed) = (Instant::now(), false);
+        loop {
+            let attempt = (wait.attempt)(&self.view().await?, self.clock_ms())?;
+            let left = wait.timeout.saturating_sub(started.elapsed());
+            match (attempt, tracker.as_mut().filter(|_| !left.is_zero())) {
+                (Attempt::Ready(result), _) => return Ok(Some(result)),
+                (Attempt::Prepare(step), _) => self.execute(step).await?,
+                (Attempt::Run(step), _) => match self.execute(step).await? {
+                    None if !left.is_zero() && has_missed => sleep(Wait::<R>::PAUSE).await,
+                    None if !left.is_zero() => has_missed = true,
+                    result => return Ok(result),
+                },
+                (Attempt::Sleep(_), None) => return Ok(None),
+                (Attempt::Sleep(time), Some(tracker)) => {
+                    has_missed = false;
+                    tokio::select! {
+                        _ = timeout(time.min(left).min(sleep_max), tracker.written()) => {}
+                        _ = self.stopped() => return Err(ReadError::Stopped.into()),
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Runner for ReplicatedStore {
+    type Output<R: Send + 'static> = BoxFuture<'static, Result<R, StoreError>>;
+
+    fn run_step<R: Send + 'static>(&self, step: Result<Step<R>, StepError>) -> Self::Output<R> {
+        let store = self.clone();
+        async move { store.execute(step?).await }.boxed()
+    }
+}
+
+impl Reader for ReplicatedStore {
+    fn run_read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&ReadView) -> Result<R, StepError> + Send + 'static,
+    ) -> Self::Output<R> {
+        let store = self.clone();
+        async move { Ok(read(&store.view().await?)?) }.boxed()
+    }
+
+    fn run_wait<R: Send + 'static>(&self, wait: Wait<R>) -> Self::Output<Option<R>> {
+        let store = self.clone();
+        async move { store.attempt_until(wait).await }.boxed()
+    }
+}
