@@ -8,6 +8,7 @@ mod cluster;
 mod copies;
 mod deploy;
 mod differential;
+mod embedded;
 mod export;
 mod failover;
 mod hostile;

@@ -17,10 +17,13 @@ mod spec;
 mod util;
 
 pub mod cli;
+pub mod embedded;
 pub mod server;
+#[cfg(feature = "testing")]
+pub mod testing;
 
 pub use archive::ArchiveStatus;
-pub use backend::{AnswerCall, Backend, CallRefused, MakeCall};
+pub use backend::{AnswerCall, Backend, CallRefused, MakeCall, Membership};
 pub use node::Node;
 pub use node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
 pub use node::status::conditions::Condition;

@@ -2,6 +2,7 @@
 //!
 //! The replica implements it. The tests of the commands use a replica too, with faults around it.
 
+pub(crate) mod embedded;
 pub(crate) mod starting;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -150,6 +151,12 @@ pub trait Backend: Send + Sync + 'static {
     fn call_node(&self, to: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, CallRefused>> {
         let _ = (to, request);
         Box::pin(std::future::ready(Err(CallRefused::NotSent)))
+    }
+
+    /// The bytes to send for a request, if it is sent through the [replica](Backend::replica)
+    /// itself.
+    fn wrap_call(&self, request: Bytes) -> Bytes {
+        request
     }
 
     /// Sets what answers such requests from other nodes.

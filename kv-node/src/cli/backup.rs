@@ -105,12 +105,21 @@ fn verify(path: &Path) -> Result<BackupSummary, BackupError> {
 
 fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
     // Standard input cannot be read from its end.
-    if is_standard(path) { verify(path) } else { backup::inspect(&mut File::open(path)?) }
+    if is_standard(path) {
+        return verify(path);
+    }
+    match backup::inspect(&mut File::open(path)?) {
+        // A file of `Replica::backup_to` has no summary.
+        Err(BackupError::NotABackup) => verify(path),
+        inspected => inspected,
+    }
 }
 
-/// Opens a backup for reading.
+/// Opens a backup for reading: one of kv-node, or of a program that embeds the store.
 pub(super) fn open(path: &Path) -> io::Result<Box<dyn Read>> {
-    Ok(if is_standard(path) { Box::new(io::stdin().lock()) } else { Box::new(File::open(path)?) })
+    let input: Box<dyn Read> =
+        if is_standard(path) { Box::new(io::stdin().lock()) } else { Box::new(File::open(path)?) };
+    kv_repl::ReplicatedStore::open_backup(input, &crate::node::replication::settings::KEPT)
 }
 
 /// Whether a path stands for standard input or output.

@@ -19,6 +19,7 @@ mod hyperloglog;
 mod kv;
 mod pubsub;
 pub(crate) mod read;
+mod read_only;
 mod scripting;
 mod server;
 mod stream;
@@ -273,6 +274,9 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     }
     check_permissions_to(client, command, request)?;
     cluster::check(&client.node, command)?;
+    if client.node.options.is_read_only && !read_only::allows(command) {
+        return Err(CommandError::other("READONLY You can't write against a read only replica."));
+    }
     if client.node.backend.is_loading() && !command.flags.contains(Flags::LOADING) {
         return Err(CommandError::Loading);
     }

@@ -67,6 +67,10 @@ pub struct NodeOptions {
     pub disconnects_when_unavailable: bool,
     /// Whether `CLUSTER` fails as on a standalone Redis, unless followers redirect clients.
     pub hides_cluster: bool,
+    /// Whether commands that change data, settings or members are refused.
+    pub(crate) is_read_only: bool,
+    /// Whether the users cannot be changed, because another program writes to the store too.
+    pub(crate) has_fixed_users: bool,
     /// The port on which the node is a Sentinel and nothing else.
     pub(crate) sentinel_port: Option<u16>,
     /// The name under which Sentinel clients find the leader.
@@ -110,6 +114,8 @@ impl Default for NodeOptions {
             announces_redis: false,
             disconnects_when_unavailable: false,
             hides_cluster: false,
+            is_read_only: false,
+            has_fixed_users: false,
             sentinel_port: None,
             sentinel_name: "mymaster".to_owned(),
             holds_upgrade: false,

@@ -541,6 +541,8 @@ impl ServeArgs {
             lists_all_clients,
             disconnects_when_unavailable,
             hides_cluster,
+            is_read_only: false,
+            has_fixed_users: false,
             sentinel_port: None,
             sentinel_name: self.sentinel_name.clone(),
             holds_upgrade: self.hold_upgrade,

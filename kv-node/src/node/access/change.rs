@@ -64,6 +64,9 @@ async fn attempt(
     if changed == *users {
         return Ok(Some(reply));
     }
+    if access.has_fixed_users {
+        return Err(Frame::error("ERR an embedded server has no users: its program sets the password"));
+    }
     if !changed.can_be_changed(access.catalog, access.passwords.is_some()) {
         return Err(Frame::error(NO_ADMIN));
     }

@@ -23,6 +23,7 @@ use crate::node::replication::Replication;
 use crate::spec::Catalog;
 
 pub(crate) struct Access {
+    has_fixed_users: bool,
     replication: Arc<Replication>,
     connections: Arc<Connections>,
     catalog: &'static Catalog,
@@ -45,6 +46,7 @@ impl Access {
         options: &NodeOptions,
     ) -> Access {
         Access {
+            has_fixed_users: options.has_fixed_users,
             replication,
             connections,
             catalog,

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::queue::{JobQueue, StartExecutor};
+use crate::backend::Backend;
 use crate::backend::CallRefused;
 use crate::monitor::counters::Counters;
 use crate::node::calls;
@@ -168,7 +169,7 @@ impl Jobs {
         let (leader, id) = (receipts.leader(), receipts.id());
         // A script may wait for another one, and run twice.
         let patience = replica.write_timeout() + 3 * self.replication.script_time_max();
-        let mut logged = Vec::new();
+        let (mut logged, wrap) = (Vec::new(), |request| self.replication.backend.wrap_call(request));
         // A leader that hangs answers nothing, and its connection stays.
         let term_ended = async {
             if read_receipts(&mut receipts, &mut logged, usize::MAX).await == Rest::Unknown {
@@ -177,7 +178,7 @@ impl Jobs {
         };
         let answer = tokio::select! {
             biased;
-            answer = replica.call_within(leader, wire::encode_jobs(jobs, Some(id)), patience) => answer,
+            answer = replica.call_within(leader, wrap(wire::encode_jobs(jobs, Some(id))), patience) => answer,
             () = term_ended => return Some(Done { replies: logged, rest: Rest::NotExecuted }),
             () = quorum_lost(replica) => return Some(Done { replies: logged, rest: Rest::Unknown }),
         };
@@ -191,7 +192,7 @@ impl Jobs {
             done.rest = tokio::select! {
                 biased;
                 rest = read_receipts(&mut receipts, &mut logged, jobs.len()) => rest,
-                () = cancel(replica, leader, id, patience) => read_applied_receipts(&mut receipts, &mut logged),
+                () = cancel(&*self.replication.backend, replica, leader, id, patience) => read_applied_receipts(&mut receipts, &mut logged),
                 () = quorum_lost(replica) => Rest::Unknown,
                 () = sleep(patience) => Rest::Unknown,
             };
@@ -216,7 +217,7 @@ impl Jobs {
                 tokio::select! {
                     biased;
                     () = term_ended => {}
-                    () = cancel(replica, leader, id, replica.write_timeout()) => {}
+                    () = cancel(&*self.replication.backend, replica, leader, id, replica.write_timeout()) => {}
                 }
                 self.unanswered.calls.lock().retain(|(_, other)| *other != id);
             }
@@ -296,9 +297,9 @@ fn take_receipt(receipt: Receipt, replies: &mut Vec<Frame>) -> Option<Rest> {
 
 /// Returns when the leader will execute nothing more for `id`, and this node has applied all that
 /// it has executed. If that node no longer leads, the barrier waits for a later term.
-async fn cancel(replica: &Replica<Store>, leader: NodeId, id: ReceiptId, patience: Duration) {
+async fn cancel(backend: &dyn Backend, replica: &Replica<Store>, leader: NodeId, id: ReceiptId, patience: Duration) {
     loop {
-        let answer = replica.call_within(leader, wire::encode_jobs(&[], Some(id)), patience).await;
+        let answer = replica.call_within(leader, backend.wrap_call(wire::encode_jobs(&[], Some(id))), patience).await;
         let is_cancelled = answer.ok().and_then(wire::decode_done).is_some_and(|done| done.rest == Rest::NotExecuted);
         if is_cancelled && replica.barrier(Consistency::Linearizable).await.is_ok() {
             return;
