@@ -1,4 +1,4 @@
-# Builds kv-node for a tag such as v0.1.2, and attaches the binaries to a draft release.
+# Builds kv-node for a tag such as v0.1.3, and attaches the artifacts to a draft release.
 name: Release
 
 on:
@@ -22,8 +22,10 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
-      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends redis-tools
+      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends redis-tools dpkg-dev
+      - run: cargo install cargo-cyclonedx --locked --version '^0.5'
       - run: deploy/release "$GITHUB_REF_NAME"
+      - run: sudo tests/deploy/artifacts
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
@@ -39,8 +41,8 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           merge-multiple: true
-      - run: sha256sum kv-node-*.tar.gz >SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md kv-node-*.tar.gz SHA256SUMS
+      - run: sha256sum kv-* >SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md kv-* SHA256SUMS
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
