@@ -33,6 +33,7 @@
 //! | wait for an element | `List::wait_pop_front`, `SortedSet::wait_pop_first`, `Stream::wait_after`, `Queue::take` |
 //! | write if a field or member is as expected | [`Transaction::only_if`](crate::Transaction::only_if), with `Hash::if_value`, `Set::if_absent`, `SortedSet::if_score` and their like |
 //! | write only while holding a lock | the same, with [`MutexGuard::fence`](crate::concurrency::MutexGuard::fence) |
+//! | read the cluster's time, for a score that says when a job is due | [`clock_ms`](crate::Replica::clock_ms) |
 //! | get the result of a step | [`TransactionOutcome::result`](crate::TransactionOutcome::result) |
 //! | learn which elements have changed | [`watch_elements`](crate::ReplicatedStore::watch_elements) |
 //!
@@ -42,8 +43,8 @@
 
 #[doc(inline)]
 pub use kv_store::collections::{
-    AsElement, Check, Codec, Collection, ElementError, Entry, Hash, Job, List, Planner, Queue, Reader, Runner, Set,
-    SortedSet, Step, StepError, Stream, kind,
+    AsElement, Check, Codec, Collection, Delivery, ElementError, Entry, Hash, List, Planner, Queue, Reader, Runner,
+    Set, SortedSet, Step, StepError, Stream, kind,
 };
 #[doc(no_inline)]
 pub use kv_store::{Edit, StreamId};

@@ -96,7 +96,7 @@ pub struct ReplicaConfig {
     pub watch_bytes_max: usize,
     /// How often the replicas compare their states, if anything has been written: each notes its
     /// state hash at the same entry. A replica whose hash differs from the majority's refuses all
-    /// requests and logs an error.
+    /// requests and logs an error. The first comparison can follow the first write at once.
     pub compare_interval: Duration,
     /// The number of the group, if the node shares its process with other groups.
     pub(crate) group: Option<u64>,

@@ -414,12 +414,10 @@ impl<S: StateMachine> Shared<S> {
     }
 
     pub(crate) fn call_handler(&self, request: &[u8]) -> Option<Arc<CallHandler>> {
+        let handlers = self.call_handlers.read();
         // The longest prefix that matches is the last one.
-        self.call_handlers
-            .read()
-            .iter()
-            .rfind(|(prefix, _)| request.starts_with(prefix))
-            .map(|(_, found)| found.clone())
+        let (prefix, handler) = handlers.iter().rfind(|(prefix, _)| request.starts_with(prefix))?;
+        (!prefix.is_empty() || !request.starts_with(b"\0kv-")).then(|| handler.clone())
     }
 
     /// Sets the function that answers calls. A node that has stopped drops it, because it may hold

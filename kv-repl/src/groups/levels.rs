@@ -6,12 +6,31 @@
 //! | the other groups of that node | it is taken to support |
 //! |---|---|
 //! | some have the same state machine | their highest levels |
+//! | none does, but some groups of the creator do not run | the first levels |
 //! | all have another one, at the creator's replication level | the creator's levels |
 //! | all have another one, at a lower level: an upgrade is under way | their replication level |
-//! | there are none, but some groups of the creator have not been started | the first levels |
 //! | there are none | the creator's levels |
 
+use crate::driver::status::ReplicaStatus;
 use crate::types::{Configuration, Levels, NodeId};
+
+/// What a group of this node shows of its members and their levels.
+pub(super) enum Shown {
+    NoCluster,
+    Starting,
+    Configuration(Configuration),
+    Stopped,
+}
+
+impl Shown {
+    pub(super) fn of(status: &ReplicaStatus) -> Shown {
+        match status.cluster {
+            None => Shown::NoCluster,
+            Some(_) if status.configuration.voters().is_empty() => Shown::Starting,
+            Some(_) => Shown::Configuration(Configuration::clone(&status.configuration)),
+        }
+    }
+}
 
 /// `others` are the creator's groups, each with whether it has the same state machine.
 pub(super) fn assume(node: NodeId, own: Levels, others: &[(Configuration, bool)], are_all: bool) -> Levels {
@@ -25,8 +44,8 @@ pub(super) fn assume(node: NodeId, own: Levels, others: &[(Configuration, bool)]
     };
     match (highest(true), highest(false)) {
         (Some(same), _) => same.common(own),
+        (None, _) if !are_all => Levels::FIRST,
         (None, Some(other)) if other.replication < own.replication => Levels { machine: 1, ..other },
-        (None, None) if !are_all => Levels::FIRST,
         (None, _) => own,
     }
 }
@@ -46,7 +65,7 @@ mod tests {
         let table = [
             (vec![group(3, disk, levels(1, 1), true), group(3, disk, levels(5, 4), true)], true, levels(5, 4)),
             (vec![group(3, Incarnation::placeholder(own), levels(1, 1), true)], true, own),
-            (vec![group(3, disk, levels(6, 1), false)], false, own),
+            (vec![group(3, disk, levels(6, 1), false)], true, own),
             (vec![group(3, disk, levels(5, 9), false)], true, levels(5, 1)),
             (vec![group(2, disk, own, true)], false, Levels::FIRST),
             (vec![group(2, disk, levels(1, 1), true)], true, own),

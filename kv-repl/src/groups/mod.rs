@@ -19,9 +19,10 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::home::Home;
+use self::levels::Shown;
 use crate::driver::checkpoint::backup::BackupInfo;
 use crate::driver::config::{ReplicaConfig, StartError};
 use crate::driver::handle::replica::Replica;
@@ -33,12 +34,14 @@ use crate::driver::traits::{Log, LogError, StateMachine};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
 use crate::transport::mux::MuxPort;
-use crate::types::{Configuration, Levels, NodeId};
+use crate::types::{Levels, NodeId};
 
 /// The data of state machines that have a disk of their own.
 const MACHINES: &str = "machines";
 /// How long [`Groups::shutdown`] waits for a disk that hangs.
 const LOG_ENDS_WITHIN: Duration = Duration::from_secs(10);
+/// How long [`Groups::create`] waits until the other groups show their feature levels.
+const OTHERS_START_WITHIN: Duration = Duration::from_secs(2);
 
 /// Runs many groups of nodes in one process, each with its own data, leader and members.
 ///
@@ -131,8 +134,7 @@ struct Running {
     /// Whether it certainly is not in this cluster, and cannot join it.
     is_apart_from: Box<dyn Fn([u8; 32]) -> bool + Send>,
     machine: TypeId,
-    /// Its members and feature levels, while it runs and has a cluster.
-    configuration: Box<dyn Fn() -> Option<Configuration> + Send>,
+    shown: Box<dyn Fn() -> Shown + Send>,
 }
 
 impl<T: Transport> fmt::Debug for Groups<T> {
@@ -285,26 +287,36 @@ impl<T: Transport> Groups<T> {
         let is_apart_from = Box::new(move |cluster: [u8; 32]| {
             own.borrow().map_or_else(|| refused.contains(&hex(&cluster)), |own| own != cluster)
         });
-        let shown = node.clone();
-        let configuration = Box::new(move || {
-            let status = Replica { inner: shown.upgrade()? }.status();
-            status.cluster.map(|_| Configuration::clone(&status.configuration))
-        });
+        let weak = node.clone();
+        let shown =
+            Box::new(move || weak.upgrade().map_or(Shown::Stopped, |inner| Shown::of(&Replica { inner }.status())));
         let stop = Box::new(move || stop(node.clone()).boxed());
-        self.running.lock().insert(group, Running { stop, is_apart_from, machine: TypeId::of::<S>(), configuration });
+        self.running.lock().insert(group, Running { stop, is_apart_from, machine: TypeId::of::<S>(), shown });
         Ok(replica)
     }
 
     /// The levels that each peer of a new group is taken to support: see [`levels`].
     async fn assumed_levels<S: StateMachine>(&self, group: u64, config: &ReplicaConfig) -> BTreeMap<NodeId, Levels> {
         let stored = self.list().await;
+        let is_starting = || self.running.lock().values().any(|other| matches!((other.shown)(), Shown::Starting));
+        let started = async {
+            while is_starting() {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        // A group that is still starting then counts as unknown.
+        let _ = timeout(OTHERS_START_WITHIN, started).await;
         let running = self.running.lock();
-        let others: Vec<_> = running
-            .values()
-            .filter_map(|other| Some(((other.configuration)()?, other.machine == TypeId::of::<S>())))
-            .collect();
-        let are_all =
-            stored.is_ok_and(|stored| stored.iter().all(|other| *other == group || running.contains_key(other)));
+        let mut are_all =
+            stored.is_ok_and(|all| all.iter().all(|other| *other == group || running.contains_key(other)));
+        let mut others = Vec::new();
+        for (_, other) in running.iter().filter(|(number, _)| **number != group) {
+            match (other.shown)() {
+                Shown::Configuration(configuration) => others.push((configuration, other.machine == TypeId::of::<S>())),
+                Shown::Starting | Shown::Stopped => are_all = false,
+                Shown::NoCluster => {}
+            }
+        }
         config.peers.iter().map(|(id, _)| (*id, levels::assume(*id, config.levels::<S>(), &others, are_all))).collect()
     }
 

@@ -65,7 +65,7 @@ impl ReplicatedStore {
         // It begins before the first read, so it notices every write after that.
         let mut tracker = (!wait.timeout.is_zero()).then(|| self.track_key(Space::ZERO, &wait.key));
         let sleep_max = if self.inner.shared.time.manual_ms().is_some() { MANUAL_SLEEP_MAX } else { SLEEP_MAX };
-        let (started, mut has_missed) = (Instant::now(), false);
+        let (started, mut has_missed, mut turn) = (Instant::now(), false, None);
         loop {
             let attempt = (wait.attempt)(&self.view().await?, self.clock_ms())?;
             let left = wait.timeout.saturating_sub(started.elapsed());
@@ -78,6 +78,10 @@ impl ReplicatedStore {
                     result => return Ok(result),
                 },
                 (Attempt::Sleep(_), None) => return Ok(None),
+                // Otherwise each new element would make all of them write to the log.
+                (Attempt::Sleep(_), Some(_)) if wait.takes && turn.is_none() => {
+                    turn = timeout(left, self.inner.turns.of(&wait.key).lock_owned()).await.ok();
+                }
                 (Attempt::Sleep(time), Some(tracker)) => {
                     has_missed = false;
                     tokio::select! {

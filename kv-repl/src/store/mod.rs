@@ -158,7 +158,8 @@ impl ReplicatedStore {
 
     /// Makes the directory of a node of a new cluster, with the data of a backup:
     /// see [`Replica::restore`]. The whole backup is verified before the directory is touched.
-    /// Returns what is in it. It also takes a file of [`Replica::backup_to`].
+    /// Returns what is in it. It also takes a file of [`Replica::backup_to`], without its settings:
+    /// [`Replica::restore_from`] keeps those.
     ///
     /// To restore a service of three nodes, restore the same backup on each, and start them as
     /// usual. It is enough to restore one of them: the others can have empty directories.

@@ -140,4 +140,5 @@ async fn the_longest_prefix_gets_a_call() {
     for (request, expected) in [("", "program"), ("b", "program"), ("ac", "short"), ("abc", "long")] {
         assert_eq!(node.call(node.status().me.id, request.into()).await.expect("answered"), expected);
     }
+    assert!(node.call(node.status().me.id, "\0kv-node".into()).await.is_err());
 }

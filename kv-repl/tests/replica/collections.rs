@@ -178,3 +178,22 @@ fn a_program_without_async_code_has_the_same_handles() -> Result {
     store.shutdown();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_element_wakes_one_of_the_callers_that_wait_on_a_node() -> Result {
+    let (_cluster, [store, ..]) = start().await;
+    let list = store.list("jobs");
+    list.push_back("raises the level").await.and(list.pop_back().await)?;
+    let mut waiting: JoinSet<_> = (0..40).map(|_| list.wait_pop_front(PATIENCE)).collect();
+    list.wait_pop_front(Duration::from_millis(50)).await?;
+    let before = store.summary().applied;
+    for _ in 0..20 {
+        list.push_back("job").await?;
+        assert!(waiting.join_next().await.expect("some wait")??.is_some());
+    }
+    // A push and a pop each, at most one miss for each caller that had not begun to wait, and
+    // marks.
+    let entries_count = store.summary().applied.since(before);
+    assert!(entries_count < 120, "{entries_count}");
+    Ok(())
+}

@@ -123,6 +123,7 @@ impl<S: Reader, T: Send + 'static> List<S, T> {
         self.store.run_wait(Wait {
             key: self.key.clone(),
             timeout,
+            takes: true,
             attempt: Box::new(move |view, _| match ListRef::of(view.get(&key))?.is_empty() {
                 true => Ok(Attempt::Sleep(Duration::MAX)),
                 false => pop(&key, end, codec).map(Attempt::Run),

@@ -66,7 +66,7 @@ use crate::storage::value::StoredValueRef;
 pub use self::codec::{AsElement, Codec, ElementError};
 pub use self::hash::Hash;
 pub use self::list::List;
-pub use self::queue::{Job, Queue};
+pub use self::queue::{Delivery, Queue};
 pub use self::set::Set;
 pub use self::sorted_set::SortedSet;
 pub use self::step::{Attempt, Check, Planner, Reader, Runner, Step, StepError, Wait};

@@ -6,13 +6,14 @@
 //!              +---------------+  release, or the visibility timeout passes
 //! ```
 //!
-//! Each delivery raises the job's count. A [`Job`] has the count of its own delivery, and every
-//! later call requires that count. So a worker cannot settle a job that another one has taken
+//! Each delivery raises the job's count. A [`Delivery`] has the count of its own delivery, and
+//! every later call requires that count. So a worker cannot settle a job that another one has taken
 //! since.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_wal::Index;
 
 use super::stream::{VALUE, add};
 use super::{AsElement, Attempt, Check, Codec, Collection, ElementError, Entry, Reader, Runner, Step, StepError};
@@ -35,19 +36,21 @@ const CONSUMER: &[u8] = b"embedded";
 /// For effects that happen exactly once, put them into one transaction with `plan().ack(&job)`.
 ///
 /// It is a stream with the consumer group `workers`, and each job is an entry with the field
-/// `value`. So `XADD key * value ...` adds a job, and `XPENDING key workers` shows the taken ones.
-/// Timeouts are checked for the oldest 4,096 taken jobs.
+/// `value`. So `XADD key * value ...` adds a job, and after the first `take`, `XPENDING key
+/// workers` shows the taken ones. Timeouts are checked for the oldest 4,096 taken jobs.
 pub type Queue<S, T = Bytes> = Collection<S, T, kind::Queue>;
 
 /// One delivery of a job of a [`Queue`].
 #[derive(Debug)]
 #[must_use = "a job that is not acknowledged is delivered again"]
-pub struct Job<T = Bytes> {
+pub struct Delivery<T = Bytes> {
     entry: Entry<T>,
     deliveries_count: u64,
+    /// The creation index of the queue's key.
+    created: Index,
 }
 
-impl<T> Job<T> {
+impl<T> Delivery<T> {
     /// The id that `push` has returned. It is the same in every delivery.
     pub fn id(&self) -> StreamId {
         self.entry.id
@@ -75,21 +78,21 @@ impl<S: Runner, T: Send + 'static> Queue<S, T> {
     }
 
     /// Removes a job that is done. Returns `false` if it was delivered again meanwhile, or has been
-    /// acknowledged already.
-    pub fn ack(&self, job: &Job<T>) -> S::Output<bool> {
+    /// acknowledged or released already.
+    pub fn ack(&self, job: &Delivery<T>) -> S::Output<bool> {
         let op = StreamOp::Discard { ids: vec![job.id()], group: Some(GROUP), references: References::Remove };
         self.settle(job, &op.on(&self.key))
     }
 
     /// Gives a job back, so that it is delivered again at once. Returns `false` as `ack` does.
-    pub fn release(&self, job: &Job<T>) -> S::Output<bool> {
+    pub fn release(&self, job: &Delivery<T>) -> S::Output<bool> {
         let op = GroupOp::Release { ids: vec![job.id()], deliveries: Deliveries::Keep, force: false };
         self.settle(job, &op.on(&self.key, GROUP))
     }
 
     /// Starts the visibility timeout of a job again, for work that takes long. Returns `false` as
     /// `ack` does.
-    pub fn renew(&self, job: &Job<T>) -> S::Output<bool> {
+    pub fn renew(&self, job: &Delivery<T>) -> S::Output<bool> {
         let op = GroupOp::Claim {
             claim: Claim { consumer: CONSUMER, idle_ms: 0, ids_only: true },
             ids: vec![job.id()],
@@ -101,8 +104,9 @@ impl<S: Runner, T: Send + 'static> Queue<S, T> {
         self.settle(job, &op.on(&self.key, GROUP))
     }
 
-    fn settle(&self, job: &Job<T>, op: &Op<'_>) -> S::Output<bool> {
-        let is_latest = Requirement::Deliveries { group: GROUP, id: job.id(), count: job.deliveries_count };
+    fn settle(&self, job: &Delivery<T>, op: &Op<'_>) -> S::Output<bool> {
+        let is_latest =
+            Requirement::Deliveries { group: GROUP, id: job.id(), count: job.deliveries_count, created: job.created };
         self.write(|| Step::checked(Check::element(&self.key, is_latest)?, op))
     }
 }
@@ -120,13 +124,15 @@ impl<S: Reader, T: Send + 'static> Queue<S, T> {
 
     /// Takes the next job. Waits up to `timeout` for one, which may be zero or `Duration::MAX`. It
     /// works at the memory limit. If the call fails or is cancelled, no job is lost.
-    pub fn take(&self, timeout: Duration) -> S::Output<Option<Job<T>>> {
+    pub fn take(&self, timeout: Duration) -> S::Output<Option<Delivery<T>>> {
         let (key, codec, idle_ms) = (self.key.clone(), self.codec, whole_ms(self.kind.visibility_timeout));
         self.store.run_wait(Wait {
             key: self.key.clone(),
             timeout,
+            takes: true,
             attempt: Box::new(move |view, now_ms| {
-                let stream = StreamRef::of(view.get(&key))?;
+                let stored = view.get(&key);
+                let (stream, created) = (StreamRef::of(stored)?, stored.map_or(Index::ZERO, |stored| stored.created));
                 let Some(group) = stream.group(GROUP) else {
                     return if stream.is_empty() { Ok(Attempt::Sleep(Duration::MAX)) } else { create_group(&key) };
                 };
@@ -136,7 +142,7 @@ impl<S: Reader, T: Send + 'static> Queue<S, T> {
                     _ => 0,
                 };
                 match due_ms.saturating_sub(now_ms) {
-                    0 => deliver(&key, idle_ms, codec).map(Attempt::Run),
+                    0 => deliver(&key, created, idle_ms, codec).map(Attempt::Run),
                     left_ms => Ok(Attempt::Sleep(Duration::from_millis(left_ms))),
                 }
             }),
@@ -162,7 +168,12 @@ fn create_group<R>(key: &[u8]) -> Result<Attempt<R>, StepError> {
     Step::new(&op, read).map(Attempt::Prepare)
 }
 
-fn deliver<T: 'static>(key: &[u8], idle_ms: u64, codec: Codec<T>) -> Result<Step<Option<Job<T>>>, StepError> {
+fn deliver<T: 'static>(
+    key: &[u8],
+    created: Index,
+    idle_ms: u64,
+    codec: Codec<T>,
+) -> Result<Step<Option<Delivery<T>>>, StepError> {
     let (others, after) = (Vec::new(), vec![None]);
     let op = GroupOp::ReadOrClaim { idle_ms, consumer: CONSUMER, count: 1, is_acknowledged: false, others, after };
     Step::new(&op.on(key, GROUP), move |outcome| {
@@ -176,7 +187,10 @@ fn deliver<T: 'static>(key: &[u8], idle_ms: u64, codec: Codec<T>) -> Result<Step
             refused => return Err(refused.into()),
         };
         let entry = streams.iter().flatten().find_map(|delivery| delivery.entry());
-        Ok(entry
-            .map(|entry| Job { entry: Entry::new(entry, codec), deliveries_count: earlier_count.saturating_add(1) }))
+        Ok(entry.map(|entry| Delivery {
+            entry: Entry::new(entry, codec),
+            deliveries_count: earlier_count.saturating_add(1),
+            created,
+        }))
     })
 }

@@ -155,8 +155,9 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Adds a write on a collection as the next op. A step that settles a [`Job`](super::Job) also
-    /// adds the condition that the job has not been delivered again.
+    /// Adds a write on a collection as the next op. A step that settles a
+    /// [`Delivery`](super::Delivery) also adds the condition that the job has not been delivered
+    /// again.
     #[must_use]
     pub fn step<R>(self, step: &'a Step<R>) -> Self {
         step.check.iter().fold(self, Transaction::only_if).op(decoded(&step.command))
@@ -182,6 +183,8 @@ pub struct Wait<R> {
     pub key: Bytes,
     /// After this time the result is `None`. With zero, the store makes one attempt.
     pub timeout: Duration,
+    /// Whether it takes what it finds, so that such calls may wait in turn.
+    pub takes: bool,
     /// Decides what to do with a state, at a time of the store's clock in milliseconds.
     pub attempt: Box<Attempts<R>>,
 }

@@ -145,6 +145,7 @@ fn a_job_is_delivered_until_its_latest_worker_acknowledges_it() -> Result {
     let first = queue.take(NOW)?.expect("it is ready");
     assert_eq!((first.id(), first.value()?, first.deliveries_count()), (id, 7, 1));
     assert!(queue.take(NOW)?.is_none() && queue.renew(&first)? && queue.release(&first)?);
+    assert!(!queue.renew(&first)?, "it was given back");
     let second = queue.take(NOW)?.expect("it was released");
     let third = impatient.take(PATIENCE)?.expect("its time is up");
     assert_eq!((second.deliveries_count(), third.deliveries_count(), queue.len()?), (2, 3, 1));
@@ -153,6 +154,21 @@ fn a_job_is_delivered_until_its_latest_worker_acknowledges_it() -> Result {
     assert!(!store.transact(&Transaction::new().step(&queue.plan().ack(&second)?))?.is_done());
     assert_eq!((queue.ack(&third)?, queue.ack(&third)?, queue.is_empty()?), (true, false, true));
     assert!(impatient.take(Duration::from_millis(50))?.is_none());
+    Ok(())
+}
+
+#[test]
+fn a_delivery_of_a_cleared_queue_settles_no_later_job_with_its_id() -> Result {
+    let (_dir, store) = open();
+    let queue = store.queue("q", PATIENCE);
+    let take_new = || -> std::result::Result<_, DurableError> {
+        let (id, fields) = (crate::NewId::At(5), vec![(stream::VALUE, &b""[..])]);
+        queue.clear()?;
+        store.apply(&crate::StreamOp::Add { id, fields, if_present: false, trim: None }.on(b"q"))?;
+        Ok(queue.take(NOW)?.expect("it was added"))
+    };
+    let (old, new) = (take_new()?, take_new()?);
+    assert_eq!((old.id(), queue.ack(&old)?, queue.ack(&new)?), (new.id(), false, true));
     Ok(())
 }
 

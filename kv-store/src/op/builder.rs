@@ -64,9 +64,9 @@ pub enum TransactionOutcome {
     },
     /// A condition did not hold. Nothing has changed.
     Refused {
-        /// The position of the first condition that did not hold, from 0. Those on a
-        /// [range](Transaction::if_unchanged) count after those on keys, and those on elements
-        /// last.
+        /// The position of a condition that did not hold, from 0, in the order in which they were
+        /// added. Those on keys are checked first, then those on
+        /// [ranges](Transaction::if_unchanged), then those on elements.
         condition: usize,
         /// The version of that condition's key; 0.0 if it was absent, and for a range or an
         /// element.

@@ -4,8 +4,10 @@
 //! Member     := 0  present:u8  kind:u8  bytes(name)
 //! Field      := 1  bytes(field)  bytes(value)
 //! Score      := 2  bytes(member)  score(least)  score(greatest)
-//! Deliveries := 3  bytes(group)  id  count:varint
+//! Deliveries := 3  bytes(group)  id  count:varint  created:varint
 //! ```
+
+use kv_wal::Index;
 
 use crate::base::fields::{Fields, Source};
 use crate::base::kind::{Kind, WrongType};
@@ -53,7 +55,7 @@ pub enum Requirement<'a> {
         /// The greatest one.
         greatest: Score,
     },
-    /// An entry of a stream is pending, and was delivered exactly so often.
+    /// A consumer has an entry of a stream, which was delivered exactly so often.
     Deliveries {
         /// The consumer group.
         group: &'a [u8],
@@ -61,6 +63,9 @@ pub enum Requirement<'a> {
         id: StreamId,
         /// The number of deliveries.
         count: u64,
+        /// The [creation index](crate::StoredValue::created) of the stream. A later stream with
+        /// this key can use the same ids again.
+        created: Index,
     },
 }
 
@@ -72,7 +77,9 @@ impl<'a> Requirement<'a> {
             }
             Requirement::Field { field, value } => out.u8(1).value(field).value(value),
             Requirement::Score { member, least, greatest } => out.u8(2).value(member).score(least).score(greatest),
-            Requirement::Deliveries { group, id, count } => out.u8(3).key(group).id(id).number(count),
+            Requirement::Deliveries { group, id, count, created } => {
+                out.u8(3).key(group).id(id).number(count).number(created.get())
+            }
         };
     }
 
@@ -82,7 +89,12 @@ impl<'a> Requirement<'a> {
             0 => Requirement::Member { is_present: from.flag()?, kind: kind(from.u8()?)?, name: from.value()? },
             1 => Requirement::Field { field: from.value()?, value: from.value()? },
             2 => Requirement::Score { member: from.value()?, least: from.score()?, greatest: from.score()? },
-            3 => Requirement::Deliveries { group: from.key()?, id: from.id()?, count: from.number()? },
+            3 => Requirement::Deliveries {
+                group: from.key()?,
+                id: from.id()?,
+                count: from.number()?,
+                created: Index::new(from.number()?),
+            },
             found => return Err(OpError::UnknownTag { found }),
         })
     }
@@ -106,8 +118,11 @@ impl<'a> Requirement<'a> {
             Requirement::Score { member, least, greatest } => {
                 SortedSetRef::of(stored)?.score(member).is_some_and(|score| (least..=greatest).contains(&score))
             }
-            Requirement::Deliveries { group, id, count } => {
-                StreamRef::of(stored)?.pending(group, id..=id).any(|pending| pending.deliveries_count == count)
+            Requirement::Deliveries { group, id, count, created } => {
+                // An entry that was released has no consumer.
+                let mut pending = StreamRef::of(stored)?.pending(group, id..=id);
+                pending.any(|pending| pending.deliveries_count == count && !pending.consumer.is_empty())
+                    && stored.is_some_and(|stored| stored.created == created)
             }
         })
     }

@@ -18,7 +18,10 @@ use crate::levels::EPOCHS_SINCE;
 use crate::raft::Role;
 use crate::types::{Levels, Member, NodeId};
 
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A change is refused until the one before it is committed, so the first pause is short. It
+/// doubles up to the maximum.
+const RETRY_PAUSE: Duration = Duration::from_millis(2);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// When the leader checks whether it can raise the level.
 pub(crate) struct Raising {
@@ -29,13 +32,21 @@ pub(crate) struct Raising {
     /// The callers that wait until the connected members have reported their levels.
     requests: Vec<oneshot::Sender<Result<Levels, LevelError>>>,
     look_at: Duration,
+    pause: Duration,
     /// The lowest level that peers must support.
     spoken: u16,
 }
 
 impl Raising {
     pub(crate) fn new(is_automatic: bool) -> Raising {
-        Raising { is_automatic, is_wanted: false, requests: Vec::new(), look_at: Duration::ZERO, spoken: 0 }
+        Raising {
+            is_automatic,
+            is_wanted: false,
+            requests: Vec::new(),
+            look_at: Duration::ZERO,
+            pause: RETRY_PAUSE,
+            spoken: 0,
+        }
     }
 
     pub(crate) fn request(&mut self, reply: oneshot::Sender<Result<Levels, LevelError>>) {
@@ -98,11 +109,15 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if self.level_deadline().is_none_or(|at| now < at) {
             return;
         }
-        self.raising.look_at = now + RETRY_PAUSE;
+        self.raising.look_at = now + self.raising.pause;
+        self.raising.pause = (2 * self.raising.pause).min(RETRY_PAUSE_MAX);
         let Some(levels) = self.next_levels() else { return };
         let target = self.raft.configuration().with_levels(levels);
         match self.raft.change_membership(now, &target) {
-            Ok(_) => info!(%levels, "raising the feature level of the cluster"),
+            Ok(_) => {
+                (self.raising.look_at, self.raising.pause) = (now + RETRY_PAUSE, RETRY_PAUSE);
+                info!(%levels, "raising the feature level of the cluster");
+            }
             Err(error) => debug!(%error, "could not raise the feature level"),
         }
     }

@@ -45,6 +45,9 @@ impl<S: StateMachine> Replica<S> {
 
     /// The same for only the requests that begin with `prefix`, so that a library can make calls
     /// beside its program. The function with the longest such prefix gets the whole request.
+    ///
+    /// Requests that begin with `\0kv-` are those of kv-node's embedded server. They never reach
+    /// the function of `serve_calls`.
     pub fn serve_calls_with_prefix(
         &self,
         prefix: &'static [u8],

@@ -12,4 +12,6 @@ pub(crate) mod log_lock;
 mod membership;
 pub(crate) mod replica;
 mod slow;
+#[cfg(feature = "store")]
+pub(crate) mod turns;
 mod waiting;

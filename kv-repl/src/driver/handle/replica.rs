@@ -90,6 +90,8 @@ pub(crate) struct Inner<S: StateMachine> {
     pub(crate) dir: std::path::PathBuf,
     #[cfg(feature = "store")]
     pub(crate) watch_bytes_max: usize,
+    #[cfg(feature = "store")]
+    pub(crate) turns: super::turns::Turns,
     /// The highest feature level that the store was seen to have.
     #[cfg(feature = "store")]
     pub(crate) store_level_seen: std::sync::atomic::AtomicU16,

@@ -107,6 +107,7 @@ impl<S: StateMachine, L: Log> Node<S, L> {
             match (answer, problem.as_ref().and_then(PeerProblem::other_cluster)) {
                 (Answer::OtherCluster, Some(cluster)) if self.rules.is_destroyed(cluster) => drop(stale.insert(id)),
                 (Answer::OtherCluster, Some(_)) => return Survey::Exists,
+                (Answer::OtherCluster, None) if !self.rules.is_destroyed("") => return Survey::Exists,
                 (Answer::OtherCluster, None) if stale.contains(&id) => {}
                 // The dialer notes its problem after its answer.
                 (Answer::OtherCluster, None) | (Answer::NotDialed, _) => survey = Survey::Unfinished,

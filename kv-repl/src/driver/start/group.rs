@@ -75,7 +75,7 @@ impl BootstrapRules {
         BootstrapRules { creates, destroyed, has_warned: false }
     }
 
-    /// Whether the cluster whose id begins with these digits was destroyed.
+    /// Whether a cluster whose id begins with these digits was destroyed.
     pub(super) fn is_destroyed(&self, digits: &str) -> bool {
         self.destroyed.iter().any(|cluster| cluster.starts_with(digits))
     }

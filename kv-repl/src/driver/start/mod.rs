@@ -207,6 +207,8 @@ impl<S: StateMachine> Replica<S> {
             own_runtime: config.own_runtime,
             dir: config.dir.clone(),
             #[cfg(feature = "store")]
+            turns: Default::default(),
+            #[cfg(feature = "store")]
             watch_bytes_max: config.watch_bytes_max,
             #[cfg(feature = "store")]
             store_level_seen: 1.into(),

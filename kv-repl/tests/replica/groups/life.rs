@@ -108,6 +108,10 @@ async fn a_group_that_is_created_during_an_upgrade_stays_at_the_level_of_the_abs
     eventually("the common level", || (level(&others[1]) == 4).then_some(())).await;
     drop(first);
     all.stop(0).await;
+    // The creator restarts, and creates the group before the other one has shown its members.
+    all.stop(2).await;
+    all.open(2).await;
+    let _other = all.start_on(2, 1).await;
 
     let (three, _two) = (all.create_on(2, 7).await, all.start_on(1, 7).await);
     assert_eq!(ReplicatedStore::from(three.clone()).list("jobs").push_back("first").await, Ok(1));
