@@ -114,6 +114,8 @@ fn clients_write_beside_the_program_and_cannot_lock_it_out() {
         assert_eq!(store.call(NodeId::new(2), vec![3].into()).await.expect("answered"), "the program");
         let open = serve(store, Options::new("0.0.0.0:0")).await.expect_err("it has no password");
         assert_eq!(open.kind(), std::io::ErrorKind::InvalidInput);
+        let second = serve(store, Options::new("127.0.0.1:0")).await.expect_err("it has one");
+        assert_eq!(second.kind(), std::io::ErrorKind::AlreadyExists);
         for server in program.servers.drain(..) {
             server.shutdown().await;
         }

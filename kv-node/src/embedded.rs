@@ -39,7 +39,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use kv_repl::types::Member;
 use kv_repl::{Replica, ReplicatedStore};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -128,6 +130,31 @@ pub struct Server {
     http_address: Option<SocketAddr>,
     stop: CancellationToken,
     tasks: JoinSet<()>,
+    _served: Served,
+}
+
+/// The nodes of this process that have a server. A second one would take over the calls from other
+/// nodes, among them those that cancel the scripts of the first.
+static SERVED: Mutex<Vec<Member>> = Mutex::new(Vec::new());
+
+#[derive(Debug)]
+struct Served(Member);
+
+impl Served {
+    fn claim(node: Member) -> io::Result<Served> {
+        let mut all = SERVED.lock();
+        if all.contains(&node) {
+            return Err(io::Error::new(ErrorKind::AlreadyExists, "this node of the store has a server already"));
+        }
+        all.push(node);
+        Ok(Served(node))
+    }
+}
+
+impl Drop for Served {
+    fn drop(&mut self) {
+        SERVED.lock().retain(|node| *node != self.0);
+    }
 }
 
 /// Starts a server for this node of a store. It ends when the node stops.
@@ -135,7 +162,8 @@ pub struct Server {
 /// # Errors
 ///
 /// An address is in use or invalid. [`ErrorKind::InvalidInput`] if other machines could connect and
-/// there is no password, or if the password is empty.
+/// there is no password, or if the password is empty. [`ErrorKind::AlreadyExists`] if the node has
+/// a server.
 pub async fn serve(store: &ReplicatedStore, options: Options) -> io::Result<Server> {
     let invalid = |reason: String| io::Error::new(ErrorKind::InvalidInput, reason);
     let Options { listen, http, password, is_unprotected, mut node } = options;
@@ -167,6 +195,7 @@ pub(crate) async fn start(
     monitors: Option<TcpListener>,
     options: NodeOptions,
 ) -> io::Result<Server> {
+    let served = Served::claim(store.status().me)?;
     let (address, http_address) = (clients.local_addr()?, monitors.as_ref().map(TcpListener::local_addr).transpose()?);
     let advertised = options.advertised_address.clone().unwrap_or_else(|| address.to_string());
     let backend = Arc::new(Embedded::new(Replica::clone(store), &advertised));
@@ -182,7 +211,7 @@ pub(crate) async fn start(
         tasks.spawn(stop.clone().run_until_cancelled_owned(history::record(node)).map(drop));
     }
     tasks.spawn(follow(store.clone(), backend, stop.clone()));
-    Ok(Server { address, http_address, stop, tasks })
+    Ok(Server { address, http_address, stop, tasks, _served: served })
 }
 
 /// Keeps the addresses of the other servers, and stops this one with its node.

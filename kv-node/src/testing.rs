@@ -152,6 +152,9 @@ impl TestCluster {
     }
 
     /// Lets time pass. If there is a quorum, every later read sees the new time.
+    ///
+    /// To the holder of a lease, a jump past its TTL is like a pause of its process: the lock
+    /// passes on before it notices, and only its fence protects its writes.
     pub fn advance(&self, by: Duration) {
         self.clock.advance(u64::try_from(by.as_millis()).expect("less than 500 million years"));
         let started = Instant::now();

@@ -48,7 +48,7 @@ impl Embedded {
     pub(crate) async fn exchange_addresses(&self) {
         let request = Bytes::from([ADDRESS, &self.address].concat());
         let exchange = async |peer| {
-            // Without a server, the other program gets the call, and may answer anything.
+            // An older release hands the call to its program, which may answer anything.
             let answer = self.replica.call_within(peer, request.clone(), ADDRESS_TIME_MAX).await.ok();
             let address = answer.and_then(|answer| String::from_utf8(answer.into()).ok());
             self.addresses.lock().extend(address.filter(|text| text.contains(':')).map(|address| (peer, address)));
