@@ -68,6 +68,14 @@ impl Site {
         self.dir.join(number.to_string())
     }
 
+    /// A text with this site's client ports in place of the three of `kv-node cluster`.
+    pub(crate) fn with_cluster_ports(&self, text: &str) -> String {
+        let port = |node: u16| (self.client_port + node).to_string();
+        // In two steps, because a new port can contain the digits of an old one.
+        let marked = (0..3).fold(text.to_owned(), |text, node| text.replace(&(7001 + node).to_string(), &mark(node)));
+        (0..3).fold(marked, |text, node| text.replace(&mark(node), &port(node)))
+    }
+
     /// Commands or settings of a page with the addresses and directories of a machine.
     pub(crate) fn here(&self, number: usize, text: &str) -> String {
         let (home, shared) = (self.home(number), self.shared.display().to_string());
@@ -85,6 +93,10 @@ impl Site {
         .iter()
         .fold(text.to_owned(), |text, (there, here)| text.replace(there, here))
     }
+}
+
+fn mark(node: u16) -> String {
+    format!("<port of node {node}>")
 }
 
 /// Commands for machine 1 as its reader changes them for another one.

@@ -1,6 +1,7 @@
 //! The procedures of the manual are run as they stand there, against real nodes: the commands are
 //! taken from the pages. Only addresses, directories and the time of a restore are changed.
 
+mod applications;
 mod halted;
 pub(crate) mod machine;
 pub(crate) mod pages;
