@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use thiserror::Error;
 
+use super::member_set::{self, SetArgs};
 use super::remote::access::Access;
 use super::remote::client::{Client, ClientError};
 use super::remote::nodes::{NodeReport, discover};
@@ -20,8 +21,8 @@ use crate::resp::Frame;
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(40);
 /// How long to look for the leader. Leadership may move to another node meanwhile, and does when
 /// the leader itself is removed.
-const LEADER_WITHIN: Duration = Duration::from_secs(10);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+pub(super) const LEADER_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(super) struct MemberArgs {
@@ -68,6 +69,9 @@ enum MemberCommand {
         #[command(flatten)]
         access: Access,
     },
+    /// Make these nodes the voters, and remove all others. Run it before you start the new nodes
+    /// and stop the removed ones. It is safe to repeat
+    Set(SetArgs),
 }
 
 #[derive(Debug, Error)]
@@ -83,6 +87,7 @@ pub(super) enum LeaderError {
 pub(super) fn run(args: &MemberArgs) -> ExitCode {
     let (addr, access, request, done) = match &args.change {
         MemberCommand::List { addr, json, access } => return list(addr, access, *json),
+        MemberCommand::Set(args) => return member_set::run(args),
         MemberCommand::Add { node: (id, address), addr, learner, access } => {
             let mut request = vec!["KV.ADDMEMBER".to_owned(), id.to_string(), address.clone()];
             request.extend(learner.then(|| "LEARNER".to_owned()));
@@ -162,13 +167,17 @@ pub(super) fn ask_the_leader(through: &str, access: &Access, request: &[String])
     }
 }
 
-fn ask_once(through: &str, access: &Access, request: &[String]) -> Result<Frame, LeaderError> {
+/// The client address of the leader.
+pub(super) fn find_leader(through: &str, access: &Access) -> Result<String, LeaderError> {
     let nodes = discover(addresses::choose(through, access), access)?;
     let leaders = nodes.iter().filter(|node| node.role.as_deref() == Some("leader"));
     // A leader of an earlier term may not know yet that it was replaced.
-    let leader =
-        leaders.max_by_key(|node| node.term).and_then(|node| node.addr.as_ref()).ok_or(LeaderError::NoLeader)?;
-    let answer = Client::connect_with(leader, ANSWER_TIME_MAX, access).and_then(|mut client| client.call(request));
+    leaders.max_by_key(|node| node.term).and_then(|node| node.addr.clone()).ok_or(LeaderError::NoLeader)
+}
+
+fn ask_once(through: &str, access: &Access, request: &[String]) -> Result<Frame, LeaderError> {
+    let leader = find_leader(through, access)?;
+    let answer = Client::connect_with(&leader, ANSWER_TIME_MAX, access).and_then(|mut client| client.call(request));
     match answer {
         Ok(reply) => Ok(reply),
         Err(error @ ClientError::Connection { .. }) => Err(LeaderError::LeaderLost(error)),

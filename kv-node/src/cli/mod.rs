@@ -17,6 +17,7 @@ mod leader;
 mod log;
 mod man;
 mod member;
+mod member_set;
 mod recover;
 mod remote;
 mod reset_admin;
