@@ -1,16 +1,83 @@
-# A cluster of three nodes:
+# Generated from the Helm chart by deploy/helm/generate.
+#
+# A cluster of three nodes on three machines. Put the name of the image in your registry into `image`, and run:
 #   openssl rand -hex 32 | kubectl create secret generic kv-password --from-file=password=/dev/stdin
 #   kubectl apply -f deploy/kubernetes/kv-node.yaml
-# Clients in the same namespace reach it at kv:7001, with that password. docs/deployment.md has more.
-
+# Clients in the same namespace reach it at kv:7001, with that password. docs/kubernetes.md has more.
+---
+# Without peer TLS, the peer port accepts commands from any machine that can reach it.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: kv
+  labels:
+    app.kubernetes.io/instance: kv
+    app.kubernetes.io/name: kv-node
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: kv-node
+      app.kubernetes.io/instance: "kv"
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: kv-node
+              app.kubernetes.io/instance: "kv"
+      ports:
+        - {port: peers}
+        - {port: clients}
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: kv-task
+              app.kubernetes.io/instance: "kv"
+        - podSelector: {}
+      ports:
+        - {port: clients}
+    - ports:
+        - {port: http}
+---
+# Machine maintenance evicts at most one pod at a time.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: kv
+  labels:
+    app.kubernetes.io/instance: kv
+    app.kubernetes.io/name: kv-node
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: kv-node
+      app.kubernetes.io/instance: "kv"
+---
+# The list of nodes is outside the pod template, so that scaling restarts no pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: kv-peers
+  labels:
+    app.kubernetes.io/instance: kv
+    app.kubernetes.io/name: kv-node
+data:
+  peers: 1=kv-0.kv-nodes:7101,2=kv-1.kv-nodes:7101,3=kv-2.kv-nodes:7101
+---
 # Client Service: routes to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
   name: kv
-  labels: &labels {app.kubernetes.io/name: kv-node, app.kubernetes.io/instance: kv}
+  labels:
+    app.kubernetes.io/instance: kv
+    app.kubernetes.io/name: kv-node
 spec:
-  selector: *labels
+  type: ClusterIP
+  selector:
+    app.kubernetes.io/name: kv-node
+    app.kubernetes.io/instance: "kv"
   ports:
     - {name: clients, port: 7001, targetPort: clients}
 ---
@@ -19,11 +86,15 @@ apiVersion: v1
 kind: Service
 metadata:
   name: kv-nodes
-  labels: &labels {app.kubernetes.io/name: kv-node, app.kubernetes.io/instance: kv}
+  labels:
+    app.kubernetes.io/instance: kv
+    app.kubernetes.io/name: kv-node
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: *labels
+  selector:
+    app.kubernetes.io/name: kv-node
+    app.kubernetes.io/instance: "kv"
   ports:
     - {name: peers, port: 7101, targetPort: peers}
     - {name: clients, port: 7001, targetPort: clients}
@@ -33,139 +104,116 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: kv
-  labels: &labels {app.kubernetes.io/name: kv-node, app.kubernetes.io/instance: kv}
+  labels:
+    app.kubernetes.io/instance: kv
+    app.kubernetes.io/name: kv-node
 spec:
   serviceName: kv-nodes
   replicas: 3
   # Bootstrap needs all nodes at once. Rolling upgrades still replace one pod at a time.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: *labels
+    matchLabels:
+      app.kubernetes.io/name: kv-node
+      app.kubernetes.io/instance: "kv"
   template:
     metadata:
-      labels: *labels
+      labels:
+        app.kubernetes.io/instance: kv
+        app.kubernetes.io/name: kv-node
     spec:
       # Service links would set environment variables such as KV_PORT, which look like settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # Long enough for the preStop pause, and for the node to transfer leadership and exit.
-      terminationGracePeriodSeconds: 40
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      # One pod per machine, so that a machine failure takes down only one node. To test with
-      # fewer machines, remove this.
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      # Long enough for the preStop pause, and for the node to transfer leadership and exit.
+      terminationGracePeriodSeconds: 40
+      # One pod per machine, so that a machine failure takes down only one node.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: *labels
-      # Spread the pods across zones, if there are several.
+          - labelSelector:
+              matchLabels:
+                app.kubernetes.io/instance: kv
+                app.kubernetes.io/name: kv-node
+            topologyKey: kubernetes.io/hostname
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: *labels
+            matchLabels:
+              app.kubernetes.io/name: kv-node
+              app.kubernetes.io/instance: "kv"
       containers:
         - name: kv-node
-          # Built with deploy/docker/Dockerfile. Replace this with the image name in your registry.
-          image: kv-node:0.1.3
+          image: "kv-node:0.1.3"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           args: [serve]
           env:
             # The pod name matches a host in KV_PEERS, which determines the node id.
             - name: KV_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: KV_PEERS
-              value: 1=kv-0.kv-nodes:7101,2=kv-1.kv-nodes:7101,3=kv-2.kv-nodes:7101
-            - name: KV_PASSWORD_FILE
-              value: /run/secrets/kv/password
-            # The initial memory limit for data: half of `limits`. The limits of client buffers follow `limits` by
-            # themselves.
-            - name: KV_MAX_MEMORY
-              value: 1gb
-            - name: KV_DROP_IN
-              value: "true"
-            - name: KV_LOG_FORMAT
-              value: json
+              valueFrom: {configMapKeyRef: {name: kv-peers, key: peers}}
+            - {name: KV_PASSWORD_FILE, value: /run/secrets/kv/password}
+            # The memory limit for data, at bootstrap.
+            - {name: KV_MAX_MEMORY, value: "1024mb"}
+            - {name: KV_MAXMEMORY_POLICY, value: noeviction}
+            - {name: KV_DROP_IN, value: "true"}
+            - {name: KV_LOG_FORMAT, value: "json"}
           ports:
             - {name: clients, containerPort: 7001}
             - {name: peers, containerPort: 7101}
             - {name: http, containerPort: 9100}
-          # The node keeps serving until the Service has stopped routing new connections to it. This needs
-          # Kubernetes 1.30; on older versions, remove it.
+          # The node keeps serving until the Service has stopped routing new connections to it.
           lifecycle:
             preStop: {sleep: {seconds: 5}}
-          # With --client-cert, both probes need `scheme: HTTPS`.
           livenessProbe:
-            httpGet: {path: /livez, port: http}
+            httpGet: {path: /livez, port: http, scheme: HTTP}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz, port: http, scheme: HTTP}
             # The Service drops a node within the two seconds after which that disconnects its clients.
             periodSeconds: 1
             timeoutSeconds: 3
             failureThreshold: 1
           resources:
-            requests: {cpu: 500m, memory: 2Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+              memory: 2Gi
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: password, mountPath: /run/secrets/kv, readOnly: true}
-      # Changes to the Secret reach the nodes within a minute or two, without a restart.
+      # Changes to Secrets reach the nodes within a minute or two, without a restart.
       volumes:
         - name: password
-          secret: {secretName: kv-password, defaultMode: 0440}
+          secret:
+            secretName: "kv-password"
+            items: [{key: "password", path: password}]
+            defaultMode: 0440
+            optional: false
+  # The claims of removed nodes are kept. A node that is added again catches up from its old data.
   volumeClaimTemplates:
     - metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
-        # Three checkpoints, each as large as the data, and the log.
-        resources: {requests: {storage: 8Gi}}
----
-# Machine maintenance evicts at most one pod at a time.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: kv
-  labels: &labels {app.kubernetes.io/name: kv-node, app.kubernetes.io/instance: kv}
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: *labels
----
-# Without peer TLS, the peer port accepts commands from any machine that can reach it. Clients must be in
-# the same namespace.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: kv
-  labels: &labels {app.kubernetes.io/name: kv-node, app.kubernetes.io/instance: kv}
-spec:
-  podSelector:
-    matchLabels: *labels
-  policyTypes: [Ingress]
-  ingress:
-    - from:
-        - podSelector:
-            matchLabels: *labels
-      ports:
-        - {port: peers}
-    - from:
-        - podSelector: {}
-      ports:
-        - {port: clients}
-    - ports:
-        - {port: http}
+        resources: {requests: {storage: "8Gi"}}

@@ -1,45 +1,71 @@
-# Restores a backup to the volume of the first node of kv-node.yaml. docs/deployment.md has the steps.
-
+# Generated from the Helm chart by deploy/helm/generate.
+#
+# Restores a backup to the volume of the first node of kv-node.yaml. This deletes the cluster's data, so check the
+# backup first. Put the name of your image into `image`, and run:
+#   kv-node backup verify kv.backup
+#   kubectl scale statefulset kv --replicas 0
+#   kubectl delete pvc --selector app.kubernetes.io/name=kv-node,app.kubernetes.io/instance=kv
+#   kubectl apply -f deploy/kubernetes/restore.yaml
+#   kubectl wait --for condition=Ready pod/kv-restore
+#   kubectl attach -i kv-restore < kv.backup
+#   kubectl logs kv-restore                         # must say "restored"
+#   kubectl delete pod kv-restore
+#   kubectl scale statefulset kv --replicas 3
+---
 # The StatefulSet adopts this claim, because it has the name of the first pod's.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: data-kv-0
-  labels: {app.kubernetes.io/name: kv-node, app.kubernetes.io/instance: kv}
+  labels:
+    app.kubernetes.io/name: kv-node
+    app.kubernetes.io/instance: "kv"
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false
 spec:
   accessModes: [ReadWriteOnce]
-  resources: {requests: {storage: 8Gi}}
+  resources: {requests: {storage: "8Gi"}}
 ---
 apiVersion: v1
 kind: Pod
 metadata:
   name: kv-restore
+  labels:
+    app.kubernetes.io/instance: kv
+    app.kubernetes.io/name: kv-task
 spec:
-  restartPolicy: Never
+  # Service links would set environment variables such as KV_PORT, which look like settings.
   enableServiceLinks: false
   automountServiceAccountToken: false
   securityContext:
-    runAsNonRoot: true
-    runAsUser: 65532
-    runAsGroup: 65532
     fsGroup: 65532
     fsGroupChangePolicy: OnRootMismatch
-    seccompProfile: {type: RuntimeDefault}
+    runAsGroup: 65532
+    runAsNonRoot: true
+    runAsUser: 65532
+    seccompProfile:
+      type: RuntimeDefault
+  restartPolicy: Never
   containers:
     - name: restore
-      image: kv-node:0.1.3
-      # Reads a backup from standard input. For an archive, replace "-" with its address, add options such
-      # as --to-time, and set the AWS_* variables.
-      args: [restore, "-", --id, "1", --dir, /data/node]
+      image: "kv-node:0.1.3"
+      imagePullPolicy: IfNotPresent
+      securityContext:
+        allowPrivilegeEscalation: false
+        capabilities:
+          drop:
+          - ALL
+        readOnlyRootFilesystem: true
+      args: ["restore","-","--id","1","--dir","/data/node"]
       stdin: true
       stdinOnce: true
       resources:
-        requests: {cpu: 500m, memory: 2Gi}
-        limits: {memory: 2Gi}
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities: {drop: [ALL]}
+        limits:
+          memory: 2Gi
+        requests:
+          cpu: 500m
+          memory: 2Gi
       volumeMounts:
         - {name: data, mountPath: /data}
   volumes:

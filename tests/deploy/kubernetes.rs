@@ -1,4 +1,4 @@
-//! `deploy/kubernetes/kv-node.yaml`.
+//! The manifests in `deploy/kubernetes`. `helm/run.py` tests the chart that they come from.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -28,14 +28,18 @@ impl Objects {
 }
 
 /// The containers that Kubernetes would start, in the order of their pods.
-fn containers(set: &Yaml) -> Vec<Container> {
+fn containers(objects: &Objects) -> Vec<Container> {
+    let set = objects.nodes();
     let container = at(set, CONTAINER);
     let (name, service) = (text(set, "metadata.name"), text(set, "spec.serviceName"));
     let replicas: usize = text(set, "spec.replicas").parse().expect("a number");
     let value = |variable: &Yaml, pod: &str| match at(variable, "valueFrom.fieldRef.fieldPath").as_str() {
         Some("metadata.name") => pod.to_owned(),
         Some(other) => panic!("this test does not know the field {other}"),
-        None => text(variable, "value"),
+        None => match at(variable, "valueFrom.configMapKeyRef") {
+            Yaml::BadValue => text(variable, "value"),
+            source => text(&objects.get("ConfigMap", &text(source, "name"))["data"], &text(source, "key")),
+        },
     };
     // The command in the file makes a Secret with this key.
     let (volume, mount) = (at(set, "spec.template.spec.volumes.0"), at(container, "volumeMounts.1"));
@@ -65,7 +69,7 @@ fn ports(set: &Yaml) -> BTreeMap<String, u16> {
 fn the_pods_are_a_cluster_and_pass_their_probes() {
     let objects = Objects(read("kubernetes/kv-node.yaml"));
     let set = objects.nodes();
-    let nodes = Nodes::start(containers(set));
+    let nodes = Nodes::start(containers(&objects));
     for probe in ["livenessProbe", "readinessProbe"] {
         let request = at(set, &format!("{CONTAINER}.{probe}.httpGet"));
         let port = ports(set)[&text(request, "port")];

@@ -1,0 +1,200 @@
+{{/* At most 36 characters, so that the name of a CronJob stays within 52. */}}
+{{- define "kv.name" -}}
+{{- $name := contains "kv" .Release.Name | ternary .Release.Name (printf "%s-kv" .Release.Name) -}}
+{{- $name = .Values.fullnameOverride | default $name -}}
+{{- if gt (len $name) 36 -}}
+{{- $name = printf "%s-%s" (trunc 27 $name) (sha256sum $name | trunc 8) -}}
+{{- end -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) -}}
+{{- fail (printf "%s is not a valid name for a Service: set fullnameOverride" $name) -}}
+{{- end -}}
+{{- $name -}}
+{{- end }}
+
+{{- define "kv.selector" -}}
+app.kubernetes.io/name: kv-node
+app.kubernetes.io/instance: {{ include "kv.name" . | quote }}
+{{- end }}
+
+{{/* Pods that are not nodes. The Services and the disruption budget must not select them. */}}
+{{- define "kv.taskSelector" -}}
+app.kubernetes.io/name: kv-task
+app.kubernetes.io/instance: {{ include "kv.name" . | quote }}
+{{- end }}
+
+{{- define "kv.labels" -}}
+{{- toYaml (merge (include "kv.selector" . | fromYaml) .Values.commonLabels) -}}
+{{- end }}
+
+{{/* Takes the root and the name of a selector. */}}
+{{- define "kv.podMetadata" -}}
+{{- $root := index . 0 -}}
+labels: {{- toYaml (merge (include (index . 1) $root | fromYaml) $root.Values.podLabels) | nindent 2 }}
+{{- with $root.Values.podAnnotations }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* The value of --peers. */}}
+{{- define "kv.peers" -}}
+{{- $name := include "kv.name" . -}}
+{{- range $ordinal := until (int .Values.replicas) -}}
+{{ if $ordinal }},{{ end }}{{ add1 $ordinal }}={{ $name }}-{{ $ordinal }}.{{ $name }}-nodes:7101
+{{- end -}}
+{{- end }}
+
+{{/* The client addresses of all nodes. */}}
+{{- define "kv.addresses" -}}
+{{- regexReplaceAll "[0-9]=" (include "kv.peers" .) "" | replace ":7101" ":7001" -}}
+{{- end }}
+
+{{- define "kv.domain" -}}
+{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* A given password has a Secret of its own, because that of a generated one is immutable. */}}
+{{- define "kv.passwordSecret" -}}
+{{- .Values.auth.existingSecret | default (printf "%s-%s" (include "kv.name" .) (empty .Values.auth.password | ternary "password" "auth")) -}}
+{{- end }}
+
+{{- define "kv.passwordKey" -}}
+{{- empty .Values.auth.existingSecret | ternary "password" .Values.auth.existingSecretKey -}}
+{{- end }}
+
+{{- define "kv.tlsSecret" -}}
+{{- .Values.tls.existingSecret | default (printf "%s-tls" (include "kv.name" .)) -}}
+{{- end }}
+
+{{- define "kv.serviceAccount" -}}
+{{- .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary (include "kv.name" .) "") -}}
+{{- end }}
+
+{{- define "kv.memoryMi" -}}
+{{- mul (regexFind "^[0-9]+" .Values.memory | atoi) (hasSuffix "Gi" .Values.memory | ternary 1024 1) -}}
+{{- end }}
+
+{{- define "kv.resources" -}}
+{{- $memory := dict "requests" (dict "memory" .Values.memory) "limits" (dict "memory" .Values.memory) -}}
+{{- toYaml (mergeOverwrite $memory .Values.resources) -}}
+{{- end }}
+
+{{- define "kv.claimSpec" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.storage.className }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources: {requests: {storage: {{ quote .Values.storage.size }}}}
+{{- end }}
+
+{{/* What all pods have in common. */}}
+{{- define "kv.pod" -}}
+# Service links would set environment variables such as KV_PORT, which look like settings.
+enableServiceLinks: false
+automountServiceAccountToken: false
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- range $field, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
+{{- if $value }}
+{{ toYaml (dict $field $value) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* What all containers have in common. */}}
+{{- define "kv.container" -}}
+{{- $image := .Values.image -}}
+{{- $version := empty $image.digest | ternary (printf ":%v" ($image.tag | default .Chart.AppVersion)) (printf "@%s" $image.digest) -}}
+image: {{ print $image.repository $version | quote }}
+imagePullPolicy: {{ $image.pullPolicy }}
+securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
+{{- end }}
+
+{{/* The variables, mounts and volumes with which commands log in. Each item begins with a newline. */}}
+{{- define "kv.accessEnv" -}}
+{{- if .Values.auth.enabled }}
+- {name: KV_PASSWORD_FILE, value: /run/secrets/kv/password}
+{{- end }}
+{{- if .Values.tls.enabled }}
+- {name: KV_TLS_AUTHORITY, value: /run/secrets/kv-tls/ca.crt}
+{{- if .Values.tls.clientAuth }}
+- {name: KV_TLS_CERT, value: /run/secrets/kv-tls/tls.crt}
+- {name: KV_TLS_KEY, value: /run/secrets/kv-tls/tls.key}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "kv.accessMounts" -}}
+{{- if .Values.auth.enabled }}
+- {name: password, mountPath: /run/secrets/kv, readOnly: true}
+{{- end }}
+{{- if .Values.tls.enabled }}
+- {name: tls, mountPath: /run/secrets/kv-tls, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{/* Takes the root, and whether the Secrets are optional. */}}
+{{- define "kv.accessVolumes" -}}
+{{- $optional := index . 1 -}}
+{{- with index . 0 -}}
+{{- if .Values.auth.enabled }}
+- name: password
+  secret:
+    secretName: {{ include "kv.passwordSecret" . | quote }}
+    items: [{key: {{ empty .Values.auth.password | ternary (include "kv.passwordKey" .) "accepted" | quote }}, path: password}]
+    defaultMode: 0440
+    optional: {{ $optional }}
+{{- end }}
+{{- if .Values.tls.enabled }}
+- name: tls
+  secret:
+    secretName: {{ include "kv.tlsSecret" . | quote }}
+    defaultMode: 0440
+    optional: {{ $optional }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Indents the items of one of these lists. Takes the text and the number of spaces. */}}
+{{- define "kv.items" -}}
+{{- with trim (index . 0) }}{{ nindent (index $ 1) . }}{{ end -}}
+{{- end }}
+
+{{- define "kv.s3Env" -}}
+{{- with .Values.archive.region }}
+- {name: AWS_REGION, value: {{ quote . }}}
+{{- end }}
+{{- with .Values.archive.endpoint }}
+- {name: AWS_ENDPOINT_URL, value: {{ quote . }}}
+{{- end }}
+{{- end }}
+
+{{/* The rules between values, whose messages would be unreadable in the schema. */}}
+{{- define "kv.check" -}}
+{{- $v := .Values -}}
+{{- if lt (include "kv.memoryMi" . | atoi) 512 -}}
+{{- fail "memory: a node needs at least 512Mi" -}}
+{{- else if and $v.auth.existingSecret $v.auth.password -}}
+{{- fail "set only one of auth.existingSecret and auth.password" -}}
+{{- else if and $v.auth.previousPassword (not $v.auth.password) -}}
+{{- fail "auth.previousPassword needs auth.password" -}}
+{{- else if and (not $v.tls.enabled) (or $v.tls.existingSecret $v.tls.certManager.enabled $v.tls.clientAuth) -}}
+{{- fail "the other tls values need tls.enabled" -}}
+{{- else if and $v.tls.enabled (eq (empty $v.tls.existingSecret) (not $v.tls.certManager.enabled)) -}}
+{{- fail "tls.enabled needs exactly one of tls.existingSecret and tls.certManager.enabled" -}}
+{{- else if and $v.archive.url $v.archive.existingClaim -}}
+{{- fail "set only one of archive.url and archive.existingClaim" -}}
+{{- else if and $v.backup.enabled (not $v.backup.existingClaim) -}}
+{{- fail "backup.enabled needs backup.existingClaim" -}}
+{{- else if and (hasPrefix "/backup/" $v.restore.from) (not $v.backup.existingClaim) -}}
+{{- fail "restore.from: /backup needs backup.existingClaim" -}}
+{{- else if and (hasPrefix "/archive/" $v.restore.from) (not $v.archive.existingClaim) -}}
+{{- fail "restore.from: /archive needs archive.existingClaim" -}}
+{{- else if and $v.restore.from (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kv.name" .)) -}}
+{{- fail "restore.from would stop the running cluster: uninstall it and delete its volume claims first" -}}
+{{- end -}}
+{{- end }}

@@ -1,0 +1,67 @@
+{{- $monitor := .Values.metrics.serviceMonitor -}}
+{{- if $monitor.enabled }}
+{{- $name := include "kv.name" . }}
+{{- $labels := merge (include "kv.labels" . | fromYaml) $monitor.labels | toYaml }}
+{{- /* The alerts expect one job per cluster. */}}
+{{- $job := printf "kv-%s/%s" .Release.Namespace $name }}
+{{- if and .Values.auth.enabled (not $monitor.existingSecret) }}
+# A ServiceMonitor takes the user name only from a Secret.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}-metrics
+  labels: {{- include "kv.labels" . | nindent 4 }}
+data:
+  username: {{ b64enc "default" }}
+---
+{{- end }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- include "kv.selector" . | nindent 6 }}
+  endpoints:
+    # Only the headless Service has this port. It also lists nodes that are not ready.
+    - port: http
+      path: /metrics
+      interval: {{ $monitor.interval }}
+      {{- if $monitor.existingSecret }}
+      basicAuth:
+        username: {name: {{ quote $monitor.existingSecret }}, key: username}
+        password: {name: {{ quote $monitor.existingSecret }}, key: password}
+      {{- else if .Values.auth.enabled }}
+      basicAuth:
+        username: {name: {{ $name }}-metrics, key: username}
+        password: {name: {{ include "kv.passwordSecret" . | quote }}, key: {{ include "kv.passwordKey" . | quote }}}
+      {{- end }}
+      {{- if .Values.tls.enabled }}
+      scheme: https
+      tlsConfig:
+        serverName: {{ $name }}
+        ca:
+          secret: {name: {{ include "kv.tlsSecret" . | quote }}, key: ca.crt}
+      {{- end }}
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: {{ $job }}}
+        - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+{{- if $monitor.alerts }}
+---
+{{- /* Each rule is restricted to this job, so that two releases do not report each other's problems. */}}
+{{- $rules := .Files.Get "alerts.yml" | fromYaml }}
+{{- range $rules.groups }}
+{{- range .rules }}
+{{- $expr := regexReplaceAll `\b(kv_\w+)\{?` (regexReplaceAll `\b(kv_\w+)([^\w{]|$)` .expr "${1}{}${2}") (printf `${1}{job="%s",` $job) }}
+{{- $_ := set . "expr" ($expr | replace ",}" "}" | replace `job=~"kv(-.*)?"` (printf `job="%s"` $job)) }}
+{{- end }}
+{{- end }}
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+spec: {{- toYaml $rules | nindent 2 }}
+{{- end }}
+{{- end }}

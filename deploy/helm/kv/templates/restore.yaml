@@ -1,0 +1,84 @@
+{{- /* An init container would not do: it would restore the old state again whenever the first node loses its volume. */ -}}
+{{- define "kv.restorePod" -}}
+{{- $claims := dict -}}
+{{- range $kind := list "backup" "archive" -}}
+{{- if hasPrefix (printf "/%s/" $kind) $.Values.restore.from -}}
+{{- $_ := set $claims $kind (index $.Values $kind).existingClaim -}}
+{{- end -}}
+{{- end -}}
+{{ include "kv.pod" . }}
+{{- with include "kv.serviceAccount" . }}
+serviceAccountName: {{ quote . }}
+{{- end }}
+{{- with .Values.affinity.nodeAffinity }}
+# The volume may be bound to the machine or zone of this pod.
+affinity:
+  nodeAffinity: {{- toYaml . | nindent 4 }}
+{{- end }}
+restartPolicy: Never
+containers:
+  - name: restore
+    {{- include "kv.container" . | nindent 4 }}
+    args: {{ concat (list "restore" .Values.restore.from) .Values.restore.args (list "--id" "1" "--dir" "/data/node") | toJson }}
+    {{- if eq .Values.restore.from "-" }}
+    stdin: true
+    stdinOnce: true
+    {{- end }}
+    {{- with .Values.archive.existingSecret }}
+    envFrom:
+      - secretRef: {name: {{ quote . }}}
+    {{- end }}
+    {{- with include "kv.s3Env" . }}
+    env: {{- include "kv.items" (list . 6) }}
+    {{- end }}
+    resources: {{- include "kv.resources" . | nindent 6 }}
+    volumeMounts:
+      - {name: data, mountPath: /data}
+      {{- range $kind, $claim := $claims }}
+      - {name: {{ $kind }}, mountPath: /{{ $kind }}, readOnly: true}
+      {{- end }}
+volumes:
+  - name: data
+    persistentVolumeClaim: {claimName: data-{{ include "kv.name" . }}-0}
+  {{- range $kind, $claim := $claims }}
+  - name: {{ $kind }}
+    persistentVolumeClaim: {claimName: {{ quote $claim }}}
+  {{- end }}
+{{- end }}
+
+{{- if .Values.restore.from }}
+{{- $name := include "kv.name" . }}
+# The StatefulSet adopts this claim, because it has the name of the first pod's.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-{{ $name }}-0
+  labels: {{- include "kv.selector" . | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false
+spec: {{- include "kv.claimSpec" . | nindent 2 }}
+---
+{{- $pod := include "kv.restorePod" . }}
+{{- $metadata := include "kv.podMetadata" (list . "kv.taskSelector") }}
+{{- if eq .Values.restore.from "-" }}
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ $name }}-restore
+  {{- $metadata | nindent 2 }}
+spec: {{- $pod | nindent 2 }}
+{{- else }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # A Job cannot change, so other values make another one.
+  name: {{ $name }}-restore-{{ print $metadata $pod | sha256sum | trunc 8 }}
+  labels: {{- include "kv.labels" . | nindent 4 }}
+spec:
+  backoffLimit: 0
+  template:
+    metadata: {{- $metadata | nindent 6 }}
+    spec: {{- $pod | nindent 6 }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,193 @@
+# The defaults give three nodes on three machines, with a password. docs/kubernetes.md is the manual.
+
+# Number of nodes, from 1 to 7. Three tolerate the loss of one, and five the loss of two. Change it with
+# `helm upgrade`, not with `kubectl scale`.
+replicas: 3
+
+image:
+  # Built with deploy/docker/Dockerfile.
+  repository: kv-node
+  # Defaults to the chart's appVersion.
+  tag: ""
+  # Such as sha256:...; overrides the tag.
+  digest: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# Name of the client Service and the StatefulSet, and prefix of all other names. Defaults to the release name,
+# followed by -kv unless it contains kv.
+fullnameOverride: ""
+clusterDomain: cluster.local
+
+# Memory request and limit of a node, in Mi or Gi; at least 512Mi.
+memory: 2Gi
+# Limit for the data, such as 1gb; "0" for none. Defaults to half of `memory`. This and the policy apply at bootstrap
+# only: later, use CONFIG SET.
+maxmemory: ""
+# Which keys are evicted at that limit.
+maxmemoryPolicy: noeviction
+# Other resources of a node. A memory request or limit here overrides `memory`.
+resources:
+  requests: {cpu: 500m}
+
+# Kubernetes does not let these change after the installation. To grow the volumes, edit their claims.
+storage:
+  # Three checkpoints, each as large as the data, and the log.
+  size: 8Gi
+  # Defaults to the default StorageClass.
+  className: ""
+
+# The password of the user default. The chart's jobs log in as that user, so leave it its permissions.
+auth:
+  # Without a password, every client that the NetworkPolicy admits has full access. Turn it off only at installation.
+  enabled: true
+  # A Secret with the password. A second line is accepted too, for a rotation.
+  existingSecret: ""
+  existingSecretKey: password
+  # Or the password itself. With neither, the chart generates one at installation. `helm template` and Argo CD cannot
+  # read that one back, so they need one of the two.
+  password: ""
+  # Also accepted, while the clients move to a new `password`.
+  previousPassword: ""
+
+# TLS on all ports, and mutual TLS between the nodes. Renewed certificates are used without a restart.
+tls:
+  enabled: false
+  # A Secret with tls.crt, tls.key and ca.crt. The certificate is for server and client authentication, and names
+  # NAME and each NAME-N.NAME-nodes. For Sentinel clients, it also names *.NAME-nodes.NAMESPACE.svc.CLUSTER_DOMAIN.
+  existingSecret: ""
+  # Or let cert-manager issue it.
+  certManager:
+    enabled: false
+    # An issuer that fills in ca.crt, such as {kind: ClusterIssuer, name: internal}. By default, the chart creates a CA.
+    issuerRef: {}
+    extraDnsNames: []
+  # Require client certificates of the same CA. The peer port accepts these too, so keep the NetworkPolicy.
+  clientAuth: false
+
+# Behave as programs written for Redis expect: kv-node serve --drop-in.
+dropIn: true
+
+# A port for clients that are configured for Redis Sentinel.
+sentinel:
+  enabled: false
+  port: 26379
+  masterName: mymaster
+
+# Other options of kv-node serve, such as {max-clients: 20000, hide-cluster: false}.
+settings: {}
+# Other environment variables of the nodes, such as [{name: KV_LOG, value: debug}].
+extraEnv: []
+
+# Continuous backup for point-in-time recovery. Set `url` or `existingClaim`.
+archive:
+  # s3://BUCKET/PREFIX
+  url: ""
+  # A ReadWriteMany claim. The archive is its directory /archive/kv.
+  existingClaim: ""
+  # A Secret with environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. For a role, use
+  # `serviceAccount` instead.
+  existingSecret: ""
+  region: ""
+  # The URL of an S3-compatible server.
+  endpoint: ""
+  # Time between uploads, and between full copies.
+  interval: 10s
+  copyInterval: 24h
+  # Retention period, such as 30d. By default, nothing is deleted.
+  keep: ""
+
+backup:
+  enabled: false
+  # The claim for the files, mounted at /backup. You create it, so that it outlives the release.
+  existingClaim: ""
+  # One CronJob each. It replaces /backup/KEY.backup and /backup/KEY.users once the new backup is complete, so there are
+  # as many backups as schedules. Set a schedule to null to remove it.
+  schedules:
+    odd-days: "0 3 1-31/2 * *"
+    even-days: "0 3 2-30/2 * *"
+    weekly: "0 4 * * 0"
+  timeZone: Etc/UTC
+  # Throttle, such as 20mb.
+  bytesPerSecond: ""
+
+restore:
+  # While this is set, the release runs no nodes, and restores to the empty volume of the first one. It is a file such
+  # as /backup/weekly.backup, /archive/kv, s3://BUCKET/PREFIX, or - for the standard input of the pod NAME-restore.
+  from: ""
+  # Options of kv-node restore, such as [--to-time, "2026-05-01 12:00:00", --with-users].
+  args: []
+
+membership:
+  # Before each upgrade and rollback, a Job makes the pods the cluster's only members. Without it, use kv-node member.
+  hook: true
+
+# Resources of the pods that change members, take backups and run `helm test`.
+taskResources:
+  requests: {cpu: 50m, memory: 64Mi}
+  limits: {memory: 256Mi}
+
+# The client Service.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# Only nodes may reach the peer port. Any pod may reach the monitoring port.
+networkPolicy:
+  enabled: true
+  # Who may reach the client and Sentinel ports, as NetworkPolicy peers. By default, all pods in the namespace.
+  clients:
+    - podSelector: {}
+
+# These need the Prometheus Operator.
+metrics:
+  serviceMonitor:
+    enabled: false
+    interval: 30s
+    # The labels by which Prometheus selects the ServiceMonitor and the rules.
+    labels: {}
+    # A Secret with the username and password of a user who has +info. Defaults to the password of `auth`; an
+    # `auth.existingSecret` must then have a single line, without a newline.
+    existingSecret: ""
+    # Also create a PrometheusRule with the alerts of deploy/prometheus/alerts.yml.
+    alerts: true
+
+# Machine maintenance evicts at most one node at a time.
+podDisruptionBudget:
+  enabled: true
+
+# Whether nodes must be on different machines, and spread evenly over zones: required, preferred or none.
+spread:
+  machines: required
+  zones: preferred
+# Further affinity of the nodes. A podAntiAffinity replaces `spread.machines`.
+affinity: {}
+
+# These apply to all pods of the chart.
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+# For the nodes and the restore, which may need a role for S3. No pod uses the Kubernetes API.
+serviceAccount:
+  create: false
+  # Defaults to NAME if it is created.
+  name: ""
+  annotations: {}
+
+# Labels of all objects except pods and volume claims.
+commonLabels: {}
