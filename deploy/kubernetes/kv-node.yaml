@@ -16,23 +16,23 @@ metadata:
 spec:
   podSelector:
     matchLabels:
-      app.kubernetes.io/name: kv-node
       app.kubernetes.io/instance: "kv"
+      app.kubernetes.io/name: kv-node
   policyTypes: [Ingress]
   ingress:
     - from:
         - podSelector:
             matchLabels:
-              app.kubernetes.io/name: kv-node
               app.kubernetes.io/instance: "kv"
+              app.kubernetes.io/name: kv-node
       ports:
         - {port: peers}
         - {port: clients}
     - from:
         - podSelector:
             matchLabels:
-              app.kubernetes.io/name: kv-task
               app.kubernetes.io/instance: "kv"
+              app.kubernetes.io/name: kv-task
         - podSelector: {}
       ports:
         - {port: clients}
@@ -51,8 +51,8 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      app.kubernetes.io/name: kv-node
       app.kubernetes.io/instance: "kv"
+      app.kubernetes.io/name: kv-node
 ---
 # The list of nodes is outside the pod template, so that scaling restarts no pod.
 apiVersion: v1
@@ -76,8 +76,8 @@ metadata:
 spec:
   type: ClusterIP
   selector:
-    app.kubernetes.io/name: kv-node
     app.kubernetes.io/instance: "kv"
+    app.kubernetes.io/name: kv-node
   ports:
     - {name: clients, port: 7001, targetPort: clients}
 ---
@@ -93,8 +93,8 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
-    app.kubernetes.io/name: kv-node
     app.kubernetes.io/instance: "kv"
+    app.kubernetes.io/name: kv-node
   ports:
     - {name: peers, port: 7101, targetPort: peers}
     - {name: clients, port: 7001, targetPort: clients}
@@ -114,8 +114,8 @@ spec:
   podManagementPolicy: Parallel
   selector:
     matchLabels:
-      app.kubernetes.io/name: kv-node
       app.kubernetes.io/instance: "kv"
+      app.kubernetes.io/name: kv-node
   template:
     metadata:
       labels:
@@ -150,8 +150,8 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
-              app.kubernetes.io/name: kv-node
               app.kubernetes.io/instance: "kv"
+              app.kubernetes.io/name: kv-node
       containers:
         - name: kv-node
           image: "kv-node:0.1.3"

@@ -18,8 +18,8 @@ kind: PersistentVolumeClaim
 metadata:
   name: data-kv-0
   labels:
-    app.kubernetes.io/name: kv-node
     app.kubernetes.io/instance: "kv"
+    app.kubernetes.io/name: kv-node
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false

@@ -3,7 +3,7 @@
 //!
 //! No systemd, Docker or Kubernetes runs here. A test does what these do: it reads the file, gives
 //! each node its name, and asks the probes. Each node has an address of this machine, in place of
-//! its host name.
+//! its host name. The Helm chart has tests of its own, in `helm`, with a real control plane.
 
 mod compose;
 mod haproxy;

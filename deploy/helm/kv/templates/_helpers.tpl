@@ -12,14 +12,14 @@
 {{- end }}
 
 {{- define "kv.selector" -}}
-app.kubernetes.io/name: kv-node
 app.kubernetes.io/instance: {{ include "kv.name" . | quote }}
+app.kubernetes.io/name: kv-node
 {{- end }}
 
 {{/* Pods that are not nodes. The Services and the disruption budget must not select them. */}}
 {{- define "kv.taskSelector" -}}
-app.kubernetes.io/name: kv-task
 app.kubernetes.io/instance: {{ include "kv.name" . | quote }}
+app.kubernetes.io/name: kv-task
 {{- end }}
 
 {{- define "kv.labels" -}}

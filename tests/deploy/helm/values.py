@@ -1,0 +1,230 @@
+"""Tests of what the chart renders."""
+
+import itertools
+import json
+import random
+import re
+import subprocess
+from pathlib import Path
+
+import yaml
+
+from control_plane import CHART, ROOT, eventually, path_of, run
+from kubelet import BINARY, variables_of
+
+# The choices for each feature. These share templates, so the long run takes every combination of them.
+FEATURES = {
+    "auth": [{}, {"enabled": False}, {"password": "new: \"one\"", "previousPassword": "old"},
+             {"existingSecret": "given", "existingSecretKey": "given.key"}],
+    "tls": [{}, {"enabled": True, "existingSecret": "given"},
+            {"enabled": True, "clientAuth": True, "certManager": {"enabled": True}},
+            {"enabled": True, "certManager": {"enabled": True, "issuerRef": {"kind": "ClusterIssuer", "name": "given"},
+                                              "extraDnsNames": ["*.example.org"]}}],
+    "sentinel": [{}, {"enabled": True, "port": 5000, "masterName": "1"}],
+    "archive": [{}, {"existingClaim": "archive"},
+                {"url": "s3://bucket/kv", "existingSecret": "given", "region": "test", "endpoint": "http://s3:9000",
+                 "keep": "30d"}],
+    "backup": [{}, {"enabled": True, "existingClaim": "backup", "bytesPerSecond": "20mb",
+                    "schedules": {"weekly": None, "fifteen-letters": "@hourly"}}],
+    "restore": [{}, {"from": "-"}, {"from": "s3://bucket/kv", "args": ["--to-time", "2026-05-01 12:00:00"]}],
+    "metrics": [{}, {"serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}}},
+                {"serviceMonitor": {"enabled": True, "existingSecret": "given", "alerts": False}}],
+}
+# These are combined with the others in pairs.
+DETAILS = {
+    "replicas": [3, 1, 7],
+    "dropIn": [True, False],
+    "memory": ["2Gi", "512Mi"],
+    "maxmemory": ["", 0, "100mb"],
+    "maxmemoryPolicy": ["noeviction", "allkeys-lru"],
+    "storage": [{}, {"size": "100Gi", "className": "fast"}],
+    "resources": [{}, {"limits": {"cpu": 2}}],
+    "image": [{}, {"tag": "1.0", "pullSecrets": ["given"]}, {"digest": "sha256:" + "0" * 64}],
+    "fullnameOverride": ["", "long-" * 12 + "name"],
+    "settings": [{}, {"max-clients": 2000000, "hide-cluster": False, "log-format": "text"}],
+    "extraEnv": [[], [{"name": "KV_LOG", "value": "debug"}]],
+    "membership": [{}, {"hook": False}],
+    "service": [{}, {"type": "LoadBalancer", "annotations": {"a": "b"}}],
+    "networkPolicy": [{}, {"enabled": False}, {"clients": []}],
+    "podDisruptionBudget": [{}, {"enabled": False}],
+    "spread": [{}, {"machines": "preferred", "zones": "required"}, {"machines": "none", "zones": "none"}],
+    "affinity": [{}, {"podAntiAffinity": {}, "nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
+        "nodeSelectorTerms": [{"matchExpressions": [{"key": "disk", "operator": "Exists"}]}]}}}],
+    "nodeSelector": [{}, {"disk": "ssd"}],
+    "tolerations": [[], [{"key": "kv", "operator": "Exists"}]],
+    "priorityClassName": ["", "system-cluster-critical"],
+    "podLabels": [{}, {"team": "1"}],
+    "podAnnotations": [{}, {"note": "true"}],
+    "commonLabels": [{}, {"team": "1"}],
+    "serviceAccount": [{}, {"create": True, "annotations": {"role": "kv"}}],
+}
+REFUSED = [
+    ("replicas=0", "replicas"),
+    ("replicas=8", "replicas"),
+    ("replica=3", "replica"),
+    ("memory=2G", "memory"),
+    ("memory=256Mi", "at least 512Mi"),
+    ("sentinel.port=7001", "sentinel"),
+    ("settings.peers=x", "peers"),
+    ("auth.password=a,auth.existingSecret=b", "only one of"),
+    ("auth.previousPassword=a", "needs auth.password"),
+    ("tls.enabled=true", "exactly one of"),
+    ("tls.existingSecret=a", "need tls.enabled"),
+    ("archive.url=s3://a,archive.existingClaim=b", "only one of"),
+    ("backup.enabled=true", "needs backup.existingClaim"),
+    ("restore.from=/backup/a", "needs backup.existingClaim"),
+    ("restore.from=/archive/kv", "needs archive.existingClaim"),
+]
+
+
+def render(api, namespace, values, *arguments):
+    text = api.client("helm", namespace, "template", "kv", CHART, "--kube-version=1.30.0", "--values=-", *arguments,
+                      input=json.dumps(values))
+    return [found for found in yaml.load_all(text, yaml.CSafeLoader) if found]
+
+
+def install_custom_resources(api):
+    def schema(shape):
+        if isinstance(shape, dict):
+            return {"type": "object", "required": [name[:-1] for name in shape if name.endswith("!")],
+                    "properties": {name.rstrip("!"): schema(field) for name, field in shape.items()}}
+        if isinstance(shape, list):
+            return {"type": "array", "items": schema(shape[0])}
+        return {"type": "object", "additionalProperties": {"type": "string"}} if shape == "map" else {"type": shape}
+
+    for group, kinds in yaml.safe_load(Path(__file__).with_name("crds.yaml").read_text()).items():
+        for kind, spec in kinds.items():
+            plural = kind.lower() + "s"
+            version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema({"spec!": spec})}}
+            api.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {
+                "metadata": {"name": f"{plural}.{group}"},
+                "spec": {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural},
+                         "versions": [version]},
+            })
+            eventually(lambda: api.call("GET", path_of(f"{group}/v1", kind, "default")))
+
+
+def pairwise():
+    """Few combinations, in which each choice meets every choice of each other value."""
+    choices, chance = FEATURES | DETAILS, random.Random(1)
+    pairs_of = lambda row: set(itertools.combinations(row.items(), 2))
+    missing = {((one, i), (other, j)) for one, other in itertools.combinations(choices, 2)
+               for i in range(len(choices[one])) for j in range(len(choices[other]))}
+    while missing:
+        rows = [{name: chance.randrange(len(choices[name])) for name in choices} | dict(min(missing)) for _ in range(20)]
+        row = max(rows, key=lambda row: len(pairs_of(row) & missing))
+        missing -= pairs_of(row)
+        yield {name: choices[name][index] for name, index in row.items()}
+
+
+def all_features():
+    chance = random.Random(1)
+    for row in itertools.product(*FEATURES.values()):
+        yield dict(zip(FEATURES, row)) | {name: chance.choice(choices) for name, choices in DETAILS.items()}
+
+
+def references(value):
+    """The Secrets and ConfigMaps that an object reads, with the keys if it names some."""
+    match value:
+        case {"secret": {"secretName": name} as source} | {"configMap": {"name": name} as source}:
+            yield name, [item["key"] for item in source.get("items", [])]
+        case {"secretRef": {"name": name}}:
+            yield name, []
+        case {"name": name, "key": key}:
+            yield name, [key]
+        case dict() | list():
+            for inner in value.values() if isinstance(value, dict) else value:
+                yield from references(inner)
+
+
+def check_selectors(objects):
+    """The Services select only nodes, and the NetworkPolicy admits the chart's other pods to the client port only."""
+    for found in objects:
+        pod = found.get("spec", {}).get("jobTemplate", found)
+        pod = pod.get("spec", {}).get("template", pod)
+        if "containers" not in pod.get("spec", {}):
+            continue
+        is_node, selects = found["kind"] == "StatefulSet", lambda labels: labels.items() <= pod["metadata"]["labels"].items()
+        for other in objects:
+            if other["kind"] == "Service":
+                assert selects(other["spec"]["selector"]) == is_node, found["metadata"]["name"]
+            elif other["kind"] == "NetworkPolicy":
+                ports = {port["port"] for rule in other["spec"]["ingress"] for port in rule["ports"]
+                         if any(selects(peer["podSelector"].get("matchLabels", {})) for peer in rule.get("from", []))}
+                assert "clients" in ports and ("peers" in ports) == is_node, found["metadata"]["name"]
+
+
+def check_combinations(release, combinations):
+    api, namespace, seen = release.api, release.namespace, set()
+
+    def is_new(value):
+        text = json.dumps(value, sort_keys=True)
+        return text not in seen and not seen.add(text)
+
+    for count, values in enumerate(combinations, 1):
+        objects = render(api, namespace, values)
+        check_selectors(objects)
+        data = {"given": dict.fromkeys(["given.key", "username", "password", "ca.crt"], "")}
+        for found in objects:
+            kind, path = found["kind"], path_of(found["apiVersion"], found["kind"], namespace)
+            if kind in ("Secret", "ConfigMap"):
+                data[found["metadata"]["name"]] = found["data"]
+            elif kind == "Certificate":
+                data[found["spec"]["secretName"]] = {"ca.crt": ""}
+            if is_new(found):
+                # A pod is refused unless its ServiceAccount exists.
+                dry_run = "" if kind == "ServiceAccount" else "&dryRun=All"
+                status, reply, warning = api.request("POST", f"{path}?fieldValidation=Strict{dry_run}", found)
+                is_accepted = status == 201 or (status == 409 and not dry_run)
+                assert is_accepted and not warning, f"{kind}: {warning or reply['message']}\nvalues: {json.dumps(values)}"
+        for name, keys in references(objects):
+            assert name in data and data[name].keys() >= set(keys), f"{name} {keys} is missing\nvalues: {json.dumps(values)}"
+        for nodes in (found for found in objects if found["kind"] == "StatefulSet"):
+            last = f"{nodes['metadata']['name']}-{nodes['spec']['replicas'] - 1}"
+            variables = variables_of(nodes["spec"]["template"]["spec"]["containers"][0], last, lambda _, name: data[name])
+            done = subprocess.run([BINARY, "config", "print"], env=variables, capture_output=True, text=True)
+            assert done.returncode == 0, f"{done.stderr}\nvalues: {json.dumps(values)}"
+            unknown = [name for name in variables if name.startswith("KV_") and name not in done.stdout]
+            assert set(unknown) <= {"KV_ADDR", "KV_LOG", "KV_TLS_AUTHORITY", "KV_TLS_CERT", "KV_TLS_KEY"}, unknown
+    return f"{count} combinations"
+
+
+def test_the_api_server_and_the_node_accept_all_pairs_of_values(release):
+    return check_combinations(release, pairwise())
+
+
+def heavy_the_api_server_and_the_node_accept_all_combinations_of_features(release):
+    return check_combinations(release, all_features())
+
+
+def test_wrong_values_are_refused(release):
+    for values, cause in REFUSED:
+        error = release.helm("template", "kv", CHART, "--kube-version=1.30.0", "--set", values, fails=True)
+        assert cause in error, f"{values}: {error}"
+
+
+def test_the_generated_files_are_current(release):
+    release.helm("lint", "--strict", "--kube-version=1.30.0", CHART)
+    subprocess.run([ROOT / "deploy/helm/generate", release.directory], env=release.api.environment, check=True)
+    for name in ("kubernetes/kv-node.yaml", "kubernetes/restore.yaml", "helm/kv/alerts.yml"):
+        is_current = (release.directory / name).read_text() == (ROOT / "deploy" / name).read_text()
+        assert is_current, f"deploy/{name} is stale: run deploy/helm/generate"
+    version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.M)[1]
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version, "update Chart.yaml"
+
+
+def test_the_alerts_fire_only_for_their_release(release):
+    objects = render(release.api, release.namespace, {"metrics": {"serviceMonitor": {"enabled": True}}})
+    spec = {found["kind"]: found.get("spec") for found in objects}
+    [endpoint] = spec["ServiceMonitor"]["endpoints"]
+    [job] = [rule["replacement"] for rule in endpoint["relabelings"] if rule["targetLabel"] == "job"]
+    for rule in spec["PrometheusRule"]["groups"][0]["rules"]:
+        selectors = re.findall(r"\b(?:kv_\w+|up)\b(\{[^}]*\})?", rule["expr"])
+        assert selectors and all(f'job="{job}"' in selector for selector in selectors), rule["expr"]
+    series = [{"series": f'up{{job="{name}",instance="kv-0"}}', "values": "0x5"} for name in (job, "kv-other")]
+    firing = {"expr": "count by (job) (ALERTS{alertstate='firing'})", "eval_time": "5m",
+              "exp_samples": [{"labels": f'{{job="{job}"}}', "value": 2}]}
+    (release.directory / "rules.yml").write_text(json.dumps(spec["PrometheusRule"]))
+    (release.directory / "test.yml").write_text(json.dumps(
+        {"rule_files": ["rules.yml"], "tests": [{"interval": "1m", "input_series": series, "promql_expr_test": [firing]}]}))
+    run("promtool", "test", "rules", release.directory / "test.yml")
