@@ -1,6 +1,7 @@
 //! The file system of the data directory: its kind and free space, memory maps, and syncs.
 
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -61,6 +62,7 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
         }
     };
     let mut findings = vec![kind(&place, mount.as_ref())];
+    findings.extend(permissions(&args.dir));
     findings.extend(space(args, &place));
     let is_in_memory = mount.as_ref().is_some_and(|mount| DOUBTFUL[0].0.contains(&&*mount.kind));
     findings.push(judge_syncs(&times, is_in_memory));
@@ -125,6 +127,21 @@ fn kind(place: &Path, mount: Option<&Mount>) -> Finding {
         Some((_, meaning, advice)) => Finding::warning("directory", format!("{place} ({kind}) {meaning}"), *advice),
         None => Finding::ok("directory", format!("{place} ({kind}) is writable")),
     }
+}
+
+/// `None` if the directory does not exist yet: the node creates it for its owner only.
+fn permissions(dir: &Path) -> Option<Finding> {
+    let (mode, shown) = (std::fs::metadata(dir).ok()?.permissions().mode() & 0o7777, dir.display());
+    Some(if kv_wal::directory::is_private(dir).ok()? {
+        Finding::ok("permissions", format!("only its owner has access to {shown}"))
+    } else {
+        let found = format!("{shown} is accessible to other users (mode {mode:o})");
+        Finding::warning(
+            "permissions",
+            found,
+            "run chmod 700 on it, or give the node a directory of its own with --dir",
+        )
+    })
 }
 
 /// The size of all files in a directory; 0 if there is none.
@@ -276,5 +293,15 @@ mod tests {
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         std::fs::write(dir.path().join("a"), "").unwrap();
         assert_eq!(place(&missing).unwrap_err().1.kind(), io::ErrorKind::NotADirectory);
+    }
+
+    #[test]
+    fn other_users_should_have_no_access() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(permissions(&dir.path().join("new")), None);
+        for (mode, level) in [(0o700, Level::Ok), (0o750, Level::Warning), (0o1777, Level::Warning)] {
+            std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(permissions(dir.path()).unwrap().level, level, "{mode:o}");
+        }
     }
 }
