@@ -22,8 +22,14 @@ use crate::keyspace::editor::Editor;
 use crate::outcome::Outcome;
 use crate::storage::value::StoredValueRef;
 
+/// From this level on, clearing a space drops what is parked from it.
+const DROPPED_SINCE: u16 = 5;
+/// The names that it looks at. The system space may have many other keys.
+const NAME_RANGES: [(&[u8], &[u8]); 2] = [(b"parked:", b"parked;"), (b"popped:", b"popped;")];
+
 /// Delivers the elements of a list or sorted set at least once. Both ops work at the memory limit.
-/// To confirm a delivery, delete the name in [`Space::SYSTEM`].
+/// To confirm a delivery, delete the name in [`Space::SYSTEM`]. Since [level 5](crate::Op#levels),
+/// clearing a space deletes its copies whose names begin with `parked:` or `popped:`.
 ///
 /// ```
 /// use kv_store::{End, Index, Kind, ListOp, ListRef, ParkOp, Parked, Space, Store};
@@ -154,6 +160,24 @@ impl<'a> ParkOp<'a> {
 }
 
 impl Applying<'_> {
+    /// Deletes the copies from the spaces that are cleared, so that no element of them returns.
+    pub(super) fn drop_parked(&mut self, is_cleared: impl Fn(Space) -> bool) {
+        if self.level() < DROPPED_SINCE {
+            return;
+        }
+        self.in_space(Space::SYSTEM, |entry| {
+            for (from, to) in NAME_RANGES {
+                let names: Vec<Vec<u8>> =
+                    entry.store.stored_range(from, Some(to)).map(|(name, _)| name.to_vec()).collect();
+                for name in names {
+                    if entry.live(&name).and_then(Parked::of).is_some_and(|from| is_cleared(from.space)) {
+                        entry.remove(&name, &[]);
+                    }
+                }
+            }
+        });
+    }
+
     fn return_parked(&mut self, key: &[u8], name: &[u8]) -> Option<()> {
         let space = self.space();
         let (is_sorted, end, elements) = self.in_space(Space::SYSTEM, |entry| {

@@ -31,6 +31,8 @@ impl Applying<'_> {
     }
 
     pub(crate) fn clear(&mut self) -> Outcome {
+        let cleared = self.space();
+        self.drop_parked(|space| space == cleared);
         self.store.clear();
         self.store.journal.record(|| Mutation::Cleared(self.store.state.selected));
         self.changes += 1;

@@ -7,6 +7,7 @@ use crate::outcome::Outcome;
 
 impl Applying<'_> {
     pub(crate) fn clear_all(&mut self) -> Outcome {
+        self.drop_parked(|_| true);
         let spaces: Vec<Space> = self.store.spaces().map(|(space, _)| space).collect();
         for space in spaces.into_iter().filter(|space| *space != Space::SYSTEM) {
             self.in_space(space, |entry| entry.store.clear());

@@ -116,6 +116,31 @@ fn parked_elements_return_once_in_their_order() {
     }
 }
 
+#[test]
+fn parked_elements_do_not_outlast_their_space_from_level_5_on() {
+    for (level, clear, returned) in [
+        (5, Op::Clear, Outcome::NotDone),
+        (5, Op::ClearAll, Outcome::NotDone),
+        (5, Op::Clear.in_space(Space::new(1)), Outcome::Done),
+        (4, Op::ClearAll, Outcome::Done),
+    ] {
+        let mut store = Store::new([7; 32]);
+        store.set_level(level);
+        let name = b"parked:1";
+        let ops = [
+            crate::ListOp::Push { end: End::Back, values: vec![b"job"], if_present: false }.on(b"k"),
+            ParkOp::Pop { name, kind: Kind::List, end: End::Front, count: 1, others: vec![] }.on(b"k"),
+            clear,
+            ParkOp::Return { name }.on(b"k"),
+        ];
+        let mut outcomes = Vec::new();
+        for (index, op) in (1..).zip(&ops) {
+            outcomes.push(store.apply(crate::Index::new(index), 0, &op.encode().unwrap()));
+        }
+        assert_eq!(outcomes[3], returned, "{level} {:?}", ops[2]);
+    }
+}
+
 /// If this fails, replicas of different releases apply different histories.
 #[test]
 fn bytes_of_ops_and_records() {
