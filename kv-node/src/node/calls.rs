@@ -15,3 +15,4 @@ pub(crate) const KEY_USES: u8 = 16;
 pub(crate) const PREPARE: u8 = 17;
 pub(crate) const COMMITTED_BEFORE: u8 = 18;
 pub(crate) const HEALTH: u8 = 19;
+pub(crate) const FIRST_VALUE: u8 = 20;

@@ -249,6 +249,7 @@ impl Node {
             [calls::CLIENT_LIST] => own_lines(self.catalog, &self.connections).into(),
             [calls::COMMITTED_BEFORE, age @ ..] => self.pubsub.timeline.answer_call(age).unwrap_or_default(),
             [calls::HEALTH] => self.sentinel.answer_about_health(),
+            [calls::FIRST_VALUE, op @ ..] => self.replication.answer_about_first_value(op).await,
             [calls::FAILOVER] => self.sentinel.hand_over().await,
             [calls::KEY_USES, hashes @ ..] => {
                 self.eviction.uses.add_remote(hashes);

@@ -3,24 +3,18 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::Args;
 use futures::StreamExt;
-use kv_repl::{Consistency, ReadError, Replica, StatusSummary};
-use kv_store::{
-    EVICTION_SETTING, EvictionPolicy, Index, MEMORY_FORMULA_SETTING, MemoryFormula, NOTICES_SETTING, Op, Outcome, Store,
-};
+use kv_repl::{Replica, StatusSummary};
+use kv_store::{EVICTION_SETTING, EvictionPolicy, MEMORY_FORMULA_SETTING, MemoryFormula, NOTICES_SETTING, Op, Store};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::cli::settings::units::bytes;
 use crate::node::pubsub::notifications::Classes;
+use crate::node::replication::first_values::set_if_unset;
 use crate::node::replication::levels::Feature;
 
-/// How often a node tries to apply a setting. Each time it waits for a leader.
-const ATTEMPTS_COUNT_MAX: usize = 10;
-/// How long it waits each time for the feature level that has settings.
-const READY_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a new cluster may take to reach the feature level that has formulas.
 const LEVEL_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -94,30 +88,4 @@ async fn choose_formula(replica: &Replica<Store>) {
     if !is_settled {
         info!("this cluster counts its memory as earlier releases do; see CONFIG SET maxmemory-formula");
     }
-}
-
-/// Returns `false` if it has given up.
-async fn set_if_unset(replica: &Replica<Store>, op: &Op<'_>) -> bool {
-    let encoded = op.encode().expect("within all limits");
-    // Another node, or a client, may have been faster.
-    let state = |store: &Store| match op {
-        Op::SetSetting { name, .. } => (store.setting(name).is_some(), store.rules()),
-        _ => (store.memory_limit_bytes().is_some(), store.rules()),
-    };
-    for _ in 0..ATTEMPTS_COUNT_MAX {
-        if op.level() > 1 && replica.wait_ready(READY_TIME_MAX).await.is_err() {
-            continue;
-        }
-        let command = match replica.read(Consistency::Linearizable, state).await {
-            Ok((true, _)) | Err(ReadError::Stopped) => return true,
-            Ok((false, Index::ZERO)) => encoded.clone(),
-            // There are users already, and every op has to name them.
-            Ok((false, users)) => Op::encode_under(users, &encoded),
-            Err(_) => continue,
-        };
-        if replica.write(Bytes::from(command)).await == Ok(Outcome::Done) {
-            return true;
-        }
-    }
-    false
 }

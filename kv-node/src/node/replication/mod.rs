@@ -3,6 +3,7 @@
 
 pub(crate) mod availability;
 pub(crate) mod errors;
+pub(crate) mod first_values;
 pub(crate) mod followers;
 pub(crate) mod levels;
 mod preparation;
