@@ -104,6 +104,17 @@ fn damage_and_what_does_not_fit_are_found_before_the_first_write() {
     import(&address, &["--finish"], 0, "A command had failed");
 }
 
+#[test]
+fn a_command_with_an_oversized_argument_can_be_skipped() {
+    let (cluster, dir) = (one_node(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+    let (file, address) = (&dir.path().join("appendonly.aof").display().to_string(), cluster.address(1));
+    let large = [words("SET large"), vec![vec![b'x'; 17 << 20]]].concat();
+    fs::write(file, aof_of(&[words("SET a 1"), large, words("INCR a")])).expect("written");
+    import(&address, &[file], 1, "the command \"SET\" \"large\" has an argument of 17825792 bytes");
+    import(&address, &[file, "--skip-unsupported"], 0, "imported");
+    assert_eq!(connect(&cluster, 1).ask("GET a").text().as_deref(), Some("2"));
+}
+
 pub(super) fn aof_of(requests: &[Request]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for request in requests {

@@ -11,6 +11,7 @@
 //! buffer grows with the bytes that arrive.
 
 mod oversized;
+mod recorded;
 
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
@@ -20,6 +21,7 @@ use self::oversized::{Fault, Rest};
 use super::inline::split_words;
 use super::parse_integer;
 pub(crate) use oversized::Oversized;
+pub(crate) use recorded::{Recorded, RecordedDecoder};
 
 /// Longest argument, in bytes. A little above the longest value, so that a value that is just too
 /// long is refused by its command, and the connection stays open.

@@ -10,10 +10,10 @@ mod reply;
 
 use std::io::Write;
 
-pub(crate) use codec::Oversized;
 pub use codec::{
     ARGUMENTS_COUNT_MAX, BULK_BYTES_MAX, LINE_BYTES_MAX, ProtocolError, REQUEST_BYTES_MAX, RequestDecoder, RequestError,
 };
+pub(crate) use codec::{Oversized, Recorded, RecordedDecoder};
 pub use frame::{Frame, Protocol, ReplyEncoder};
 pub(crate) use inline::split_words;
 pub(crate) use reply::{ReplyError, ReplyReader};

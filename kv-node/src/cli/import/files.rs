@@ -9,7 +9,6 @@ use std::path::Path;
 use std::time::Instant;
 
 use bytes::BytesMut;
-use tokio_util::codec::Decoder;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::error::{Error, midway};
@@ -21,7 +20,7 @@ use crate::cli::{print_error, print_line};
 use crate::rdb::held::Hold;
 use crate::rdb::position::Stage;
 use crate::rdb::read::is_rdb;
-use crate::resp::RequestDecoder;
+use crate::resp::{Recorded, RecordedDecoder};
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// A file that came from a diskless primary may end with the mark of the transfer.
@@ -134,7 +133,7 @@ impl<R: Read> Read for Hashed<'_, R> {
 /// Reads the commands of an AOF, which begin at `offset`. If it ends within a command or a
 /// transaction, returns where that begins.
 fn read_commands(source: &mut dyn BufRead, mut offset: u64, loader: &mut Loader) -> Result<Option<u64>, Error> {
-    let (mut decoder, mut buffer) = (RequestDecoder::default(), BytesMut::new());
+    let (mut decoder, mut buffer) = (RecordedDecoder::default(), BytesMut::new());
     // Whether the decoder has taken nothing of the next command, and where an open `MULTI` is.
     let (mut is_between, mut transaction) = (true, None);
     loop {
@@ -144,16 +143,19 @@ fn read_commands(source: &mut dyn BufRead, mut offset: u64, loader: &mut Loader)
             return Err(Error::Fatal(format!("corrupt at offset {offset}: expected an RDB header or a command")));
         }
         is_between &= first.is_none();
-        let invalid =
-            |error| format!("corrupt, or an argument above 16 MiB, in the command at offset {offset}: {error}");
-        if let Some(command) = decoder.decode(&mut buffer).map_err(|error| Error::Fatal(invalid(error)))? {
-            if command[0].eq_ignore_ascii_case(b"multi") || command[0].eq_ignore_ascii_case(b"exec") {
-                transaction = command[0].eq_ignore_ascii_case(b"multi").then_some(offset);
+        let invalid = |error| Error::Fatal(format!("corrupt in the command at offset {offset}: {error}"));
+        if let Some((recorded, bytes)) = decoder.decode(&mut buffer).map_err(invalid)? {
+            match recorded {
+                Recorded::Command(command) if command[0].starts_with(b"#") => {}
+                Recorded::Command(command) => {
+                    if command[0].eq_ignore_ascii_case(b"multi") || command[0].eq_ignore_ascii_case(b"exec") {
+                        transaction = command[0].eq_ignore_ascii_case(b"multi").then_some(offset);
+                    }
+                    loader.command(command)?;
+                }
+                Recorded::TooLarge { start, limit } => loader.too_large(&start, limit)?,
             }
-            if !command[0].starts_with(b"#") {
-                loader.command(command)?;
-            }
-            (is_between, offset) = (true, offset + decoder.take_taken_bytes());
+            (is_between, offset) = (true, offset + bytes);
             continue;
         }
         let more =

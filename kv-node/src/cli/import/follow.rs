@@ -22,6 +22,7 @@ use super::{ImportArgs, reconnecting};
 use crate::cli::{print_error, print_line};
 use crate::rdb::held::Hold;
 use crate::rdb::position::{Replication, Stage, Stream};
+use crate::resp::Recorded;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause when none of several shards has sent anything.
@@ -333,11 +334,16 @@ impl<'a> Follower<'a> {
         for number in 0..count {
             has_more |= self.shards[number].link.receive(waits && count == 1)?;
             self.loader.database = self.replication().streams[number].database;
-            while let Some((command, bytes)) = self.shards[number].link.next_command()? {
-                if is_sharded {
-                    self.check_for_one_shard(&command)?;
+            while let Some((recorded, bytes)) = self.shards[number].link.next_command()? {
+                if let (true, Recorded::Command(words) | Recorded::TooLarge { start: words, .. }) =
+                    (is_sharded, &recorded)
+                {
+                    self.check_for_one_shard(words)?;
                 }
-                self.loader.command(command)?;
+                match recorded {
+                    Recorded::Command(command) => _ = self.loader.command(command)?,
+                    Recorded::TooLarge { start, limit } => self.loader.too_large(&start, limit)?,
+                }
                 let (database, stream) = (self.loader.database, &mut self.replication().streams[number]);
                 (stream.offset, stream.database, has_any) = (stream.offset + bytes, database, true);
             }
@@ -355,7 +361,7 @@ impl<'a> Follower<'a> {
 
     /// Refuses the commands that would also affect the keys of other shards, or that move slots.
     fn check_for_one_shard(&mut self, command: &[Bytes]) -> Result<(), Error> {
-        let is_any = |names: &[&str]| names.iter().any(|name| is(&command[0], name));
+        let is_any = |names: &[&str]| command.first().is_some_and(|first| names.iter().any(|name| is(first, name)));
         if is_any(&["RESTORE-ASKING", "TRIMSLOTS", "CLUSTER"]) {
             return Err(Error::SlotsMoved);
         }

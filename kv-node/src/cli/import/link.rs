@@ -13,15 +13,14 @@
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
-use tokio_util::codec::Decoder;
+use bytes::BytesMut;
 
 use super::error::Error;
 use super::load::{Loader, progress_bar};
 use super::source::SILENCE_TIME_MAX;
 use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::Stream;
-use crate::resp::{RequestDecoder, encode_request};
+use crate::resp::{Recorded, RecordedDecoder, encode_request};
 
 const LINE_BYTES_MAX: u64 = 1024;
 /// How long one [`Link::receive`] waits for commands, and how much it takes.
@@ -31,7 +30,7 @@ const RECEIVED_BYTES_MAX: usize = 1 << 20;
 pub(super) struct Link {
     address: String,
     stream: BufReader<Stream>,
-    decoder: RequestDecoder,
+    decoder: RecordedDecoder,
     received: BytesMut,
     last_heard: Instant,
     /// The line that begins a snapshot, if it has been read.
@@ -135,10 +134,9 @@ impl Link {
     }
 
     /// The next command that was received, and its length in the stream.
-    pub(super) fn next_command(&mut self) -> Result<Option<(Vec<Bytes>, u64)>, Error> {
-        let too_large = |error| Error::Fatal(format!("Redis has replicated a command above the size limits ({error})"));
-        let command = self.decoder.decode(&mut self.received).map_err(too_large)?;
-        Ok(command.map(|command| (command, self.decoder.take_taken_bytes())))
+    pub(super) fn next_command(&mut self) -> Result<Option<(Recorded, u64)>, Error> {
+        let invalid = |error| Error::Fatal(format!("Redis has replicated a command that cannot be read ({error})"));
+        self.decoder.decode(&mut self.received).map_err(invalid)
     }
 
     /// Tells Redis that the cluster has committed the stream up to here.

@@ -18,6 +18,7 @@ use crate::command::catalog;
 use crate::rdb::held::Hold;
 use crate::rdb::ops::{Builder, Unfit, pending_bytes};
 use crate::rdb::read::{Item, Part, Payload, read_file};
+use crate::resp::{Oversized, REQUEST_BYTES_MAX};
 
 /// Most lines about what does not fit.
 const LISTED_COUNT_MAX: usize = 1000;
@@ -168,6 +169,22 @@ impl Loader {
         }
         self.tally.commands_count += 1;
         Ok(true)
+    }
+
+    /// Passes over a command that is too large to be read. `start` has its first words.
+    pub(super) fn too_large(&mut self, start: &[Bytes], limit: Oversized) -> Result<(), Error> {
+        // Messages are not data.
+        if start.first().is_some_and(|name| is(name, "PUBLISH") || is(name, "SPUBLISH")) {
+            return Ok(());
+        }
+        let name = if start.is_empty() { "a command" } else { "the command" };
+        let words: Vec<String> = std::iter::once(name.to_owned()).chain(start.iter().map(|word| shown(word))).collect();
+        let excess = match limit {
+            Oversized::Argument { bytes } => format!("an argument of {bytes} bytes"),
+            Oversized::Request => format!("more than {REQUEST_BYTES_MAX} bytes"),
+            Oversized::Count { count } => format!("{count} arguments"),
+        };
+        self.unfit(format!("{} has {excess}", words.join(" ")))
     }
 
     /// Gives a key of the selected database the value in a `DUMP` payload, or removes it.
