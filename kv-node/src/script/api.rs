@@ -8,7 +8,7 @@ use sha1::{Digest, Sha1};
 use tracing::{debug, info, warn};
 
 use super::arguments::{Arguments, native};
-use super::error::{lossy, raise_reply};
+use super::error::{lossy, raise_reply, shortened};
 use super::reply::{Names, line};
 use super::run::Run;
 use super::{number, pace};
@@ -115,10 +115,10 @@ fn sha1hex(lua: &Lua, values: Variadic<Value>) -> Result<String> {
 }
 
 /// A table with one field, from the only argument, which must be a string.
-fn one_field(lua: &Lua, name: &str, values: &[Value], convert: impl Fn(String) -> String) -> Result<Table> {
+fn one_field(lua: &Lua, name: &str, values: &[Value], convert: impl Fn(&[u8]) -> Vec<u8>) -> Result<Table> {
     let table = lua.create_table()?;
     match values {
-        [Value::String(text)] => table.raw_set(name, convert(lossy(&text.as_bytes())))?,
+        [Value::String(text)] => table.raw_set(name, lua.create_string(convert(shortened(&text.as_bytes())))?)?,
         _ => table.raw_set("err", "ERR wrong number or type of arguments")?,
     }
     Ok(table)
@@ -126,14 +126,14 @@ fn one_field(lua: &Lua, name: &str, values: &[Value], convert: impl Fn(String) -
 
 fn error_reply(lua: &Lua, values: Variadic<Value>) -> Result<Table> {
     one_field(lua, "err", &values, |text| {
-        let text = text.strip_prefix('-').unwrap_or(&text);
+        let text = text.strip_prefix(b"-").unwrap_or(text);
         // The first word is the code.
-        if text.contains(' ') { line(text) } else { format!("ERR {}", line(text)) }
+        if text.contains(&b' ') { line(text).to_vec() } else { [b"ERR ", line(text)].concat() }
     })
 }
 
 fn status_reply(lua: &Lua, values: Variadic<Value>) -> Result<Table> {
-    one_field(lua, "ok", &values, |text| text)
+    one_field(lua, "ok", &values, <[u8]>::to_vec)
 }
 
 pub(super) fn log(lua: &Lua, values: Variadic<Value>) -> Result<()> {

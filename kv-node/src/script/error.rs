@@ -36,7 +36,11 @@ pub(super) fn raise_reply(text: impl Into<String>) -> Error {
 
 /// A string of a script as the text of an error or a status.
 pub(super) fn lossy(text: &[u8]) -> String {
-    String::from_utf8_lossy(&text[..text.len().min(TEXT_BYTES_MAX)]).into_owned()
+    String::from_utf8_lossy(shortened(text)).into_owned()
+}
+
+pub(super) fn shortened(text: &[u8]) -> &[u8] {
+    &text[..text.len().min(TEXT_BYTES_MAX)]
 }
 
 /// Where the running native function was called. Functions of the prelude count as part of it.

@@ -151,7 +151,7 @@ impl Machine {
             }
             (Err(error), _) => error_for_client(&error),
         };
-        Err(format!("ERR Error registering functions: {}", super::reply::line(&reason)))
+        Err(format!("ERR Error registering functions: {}", super::reply::text_line(&reason)))
     }
 
     /// The compiled script, or the reply that says why it cannot be compiled.
@@ -296,7 +296,7 @@ impl Machine {
         let (source, line) = failure.place.unwrap_or_else(|| (SCRIPT_NAME.to_owned(), 1));
         Frame::error(format!(
             "{} script: {}, on {source}:{line}.",
-            super::reply::line(&self.stop_if_out_of_memory(failure.text)),
+            super::reply::text_line(&self.stop_if_out_of_memory(failure.text)),
             script
                 .function
                 .map_or_else(|| Digest::of(script.text).to_string(), |function| function.declaration.name.clone())

@@ -119,17 +119,22 @@ function globals.rawset(to, name, value)
   return rawset(to, name, value)
 end
 
--- More results than this do not fit on the stack. The original would name this file in its error,
--- and crash if the number of results exceeds 32 bits.
-local results_max = 7997
+-- The arguments and results of a call share a stack of this size. The original would name this file
+-- in its error, and crash if the number of results exceeds 32 bits.
+local stack_max = 8000
 
 function globals.unpack(from, first, last)
   expect_table(from, 'unpack')
-  if first or last then
-    local low, high = tonumber(first or 1), tonumber(last or #from)
-    if low and high and not (low > -1e9 and high < 1e9 and high - low < results_max) then
-      error('too many results to unpack', 2)
-    end
+  if first == nil and last == nil and #from < stack_max then
+    return raw_unpack(from)
+  end
+  local low, high = tonumber(first or 1), tonumber(last or #from)
+  local results_max = stack_max - (last == nil and 2 or 3)
+  if low and high and not (low > -1e9 and high < 1e9 and high - low < results_max) then
+    error('too many results to unpack', 2)
+  end
+  if last == nil then
+    return raw_unpack(from, first)
   end
   return raw_unpack(from, first, last)
 end

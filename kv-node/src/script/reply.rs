@@ -10,12 +10,13 @@
 //! | double, big number | string | `{double = ...}`, `{big_number = ...}` |
 //! | verbatim text | string | `{verbatim_string = {format = ..., string = ...}}` |
 
+use std::borrow::Cow;
 use std::cell::Cell;
 
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Result, Table, Value};
 
-use super::error::lossy;
+use super::error::{lossy, shortened};
 use super::memory::out_of_memory;
 use super::number;
 use super::run::{Run, VALUE_WORK};
@@ -200,10 +201,10 @@ impl Names {
             _ => None,
         };
         if let Some(text) = text(&self.err) {
-            return Ok(Some(Frame::error(line(&at.text(&text)?))));
+            return one_line(&text, at, (b'-', Frame::Error)).map(Some);
         }
         if let Some(text) = text(&self.ok) {
-            return Ok(Some(Frame::Simple(line(&at.text(&text)?).into())));
+            return one_line(&text, at, (b'+', Frame::Simple)).map(Some);
         }
         if let Value::Integer(_) | Value::Number(_) = table.raw_get::<Value>(&self.double)? {
             let double: f64 = table.raw_get(&self.double)?;
@@ -234,7 +235,27 @@ impl Names {
     }
 }
 
+/// The first byte of a reply of one line, and its frame.
+type LineKind = (u8, fn(Cow<'static, str>) -> Frame);
+
+/// An error or a status. Their frames hold only UTF-8, so other bytes are encoded here.
+fn one_line(text: &LuaString, at: ReplyPosition<'_>, (mark, frame): LineKind) -> Result<Frame> {
+    let bytes = text.as_bytes();
+    let bytes = line(shortened(&bytes));
+    at.add(bytes.len())?;
+    if let Ok(text) = str::from_utf8(bytes) {
+        return Ok(frame(text.to_owned().into()));
+    }
+    let bytes = bytes.iter().map(|byte| if b"\r\n".contains(byte) { b' ' } else { *byte });
+    Ok(Frame::Encoded([mark].into_iter().chain(bytes).chain(*b"\r\n").collect()))
+}
+
 /// As much of a text as Redis puts in a reply of one line.
-pub(super) fn line(text: &str) -> String {
-    text.split('\0').next().unwrap_or_default().trim_end_matches(['\r', '\n']).to_owned()
+pub(super) fn line(text: &[u8]) -> &[u8] {
+    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+    &text[..text.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1)]
+}
+
+pub(super) fn text_line(text: &str) -> String {
+    text[..line(text.as_bytes()).len()].to_owned()
 }

@@ -219,3 +219,15 @@ fn every_byte_of_a_string_is_hashed() {
         echo.check(&script, Frame::Bulk(Bytes::from(order)));
     }
 }
+
+#[test]
+fn unpack_has_the_limits_of_redis() {
+    let mut echo = Echo::new(PATIENT);
+    for (arguments, count_max) in [("all", 7999), ("all, 1", 7998), ("all, 1, #all", 7997)] {
+        let script =
+            |count| format!("local all = {{}} for i = 1, {count} do all[i] = 'v' end return #{{unpack({arguments})}}");
+        echo.check(&script(count_max), Frame::Integer(count_max));
+        let (Ok(refusal) | Err(refusal)) = echo.run(&script(count_max + 1));
+        expect_error(&refusal, "ERR user_script:1: too many results to unpack");
+    }
+}
