@@ -6,8 +6,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::future::{BoxFuture, Shared};
 use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
 use kv_store::{Space, Store};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -76,6 +77,9 @@ pub struct Watch {
     leader_check: Option<LeaderCheck>,
     /// Tell whether the cluster has reached an entry that this node has not.
     reads: mpsc::Sender<ReadRequest>,
+    /// Such a read. It outlives a call of `next`, which may be dropped sooner every time. `Shared`
+    /// keeps the watch `Sync`.
+    catching_up: Option<Shared<BoxFuture<'static, Option<Index>>>>,
     /// Why the node has stopped, if it has.
     stopped: watch::Receiver<Option<String>>,
     is_over: bool,
@@ -101,7 +105,7 @@ impl Watch {
     #[must_use]
     pub fn after(self, last: Index) -> Watch {
         self.subscription.seek(last.next());
-        Watch { ready: VecDeque::new(), is_over: false, ..self }
+        Watch { ready: VecDeque::new(), catching_up: None, is_over: false, ..self }
     }
 
     /// Ends the watch with [`ChangesError::Unavailable`] when this node has been unable to serve
@@ -140,7 +144,9 @@ impl Watch {
 
     async fn read_or_wait(&mut self) -> Result<(), ChangesError> {
         let has_stopped = self.stopped.borrow().is_some();
-        let ahead = match self.subscription.read()? {
+        let part = self.subscription.read()?;
+        self.catching_up.take_if(|_| !matches!(part, Part::Ahead(_)));
+        let ahead = match part {
             Part::Updates(updates) => {
                 self.ready = updates.into();
                 return Ok(());
@@ -153,7 +159,13 @@ impl Watch {
                 self.subscription.news.notified().await;
                 return Ok(());
             };
-            match catch_up(&self.reads).await {
+            let read = self.catching_up.get_or_insert_with(|| {
+                let reads = self.reads.clone();
+                async move { catch_up(&reads).await }.boxed().shared()
+            });
+            let applied = read.await;
+            self.catching_up = None;
+            match applied {
                 Some(applied) if applied.next() < from => Err(ChangesError::Gone { from, oldest: applied.next() }),
                 Some(_) => Ok(()),
                 None => std::future::pending().await,
@@ -238,7 +250,8 @@ impl ReplicatedStore {
         let (inner, subscription) =
             (&self.replica.inner, self.with_history(|history| history.subscribe(selection, true)));
         let (reads, stopped, node) = (inner.reads.clone(), inner.shared.stopped.subscribe(), Arc::downgrade(inner));
-        Watch { subscription, ready: VecDeque::new(), node, leader_check: None, reads, stopped, is_over: false }
+        let ready = VecDeque::new();
+        Watch { subscription, ready, node, leader_check: None, reads, catching_up: None, stopped, is_over: false }
     }
 
     /// No entry is applied during `work`, and the history has all entries after it.
