@@ -158,7 +158,11 @@ fn requests(page: &mut Page, node: &Node) {
     let commands =
         node.catalog.names().zip(node.latencies.totals().map(|totals| totals.count)).filter(|(_, count)| *count > 0);
     page.labelled("counter", ["kv_commands_total", "Requests by command.", "command"], commands);
-    let errors = counters.errors().clone();
+    // Labels are text, so several codes may share one.
+    let mut errors = std::collections::BTreeMap::<String, u64>::new();
+    for (code, count) in &*counters.errors() {
+        *errors.entry(String::from_utf8_lossy(code).into_owned()).or_default() += count;
+    }
     page.labelled("counter", ["kv_errors_total", "Error replies by error code.", "code"], errors);
     let (ranges, sum) = node.latencies.all();
     let ranges = ranges.into_iter().map(|(end, count)| (end.map(|end| end.as_secs_f64()), count));

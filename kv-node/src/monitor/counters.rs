@@ -41,7 +41,7 @@ pub(crate) struct Counters {
     pub(crate) received_bytes: AtomicU64,
     pub(crate) sent_bytes: AtomicU64,
     pub(crate) lookups: Lookups,
-    errors: Mutex<BTreeMap<String, u64>>,
+    errors: Mutex<BTreeMap<Vec<u8>, u64>>,
 }
 
 /// The keys that reads have looked up.
@@ -55,16 +55,16 @@ impl Counters {
     /// Counts a reply if it is an error, by its first word. Returns whether it is.
     pub(crate) fn note(&self, reply: &Frame) -> bool {
         let Some(code) = reply.error_code() else { return false };
-        let code = String::from_utf8_lossy(&code[..code.len().min(ERROR_CODE_BYTES_MAX)]);
+        let code = &code[..code.len().min(ERROR_CODE_BYTES_MAX)];
         let mut errors = self.errors();
-        if errors.len() < ERROR_CODES_MAX || errors.contains_key(&*code) {
-            *errors.entry(code.into_owned()).or_default() += 1;
+        if errors.len() < ERROR_CODES_MAX || errors.contains_key(code) {
+            *errors.entry(code.to_vec()).or_default() += 1;
         }
         true
     }
 
     /// The number of error replies by their first word.
-    pub(crate) fn errors(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+    pub(crate) fn errors(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, u64>> {
         self.errors.lock()
     }
 

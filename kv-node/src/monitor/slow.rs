@@ -105,17 +105,18 @@ impl Slow {
         requests: &[Request<'_>],
         client: impl FnOnce() -> (String, Bytes),
     ) {
-        let (logged_from_us, sampled_from_ms) = (self.logged_from_us.load(Relaxed), self.sampled_from_ms.load(Relaxed));
-        if u64::try_from(logged_from_us).is_ok_and(|from_us| took.as_micros() >= from_us.into()) {
-            self.log(took, requests, client);
-        }
-        let took_ms = took.as_millis() as u64;
+        self.log(took, requests, client);
+        let (took_ms, sampled_from_ms) = (took.as_millis() as u64, self.sampled_from_ms.load(Relaxed));
         if sampled_from_ms > 0 && took_ms >= sampled_from_ms as u64 {
             self.events.lock().entry(kind).or_default().add(wall_clock_ms() / 1000, took_ms);
         }
     }
 
-    fn log(&self, took: Duration, requests: &[Request<'_>], client: impl FnOnce() -> (String, Bytes)) {
+    /// The same, but only for `SLOWLOG`.
+    pub(crate) fn log(&self, took: Duration, requests: &[Request<'_>], client: impl FnOnce() -> (String, Bytes)) {
+        if !u64::try_from(self.logged_from_us.load(Relaxed)).is_ok_and(|from_us| took.as_micros() >= from_us.into()) {
+            return;
+        }
         // There may be refused requests among them.
         let keys_count = |request: &&Request<'_>| match request.keys() {
             None if request.command.is_some() => usize::MAX,

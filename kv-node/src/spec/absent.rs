@@ -6,8 +6,8 @@ const COMMANDS: &str = "\
     acl|load cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|delslots \
     cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|meet cluster|myshardid \
     cluster|replicas cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot \
-    cluster|slaves debug failover latency|graph memory|malloc-stats memory|purge module|load module|loadex \
-    module|unload pfdebug pfselftest replicaof restore-asking slaveof \
+    cluster|slaves debug failover latency|graph module|load module|loadex module|unload pfdebug pfselftest \
+    replicaof restore-asking slaveof \
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop \
     arring arscan arseek arset client|import-source clusterscan cluster|cancelslotmigrations \
     cluster|flushslot cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats \

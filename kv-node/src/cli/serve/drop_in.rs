@@ -1,8 +1,12 @@
 //! `--drop-in`, and the settings that it turns on: those whose defaults hurt programs that were
 //! written for Redis.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use clap::builder::BoolishValueParser;
 use clap::{Arg, Args};
+
+use crate::monitor::slow::Slow;
 
 /// The settings that `--drop-in` turns on, unless they are set.
 pub(in crate::cli) const PARTS: [&str; 5] =
@@ -55,7 +59,30 @@ impl DropIn {
             .map(|part| part.unwrap_or(self.drop_in))
     }
 
+    /// As in Redis, `LATENCY` has no samples until a client asks for them.
+    pub(super) fn set_defaults(&self, slow: &Slow) {
+        if self.drop_in {
+            slow.sampled_from_ms.store(0, Relaxed);
+        }
+    }
+
     pub(super) fn disconnects(&self) -> bool {
         self.disconnect_when_unavailable.unwrap_or(self.drop_in)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn the_latency_monitor_is_off_as_in_redis() {
+        for (words, threshold_ms) in [(&["serve"][..], 100), (&["serve", "--drop-in"], 0)] {
+            let (given, slow) = (DropIn::augment_args(Command::new("serve")).get_matches_from(words), Slow::default());
+            DropIn::from_arg_matches(&given).unwrap().set_defaults(&slow);
+            assert_eq!(slow.sampled_from_ms.load(Relaxed), threshold_ms);
+        }
     }
 }

@@ -337,6 +337,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let about =
         About { client_address: args.listen.to_string(), peer_address: peer_address.to_owned(), dir: args.dir.clone() };
     let node = Node::with_options(starting.clone(), about, options);
+    args.drop_in.set_defaults(&node.slow);
     let shutdown = node.process.shutdown.get_or_init(CancellationToken::new);
     // Answers from the first moment to the last.
     let mut monitoring: JoinSet<()> = monitors.into_iter().map(|listener| http::run(listener, node.clone())).collect();

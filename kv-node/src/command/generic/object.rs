@@ -14,6 +14,7 @@ use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ANY_TIME, READ};
 use crate::spec::keys::{self, Keys};
 use crate::spec::{Argument, CommandError, Group};
+use crate::util::memory::{process_bytes, process_status};
 
 /// Longest value that Redis stores together with its metadata.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -100,10 +101,22 @@ pub(crate) const COMMANDS: &[Command] = &[
             },
             Command {
                 name: "memory|stats",
-                summary: "Returns the number of keys on this node, and their total size.",
-                differs: "Has only the fields `keys.count`, `keys.bytes-per-key` and `dataset.bytes`. `INFO memory` \
-                     shows the memory usage of the process.",
+                summary: "Returns the memory usage of this node and of its data.",
+                differs: "Lacks the fields about Redis' internals. The allocated memory is the resident memory.",
                 run: stats,
+                ..OF_NODE
+            },
+            Command {
+                name: "memory|malloc-stats",
+                summary: "Says that the allocator has no statistics, as Redis does without jemalloc.",
+                run: |_, _| Ok(Action::Reply(Frame::text("Stats not supported for the current allocator"))),
+                ..OF_NODE
+            },
+            Command {
+                name: "memory|purge",
+                tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+                summary: "Does nothing: a node returns free memory to the system by itself.",
+                run: |_, _| Ok(Action::Reply(Frame::OK)),
                 ..OF_NODE
             },
             Command {
@@ -169,10 +182,24 @@ fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     Action::report(move || {
         let (mut keys_count, mut bytes) = (0, 0);
         node.backend.read(&mut |view| (keys_count, bytes) = (view.total_len_and_bytes().0, view.memory_bytes()));
+        let status = process_status();
+        let [used_bytes, peak_bytes] = ["VmRSS:", "VmHWM:"].map(|name| process_bytes(&status, name));
+        let percentage = |part: u64, whole: u64| {
+            Frame::Double((100.0 * part.min(whole) as f64 / whole.max(1) as f64).to_string().into())
+        };
         Ok(Frame::map([
             ("keys.count", Frame::count(keys_count)),
             ("keys.bytes-per-key", Frame::count(bytes.checked_div(keys_count).unwrap_or(0))),
             ("dataset.bytes", Frame::count(bytes)),
+            ("dataset.percentage", percentage(bytes, used_bytes)),
+            ("peak.allocated", Frame::count(peak_bytes)),
+            ("peak.percentage", percentage(used_bytes, peak_bytes)),
+            ("total.allocated", Frame::count(used_bytes)),
+            ("overhead.total", Frame::count(used_bytes.saturating_sub(bytes))),
+            ("clients.normal", Frame::count(node.buffers.bytes())),
+            // As in `INFO`, resident and allocated memory are the same figure.
+            ("fragmentation", Frame::Double("1".into())),
+            ("fragmentation.bytes", Frame::Integer(0)),
         ]))
     })
 }

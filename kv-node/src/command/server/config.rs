@@ -159,7 +159,7 @@ fn formula(node: &Node) -> MemoryFormula {
 
 /// Every write is durable on a majority before it is confirmed. In terms of Redis' settings this is
 /// an append-only file with a sync at every write, and no periodic snapshots.
-fn fixed(node: &Node) -> [(&'static str, String); 17] {
+fn fixed(node: &Node) -> impl Iterator<Item = (&'static str, String)> {
     [
         ("appendfsync", "always".into()),
         ("appendonly", "yes".into()),
@@ -181,7 +181,20 @@ fn fixed(node: &Node) -> [(&'static str, String); 17] {
         ("tcp-keepalive", PROBE_AFTER.as_secs().to_string()),
         (IDLE_TIMEOUT, node.replication.idle_time_max().unwrap_or_default().as_secs().to_string()),
     ]
+    .into_iter()
+    .chain(ENCODINGS.map(|(name, value)| (name, value.to_owned())))
 }
+
+/// The settings with which Redis chooses the encoding of a value, and what a node does instead.
+const ENCODINGS: [(&str, &str); 7] = [
+    ("hash-max-listpack-entries", "128"),
+    ("hash-max-ziplist-entries", "128"),
+    ("hll-sparse-max-bytes", "3000"),
+    ("set-max-intset-entries", "128"),
+    ("set-max-listpack-entries", "128"),
+    ("zset-max-listpack-entries", "128"),
+    ("zset-max-ziplist-entries", "128"),
+];
 
 fn get(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let patterns: Vec<Vec<u8>> = request[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
@@ -206,11 +219,8 @@ fn settings(node: &Node, patterns: &[Vec<u8>]) -> Frame {
     let live = LIVE.iter().map(|live| (live.name, (live.value)(node).load(Relaxed).to_string()));
     // A node that belongs to no cluster yet does not know it.
     let protected_mode = node.access.protected_mode().map(|is_on| (protection::SETTING, yes_or_no(is_on).to_owned()));
-    let all = fixed(node)
-        .into_iter()
-        .chain([(NOTIFICATIONS, Classes::of(&node.replication).text())])
-        .chain(protected_mode)
-        .chain(live);
+    let all =
+        fixed(node).chain([(NOTIFICATIONS, Classes::of(&node.replication).text())]).chain(protected_mode).chain(live);
     let wanted = all.filter(|(name, _)| is_wanted(patterns, name));
     Frame::Map(wanted.map(|(name, value)| (Frame::text(name), Frame::text(value))).collect())
 }
@@ -337,8 +347,7 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandE
     if let Some(live) = LIVE.iter().find(|live| live.name.as_bytes().eq_ignore_ascii_case(name)) {
         return number_within(name, value, live.least, i64::MAX).map(|number| NewSetting::Live(live, number));
     }
-    let Some((_, present)) = fixed(node).into_iter().find(|(other, _)| other.as_bytes().eq_ignore_ascii_case(name))
-    else {
+    let Some((_, present)) = fixed(node).find(|(other, _)| other.as_bytes().eq_ignore_ascii_case(name)) else {
         let name = quote(name, 128);
         let text = format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'");
         return Err(CommandError::other(text));

@@ -2,8 +2,8 @@
 //! names and meaning; the rest is in a section `Raft`.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::fs::Metadata;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -56,7 +56,7 @@ struct Facts<'a> {
     stats: Stats,
 }
 
-type Section = fn(&mut String, &Facts<'_>);
+type Section = fn(&mut Vec<u8>, &Facts<'_>);
 
 const SECTIONS: [(&str, Section); 14] = [
     ("Server", server),
@@ -79,7 +79,7 @@ const SECTIONS_OF_SENTINEL: [(&str, Section); 4] = [
     ("Server", server),
     ("Clients", clients),
     ("CPU", processor),
-    ("Sentinel", |text, facts| text.push_str(&super::sentinel::info(facts.node))),
+    ("Sentinel", |text, facts| text.extend(super::sentinel::info(facts.node).bytes())),
 ];
 
 /// Sections that are shown only if they are requested, alone or with all others.
@@ -90,21 +90,22 @@ fn info(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let asked: Vec<Vec<u8>> = request[1..].iter().map(|section| section.to_ascii_lowercase()).collect();
     Action::report(move || {
         let (status, stats) = (node.backend.status(), node.backend.stats());
-        Ok(Frame::verbatim(report(&Facts { node: &node, is_sentinel, status, stats }, &asked)))
+        let text = report(&Facts { node: &node, is_sentinel, status, stats }, &asked).into();
+        Ok(Frame::Verbatim { format: *b"txt", text })
     })
 }
 
 /// The text of the requested sections, given in lower case, or of all but the long ones if none is
 /// requested.
-fn report(facts: &Facts<'_>, asked: &[Vec<u8>]) -> String {
+fn report(facts: &Facts<'_>, asked: &[Vec<u8>]) -> Vec<u8> {
     let all = asked.iter().any(|section| matches!(&section[..], b"all" | b"everything"));
     let usual = asked.is_empty() || asked.iter().any(|section| section == b"default");
-    let mut text = String::new();
+    let mut text = Vec::new();
     for (name, section) in if facts.is_sentinel { &SECTIONS_OF_SENTINEL[..] } else { &SECTIONS } {
         let is_asked = asked.iter().any(|asked| asked.eq_ignore_ascii_case(name.as_bytes()));
         if all || is_asked || usual && !LONG.contains(name) {
             if !text.is_empty() {
-                text.push_str("\r\n");
+                text.extend(b"\r\n");
             }
             line(&mut text, format_args!("# {name}"));
             section(&mut text, facts);
@@ -113,15 +114,15 @@ fn report(facts: &Facts<'_>, asked: &[Vec<u8>]) -> String {
     text
 }
 
-fn line(text: &mut String, line: std::fmt::Arguments<'_>) {
-    write!(text, "{line}\r\n").expect("a string takes all that is written to it");
+fn line(text: &mut Vec<u8>, line: std::fmt::Arguments<'_>) {
+    write!(text, "{line}\r\n").expect("a vector takes all that is written to it");
 }
 
-fn field(text: &mut String, name: &str, value: impl std::fmt::Display) {
+fn field(text: &mut Vec<u8>, name: &str, value: impl std::fmt::Display) {
     line(text, format_args!("{name}:{value}"));
 }
 
-fn server(text: &mut String, Facts { node, is_sentinel, .. }: &Facts<'_>) {
+fn server(text: &mut Vec<u8>, Facts { node, is_sentinel, .. }: &Facts<'_>) {
     let uptime = node.replication.uptime().as_secs();
     field(text, "redis_version", REDIS_VERSION);
     field(text, "server_name", SERVER_NAME);
@@ -138,7 +139,7 @@ fn server(text: &mut String, Facts { node, is_sentinel, .. }: &Facts<'_>) {
     field(text, "executable", std::env::current_exe().unwrap_or_default().display());
 }
 
-fn clients(text: &mut String, Facts { node, .. }: &Facts<'_>) {
+fn clients(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     field(text, "connected_clients", node.counters.connections_open.load(Relaxed));
     field(text, "maxclients", node.options.clients_count_max);
     let all = node.connections.all();
@@ -155,7 +156,7 @@ fn clients(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     field(text, "watching_clients", all.iter().filter(|one| one.activity.watched.load(Relaxed) > 0).count());
 }
 
-fn memory(text: &mut String, Facts { node, .. }: &Facts<'_>) {
+fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     let MemoryStatus { formula, bytes_by_formula, limit_bytes } = MemoryStatus::of(node);
     let limit_bytes = limit_bytes.unwrap_or(0);
     let status = process_status();
@@ -196,7 +197,7 @@ fn in_mib(bytes: u64) -> String {
 const PEAK: [&str; 2] = ["used_memory_peak", "used_memory_peak_human"];
 
 /// The fields of RDB are about checkpoints, and those of the AOF about the log.
-fn persistence(text: &mut String, Facts { node, status, stats, .. }: &Facts<'_>) {
+fn persistence(text: &mut Vec<u8>, Facts { node, status, stats, .. }: &Facts<'_>) {
     let verdict = |has_failed| if has_failed { "err" } else { "ok" };
     let last_save = verdict(node.process.has_save_failed.load(Relaxed));
     field(text, "loading", u8::from(status.cluster.is_none() || node.backend.is_loading()));
@@ -214,7 +215,7 @@ fn persistence(text: &mut String, Facts { node, status, stats, .. }: &Facts<'_>)
     field(text, "aof_current_size", log_bytes(node));
 }
 
-fn stats(text: &mut String, Facts { node, .. }: &Facts<'_>) {
+fn stats(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     let counters = &node.counters;
     field(text, "total_connections_received", counters.connections_accepted.load(Relaxed));
     field(text, "total_commands_processed", counters.commands.load(Relaxed));
@@ -236,13 +237,17 @@ fn stats(text: &mut String, Facts { node, .. }: &Facts<'_>) {
         node.presence.visit(&[kind as u8], |topic, _| _ = topics.insert(topic.clone()));
         field(text, name, topics.len());
     }
+    let (keys_count, items_count, prefixes_count) = node.pubsub.listeners.lock().caches.counts();
+    field(text, "tracking_total_keys", keys_count);
+    field(text, "tracking_total_items", items_count);
+    field(text, "tracking_total_prefixes", prefixes_count);
     field(text, "total_error_replies", counters.errors().values().sum::<u64>());
 }
 
 /// A follower reports the leader as its master, as a Redis replica would. Unlike one, it accepts
 /// writes and forwards them. Connected nodes hear from each other several times a second, so their
 /// lag in seconds is 0.
-fn replication(text: &mut String, Facts { node, status, .. }: &Facts<'_>) {
+fn replication(text: &mut Vec<u8>, Facts { node, status, .. }: &Facts<'_>) {
     let followers: Vec<_> = status.peers.iter().filter(|peer| peer.connected).collect();
     if status.role == Role::Leader {
         field(text, "role", "master");
@@ -272,7 +277,7 @@ fn replication(text: &mut String, Facts { node, status, .. }: &Facts<'_>) {
     replicas.iter().enumerate().for_each(|(number, line)| field(text, &format!("redis_replica{number}"), line));
 }
 
-fn processor(text: &mut String, _: &Facts<'_>) {
+fn processor(text: &mut Vec<u8>, _: &Facts<'_>) {
     let status = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The name of the program, in parentheses, may have spaces. The state follows it.
     let fields: Vec<&str> = status.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
@@ -282,13 +287,16 @@ fn processor(text: &mut String, _: &Facts<'_>) {
     }
 }
 
-fn errors(text: &mut String, Facts { node, .. }: &Facts<'_>) {
+fn errors(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     for (code, count) in &*node.counters.errors() {
-        line(text, format_args!("errorstat_{code}:count={count}"));
+        // A script can choose any bytes. As in Redis, only those that structure the text change.
+        text.extend(b"errorstat_");
+        text.extend(code.iter().map(|byte| if b"#:\r\n".contains(byte) { b'_' } else { *byte }));
+        line(text, format_args!(":count={count}"));
     }
 }
 
-fn commands(text: &mut String, Facts { node, .. }: &Facts<'_>) {
+fn commands(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     for (name, totals) in node.catalog.names().zip(node.latencies.totals()) {
         if totals.count + totals.refused > 0 {
             let (us, count) = (totals.time.as_micros(), totals.count);
@@ -304,7 +312,7 @@ fn commands(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     }
 }
 
-fn latencies(text: &mut String, Facts { node, .. }: &Facts<'_>) {
+fn latencies(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     for (name, number) in node.catalog.names().zip(0..) {
         let quantiles = [0.5, 0.99, 0.999].map(|part| node.latencies.quantile(number, part));
         if let [Some(p50), Some(p99), Some(p999)] = quantiles {
@@ -313,11 +321,11 @@ fn latencies(text: &mut String, Facts { node, .. }: &Facts<'_>) {
     }
 }
 
-fn cluster(text: &mut String, Facts { node, .. }: &Facts<'_>) {
+fn cluster(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     field(text, "cluster_enabled", u8::from(node.mode() == "cluster"));
 }
 
-fn raft(text: &mut String, facts: &Facts<'_>) {
+fn raft(text: &mut Vec<u8>, facts: &Facts<'_>) {
     raft_members(text, facts);
     raft_log(text, facts);
     let Facts { node, stats, .. } = facts;
@@ -326,7 +334,7 @@ fn raft(text: &mut String, facts: &Facts<'_>) {
     field(text, "proxy_failed_reqs", stats.commands_forwarded_again + unanswered.load(Relaxed));
 }
 
-fn raft_members(text: &mut String, Facts { status, .. }: &Facts<'_>) {
+fn raft_members(text: &mut Vec<u8>, Facts { status, .. }: &Facts<'_>) {
     let yes_or_no = |is_so| if is_so { "yes" } else { "no" };
     // By id: while a member is replaced by another with its id, both vote.
     let voters: BTreeSet<NodeId> = status.configuration.all_voters().map(|member| member.id).collect();
@@ -334,7 +342,7 @@ fn raft_members(text: &mut String, Facts { status, .. }: &Facts<'_>) {
     field(text, "state", if status.cluster.is_some() { "up" } else { "waiting for the other nodes" });
     // Clients that find two fields `role` use the last one, and expect that of the section
     // Replication.
-    if !text.contains("\nrole:") {
+    if !text.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"role:")) {
         field(text, "role", role_name(status.role));
     }
     field(text, "raft_role", role_name(status.role));
@@ -360,7 +368,7 @@ fn raft_members(text: &mut String, Facts { status, .. }: &Facts<'_>) {
     }
 }
 
-fn raft_log(text: &mut String, Facts { node, status, stats, .. }: &Facts<'_>) {
+fn raft_log(text: &mut Vec<u8>, Facts { node, status, stats, .. }: &Facts<'_>) {
     field(text, "log_entries", status.last.get().saturating_sub(status.base.get()));
     field(text, "current_index", status.last);
     field(text, "commit_index", status.committed);
@@ -405,7 +413,7 @@ pub(crate) fn files(node: &Node, part: &str, suffix: &str) -> Vec<(PathBuf, Meta
     })
 }
 
-fn keyspace(text: &mut String, Facts { node, .. }: &Facts<'_>) {
+fn keyspace(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     let (mut spaces, store) = (Vec::new(), node.backend.fork());
     node.backend.read(&mut |view| spaces = view.spaces().filter(|(space, _)| *space != Space::SYSTEM).collect());
     for (space, pairs) in spaces {

@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         name: "monitor",
         reach: Reach::AllValues,
         summary: "Streams the requests that this node receives.",
-        differs: "A line is cut after 1 MiB. Its user needs read access to all keys.",
+        differs: "A line is cut after 1 MiB. Its user needs read access to all keys, because the lines show them.",
         run: monitor,
         ..SERVER
     },

@@ -33,7 +33,8 @@ const DATA: Argument = Argument::block("data", &[Argument::string("field"), Argu
 const ADDED: Argument = Argument::integer("entries-added").after("ENTRIESADDED").optional();
 const DELETED: Argument = Argument::string("max-deleted-id").after("MAXDELETEDID").optional();
 
-const EXACT: &str = "`~` trims exactly, up to its `LIMIT`.";
+const EXACT: &str = "`~` trims exactly, up to its `LIMIT`. Redis may keep more, depending on its blocks in memory, \
+                     which are no part of the replicated state.";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {

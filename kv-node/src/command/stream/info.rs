@@ -125,6 +125,10 @@ fn known(count: Option<u64>) -> Frame {
     count.map_or(Frame::Null, Frame::count)
 }
 
+fn lag(stream: StreamRef<'_>, group: Group<'_>) -> Frame {
+    stream.signed_lag(group).map_or(Frame::Null, |lag| Frame::Integer(lag.try_into().unwrap_or(i64::MAX)))
+}
+
 fn pending(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let (missing, group) = (no_key_or_group(&request[1], &request[2]), request[2].clone());
     if request.len() == 3 {
@@ -179,7 +183,7 @@ fn groups(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
                 ("pending", Frame::count(stream.pending_count(group.name, None))),
                 ("last-delivered-id", id_frame(group.last_delivered)),
                 ("entries-read", known(group.read_count)),
-                ("lag", known(stream.lag(group))),
+                ("lag", lag(stream, group)),
             ])
         })
     })))
@@ -265,7 +269,7 @@ fn whole_group(stream: StreamRef<'_>, group: Group<'_>, count: usize) -> Frame {
         ("name", bulk(group.name)),
         ("last-delivered-id", id_frame(group.last_delivered)),
         ("entries-read", known(group.read_count)),
-        ("lag", known(stream.lag(group))),
+        ("lag", lag(stream, group)),
         ("pel-count", Frame::count(stream.pending_count(group.name, None))),
         ("pending", array(stream.pending(group.name, ALL).take(count), |one| pending(one, true))),
         ("consumers", array(consumers_of(stream, group.name), consumer)),

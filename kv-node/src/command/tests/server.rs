@@ -137,18 +137,17 @@ async fn slow_requests_are_shown() {
     one.check("SET a 1", "+OK\r\n").await;
     one.check("CLIENT SETNAME me", "+OK\r\n").await;
     one.check("GET a", "$1\r\n1\r\n").await;
-    one.check("SLOWLOG LEN", ":2\r\n").await;
     let entries = node.slow.entries(9);
-    let shown = entries.iter().map(|entry| (entry.id, entry.request.concat(), &entry.client_name[..]));
-    assert_eq!(shown.collect::<Vec<_>>(), [(1, b"GETa".to_vec(), &b"me"[..]), (0, b"SETa1".to_vec(), &b""[..])]);
-    let entry = |id: usize, words: &str| {
-        let (at, took) = (entries[1 - id].at_s, entries[1 - id].took.as_micros());
-        format!("*6\r\n:{id}\r\n:{at}\r\n:{took}\r\n{words}$0\r\n\r\n")
-    };
-    one.check("SLOWLOG GET 1", &format!("*1\r\n{}$2\r\nme\r\n", entry(1, "*2\r\n$3\r\nGET\r\n$1\r\na\r\n"))).await;
+    let shown = entries.iter().map(|entry| (entry.id, entry.request[0].clone(), &entry.client_name[..]));
+    let expected = [(3, "GET", "me"), (2, "CLIENT", "me"), (1, "SET", ""), (0, "CONFIG", "")];
+    assert_eq!(shown.collect::<Vec<_>>(), expected.map(|(id, word, name)| (id, word.into(), name.as_bytes())));
+    let (at, took) = (entries[0].at_s, entries[0].took.as_micros());
+    let entry = format!("*6\r\n:3\r\n:{at}\r\n:{took}\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n$0\r\n\r\n$2\r\nme\r\n");
+    one.check("SLOWLOG GET 1", &format!("*1\r\n{entry}")).await;
+    one.check("SLOWLOG LEN", ":5\r\n").await;
     one.check("SLOWLOG GET -2", "-ERR count should be greater than or equal to -1\r\n").await;
     one.check("SLOWLOG RESET", "+OK\r\n").await;
-    one.check("SLOWLOG GET -1", "*0\r\n").await;
+    assert_eq!(node.slow.entries(9).into_iter().map(|entry| entry.request).collect::<Vec<_>>(), [["SLOWLOG", "RESET"]]);
 }
 
 #[tokio::test]
@@ -312,4 +311,32 @@ fn a_backup_is_read_in_pieces() {
     let refusing = Arc::new(TestBackend::refusing(WriteError::NoLeader, ReadError::NoLeader));
     assert!(talk_to(Arc::clone(&refusing), b"KV.BACKUP STALE\r\n").starts_with('-'));
     assert!(talk_to(refusing, b"KV.BACKUP\r\n").starts_with("-LOADING this node is not in a cluster yet"));
+}
+
+#[test]
+fn error_codes_keep_their_bytes() {
+    let sent = b"EVAL \"return redis.error_reply('\\xff:A b')\" 0\r\nINFO errorstats\r\n";
+    let told = super::exchange(Arc::new(TestBackend::new()), NodeOptions::default(), sent).escape_ascii().to_string();
+    assert!(told.contains(r"errorstat_\xff_A:count=1"), "{told}");
+}
+
+#[test]
+fn tools_find_the_fields_of_redis() {
+    assert!(talk("INFO stats\r\n").contains("tracking_total_keys:0\r\n"));
+    check(&["CONFIG GET hash-max-listpack-entries"], "*2\r\n$25\r\nhash-max-listpack-entries\r\n$3\r\n128\r\n");
+    let fields = |count| (0..count).map(|field| format!(" {field} v")).collect::<String>();
+    let (small, large) = (format!("HSET a{}", fields(128)), format!("HSET b{}", fields(129)));
+    let replies = ":128\r\n:129\r\n$8\r\nlistpack\r\n$9\r\nhashtable\r\n";
+    check(&[&small, &large, "OBJECT ENCODING a", "OBJECT ENCODING b"], replies);
+    let stats = talk("HELLO 3\r\nMEMORY STATS\r\n");
+    for field in ["peak.allocated\r\n:", "dataset.percentage\r\n,", "peak.percentage\r\n,", "fragmentation\r\n,"] {
+        assert!(stats.contains(field), "{field} in {stats}");
+    }
+    check(&["MEMORY PURGE", "MEMORY MALLOC-STATS"], "+OK\r\n$45\r\nStats not supported for the current allocator\r\n");
+}
+
+#[test]
+fn a_group_that_has_read_more_than_was_added_has_a_negative_lag() {
+    let told = talk("XADD s 1 f v\r\nXGROUP CREATE s g 1 ENTRIESREAD 2\r\nXINFO GROUPS s\r\n");
+    assert!(told.ends_with("lag\r\n:-1\r\n"), "{told}");
 }

@@ -204,7 +204,9 @@ pub(crate) struct Caches {
     all: Vec<Weak<Cache>>,
     broadcast: Vec<Weak<Cache>>,
     by_key: HashMap<Bytes, BTreeMap<u64, Weak<Cache>>>,
-    bytes: usize,
+    /// The pairs of a key and a client in `by_key`.
+    items_count: usize,
+    keys_bytes: usize,
 }
 
 impl Caches {
@@ -226,22 +228,29 @@ impl Caches {
         !self.all.is_empty()
     }
 
+    /// The numbers of tracked keys, of their pairs with a client, and of distinct prefixes.
+    pub(crate) fn counts(&self) -> (usize, usize, usize) {
+        let caches = self.broadcast.iter().filter_map(Weak::upgrade);
+        let prefixes: HashSet<Bytes> = caches.flat_map(|cache| cache.prefixes.lock().clone()).collect();
+        (self.by_key.len(), self.items_count, prefixes.len())
+    }
+
     fn has(&self, cache: &Cache, key: &[u8]) -> bool {
         self.by_key.get(key).is_some_and(|readers| readers.contains_key(&cache.connection.id))
     }
 
     /// A client is about to read a key.
     pub(crate) fn note(&mut self, connections: &Connections, cache: &Arc<Cache>, key: &[u8]) {
-        if self.bytes > TABLE_BYTES_MAX {
+        if self.keys_bytes + self.items_count * CLIENT_BYTES > TABLE_BYTES_MAX {
             let evicted: Vec<Bytes> = self.by_key.keys().step_by(8).cloned().collect();
             evicted.iter().for_each(|key| self.forget(key).iter().for_each(|cache| cache.tell(connections, Some(key))));
         }
         let readers = self.by_key.entry(Bytes::copy_from_slice(key)).or_insert_with(|| {
-            self.bytes += KEY_BYTES + key.len();
+            self.keys_bytes += KEY_BYTES + key.len();
             BTreeMap::new()
         });
         if readers.insert(cache.connection.id, Arc::downgrade(cache)).is_none() {
-            self.bytes += CLIENT_BYTES;
+            self.items_count += 1;
         }
     }
 
@@ -265,20 +274,21 @@ impl Caches {
 
     fn tell_and_forget(&mut self, connections: &Connections, cache: &Cache, key: &Bytes) {
         let tracked = self.by_key.get_mut(key).and_then(|readers| readers.remove(&cache.connection.id));
-        self.bytes -= tracked.map_or(0, |_| CLIENT_BYTES);
+        self.items_count -= usize::from(tracked.is_some());
         cache.tell(connections, Some(key));
     }
 
     /// Returns the caches that may have the key.
     fn forget(&mut self, key: &Bytes) -> Vec<Arc<Cache>> {
         let Some(readers) = self.by_key.remove(key) else { return Vec::new() };
-        self.bytes -= KEY_BYTES + key.len() + readers.len() * CLIENT_BYTES;
+        self.keys_bytes -= KEY_BYTES + key.len();
+        self.items_count -= readers.len();
         readers.values().filter_map(Weak::upgrade).collect()
     }
 
     /// Any key may have changed.
     pub(super) fn invalidate_all(&mut self, connections: &Connections) {
-        (self.by_key, self.bytes) = Default::default();
+        (self.by_key, self.items_count, self.keys_bytes) = Default::default();
         self.live().for_each(|cache| cache.tell(connections, None));
     }
 }

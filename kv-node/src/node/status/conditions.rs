@@ -122,7 +122,7 @@ impl Facts {
             Some((store.memory_bytes(), store.memory_ceiling_bytes().filter(|_| !store.writes_evict())?))
         };
         let memory = node.replication.with_store(limited).flatten();
-        let refusals = node.counters.errors().get("OOM").copied().unwrap_or(0);
+        let refusals = node.counters.errors().get(&b"OOM"[..]).copied().unwrap_or(0);
         let (seen, flaws) = (&node.incidents, stats.scrub_flaws + stats.entries_repaired + stats.checkpoints_skipped);
         Facts {
             id: status.me.id,

@@ -264,6 +264,13 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         self.send_mail()
     }
 
+    /// Sends the invalidations ahead of the reply to a pop, which no client caches. A worker must
+    /// not find values in its cache that are older than its job. Returns `false` if the connection
+    /// has to end.
+    fn send_invalidations(&mut self) -> bool {
+        !self.client.has_invalidations || self.client.protocol != Protocol::Resp3 || self.send_mail()
+    }
+
     /// Sends the letters that may be sent. Returns `false` if the connection has to end.
     fn send_mail(&mut self) -> bool {
         let is_sent = may_listen(&mut self.client)
@@ -318,9 +325,13 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         let mut batch = Batch::new(&received.requests, &self.client, fence);
         let mut is_waiting = false;
         let (next, mut replies) = loop {
+            let is_popping = batch.waits_for_element();
             let Some((next, replies)) = self.run_batch(&mut batch, is_waiting, stopped.as_mut()).await else {
                 return Some(End::Now);
             };
+            if is_popping && replies.len() == 1 && !self.send_invalidations() {
+                return Some(End::Now);
+            }
             if next != Next::Wait {
                 break (next, replies);
             }

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures::FutureExt;
 use kv_repl::transport::memory::MemoryNetwork;
-use kv_repl::{Replica, ReplicaConfig, ReplicatedStore};
+use kv_repl::{ChangesError, Replica, ReplicaConfig, ReplicatedStore};
 use kv_store::{Index, Store};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, split};
 use tokio::time::timeout;
@@ -383,4 +384,41 @@ fn a_read_buffer_is_used_again_from_its_start_unless_it_has_grown() {
     drop(buffer.split());
     super::rewind(&mut buffer);
     assert_eq!(buffer.capacity(), super::READ_BUFFER_BYTES);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalidations_come_before_the_element_that_was_pushed_after_them() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (replica, node) = replicating(dir.path(), 1 << 20, NodeOptions::default()).await;
+    replica.wait_ready(PATIENCE).await.expect("it leads");
+    let (mut worker, mut writer) = (Talk::of(1, node.clone()), Talk::of(2, node.clone()));
+    worker.send(b"CLIENT REPLY SKIP\r\nHELLO 3\r\nCLIENT TRACKING ON\r\n").await;
+    worker.expect("+OK\r\n").await;
+    for _ in 0..10 {
+        worker.send(b"GET a\r\n").await;
+        worker.expect("_\r\n").await;
+        assert_eq!(node.pubsub.listeners.lock().caches.counts(), (1, 1, 0));
+        worker.send(b"BLPOP q 0\r\n").await;
+        writer.send(b"SET a 1\r\nDEL a\r\nRPUSH q x\r\n").await;
+        writer.expect("+OK\r\n:1\r\n:1\r\n").await;
+        worker.expect(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n*2\r\n$1\r\nq\r\n$1\r\nx\r\n").await;
+        assert_eq!(node.pubsub.listeners.lock().caches.counts(), (0, 0, 0));
+    }
+}
+
+/// `PROGRESS` and each request of the client drop the wait for the next update.
+#[tokio::test]
+async fn a_watch_from_another_cluster_ends_however_often_its_wait_is_dropped() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (replica, _node) = replicating(dir.path(), 1 << 20, NodeOptions::default()).await;
+    let mut watch = ReplicatedStore::from(replica).watch_prefix(b"").after(Index::new(1 << 40));
+    let end = async {
+        loop {
+            match watch.next().now_or_never() {
+                Some(end) => break end,
+                None => tokio::time::sleep(std::time::Duration::from_millis(1)).await,
+            }
+        }
+    };
+    assert!(matches!(timeout(PATIENCE, end).await, Ok(Some(Err(ChangesError::Gone { .. })))));
 }

@@ -229,15 +229,22 @@ impl<'a> StreamRef<'a> {
     /// How many entries a group has yet to get, as Redis counts them; `None` if removed entries
     /// make that unknown.
     pub fn lag(self, group: Group<'_>) -> Option<u64> {
+        self.signed_lag(group).map(|lag| u64::try_from(lag).unwrap_or(0))
+    }
+
+    /// Like [`lag`](StreamRef::lag), but negative if the group was told that it has read more
+    /// entries than were added.
+    pub fn signed_lag(self, group: Group<'_>) -> Option<i128> {
         let (head, first) = (self.head(), self.first_id());
         if head.added_count == 0 || self.is_empty() {
             return Some(0);
         }
         if group.last_delivered < first && head.greatest_removed < first {
-            return Some(self.len());
+            return Some(self.len().into());
         }
         let known = group.read_count.filter(|_| !self.has_gap_from(group.last_delivered));
-        known.or_else(|| self.added_until(group.last_delivered)).map(|read| head.added_count.saturating_sub(read))
+        let read_count = known.or_else(|| self.added_until(group.last_delivered))?;
+        Some(i128::from(head.added_count) - i128::from(read_count))
     }
 
     /// Whether an entry from this id on may have been removed from between others.

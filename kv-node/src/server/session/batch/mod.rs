@@ -251,11 +251,19 @@ impl<'a> Batch<'a> {
     /// Handles the next request. Returns what happens to the connection if the batch stops there.
     async fn handle(&mut self, client: &mut Client, request: Request<'a>) -> Option<Next> {
         let database = client.database;
+        // The other requests are timed with their work, or are only queued.
+        let is_local = client.transaction.is_none() && !request.command.is_some_and(fence::uses_data);
+        let started = is_local.then(Instant::now);
         let planned = plan(client, request);
         let slot = self.add_reply(client, request);
         match planned {
             Planned::PendingWork(step) => self.steps.push_back((slot, step)),
-            Planned::Reply(frame) => self.reply_at_once(client, slot, frame),
+            Planned::Reply(frame) => {
+                if let Some(started) = started.filter(|_| self.replies[slot].command.is_some()) {
+                    client.node.slow.log(started.elapsed(), &[request], || client.connection.address_and_name());
+                }
+                self.reply_at_once(client, slot, frame);
+            }
             Planned::Session(action) => return Box::pin(self.serve_session(client, slot, action)).await,
         }
         if let Some(before) = client.subscribed_before.take() {
