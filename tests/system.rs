@@ -22,4 +22,5 @@ mod outages;
 mod recover;
 mod releases;
 mod settings;
+mod shards;
 mod survival;

@@ -280,7 +280,7 @@ const LAYERS: [(&str, &str); 4] = [
     ),
     (
         "kv-node/src/node",
-        "options calls process replication clients access jobs pubsub blocking eviction sentinel export Node client \
+        "options calls process replication clients access jobs pubsub blocking eviction sentinel shards export Node client \
          status",
     ),
 ];

@@ -15,23 +15,30 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
 use super::remote::access::Access;
+use super::remote::client::Client;
 use super::remote::nodes::ask;
 use super::serve::client_tls::ClientTlsArgs;
 use super::serve::peer_tls::PeerTlsArgs;
 use super::serve::protected_mode::ProtectedMode;
 use super::{print_error, print_line, settings, shell};
+use crate::resp::Frame;
 use children::{Children, Ended};
 
 /// From a node's client port to its port for the other nodes.
 const PEER_PORT_OFFSET: u16 = 100;
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 /// Time between two checks whether there is a leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(super) struct ClusterArgs {
-    /// Number of nodes
+    /// Number of nodes; with --shards, of each shard
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=7))]
     pub(super) nodes: u16,
+    /// Divide the keys among this many shards, each with its own nodes. Clients must then use the
+    /// protocol of Redis Cluster
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=14))]
+    shards: Option<u16>,
     /// Data directory for all nodes; a later start with the same directory keeps the data
     #[arg(long, default_value = "./kv-cluster")]
     pub(super) dir: PathBuf,
@@ -78,6 +85,8 @@ enum ClusterError {
     NoAuthority,
     #[error("all nodes have exited")]
     AllEnded,
+    #[error("the ports of so many nodes would exceed 65535: choose a lower --port or --http-port")]
+    PortsTooHigh,
 }
 
 /// How one node is started.
@@ -117,7 +126,7 @@ async fn cluster(args: &ClusterArgs) -> Result<(), ClusterError> {
         let pid = children.start(plan)?;
         print_node(plan, pid);
     }
-    let result = watch(&plans, &access, &mut children, &mut stop).await;
+    let result = watch(&plans, args.shards, &access, &mut children, &mut stop).await;
     print_line("stopping all nodes");
     for ended in children.stop().await {
         if !ended.is_success() {
@@ -130,11 +139,23 @@ async fn cluster(args: &ClusterArgs) -> Result<(), ClusterError> {
 /// Prints the leader and each node that ends, until a signal comes.
 async fn watch(
     plans: &[NodePlan],
+    shards: Option<u16>,
     access: &Access,
     children: &mut Children,
     stop: &mut StopSignals,
 ) -> Result<(), ClusterError> {
-    let leader = wait_for_leader(plans, access);
+    let leader = async {
+        let mut lines = Vec::new();
+        for (number, nodes) in (1..).zip(plans.chunks(plans.len() / usize::from(shards.unwrap_or(1)))) {
+            let leader = wait_for_leader(nodes, access).await;
+            let of = if shards.is_some() { format!(" of shard {number}") } else { String::new() };
+            lines.push(format!("leader{of}: node {} ({})", leader.id, leader.clients));
+        }
+        if shards.is_some() {
+            wait_for_slots(plans, access).await;
+        }
+        lines.join("\n")
+    };
     tokio::pin!(leader);
     let mut leading = false;
     loop {
@@ -147,11 +168,11 @@ async fn watch(
             },
             leader = &mut leader, if !leading => {
                 leading = true;
-                print_line(format_args!("\nleader: node {} ({})", leader.id, leader.clients));
+                print_line(format_args!("\n{leader}"));
                 if let Some(http) = &plans[0].http {
                     print_line(format_args!("status page: http://{http}/"));
                 }
-                print_examples(plans, access);
+                print_examples(plans, shards.is_some(), access);
             }
         }
     }
@@ -178,6 +199,21 @@ async fn wait_for_leader(plans: &[NodePlan], access: &Access) -> NodePlan {
     }
 }
 
+/// Waits until every node that runs knows the owner of every slot.
+async fn wait_for_slots(plans: &[NodePlan], access: &Access) {
+    for plan in plans {
+        let (address, access) = (plan.clients.clone(), access.clone());
+        let lacks_slots = move || {
+            let info = Client::connect_with(&address, ANSWER_TIME_MAX, &access)
+                .and_then(|mut node| node.call(&["CLUSTER", "INFO"]));
+            matches!(info, Ok(Frame::Bulk(info)) if info.starts_with(b"cluster_state:fail"))
+        };
+        while tokio::task::spawn_blocking(lacks_slots.clone()).await.unwrap_or(false) {
+            sleep(LEADER_PAUSE).await;
+        }
+    }
+}
+
 fn print_node(plan: &NodePlan, pid: u32) {
     print_line(format_args!("node {}: pid {pid}, clients {}, peers {}", plan.id, plan.clients, plan.peers));
     print_line(format_args!("  {}", plan.command_line()));
@@ -188,9 +224,9 @@ fn report(ended: &Ended, remaining: usize) {
     print_line(format_args!("nodes still running: {remaining}; to restart this one, run its command shown above"));
 }
 
-fn print_examples(plans: &[NodePlan], access: &Access) {
+fn print_examples(plans: &[NodePlan], is_sharded: bool, access: &Access) {
     let port = |number: usize| plans[number % plans.len()].clients.rsplit(':').next().unwrap_or_default().to_owned();
-    let (redis_cli, program) = (access.redis_cli(), shell::program());
+    let (redis_cli, program) = (access.redis_cli() + if is_sharded { " -c" } else { "" }, shell::program());
     let options =
         shell::join([OsString::from("--addr"), plans[0].clients.clone().into()].into_iter().chain(access.options()));
     print_line("\nTry, in another terminal:");
@@ -203,23 +239,37 @@ fn print_examples(plans: &[NodePlan], access: &Access) {
 
 fn plan(args: &ClusterArgs) -> Result<Vec<NodePlan>, ClusterError> {
     let program = std::env::current_exe()?;
-    let ports = |id: u16| (args.port + id - 1, args.port + id - 1 + PEER_PORT_OFFSET);
-    let all: Vec<String> = (1..=args.nodes).map(|id| format!("{id}=127.0.0.1:{}", ports(id).1)).collect();
-    (1..=args.nodes)
+    let count = args.nodes * args.shards.unwrap_or(1);
+    let mut highest = [args.port + PEER_PORT_OFFSET].into_iter().chain(args.http_port);
+    if highest.any(|first| first.checked_add(count - 1).is_none()) {
+        return Err(ClusterError::PortsTooHigh);
+    }
+    let ports = |id: u16| (args.port + (id - 1), args.port + (id - 1) + PEER_PORT_OFFSET);
+    let (shard_of, peer) =
+        (|id: u16| id.div_ceil(args.nodes), |name: u16, id| format!("{name}=127.0.0.1:{}", ports(id).1));
+    let shard_peers: Vec<String> = (1..=count).map(|id| peer(shard_of(id), id)).collect();
+    (1..=count)
         .map(|id| {
             let (client_port, peer_port) = ports(id);
             let dir = args.dir.join(format!("node{id}"));
             let failed = |source| ClusterError::Directory { path: dir.clone(), source };
             kv_wal::directory::create(&dir).map_err(failed)?;
             let (clients, peers) = (format!("127.0.0.1:{client_port}"), format!("127.0.0.1:{peer_port}"));
+            let all: Vec<String> =
+                (1..=count).filter(|other| shard_of(*other) == shard_of(id)).map(|id| peer(id, id)).collect();
+            let shard =
+                args.shards.map(|_| [("--shard", shard_of(id).to_string()), ("--shard-peers", shard_peers.join(","))]);
             let options = [
                 ("--id", id.to_string()),
                 ("--listen", clients.clone()),
                 ("--peer-listen", peers.clone()),
                 ("--peers", all.join(",")),
             ];
-            let http = args.http_port.map(|first| format!("127.0.0.1:{}", first + id - 1));
-            let options = options.into_iter().chain(http.clone().map(|address| ("--http", address)));
+            let http = args.http_port.map(|first| format!("127.0.0.1:{}", first + (id - 1)));
+            let options = options
+                .into_iter()
+                .chain(shard.into_iter().flatten())
+                .chain(http.clone().map(|address| ("--http", address)));
             let options = options.flat_map(|(option, value)| [option.into(), value.into()]);
             let files = [shell::option("dir", &dir)].into_iter().chain(args.protection());
             let drop_in = args.drop_in.then(|| "--drop-in".into());

@@ -1,12 +1,13 @@
 //! `CLUSTER` and what belongs to it: shows the nodes as clients of a Redis Cluster expect them. The
-//! leader has all slots, and the other nodes are its replicas.
+//! leader of each shard is a master, and its other nodes are replicas.
 
 use std::fmt::Write as _;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_repl::{NodeId, Obstacle, ReplicaStatus, Role};
-use kv_store::{Index, ReadView, Term};
+use kv_store::{Index, ReadView};
 
 use super::read::LONG;
 use super::table::{Command, help};
@@ -15,10 +16,11 @@ use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::options::{FollowerMode, split_address};
 use crate::node::replication::staleness::Staleness;
+use crate::node::shards::Owner;
+use crate::node::shards::map::{Member, Shard, long_id};
 use crate::resp::Frame;
 use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Request, Spec};
-use crate::util::hex::hex;
 use crate::util::slots::{SLOTS_COUNT, slot_of};
 
 const CLUSTER: Command =
@@ -80,18 +82,18 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|slots",
         tips: VARYING,
-        summary: "Returns the leader, which owns all slots, and its followers.",
-        run: |client, _| Ok(Action::Reply(slots(&members(&client.node)))),
+        summary: "Returns each range of slots, with the leader and the followers of its shard.",
+        run: |client, _| Ok(Action::Reply(slots(&client.node.shard_map()))),
         ..CLUSTER
     },
     Command {
         name: "cluster|shards",
         tips: VARYING,
         since: "7.0.0",
-        summary: "Returns the only shard, with the role and health of each node.",
+        summary: "Returns the shards, with the role and health of each node.",
         run: |client, _| {
             let node = Arc::clone(&client.node);
-            Action::report(move || Ok(shards(&members(&node), &node.backend.status())))
+            Action::report(move || Ok(shards(&node.shard_map(), &node.backend.status())))
         },
         ..CLUSTER
     },
@@ -99,10 +101,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|nodes",
         tips: VARYING,
         summary: "Describes each node, one per line.",
-        run: |client, _| {
-            let term = client.node.backend.status().term;
-            Ok(Action::Reply(Frame::verbatim(lines(&members(&client.node), term))))
-        },
+        run: |client, _| Ok(Action::Reply(Frame::verbatim(lines(&client.node.shard_map())))),
         ..CLUSTER
     },
     Command {
@@ -110,7 +109,7 @@ const SUBCOMMANDS: &[Command] = &[
         tips: VARYING,
         since: "7.0.0",
         summary: "Returns the open connections to other nodes.",
-        run: |client, _| Ok(Action::Reply(links(&members(&client.node)))),
+        run: |client, _| Ok(Action::Reply(links(&client.node.whole_shard().members))),
         ..CLUSTER
     },
     Command {
@@ -161,71 +160,9 @@ const SUBCOMMANDS: &[Command] = &[
     },
 ];
 
-/// A member of the cluster as its clients see it.
-struct Shown {
-    id: String,
-    host: String,
-    /// 0 if this node does not know its address for clients.
-    port: u16,
-    peer_port: u16,
-    is_me: bool,
-    is_leader: bool,
-    /// Whether this node has a connection to it, or is it.
-    is_connected: bool,
-}
-
-/// An id of the length that clients expect. It differs between nodes, and between clusters.
-fn long_id(status: &ReplicaStatus, id: NodeId) -> String {
-    format!("{}{:016x}", hex(&status.cluster.unwrap_or_default()[..12]), id.get())
-}
-
-/// All members, the leader first. A node that was removed shows itself, too, and another node in
-/// place of the leader, which it does not hear any more: that one sends clients on.
-fn members(node: &Node) -> Vec<Shown> {
-    let status = node.backend.status();
-    let is_removed = status.obstacle == Some(Obstacle::Removed);
-    let leader = status.leader.or_else(|| connected_member(&status).filter(|_| is_removed));
-    let new = |id: NodeId, address: &str, peer_address: &str, is_connected| {
-        let (host, port) = split_address(address);
-        Shown {
-            id: long_id(&status, id),
-            host: host.to_owned(),
-            port,
-            peer_port: split_address(peer_address).1,
-            is_me: id == status.me.id,
-            is_leader: leader == Some(id),
-            is_connected,
-        }
-    };
-    let me = new(status.me.id, node.client_address(), &node.about.peer_address, !is_removed);
-    let is_member = |id| status.configuration.members().any(|member| member.id == id);
-    let others = status.peers.iter().filter(|peer| is_member(peer.id));
-    let others = others.map(|peer| {
-        new(peer.id, peer.client_address.as_deref().unwrap_or_default(), &peer.peer_address, peer.connected)
-    });
-    let mut members: Vec<Shown> = std::iter::once(me).chain(others).collect();
-    members.sort_by(|one, other| other.is_leader.cmp(&one.is_leader).then_with(|| one.id.cmp(&other.id)));
-    members
-}
-
-/// A member that this node is connected to, and that clients can reach.
-fn connected_member(status: &ReplicaStatus) -> Option<NodeId> {
-    let is_member = |id: NodeId| status.configuration.members().any(|member| member.id == id);
-    let mut there = status.peers.iter().filter(|peer| peer.connected && peer.client_address.is_some());
-    there.find(|peer| is_member(peer.id)).map(|peer| peer.id)
-}
-
-/// The members that clients can use: the leader, and the followers that are connected. There are
-/// none while the leader is unknown.
-fn usable(members: &[Shown]) -> Vec<&Shown> {
-    let has_leader = members.first().is_some_and(|first| first.is_leader && first.port > 0);
-    let is_usable = |member: &&Shown| has_leader && member.port > 0 && (member.is_connected || member.is_leader);
-    members.iter().filter(is_usable).collect()
-}
-
 /// Refuses `CLUSTER` on a node that passes for a standalone Redis.
 pub(super) fn check(node: &Node, command: &Spec) -> Result<(), CommandError> {
-    let is_standalone = node.options.hides_cluster && node.options.follower_mode == FollowerMode::Forward;
+    let is_standalone = node.options.hides_cluster && node.mode() == "standalone";
     if is_standalone && command.group == Group::Cluster && command.name.starts_with("cluster|") {
         return Err(CommandError::other("ERR This instance has cluster support disabled"));
     }
@@ -246,82 +183,100 @@ pub(super) fn redirect(client: &Client, request: Request<'_>) -> Option<CommandE
     // Without a key there is no slot to name. Such a request is forwarded, as is any other while
     // the leader is unknown: it waits for the next one.
     let slot = slot_of(command.keys.of(request.args).ok()?.first()?.0);
-    let members = members(node);
-    let leader = *usable(&members).first().filter(|leader| !leader.is_me)?;
+    let own = node.whole_shard();
+    let is_served = node.shards.as_ref().is_none_or(|shards| shards.owner(slot) == Owner::ThisShard);
+    let leader = own.master().filter(|leader| !leader.is_me && is_served)?;
     Some(CommandError::other(format!("MOVED {slot} {}:{}", leader.host, leader.port)))
 }
 
 fn info(node: &Node) -> String {
-    let (members_count, status) = (members(node).len(), node.backend.status());
-    let ok_count = if status.leader.is_some() { SLOTS_COUNT } else { 0 };
-    let state = if status.leader.is_some() { "ok" } else { "fail" };
+    let all = node.shard_map();
+    let assigned_count: usize = all.iter().map(|shard| shard.slots.count()).sum();
+    let ok_count: usize = all.iter().filter(|shard| shard.has_leader).map(|shard| shard.slots.count()).sum();
+    // Clients wait while the state is `fail`, so one shard without a leader must not cause it.
+    let state = if assigned_count == usize::from(SLOTS_COUNT) && ok_count > 0 { "ok" } else { "fail" };
+    let own = all.iter().find(|shard| shard.members.iter().any(|member| member.is_me));
     format!(
         "cluster_state:{state}\r\n\
-         cluster_slots_assigned:{SLOTS_COUNT}\r\n\
+         cluster_slots_assigned:{assigned_count}\r\n\
          cluster_slots_ok:{ok_count}\r\n\
          cluster_slots_pfail:0\r\n\
          cluster_slots_fail:{}\r\n\
-         cluster_known_nodes:{members_count}\r\n\
-         cluster_size:1\r\n\
-         cluster_current_epoch:{term}\r\n\
-         cluster_my_epoch:{term}\r\n",
-        SLOTS_COUNT - ok_count,
-        term = status.term,
+         cluster_known_nodes:{}\r\n\
+         cluster_size:{}\r\n\
+         cluster_current_epoch:{}\r\n\
+         cluster_my_epoch:{}\r\n",
+        assigned_count - ok_count,
+        all.iter().map(|shard| shard.members.len()).sum::<usize>(),
+        all.iter().filter(|shard| shard.slots.count() > 0).count(),
+        all.iter().map(|shard| shard.term).max().unwrap_or(0),
+        own.map_or(0, |own| own.term),
     )
 }
 
-fn slots(members: &[Shown]) -> Frame {
-    let nodes = usable(members).into_iter().map(|member| {
-        let (host, id) = (Frame::text(&*member.host), Frame::text(&*member.id));
-        // Redis has further names of the node in the map.
-        Frame::Array(vec![host, Frame::Integer(member.port.into()), id, Frame::Map(Vec::new())])
+/// Each range lists the master, and the followers that are connected.
+fn slots(all: &[Shard]) -> Frame {
+    let ranges = all.iter().filter(|shard| shard.master().is_some()).flat_map(|shard| {
+        let usable = shard.members.iter().filter(|member| member.port > 0 && (member.is_connected || member.is_master));
+        let nodes = usable.map(|member| {
+            let (host, id) = (Frame::text(&*member.host), Frame::text(&*member.id));
+            // Redis has further names of the node in the map.
+            Frame::Array(vec![host, Frame::Integer(member.port.into()), id, Frame::Map(Vec::new())])
+        });
+        shard.slots.0.iter().map(move |range| Frame::Array(ends(range).into_iter().chain(nodes.clone()).collect()))
     });
-    let all = [Frame::Integer(0), Frame::Integer((SLOTS_COUNT - 1).into())];
-    let range: Vec<Frame> = all.into_iter().chain(nodes).collect();
-    Frame::Array(if range.len() > 2 { vec![Frame::Array(range)] } else { Vec::new() })
+    Frame::Array(ranges.collect())
 }
 
-fn shards(members: &[Shown], status: &ReplicaStatus) -> Frame {
+fn ends(range: &RangeInclusive<u16>) -> [Frame; 2] {
+    [range.start(), range.end()].map(|slot| Frame::Integer((*slot).into()))
+}
+
+/// Only the nodes of this node's shard have an offset.
+fn shards(all: &[Shard], status: &ReplicaStatus) -> Frame {
     let others = status.peers.iter().filter_map(|peer| Some((peer.id, peer.durable?)));
     let logs: Vec<(NodeId, Index)> = others.chain([(status.me.id, status.durable)]).collect();
     let offset = |id: &str| logs.iter().find(|log| long_id(status, log.0) == id).map_or(0, |log| log.1.get());
-    let nodes = members.iter().filter(|member| member.port > 0).map(|member| {
+    let node = |member: &Member| {
         Frame::map([
             ("id", Frame::text(&*member.id)),
             ("port", Frame::Integer(member.port.into())),
             ("ip", Frame::text(&*member.host)),
             ("endpoint", Frame::text(&*member.host)),
-            ("role", Frame::text(if member.is_leader { "master" } else { "replica" })),
+            ("role", Frame::text(if member.is_master { "master" } else { "replica" })),
             ("replication-offset", Frame::count(offset(&member.id))),
             ("health", Frame::text(if member.is_connected { "online" } else { "fail" })),
         ])
-    });
-    let has_slots = members.first().is_some_and(|first| first.is_leader);
-    let slots = [0, SLOTS_COUNT - 1].map(|slot| Frame::Integer(slot.into()));
-    Frame::Array(vec![Frame::map([
-        ("slots", Frame::Array(if has_slots { slots.to_vec() } else { Vec::new() })),
-        ("nodes", Frame::Array(nodes.collect())),
-    ])])
+    };
+    let shard = |shard: &Shard| {
+        let has_master = shard.members.iter().any(|member| member.is_master);
+        Frame::map([
+            ("slots", Frame::Array(shard.slots.0.iter().filter(|_| has_master).flat_map(ends).collect())),
+            ("nodes", Frame::Array(shard.members.iter().filter(|member| member.port > 0).map(node).collect())),
+        ])
+    };
+    Frame::Array(all.iter().map(shard).collect())
 }
 
-fn lines(members: &[Shown], term: Term) -> String {
-    let leader = members.first().filter(|first| first.is_leader).map_or("-", |leader| leader.id.as_str());
-    members.iter().fold(String::new(), |mut text, member| {
-        let myself = if member.is_me { "myself," } else { "" };
-        let (role, of, slots) = if member.is_leader { ("master", "-", " 0-16383") } else { ("slave", leader, "") };
-        let (state, link) = if member.is_connected { ("", "connected") } else { (",fail", "disconnected") };
-        let no_address = if member.port == 0 { ",noaddr" } else { "" };
-        let Shown { id, host, port, peer_port, .. } = member;
-        let written = writeln!(
-            text,
-            "{id} {host}:{port}@{peer_port} {myself}{role}{state}{no_address} {of} 0 0 {term} {link}{slots}"
-        );
-        written.expect("a string takes all that is written to it");
-        text
-    })
+fn lines(all: &[Shard]) -> String {
+    all.iter().flat_map(|shard| shard.members.iter().map(move |member| line(shard, member))).collect()
 }
 
-fn links(members: &[Shown]) -> Frame {
+fn line(shard: &Shard, member: &Member) -> String {
+    let master = shard.members.iter().find(|member| member.is_master).map_or("-", |master| master.id.as_str());
+    let myself = if member.is_me { "myself," } else { "" };
+    let (role, of) = if member.is_master { ("master", "-") } else { ("slave", master) };
+    let (state, link) = if member.is_connected { ("", "connected") } else { (",fail", "disconnected") };
+    let no_address = if member.port == 0 { ",noaddr" } else { "" };
+    let (Member { id, host, port, .. }, peer_port, term) = (member, split_address(&member.peer_address).1, shard.term);
+    let mut line = format!("{id} {host}:{port}@{peer_port} {myself}{role}{state}{no_address} {of} 0 0 {term} {link}");
+    for range in shard.slots.0.iter().filter(|_| member.is_master) {
+        write!(line, " {}-{}", range.start(), range.end()).expect("a string takes all that is written to it");
+    }
+    line + "\n"
+}
+
+fn links(members: &[Member]) -> Frame {
     let others = members.iter().filter(|member| !member.is_me && member.is_connected);
     let links = others.map(|member| {
         Frame::map([

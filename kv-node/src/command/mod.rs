@@ -22,6 +22,7 @@ pub(crate) mod read;
 mod read_only;
 mod scripting;
 mod server;
+mod slots;
 mod stream;
 mod string;
 mod table;
@@ -212,7 +213,9 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
     if http::is_http(&request.args[0]) {
         return Ok(http::refuse(client));
     }
-    let command = match check(client, request) {
+    let checked =
+        check(client, request).and_then(|command| slots::check(client, command, request.args).map(|()| command));
+    let command = match checked {
         Ok(command) => command,
         Err(error @ CommandError::Denied(_))
             if client.transaction.is_some() && request.has_handling(Handling::RUNS_QUEUED) =>

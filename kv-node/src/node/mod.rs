@@ -10,7 +10,7 @@
 //! | [`access`] | replication, clients |
 //! | [`jobs`] | replication |
 //! | [`pubsub`], [`blocking`], [`eviction`] | replication, access, clients |
-//! | [`sentinel`] | replication, Pub/Sub |
+//! | [`sentinel`], [`shards`] | replication, Pub/Sub |
 //! | [`export`] | the store |
 //!
 //! Above them, a [`client`] has the whole node, and [`status`] reports on all of it.
@@ -28,6 +28,7 @@ pub(crate) mod process;
 pub(crate) mod pubsub;
 pub(crate) mod replication;
 pub(crate) mod sentinel;
+pub(crate) mod shards;
 pub(crate) mod status;
 
 use std::sync::atomic::AtomicBool;
@@ -57,6 +58,8 @@ use self::pubsub::PubSub;
 use self::replication::Replication;
 use self::replication::presence::Presence;
 use self::sentinel::Sentinel;
+use self::shards::Shards;
+use self::shards::map::Shard;
 use self::status::conditions::Incidents;
 use self::status::history::History;
 use crate::archive::Turns;
@@ -100,6 +103,8 @@ pub struct Node {
     pub(crate) parking: Parking,
     pub(crate) eviction: Arc<Eviction>,
     pub(crate) sentinel: Sentinel,
+    /// Absent in an unsharded cluster.
+    pub(crate) shards: Option<Arc<Shards>>,
     pub(crate) presence: Presence,
     pub(crate) replicas: Replicas,
     /// The scripts that clients of this node have sent.
@@ -158,6 +163,7 @@ impl Node {
                 parking: Parking::new(replication.clone(), access.clone(), options.parks_pops),
                 eviction: Arc::new(Eviction::new(replication.clone(), access.clone())),
                 sentinel: Sentinel::new(replication.clone(), pubsub.clone(), &options, client_address),
+                shards: options.shard.clone().map(|shard| Arc::new(Shards::new(shard, replication.clone()))),
                 replicas: Replicas::default(),
                 scripts: ScriptCache::default(),
                 turns: Arc::default(),
@@ -274,8 +280,21 @@ impl Node {
     /// What clients are told in `HELLO` and `INFO`.
     pub(crate) fn mode(&self) -> &'static str {
         match self.options.follower_mode {
-            FollowerMode::Forward => "standalone",
-            FollowerMode::Redirect => "cluster",
+            FollowerMode::Forward if self.shards.is_none() => "standalone",
+            FollowerMode::Forward | FollowerMode::Redirect => "cluster",
+        }
+    }
+
+    /// This node's Raft cluster, as if it had all slots.
+    pub(crate) fn whole_shard(&self) -> Shard {
+        Shard::whole(&self.backend.status(), self.client_address(), &self.about.peer_address)
+    }
+
+    /// The shards that this node knows. An unsharded cluster is one.
+    pub(crate) fn shard_map(&self) -> Vec<Shard> {
+        match &self.shards {
+            Some(shards) => shards.all(self.whole_shard()),
+            None => vec![self.whole_shard()],
         }
     }
 

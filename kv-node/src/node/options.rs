@@ -1,5 +1,6 @@
 //! How a node was started: its addresses and options.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,6 +68,8 @@ pub struct NodeOptions {
     pub disconnects_when_unavailable: bool,
     /// Whether `CLUSTER` fails as on a standalone Redis, unless followers redirect clients.
     pub hides_cluster: bool,
+    /// Set if the node belongs to one shard of several.
+    pub(crate) shard: Option<ShardOptions>,
     /// Whether commands that change data, settings or members are refused.
     pub(crate) is_read_only: bool,
     /// Whether the users cannot be changed, because another program writes to the store too.
@@ -83,6 +86,22 @@ pub struct NodeOptions {
     pub(crate) passwords: Option<Passwords>,
     /// The archive of the cluster.
     pub(crate) archive: Option<Arc<Archive>>,
+}
+
+/// The shard of a node, and how it finds the others.
+#[derive(Clone, Debug)]
+pub(crate) struct ShardOptions {
+    pub(crate) shard: u64,
+    /// Peer addresses of each shard, including this one.
+    pub(crate) peers: BTreeMap<u64, Vec<String>>,
+    /// Whether one of those for this shard is that of a node of this Raft cluster.
+    pub(crate) is_listed: bool,
+}
+
+impl ShardOptions {
+    pub(crate) fn numbers(&self) -> Vec<u64> {
+        self.peers.keys().copied().collect()
+    }
 }
 
 /// How a follower serves requests that need the leader. The same for all nodes of a cluster.
@@ -114,6 +133,7 @@ impl Default for NodeOptions {
             announces_redis: false,
             disconnects_when_unavailable: false,
             hides_cluster: false,
+            shard: None,
             is_read_only: false,
             has_fixed_users: false,
             sentinel_port: None,

@@ -10,7 +10,7 @@ pub(crate) fn slot_of(key: &[u8]) -> u16 {
     crc16(braced(key).unwrap_or(key)) % SLOTS_COUNT
 }
 
-fn braced(key: &[u8]) -> Option<&[u8]> {
+pub(crate) fn braced(key: &[u8]) -> Option<&[u8]> {
     let start = key.iter().position(|byte| *byte == b'{')? + 1;
     let length = key[start..].iter().position(|byte| *byte == b'}')?;
     (length > 0).then(|| &key[start..start + length])

@@ -15,6 +15,7 @@ pub(super) mod peer_tls;
 pub(super) mod protected_mode;
 pub(super) mod servers;
 mod service_manager;
+mod shard;
 pub(super) mod signals;
 mod unix_socket;
 pub(super) mod watched_files;
@@ -28,7 +29,6 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use clap::Args;
-use kv_repl::transport::Transport;
 use kv_repl::transport::tcp::Tcp;
 use kv_repl::{NodeId, Replica, ReplicaConfig, StartError};
 use kv_store::Store;
@@ -118,6 +118,8 @@ pub(super) struct ServeArgs {
     /// this node and at least one member. Has no effect on later starts
     #[arg(long)]
     join: bool,
+    #[command(flatten)]
+    shard: Option<shard::ShardArgs>,
     #[command(flatten)]
     pub(super) peer_tls: Option<PeerTlsArgs>,
     #[command(flatten)]
@@ -236,6 +238,8 @@ pub(super) struct ServeArgs {
 enum ServeError {
     #[error("{0}")]
     UnixSocket(String),
+    #[error("{0}")]
+    Shard(String),
     #[error("cannot create the directory {}: {source}; choose another with --dir", path.display())]
     Directory { path: PathBuf, source: std::io::Error },
     #[error("cannot listen on {address}: {source}; stop the process that uses the address, or set another {option}")]
@@ -346,11 +350,11 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let stop = CancellationToken::new();
     monitoring.spawn(service_manager::feed_watchdog());
     service_manager::show("loading data from disk");
-    let mut opening = pin!(start_replica(args, id, node.client_address(), peers));
+    let mut opening = pin!(start_replica(args, id, &node, peers));
     // If the data takes longer to read, clients may connect meanwhile and get `-LOADING`.
     let opened = timeout(QUIET_START_MAX, &mut opening).await;
     let mut server = Server::start(clients, sentinels, socket, &node, &stop);
-    let replica = match opened {
+    let (replica, duty) = match opened {
         Ok(opened) => opened?,
         Err(_) => tokio::select! {
             opened = &mut opening => opened?,
@@ -380,6 +384,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         }
         failure = replica.stopped() => Some(failure.unwrap_or_else(|| "the replica exited".to_owned())),
         failure = server.failure() => Some(failure),
+        failure = duty => Some(failure),
     };
     info!("stopping");
     // After a failure, the other nodes archive what this one has confirmed.
@@ -447,18 +452,14 @@ fn is_local(listener: &TcpListener) -> bool {
     listener.local_addr().is_ok_and(|address| is_loopback(&address))
 }
 
-async fn start(joins: bool, config: ReplicaConfig, over: impl Transport) -> Result<Replica<Store>, StartError> {
-    if joins { Replica::join(config, over).await } else { Replica::open(config, over).await }
-}
-
 async fn start_replica(
     args: &ServeArgs,
     id: u64,
-    client_address: &str,
+    node: &Arc<Node>,
     listener: TcpListener,
-) -> Result<Replica<Store>, ServeError> {
+) -> Result<(Replica<Store>, shard::Duty), ServeError> {
     let mut config = ReplicaConfig::new(id, args.dir.clone(), args.peers.clone());
-    client_address.clone_into(&mut config.client_address);
+    node.client_address().clone_into(&mut config.client_address);
     config.write_timeout = Duration::from_millis(args.write_timeout_ms);
     config.read_timeout = config.write_timeout;
     config.hopeless_timeout = HOPELESS_TIMEOUT;
@@ -482,8 +483,10 @@ async fn start_replica(
     config.changes_bytes_max = 0;
     let transport = Tcp::new(listener.into_std()?)?;
     let started = match &args.peer_tls {
-        Some(files) => start(args.join, config, files.encrypt_and_follow(transport, args.peers.len())?).await,
-        None => start(args.join, config, transport).await,
+        Some(files) => {
+            shard::start(node, args.join, config, files.encrypt_and_follow(transport, args.peers.len())?).await
+        }
+        None => shard::start(node, args.join, config, transport).await,
     };
     Ok(started?)
 }
@@ -526,6 +529,7 @@ impl ServeArgs {
     fn node_options(&self) -> Result<NodeOptions, ServeError> {
         let [parks_pops, announces_redis, lists_all_clients, disconnects_when_unavailable, hides_cluster] =
             self.drop_in.parts();
+        let shard = shard::options(self.shard.as_ref(), &self.peers, &self.dir).map_err(ServeError::Shard)?;
         Ok(NodeOptions {
             clients_count_max: make_room(self.max_clients as usize, self.log_files())?,
             unread_bytes_max: usize::try_from(self.max_unread_bytes).unwrap_or(usize::MAX),
@@ -535,7 +539,8 @@ impl ServeArgs {
             lease_reads: self.lease_reads || self.short_lease_reads,
             has_strict_ping: self.strict_ping,
             advertised_address: Some(self.announced_address()),
-            databases_count: self.databases,
+            databases_count: if shard.is_some() { 1 } else { self.databases },
+            shard,
             script_time_max: Duration::from_millis(self.script_timeout_ms),
             parks_pops,
             announces_redis,

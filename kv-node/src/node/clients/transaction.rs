@@ -19,6 +19,23 @@ pub(crate) struct Transaction {
     pub(crate) writes: bool,
     /// Whether a request was refused, so that nothing will be executed.
     pub(crate) is_refused: bool,
+    /// In a sharded cluster: the slots of its requests.
+    pub(crate) slots: UsedSlots,
+}
+
+/// The slots of some keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum UsedSlots {
+    #[default]
+    None,
+    One(u16),
+    Several,
+}
+
+impl UsedSlots {
+    pub(crate) fn with(self, slot: u16) -> UsedSlots {
+        if [UsedSlots::None, UsedSlots::One(slot)].contains(&self) { UsedSlots::One(slot) } else { UsedSlots::Several }
+    }
 }
 
 impl Transaction {

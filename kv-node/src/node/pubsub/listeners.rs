@@ -89,6 +89,12 @@ impl PubSub {
         registry.subscribers(Source::Sentinel).deliver(self, &message, Some(Instant::now()));
     }
 
+    /// Delivers a message that another shard has published.
+    pub(crate) fn deliver_from_other_shard(&self, channel: &Bytes, text: &Bytes) {
+        let message = Published { index: Letter::UNLOGGED, kind: Kind::Channel, channel, text };
+        self.listeners.lock().of_log.deliver(self, &message, Some(Instant::now()));
+    }
+
     fn begin_feed(&self) {
         let Some(store) = self.replication.store() else { return };
         self.listeners.feed.get_or_init(|| {

@@ -31,6 +31,10 @@ pub(crate) fn checks(node: &Node) -> Vec<Check> {
         let data = checks.iter_mut().find(|check| check.name == "data").expect("it is among them");
         data.problem = Some("requests on this node time out".to_owned());
     }
+    if let Some(shards) = &node.shards {
+        let problem = shards.slots().is_none().then(|| "this node knows no slots of its shard yet".to_owned());
+        checks.push(Check { name: "slots", problem });
+    }
     checks
 }
 

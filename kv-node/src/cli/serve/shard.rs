@@ -1,0 +1,102 @@
+//! What `kv-node serve` does for a node of a sharded cluster.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use clap::Args;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use kv_repl::transport::Transport;
+use kv_repl::transport::shared::SharedPort;
+use kv_repl::{Replica, ReplicaConfig, StartError};
+use kv_store::Store;
+use tracing::warn;
+
+use super::parse_peer;
+use crate::node::Node;
+use crate::node::options::ShardOptions;
+use crate::node::shards::bus::Bus;
+
+/// Every node has a connection to each other shard.
+const SHARDS_COUNT_MAX: u64 = 1000;
+/// On the peer port, the bus is this group. The Raft cluster has the number of its shard.
+const BUS_GROUP: u64 = 0;
+/// The empty file in the directory of a node that has had slots.
+const MARKER: &str = "sharded";
+
+/// The two options are given together, or neither.
+#[derive(Debug, Args)]
+pub(super) struct ShardArgs {
+    /// The number of this node's shard, in a cluster whose keys are divided among several. --peers
+    /// lists the nodes of this shard
+    #[arg(long, value_name = "NUMBER", required = false, requires = "shard_peers", value_parser = clap::value_parser!(u64).range(1..=SHARDS_COUNT_MAX))]
+    shard: u64,
+    /// Peer addresses of every shard, each with the shard's number: 1=ADDR,1=ADDR,2=ADDR,2=ADDR.
+    /// Use the same list on all nodes
+    #[arg(long, value_name = "SHARD=ADDR,...", required = false, requires = "shard", value_delimiter = ',', value_parser = parse_peer)]
+    shard_peers: Vec<(u64, String)>,
+}
+
+/// The work of a node for its shard. It ends only if the node must stop, and says why.
+pub(super) type Duty = BoxFuture<'static, String>;
+
+/// Checks the options against each other and against the data directory.
+pub(super) fn options(
+    args: Option<&ShardArgs>,
+    own: &[(u64, String)],
+    dir: &Path,
+) -> Result<Option<ShardOptions>, String> {
+    let Some(&ShardArgs { shard, ref shard_peers }) = args else {
+        return match dir.join(MARKER).exists() {
+            true => Err(format!("{} has the data of a shard: start the node with --shard", dir.display())),
+            false => Ok(None),
+        };
+    };
+    let mut peers = BTreeMap::<u64, Vec<String>>::new();
+    shard_peers.iter().for_each(|(number, address)| peers.entry(*number).or_default().push(address.clone()));
+    if peers.keys().any(|number| *number > SHARDS_COUNT_MAX) {
+        return Err(format!("--shard-peers has a shard above {SHARDS_COUNT_MAX}"));
+    }
+    let listed = peers.get(&shard).ok_or_else(|| format!("--shard-peers does not list shard {shard}"))?;
+    let is_listed = own.iter().any(|(_, address)| listed.contains(address));
+    Ok(Some(ShardOptions { shard, peers, is_listed }))
+}
+
+/// Starts the replica of a node. In a sharded cluster, it shares its transport with the bus.
+pub(super) async fn start(
+    node: &Arc<Node>,
+    joins: bool,
+    config: ReplicaConfig,
+    transport: impl Transport,
+) -> Result<(Replica<Store>, Duty), StartError> {
+    let (Some(shards), Some(options)) = (node.shards.clone(), &node.options.shard) else {
+        return Ok((open(joins, config, transport).await?, std::future::pending().boxed()));
+    };
+    let (port, marker, described) = (SharedPort::new(transport), config.dir.join(MARKER), Arc::clone(node));
+    let replica = open(joins, config, port.group(options.shard)).await?;
+    let bus = Bus {
+        transport: port.group(BUS_GROUP),
+        shards: Arc::clone(&shards),
+        pubsub: Arc::clone(&node.pubsub),
+        store: replica.clone().into(),
+        describe: Box::new(move || described.whole_shard()),
+    };
+    let duty = async move {
+        // Dropping the set ends the bus.
+        let mut running = tokio::task::JoinSet::new();
+        running.spawn(bus.run());
+        if let Err(reason) = shards.claim_slots().await {
+            return reason;
+        }
+        if let Err(error) = std::fs::write(&marker, "") {
+            warn!(%error, "cannot mark the data directory as that of a shard");
+        }
+        format!("the connections to other shards have failed: {:?}", running.join_next().await)
+    };
+    Ok((replica, duty.boxed()))
+}
+
+async fn open(joins: bool, config: ReplicaConfig, over: impl Transport) -> Result<Replica<Store>, StartError> {
+    if joins { Replica::join(config, over).await } else { Replica::open(config, over).await }
+}

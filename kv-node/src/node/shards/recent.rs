@@ -1,0 +1,124 @@
+//! The messages that this shard has published in the last seconds, for the nodes of other shards.
+//!
+//! Every node keeps them, by the index of their entry. So a reader whose node has failed goes on
+//! with another one, and gets each message once.
+//!
+//! ```text
+//! messages := index:u64  (length:u32  channel  length:u32  text)...
+//! ```
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use kv_repl::FeedItem;
+use kv_store::{Index, Message};
+
+const AGE_MAX: Duration = Duration::from_secs(10);
+/// The newest entry stays even if it is larger.
+const BYTES_MAX: usize = 32 << 20;
+
+#[derive(Default)]
+pub(super) struct Recent {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+}
+
+struct Entry {
+    index: Index,
+    added_at: Instant,
+    messages: Bytes,
+}
+
+impl Entry {
+    fn bytes(&self) -> usize {
+        size_of::<Entry>() + self.messages.len()
+    }
+}
+
+impl Recent {
+    /// Keeps the messages of `PUBLISH` among these items. Returns whether there were any.
+    pub(super) fn add(&mut self, items: &[(Index, FeedItem)], now: Instant) -> bool {
+        let mut has_added = false;
+        for items in items.chunk_by(|one, other| one.0 == other.0) {
+            let (index, mut out) = (items[0].0, BytesMut::new());
+            for (_, item) in items {
+                let FeedItem::Message(Message::Published { channel, text, is_sharded: false }) = item else { continue };
+                if out.is_empty() {
+                    out.put_u64(index.get());
+                }
+                for part in [channel, text] {
+                    out.put_u32(part.len() as u32);
+                    out.put_slice(part);
+                }
+            }
+            // A state that was loaded again repeats entries.
+            if !out.is_empty() && self.entries.back().is_none_or(|last| last.index < index) {
+                let entry = Entry { index, added_at: now, messages: out.freeze() };
+                (self.bytes, has_added) = (self.bytes + entry.bytes(), true);
+                self.entries.push_back(entry);
+            }
+        }
+        self.trim(now);
+        has_added
+    }
+
+    pub(super) fn trim(&mut self, now: Instant) {
+        while let Some(first) = self.entries.front()
+            && (now - first.added_at > AGE_MAX || self.bytes > BYTES_MAX && self.entries.len() > 1)
+        {
+            self.bytes -= first.bytes();
+            self.entries.pop_front();
+        }
+    }
+
+    /// The messages of the entries after this one, each with its index.
+    pub(super) fn after(&self, index: Index) -> impl Iterator<Item = (Index, Bytes)> {
+        let first = self.entries.partition_point(|entry| entry.index <= index);
+        self.entries.range(first..).map(|entry| (entry.index, entry.messages.clone()))
+    }
+}
+
+/// The index of an entry, and the channel and text of each of its messages.
+pub(super) fn decode(mut bytes: Bytes) -> Option<(Index, Vec<[Bytes; 2]>)> {
+    let (index, mut messages) = (Index::new(bytes.try_get_u64().ok()?), Vec::new());
+    while !bytes.is_empty() {
+        let mut part = || {
+            let length = bytes.try_get_u32().ok()? as usize;
+            (length <= bytes.len()).then(|| bytes.split_to(length))
+        };
+        messages.push([part()?, part()?]);
+    }
+    Some((index, messages))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn published(index: u64, text: &'static str, is_sharded: bool) -> (Index, FeedItem) {
+        (
+            Index::new(index),
+            FeedItem::Message(Message::Published { channel: "c".into(), text: text.into(), is_sharded }),
+        )
+    }
+
+    #[test]
+    fn a_reader_gets_the_entries_after_its_own_until_they_are_old() {
+        let (mut recent, now) = (Recent::default(), Instant::now());
+        let items =
+            [published(3, "a", false), published(3, "", false), published(4, "s", true), published(7, "b", false)];
+        assert!(recent.add(&items, now) && !recent.add(&items, now));
+        let read = |recent: &Recent, after| -> Vec<_> {
+            let all = recent.after(Index::new(after)).map(|(_, bytes)| decode(bytes).expect("valid"));
+            all.flat_map(|(index, all)| all.into_iter().map(move |[_, text]| (index.get(), text))).collect()
+        };
+        assert_eq!(read(&recent, 0), [(3, "a".into()), (3, "".into()), (7, "b".into())]);
+        assert_eq!((read(&recent, 3).len(), read(&recent, 7).len()), (1, 0));
+
+        let (_, whole) = recent.after(Index::new(3)).next().expect("there is one");
+        (9..whole.len()).for_each(|cut| assert_eq!(decode(whole.slice(..cut)), None, "{cut}"));
+        recent.trim(now + 2 * AGE_MAX);
+        assert_eq!((read(&recent, 0).len(), recent.bytes), (0, 0));
+    }
+}

@@ -1,0 +1,61 @@
+//! The cluster modes of client libraries and of Redis' tools.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::{Node, Sharded};
+use crate::cluster::{eventually, free_port_block, kv_node, require};
+
+fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
+    let clients = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients");
+    let mut command = Command::new(program);
+    command.env("PYTHONPATH", clients.join("site-packages")).env("PYTHONDONTWRITEBYTECODE", "1").current_dir(clients);
+    let output = command.args(arguments).output().expect("it runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.success() { Ok(text) } else { Err(format!("{program} {arguments:?}: {text}")) }
+}
+
+#[test]
+fn libraries_and_tools_find_all_shards() {
+    require(&["python3", "node", "redis-cli", "redis-benchmark"]);
+    let cluster = Sharded::start(&[1, 3, 1]);
+    let (address, port) = (cluster.address(1, 0), cluster.nodes[1][0].port.to_string());
+    for (program, script) in [("python3", "shards.py"), ("node", "shards.js")] {
+        run(program, &[script, &port]).unwrap_or_else(|failure| panic!("{failure}"));
+    }
+    // A busy machine can change a leader between its questions.
+    let check = eventually("a consistent map", || run("redis-cli", &["--cluster", "check", &address]));
+    assert!(check.contains("All 16384 slots covered") && check.contains("in 3 masters"), "{check}");
+    let benchmark =
+        run("redis-benchmark", &["--cluster", "-p", &port, "-q", "-n", "300", "-c", "6", "-t", "set,lpush"]);
+    assert!(benchmark.as_ref().is_ok_and(|text| text.contains("LPUSH: ") && !text.contains("rror")), "{benchmark:?}");
+}
+
+#[test]
+fn one_command_starts_a_sharded_cluster() {
+    require(&["redis-cli"]);
+    let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port_block());
+    let mut command = Command::new(kv_node());
+    command.args(["cluster", "--shards=3", "--nodes=1", &format!("--port={port}"), "--dir"]).arg(dir.path());
+    let mut process = command.stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut lines = BufReader::new(process.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
+    let stop = Stop(Node { port, peer_port: 0, process: Some(process) });
+    assert!(lines.any(|line| line.starts_with("leader of shard 3: node 3 ")));
+    for (words, expected) in [(["set", "a", "1"].as_slice(), "OK\n"), (&["get", "a"], "1\n")] {
+        assert_eq!(run("redis-cli", &[&["-c", "-p", &port.to_string()], words].concat()).as_deref(), Ok(expected));
+    }
+    drop(stop);
+}
+
+/// Ends `kv-node cluster` so that it stops its nodes.
+struct Stop(Node);
+
+impl Drop for Stop {
+    fn drop(&mut self) {
+        let process = self.0.process.as_mut().expect("it was started");
+        // It may have exited by itself.
+        let _ = rustix::process::kill_process(rustix::process::Pid::from_child(process), rustix::process::Signal::TERM);
+        process.wait().expect("it was started");
+    }
+}

@@ -1,0 +1,85 @@
+//! Nodes and whole shards that fail.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use redis::cluster::ClusterClient;
+use rustix::process::Signal;
+
+use super::{KEYS, Sharded};
+use crate::cluster::eventually;
+
+/// A cluster client adds numbers to sets of all shards, while each leader is killed in turn.
+#[test]
+fn no_acknowledged_write_is_lost_when_leaders_are_killed() {
+    let mut cluster = Sharded::start(&[3, 3]);
+    let urls = cluster.all().into_iter().map(|(shard, node)| format!("redis://{}", cluster.address(shard, node)));
+    let client = ClusterClient::new(urls.collect::<Vec<_>>()).expect("valid addresses");
+    let (is_done, count) = (AtomicBool::new(false), AtomicU64::new(0));
+    let acknowledged = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let (mut connection, mut acknowledged) = (client.get_connection().expect("it connects"), Vec::new());
+            for number in (0..).take_while(|_| !is_done.load(Relaxed)) {
+                if redis::cmd("SADD").arg(KEYS[number % 3]).arg(number).exec(&mut connection).is_ok() {
+                    acknowledged.push(number);
+                    count.fetch_add(1, Relaxed);
+                }
+            }
+            acknowledged
+        });
+        let failures = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            for shard in [0, 1] {
+                let (leader, before) = (cluster.leader(shard), count.load(Relaxed));
+                eventually("writes", || if count.load(Relaxed) > before + 30 { Ok(()) } else { Err("too few") });
+                cluster.kill(shard, leader);
+                // The other shard sends clients to the new leader.
+                let successor = cluster.address(shard, cluster.leader(shard));
+                cluster.expect_soon(1 - shard, 0, &format!("SCARD {}", KEYS[2 * shard]), &successor);
+                let before = count.load(Relaxed);
+                eventually("writes", || if count.load(Relaxed) > before + 30 { Ok(()) } else { Err("too few") });
+                cluster.run(shard, leader);
+            }
+        }));
+        is_done.store(true, Relaxed);
+        assert!(failures.is_ok());
+        writer.join().expect("it does not panic")
+    });
+    cluster.wait_until_complete();
+    let mut connection = client.get_connection().expect("it connects");
+    let members = KEYS.map(|key| redis::cmd("SMEMBERS").arg(key).query::<Vec<usize>>(&mut connection).expect("read"));
+    acknowledged.iter().for_each(|number| assert!(members[number % 3].contains(number), "{number} is lost"));
+}
+
+#[test]
+fn a_shard_that_is_down_takes_only_its_own_slots_with_it() {
+    let mut cluster = Sharded::start(&[1, 1, 1]);
+    assert_eq!(cluster.ask(2, 0, "SET a kept"), "+OK");
+    cluster.kill(2, 0);
+    cluster.expect_soon(0, 0, "CLUSTER INFO", "cluster_slots_fail:5462");
+    // It learns of the missing shard from the one that is left.
+    cluster.run(0, 0);
+    cluster.expect_soon(0, 0, "CLUSTER INFO", "cluster_state:ok");
+    assert_eq!(cluster.ask(0, 0, "SET b 1"), "+OK");
+    assert!(cluster.ask(0, 0, "GET a").ends_with(&cluster.address(2, 0)));
+
+    cluster.run(2, 0);
+    cluster.wait_until_complete();
+    assert_eq!(cluster.ask(2, 0, "GET a"), "kept");
+}
+
+/// Whichever node the other shard follows, it hangs in one of the rounds.
+#[test]
+fn messages_between_shards_survive_a_node_that_hangs() {
+    let cluster = Sharded::start(&[3, 1]);
+    let mut subscriber = cluster.connect(1, 0);
+    subscriber.ask("SUBSCRIBE news");
+    for hanging in 0..3 {
+        cluster.signal(0, hanging, Signal::STOP);
+        let publisher = (hanging + 1) % 3;
+        cluster.expect_soon(0, publisher, "SET b 1", "+OK");
+        for text in ["first", "second"].map(|text| format!("{text}-{hanging}")) {
+            assert!(cluster.ask(0, publisher, &format!("PUBLISH news {text}")).starts_with(':'));
+            assert_eq!(subscriber.receive().items()[2].text(), Some(text));
+        }
+        cluster.signal(0, hanging, Signal::CONT);
+    }
+}

@@ -1,0 +1,55 @@
+//! How shards get their slots, and the mistakes that must not give a slot two owners.
+
+use super::Sharded;
+use crate::cluster::run_kv_node;
+
+#[test]
+fn a_shard_waits_for_all_others_and_a_later_one_gets_no_slots() {
+    let mut cluster = Sharded::prepare(&[1, 1, 1]);
+    cluster.run_with(0, 0, &cluster.shard_options(0, 2));
+    cluster.expect_soon(0, 0, "SET b 1", "-CLUSTERDOWN Hash slot not served");
+    cluster.run_with(1, 0, &cluster.shard_options(1, 2));
+    cluster.expect_soon(1, 0, "SET a 1", "+OK");
+    cluster.expect_soon(0, 0, "SET b 1", "+OK");
+
+    // All list three now, and the first two do not know their slots until they have a leader.
+    (0..3).for_each(|shard| cluster.run(shard, 0));
+    cluster.expect_in_log(2, 0, "shards cannot be added");
+    assert!(cluster.ask(2, 0, "SET a 2").ends_with(&cluster.address(1, 0)));
+    assert_eq!(cluster.ask(1, 0, "GET a"), "1");
+}
+
+#[test]
+fn a_node_refuses_data_that_is_not_that_of_its_shard() {
+    let mut cluster = Sharded::prepare(&[1, 1]);
+    cluster.run_with(0, 0, &[]);
+    cluster.expect_soon(0, 0, "SET a unsharded", "+OK");
+    (0..2).for_each(|shard| cluster.run(shard, 0));
+    cluster.expect_in_log(0, 0, "has the keys of an unsharded cluster");
+    cluster.run_with(0, 0, &[]);
+    cluster.expect_soon(0, 0, "FLUSHALL", "+OK");
+    cluster.run(0, 0);
+    cluster.wait_until_complete();
+
+    let marker = cluster.dir.path().join("0-0/sharded");
+    crate::cluster::eventually("the marker", || marker.metadata());
+    cluster.run_with(0, 0, &[]);
+    cluster.expect_in_log(0, 0, "start the node with --shard");
+    cluster.run_with(0, 0, &cluster.shard_options(1, 2));
+    cluster.expect_in_log(0, 0, "has the data of shard 1");
+}
+
+#[test]
+fn a_shard_is_restored_from_its_backup_with_its_slots() {
+    let mut cluster = Sharded::start(&[1, 1]);
+    assert_eq!(cluster.ask(1, 0, "SET a saved"), "+OK");
+    let [file, dir] = ["backup", "1-0"].map(|name| cluster.dir.path().join(name).display().to_string());
+    assert!(run_kv_node(&["backup", "--addr", &cluster.address(1, 0), "--to", &file]).status.success());
+    cluster.kill(1, 0);
+    std::fs::remove_dir_all(&dir).expect("removed");
+    assert!(run_kv_node(&["restore", &file, "--dir", &dir, "--id", "1"]).status.success());
+    cluster.run(1, 0);
+    cluster.wait_until_complete();
+    assert_eq!(cluster.ask(1, 0, "GET a"), "saved");
+    assert!(run_kv_node(&["verify", "--addr", &cluster.address(1, 0)]).status.success());
+}

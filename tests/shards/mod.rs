@@ -1,0 +1,168 @@
+//! Sharded clusters of real processes.
+
+mod clients;
+mod commands;
+mod failures;
+mod founding;
+
+use std::fs::File;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use crate::cluster::resp::Connection;
+use crate::cluster::{ELECTION_TIMEOUT_MS, eventually, free_port, kv_node};
+
+/// Keys of the first, second and third of three shards.
+const KEYS: [&str; 3] = ["b", "c", "a"];
+
+/// Shards and their nodes are numbered from 0 here.
+struct Sharded {
+    nodes: Vec<Vec<Node>>,
+    dir: TempDir,
+}
+
+struct Node {
+    port: u16,
+    peer_port: u16,
+    process: Option<Child>,
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+impl Node {
+    fn kill(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            // It may have exited by itself.
+            let _ = process.kill();
+            process.wait().expect("it was started");
+        }
+    }
+}
+
+impl Sharded {
+    /// Shards with so many nodes each, none of which runs.
+    fn prepare(sizes: &[usize]) -> Sharded {
+        let node = |_| Node { port: free_port(), peer_port: free_port(), process: None };
+        let nodes = sizes.iter().map(|size| (0..*size).map(node).collect()).collect();
+        Sharded { nodes, dir: tempfile::tempdir().expect("a directory") }
+    }
+
+    fn start(sizes: &[usize]) -> Sharded {
+        let mut cluster = Sharded::prepare(sizes);
+        cluster.all().into_iter().for_each(|(shard, node)| cluster.run(shard, node));
+        cluster.wait_until_complete();
+        cluster
+    }
+
+    fn all(&self) -> Vec<(usize, usize)> {
+        self.nodes
+            .iter()
+            .enumerate()
+            .flat_map(|(shard, nodes)| (0..nodes.len()).map(move |node| (shard, node)))
+            .collect()
+    }
+
+    /// The options of a node that knows the first `count` shards.
+    fn shard_options(&self, shard: usize, count: usize) -> Vec<String> {
+        let listed = self.all().into_iter().filter(|(shard, _)| *shard < count);
+        let peers =
+            listed.map(|(shard, node)| format!("{}=127.0.0.1:{}", shard + 1, self.nodes[shard][node].peer_port));
+        vec![format!("--shard={}", shard + 1), format!("--shard-peers={}", peers.collect::<Vec<_>>().join(","))]
+    }
+
+    fn run(&mut self, shard: usize, node: usize) {
+        self.run_with(shard, node, &self.shard_options(shard, self.nodes.len()));
+    }
+
+    fn run_with(&mut self, shard: usize, node: usize, options: &[String]) {
+        self.kill(shard, node);
+        let peers = (1..).zip(&self.nodes[shard]).map(|(id, node)| format!("{id}=127.0.0.1:{}", node.peer_port));
+        let (dir, own) = (self.dir.path().join(format!("{shard}-{node}")), &self.nodes[shard][node]);
+        let mut command = Command::new(kv_node());
+        command.args([
+            "serve",
+            "--drop-in",
+            "--disconnect-when-unavailable=no",
+            "--election-timeout-ms",
+            ELECTION_TIMEOUT_MS,
+        ]);
+        command.args([format!("--id={}", node + 1), format!("--peers={}", peers.collect::<Vec<_>>().join(","))]);
+        command
+            .args([format!("--listen=127.0.0.1:{}", own.port), format!("--peer-listen=127.0.0.1:{}", own.peer_port)]);
+        command.args(["--write-timeout-ms=20s", "--dir"]).arg(&dir).args(options);
+        let log = File::create(dir.with_extension("log")).expect("writable");
+        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
+        self.nodes[shard][node].process = Some(process.expect("it starts"));
+    }
+
+    fn kill(&mut self, shard: usize, node: usize) {
+        self.nodes[shard][node].kill();
+    }
+
+    fn signal(&self, shard: usize, node: usize, signal: Signal) {
+        let process = self.nodes[shard][node].process.as_ref().expect("it runs");
+        kill_process(Pid::from_child(process), signal).expect("it runs");
+    }
+
+    fn expect_in_log(&self, shard: usize, node: usize, text: &str) {
+        let path = self.dir.path().join(format!("{shard}-{node}.log"));
+        eventually(text, || {
+            let log = std::fs::read_to_string(&path).expect("readable");
+            if log.contains(text) { Ok(()) } else { Err(log) }
+        });
+    }
+
+    fn address(&self, shard: usize, node: usize) -> String {
+        format!("127.0.0.1:{}", self.nodes[shard][node].port)
+    }
+
+    fn connect(&self, shard: usize, node: usize) -> Connection {
+        eventually("a connection", || Connection::open(&self.address(shard, node)))
+    }
+
+    /// The reply to one request on a new connection, as text.
+    fn ask(&self, shard: usize, node: usize, request: &str) -> String {
+        shown(&mut self.connect(shard, node), request)
+    }
+
+    fn expect_soon(&self, shard: usize, node: usize, request: &str, part: &str) {
+        eventually(request, || {
+            let reply = self.ask(shard, node, request);
+            if reply.contains(part) { Ok(()) } else { Err(reply) }
+        });
+    }
+
+    /// Waits until all nodes show the same complete map.
+    fn wait_until_complete(&self) {
+        let all = self.all();
+        eventually("the same map on all nodes", || {
+            let map = |(shard, node): &(usize, usize)| self.ask(*shard, *node, "CLUSTER NODES").replace("myself,", "");
+            let maps: Vec<String> = all.iter().map(map).collect();
+            let is_complete = maps[0].matches(" connected").count() == all.len() && !maps[0].contains("noaddr");
+            let is_led =
+                |(shard, node): &(usize, usize)| self.ask(*shard, *node, "CLUSTER INFO").contains("slots_ok:16384");
+            let is_same = maps.iter().all(|map| *map == maps[0]);
+            if is_complete && is_same && all.iter().all(is_led) { Ok(()) } else { Err(maps.join("\n")) }
+        });
+    }
+
+    fn leader(&self, shard: usize) -> usize {
+        let running = || (0..self.nodes[shard].len()).filter(|node| self.nodes[shard][*node].process.is_some());
+        eventually("a leader", || {
+            running().find(|node| self.ask(shard, *node, "INFO replication").contains("role:master")).ok_or("none")
+        })
+    }
+}
+
+fn shown(connection: &mut Connection, request: &str) -> String {
+    match connection.ask(request) {
+        crate::cluster::resp::Reply::Line(line) => line,
+        reply => reply.text().unwrap_or_else(|| format!("{reply:?}")),
+    }
+}
