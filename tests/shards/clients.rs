@@ -1,10 +1,12 @@
 //! The cluster modes of client libraries and of Redis' tools.
 
-use std::io::{BufRead, BufReader};
+use std::fs::File;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command};
 
-use super::{Node, Sharded};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::Sharded;
 use crate::cluster::{eventually, free_port_block, kv_node, require};
 
 fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
@@ -38,10 +40,12 @@ fn one_command_starts_a_sharded_cluster() {
     let (dir, port) = (tempfile::tempdir().expect("a directory"), free_port_block());
     let mut command = Command::new(kv_node());
     command.args(["cluster", "--shards=3", "--nodes=1", &format!("--port={port}"), "--dir"]).arg(dir.path());
-    let mut process = command.stdout(Stdio::piped()).spawn().expect("it starts");
-    let mut lines = BufReader::new(process.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
-    let stop = Stop(Node { port, peer_port: 0, process: Some(process) });
-    assert!(lines.any(|line| line.starts_with("leader of shard 3: node 3 ")));
+    let output = dir.path().join("output");
+    let stop = Stop(command.stdout(File::create(&output).expect("writable")).spawn().expect("it starts"));
+    eventually("the leaders", || {
+        let text = std::fs::read_to_string(&output).expect("readable");
+        if text.contains("leader of shard 3: node 3 ") { Ok(()) } else { Err(text) }
+    });
     for (words, expected) in [(["set", "a", "1"].as_slice(), "OK\n"), (&["get", "a"], "1\n")] {
         assert_eq!(run("redis-cli", &[&["-c", "-p", &port.to_string()], words].concat()).as_deref(), Ok(expected));
     }
@@ -49,13 +53,12 @@ fn one_command_starts_a_sharded_cluster() {
 }
 
 /// Ends `kv-node cluster` so that it stops its nodes.
-struct Stop(Node);
+struct Stop(Child);
 
 impl Drop for Stop {
     fn drop(&mut self) {
-        let process = self.0.process.as_mut().expect("it was started");
         // It may have exited by itself.
-        let _ = rustix::process::kill_process(rustix::process::Pid::from_child(process), rustix::process::Signal::TERM);
-        process.wait().expect("it was started");
+        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
+        self.0.wait().expect("it was started");
     }
 }

@@ -54,6 +54,7 @@ fn a_transaction_has_one_slot_and_a_pipeline_any() {
     assert!(!run(&["MULTI", "SET b 1", "INCR {b}n", "EVAL return(1) 1 b", "EXEC"]).starts_with('-'));
     assert!(run(&["MULTI", "SET b 2", "SET f 2", "EXEC"]).starts_with("-CROSSSLOT "));
     assert!(run(&["MULTI", "SET b 3", "SET a 3", "EXEC"]).starts_with("-EXECABORT "));
+    assert!(run(&["WATCH b f", "MULTI", "SET b 4", "EXEC"]).starts_with("-EXECABORT "));
     assert_eq!((run(&["GET b"]), run(&["EXISTS f"])), ("1".to_owned(), ":0".to_owned()));
 
     let replies = client.ask_all(&["INCR b", "INCR a", "INCR f"].map(words));

@@ -32,8 +32,10 @@ fn no_acknowledged_write_is_lost_when_leaders_are_killed() {
                 eventually("writes", || if count.load(Relaxed) > before + 30 { Ok(()) } else { Err("too few") });
                 cluster.kill(shard, leader);
                 // The other shard sends clients to the new leader.
-                let successor = cluster.address(shard, cluster.leader(shard));
-                cluster.expect_soon(1 - shard, 0, &format!("SCARD {}", KEYS[2 * shard]), &successor);
+                eventually("the new leader in a redirect", || {
+                    let reply = cluster.ask(1 - shard, 0, &format!("SCARD {}", KEYS[2 * shard]));
+                    if reply.ends_with(&cluster.address(shard, cluster.leader(shard))) { Ok(()) } else { Err(reply) }
+                });
                 let before = count.load(Relaxed);
                 eventually("writes", || if count.load(Relaxed) > before + 30 { Ok(()) } else { Err("too few") });
                 cluster.run(shard, leader);
@@ -82,4 +84,20 @@ fn messages_between_shards_survive_a_node_that_hangs() {
         }
         cluster.signal(0, hanging, Signal::CONT);
     }
+}
+
+#[test]
+fn a_restart_of_all_shards_repeats_no_message() {
+    let mut cluster = Sharded::start(&[3, 1]);
+    cluster.ask(0, 0, "PUBLISH news old");
+    cluster.all().into_iter().for_each(|(shard, node)| cluster.kill(shard, node));
+    cluster.run(1, 0);
+    cluster.run(0, 0);
+    cluster.expect_soon(1, 0, "SET a 1", "+OK");
+    let mut subscriber = cluster.connect(1, 0);
+    subscriber.ask("SUBSCRIBE news");
+    (1..3).for_each(|node| cluster.run(0, node));
+    cluster.wait_until_complete();
+    cluster.ask(0, 0, "PUBLISH news new");
+    assert_eq!(subscriber.receive().items()[2].text().as_deref(), Some("new"));
 }

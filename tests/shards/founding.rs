@@ -15,7 +15,7 @@ fn a_shard_waits_for_all_others_and_a_later_one_gets_no_slots() {
     // All list three now, and the first two do not know their slots until they have a leader.
     (0..3).for_each(|shard| cluster.run(shard, 0));
     cluster.expect_in_log(2, 0, "shards cannot be added");
-    assert!(cluster.ask(2, 0, "SET a 2").ends_with(&cluster.address(1, 0)));
+    cluster.expect_soon(2, 0, "SET a 2", &cluster.address(1, 0));
     assert_eq!(cluster.ask(1, 0, "GET a"), "1");
 }
 
@@ -48,6 +48,8 @@ fn a_shard_is_restored_from_its_backup_with_its_slots() {
     cluster.kill(1, 0);
     std::fs::remove_dir_all(&dir).expect("removed");
     assert!(run_kv_node(&["restore", &file, "--dir", &dir, "--id", "1"]).status.success());
+    cluster.run_with(1, 0, &[]);
+    cluster.expect_in_log(1, 0, "start the node with --shard");
     cluster.run(1, 0);
     cluster.wait_until_complete();
     assert_eq!(cluster.ask(1, 0, "GET a"), "saved");

@@ -22,8 +22,8 @@ const VOTERS_MAX: usize = 7;
 
 /// All problems, one line each.
 pub(super) fn problems(settings: &Settings) -> Vec<String> {
-    let checks: [fn(&Settings) -> Option<String>; 7] =
-        [own_id, peer_list, segment_size, ports, passwords, client_certificate, peer_certificate];
+    let checks: [fn(&Settings) -> Option<String>; 8] =
+        [own_id, peer_list, own_shard, segment_size, ports, passwords, client_certificate, peer_certificate];
     checks.iter().filter_map(|check| check(settings)).collect()
 }
 
@@ -36,10 +36,16 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
         let error = std::fs::read(home::expand(path.into())).err()?;
         Some(format!("{name}: cannot read {path}: {error}"))
     });
-    let pairs = [("client-cert", "client-key"), ("peer-cert", "peer-key")];
+    let pairs = [("client-cert", "client-key"), ("peer-cert", "peer-key"), ("shard", "shard-peers")];
     let alone = pairs.into_iter().flat_map(|(certificate, key)| [(certificate, key), (key, certificate)]);
     let alone = alone.filter(|(one, other)| settings.contains_key(*one) && !settings.contains_key(*other));
     unreadable.chain(alone.map(|(one, other)| format!("{one} is set without {other}"))).collect()
+}
+
+fn own_shard(settings: &Settings) -> Option<String> {
+    let shard: u64 = settings.get("shard")?.parse().ok()?;
+    let mut listed = settings.get("shard-peers")?.split(',').filter_map(|peer| parse_peer(peer).ok());
+    (!listed.any(|(number, _)| number == shard)).then(|| format!("shard-peers does not list shard {shard}"))
 }
 
 fn peers(settings: &Settings) -> Option<Vec<(u64, String)>> {

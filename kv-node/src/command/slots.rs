@@ -25,7 +25,7 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
     if command.name.starts_with("kv.import") {
         return Err(CommandError::other("ERR kv-node import does not support a sharded cluster"));
     }
-    let slot = match used_slots(command, request)? {
+    let slot = match used_slots(command, request) {
         UsedSlots::None => return Ok(()),
         UsedSlots::One(slot) => slot,
         UsedSlots::Several if is_of_script => {
@@ -48,13 +48,14 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
 }
 
 /// The slots of the keys or shard channels of a request.
-fn used_slots(command: &Spec, request: &[Bytes]) -> Result<UsedSlots, CommandError> {
+fn used_slots(command: &Spec, request: &[Bytes]) -> UsedSlots {
     let add = |used: UsedSlots, name: &Bytes| used.with(slot_of(name));
     if command.keys.groups().any(|group| group.used == KeyFlags::NOT_KEY) {
         let channels_count = if command.name == "spublish" { 1 } else { usize::MAX };
-        return Ok(request[1..].iter().take(channels_count).fold(UsedSlots::None, add));
+        return request[1..].iter().take(channels_count).fold(UsedSlots::None, add);
     }
-    Ok(command.keys.of(request)?.into_iter().map(|(key, _)| key).fold(UsedSlots::None, add))
+    // If the keys cannot be found, the handler refuses the request.
+    command.keys.of(request).into_iter().flatten().map(|(key, _)| key).fold(UsedSlots::None, add)
 }
 
 /// `SORT` may look up other keys only if a hash tag keeps them in its slot.

@@ -94,7 +94,7 @@ pub(crate) struct ShardOptions {
     pub(crate) shard: u64,
     /// Peer addresses of each shard, including this one.
     pub(crate) peers: BTreeMap<u64, Vec<String>>,
-    /// Whether one of those for this shard is that of a node of this Raft cluster.
+    /// Whether all of those for this shard are nodes of this Raft cluster.
     pub(crate) is_listed: bool,
 }
 

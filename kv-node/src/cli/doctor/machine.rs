@@ -28,7 +28,7 @@ fn holder(locks: &str, inode: u64) -> Option<u32> {
 pub(super) fn open_files(args: &ServeArgs) -> Finding {
     let advice = "raise the limit: ulimit -n, or LimitNOFILE= in a systemd unit";
     let wanted = args.max_clients as usize;
-    match open_files::possible_clients(wanted, args.log_files()) {
+    match open_files::possible_clients(wanted, args.varying_files()) {
         Err(error) => Finding::problem("open files", error.to_string(), advice),
         Ok(room) if room < wanted => {
             let found = format!("the limit allows {room} clients, but --max-clients is {wanted}");

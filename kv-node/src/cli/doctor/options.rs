@@ -14,6 +14,9 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
         Ok((id, _)) => peers(id, &args.peers),
         Err(error) => vec![Finding::problem(CHECK, error.to_string(), "set --id to this node's id in --peers")],
     };
+    if let Err(found) = crate::cli::serve::shard::options(args.shard.as_ref(), &args.peers, &args.dir) {
+        findings.push(Finding::problem(CHECK, found, "correct --shard and --shard-peers: see docs/sharding.md"));
+    }
     let unknown = unknown_variables();
     if !unknown.is_empty() {
         let found = format!("unknown environment variables are ignored: {}", unknown.join(" "));

@@ -24,11 +24,13 @@ use super::archive::{
 };
 use super::backup::{open, print_summary, summary_to_json};
 use super::remote::access::Access;
+use super::serve::shard::MARKER;
 use super::shell::{program, quote};
 use super::{addresses, print_error, print_line};
 use crate::archive::{Address, Findings, Hints, ReadError, Reader, Restored, Seen, Target};
 use crate::auth::users::SETTING;
 use crate::node::access::protection::BOOTSTRAP_MARK;
+use crate::node::shards::claim::shard_of;
 
 /// The exit status after restoring a state that may be wrong.
 const UNVERIFIED: u8 = 3;
@@ -117,12 +119,12 @@ pub(super) fn run(args: &RestoreArgs) -> ExitCode {
 }
 
 fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, RestoreError> {
-    let (mut read, mut warning, mut kept) = (None, None, Vec::new());
+    let (mut read, mut warning, mut kept, mut shard) = (None, None, Vec::new(), None);
     Replica::<Store>::restore_saved(dir, args.id, Some(BOOTSTRAP_MARK), |secret| {
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
         let (mut machine, (summary, findings)) = load(args, secret)?;
         let of_archive = machine.setting(SETTING).filter(|_| args.with_users).map(|users| users.to_vec());
-        kept = settings::kept_of(&machine);
+        (kept, shard) = (settings::kept_of(&machine), shard_of(&machine));
         // The state of an archive becomes like that of a backup: the new cluster raises its level
         // by itself, and has only the settings that are added here.
         machine.set_level(1);
@@ -140,15 +142,20 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
         Ok(saved)
     })?;
     let (summary, findings) = read.expect("the state was read");
+    if shard.is_some() {
+        let failed = |error: std::io::Error| RestoreError::Directory { path: dir.to_owned(), source: error.into() };
+        std::fs::write(dir.join(MARKER), "").map_err(failed)?;
+    }
     print_restored(&summary, findings.as_ref(), &kept, args.json);
     if let Some(warning) = warning {
         print_error(format_args!("warning: {warning}"));
     }
     if !args.json {
         let (program, id, dir) = (program(), args.id, quote(dir.as_os_str()));
+        let shard = shard.map(|shard| format!(" --shard {shard} --shard-peers ALL_SHARDS")).unwrap_or_default();
         print_line(format_args!(
             "restored. Restore the same state on the other nodes, or leave their directories empty. Then start all \
-             nodes, this one with: {program} serve --id {id} --dir {dir} --peers ALL_NODES ..."
+             nodes, this one with: {program} serve --id {id} --dir {dir} --peers ALL_NODES{shard} ..."
         ));
     }
     Ok(findings)

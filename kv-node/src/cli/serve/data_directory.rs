@@ -8,7 +8,8 @@ use rustix::fs::Mode;
 use tracing::{info, warn};
 
 /// How the names in a data directory begin.
-const OWN_NAMES: [&str; 9] = [
+const OWN_NAMES: [&str; 10] = [
+    super::shard::MARKER,
     "log",
     "checkpoints",
     "peers",

@@ -15,7 +15,7 @@ pub(super) mod peer_tls;
 pub(super) mod protected_mode;
 pub(super) mod servers;
 mod service_manager;
-mod shard;
+pub(super) mod shard;
 pub(super) mod signals;
 mod unix_socket;
 pub(super) mod watched_files;
@@ -119,7 +119,7 @@ pub(super) struct ServeArgs {
     #[arg(long)]
     join: bool,
     #[command(flatten)]
-    shard: Option<shard::ShardArgs>,
+    pub(super) shard: Option<shard::ShardArgs>,
     #[command(flatten)]
     pub(super) peer_tls: Option<PeerTlsArgs>,
     #[command(flatten)]
@@ -515,10 +515,11 @@ impl ServeArgs {
         self.log_bytes_if_due_after(self.data_bytes() / 2)
     }
 
-    /// The files of the log with the present data. One is prepared ahead. On a disk with plenty of
-    /// room, the log may be twice as long.
-    pub(super) fn log_files(&self) -> u64 {
-        self.log_bytes_if_due_after(self.data_bytes()) / self.log_segment_bytes.max(1) + 4
+    /// The files of the log with the present data, and the sockets between shards. One file is
+    /// prepared ahead. On a disk with plenty of room, the log may be twice as long.
+    pub(super) fn varying_files(&self) -> u64 {
+        let sockets_count = self.shard.as_ref().map_or(0, shard::ShardArgs::sockets_count);
+        self.log_bytes_if_due_after(self.data_bytes()) / self.log_segment_bytes.max(1) + 4 + sockets_count
     }
 
     /// The log reaches back to the older of two checkpoints, and grows while a third is written.
@@ -531,7 +532,7 @@ impl ServeArgs {
             self.drop_in.parts();
         let shard = shard::options(self.shard.as_ref(), &self.peers, &self.dir).map_err(ServeError::Shard)?;
         Ok(NodeOptions {
-            clients_count_max: make_room(self.max_clients as usize, self.log_files())?,
+            clients_count_max: make_room(self.max_clients as usize, self.varying_files())?,
             unread_bytes_max: usize::try_from(self.max_unread_bytes).unwrap_or(usize::MAX),
             unread_bytes_total_max: usize::try_from(self.max_unread_bytes_total).unwrap_or(usize::MAX),
             request_bytes_max: usize::try_from(self.max_request_memory).unwrap_or(usize::MAX),

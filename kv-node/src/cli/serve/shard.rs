@@ -23,11 +23,11 @@ const SHARDS_COUNT_MAX: u64 = 1000;
 /// On the peer port, the bus is this group. The Raft cluster has the number of its shard.
 const BUS_GROUP: u64 = 0;
 /// The empty file in the directory of a node that has had slots.
-const MARKER: &str = "sharded";
+pub(in crate::cli) const MARKER: &str = "sharded";
 
 /// The two options are given together, or neither.
 #[derive(Debug, Args)]
-pub(super) struct ShardArgs {
+pub(in crate::cli) struct ShardArgs {
     /// The number of this node's shard, in a cluster whose keys are divided among several. --peers
     /// lists the nodes of this shard
     #[arg(long, value_name = "NUMBER", required = false, requires = "shard_peers", value_parser = clap::value_parser!(u64).range(1..=SHARDS_COUNT_MAX))]
@@ -38,17 +38,24 @@ pub(super) struct ShardArgs {
     shard_peers: Vec<(u64, String)>,
 }
 
+impl ShardArgs {
+    /// The most sockets of the bus: one to each shard, and one from each listed node.
+    pub(super) fn sockets_count(&self) -> u64 {
+        2 * self.shard_peers.len() as u64
+    }
+}
+
 /// The work of a node for its shard. It ends only if the node must stop, and says why.
 pub(super) type Duty = BoxFuture<'static, String>;
 
 /// Checks the options against each other and against the data directory.
-pub(super) fn options(
+pub(in crate::cli) fn options(
     args: Option<&ShardArgs>,
     own: &[(u64, String)],
     dir: &Path,
 ) -> Result<Option<ShardOptions>, String> {
     let Some(&ShardArgs { shard, ref shard_peers }) = args else {
-        return match dir.join(MARKER).exists() {
+        return match dir.join(MARKER).is_file() {
             true => Err(format!("{} has the data of a shard: start the node with --shard", dir.display())),
             false => Ok(None),
         };
@@ -59,7 +66,7 @@ pub(super) fn options(
         return Err(format!("--shard-peers has a shard above {SHARDS_COUNT_MAX}"));
     }
     let listed = peers.get(&shard).ok_or_else(|| format!("--shard-peers does not list shard {shard}"))?;
-    let is_listed = own.iter().any(|(_, address)| listed.contains(address));
+    let is_listed = listed.iter().all(|listed| own.iter().any(|(_, address)| address == listed));
     Ok(Some(ShardOptions { shard, peers, is_listed }))
 }
 

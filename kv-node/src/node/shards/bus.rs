@@ -18,8 +18,8 @@ use bytes::{Buf, Bytes};
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{SinkExt, StreamExt};
-use kv_repl::ReplicatedStore;
 use kv_repl::transport::Transport;
+use kv_repl::{Consistency, ReplicatedStore};
 use kv_store::Index;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -61,8 +61,8 @@ struct Hello {
 #[derive(Serialize, Deserialize)]
 struct Report {
     shard: Shard,
-    /// The messages that follow are those after this entry.
-    after: u64,
+    /// The messages that follow are those after this entry. None follow while it is unknown.
+    after: Option<u64>,
     /// In the first report: the other shards, in case that the follower cannot reach one.
     others: Vec<Shard>,
 }
@@ -129,9 +129,8 @@ impl<T: Transport> Bus<T> {
         let hello: Hello = serde_json::from_slice(&receive(&mut frames).await?)?;
         frames.codec_mut().set_max_frame_length(FRAME_BYTES_MAX);
         let (mut shard, mut recent) = (source.shard.subscribe(), source.recent.subscribe());
-        // A new follower gets no old messages, even if this node has yet to apply them.
-        let is_resuming = hello.cluster == shard.borrow().cluster;
-        let mut after = if is_resuming { Index::new(hello.after) } else { self.store.status().leader_committed };
+        let mut after = (hello.cluster == shard.borrow().cluster).then_some(Index::new(hello.after));
+        let gaps_count = recent.borrow().gaps_count;
         let mut others: Vec<Shard> = self.shards.others.read().values().cloned().collect();
         let mut heartbeat = interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -144,19 +143,29 @@ impl<T: Transport> Bus<T> {
                 _ = heartbeat.tick() => false,
                 _ = recent.changed() => true,
             };
+            if recent.borrow().gaps_count != gaps_count {
+                return Err(io::Error::other("this node has missed entries, which another one may have"));
+            }
             let mut bodies = Vec::new();
-            if has_messages {
-                for (index, messages) in recent.borrow().after(after).take(ENTRIES_AT_ONCE) {
+            if !has_messages {
+                let own = shard.borrow().clone();
+                if after.is_none() && own.has_leader {
+                    // A new follower gets no old messages, even if this node has yet to replay
+                    // them.
+                    let barrier = self.store.barrier(Consistency::Linearizable);
+                    after = timeout(HEARTBEAT_INTERVAL, barrier).await.ok().and_then(Result::ok);
+                    recent.mark_changed();
+                }
+                let report = Report { shard: own, after: after.map(Index::get), others: std::mem::take(&mut others) };
+                bodies.push((REPORT, serde_json::to_vec(&report)?.into()));
+            } else if let Some(after) = &mut after {
+                for (index, messages) in recent.borrow().after(*after).take(ENTRIES_AT_ONCE) {
                     bodies.push((MESSAGES, messages));
-                    after = index;
+                    *after = index;
                 }
                 if bodies.len() == ENTRIES_AT_ONCE {
                     recent.mark_changed();
                 }
-            } else {
-                let report =
-                    Report { shard: shard.borrow().clone(), after: after.get(), others: std::mem::take(&mut others) };
-                bodies.push((REPORT, serde_json::to_vec(&report)?.into()));
             }
             for (kind, body) in bodies {
                 within(frames.feed(Bytes::from([&[kind], &body[..]].concat()))).await?;
@@ -215,7 +224,9 @@ impl<T: Transport> Bus<T> {
                     if !is_new || led_at.elapsed() > LEADERLESS_MAX {
                         return Ok(());
                     }
-                    *position = Hello { cluster, after };
+                    if let Some(after) = after {
+                        *position = Hello { cluster, after };
+                    }
                 }
                 Ok(MESSAGES) => {
                     let (index, messages) =
@@ -234,8 +245,10 @@ impl Shards {
     /// because a follower reports at once when it fails.
     fn addresses_of(&self, number: u64) -> Vec<String> {
         let others = self.others.read();
-        let members = others.get(&number).into_iter().flat_map(|shard| shard.members.iter().rev());
-        let mut addresses: Vec<String> = members.map(|member| member.peer_address.clone()).collect();
+        let mut members: Vec<_> = others.get(&number).into_iter().flat_map(|shard| &shard.members).collect();
+        fastrand::shuffle(&mut members);
+        members.sort_by_key(|member| member.is_master);
+        let mut addresses: Vec<String> = members.iter().map(|member| member.peer_address.clone()).collect();
         let listed = self.options.peers.get(&number).into_iter().flatten();
         let unknown: Vec<String> = listed.filter(|address| !addresses.contains(address)).cloned().collect();
         addresses.extend(unknown);
@@ -259,6 +272,13 @@ impl Shards {
                 || known.cluster == shard.cluster && known.term > shard.term
         });
         if !is_older {
+            if others.get(&shard.number).is_some_and(|known| known.slots.count() > 0 && known.cluster != shard.cluster)
+            {
+                warn!(
+                    shard = shard.number,
+                    "another cluster runs as this shard now: make sure that the former one is stopped"
+                );
+            }
             others.insert(shard.number, shard);
         }
         !is_older

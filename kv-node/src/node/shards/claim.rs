@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use kv_store::{Condition, Expiry, Index, Op, Space};
+use kv_store::{Condition, Expiry, Index, Op, ReadView, Space};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -19,6 +19,7 @@ use tracing::{info, warn};
 
 use super::Shards;
 use super::map::{Shard, Slots};
+use crate::resp::Frame;
 
 /// The keys in the system space, with values in JSON. So backups have them, and `FLUSHALL` spares
 /// them.
@@ -35,6 +36,15 @@ pub(super) struct Plan {
     pub(super) shards: Vec<u64>,
 }
 
+/// The number of the shard that a state belongs to, if any.
+pub(crate) fn shard_of(state: &ReadView) -> Option<u64> {
+    read::<Plan>(state, PLAN).map(|plan| plan.shard)
+}
+
+fn read<T: DeserializeOwned>(state: &ReadView, key: &[u8]) -> Option<T> {
+    serde_json::from_slice(state.get_in(Space::SYSTEM, key)?.value).ok()
+}
+
 impl Shards {
     pub(super) fn plan(&self) -> Option<&Plan> {
         self.stored(PLAN, &self.plan)
@@ -48,9 +58,7 @@ impl Shards {
     fn stored<'a, T: DeserializeOwned>(&self, key: &[u8], known: &'a OnceLock<T>) -> Option<&'a T> {
         known.get().or_else(|| {
             let mut value = None;
-            self.replication.backend.read(&mut |state| {
-                value = state.get_in(Space::SYSTEM, key).and_then(|stored| serde_json::from_slice(stored.value).ok());
-            });
+            self.replication.backend.read(&mut |state| value = read(state, key));
             value.map(|value| known.get_or_init(|| value))
         })
     }
@@ -66,15 +74,17 @@ impl Shards {
             }
             let waits_for = match self.plan() {
                 // Two clusters with one number would never hear of each other. The list names one.
-                None if !self.options.is_listed => Some("--shard-peers has no address of --peers for it".to_owned()),
-                None => self.store(PLAN, &Plan { shard, shards: self.options.numbers() }).await.map(|()| None)?,
+                None if !self.options.is_listed => {
+                    Some("--shard-peers has an address for it that is not in --peers".to_owned())
+                }
+                None => self.store(PLAN, &Plan { shard, shards: self.options.numbers() }).await?,
                 Some(plan) if plan.shard != shard => {
                     return Err(format!("this node has the data of shard {}, but its --shard is {shard}", plan.shard));
                 }
                 Some(plan) => {
                     let share = plan.share(&self.others.read());
                     match share {
-                        Ok(slots) => self.store(SLOTS, &slots).await.map(|()| None)?,
+                        Ok(slots) => self.store(SLOTS, &slots).await?,
                         Err(reason) => Some(reason),
                     }
                 }
@@ -88,11 +98,11 @@ impl Shards {
     }
 
     /// Every node of the shard tries this, and the first one wins. The state shows whether it has
-    /// to be repeated.
-    async fn store(&self, key: &[u8], value: &impl Serialize) -> Result<(), String> {
+    /// to be repeated. Returns the reason of a refusal.
+    async fn store(&self, key: &[u8], value: &impl Serialize) -> Result<Option<String>, String> {
         let value = &serde_json::to_vec(value).expect("it has only numbers");
         if self.replication.backend.barrier().await.is_err() {
-            return Ok(());
+            return Ok(Some("it has no leader".to_owned()));
         }
         let (mut is_stored, mut has_keys, mut users) = (false, false, Index::ZERO);
         self.replication.backend.read(&mut |state| {
@@ -102,13 +112,15 @@ impl Shards {
         if has_keys && !is_stored {
             return Err("this node has the keys of an unsharded cluster: start it without --shard".to_owned());
         }
-        if !is_stored {
-            let op =
-                Op::Put { key, value, condition: Condition::IfAbsent, deadline: Expiry::None, want_previous: false };
-            let op = op.in_space(Space::SYSTEM).encode().expect("within all limits");
-            drop(self.replication.submit(vec![op.into()], users).await);
+        if is_stored {
+            return Ok(None);
         }
-        Ok(())
+        let op = Op::Put { key, value, condition: Condition::IfAbsent, deadline: Expiry::None, want_previous: false };
+        let op = op.in_space(Space::SYSTEM).encode().expect("within all limits");
+        Ok(match self.replication.submit(vec![op.into()], users).await.remove(0) {
+            Err(Frame::Error(refusal)) => Some(refusal.to_string()),
+            _ => None,
+        })
     }
 }
 
@@ -117,7 +129,8 @@ impl Plan {
     fn share(&self, others: &BTreeMap<u64, Shard>) -> Result<Slots, String> {
         for number in self.shards.iter().filter(|number| **number != self.shard) {
             let other = others.get(number).filter(|other| !other.planned.is_empty());
-            let other = other.ok_or_else(|| format!("shard {number} cannot be reached, or has no leader"))?;
+            let other =
+                other.ok_or_else(|| format!("shard {number} cannot be reached, or has not stored its plan yet"))?;
             if other.planned != self.shards {
                 return Err(format!(
                     "it was founded as one of the shards {:?}, and shard {number} as one of {:?}; shards cannot be added \

@@ -22,6 +22,8 @@ const BYTES_MAX: usize = 32 << 20;
 pub(super) struct Recent {
     entries: VecDeque<Entry>,
     bytes: usize,
+    /// Grows when this node has missed entries.
+    pub(super) gaps_count: u64,
 }
 
 struct Entry {
@@ -37,9 +39,10 @@ impl Entry {
 }
 
 impl Recent {
-    /// Keeps the messages of `PUBLISH` among these items. Returns whether there were any.
+    /// Keeps the messages of `PUBLISH` among these items. Returns whether readers have news.
     pub(super) fn add(&mut self, items: &[(Index, FeedItem)], now: Instant) -> bool {
-        let mut has_added = false;
+        let mut has_added = items.iter().any(|(_, item)| *item == FeedItem::Gap);
+        self.gaps_count += u64::from(has_added);
         for items in items.chunk_by(|one, other| one.0 == other.0) {
             let (index, mut out) = (items[0].0, BytesMut::new());
             for (_, item) in items {

@@ -354,7 +354,11 @@ impl<'a> Batch<'a> {
 
     fn reply_at_once(&mut self, client: &mut Client, slot: usize, frame: Frame) {
         let is_watch = self.requests[slot].command.is_some_and(|command| command.name == "watch");
-        client.watched.is_incomplete |= is_watch && matches!(frame.error_code(), Some(b"CLUSTERDOWN" | b"LOADING"));
+        client.watched.is_incomplete |= match frame.error_code().filter(|_| is_watch) {
+            Some(b"CLUSTERDOWN" | b"LOADING") => true,
+            Some(b"MOVED" | b"CROSSSLOT") => client.node.shards.is_some(),
+            _ => false,
+        };
         self.replies[slot].frame = frame;
         self.see_refusals(&client.node, slot..slot + 1);
     }
