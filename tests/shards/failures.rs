@@ -13,7 +13,9 @@ use crate::cluster::eventually;
 fn no_acknowledged_write_is_lost_when_leaders_are_killed() {
     let mut cluster = Sharded::start(&[3, 3]);
     let urls = cluster.all().into_iter().map(|(shard, node)| format!("redis://{}", cluster.address(shard, node)));
-    let client = ClusterClient::new(urls.collect::<Vec<_>>()).expect("valid addresses");
+    // By default, it sleeps for minutes if a node is still loading at one of its last retries.
+    let client = ClusterClient::builder(urls.collect::<Vec<_>>()).min_retry_wait(10).max_retry_wait(100).build();
+    let client = client.expect("valid addresses");
     let (is_done, count) = (AtomicBool::new(false), AtomicU64::new(0));
     let acknowledged = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -22,6 +24,9 @@ fn no_acknowledged_write_is_lost_when_leaders_are_killed() {
                 if redis::cmd("SADD").arg(KEYS[number % 3]).arg(number).exec(&mut connection).is_ok() {
                     acknowledged.push(number);
                     count.fetch_add(1, Relaxed);
+                } else if let Ok(new) = client.get_connection() {
+                    // Without a redirect, this client keeps a dead node in its map.
+                    connection = new;
                 }
             }
             acknowledged

@@ -57,6 +57,7 @@ use crate::driver::peers::connection::{Context, Link, PeerEvent};
 use crate::driver::peers::gate::{self, Answers, Gate, Phase};
 use crate::driver::peers::setup::{connect, identify};
 use crate::driver::peers::tasks::Tasks;
+use crate::driver::rescue;
 use crate::driver::shared::Shared;
 use crate::driver::state::bootstrap::{BootstrapRecord, Bootstrapping, marked, short};
 use crate::driver::state::node_state::NodeState;
@@ -185,10 +186,7 @@ impl<S: StateMachine> Replica<S> {
         let (context, links) = connect(&config, identity, transport, peer_events, &shared, gate.clone(), tasks);
         spawn_watchers(&context.tasks, &shared, &core, &booted.checkpoints, common.as_deref(), &config);
         context.tasks.spawn(given_up::remove(booted.given_up, booted.node.me, shared.clone()));
-        booted
-            .halting
-            .into_iter()
-            .for_each(|halting| context.tasks.spawn(crate::driver::rescue::start(halting, &shared, &core)));
+        booted.halting.into_iter().for_each(|halting| context.tasks.spawn(rescue::start(halting, &shared, &core)));
         let inner = Inner {
             me: booted.node.me,
             cluster: cluster_seen,
