@@ -280,8 +280,8 @@ const LAYERS: [(&str, &str); 4] = [
     ),
     (
         "kv-node/src/node",
-        "options calls process replication clients access jobs pubsub blocking eviction sentinel shards export Node client \
-         status",
+        "options calls process ownership replication clients access jobs pubsub blocking eviction sentinel shards export \
+         Node client status",
     ),
 ];
 

@@ -26,6 +26,7 @@ pub use base::limits::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
 pub use base::planted;
 pub use base::ranks::{End, random_ranks, ranks_between};
 pub use base::score::Score;
+pub use base::slots::{SLOTS_COUNT, SLOTS_SETTING, Slots, SlotsError, hash_tag, slot_of};
 pub use base::space::Space;
 pub use base::stream_id::StreamId;
 pub use base::version::{Version, VersionError};

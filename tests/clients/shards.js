@@ -33,8 +33,8 @@ async function nodeRedis() {
 
   let deliver;
   const received = new Promise((resolve) => (deliver = resolve));
-  await client.subscribe("news", deliver);
-  await client.publish("news", "plain");
+  await client.subscribe("node-redis", deliver);
+  await client.publish("node-redis", "plain");
   assert.equal(await received, "plain");
   client.destroy();
 }

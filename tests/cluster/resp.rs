@@ -60,6 +60,11 @@ impl Connection {
         self.ask_all(&[words(request)]).remove(0)
     }
 
+    /// Like `ask`, for words that have blanks.
+    pub(crate) fn call(&mut self, request: &[&str]) -> Reply {
+        self.ask_all(&[request.iter().map(|word| word.as_bytes().to_vec()).collect()]).remove(0)
+    }
+
     /// Reads until the server closes the connection. Returns the number of bytes.
     pub(crate) fn await_end(mut self) -> usize {
         let mut rest = Vec::new();

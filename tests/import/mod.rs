@@ -12,6 +12,7 @@ mod manual;
 mod restore;
 mod server;
 mod settings;
+mod shards;
 mod sources;
 
 use std::process::Output;

@@ -2,8 +2,11 @@
 
 mod clients;
 mod commands;
+mod common;
 mod failures;
 mod founding;
+mod moves;
+mod operations;
 
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
@@ -12,13 +15,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::cluster::resp::Connection;
-use crate::cluster::{ELECTION_TIMEOUT_MS, eventually, free_port, kv_node};
+use crate::cluster::{ELECTION_TIMEOUT_MS, eventually, free_port, kv_node, run_kv_node};
 
 /// Keys of the first, second and third of three shards.
 const KEYS: [&str; 3] = ["b", "c", "a"];
 
 /// Shards and their nodes are numbered from 0 here.
-struct Sharded {
+pub(crate) struct Sharded {
     nodes: Vec<Vec<Node>>,
     dir: TempDir,
 }
@@ -53,7 +56,7 @@ impl Sharded {
         Sharded { nodes, dir: tempfile::tempdir().expect("a directory") }
     }
 
-    fn start(sizes: &[usize]) -> Sharded {
+    pub(crate) fn start(sizes: &[usize]) -> Sharded {
         let mut cluster = Sharded::prepare(sizes);
         cluster.all().into_iter().for_each(|(shard, node)| cluster.run(shard, node));
         cluster.wait_until_complete();
@@ -118,7 +121,7 @@ impl Sharded {
         });
     }
 
-    fn address(&self, shard: usize, node: usize) -> String {
+    pub(crate) fn address(&self, shard: usize, node: usize) -> String {
         format!("127.0.0.1:{}", self.nodes[shard][node].port)
     }
 
@@ -127,7 +130,7 @@ impl Sharded {
     }
 
     /// The reply to one request on a new connection, as text.
-    fn ask(&self, shard: usize, node: usize, request: &str) -> String {
+    pub(crate) fn ask(&self, shard: usize, node: usize, request: &str) -> String {
         shown(&mut self.connect(shard, node), request)
     }
 
@@ -150,6 +153,20 @@ impl Sharded {
             let is_same = maps.iter().all(|map| *map == maps[0]);
             if is_complete && is_same && all.iter().all(is_led) { Ok(()) } else { Err(maps.join("\n")) }
         });
+    }
+
+    /// Runs `kv-node` with these words and the addresses of the first shard. Returns all its output,
+    /// as an error if it has failed.
+    pub(crate) fn try_command(&self, words: &str) -> Result<String, String> {
+        let addresses: Vec<String> = (0..self.nodes[0].len()).map(|node| self.address(0, node)).collect();
+        let addresses = addresses.join(",");
+        let output = run_kv_node(&words.split(' ').chain(["--addr", &addresses]).collect::<Vec<_>>());
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    fn command(&self, words: &str) -> String {
+        self.try_command(words).unwrap_or_else(|output| panic!("kv-node {words}: {output}"))
     }
 
     fn leader(&self, shard: usize) -> usize {

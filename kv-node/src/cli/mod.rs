@@ -24,6 +24,7 @@ mod reset_admin;
 mod restore;
 mod serve;
 mod settings;
+mod shard;
 mod shell;
 mod skip_entry;
 mod spellings;
@@ -68,6 +69,8 @@ enum Command {
     Health(health::HealthArgs),
     /// List, add, remove, promote or demote cluster members
     Member(member::MemberArgs),
+    /// Show, add or remove the shards of a sharded cluster, and move slots between them
+    Shard(shard::ShardArgs),
     /// Transfer leadership to another node
     Leader(leader::LeaderArgs),
     /// Finalize a rolling upgrade: enable all features that the nodes support. Older releases
@@ -134,6 +137,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Status(args) => status::run(&args),
         Command::Health(args) => health::run(&args),
         Command::Member(args) => member::run(&args),
+        Command::Shard(args) => shard::run(&args),
         Command::Leader(args) => leader::run(&args),
         Command::Upgrade(args) => upgrade::run(&args),
         Command::Backup(args) => backup::run(&args),

@@ -11,6 +11,8 @@ use serde_json::json;
 use super::doctor::is_loopback;
 use super::remote::access::Access;
 use super::remote::nodes::{NodeReport, discover};
+use super::remote::shards::Fleet;
+use super::shard::report::Report;
 use super::{addresses, print_error, print_line};
 use crate::node::status::conditions::{Condition, UNDECIDED_TEXT, clock_skew_text, disk_full_text, disk_low_text};
 use crate::node::status::memory::MemoryStatus;
@@ -34,7 +36,8 @@ pub(super) struct StatusArgs {
 }
 
 pub(super) fn run(args: &StatusArgs) -> ExitCode {
-    let nodes = match discover(addresses::choose(&args.addr, &args.access), &args.access) {
+    let address = addresses::choose(&args.addr, &args.access);
+    let nodes = match discover(address, &args.access) {
         Ok(nodes) => nodes,
         Err(error) => {
             let is_down = error.is_unreachable();
@@ -44,8 +47,13 @@ pub(super) fn run(args: &StatusArgs) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    let is_sharded = nodes.iter().any(|node| node.shard.is_some());
+    let fleet = is_sharded.then(|| Fleet::discover(address, &args.access).ok()).flatten();
+    let shards = fleet.map(|mut fleet| Report::of(&mut fleet));
     if args.json {
-        print_line(json!({ "nodes": nodes }));
+        print_line(
+            shards.map_or_else(|| json!({ "nodes": nodes }), |all| json!({ "nodes": nodes, "shards": all.shards })),
+        );
     } else {
         table(TITLES, &nodes.iter().map(row).collect::<Vec<_>>()).iter().for_each(print_line);
         upgrade(&nodes).iter().for_each(print_line);
@@ -56,6 +64,7 @@ pub(super) fn run(args: &StatusArgs) -> ExitCode {
         conditions(&nodes).iter().for_each(print_line);
         archive(&nodes).iter().for_each(print_line);
         without_password(&nodes).iter().for_each(print_line);
+        shards.iter().for_each(|shards| print_line(format_args!("\n{}", shards.lines().join("\n"))));
     }
     if args.check && !(leader(&nodes).is_some() && nodes.iter().all(can_serve)) {
         return ExitCode::FAILURE;

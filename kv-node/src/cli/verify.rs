@@ -22,11 +22,12 @@ use std::time::Duration;
 use clap::Args;
 use kv_store::{Index, Space};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::remote::access::Access;
 use super::remote::client::{Client, ClientError};
 use super::remote::nodes::{NodeReport, discover};
+use super::remote::shards::Fleet;
 use super::{print_error, print_line};
 use crate::resp::Frame;
 use crate::util::hex::hex;
@@ -47,6 +48,9 @@ pub(super) struct VerifyArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    /// In a sharded cluster, verify only the shard of --addr
+    #[arg(long)]
+    this_shard: bool,
     #[command(flatten)]
     access: Access,
 }
@@ -80,26 +84,48 @@ struct Verdict {
 }
 
 pub(super) fn run(args: &VerifyArgs) -> ExitCode {
-    let verdict = match verify(super::addresses::choose(&args.addr, &args.access), &args.access) {
-        Ok(verdict) => verdict,
-        Err(error) => {
-            if args.json {
-                print_line(json!({ "nodes": [], "match": null, "differences": [], "error": error.to_string() }));
-            }
-            print_error(format_args!("could not verify: {error}"));
-            return ExitCode::from(COULD_NOT_TELL);
-        }
+    let address = super::addresses::choose(&args.addr, &args.access);
+    let (matches, json) = match Fleet::of_sharded(address, &args.access) {
+        Ok(Some(fleet)) if !args.this_shard => verify_shards(&fleet, args),
+        Err(error) if error.is_unreachable() => show(Err(error), args, ""),
+        _ => show(verify(address, &args.access), args, ""),
     };
     if args.json {
-        print_line(verdict.to_json());
-    } else {
-        print_line(&verdict);
+        print_line(json);
     }
-    match verdict.matches() {
+    match matches {
         Some(true) => ExitCode::SUCCESS,
         Some(false) => ExitCode::FAILURE,
         None => ExitCode::from(COULD_NOT_TELL),
     }
+}
+
+/// Prints a result, unless JSON is wanted. Returns whether the nodes match, and the JSON.
+fn show(verdict: Result<Verdict, ClientError>, args: &VerifyArgs, prefix: &str) -> (Option<bool>, Value) {
+    match verdict {
+        Ok(verdict) => {
+            if !args.json {
+                verdict.to_string().lines().for_each(|line| print_line(format_args!("{prefix}{line}")));
+            }
+            (verdict.matches(), verdict.to_json())
+        }
+        Err(error) => {
+            print_error(format_args!("{prefix}could not verify: {error}"));
+            (None, json!({ "nodes": [], "match": null, "differences": [], "error": error.to_string() }))
+        }
+    }
+}
+
+fn verify_shards(fleet: &Fleet<'_>, args: &VerifyArgs) -> (Option<bool>, Value) {
+    let verify_one = |shard: &u64| {
+        let verdict = verify(super::addresses::choose(&fleet.address_list(*shard), &args.access), &args.access);
+        let (matches, mut json) = show(verdict, args, &format!("shard {shard}: "));
+        json["shard"] = json!(shard);
+        (matches, json)
+    };
+    let (results, shards): (Vec<Option<bool>>, Vec<Value>) = fleet.registered.iter().map(verify_one).unzip();
+    let matches = [Some(false), None].into_iter().find(|worst| results.contains(worst)).unwrap_or(Some(true));
+    (matches, json!({ "match": matches, "shards": shards }))
 }
 
 fn verify(address: &str, access: &Access) -> Result<Verdict, ClientError> {
@@ -182,7 +208,7 @@ impl Verdict {
         }
     }
 
-    fn to_json(&self) -> serde_json::Value {
+    fn to_json(&self) -> Value {
         json!({
             "nodes": self.nodes,
             "index": self.index.get(),

@@ -13,11 +13,12 @@ use futures::FutureExt;
 use kv_store::{Kind, Outcome, StreamOutcome};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{catalog, check_permissions};
+use super::{catalog, check_permissions, slots};
 use crate::node::Node;
 use crate::node::blocking::waiters::{QueuePosition, Wanted};
 use crate::node::client::Client;
 use crate::node::clients::connections::{Connection, UNBLOCKED, Unblocked};
+use crate::node::ownership::SlotState;
 use crate::node::pubsub::tracking::{Cache, OwnWrites};
 use crate::node::replication::errors::{WAIT_CUT_SHORT, read_error};
 use crate::resp::Frame;
@@ -51,6 +52,8 @@ pub(super) struct Blocked {
     client: Client,
     /// That of the connection, if it has `NOLOOP`.
     cache: Option<Arc<Cache>>,
+    /// That of its keys, in a sharded cluster.
+    slot: Option<u16>,
 }
 
 /// Why a wait has ended.
@@ -65,8 +68,9 @@ impl Blocked {
         let connection = Arc::clone(&client.connection);
         let cache =
             client.tracking.as_ref().filter(|tracking| tracking.is_noloop).map(|tracking| Arc::clone(&tracking.cache));
-        let client = Client::in_name_of(client.login.clone(), Arc::clone(&client.users), Arc::clone(&client.node));
-        Blocked { until, request: copies(request), connection, client, cache }
+        let client = Client::in_name_of(client.login.clone(), Arc::clone(&client.rules), Arc::clone(&client.node));
+        let slot = client.node.shards.as_ref().and_then(|_| slots::slot_of_request(catalog().resolve(request)));
+        Blocked { until, request: copies(request), connection, client, cache, slot }
     }
 
     pub(super) fn node(&self) -> Arc<Node> {
@@ -158,6 +162,12 @@ impl Blocked {
                 }
             }
         };
+        let moved = async {
+            let Some(slot) = self.slot else { return std::future::pending().await };
+            let node = &self.client.node;
+            let rules = node.access.rules.wait_for(|rules| slots::has_left(rules, slot)).await;
+            slots::check_slot(node, &rules, slot).expect_err("it has left").into_frame()
+        };
         tokio::select! {
             biased;
             how = unblocked => match how {
@@ -168,17 +178,30 @@ impl Blocked {
             () = sleep_until(self.until.unwrap_or_else(Instant::now)), if self.until.is_some() => Ok(Woken::Timeout),
             happened = event => Ok(Woken::By(happened)),
             refusal = cut_off => Err(refusal),
+            refusal = moved => Err(refusal),
         }
     }
 
     pub(super) async fn catch_up(&self) -> Result<(), Frame> {
         let node = &self.client.node;
-        node.backend.barrier().await.map(drop).map_err(|error| read_error(&node.replication, error))
+        node.backend.barrier().await.map_err(|error| read_error(&node.replication, error))?;
+        self.await_slot().await
+    }
+
+    /// Waits while its slot is being handed over. An error sends the client to the new owner.
+    async fn await_slot(&self) -> Result<(), Frame> {
+        let node = &self.client.node;
+        let Some((slot, shards)) = self.slot.zip(node.shards.as_ref()) else { return Ok(()) };
+        let mut rules = node.access.reload_rules();
+        while rules.state_of(slot) == SlotState::Paused && shards.await_handover().await {
+            rules = node.access.rules.current();
+        }
+        slots::check_slot(node, &rules, slot).map_err(CommandError::into_frame)
     }
 
     /// An error unless the user may still send the request, by the users that this node knows.
     pub(super) fn check_permissions(&mut self) -> Result<(), Frame> {
-        self.client.follow_users();
+        self.client.follow_rules();
         if self.client.needs_auth || self.client.is_removed() {
             return Err(CommandError::NoPassword.into_frame());
         }
@@ -190,16 +213,20 @@ impl Blocked {
     async fn submit(&mut self, op: &Bytes) -> Result<Option<Outcome>, Frame> {
         let node = self.node();
         loop {
+            while self.slot.is_some_and(|slot| self.client.rules.state_of(slot) != SlotState::Served) {
+                self.await_slot().await?;
+                self.check_permissions()?;
+            }
             let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node.pubsub, cache));
             let entries = own.as_mut().map(|own| &mut own.entries);
             let outcome = node
                 .replication
-                .submit_with_entries(vec![op.clone()], self.client.users.version, entries)
+                .submit_with_entries(vec![op.clone()], self.client.rules.version, entries)
                 .await
                 .remove(0);
             drop(own);
             match outcome? {
-                Outcome::OtherRules => node.access.fetch_users().await,
+                Outcome::OtherRules => node.access.fetch_rules().await,
                 Outcome::NotDone => break,
                 Outcome::Stream(StreamOutcome::Delivered { streams, .. }) if streams.iter().all(Vec::is_empty) => break,
                 outcome => return Ok(Some(outcome)),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_repl::{NodeId, Obstacle, ReplicaStatus, Role};
-use kv_store::{Index, ReadView};
+use kv_store::{Index, ReadView, SLOTS_COUNT, slot_of};
 
 use super::read::LONG;
 use super::table::{Command, help};
@@ -15,13 +15,12 @@ use super::{Action, integer};
 use crate::node::Node;
 use crate::node::client::Client;
 use crate::node::options::{FollowerMode, split_address};
+use crate::node::ownership::SlotState;
 use crate::node::replication::staleness::Staleness;
-use crate::node::shards::Owner;
 use crate::node::shards::map::{Member, Shard, long_id};
 use crate::resp::Frame;
 use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Request, Spec};
-use crate::util::slots::{SLOTS_COUNT, slot_of};
 
 const CLUSTER: Command =
     Command { arity: 2, flags: Flags::STALE, group: Group::Cluster, since: "3.0.0", ..Command::DEFAULT };
@@ -65,7 +64,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "asking",
         flags: Flags::FAST,
-        summary: "Has no effect: slots never migrate.",
+        summary: "Has no effect: a slot moves as a whole, so no client is sent ASK.",
         run: |_, _| Ok(Action::Reply(Frame::OK)),
         ..CONNECTION
     },
@@ -184,15 +183,15 @@ pub(super) fn redirect(client: &Client, request: Request<'_>) -> Option<CommandE
     // the leader is unknown: it waits for the next one.
     let slot = slot_of(command.keys.of(request.args).ok()?.first()?.0);
     let own = node.whole_shard();
-    let is_served = node.shards.as_ref().is_none_or(|shards| shards.owner(slot) == Owner::ThisShard);
+    let is_served = node.shards.is_none() || client.rules.state_of(slot) == SlotState::Served;
     let leader = own.master().filter(|leader| !leader.is_me && is_served)?;
     Some(CommandError::other(format!("MOVED {slot} {}:{}", leader.host, leader.port)))
 }
 
 fn info(node: &Node) -> String {
     let all = node.shard_map();
-    let assigned_count: usize = all.iter().map(|shard| shard.slots.count()).sum();
-    let ok_count: usize = all.iter().filter(|shard| shard.has_leader).map(|shard| shard.slots.count()).sum();
+    let assigned_count: usize = all.iter().map(|shard| shard.slots.len()).sum();
+    let ok_count: usize = all.iter().filter(|shard| shard.has_leader).map(|shard| shard.slots.len()).sum();
     // Clients wait while the state is `fail`, so one shard without a leader must not cause it.
     let state = if assigned_count == usize::from(SLOTS_COUNT) && ok_count > 0 { "ok" } else { "fail" };
     let own = all.iter().find(|shard| shard.members.iter().any(|member| member.is_me));
@@ -208,7 +207,7 @@ fn info(node: &Node) -> String {
          cluster_my_epoch:{}\r\n",
         assigned_count - ok_count,
         all.iter().map(|shard| shard.members.len()).sum::<usize>(),
-        all.iter().filter(|shard| shard.slots.count() > 0).count(),
+        all.iter().filter(|shard| !shard.slots.is_empty()).count(),
         all.iter().map(|shard| shard.term).max().unwrap_or(0),
         own.map_or(0, |own| own.term),
     )
@@ -223,12 +222,16 @@ fn slots(all: &[Shard]) -> Frame {
             // Redis has further names of the node in the map.
             Frame::Array(vec![host, Frame::Integer(member.port.into()), id, Frame::Map(Vec::new())])
         });
-        shard.slots.0.iter().map(move |range| Frame::Array(ends(range).into_iter().chain(nodes.clone()).collect()))
+        shard
+            .slots
+            .ranges()
+            .into_iter()
+            .map(move |range| Frame::Array(ends(range).into_iter().chain(nodes.clone()).collect()))
     });
     Frame::Array(ranges.collect())
 }
 
-fn ends(range: &RangeInclusive<u16>) -> [Frame; 2] {
+fn ends(range: RangeInclusive<u16>) -> [Frame; 2] {
     [range.start(), range.end()].map(|slot| Frame::Integer((*slot).into()))
 }
 
@@ -251,7 +254,7 @@ fn shards(all: &[Shard], status: &ReplicaStatus) -> Frame {
     let shard = |shard: &Shard| {
         let has_master = shard.members.iter().any(|member| member.is_master);
         Frame::map([
-            ("slots", Frame::Array(shard.slots.0.iter().filter(|_| has_master).flat_map(ends).collect())),
+            ("slots", Frame::Array(shard.slots.ranges().into_iter().filter(|_| has_master).flat_map(ends).collect())),
             ("nodes", Frame::Array(shard.members.iter().filter(|member| member.port > 0).map(node).collect())),
         ])
     };
@@ -270,7 +273,7 @@ fn line(shard: &Shard, member: &Member) -> String {
     let no_address = if member.port == 0 { ",noaddr" } else { "" };
     let (Member { id, host, port, .. }, peer_port, term) = (member, split_address(&member.peer_address).1, shard.term);
     let mut line = format!("{id} {host}:{port}@{peer_port} {myself}{role}{state}{no_address} {of} 0 0 {term} {link}");
-    for range in shard.slots.0.iter().filter(|_| member.is_master) {
+    for range in shard.slots.ranges().into_iter().filter(|_| member.is_master) {
         write!(line, " {}-{}", range.start(), range.end()).expect("a string takes all that is written to it");
     }
     line + "\n"
@@ -294,7 +297,7 @@ fn slot(argument: &[u8], error: &'static str) -> Result<u16, CommandError> {
 }
 
 fn keys_in(view: &ReadView, slot: u16) -> impl Iterator<Item = &[u8]> {
-    view.iter().map(|(key, _)| key).filter(move |key| slot_of(key) == slot)
+    view.iter().map(|(key, _)| key).filter(move |key| slot_of(key) == slot && view.owns(key))
 }
 
 fn count_keys(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

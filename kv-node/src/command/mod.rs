@@ -22,7 +22,7 @@ pub(crate) mod read;
 mod read_only;
 mod scripting;
 mod server;
-mod slots;
+pub(crate) mod slots;
 mod stream;
 mod string;
 mod table;
@@ -83,10 +83,10 @@ pub(crate) fn receive(client: &mut Client, request: Request<'_>) -> Action {
 pub(crate) fn is_refused(client: &Client, request: Request<'_>) -> bool {
     if let Some((user, password)) = connection::login_of(request.args) {
         // `AUTH password` is an error if the user `default` needs none.
-        let needs_none = request.args.len() == 2 && client.node.access.accepts_anyone(&client.users);
-        return needs_none || !client.node.access.accepts_password(&client.users, user, password);
+        let needs_none = request.args.len() == 2 && client.node.access.accepts_anyone(&client.rules);
+        return needs_none || !client.node.access.accepts_password(&client.rules, user, password);
     }
-    let is_denied = |command| client.users.check(&client.login.user, command, request.args).is_err();
+    let is_denied = |command| client.rules.check(&client.login.user, command, request.args).is_err();
     !client.needs_auth && client.has_acl() && request.command.is_some_and(is_denied)
 }
 
@@ -124,7 +124,7 @@ fn check_permissions_to(client: &Client, command: &'static Spec, request: Reques
         return Ok(());
     }
     let user = &client.login.user;
-    client.users.check(user, command, request.args).map_err(|denied| {
+    client.rules.check(user, command, request.args).map_err(|denied| {
         let is_queued = client.transaction.is_some() || client.in_transaction_or_script;
         let context = if is_queued { Context::Transaction } else { Context::TopLevel };
         client.node.access.refusals.note(&denied, context, user, connection_line(catalog(), &client.connection));
@@ -136,7 +136,7 @@ fn check_permissions_to(client: &Client, command: &'static Spec, request: Reques
 /// such command.
 pub(crate) fn may_send(client: &Client, request: Request<'_>) -> Option<bool> {
     let command = request.command?;
-    Some(!client.has_acl() || client.users.check(&client.login.user, command, request.args).is_ok())
+    Some(!client.has_acl() || client.rules.check(&client.login.user, command, request.args).is_ok())
 }
 
 /// An error if the user may not run this script. Clients have sent it by its text or by its name,
@@ -145,7 +145,7 @@ pub(crate) fn check_permissions_to_script(client: &Client, request: Request<'_>)
     let by_name =
         request.args[0].to_ascii_lowercase().iter().position(|byte| *byte == b'_').map_or("evalsha", |_| "evalsha_ro");
     let by_name = catalog().find(by_name.as_bytes()).ok_or(CommandError::Syntax)?;
-    let may = |request: &[Bytes]| client.users.check(&client.login.user, by_name, request).is_ok();
+    let may = |request: &[Bytes]| client.rules.check(&client.login.user, by_name, request).is_ok();
     let with_name = || {
         let mut request = request.args.to_vec();
         request[1] = Digest::of(&request[1]).to_string().into();
@@ -161,7 +161,7 @@ pub(crate) fn check_permissions_in_script(client: &Client, request: Request<'_>)
         return Ok(());
     }
     let user = &client.login.user;
-    client.users.check(user, command, request.args).map_err(|denied| {
+    client.rules.check(user, command, request.args).map_err(|denied| {
         client.node.access.refusals.note(
             &denied,
             Context::Script,

@@ -200,15 +200,29 @@ pub(super) fn check(client: &Client, command: &Spec) -> Result<(), CommandError>
 /// Whether a connection may still get the messages that it has asked for. Otherwise it must be
 /// closed, as in Redis.
 pub(crate) fn may_listen(client: &mut Client) -> bool {
-    client.follow_users();
-    if client.subscriptions.permitted_by == client.users.version && client.monitor.is_none() {
+    client.follow_rules();
+    if client.subscriptions.permitted_by == client.rules.version && client.monitor.is_none() {
         return true;
     }
+    leave_lost_channels(client);
     let may = permits(client, &listening_requests(client));
     if may {
-        client.subscriptions.permitted_by = client.users.version;
+        client.subscriptions.permitted_by = client.rules.version;
     }
     may
+}
+
+/// Ends the subscriptions to shard channels whose slots have left, and tells the client, as Redis
+/// does.
+fn leave_lost_channels(client: &mut Client) {
+    let is_lost =
+        |name: &&Bytes| client.node.shards.is_some() && super::slots::has_left(&client.rules, kv_store::slot_of(name));
+    for name in client.subscriptions.names(Kind::ShardChannel).filter(is_lost).cloned().collect::<Vec<_>>() {
+        client.subscriptions.remove(Kind::ShardChannel, &name);
+        let letter = Letter::at(Letter::UNLOGGED, confirmation(client, Kind::ShardChannel, "unsubscribe", Some(&name)));
+        client.node.connections.post(&client.connection, &letter);
+        client.connection.activity.subscriptions[Kind::ShardChannel as usize].fetch_sub(1, Relaxed);
+    }
 }
 
 /// The requests that have made a connection a listener.
@@ -228,11 +242,11 @@ fn permits(client: &Client, requests: &[Vec<Bytes>]) -> bool {
 /// Answers [`may_listen`] for a client that is busy with a request.
 pub(crate) fn listening_check(client: &Client) -> impl FnMut() -> bool + use<> {
     let requests = listening_requests(client);
-    let mut copy = Client::in_name_of(client.login.clone(), Arc::clone(&client.users), Arc::clone(&client.node));
+    let mut copy = Client::in_name_of(client.login.clone(), Arc::clone(&client.rules), Arc::clone(&client.node));
     let mut permitted_by = None;
     move || {
-        copy.follow_users();
-        permitted_by.replace(copy.users.version) == Some(copy.users.version) || permits(&copy, &requests)
+        copy.follow_rules();
+        permitted_by.replace(copy.rules.version) == Some(copy.rules.version) || permits(&copy, &requests)
     }
 }
 

@@ -1,50 +1,175 @@
 //! Whether a node of a sharded cluster serves a request: all its keys must be in one slot of that
 //! node's shard. The errors are those of Redis Cluster.
+//!
+//! The slots are among the rules that a request is checked against. If others are in force when its
+//! work is done, it is checked again.
 
 use bytes::Bytes;
+use kv_store::{hash_tag, slot_of};
 
+use crate::node::Node;
+use crate::node::access::rules::Rules;
 use crate::node::client::Client;
-use crate::node::clients::transaction::UsedSlots;
-use crate::node::shards::Owner;
+use crate::node::clients::transaction::{Transaction, UsedSlots};
+use crate::node::clients::watched::Watches;
+use crate::node::jobs::{Item, Work};
+use crate::node::ownership::SlotState;
+use crate::node::shards::map::Owner;
+use crate::resp::{Frame, Protocol};
 use crate::spec::keys::KeyFlags;
-use crate::spec::{CommandError, Handling, Spec};
-use crate::util::slots::{braced, slot_of};
+use crate::spec::{CommandError, Handling, Request, Spec};
 
 const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+/// The reply if a hand-over takes too long. The executor also has it for a job that meets one.
+pub(crate) const MOVING: &str = "TRYAGAIN the slot is being moved; nothing was written";
+/// The commands that change what all shards have in common.
+const COMMON: [&str; 7] = [
+    "acl|setuser",
+    "acl|deluser",
+    "config|set",
+    "function|load",
+    "function|delete",
+    "function|flush",
+    "function|restore",
+];
 
 /// Refuses a request that this node must not run. It does nothing in an unsharded cluster.
 pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> Result<(), CommandError> {
-    let Some(shards) = &client.node.shards else { return Ok(()) };
-    // The commands of a transaction have passed this check when they were queued.
+    if client.node.shards.is_none() {
+        return Ok(());
+    }
+    if command.handling.contains(Handling::RUNS_QUEUED) {
+        return check_transaction(client).inspect_err(|_| (client.transaction, client.watched) = Default::default());
+    }
+    // The commands of a transaction have passed this check with its `EXEC`.
     let is_of_script = client.in_transaction_or_script;
-    let is_mixed = client.transaction.as_ref().is_some_and(|open| open.slots == UsedSlots::Several && !open.is_refused);
-    if is_mixed && command.handling.contains(Handling::RUNS_QUEUED) {
-        (client.transaction, client.watched) = Default::default();
-        return Err(CommandError::other(CROSSSLOT));
-    }
-    if command.name.starts_with("kv.import") {
-        return Err(CommandError::other("ERR kv-node import does not support a sharded cluster"));
-    }
     let slot = match used_slots(command, request) {
-        UsedSlots::None => return Ok(()),
+        UsedSlots::None => return check_keyless(client, command),
         UsedSlots::One(slot) => slot,
         UsedSlots::Several if is_of_script => {
             return Err(CommandError::other("ERR Script attempted to access keys that do not hash to the same slot"));
         }
         UsedSlots::Several => return Err(CommandError::other(CROSSSLOT)),
     };
-    match shards.owner(slot) {
-        Owner::ThisShard => {}
-        _ if is_of_script => {
-            return Err(CommandError::other("ERR Script attempted to access a non local key in a cluster node"));
-        }
-        Owner::Node(host, port) => return Err(CommandError::other(format!("MOVED {slot} {host}:{port}"))),
-        Owner::Unknown => return Err(CommandError::other("CLUSTERDOWN Hash slot not served")),
+    let state = client.rules.state_of(slot);
+    if state != SlotState::Served && is_of_script {
+        client.has_met_paused_slot |= state == SlotState::Paused;
+        return Err(CommandError::other("ERR Script attempted to access a non local key in a cluster node"));
     }
+    check_slot(&client.node, &client.rules, slot)?;
     if let Some(open) = client.transaction.as_mut().filter(|_| !command.handling.contains(Handling::AT_ONCE)) {
         open.slots = open.slots.with(slot);
     }
     if matches!(command.name, "sort" | "sort_ro") { check_patterns(&request[2..], slot) } else { Ok(()) }
+}
+
+fn check_transaction(client: &mut Client) -> Result<(), CommandError> {
+    match client.transaction.as_ref().filter(|open| !open.is_refused).map(|open| open.slots) {
+        None => return Ok(()),
+        Some(UsedSlots::None) => {}
+        Some(UsedSlots::One(slot)) => check_slot(&client.node, &client.rules, slot)?,
+        // An import sends commands of all slots together. Each is checked again when it runs.
+        Some(UsedSlots::Several) if client.transaction.as_ref().is_some_and(is_of_import) => {}
+        Some(UsedSlots::Several) => return Err(CommandError::other(CROSSSLOT)),
+    }
+    // This node would not see a write to such a key.
+    let has_lost_key = client.watched.iter().any(|one| client.rules.state_of(slot_of(&one.key)) != SlotState::Served);
+    client.watched.is_incomplete |= has_lost_key;
+    Ok(())
+}
+
+fn is_of_import(transaction: &Transaction) -> bool {
+    transaction.requests.first().is_some_and(|first| first[0].eq_ignore_ascii_case(b"kv.import"))
+}
+
+fn check_keyless(client: &Client, command: &Spec) -> Result<(), CommandError> {
+    // A flush would destroy a copy that was compared already, or miss keys that have one elsewhere.
+    let is_moving =
+        || client.rules.ownership.as_ref().is_none_or(|own| own.incoming.is_some() || own.paused().is_some());
+    match command.name {
+        "flushall" | "flushdb" if is_moving() => Err(CommandError::other(MOVING)),
+        "kv.import" if is_moving() || client.rules.ownership.as_ref().is_some_and(|own| own.outgoing.is_some()) => {
+            Err(CommandError::other(MOVING))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// An error unless a node of a sharded cluster serves a slot under these rules.
+pub(super) fn check_slot(node: &Node, rules: &Rules, slot: u16) -> Result<(), CommandError> {
+    let owner = match (rules.state_of(slot), &node.shards) {
+        (SlotState::Served, _) | (_, None) => return Ok(()),
+        (SlotState::Paused, _) => return Err(CommandError::other(MOVING)),
+        (_, Some(shards)) => shards.owner(slot, rules.ownership.as_ref()),
+    };
+    Err(match owner {
+        Owner::Node(host, port) => CommandError::other(format!("MOVED {slot} {host}:{port}")),
+        Owner::ThisShardSoon => CommandError::other(MOVING),
+        Owner::Unknown => CommandError::other("CLUSTERDOWN Hash slot not served"),
+    })
+}
+
+/// The same for the keys that a job declares.
+pub(crate) fn check_work(node: &Node, rules: &Rules, work: &Work) -> Result<(), CommandError> {
+    if node.shards.is_none() {
+        return Ok(());
+    }
+    let requests =
+        work.items.iter().filter_map(|item| if let Item::Request(request) = item { Some(request) } else { None });
+    let mut slots = requests.filter_map(|request| slot_of_request(node.catalog.resolve(request)));
+    slots.try_for_each(|slot| check_slot(node, rules, slot))?;
+    work.watched.iter().try_for_each(|one| check_slot(node, rules, slot_of(&one.key)))
+}
+
+pub(super) fn has_left(rules: &Rules, slot: u16) -> bool {
+    matches!(rules.state_of(slot), SlotState::Arriving | SlotState::Elsewhere)
+}
+
+/// The state of the slots of a request, if it is worth waiting for newer rules: `Paused` or
+/// `Arriving`. `open` is the transaction that it may execute.
+pub(crate) fn unsettled(
+    rules: &Rules,
+    request: Request<'_>,
+    open: Option<(&Transaction, &Watches)>,
+) -> Option<SlotState> {
+    let own = rules.ownership.as_ref().filter(|own| own.paused().is_some() || own.incoming.is_some())?;
+    let is_unsettled = |state: &SlotState| matches!(state, SlotState::Paused | SlotState::Arriving);
+    match (request.command?.name, open) {
+        ("flushall" | "flushdb", _) => own.paused().map(|_| SlotState::Paused),
+        ("exec", Some((transaction, watched))) => {
+            let queued = if let UsedSlots::One(slot) = transaction.slots { Some(slot) } else { None };
+            let slots = queued.into_iter().chain(watched.iter().map(|one| slot_of(&one.key)));
+            slots.map(|slot| own.state_of(slot)).find(is_unsettled)
+        }
+        _ => Some(own.state_of(slot_of_request(request)?)).filter(is_unsettled),
+    }
+}
+
+/// Whether this is the executor's reply to a job that has met a hand-over.
+pub(crate) fn is_moving(reply: &Frame) -> bool {
+    reply.error_code() == Some(b"TRYAGAIN")
+        && reply.to_bytes(Protocol::Resp2)[1..].trim_ascii_end() == MOVING.as_bytes()
+}
+
+/// Whether a request changes what all shards have in common.
+pub(crate) fn changes_common(node: &Node, request: Request<'_>) -> bool {
+    node.shards.is_some() && request.command.is_some_and(|command| COMMON.contains(&command.name))
+}
+
+/// Makes the reply to such a request wait until all shards have the change.
+pub(crate) async fn spread(node: &Node, reply: &mut Frame) {
+    if let Some(shards) = node.shards.as_ref().filter(|_| reply.error_code().is_none())
+        && let Err(missing) = shards.spread().await
+    {
+        *reply =
+            Frame::error(format!("ERR the change is made, but has not reached {missing} yet: that happens by itself"));
+    }
+}
+
+/// The slot of a valid request, if it has exactly one.
+pub(super) fn slot_of_request(request: Request<'_>) -> Option<u16> {
+    let command = request.command.filter(|command| command.accepts(request.args.len()))?;
+    if let UsedSlots::One(slot) = used_slots(command, request.args) { Some(slot) } else { None }
 }
 
 /// The slots of the keys or shard channels of a request.
@@ -67,7 +192,7 @@ fn check_patterns(mut options: &[Bytes], slot: u16) -> Result<(), CommandError> 
         let Some((pattern, rest)) = options.split_first() else { break };
         options = rest;
         let star = pattern.iter().position(|byte| *byte == b'*').filter(|_| name != "STORE");
-        if star.is_some_and(|star| braced(&pattern[..star]).is_none() || slot_of(&pattern[..star]) != slot) {
+        if star.is_some_and(|star| hash_tag(&pattern[..star]).is_none() || slot_of(&pattern[..star]) != slot) {
             return Err(CommandError::other(format!(
                 "ERR {name} option of SORT denied in Cluster mode when keys formed by the pattern may be in different \
                  slots."

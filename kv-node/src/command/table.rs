@@ -95,6 +95,7 @@ static FAMILIES: &[&[Command]] = &[
     backup::COMMANDS,
     import::COMMANDS,
     members::COMMANDS,
+    super::kv::shards::COMMANDS,
     skip::COMMANDS,
     watch::COMMANDS,
     transaction::COMMANDS,

@@ -11,10 +11,10 @@ use tokio::runtime::Handle;
 
 use super::draft::{Draft, Excess};
 use super::unit::Unit;
-use crate::auth::users::Users;
-use crate::command::{self, CountedView, Derive, Libraries, Read, Report, Scope, SessionAction, Write};
+use crate::command::{self, CountedView, Derive, Libraries, Read, Report, Scope, SessionAction, Write, slots};
 use crate::node::Node;
 use crate::node::access::login::Login;
+use crate::node::access::rules::Rules;
 use crate::node::client::Client;
 use crate::node::jobs::trace::Trace;
 use crate::node::jobs::{Item, Job, Work, keys_count, script_of};
@@ -51,10 +51,13 @@ impl Runner {
     pub(super) fn run(
         &mut self,
         node: &Arc<Node>,
-        users: &Arc<Users>,
+        users: &Arc<Rules>,
         mut draft: Draft,
         job: &Job,
     ) -> Result<(Draft, Frame), Discarded> {
+        // The client's node sends it again, or to another shard.
+        let moving = || Discarded(Frame::error(slots::MOVING));
+        slots::check_work(node, users, &job.work).map_err(|_| moving())?;
         draft.traces_reads = job.work.trace == Trace::ReadsAndWrites;
         let watched = &job.work.watched;
         watched.iter().for_each(|one| draft.read(one.space, one.key.clone()));
@@ -71,7 +74,11 @@ impl Runner {
         let unit = Unit::begin(draft, job.work.is_transaction);
         let running = Rc::new(RefCell::new(Running { client, unit, limit: None }));
         let replies = self.run_work(&running, &job.work);
-        let Running { unit, .. } = Rc::into_inner(running).expect("the engine keeps no host").into_inner();
+        let Running { unit, client, .. } = Rc::into_inner(running).expect("the engine keeps no host").into_inner();
+        if client.has_met_paused_slot {
+            self.forget();
+            return Err(moving());
+        }
         match replies.and_then(|replies| Ok((unit.end()?, replies))) {
             Ok((draft, replies)) if job.work.is_transaction => Ok((draft, Frame::Array(replies))),
             Ok((draft, mut replies)) => Ok((draft, replies.remove(0))),

@@ -16,8 +16,8 @@ use tokio::runtime::Handle;
 use super::job::{Discarded, Runner};
 use super::task::Task;
 use super::tip::{Guard, Tip, refusal};
-use crate::auth::users::Users;
 use crate::node::Node;
+use crate::node::access::rules::Rules;
 use crate::node::jobs::Rest;
 use crate::node::jobs::trace::{JobTrace, Trace};
 use crate::node::replication::errors;
@@ -48,7 +48,7 @@ pub(super) fn run_round(waiting: &mut VecDeque<Task>, runner: &mut Runner, node:
     };
     // Right after an entry for the time, later time must not ask for yet another one.
     let now_ms = if waiting[0].failed_rounds > 0 { 0 } else { node.backend.clock_ms() };
-    let (users, mut tip, started) = (node.access.users_of(&state), Tip::new(state, applied, now_ms), Instant::now());
+    let (users, mut tip, started) = (node.access.rules_of(&state), Tip::new(state, applied, now_ms), Instant::now());
     while let Some(mut task) = waiting.pop_front() {
         let result = run_job(&task, runner, &mut tip, &users, node, runtime);
         let goes_on = matches!(result, JobResult::Read(_)) && started.elapsed() < RUN_TIME_MAX;
@@ -82,7 +82,7 @@ fn run_job(
     task: &Task,
     runner: &mut Runner,
     tip: &mut Tip,
-    users: &Arc<Users>,
+    users: &Arc<Rules>,
     node: &Arc<Node>,
     runtime: &Handle,
 ) -> JobResult {

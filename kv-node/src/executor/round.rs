@@ -10,8 +10,8 @@ use kv_store::{Index, Op, Store};
 use super::job::{Discarded, Runner};
 use super::task::{Kept, Task};
 use super::tip::{Commands, Guard, Tip};
-use crate::auth::users::Users;
 use crate::node::Node;
+use crate::node::access::rules::Rules;
 use crate::node::jobs::trace::{JobTrace, ReadKeys, Trace};
 use crate::node::jobs::wire;
 use crate::node::replication::errors;
@@ -27,7 +27,7 @@ const RECEIPT_BYTES_MAX: usize = 256 << 10;
 /// The jobs that have run under one lock.
 pub(super) struct Round<'a> {
     pub(super) node: &'a Arc<Node>,
-    pub(super) users: Arc<Users>,
+    pub(super) users: Arc<Rules>,
     pub(super) tip: Tip,
     pub(super) started: Instant,
     pub(super) commands: Vec<DerivedCommand>,
@@ -52,7 +52,7 @@ impl<'a> Round<'a> {
     pub(super) fn new(node: &'a Arc<Node>, mut tip: Tip, is_retry: bool) -> Self {
         Round {
             node,
-            users: node.access.users_of(tip.state()),
+            users: node.access.rules_of(tip.state()),
             tip,
             started: Instant::now(),
             commands: Vec::new(),

@@ -13,6 +13,7 @@ use crate::command;
 use crate::monitor::certificates;
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
+use crate::node::shards::map::unavailable_slots;
 use crate::node::status::conditions;
 use crate::node::status::health::{checks, is_disk_full, lag_entries};
 use crate::node::status::import::{ImportStatus, STATES};
@@ -43,6 +44,7 @@ pub(super) async fn page(source: &Source) -> String {
     data(&mut page, node);
     archive(&mut page, node);
     import(&mut page, node);
+    shards(&mut page, node);
     requests(&mut page, node);
     page.into_text()
 }
@@ -75,6 +77,20 @@ fn raft(page: &mut Page, status: &ReplicaStatus, stats: &Stats) {
     page.gauge("kv_lag_entries", "Committed entries that this node has not applied.", lag_entries(status));
     let ahead_s = status.clock_ahead_ms as f64 / 1000.0;
     page.gauge("kv_clock_ahead_seconds", "Clock skew from the majority; positive if this clock is ahead.", ahead_s);
+}
+
+/// Only in a sharded cluster.
+fn shards(page: &mut Page, node: &Node) {
+    let Some(shards) = &node.shards else { return };
+    let (map, own) = (node.shard_map(), node.access.rules.current().ownership.clone().unwrap_or_default());
+    page.gauge("kv_shard", "Number of this node's shard.", shards.options.shard);
+    page.gauge("kv_shards", "Shards known to this node.", map.len());
+    page.gauge("kv_slots_owned", "Hash slots owned by this node's shard.", own.slots.len());
+    let help = "Hash slots without an owner that has a leader, as far as this node knows.";
+    page.gauge("kv_slots_unavailable", help, unavailable_slots(&map).len());
+    let moving = [("out", own.outgoing.map(|one| one.slots)), ("in", own.incoming.map(|one| one.slots))];
+    let moving = moving.map(|(direction, slots)| (direction, slots.map_or(0, |slots| slots.len())));
+    page.labelled("gauge", ["kv_slots_moving", "Hash slots that move from or to this shard.", "direction"], moving);
 }
 
 fn peers(page: &mut Page, status: &ReplicaStatus, followers_lag: BTreeMap<u64, u64>) {

@@ -164,7 +164,7 @@ async fn overview(source: &Source) -> String {
 /// Whether a request is of a user who may run `INFO`. Without a name and password it is of the user
 /// `default`, if that one needs none.
 fn may_read_info(node: &Node, client: SocketAddr, request: &Request<Incoming>) -> bool {
-    let users = node.access.reload_users();
+    let users = node.access.reload_rules();
     let user = match request.headers().get(AUTHORIZATION).and_then(|header| login_of(header.as_bytes())) {
         Some((user, password)) if node.access.accepts_password(&users, &user, &password) => user,
         _ if node.access.accepts_anyone(&users) => DEFAULT_USER.to_vec(),

@@ -16,3 +16,4 @@ pub(crate) const PREPARE: u8 = 17;
 pub(crate) const COMMITTED_BEFORE: u8 = 18;
 pub(crate) const HEALTH: u8 = 19;
 pub(crate) const FIRST_VALUE: u8 = 20;
+pub(crate) const SPREAD: u8 = 21;

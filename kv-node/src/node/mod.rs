@@ -10,7 +10,7 @@
 //! | [`access`] | replication, clients |
 //! | [`jobs`] | replication |
 //! | [`pubsub`], [`blocking`], [`eviction`] | replication, access, clients |
-//! | [`sentinel`], [`shards`] | replication, Pub/Sub |
+//! | [`sentinel`], [`shards`] | replication, access, Pub/Sub |
 //! | [`export`] | the store |
 //!
 //! Above them, a [`client`] has the whole node, and [`status`] reports on all of it.
@@ -24,6 +24,7 @@ pub(crate) mod eviction;
 pub(crate) mod export;
 pub(crate) mod jobs;
 pub(crate) mod options;
+pub(crate) mod ownership;
 pub(crate) mod process;
 pub(crate) mod pubsub;
 pub(crate) mod replication;
@@ -163,7 +164,10 @@ impl Node {
                 parking: Parking::new(replication.clone(), access.clone(), options.parks_pops),
                 eviction: Arc::new(Eviction::new(replication.clone(), access.clone())),
                 sentinel: Sentinel::new(replication.clone(), pubsub.clone(), &options, client_address),
-                shards: options.shard.clone().map(|shard| Arc::new(Shards::new(shard, replication.clone()))),
+                shards: options
+                    .shard
+                    .clone()
+                    .map(|shard| Arc::new(Shards::new(shard, replication.clone(), access.clone(), pubsub.clone()))),
                 replicas: Replicas::default(),
                 scripts: ScriptCache::default(),
                 turns: Arc::default(),
@@ -256,6 +260,7 @@ impl Node {
             [calls::COMMITTED_BEFORE, age @ ..] => self.pubsub.timeline.answer_call(age).unwrap_or_default(),
             [calls::HEALTH] => self.sentinel.answer_about_health(),
             [calls::FIRST_VALUE, op @ ..] => self.replication.answer_about_first_value(op).await,
+            [calls::SPREAD] if let Some(shards) = &self.shards => shards.answer_spread().await,
             [calls::FAILOVER] => self.sentinel.hand_over().await,
             [calls::KEY_USES, hashes @ ..] => {
                 self.eviction.uses.add_remote(hashes);

@@ -152,6 +152,9 @@ pub(crate) fn split_address(address: &str) -> (&str, u16) {
     (host.trim_start_matches('[').trim_end_matches(']'), port.parse().unwrap_or(0))
 }
 
+/// The highest number of a shard. Every node has a connection to each other shard.
+pub(crate) const SHARDS_COUNT_MAX: u64 = 1000;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -28,8 +28,8 @@ use tracing::{debug, info, warn};
 use crate::auth::client_tls::ClientTls;
 use crate::monitor::counters::increment;
 use crate::node::Node;
-use crate::node::access::current_acl::LOOK_INTERVAL;
 use crate::node::access::protection::is_loopback;
+use crate::node::access::rules::LOOK_INTERVAL;
 use crate::node::client::Client;
 use crate::node::clients::connections::{Endpoints, PROBE_AFTER, Port};
 
@@ -90,7 +90,7 @@ pub(crate) async fn run_port(listener: Listener, port: Port, node: Arc<Node>, st
         let accepted = tokio::select! {
             accepted = accept(&listener) => accepted,
             _ = look.tick() => {
-                node.access.reload_users();
+                node.access.reload_rules();
                 node.replication.idle_time_max().into_iter().for_each(|time_max| node.connections.end_idle(time_max));
                 continue;
             }

@@ -5,5 +5,4 @@ pub(crate) mod glob;
 pub(crate) mod hex;
 pub(crate) mod home;
 pub(crate) mod memory;
-pub(crate) mod slots;
 pub(crate) mod units;

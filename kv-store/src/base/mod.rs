@@ -12,6 +12,7 @@ pub mod planted;
 pub(crate) mod planted;
 pub(crate) mod ranks;
 pub(crate) mod score;
+pub(crate) mod slots;
 pub(crate) mod space;
 pub(crate) mod stream_id;
 pub(crate) mod version;

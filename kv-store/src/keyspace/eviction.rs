@@ -186,7 +186,8 @@ impl Store {
                 true => self.expiry_of(space)?.nth(rank).and_then(|key| Some((key, tree.get(key)?)))?,
                 false => tree.nth(rank)?,
             };
-            stored.seen_at(self.clock_ms()).filter(|stored| policy.may_evict(stored)).map(|stored| (space, key, stored))
+            let stored = stored.seen_at(self.clock_ms())?;
+            (policy.may_evict(&stored) && self.owns(key)).then_some((space, key, stored))
         })
     }
 

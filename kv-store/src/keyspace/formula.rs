@@ -86,6 +86,9 @@ impl ReadView {
 
     /// The formula in force.
     pub fn memory_formula(&self) -> MemoryFormula {
-        self.settings.as_ref().filter(|_| self.has_formulas).map_or(MemoryFormula::V1, |settings| settings.formula)
+        self.settings
+            .as_ref()
+            .filter(|_| self.has_level_5_settings)
+            .map_or(MemoryFormula::V1, |settings| settings.formula)
     }
 }

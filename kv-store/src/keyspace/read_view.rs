@@ -9,6 +9,7 @@ use kv_wal::Index;
 
 use super::settings::Settings;
 use crate::base::kind::Kind;
+use crate::base::slots::slot_of;
 use crate::base::space::{Space, SpaceMap};
 use crate::storage::digest::{RangeDigest, Secret, spaces_hash, state_hash, with_spaces};
 use crate::storage::key_tree::KeyTree;
@@ -64,8 +65,9 @@ pub struct ReadView {
     pub(crate) is_extended: bool,
     pub(crate) clock_ms: u64,
     pub(crate) memory_limit_bytes: Option<u64>,
-    /// Whether the feature level lets a setting choose the [`MemoryFormula`](crate::MemoryFormula).
-    pub(crate) has_formulas: bool,
+    /// Whether the feature level lets settings choose the slots and the
+    /// [`MemoryFormula`](crate::MemoryFormula).
+    pub(crate) has_level_5_settings: bool,
     /// `None` if there are no settings.
     pub(crate) settings: Option<Arc<Settings>>,
 }
@@ -110,7 +112,7 @@ impl ReadView {
             is_extended: false,
             clock_ms,
             memory_limit_bytes,
-            has_formulas: false,
+            has_level_5_settings: false,
             settings: None,
         }
     }
@@ -222,6 +224,15 @@ impl ReadView {
     /// The value of a setting: see [`Op::SetSetting`](crate::Op::SetSetting).
     pub fn setting(&self, name: &[u8]) -> Option<&Bytes> {
         self.settings.as_ref()?.get(name)
+    }
+
+    /// Whether a key is in the slots of [`SLOTS_SETTING`](crate::SLOTS_SETTING), or there is no such
+    /// setting. Other keys are on their way from or to another store: ops treat them like all keys,
+    /// but they are never evicted, and cause no [notices](crate::Message::Notice).
+    pub fn owns(&self, key: &[u8]) -> bool {
+        let slots =
+            self.settings.as_ref().and_then(|settings| settings.slots.as_ref()).filter(|_| self.has_level_5_settings);
+        slots.is_none_or(|slots| slots.contains(slot_of(key)))
     }
 
     /// The entry that last changed a rule; [`Index::ZERO`] if there has never been one. Ops name

@@ -23,6 +23,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::formula::{MEMORY_FORMULA_SETTING, MemoryFormula};
 use crate::base::limits::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
+use crate::base::slots::{SLOTS_SETTING, Slots};
 use crate::base::wire::Reader;
 
 const IS_RULE: u8 = 1;
@@ -43,6 +44,8 @@ pub(crate) struct Settings {
     hash: [u8; 32],
     /// Parsed once, because each write needs it.
     pub(super) formula: MemoryFormula,
+    /// Those of [`SLOTS_SETTING`], if it is valid.
+    pub(super) slots: Option<Slots>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +60,9 @@ impl Settings {
             return None;
         }
         let formula = all.get(MEMORY_FORMULA_SETTING).and_then(|setting| MemoryFormula::of_name(&setting.value));
-        let mut settings = Settings { all, rules, hash: [0; 32], formula: formula.unwrap_or_default() };
+        let first_line = all.get(SLOTS_SETTING).and_then(|setting| setting.value.split(|byte| *byte == b'\n').next());
+        let slots = first_line.and_then(|line| str::from_utf8(line).ok()?.parse().ok());
+        let mut settings = Settings { all, rules, hash: [0; 32], formula: formula.unwrap_or_default(), slots };
         settings.hash = settings.computed_hash();
         Some(settings)
     }

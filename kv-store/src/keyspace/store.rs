@@ -135,7 +135,7 @@ impl Store {
     pub fn set_level(&mut self, level: u16) {
         assert!((1..=Store::LEVEL_MAX).contains(&level), "this release does not support feature level {level}");
         self.level = level;
-        self.state.has_formulas = level >= super::formula::FORMULAS_SINCE;
+        self.state.has_level_5_settings = level >= super::formula::FORMULAS_SINCE;
     }
 
     /// Replaces all settings by those of another store, as [`ReadView::settings_bytes`] has given

@@ -164,18 +164,7 @@ impl Users {
             let (name, rest) = split_once(line.strip_prefix(b"user ")?)?;
             let (since, rules) = split_once(rest)?;
             let since = Index::new(std::str::from_utf8(since).ok()?.parse().ok()?);
-            let rules: Vec<Bytes> = rules.split(|byte| *byte == b' ').map(Bytes::copy_from_slice).collect();
-            let mut user = User { since, ..User::new() };
-            for rule in merge_selectors(&rules).ok()? {
-                match user.apply(catalog, &rule) {
-                    // Another release may have commands that this one does not have.
-                    Ok(()) | Err(RuleError::Unknown) => {}
-                    // The pattern adds nothing.
-                    Err(RuleError::AfterAllKeys | RuleError::AfterAllChannels) => {}
-                    Err(_) => return None,
-                }
-            }
-            users.all.insert(Bytes::copy_from_slice(name), Arc::new(user));
+            users.all.insert(Bytes::copy_from_slice(name), Arc::new(User::described(catalog, since, rules)?));
         }
         Some(users)
     }
@@ -184,4 +173,22 @@ impl Users {
 fn split_once(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let space = line.iter().position(|byte| *byte == b' ')?;
     Some((&line[..space], &line[space + 1..]))
+}
+
+impl User {
+    /// The user of a text from [`User::describe`]. `None` if a newer release has written it.
+    pub(crate) fn described(catalog: &Catalog, since: Index, rules: &[u8]) -> Option<User> {
+        let rules: Vec<Bytes> = rules.split(|byte| *byte == b' ').map(Bytes::copy_from_slice).collect();
+        let mut user = User { since, ..User::new() };
+        for rule in merge_selectors(&rules).ok()? {
+            match user.apply(catalog, &rule) {
+                // Another release may have commands that this one does not have.
+                Ok(()) | Err(RuleError::Unknown) => {}
+                // The pattern adds nothing.
+                Err(RuleError::AfterAllKeys | RuleError::AfterAllChannels) => {}
+                Err(_) => return None,
+            }
+        }
+        Some(user)
+    }
 }

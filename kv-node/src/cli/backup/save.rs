@@ -13,6 +13,7 @@ use bytes::{Buf, Bytes};
 use clap::Args;
 use kv_store::{BackupError, BackupSummary, backup};
 use rustix::process::nice;
+use serde_json::json;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -22,6 +23,7 @@ use super::rdb::{self, RdbFormat, RdbSummary};
 use super::summary::{Shown, to_json};
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
+use crate::cli::remote::shards::{Fleet, ShardError};
 use crate::cli::settings::units::some_bytes;
 use crate::cli::{print_error, print_line};
 use crate::resp::Frame;
@@ -47,6 +49,9 @@ pub(super) struct SaveArgs {
     /// Output file, or - for standard output. The file appears only once it is complete
     #[arg(long, value_name = "FILE", required = true)]
     to: Option<PathBuf>,
+    /// Back up every shard of a sharded cluster. --to is then a new directory, with a file for each
+    #[arg(long, conflicts_with_all = ["force", "stale", "format"])]
+    all_shards: bool,
     /// Also save the users, with their password hashes, to this file
     #[arg(long, value_name = "FILE")]
     users_to: Option<PathBuf>,
@@ -104,6 +109,11 @@ pub(super) fn run(args: &SaveArgs) -> ExitCode {
         print_error("no backup was written: --users-to needs a file of its own, not - or the file of --to");
         return ExitCode::FAILURE;
     }
+    if args.all_shards {
+        return save_shards(args, &addr, &to)
+            .map_err(|error| print_error(format_args!("no backup was written: {error}")))
+            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     let (owned, path) = (args.clone(), to.clone());
     let status = report(&to, args.json, move || {
         let addr = crate::cli::addresses::choose(&addr, &owned.access);
@@ -114,6 +124,45 @@ pub(super) fn run(args: &SaveArgs) -> ExitCode {
     // It is left if a signal has come.
     let _ = args.users_to.as_deref().map(|path| fs::remove_file(part_path(path)));
     status
+}
+
+/// The shards are saved one after the other. Each slot is in some file if none moves meanwhile.
+fn save_shards(args: &SaveArgs, addr: &str, to: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    if is_standard(to) || to.exists() {
+        return Err("with --all-shards, --to must name a directory that does not exist yet".into());
+    }
+    let addr = crate::cli::addresses::choose(addr, &args.access);
+    let mut fleet = Fleet::discover(addr, &args.access)?;
+    let shards = fleet.registered.clone();
+    let epochs = |fleet: &mut Fleet<'_>| -> Result<Vec<_>, ShardError> {
+        let epoch = |shard| Ok((shard, fleet.await_status(shard)?.ownership.map(|own| own.epoch)));
+        shards.iter().copied().map(epoch).collect()
+    };
+    let (before, mut summaries) = (epochs(&mut fleet)?, Vec::new());
+    let part = tempfile::Builder::new().suffix(".part").tempdir_in(resolved(to).parent().unwrap_or(to))?;
+    let publish_users = args.users_to.as_deref().map(|path| save_users(args, addr, path)).transpose()?;
+    let _ = nice(BACKGROUND_NICE);
+    for shard in &shards {
+        let (file, addresses) = (part.path().join(format!("shard-{shard}.backup")), fleet.address_list(*shard));
+        let addr = crate::cli::addresses::choose(&addresses, &args.access);
+        if let Saved::Backup(summary) = write_to(&file, false, |out| receive(addr, args, out, &file))? {
+            summaries.push((shard, summary));
+        }
+    }
+    if epochs(&mut fleet)? != before {
+        return Err("slots have moved meanwhile: run it again when the resharding is done".into());
+    }
+    fs::rename(part.path(), to)?;
+    fs::File::open(resolved(to).parent().unwrap_or(to))?.sync_all()?;
+    publish_users.map_or(Ok(()), |publish| publish())?;
+    if args.json {
+        let shards: Vec<_> =
+            summaries.iter().map(|(shard, summary)| json!({ "shard": shard, "backup": to_json(summary) })).collect();
+        print_line(json!({ "shards": shards }));
+    } else {
+        summaries.iter().for_each(|(shard, summary)| print_line(format_args!("shard {shard}:\n{}", Shown(summary))));
+    }
+    Ok(())
 }
 
 /// One spelling of the path of a file that need not exist.

@@ -59,6 +59,13 @@ impl Host for Target {
     }
 }
 
+/// A shard of either side.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    Cluster(usize),
+    Redis(usize),
+}
+
 pub(super) struct Difference {
     /// With its database.
     pub(super) key: (u64, Bytes),
@@ -131,19 +138,21 @@ impl<'a> Comparer<'a> {
         let total_count: u64 = theirs.iter().flatten().map(|(_, keys_count)| keys_count).sum();
         let (mut search, mut shown_at) =
             (Search { keys_count: 0, differences: Vec::new(), is_complete: true }, Instant::now());
-        let of_shards =
-            theirs.iter().enumerate().flat_map(|(shard, all)| all.iter().map(move |one| (Some(shard), one.0)));
-        let sides: BTreeSet<_> =
-            of_shards.chain(host.target().databases()?.into_iter().map(|one| (None, one.0))).collect();
+        let of_shards = theirs.iter().enumerate();
+        let mut sides: BTreeSet<_> =
+            of_shards.flat_map(|(shard, all)| all.iter().map(move |one| (Side::Redis(shard), one.0))).collect();
+        for (database, _) in host.target().databases()? {
+            sides.extend((0..host.target().lanes().len()).map(|lane| (Side::Cluster(lane), database)));
+        }
         // The cluster comes last.
-        for (shard, database) in sides.into_iter().rev() {
+        for (side, database) in sides.into_iter().rev() {
             let mut scan = Scan::of(database);
             while !scan.has_ended {
-                let keys = match shard {
-                    Some(shard) => self.on_redis(|all| scan.next(&mut all[shard].0.client))?,
-                    None => self.only_in_cluster(host, &mut scan)?,
+                let keys = match side {
+                    Side::Redis(shard) => self.on_redis(|all| scan.next(&mut all[shard].0.client))?,
+                    Side::Cluster(lane) => self.only_in_cluster(host, lane, &mut scan)?,
                 };
-                search.keys_count += if shard.is_some() { keys.len() as u64 } else { 0 };
+                search.keys_count += if matches!(side, Side::Redis(_)) { keys.len() as u64 } else { 0 };
                 let mut found =
                     self.different(host, keys.into_iter().map(|key| (database, key)).collect(), Depth::Whole)?;
                 found.retain(|difference| !host.is_changed(&difference.key));
@@ -163,8 +172,8 @@ impl<'a> Comparer<'a> {
     }
 
     /// Those of the cluster's next keys that Redis does not have.
-    fn only_in_cluster(&mut self, host: &mut dyn Host, scan: &mut Scan) -> Result<Vec<Bytes>, Error> {
-        let keys = host.target().retry(|client| scan.next(client))?;
+    fn only_in_cluster(&mut self, host: &mut dyn Host, lane: usize, scan: &mut Scan) -> Result<Vec<Bytes>, Error> {
+        let keys = host.target().lanes()[lane].retry(|client| scan.next(client))?;
         host.keep_up()?;
         self.on_redis(|all| {
             let mut found = Vec::new();
@@ -196,12 +205,17 @@ impl<'a> Comparer<'a> {
                 }
                 Ok(theirs)
             })?;
-            let ours =
-                host.target().retry(|client| digests(client, Knows::ALL, (database, &names), depth, horizon_ms))?;
+            let mut ours = BTreeMap::new();
+            for lane in host.target().lanes() {
+                let own: Vec<Bytes> = names.iter().filter(|name| lane.has(name)).cloned().collect();
+                let digests = lane.retry(|client| digests(client, Knows::ALL, (database, &own), depth, horizon_ms))?;
+                ours.extend(own.into_iter().zip(digests));
+            }
             let tolerance_ms =
                 if self.primaries.iter().all(|(_, knows)| knows.deadlines) { 0 } else { EXPIRY_MARGIN_MS };
             let mut has_corrected = false;
-            for (key, ours) in chunk.iter().zip(ours) {
+            for key in chunk {
+                let ours = ours.remove(&key.1).flatten();
                 match ours.as_ref().is_some_and(|ours| ours.is_measured) {
                     true => self.measured.insert(key.clone()),
                     false => self.measured.remove(key),

@@ -16,6 +16,7 @@ mod error;
 mod files;
 mod follow;
 mod input;
+mod lane;
 mod link;
 mod load;
 mod notices;
@@ -156,7 +157,9 @@ fn finish(mut target: Target) -> Result<(), Error> {
     let doubt = match &target.stage {
         Stage::None => return Err(Error::fatal("the cluster has no unfinished import")),
         stage if stage.is_loading() => ". It was interrupted while loading, so keys are missing or incomplete",
-        Stage::Failed => ". A command had failed, or slots had moved, so keys may differ from those of Redis",
+        Stage::Failed => {
+            ". A command had failed, slots had moved, or a batch had reached only some shards, so keys may differ from those of Redis"
+        }
         Stage::Copying { .. } => ". Keys were copied one by one, so some may be missing or out of date",
         _ => "",
     };

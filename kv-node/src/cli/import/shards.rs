@@ -7,7 +7,7 @@ use super::error::Error;
 use super::source::Server;
 use crate::cli::client::Client;
 use crate::resp::Frame;
-use crate::util::slots::slot_of;
+use kv_store::slot_of;
 
 const SLOTS_COUNT: usize = 16384;
 

@@ -8,24 +8,28 @@
 //! | the next one | was applied | go on |
 //! | the expected one | was not applied, or not yet | send it again: only one copy can apply |
 //! | another one | | another importer has taken over |
+//!
+//! In a sharded cluster, each shard gets its part of every batch, and the position. The first shard
+//! applies it before the others, so an importer that takes over stops the earlier one there.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::ops::RangeInclusive;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_store::Op;
+use kv_store::{Effect, Op, Space};
 
 use super::batch::{Answer, Batch, Command, Gathered, failure};
 use super::error::Error;
+use super::lane::{Lane, ask_position, by_slot};
 use super::load::Limits;
 use super::now_ms;
 use super::source::{databases_in_use, number_of};
 use crate::cli::client::{Client, ClientError};
+use crate::cli::print_error;
 use crate::cli::remote::access::Access;
-use crate::cli::remote::nodes::discover;
-use crate::cli::{addresses, print_error};
 use crate::command::hold_clock;
 use crate::node::replication::levels::Feature;
 use crate::node::status::NodeStatus;
@@ -38,56 +42,40 @@ const BATCH_BYTES: RangeInclusive<usize> = 4 << 10..=1 << 20;
 const BATCH_TIME_MAX: Duration = Duration::from_millis(500);
 /// What an op or command counts beside its bytes.
 const ITEM_BYTES: usize = 100;
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
-/// How long the cluster may be unavailable.
-const OUTAGE_TIME_MAX: Duration = Duration::from_secs(300);
+/// How long a new importer waits until the earlier one has brought all shards to one position.
+const ALIGNED_WITHIN: Duration = Duration::from_secs(5);
 /// An importer without work shows so often that it runs.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Target {
-    nodes: Nodes,
+    lanes: Vec<Lane>,
     /// Where everything that was added so far leads to. The next batch stores it.
     pub(super) stage: Stage,
     pub(super) lag_bytes: Option<u64>,
     /// So many of the next ops and commands are in the cluster already.
     pub(super) skipped_count: u64,
     last_sent: Instant,
-    /// The position after the last batch that was sent.
-    position: Bytes,
     importer: u32,
     batches_count: u64,
-    gathered: Gathered,
+    /// The size of what all lanes have gathered.
+    gathered_bytes: usize,
     batch_bytes_max: usize,
-    sent: Option<Batch>,
     skips_failures: bool,
-}
-
-/// The connection to one node at a time.
-struct Nodes {
-    /// The first one is in use.
-    addresses: Vec<String>,
-    access: Access,
-    client: Option<Client>,
 }
 
 impl Target {
     pub(super) fn connect(address: &str, access: &Access, skips_failures: bool) -> Result<Target, Error> {
-        let mut reports = discover(addresses::choose(address, access), access).map_err(Error::fatal)?;
-        reports.sort_by_key(|report| (!report.reachable, report.role.as_deref() != Some("leader")));
-        let addresses = reports.into_iter().filter_map(|report| report.addr).collect();
         let mut target = Target {
-            nodes: Nodes { addresses, access: access.clone(), client: None },
+            lanes: Lane::all(address, access)?,
             stage: Stage::None,
             lag_bytes: None,
             skipped_count: 0,
             last_sent: Instant::now(),
-            position: Bytes::new(),
             importer: fastrand::u32(..),
             batches_count: 0,
-            gathered: Gathered::default(),
+            gathered_bytes: 0,
             batch_bytes_max: *BATCH_BYTES.start(),
-            sent: None,
             skips_failures,
         };
         target.learn_position(&["KV.IMPORTPOSITION"]).map(|()| target)
@@ -95,12 +83,32 @@ impl Target {
 
     /// Stops any other importer, and learns how far it has come.
     pub(super) fn claim(&mut self) -> Result<(), Error> {
-        self.learn_position(&["KV.IMPORTPOSITION", "CLAIM"])
+        let claim = ["KV.IMPORTPOSITION", "CLAIM"];
+        self.learn_position(&claim)?;
+        let (first, others) = self.lanes.split_first_mut().expect("a cluster has a shard");
+        let (is_aligned, began) =
+            (|stored: &Bytes| stored.trim_ascii_end() == first.position.trim_ascii_end(), Instant::now());
+        for lane in others {
+            while !is_aligned(&lane.retry(|client| ask_position(client, &claim[..1]))?)
+                && began.elapsed() < ALIGNED_WITHIN
+            {
+                sleep(RETRY_PAUSE);
+            }
+            lane.position = lane.retry(|client| ask_position(client, &claim))?;
+            if !is_aligned(&lane.position) {
+                self.stage = Stage::Failed;
+            }
+        }
+        Ok(())
     }
 
-    /// Does something that can be repeated, on whichever node works.
+    /// Does something that can be repeated, on whichever node of the first shard works.
     pub(super) fn retry<T>(&mut self, work: impl FnMut(&mut Client) -> Result<T, Error>) -> Result<T, Error> {
-        self.nodes.retry(work)
+        self.lanes[0].retry(work)
+    }
+
+    pub(super) fn lanes(&mut self) -> &mut [Lane] {
+        &mut self.lanes
     }
 
     /// Fails if the cluster evicts: the rest of a key that is evicted between two batches would
@@ -123,6 +131,7 @@ impl Target {
                  noeviction first, and restore the policy afterwards",
             ));
         }
+        let memory_bytes = memory_bytes.map(|bytes| bytes.saturating_mul(self.lanes.len() as u64));
         Ok(Limits { databases_count: databases_count.unwrap_or(Limits::default().databases_count), memory_bytes })
     }
 
@@ -138,7 +147,8 @@ impl Target {
 
     /// Begins to load from the start. With `flushes`, all keys are removed first.
     pub(super) fn begin(&mut self, flushes: bool) -> Result<(), Error> {
-        (self.gathered, self.stage, self.skipped_count) = (Gathered::default(), Stage::Loading, 0);
+        self.drop_gathered();
+        (self.stage, self.skipped_count) = (Stage::Loading, 0);
         // The position is empty again after the import, so a late copy of the first batch can apply
         // then. It must not remove anything.
         self.commit()?;
@@ -161,21 +171,29 @@ impl Target {
         }
         self.add_op(hold_clock().encode().expect("it is short"))?;
         self.commit()?;
-        self.retry(|client| {
+        let time = |client: &mut Client| {
             let Frame::Array(time) = client.call(&["TIME"])? else { return Err(client.nonsense("no time").into()) };
             match time.iter().map(number_of).collect::<Vec<_>>()[..] {
-                [Some(seconds), Some(micros)] => Ok(Some(seconds * 1000 + micros / 1000)),
+                [Some(seconds), Some(micros)] => Ok(seconds * 1000 + micros / 1000),
                 _ => Err(client.nonsense("no time").into()),
             }
-        })
+        };
+        self.lanes.iter_mut().try_fold(None, |latest, lane| Ok(latest.max(Some(lane.retry(time)?))))
     }
 
     pub(super) fn add_op(&mut self, op: Vec<u8>) -> Result<(), Error> {
         if self.skips_item() {
             return Ok(());
         }
-        self.make_room(op.len(), !self.gathered.commands.is_empty())?;
-        self.gathered.ops.push(op);
+        self.make_room(op.len(), self.lanes.iter().any(|lane| !lane.gathered.commands.is_empty()))?;
+        match &mut self.lanes[..] {
+            [only] => only.gathered.ops.push(op),
+            all => {
+                let key = key_of(&op);
+                let lanes = all.iter_mut().filter(|lane| key.is_none_or(|key| lane.has(key)));
+                lanes.for_each(|lane| lane.gathered.ops.push(op.clone()));
+            }
+        }
         self.stage.items_count().into_iter().for_each(|count| *count += 1);
         Ok(())
     }
@@ -184,7 +202,7 @@ impl Target {
     /// batch.
     pub(super) fn count_pending(&mut self, bytes: usize) {
         if self.skipped_count == 0 {
-            self.gathered.bytes += bytes.div_ceil(PENDING_BYTES_MAX / 2 / BATCH_BYTES.end());
+            self.gathered_bytes += bytes.div_ceil(PENDING_BYTES_MAX / 2 / BATCH_BYTES.end());
         }
     }
 
@@ -192,8 +210,23 @@ impl Target {
         if self.skips_item() {
             return Ok(());
         }
-        self.make_room(command.iter().map(Bytes::len).sum(), !self.gathered.ops.is_empty())?;
-        self.gathered.commands.push(Command { database, words: command, before: self.stage.clone() });
+        self.make_room(
+            command.iter().map(Bytes::len).sum(),
+            self.lanes.iter().any(|lane| !lane.gathered.ops.is_empty()),
+        )?;
+        let is_sharded = self.lanes[0].slots.is_some();
+        let what = is_sharded.then(|| failure(&command, "its keys are in several slots")).unwrap_or_default();
+        let parts = if is_sharded { by_slot(command) } else { Some(vec![(None, command)]) };
+        match parts.is_some() {
+            false if !self.skips_failures => return Err(Error::unless_skipped(&what)),
+            false => print_error(what),
+            true => {}
+        }
+        for (key, words) in parts.into_iter().flatten() {
+            for lane in self.lanes.iter_mut().filter(|lane| key.as_ref().is_none_or(|key| lane.has(key))) {
+                lane.gathered.commands.push(Command { database, words: words.clone(), before: self.stage.clone() });
+            }
+        }
         self.stage.items_count().into_iter().for_each(|count| *count += 1);
         Ok(())
     }
@@ -212,20 +245,22 @@ impl Target {
 
     /// Whether another importer is known to have changed the position. It asks only once.
     pub(super) fn is_taken_over(&mut self) -> bool {
-        let stored = self.nodes.client().and_then(|client| ask_position(client, &["KV.IMPORTPOSITION"]));
-        self.sent.is_none() && stored.is_ok_and(|stored| stored != self.position)
+        let first = &mut self.lanes[0];
+        let stored = first.client().and_then(|client| ask_position(client, &["KV.IMPORTPOSITION"]));
+        first.sent.is_none() && stored.is_ok_and(|stored| stored != first.position)
     }
 
     /// Marks the import as one that must not be resumed.
     pub(super) fn abandon(&mut self) -> Result<(), Error> {
-        (self.gathered, self.stage) = (Gathered::default(), Stage::Failed);
+        self.drop_gathered();
+        self.stage = Stage::Failed;
         self.commit()
     }
 
     /// Waits until the cluster has the stage, and all that was added.
     pub(super) fn commit(&mut self) -> Result<(), Error> {
         self.send()?;
-        self.settle()
+        self.settle_all()
     }
 
     /// Ends the import, and its hold on the clock. With `releases`, expiry times that it has
@@ -235,16 +270,18 @@ impl Target {
         if releases {
             self.stage = Stage::Releasing;
             self.commit()?;
-            self.databases()?.into_iter().try_for_each(|(database, _)| self.release(database))?;
+            for (database, _) in self.databases()? {
+                (0..self.lanes.len()).try_for_each(|lane| self.release(lane, database))?;
+            }
         }
         self.stage = Stage::None;
         self.commit()
     }
 
-    fn release(&mut self, database: u64) -> Result<(), Error> {
+    fn release(&mut self, lane: usize, database: u64) -> Result<(), Error> {
         let mut request: [Bytes; 4] = ["KV.IMPORTHELD".into(), database.to_string().into(), Bytes::new(), "0".into()];
         loop {
-            let reply = self.retry(|client| Ok(client.call(&request)?))?;
+            let reply = self.lanes[lane].retry(|client| Ok(client.call(&request)?))?;
             let step = if let Frame::Array(step) = &reply { &step[..] } else { &[] };
             let [Frame::Array(ops), next_key, Frame::Integer(cursor)] = step else {
                 return Err(Error::fatal("unexpected reply to KV.IMPORTHELD"));
@@ -264,16 +301,25 @@ impl Target {
     /// The databases that have keys, and how many.
     pub(super) fn databases(&mut self) -> Result<Vec<(u64, u64)>, Error> {
         // `INFO` shows what its node has applied. The read before it waits until that is all.
-        self.retry(|client| {
-            client.call(&["KV.IMPORTPOSITION"]).map_err(Error::from).and_then(|_| databases_in_use(client))
-        })
+        let in_use =
+            |client: &mut Client| ask_position(client, &["KV.IMPORTPOSITION"]).and_then(|_| databases_in_use(client));
+        let mut all = BTreeMap::new();
+        for lane in &mut self.lanes {
+            lane.retry(in_use)?.into_iter().for_each(|(database, count)| *all.entry(database).or_default() += count);
+        }
+        Ok(all.into_iter().collect())
     }
 
     fn learn_position(&mut self, request: &[&str]) -> Result<(), Error> {
-        self.position = self.retry(|client| ask_position(client, request))?;
+        self.lanes[0].position = self.retry(|client| ask_position(client, request))?;
         let unknown = || Error::fatal("another release of kv-node has begun an import: end it with that release");
-        self.stage = Position::decode(&self.position).ok_or_else(unknown)?.stage;
+        self.stage = Position::decode(&self.lanes[0].position).ok_or_else(unknown)?.stage;
         Ok(())
+    }
+
+    fn drop_gathered(&mut self) {
+        self.lanes.iter_mut().for_each(|lane| lane.gathered = Gathered::default());
+        self.gathered_bytes = 0;
     }
 
     fn position_at(&mut self, stage: Stage) -> Bytes {
@@ -283,34 +329,39 @@ impl Target {
     }
 
     fn make_room(&mut self, bytes: usize, has_other_kind: bool) -> Result<(), Error> {
-        if has_other_kind || self.gathered.bytes > 0 && self.gathered.bytes + bytes > self.batch_bytes_max {
+        if has_other_kind || self.gathered_bytes > 0 && self.gathered_bytes + bytes > self.batch_bytes_max {
             self.send()?;
         }
-        self.gathered.bytes += bytes + ITEM_BYTES;
+        self.gathered_bytes += bytes + ITEM_BYTES;
         Ok(())
     }
 
     fn send(&mut self) -> Result<(), Error> {
         let next = self.position_at(self.stage.clone());
-        let batch = Batch::new(self.position.clone(), next, mem::take(&mut self.gathered));
-        self.settle()?;
-        self.post(batch);
+        let bytes = mem::take(&mut self.gathered_bytes);
+        let batch = |lane: &mut Lane| {
+            Batch::new(lane.position.clone(), next.clone(), Gathered { bytes, ..mem::take(&mut lane.gathered) })
+        };
+        let batches: Vec<Batch> = self.lanes.iter_mut().map(batch).collect();
+        self.settle_all()?;
+        for (lane, batch) in batches.into_iter().enumerate() {
+            if lane == 1 {
+                self.settle(0)?;
+            }
+            self.lanes[lane].post(batch);
+        }
         Ok(())
     }
 
-    fn post(&mut self, batch: Batch) {
-        self.position = batch.next.clone();
-        if self.nodes.client.as_mut().is_some_and(|client| client.send(&batch.encoded).is_err()) {
-            self.nodes.client = None;
-        }
-        self.sent = Some(batch);
+    fn settle_all(&mut self) -> Result<(), Error> {
+        (0..self.lanes.len()).try_for_each(|lane| self.settle(lane))
     }
 
-    /// Waits until the batch that is under way is applied.
-    fn settle(&mut self) -> Result<(), Error> {
-        let Some(batch) = self.sent.take() else { return Ok(()) };
-        let (mut is_sent, began) = (self.nodes.client.is_some(), Instant::now());
-        let answer = self.retry(|client| {
+    /// Waits until the batch that is under way to a shard is applied.
+    fn settle(&mut self, lane: usize) -> Result<(), Error> {
+        let Some(batch) = self.lanes[lane].sent.take() else { return Ok(()) };
+        let (mut is_sent, began) = (self.lanes[lane].client.is_some(), Instant::now());
+        let answer = self.lanes[lane].retry(|client| {
             if !mem::take(&mut is_sent) {
                 match ask_position(client, &["KV.IMPORTPOSITION"])? {
                     stored if stored == batch.next => return Ok(Answer::Lost),
@@ -328,8 +379,8 @@ impl Target {
                 Vec::new()
             }
             Answer::Discarded(error) => {
-                self.nodes.client = None;
-                return self.send_in_halves(batch, &error);
+                self.lanes[lane].client = None;
+                return self.send_in_halves(lane, batch, &error);
             }
         };
         let fitting_bytes = match began.elapsed() {
@@ -338,39 +389,40 @@ impl Target {
             _ => self.batch_bytes_max,
         };
         self.batch_bytes_max = fitting_bytes.clamp(*BATCH_BYTES.start(), *BATCH_BYTES.end());
-        failures.into_iter().try_for_each(|what| self.fail(what))
+        failures.into_iter().try_for_each(|what| self.fail(lane, what))
     }
 
     /// Applies a batch that the cluster has discarded. The size of a command does not tell how much
     /// it writes or replies, so a batch can exceed the limits of a transaction.
-    fn send_in_halves(&mut self, batch: Batch, error: &str) -> Result<(), Error> {
+    fn send_in_halves(&mut self, lane: usize, batch: Batch, error: &str) -> Result<(), Error> {
         let Batch { expected, next, mut commands, bytes, .. } = batch;
         if let [Command { words, .. }] = &commands[..] {
             if !self.skips_failures {
                 return Err(Error::unless_skipped(&failure(words, error)));
             }
             print_error(failure(words, error));
-            self.post(Batch::new(expected, next, Gathered::default()));
-            return self.settle();
+            self.lanes[lane].post(Batch::new(expected, next, Gathered::default()));
+            return self.settle(lane);
         }
         let rest = commands.split_off(commands.len() / 2);
         let middle = self.position_at(rest[0].before.clone());
         for (expected, next, commands) in [(expected, middle.clone(), commands), (middle, next, rest)] {
-            self.post(Batch::new(expected, next, Gathered { ops: Vec::new(), commands, bytes: bytes / 2 }));
-            self.settle()?;
+            self.lanes[lane].post(Batch::new(expected, next, Gathered { ops: Vec::new(), commands, bytes: bytes / 2 }));
+            self.settle(lane)?;
         }
         Ok(())
     }
 
     /// The rest of the command's batch is applied, so the import must not be resumed unknowingly.
-    fn fail(&mut self, what: String) -> Result<(), Error> {
+    fn fail(&mut self, lane: usize, what: String) -> Result<(), Error> {
         print_error(what);
         if self.skips_failures {
             return Ok(());
         }
         let failed = self.position_at(Stage::Failed);
-        self.post(Batch::new(self.position.clone(), failed, Gathered::default()));
-        self.settle()?;
+        let expected = self.lanes[lane].position.clone();
+        self.lanes[lane].post(Batch::new(expected, failed, Gathered::default()));
+        self.settle(lane)?;
         Err(Error::fatal(
             "the import is incomplete: repeat it with --skip-unsupported. Add --flush, or, to keep the cluster's other \
              keys, run kv-node import --finish first and add --merge",
@@ -378,38 +430,13 @@ impl Target {
     }
 }
 
-impl Nodes {
-    fn retry<T>(&mut self, mut work: impl FnMut(&mut Client) -> Result<T, Error>) -> Result<T, Error> {
-        let mut first_failure: Option<Instant> = None;
-        loop {
-            let cause = match self.client().and_then(&mut work) {
-                Err(Error::Temporary(cause)) => cause,
-                done => return done,
-            };
-            if first_failure.is_none() {
-                print_error(format_args!("{cause}; retrying"));
-            }
-            if first_failure.get_or_insert_with(Instant::now).elapsed() > OUTAGE_TIME_MAX {
-                return Err(Error::Fatal(format!("the cluster stays unavailable: {cause}")));
-            }
-            self.client = None;
-            self.addresses.rotate_left(1);
-            sleep(RETRY_PAUSE);
+/// The key of an op, unless it concerns all shards.
+fn key_of(op: &[u8]) -> Option<&[u8]> {
+    let mut key = None;
+    Op::decode(op).ok()?.for_each_effect(&mut |effect| {
+        if let Effect::Key(Space::ZERO, name, _) = effect {
+            key = Some(name);
         }
-    }
-
-    fn client(&mut self) -> Result<&mut Client, Error> {
-        let client = match self.client.take() {
-            Some(client) => client,
-            None => Client::connect_with(&self.addresses[0], ANSWER_TIME_MAX, &self.access)?,
-        };
-        Ok(self.client.insert(client))
-    }
-}
-
-fn ask_position(client: &mut Client, request: &[&str]) -> Result<Bytes, Error> {
-    match client.call(request)? {
-        Frame::Bulk(position) => Ok(position),
-        _ => Err(client.nonsense("the position is not a string").into()),
-    }
+    });
+    key
 }

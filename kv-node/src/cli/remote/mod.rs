@@ -3,3 +3,4 @@
 pub(super) mod access;
 pub mod client;
 pub(super) mod nodes;
+pub(super) mod shards;

@@ -58,6 +58,8 @@ pub(crate) struct NodeReport {
     pub(crate) open_to: Option<String>,
     pub(crate) conditions: Option<Vec<Condition>>,
     pub(crate) members: Option<BTreeMap<u64, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) shard: Option<u64>,
 }
 
 /// Asks one node for its status.
@@ -151,6 +153,7 @@ impl NodeReport {
             open_to: status.open_to,
             conditions: status.conditions,
             members: status.members,
+            shard: status.shard,
         }
     }
 
@@ -194,6 +197,7 @@ impl NodeReport {
             open_to: None,
             conditions: None,
             members: None,
+            shard: None,
         }
     }
 

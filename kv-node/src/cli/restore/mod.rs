@@ -30,7 +30,7 @@ use super::{addresses, print_error, print_line};
 use crate::archive::{Address, Findings, Hints, ReadError, Reader, Restored, Seen, Target};
 use crate::auth::users::SETTING;
 use crate::node::access::protection::BOOTSTRAP_MARK;
-use crate::node::shards::claim::shard_of;
+use crate::node::ownership::Ownership;
 
 /// The exit status after restoring a state that may be wrong.
 const UNVERIFIED: u8 = 3;
@@ -124,7 +124,7 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
         let (mut machine, (summary, findings)) = load(args, secret)?;
         let of_archive = machine.setting(SETTING).filter(|_| args.with_users).map(|users| users.to_vec());
-        (kept, shard) = (settings::kept_of(&machine), shard_of(&machine));
+        (kept, shard) = (settings::kept_of(&machine), Ownership::of(&machine).map(|ownership| ownership.shard));
         // The state of an archive becomes like that of a backup: the new cluster raises its level
         // by itself, and has only the settings that are added here.
         machine.set_level(1);
@@ -146,6 +146,7 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
         let failed = |error: std::io::Error| RestoreError::Directory { path: dir.to_owned(), source: error.into() };
         std::fs::write(dir.join(MARKER), "").map_err(failed)?;
     }
+    kept.retain(|(name, _)| name.as_bytes() != kv_store::SLOTS_SETTING);
     print_restored(&summary, findings.as_ref(), &kept, args.json);
     if let Some(warning) = warning {
         print_error(format_args!("warning: {warning}"));

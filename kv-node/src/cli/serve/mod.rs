@@ -366,7 +366,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         },
     };
     starting.set_ready(replica.clone());
-    node.access.reload_users();
+    node.access.reload_rules();
     if is_reachable && !node.access.always_authenticates() {
         tokio::spawn(warn_if_open(node.clone(), replica.clone()));
     }

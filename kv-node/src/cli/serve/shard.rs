@@ -15,11 +15,9 @@ use tracing::warn;
 
 use super::parse_peer;
 use crate::node::Node;
-use crate::node::options::ShardOptions;
+use crate::node::options::{SHARDS_COUNT_MAX, ShardOptions};
 use crate::node::shards::bus::Bus;
 
-/// Every node has a connection to each other shard.
-const SHARDS_COUNT_MAX: u64 = 1000;
 /// On the peer port, the bus is this group. The Raft cluster has the number of its shard.
 const BUS_GROUP: u64 = 0;
 /// The empty file in the directory of a node that has had slots.
@@ -83,23 +81,25 @@ pub(super) async fn start(
     let (port, marker, described) = (SharedPort::new(transport), config.dir.join(MARKER), Arc::clone(node));
     let replica = open(joins, config, port.group(options.shard)).await?;
     let bus = Bus {
-        transport: port.group(BUS_GROUP),
+        transport: Arc::new(port.group(BUS_GROUP)),
         shards: Arc::clone(&shards),
-        pubsub: Arc::clone(&node.pubsub),
         store: replica.clone().into(),
         describe: Box::new(move || described.whole_shard()),
     };
+    let access = Arc::clone(&node.access);
     let duty = async move {
-        // Dropping the set ends the bus.
+        // Dropping the set ends them.
         let mut running = tokio::task::JoinSet::new();
-        running.spawn(bus.run());
-        if let Err(reason) = shards.claim_slots().await {
-            return reason;
-        }
-        if let Err(error) = std::fs::write(&marker, "") {
-            warn!(%error, "cannot mark the data directory as that of a shard");
-        }
-        format!("the connections to other shards have failed: {:?}", running.join_next().await)
+        running.spawn(bus.run().map(|()| "the connections to other shards have ended".to_owned()));
+        running.spawn(async move { shards.run().await });
+        running.spawn(async move {
+            access.rules.wait_for(|rules| rules.ownership.is_some()).await;
+            if let Err(error) = std::fs::write(&marker, "") {
+                warn!(%error, "cannot mark the data directory as that of a shard");
+            }
+            std::future::pending().await
+        });
+        running.join_next().await.expect("it has tasks").unwrap_or_else(|error| error.to_string())
     };
     Ok((replica, duty.boxed()))
 }

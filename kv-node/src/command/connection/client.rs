@@ -288,7 +288,7 @@ fn list(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
             ids.collect::<Result<Vec<u64>, _>>()?.into_iter().filter_map(|id| connections.get(id)).collect()
         }
         options => {
-            let filter = Filter::parse(options, &client.users, false)?;
+            let filter = Filter::parse(options, &client.rules, false)?;
             let is_listed =
                 |one: &Arc<Connection>| filter.matches(one) && !(filter.spares_caller && one.id == client.id());
             connections.all().into_iter().filter(is_listed).collect()
@@ -306,7 +306,7 @@ fn kill(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     // The old form has only an address, and answers differently.
     let (filter, is_old) = match &request[2..] {
         [address] => (Filter::of_address(address), true),
-        options => (Filter::parse(options, &client.users, true)?, false),
+        options => (Filter::parse(options, &client.rules, true)?, false),
     };
     let connections = &client.node.connections;
     let (mut killed_count, mut kills_caller) = (0, false);

@@ -136,7 +136,7 @@ fn auth(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let (user, password) = match &request[1..] {
         // Redis' reply if no password is set. Clients with a configured password know this text and
         // continue.
-        [_] if client.node.access.accepts_anyone(&client.users) => {
+        [_] if client.node.access.accepts_anyone(&client.rules) => {
             return Err(CommandError::other(
                 "ERR AUTH <password> called without any password configured for the default user. \
              Are you sure your configuration is correct?",

@@ -207,7 +207,12 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     }
     let (source, policy) = (source.clone(), if options.is_empty() { Policy::Append } else { Policy::Replace });
     let name = Library::name_of(&source).map_err(CommandError::other)?;
+    let is_sharded = client.node.shards.is_some();
     change(client, move |libraries, limits| {
+        // A cluster client sends it to every shard, and the first one passes it on.
+        if is_sharded && libraries.source(name.as_bytes()) == Some(&source) {
+            return Ok((Vec::new(), Frame::text(name)));
+        }
         if policy == Policy::Append && libraries.has(name.as_bytes()) {
             return Err(CommandError::other(format!("ERR Library '{name}' already exists")));
         }
@@ -230,10 +235,16 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
             ));
         }
     };
-    let payload = request[2].clone();
+    let (payload, is_sharded) = (request[2].clone(), client.node.shards.is_some());
     change(client, move |libraries, limits| {
         let sources = payload::decode(&payload)?;
         let added = Library::load_all(sources.iter().map(Vec::as_slice), limits).map_err(refusal)?;
+        if is_sharded
+            && policy == Policy::Append
+            && added.iter().all(|(one, source)| libraries.source(one.name.as_bytes()) == Some(source))
+        {
+            return Ok((Vec::new(), Frame::OK));
+        }
         let mut names = added.iter().map(|(library, _)| &library.name);
         match names.find(|name| policy == Policy::Append && libraries.has(name.as_bytes())) {
             Some(name) => Err(CommandError::other(format!("ERR Library {name} already exists"))),
@@ -243,8 +254,8 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
 }
 
 fn delete(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let name = request[2].clone();
-    change(client, move |libraries, _| match libraries.has(&name) {
+    let (name, is_sharded) = (request[2].clone(), client.node.shards.is_some());
+    change(client, move |libraries, _| match is_sharded || libraries.has(&name) {
         true => Ok((libraries.remove(&HashSet::from([&name[..]]))?, Frame::OK)),
         false => Err(CommandError::other("ERR Library not found")),
     })

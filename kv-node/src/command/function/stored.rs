@@ -61,7 +61,11 @@ impl Libraries {
     }
 
     pub(super) fn has(&self, library: &[u8]) -> bool {
-        self.0.get(&library_key(library)).is_some()
+        self.source(library).is_some()
+    }
+
+    pub(super) fn source(&self, library: &[u8]) -> Option<&[u8]> {
+        Some(self.0.get(&library_key(library))?.value)
     }
 
     /// Their names and sources, ordered by name.

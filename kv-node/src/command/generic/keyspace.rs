@@ -237,7 +237,8 @@ fn keys(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let pattern = request[1].clone();
     Ok(Action::read(LONG, move |view| {
         let database = view.database();
-        let matching = database.iter().map(|(key, _)| key).filter(|key| glob::matches(&pattern, key));
+        let matching =
+            database.iter().map(|(key, _)| key).filter(|key| glob::matches(&pattern, key) && database.owns(key));
         Frame::Array(matching.map(|key| Frame::Bulk(Bytes::copy_from_slice(key))).collect())
     }))
 }
@@ -246,7 +247,7 @@ fn random_key(view: &ReadView) -> Frame {
     let rank = RandomState::new().hash_one(()) % view.len().max(1);
     let from = view.nth(rank).map_or(&b""[..], |(key, _)| key);
     // The key there may have expired, and those after it, too.
-    let (key, _) = match view.range(from, None).next().or_else(|| view.iter().next()) {
+    let (key, _) = match view.range(from, None).chain(view.iter()).find(|(key, _)| view.owns(key)) {
         Some(stored) => stored,
         None => return Frame::Null,
     };

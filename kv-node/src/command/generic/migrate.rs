@@ -128,7 +128,7 @@ fn migrate(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
     let timeout_ms = u64::try_from(integer(&request[5])?).ok().filter(|ms| *ms > 0);
     let migration = Migration {
         node: Arc::clone(&client.node),
-        users: client.users.version,
+        users: client.rules.version,
         space: client.database,
         host: String::from_utf8_lossy(&request[1]).into_owned(),
         port: parse_integer(&request[2]).and_then(|port| port.try_into().ok()),
@@ -183,7 +183,7 @@ impl Migration {
             let view = view.expect("the backend has called the closure");
             if view.rules() != self.users {
                 // The next attempt is checked against the new ones.
-                self.node.access.reload_users();
+                self.node.access.reload_rules();
                 return Err(Frame::error("TRYAGAIN the ACL users have changed meanwhile: send it again"));
             }
             work(&view).map_err(CommandError::into_frame)

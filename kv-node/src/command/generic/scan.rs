@@ -90,7 +90,8 @@ impl ScanCall {
                 return (keys, Some(Bytes::copy_from_slice(key)));
             }
             let is_wanted = |kind: &Bytes| kind.eq_ignore_ascii_case(super::type_name(stored.kind()).as_bytes());
-            if self.kind.as_ref().is_none_or(is_wanted)
+            if view.owns(key)
+                && self.kind.as_ref().is_none_or(is_wanted)
                 && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key))
             {
                 bytes += key.len();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kv_store::{
     CLOCK_HOLD_KEY, CollectionOp, Compare, Condition, Effect, Expiry, ExpiryCondition, Failure, GroupOp, HashOp,
     HashRef, ListOp, Op, Outcome, ReadView, Relation, SetOp, SortedSetOp, Space, StoredValueRef, StreamOp, Target,
-    Version,
+    Version, slot_of,
 };
 
 use super::admin::OWN;
@@ -18,6 +18,7 @@ use crate::command::read::LONG;
 use crate::command::table::Command;
 use crate::command::{Action, Derive, Read, catalog, check_permissions, integer, not_allowed};
 use crate::node::client::Client;
+use crate::node::ownership::SlotState;
 use crate::node::replication::errors::reply_to_write;
 use crate::node::replication::levels::Feature;
 use crate::rdb::held::release;
@@ -174,6 +175,11 @@ fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandE
         let result = match effect {
             Effect::Key(space, ..) if space.get() >= client.node.options.databases_count => {
                 Err(CommandError::other("ERR DB index is out of range"))
+            }
+            Effect::Key(_, key, _)
+                if client.node.shards.is_some() && client.rules.state_of(slot_of(key)) != SlotState::Served =>
+            {
+                Err(CommandError::other("ERR slots have moved during the import; nothing was written"))
             }
             Effect::Key(_, key, _) if client.has_acl() => {
                 may(&["restore".into(), Bytes::copy_from_slice(key), "0".into(), Bytes::new()])

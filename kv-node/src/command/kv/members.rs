@@ -189,7 +189,7 @@ async fn check_now(node: &Node, login: &Login, request: &[Bytes]) -> Result<(), 
              changed",
         ));
     }
-    login.check(&node.access, &node.access.reload_users(), request)
+    login.check(&node.access, &node.access.reload_rules(), request)
 }
 
 fn node_id(argument: &[u8]) -> Result<NodeId, CommandError> {

@@ -4,5 +4,6 @@ pub(super) mod admin;
 pub(super) mod backup;
 pub(super) mod import;
 pub(super) mod members;
+pub(super) mod shards;
 pub(super) mod skip;
 pub(super) mod watch;

@@ -71,8 +71,8 @@ fn progress_interval(milliseconds: i64) -> Result<Interval, CommandError> {
 
 /// The message, if the user of the connection may still have it. Otherwise the watch ends.
 pub(crate) fn permitted_message(client: &mut Client, message: Frame) -> Frame {
-    client.node.access.reload_users();
-    client.follow_users();
+    client.node.access.reload_rules();
+    client.follow_rules();
     let refusal = if client.needs_auth {
         Err(CommandError::NoPassword)
     } else {

@@ -159,12 +159,12 @@ fn with_users(
 ) -> Result<Action, CommandError> {
     let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
     if client.in_transaction_or_script || node.backend.is_loading() {
-        let users = node.access.reload_users();
+        let users = node.access.reload_rules();
         login.check(&node.access, &users, &request)?;
         return reply(&node, &users).map(Action::Reply);
     }
     Action::wait(async move {
-        let users = node.access.fetch_users().await;
+        let users = node.access.fetch_rules().await;
         login.check(&node.access, &users, &request)?;
         reply(&node, &users)
     })

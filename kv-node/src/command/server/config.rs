@@ -279,7 +279,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     if client.in_transaction_or_script && !ops.is_empty() {
         return Err(CommandError::other("ERR CONFIG SET of a replicated setting is not allowed inside a transaction"));
     }
-    let (node, users) = (Arc::clone(&client.node), client.users.version);
+    let (node, users) = (Arc::clone(&client.node), client.rules.version);
     let finish = move |node: &Node, outcome| {
         if outcome == Outcome::Done {
             live.iter().for_each(|(setting, value)| (setting.value)(node).store(*value, Relaxed));

@@ -262,7 +262,7 @@ impl Reading {
                 std::mem::replace(&mut has_waited, true),
             );
             if let Some(entries) = found.map_err(|error| reply_to_write(error.into()))? {
-                node.access.reload_users();
+                node.access.reload_rules();
                 return blocked.check_permissions().map(|()| entries);
             }
             let changed = select_all(changes.iter_mut().map(|key| Box::pin(key.next())));

@@ -162,7 +162,7 @@ async fn rights_that_were_taken_away_let_nothing_slip_in() {
         ada.check("AUTH ada pw", OK).await;
         ada.check("SET a 1", OK).await;
         set_user(&two.first, &format!("ada -{name}")).await;
-        assert_ne!(two.second.access.users.version(), two.first.access.users.version(), "the second node lags");
+        assert_ne!(two.second.access.rules.version(), two.first.access.rules.version(), "the second node lags");
         ada.send(request).await;
         let denied = if request.starts_with("EVAL") {
             format!("-ERR ACL failure in script: User ada has no permissions to run the '{name}' command")
@@ -227,13 +227,13 @@ async fn a_password_that_was_removed_opens_nothing() {
     set_user(&two.first, "ada <old >new").await;
     let requests = ["SET a 2", "GET a", "WATCH a", "KV.MARK", "SETBIT a 1 1", "EVAL return 0", "ACL DELUSER ada"];
     for (id, request) in (2..).zip(requests) {
-        assert_ne!(two.second.access.users.version(), two.first.access.users.version(), "the second node lags");
+        assert_ne!(two.second.access.rules.version(), two.first.access.rules.version(), "the second node lags");
         let mut late = Connected::to(&two.second, id);
         late.check("AUTH ada old", OK).await;
         late.check(request, REQUIRED).await;
         late.check("AUTH ada old", WRONG).await;
         set_user(&two.first, "ada >old").await;
-        two.second.access.reload_users();
+        two.second.access.reload_rules();
         set_user(&two.first, "ada <old").await;
     }
     before.check("GET a", "$1\r\n1\r\n").await;
@@ -250,7 +250,7 @@ async fn connections_of_a_removed_user_end() {
     own.check("AUTH ada pw", OK).await;
     own.check("ACL DELUSER ada", ":1\r\n").await;
     own.expect_end().await;
-    two.second.access.reload_users();
+    two.second.access.reload_rules();
     idle.expect_end().await;
     other.check("PING", "+PONG\r\n").await;
 }
@@ -269,7 +269,7 @@ async fn connections_of_a_removed_user_are_not_those_of_the_next_one() {
         if !request.is_empty() {
             ada.check(request, REQUIRED).await;
         }
-        two.second.access.reload_users();
+        two.second.access.reload_rules();
         ada.expect_end().await;
     }
 }

@@ -43,7 +43,7 @@ async fn replicate(access: &Access, by: &[u8], change: impl Fn(&mut Users) -> Ch
         if let Err(error) = access.replication.backend.barrier().await {
             return errors::read_error(&access.replication, error);
         }
-        let users = access.reload_users();
+        let users = access.reload_rules();
         match attempt(access, &users, by, &change).await {
             Ok(Some(reply)) => return reply,
             Ok(None) => {}
@@ -83,7 +83,7 @@ async fn attempt(
     }
     match outcome? {
         Outcome::Done => {
-            access.reload_users();
+            access.reload_rules();
             log_change(users, &changed, by, true);
             Ok(Some(reply))
         }

@@ -14,6 +14,7 @@ use kv_store::Index;
 use super::Access;
 use crate::auth::users::{DEFAULT_USER, User, Users, hash_of};
 use crate::node::access::login_checks::Round;
+use crate::node::access::rules::Rules;
 use crate::node::clients::connections::Connection;
 use crate::node::clients::list::connection_line;
 use crate::spec::CommandError;
@@ -36,7 +37,7 @@ pub(crate) struct Login {
     /// What has to be checked again if the users change; `None` if the login is certain.
     unproven: Option<Proof>,
     /// The users that accepted the password, and the round that may prove it.
-    checked: Option<(Arc<Users>, Round)>,
+    checked: Option<(Arc<Rules>, Round)>,
 }
 
 impl Login {
@@ -105,7 +106,7 @@ impl Access {
     /// Checks a login on a connection. `command` is what the client has sent, for `ACL LOG`.
     pub(crate) fn check_login(
         &self,
-        users: &Arc<Users>,
+        users: &Arc<Rules>,
         connection: &Connection,
         command: &'static str,
         user: &[u8],

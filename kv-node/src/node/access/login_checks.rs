@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::auth::users::Users;
 use crate::node::access::Access;
+use crate::node::access::rules::Rules;
 
 /// Time between two attempts while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The users after a barrier that began after a login.
-pub(super) type Round = Arc<OnceLock<Arc<Users>>>;
+pub(super) type Round = Arc<OnceLock<Arc<Rules>>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct LoginChecks {
@@ -44,7 +44,7 @@ impl Access {
             // Until no login waits for it any more.
             while Arc::strong_count(&round) > 1 {
                 if self.replication.backend.barrier().await.is_ok() {
-                    round.get_or_init(|| self.reload_users());
+                    round.get_or_init(|| self.reload_rules());
                     break;
                 }
                 sleep(RETRY_PAUSE).await;

@@ -2,18 +2,18 @@
 
 pub(crate) mod audit;
 pub(crate) mod change;
-pub(crate) mod current_acl;
 pub(crate) mod login;
 pub(crate) mod login_checks;
 pub(crate) mod protection;
 pub(crate) mod reset;
+pub(crate) mod rules;
 
 use std::sync::Arc;
 
 use self::audit::FailedLogins;
-use self::current_acl::CurrentAcl;
 use self::login_checks::LoginChecks;
 use self::protection::Protection;
+use self::rules::CurrentRules;
 use crate::auth::client_tls::ClientTls;
 use crate::auth::passwords::Passwords;
 use crate::auth::users::Refusals;
@@ -26,11 +26,11 @@ pub(crate) struct Access {
     has_fixed_users: bool,
     replication: Arc<Replication>,
     connections: Arc<Connections>,
-    catalog: &'static Catalog,
+    pub(crate) catalog: &'static Catalog,
     /// The password file of the user `default`.
     passwords: Option<Passwords>,
     tls: Option<ClientTls>,
-    pub(crate) users: CurrentAcl,
+    pub(crate) rules: CurrentRules,
     /// The entries of `ACL LOG`.
     pub(crate) refusals: Refusals,
     pub(crate) failed_logins: FailedLogins,
@@ -52,7 +52,7 @@ impl Access {
             catalog,
             passwords: options.passwords.clone(),
             tls: options.tls.clone(),
-            users: CurrentAcl::default(),
+            rules: CurrentRules::default(),
             refusals: Refusals::default(),
             failed_logins: FailedLogins::default(),
             protection: Protection::default(),

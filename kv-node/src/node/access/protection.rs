@@ -119,7 +119,7 @@ impl Access {
             return Some(OpenTo::Nobody);
         }
         Some(match self.protected_mode()? {
-            _ if !self.accepts_anyone(&self.reload_users()) => OpenTo::Nobody,
+            _ if !self.accepts_anyone(&self.reload_rules()) => OpenTo::Nobody,
             true => OpenTo::Loopback,
             false => OpenTo::Anyone,
         })

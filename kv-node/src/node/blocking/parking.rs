@@ -83,7 +83,7 @@ impl Parking {
         self.release(&self.delivered()).await;
         // This write follows all earlier pops of this node.
         if self.leases.has_abandoned.load(Relaxed)
-            && self.replication.advance_clock(self.access.reload_users().version).await.is_ok()
+            && self.replication.advance_clock(self.access.reload_rules().version).await.is_ok()
         {
             self.sweep(&mut HashMap::new()).await;
         }
@@ -98,7 +98,7 @@ impl Parking {
     async fn release(&self, names: &[Bytes]) -> bool {
         let PopLeases { held, delivered, .. } = &*self.leases;
         let outcomes = loop {
-            let outcomes = self.replication.submit(deletions(names), self.access.reload_users().version).await;
+            let outcomes = self.replication.submit(deletions(names), self.access.reload_rules().version).await;
             if !outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::OtherRules))) {
                 break outcomes;
             }
@@ -136,7 +136,7 @@ impl Parking {
         *first_seen = seen;
         drop(copies);
         let outcomes =
-            self.replication.submit([returns, deletions(&dead)].concat(), self.access.reload_users().version).await;
+            self.replication.submit([returns, deletions(&dead)].concat(), self.access.reload_rules().version).await;
         let count = outcomes.iter().filter(|outcome| matches!(outcome, Ok(Outcome::Done))).count();
         if count > 0 {
             info!(pops = count, "returned the elements of undelivered pops to their queues");

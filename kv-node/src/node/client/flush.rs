@@ -20,7 +20,7 @@ pub(crate) fn reply_to_flush(client: &Client, command: &'static str) -> impl FnO
         connection: Arc::clone(&client.connection),
         database: client.database,
         is_tentative: client.in_transaction_or_script,
-        unanswered: Some((Arc::clone(&client.node.access), client.users.version)),
+        unanswered: Some((Arc::clone(&client.node.access), client.rules.version)),
     };
     move |outcome| flush.reply(outcome)
 }
@@ -55,7 +55,7 @@ impl Drop for Flush {
     fn drop(&mut self) {
         let Some((access, version)) = self.unanswered.take().filter(|_| !self.is_tentative) else { return };
         // Under other users, the request is handled again, and logged then.
-        if access.reload_users().version == version {
+        if access.reload_rules().version == version {
             let (command, user, database) = (self.command, self.user.escape_ascii(), self.database);
             let client = self.connection.address_and_name().0;
             info!(%user, client, %database, "{command} was not confirmed, but may have taken effect");

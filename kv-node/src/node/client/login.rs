@@ -2,27 +2,27 @@
 
 use std::sync::Arc;
 
-use crate::auth::users::Users;
 use crate::node::Node;
 use crate::node::access::login::Login;
+use crate::node::access::rules::Rules;
 use crate::node::client::Client;
 use crate::spec::CommandError;
 
 impl Client {
     /// From now on, uses the newest users that the node knows. No request may wait that was checked
     /// against others.
-    pub(crate) fn follow_users(&mut self) {
-        if self.node.access.users.version() == self.users.version {
+    pub(crate) fn follow_rules(&mut self) {
+        if self.node.access.rules.version() == self.rules.version {
             return;
         }
-        self.users = self.node.access.users.current();
-        self.needs_auth |= !self.login.is_valid(&self.node.access, &self.users);
+        self.rules = self.node.access.rules.current();
+        self.needs_auth |= !self.login.is_valid(&self.node.access, &self.rules);
     }
 
     /// Whether its user was removed, so that the connection has to end. Another one may have the
     /// name.
     pub(crate) fn is_removed(&self) -> bool {
-        !self.users.has(&self.login.user, self.login.since)
+        !self.rules.has(&self.login.user, self.login.since)
     }
 
     /// The users that the node knew are in force, so the login is certain.
@@ -37,7 +37,7 @@ impl Client {
         user: &[u8],
         password: &[u8],
     ) -> Result<Login, CommandError> {
-        self.node.access.check_login(&self.users, &self.connection, command, user, password)
+        self.node.access.check_login(&self.rules, &self.connection, command, user, password)
     }
 
     /// Makes the connection that of a user.
@@ -49,7 +49,7 @@ impl Client {
     /// Makes the connection like a new one.
     pub(crate) fn log_out(&mut self) {
         self.set_login(Login::anonymous());
-        self.needs_auth = !self.login.is_valid(&self.node.access, &self.users);
+        self.needs_auth = !self.login.is_valid(&self.node.access, &self.rules);
     }
 
     fn set_login(&mut self, login: Login) {
@@ -60,10 +60,10 @@ impl Client {
     }
 
     /// A connection in whose name a request is handled once more, or by another node.
-    pub(crate) fn in_name_of(login: Login, users: Arc<Users>, node: Arc<Node>) -> Client {
+    pub(crate) fn in_name_of(login: Login, users: Arc<Rules>, node: Arc<Node>) -> Client {
         let mut client = Client::new(0, node);
         client.needs_auth = !login.is_valid(&client.node.access, &users);
-        (client.login, client.users, client.in_transaction_or_script) = (login, users, true);
+        (client.login, client.rules, client.in_transaction_or_script) = (login, users, true);
         client
     }
 }

@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kv_repl::Watch;
-use kv_store::{Index, Space};
+use kv_store::Space;
 use tokio::time::Interval;
 
-use crate::auth::users::Users;
 use crate::node::Node;
 use crate::node::access::login::Login;
+use crate::node::access::rules::Rules;
 use crate::node::clients::connections::{Connection, Endpoints};
 use crate::node::clients::transaction::{Executed, Transaction};
 use crate::node::clients::watched::Watches;
@@ -38,8 +38,8 @@ pub(crate) struct Client {
     pub(crate) admission_pending: bool,
     /// The user of the connection.
     pub(crate) login: Login,
-    /// The users that its requests are checked against.
-    pub(crate) users: Arc<Users>,
+    /// The users and slots that its requests are checked against.
+    pub(crate) rules: Arc<Rules>,
     /// The version of the protocol for replies.
     pub(crate) protocol: Protocol,
     /// Which replies the client wants.
@@ -68,6 +68,8 @@ pub(crate) struct Client {
     pub(crate) executed: Option<Box<Executed>>,
     /// Whether its requests run together with others, so that none can wait.
     pub(crate) in_transaction_or_script: bool,
+    /// Whether a script has used a key whose slot is being handed over.
+    pub(crate) has_met_paused_slot: bool,
     /// Its running `KV.WATCH`.
     pub(crate) key_watch: Option<KeyWatch>,
     /// The `KV.WATCH` request.
@@ -111,13 +113,13 @@ impl Client {
     }
 
     pub(crate) fn with_endpoints(id: u64, endpoints: Endpoints, node: Arc<Node>) -> Client {
-        let users = node.access.users.current();
+        let rules = node.access.rules.current();
         Client {
             connection: Arc::new(Connection::new(id, endpoints)),
-            needs_auth: !node.access.accepts_anyone(&users),
+            needs_auth: !node.access.accepts_anyone(&rules),
             admission_pending: false,
             login: Login::anonymous(),
-            users,
+            rules,
             protocol: Protocol::default(),
             replies: Replies::default(),
             ran: None,
@@ -134,6 +136,7 @@ impl Client {
             database: Space::ZERO,
             executed: None,
             in_transaction_or_script: false,
+            has_met_paused_slot: false,
             key_watch: None,
             watch_request: Vec::new(),
             monitor: None,
@@ -158,7 +161,7 @@ impl Client {
 
     /// Whether there are users other than the one that everyone is at first.
     pub(crate) fn has_acl(&self) -> bool {
-        self.users.version != Index::ZERO
+        self.rules.has_acl
     }
 
     /// How old the state may be that the client reads.

@@ -180,7 +180,7 @@ impl Eviction {
         let Some((store, _)) = self.replication.backend.fork() else { return false };
         let count = victims_count(&store);
         let ops = block_if(count * SAMPLES_PER_KEY > SAMPLES_IN_PLACE_MAX, move || eviction_ops(&store, usage, count));
-        let outcomes = self.replication.submit(ops, self.access.reload_users().version).await;
+        let outcomes = self.replication.submit(ops, self.access.reload_rules().version).await;
         outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::Count(1..))))
     }
 }

@@ -24,6 +24,7 @@ use crate::node::clients::mailbox::Letter;
 use crate::node::pubsub::notifications;
 use crate::node::pubsub::subscriptions::{Kind, Published, Source, Subscribers};
 use crate::node::pubsub::tracking::Caches;
+use crate::resp::Frame;
 use crate::util::blocking::block;
 
 /// How often a node with listeners makes sure that it still follows a leader.
@@ -95,6 +96,19 @@ impl PubSub {
         self.listeners.lock().of_log.deliver(self, &message, Some(Instant::now()));
     }
 
+    /// Slots have left this shard. Empties the client-side caches, and wakes the subscribers, so that
+    /// they end their subscriptions to shard channels of those slots.
+    pub(crate) fn report_lost_slots(&self) {
+        self.dispatch();
+        let (registry, nothing) =
+            (&mut *self.listeners.lock(), Letter::at(Letter::UNLOGGED, Frame::Several(Vec::new())));
+        registry.caches.invalidate_all(&self.connections);
+        registry
+            .of_log
+            .connections_of(Kind::ShardChannel)
+            .for_each(|connection| self.connections.post(connection, &nothing));
+    }
+
     fn begin_feed(&self) {
         let Some(store) = self.replication.store() else { return };
         self.listeners.feed.get_or_init(|| {
@@ -138,7 +152,7 @@ impl PubSub {
         if items.is_empty() {
             return;
         }
-        self.access.reload_users();
+        self.access.reload_rules();
         let registry = &mut *self.listeners.lock();
         for (index, item, cause) in items {
             let deliver = |kind, channel: &Bytes, text: &Bytes| {

@@ -127,6 +127,11 @@ impl Subscribers {
         self.0.values().map(|subscriber| &subscriber.connection)
     }
 
+    pub(super) fn connections_of(&self, kind: Kind) -> impl Iterator<Item = &Arc<Connection>> {
+        let all = self.0.iter().filter(move |((topic, _), _)| topic[0] == kind as u8);
+        all.map(|(_, subscriber)| &subscriber.connection)
+    }
+
     fn of(&self, topic: &Bytes) -> impl Iterator<Item = &Subscriber> {
         self.0.range((topic.clone(), 0)..=(topic.clone(), u64::MAX)).map(|(_, subscriber)| subscriber)
     }

@@ -54,6 +54,8 @@ pub(crate) enum Feature {
     MemoryFormulas,
     /// The commands and options of Redis 8 that the leader runs.
     Redis8Commands,
+    /// A store that knows which slots it owns.
+    Shards,
 }
 
 impl Feature {
@@ -62,7 +64,7 @@ impl Feature {
             Feature::Jobs => 2,
             Feature::Settings => 3,
             Feature::Databases | Feature::NewerCommands | Feature::Eviction | Feature::WholeTransactions => 4,
-            Feature::Parts | Feature::LoggedElements | Feature::TracedJobs => 5,
+            Feature::Parts | Feature::LoggedElements | Feature::TracedJobs | Feature::Shards => 5,
             Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
         }
     }

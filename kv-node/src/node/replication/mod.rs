@@ -71,6 +71,11 @@ impl Replication {
         *self.id.get_or_init(|| self.backend.status().me.id)
     }
 
+    /// The id of the Raft cluster in hexadecimal, once this node knows it.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.backend.status().cluster.map(|id| crate::util::hex::hex(&id))
+    }
+
     pub(crate) fn uptime(&self) -> Duration {
         self.started.elapsed()
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_store::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, NOTICES_SETTING, ReadView};
+use kv_store::{EVICTION_SETTING, MEMORY_FORMULA_SETTING, NOTICES_SETTING, ReadView, SLOTS_SETTING};
 
 use super::Replication;
 use crate::resp::parse_integer;
@@ -18,8 +18,14 @@ pub(crate) const IDLE_TIMEOUT: &str = "timeout";
 
 /// Users and protected mode are not among them: a backup may be handed on, and a restored cluster
 /// begins closed.
-pub(crate) const KEPT: [&[u8]; 5] =
-    [EVICTION_SETTING, MEMORY_FORMULA_SETTING, NOTICES_SETTING, SCRIPT_TIMEOUT.as_bytes(), IDLE_TIMEOUT.as_bytes()];
+pub(crate) const KEPT: [&[u8]; 6] = [
+    EVICTION_SETTING,
+    MEMORY_FORMULA_SETTING,
+    NOTICES_SETTING,
+    SCRIPT_TIMEOUT.as_bytes(),
+    IDLE_TIMEOUT.as_bytes(),
+    SLOTS_SETTING,
+];
 
 impl Replication {
     /// How long a script may run, as far as this node knows.

@@ -5,17 +5,21 @@
 //! follower --> Hello
 //!          <-- 0 Report      at once, on every change, and once a second
 //!          <-- 1 messages    see `recent`
+//!
+//! caller   --> Hello         with `calls`
+//!          --> request       see `moves::calls`
+//!          <-- answer        and so on
 //! ```
 //!
 //! Each frame has a length of four bytes. `Hello` and `Report` are JSON, so a later release can add
 //! fields; unknown kinds of frames are skipped. The bus shares the port and the TLS of the peers.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use futures::{SinkExt, StreamExt};
 use kv_repl::transport::Transport;
@@ -24,14 +28,15 @@ use kv_store::Index;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tracing::{debug, info, warn};
 
 use super::Shards;
+use super::link::{Frames, IDLE_MAX, Stream};
 use super::map::Shard;
 use super::recent::{self, Recent};
-use crate::node::pubsub::PubSub;
 
 const REPORT: u8 = 0;
 const MESSAGES: u8 = 1;
@@ -56,6 +61,8 @@ const REDIAL_PAUSE: Duration = Duration::from_millis(100);
 struct Hello {
     cluster: String,
     after: u64,
+    /// Whether the connection is for calls instead.
+    calls: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,9 +76,8 @@ struct Report {
 
 /// This node's end of the bus.
 pub(crate) struct Bus<T> {
-    pub(crate) transport: T,
+    pub(crate) transport: Arc<T>,
     pub(crate) shards: Arc<Shards>,
-    pub(crate) pubsub: Arc<PubSub>,
     pub(crate) store: ReplicatedStore,
     /// Returns [`Shard::whole`] of this node.
     pub(crate) describe: Box<dyn Fn() -> Shard + Send + Sync>,
@@ -88,8 +94,25 @@ impl<T: Transport> Bus<T> {
     pub(crate) async fn run(self) {
         let shard = watch::Sender::new(self.shards.own((self.describe)()));
         let source = Source { shard, recent: watch::Sender::default() };
-        let others = self.shards.options.numbers().into_iter().filter(|number| *number != self.shards.options.shard);
-        tokio::join!(self.record(&source), self.accept(&source), join_all(others.map(|number| self.follow(number))));
+        let transport = Arc::clone(&self.transport);
+        self.shards.dial.get_or_init(|| Box::new(move |address| Box::pin(dial(Arc::clone(&transport), address))));
+        tokio::join!(self.record(&source), self.accept(&source), self.follow_all());
+    }
+
+    /// Follows each listed shard, for as long as it is listed.
+    async fn follow_all(&self) {
+        let (mut followed, mut running, mut look) = (BTreeSet::new(), FuturesUnordered::new(), interval(REDIAL_PAUSE));
+        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = look.tick() => {
+                    let listed = self.shards.listed();
+                    self.shards.others.write().retain(|number, _| listed.contains_key(number));
+                    running.extend(listed.into_keys().filter(|number| followed.insert(*number)).map(|number| self.follow(number)));
+                }
+                Some(number) = running.next() => drop(followed.remove(&number)),
+            }
+        }
     }
 
     async fn record(&self, source: &Source) {
@@ -125,9 +148,13 @@ impl<T: Transport> Bus<T> {
 
     /// Serves one follower.
     async fn report(&self, stream: T::Stream, source: &Source) -> io::Result<()> {
-        let mut frames = framed(stream, HELLO_BYTES_MAX);
+        let mut frames = framed(Box::new(stream) as Box<dyn Stream>, HELLO_BYTES_MAX);
         let hello: Hello = serde_json::from_slice(&receive(&mut frames).await?)?;
         frames.codec_mut().set_max_frame_length(FRAME_BYTES_MAX);
+        if hello.calls {
+            // On a task of its own, because an answer can block its thread.
+            return JoinSet::from_iter([answer_calls(Arc::clone(&self.shards), frames)]).join_all().await.remove(0);
+        }
         let (mut shard, mut recent) = (source.shard.subscribe(), source.recent.subscribe());
         let mut after = (hello.cluster == shard.borrow().cluster).then_some(Index::new(hello.after));
         let gaps_count = recent.borrow().gaps_count;
@@ -174,12 +201,13 @@ impl<T: Transport> Bus<T> {
         }
     }
 
-    /// Follows a shard, through one of its nodes after the other.
-    async fn follow(&self, number: u64) {
+    /// Follows a shard, through one of its nodes after the other. Returns its number when it was
+    /// removed.
+    async fn follow(&self, number: u64) -> u64 {
         let (mut position, mut is_lost) = (Hello::default(), false);
-        loop {
+        while self.shards.listed().contains_key(&number) {
             let mut was_heard = false;
-            for address in self.shards.addresses_of(number) {
+            for address in self.shards.addresses_of(number, false) {
                 let Err(error) = self.follow_at(number, &address, &mut position, &mut was_heard).await else {
                     continue;
                 };
@@ -195,6 +223,7 @@ impl<T: Transport> Bus<T> {
             }
             sleep(REDIAL_PAUSE).await;
         }
+        number
     }
 
     /// Returns `Ok` if the node answers, but another one may know more.
@@ -225,14 +254,16 @@ impl<T: Transport> Bus<T> {
                         return Ok(());
                     }
                     if let Some(after) = after {
-                        *position = Hello { cluster, after };
+                        *position = Hello { cluster, after, calls: false };
                     }
                 }
                 Ok(MESSAGES) => {
                     let (index, messages) =
                         recent::decode(frame).ok_or_else(|| invalid("corrupt messages".to_owned()))?;
                     position.after = index.get();
-                    messages.iter().for_each(|[channel, text]| self.pubsub.deliver_from_other_shard(channel, text));
+                    messages
+                        .iter()
+                        .for_each(|[channel, text]| self.shards.pubsub.deliver_from_other_shard(channel, text));
                 }
                 _ => {}
             }
@@ -241,39 +272,56 @@ impl<T: Transport> Bus<T> {
 }
 
 impl Shards {
-    /// The peer addresses of a shard: its members, and those in the options. The leader comes last,
-    /// because a follower reports at once when it fails.
-    fn addresses_of(&self, number: u64) -> Vec<String> {
+    /// The peer addresses of a shard: its members, and the listed ones. Calls try the leader first.
+    /// A follower of the shard tries it last, because the other nodes report at once when it fails.
+    pub(super) fn addresses_of(&self, number: u64, is_leader_first: bool) -> Vec<String> {
+        let listed = self.listed().remove(&number).unwrap_or_default();
         let others = self.others.read();
         let mut members: Vec<_> = others.get(&number).into_iter().flat_map(|shard| &shard.members).collect();
         fastrand::shuffle(&mut members);
-        members.sort_by_key(|member| member.is_master);
-        let mut addresses: Vec<String> = members.iter().map(|member| member.peer_address.clone()).collect();
-        let listed = self.options.peers.get(&number).into_iter().flatten();
-        let unknown: Vec<String> = listed.filter(|address| !addresses.contains(address)).cloned().collect();
-        addresses.extend(unknown);
-        addresses
+        members.sort_by_key(|member| member.is_master != is_leader_first);
+        let mut seen = BTreeSet::new();
+        let all = members.iter().map(|member| member.peer_address.clone()).chain(listed);
+        all.filter(|address| seen.insert(address.clone())).collect()
+    }
+
+    fn led_term_of(&self, number: u64) -> Option<u64> {
+        self.others.read().get(&number).filter(|shard| shard.has_leader).map(|shard| shard.term)
+    }
+
+    pub(super) fn knows_leader_of(&self, number: u64) -> bool {
+        self.led_term_of(number).is_some()
+    }
+
+    /// Returns when a shard reports a leader of a later term than now.
+    pub(super) async fn next_term_of(&self, number: u64) {
+        let now = self.others.read().get(&number).map_or(u64::MAX, |shard| shard.term);
+        loop {
+            sleep(LOOK_INTERVAL).await;
+            if self.led_term_of(number).is_some_and(|term| term > now) {
+                return;
+            }
+        }
     }
 
     /// Notes the report of a shard, and what its node has heard of others. Returns `false` if the
-    /// report is older than what is known.
+    /// report is older than what is known, or its shard was removed.
     fn note(&self, shard: Shard, heard: Vec<Shard>) -> bool {
+        let listed = self.listed();
         let mut others = self.others.write();
-        let is_wanted =
-            |other: &Shard| other.number != self.options.shard && self.options.peers.contains_key(&other.number);
-        for other in heard.into_iter().filter(|other| is_wanted(other) && other.slots.count() > 0) {
-            if others.get(&other.number).is_none_or(|known| known.slots.count() == 0) {
+        for other in heard.into_iter().filter(|other| listed.contains_key(&other.number) && other.is_live) {
+            if others.get(&other.number).is_none_or(|known| !known.is_live) {
                 others.insert(other.number, other);
             }
         }
         // A node that is starting, or has lost its disk, does not know its slots yet.
-        let is_older = others.get(&shard.number).is_some_and(|known| {
-            known.slots.count() > 0 && shard.slots.count() == 0
-                || known.cluster == shard.cluster && known.term > shard.term
-        });
+        let is_older = !listed.contains_key(&shard.number)
+            || others.get(&shard.number).is_some_and(|known| {
+                known.is_live && !shard.is_live
+                    || known.cluster == shard.cluster && (known.term > shard.term || known.epoch > shard.epoch)
+            });
         if !is_older {
-            if others.get(&shard.number).is_some_and(|known| known.slots.count() > 0 && known.cluster != shard.cluster)
-            {
+            if others.get(&shard.number).is_some_and(|known| known.is_live && known.cluster != shard.cluster) {
                 warn!(
                     shard = shard.number,
                     "another cluster runs as this shard now: make sure that the former one is stopped"
@@ -292,6 +340,19 @@ impl Shards {
             shard.has_leader &= !member.is_master;
         }
     }
+}
+
+async fn dial<T: Transport>(transport: Arc<T>, address: String) -> io::Result<Frames> {
+    let mut frames = framed(Box::new(within(transport.connect(&address)).await?) as Box<dyn Stream>, FRAME_BYTES_MAX);
+    within(frames.send(Bytes::from(serde_json::to_vec(&Hello { calls: true, ..Hello::default() })?))).await?;
+    Ok(frames)
+}
+
+async fn answer_calls(shards: Arc<Shards>, mut frames: Frames) -> io::Result<()> {
+    while let Some(request) = timeout(IDLE_MAX, frames.next()).await? {
+        timeout(IDLE_MAX, frames.send(shards.answer(request?.freeze()).await)).await??;
+    }
+    Ok(())
 }
 
 fn framed<S: AsyncRead + AsyncWrite>(stream: S, bytes_max: usize) -> Framed<S, LengthDelimitedCodec> {

@@ -1,43 +1,30 @@
 //! The shards and their members, as clients of a Redis Cluster see them.
 
-use std::ops::RangeInclusive;
-
 use kv_repl::{NodeId, Obstacle, ReplicaStatus};
+use kv_store::Slots;
 use serde::{Deserialize, Serialize};
 
 use super::Shards;
 use crate::node::options::split_address;
+use crate::node::ownership::{Ownership, Released, as_text};
 use crate::util::hex::hex;
-use crate::util::slots::SLOTS_COUNT;
 
-/// Ranges of slots, in ascending order.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Slots(pub(crate) Vec<RangeInclusive<u16>>);
-
-impl Slots {
-    /// The slots of the shard at this position, if `count` shards divide them evenly.
-    pub(crate) fn share(position: usize, count: usize) -> Slots {
-        let first = |position: usize| (position * usize::from(SLOTS_COUNT) / count) as u16;
-        Slots(vec![first(position)..=first(position + 1) - 1])
-    }
-
-    pub(crate) fn contains(&self, slot: u16) -> bool {
-        self.0.iter().any(|range| range.contains(&slot))
-    }
-
-    pub(crate) fn count(&self) -> usize {
-        self.0.iter().map(ExactSizeIterator::len).sum()
-    }
-}
+/// For this long, released slots are shown with their target even if that has not reported them.
+const RELEASED_SHOWN_MS: u64 = 10_000;
 
 /// One shard, as one of its nodes sees it. An unsharded cluster is one shard with all slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shard {
     pub(crate) number: u64,
-    /// The numbers of all shards in its [plan](super::claim); empty until that node knows it.
-    pub(crate) planned: Vec<u64>,
-    /// Empty until it has claimed them.
+    /// Whether it has confirmed its slots. Until then, it shows none.
+    pub(crate) is_live: bool,
+    /// See [`Ownership::epoch`].
+    pub(crate) epoch: u64,
+    #[serde(with = "as_text")]
     pub(crate) slots: Slots,
+    pub(crate) released: Option<Released>,
+    /// The target of its move, if it has one.
+    pub(crate) moves_to: Option<u64>,
     /// The id of its Raft cluster, in hexadecimal. Zeros before the bootstrap.
     pub(crate) cluster: String,
     pub(crate) term: u64,
@@ -88,8 +75,11 @@ impl Shard {
         });
         let mut shard = Shard {
             number: 1,
-            planned: vec![1],
-            slots: Slots::share(0, 1),
+            is_live: true,
+            epoch: 0,
+            slots: Slots::all(),
+            released: None,
+            moves_to: None,
             cluster: hex(&status.cluster.unwrap_or_default()),
             term: status.term.get(),
             has_leader: status.leader.is_some(),
@@ -114,9 +104,17 @@ impl Shards {
     /// holds requests until the election ends. Clients that miss a slot in the map refuse all
     /// others too.
     pub(crate) fn own(&self, whole: Shard) -> Shard {
-        let slots = self.slots().cloned().unwrap_or_default();
-        let planned = self.plan().map(|plan| plan.shards.clone()).unwrap_or_default();
-        let mut own = Shard { number: self.options.shard, planned, slots, ..whole };
+        let (rules, none) = (self.access.reload_rules(), Ownership::default());
+        let Ownership { epoch, slots, outgoing, .. } = rules.ownership.as_ref().unwrap_or(&none);
+        let mut own = Shard {
+            number: self.options.shard,
+            is_live: rules.ownership.is_some(),
+            epoch: *epoch,
+            slots: slots.clone(),
+            released: rules.ownership.as_ref().and_then(|own| self.recently_released(own)).cloned(),
+            moves_to: outgoing.as_ref().map(|outgoing| outgoing.to),
+            ..whole
+        };
         if own.master().is_none() {
             own.members.iter_mut().for_each(|member| member.is_master = member.is_me);
             own.sort();
@@ -124,15 +122,66 @@ impl Shards {
         own
     }
 
-    /// All shards that have slots, and this node's own, in the order of their numbers.
+    fn recently_released<'a>(&self, own: &'a Ownership) -> Option<&'a Released> {
+        let is_recent = |released: &&Released| self.replication.backend.clock_ms() < released.at_ms + RELEASED_SHOWN_MS;
+        own.released.as_ref().filter(|released| own.paused() == Some(&released.slots) || is_recent(released))
+    }
+
+    /// All live shards and this node's own, in the order of their numbers. No slot is in two.
     pub(crate) fn all(&self, whole: Shard) -> Vec<Shard> {
         let own = self.own(whole);
-        let mut all: Vec<Shard> =
-            self.others.read().values().filter(|shard| shard.slots.count() > 0).cloned().collect();
-        all.push(own);
-        all.sort_by_key(|shard| shard.number);
-        all
+        let others: Vec<Shard> = self.others.read().values().filter(|shard| shard.is_live).cloned().collect();
+        resolve(others.into_iter().chain([own]).collect())
     }
+
+    /// The other shard that has a slot, with the host and port of its master. `own` is this
+    /// shard's state, which does not have it.
+    pub(crate) fn owner(&self, slot: u16, own: Option<&Ownership>) -> Owner {
+        let others = self.others.read();
+        let claiming = others.values().filter(|shard| shard.slots.contains(slot)).max_by_key(|shard| shard.epoch);
+        let released = own.and_then(|own| self.recently_released(own));
+        let mut released = released.into_iter().chain(others.values().filter_map(|shard| shard.released.as_ref()));
+        let number = claiming.map(|shard| shard.number);
+        let number = number.or_else(|| Some(released.find(|released| released.slots.contains(slot))?.to));
+        match number.and_then(|number| others.get(&number)?.master()) {
+            Some(master) => Owner::Node(master.host.clone(), master.port),
+            None if number == Some(self.options.shard) => Owner::ThisShardSoon,
+            None => Owner::Unknown,
+        }
+    }
+}
+
+/// Where a slot is that this node does not serve.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Owner {
+    /// At the node of another shard with this host and port.
+    Node(String, u16),
+    /// It was released to this shard, but this node has not applied that yet.
+    ThisShardSoon,
+    Unknown,
+}
+
+/// The slots that no shard of a map serves, or that have no leader.
+pub(crate) fn unavailable_slots(map: &[Shard]) -> Slots {
+    map.iter().filter(|shard| shard.has_leader).fold(Slots::all(), |left, shard| &left - &shard.slots)
+}
+
+/// Gives each slot to the newest report that has it, or else to the shard that it was released to.
+fn resolve(mut all: Vec<Shard>) -> Vec<Shard> {
+    let mut free = Slots::all();
+    all.sort_by_key(|shard| std::cmp::Reverse(shard.epoch));
+    for shard in &mut all {
+        shard.slots = &shard.slots & &free;
+        free = &free - &shard.slots;
+    }
+    for Released { to, slots, .. } in all.iter().filter_map(|shard| shard.released.clone()).collect::<Vec<_>>() {
+        if let Some(target) = all.iter_mut().find(|shard| shard.number == to) {
+            target.slots = &target.slots | &(&slots & &free);
+            free = &free - &slots;
+        }
+    }
+    all.sort_by_key(|shard| shard.number);
+    all
 }
 
 #[cfg(test)]
@@ -140,11 +189,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_cover_every_slot_once() {
-        for count in [1, 2, 3, 7, 100, 1000] {
-            let shares: Vec<Slots> = (0..count).map(|position| Slots::share(position, count)).collect();
-            assert!(shares.iter().flat_map(|share| share.0[0].clone()).eq(0..SLOTS_COUNT), "{count}");
-            assert!(shares.windows(2).all(|two| two[0].count().abs_diff(two[1].count()) <= 1));
+    fn reports_from_before_and_after_a_move_give_each_slot_one_owner() {
+        let shard = |number, epoch, slots: &str, released: &str| {
+            let (cluster, members, slots) = (String::new(), Vec::new(), slots.parse().expect("valid"));
+            let released = Some(Released { to: 2, slots: released.parse().expect("valid"), at_ms: 0 });
+            Shard {
+                number,
+                is_live: true,
+                epoch,
+                slots,
+                released,
+                moves_to: None,
+                cluster,
+                term: 1,
+                has_leader: true,
+                members,
+            }
+        };
+        let (source, target) =
+            ([shard(1, 5, "0-9", ""), shard(1, 6, "0-4", "5-9")], [shard(2, 1, "10", ""), shard(2, 7, "5-10", "")]);
+        for (source, target) in
+            [(0, 1), (1, 0), (1, 1)].map(|(one, other)| (source[one].clone(), target[other].clone()))
+        {
+            let slots: Vec<String> =
+                resolve(vec![source, target]).iter().map(|shard| shard.slots.to_string()).collect();
+            assert_eq!(slots, ["0-4", "5-10"]);
         }
     }
 }

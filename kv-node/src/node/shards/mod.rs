@@ -1,55 +1,145 @@
 //! Shards: several Raft clusters that divide the slots of Redis Cluster among them.
 //!
-//! A shard's slots are in its replicated state, and are written once ([`claim`]). So every node of
-//! the shard knows exactly which keys it may serve. What it knows of other shards comes over the
-//! [`bus`], and may be stale: that costs a client a redirect, never a write.
+//! A shard's slots are a [rule](crate::node::ownership) of its replicated state, and change only by
+//! [`moves`]. So a request takes effect only where its slot is owned. What a node knows of other
+//! shards comes over the [`bus`], and may be stale: that costs a client a redirect, never a write.
 
 pub(crate) mod bus;
-pub(crate) mod claim;
+mod common;
+pub(crate) mod directory;
+mod link;
 pub(crate) mod map;
+pub(crate) mod moves;
 mod recent;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use bytes::Bytes;
+use kv_store::Slots;
 use parking_lot::RwLock;
+use tokio::time::{sleep, timeout};
 
-use self::claim::Plan;
-use self::map::{Shard, Slots};
+use self::link::{Dial, Idle};
+use self::map::Shard;
+use self::moves::calls::Failure;
+use self::moves::host::Host;
+use self::moves::steward::Steward;
+use crate::node::access::Access;
+use crate::node::access::rules::Rules;
+use crate::node::calls;
 use crate::node::options::ShardOptions;
+use crate::node::ownership::Ownership;
+use crate::node::pubsub::PubSub;
 use crate::node::replication::Replication;
+
+/// How long a request waits for a hand-over. Only a shard without a quorum makes it that long.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// How often a node looks at its state meanwhile.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What a node of a sharded cluster knows of all shards.
 pub(crate) struct Shards {
-    options: ShardOptions,
+    pub(crate) options: ShardOptions,
     replication: Arc<Replication>,
-    /// Each is set once this node has applied it.
-    plan: OnceLock<Plan>,
-    slots: OnceLock<Slots>,
+    access: Arc<Access>,
+    pubsub: Arc<PubSub>,
+    pub(crate) steward: Steward,
     /// The last report of each other shard.
     others: RwLock<BTreeMap<u64, Shard>>,
-}
-
-/// Where the keys of a slot are served.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Owner {
-    ThisShard,
-    /// The node of another shard with this host and port.
-    Node(String, u16),
-    Unknown,
+    dial: OnceLock<Dial>,
+    idle: Idle,
+    merging: tokio::sync::Mutex<()>,
+    /// Held by the one request that looks for the end of a pause.
+    looking: tokio::sync::Mutex<()>,
 }
 
 impl Shards {
-    pub(crate) fn new(options: ShardOptions, replication: Arc<Replication>) -> Shards {
-        Shards { options, replication, plan: OnceLock::new(), slots: OnceLock::new(), others: RwLock::default() }
+    pub(crate) fn new(
+        options: ShardOptions,
+        replication: Arc<Replication>,
+        access: Arc<Access>,
+        pubsub: Arc<PubSub>,
+    ) -> Shards {
+        let (steward, others, dial, idle, merging, looking) = Default::default();
+        Shards { options, replication, access, pubsub, steward, others, dial, idle, merging, looking }
     }
 
-    pub(crate) fn owner(&self, slot: u16) -> Owner {
-        if self.slots().is_some_and(|own| own.contains(slot)) {
-            return Owner::ThisShard;
+    /// Does the work of this node for its shard. Returns only if the node must stop, and says why.
+    pub(crate) async fn run(&self) -> String {
+        tokio::select! {
+            reason = self.steward.run(self, &self.options) => reason,
+            never = self.keep_in_common() => match never {},
+            never = self.tell_listeners() => match never {},
         }
-        let others = self.others.read();
-        let master = others.values().find(|shard| shard.slots.contains(slot)).and_then(Shard::master);
-        master.map_or(Owner::Unknown, |master| Owner::Node(master.host.clone(), master.port))
+    }
+
+    /// Waits until this node knows rules under which requests need not pause. Returns `false` if
+    /// that takes too long.
+    pub(crate) async fn await_handover(&self) -> bool {
+        let is_paused = |rules: &Rules| rules.ownership.as_ref().is_some_and(|own| own.paused().is_some());
+        let over = async {
+            let _turn = self.looking.lock().await;
+            while is_paused(&self.access.reload_rules()) {
+                sleep(PAUSE_INTERVAL).await;
+            }
+        };
+        timeout(PAUSE_MAX, over).await.is_ok()
+    }
+
+    /// When slots have left, subscribers and client-side caches get no more news of them here.
+    async fn tell_listeners(&self) -> Infallible {
+        let claim = |rules: &Rules| rules.ownership.as_ref().map(Ownership::claim).unwrap_or_default();
+        let mut before = Slots::default();
+        loop {
+            let now = claim(&*self.access.rules.wait_for(|rules| claim(rules) != before).await);
+            if !(&before - &now).is_empty() {
+                self.pubsub.report_lost_slots();
+            }
+            before = now;
+        }
+    }
+
+    /// Sends this shard's changes of users, functions and settings to the others. An error says
+    /// which do not have them yet.
+    pub(crate) async fn spread(&self) -> Result<(), String> {
+        let answer = match self.is_leader() {
+            true => Ok(self.answer_spread().await),
+            false => self.replication.backend.call_leader(Box::new(|| vec![calls::SPREAD].into())).await,
+        };
+        match answer {
+            Ok(missing) if missing.is_empty() => Ok(()),
+            Ok(missing) => Err(String::from_utf8_lossy(&missing).into_owned()),
+            Err(_) => Err("the other shards".to_owned()),
+        }
+    }
+
+    /// Names the shards that have not confirmed; empty if all have.
+    pub(crate) async fn answer_spread(&self) -> Bytes {
+        let names = |missing: Vec<u64>| missing.iter().map(|shard| format!("shard {shard}")).collect::<Vec<_>>();
+        let missing = self.spread_as_leader().await;
+        missing.map_or_else(|_: Failure| "the other shards".to_owned(), |missing| names(missing).join(", ")).into()
+    }
+
+    /// The other shards that may have slots, in ascending order.
+    fn registered_others(&self) -> Vec<u64> {
+        let state = self.local();
+        let all = Ownership::of(&state).map(|own| directory::registered(&state, &own)).unwrap_or_default();
+        all.into_iter().filter(|shard| *shard != self.options.shard).collect()
+    }
+
+    /// The peer addresses of each other shard, from the directory or else from the options.
+    fn listed(&self) -> BTreeMap<u64, Vec<String>> {
+        let mut all = self.options.peers.clone();
+        for (shard, addresses) in directory::entries(&self.local()) {
+            match addresses.is_empty() {
+                true => drop(all.remove(&shard)),
+                false => all.entry(shard).or_default().extend(addresses),
+            }
+        }
+        all.remove(&self.options.shard);
+        all
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use kv_repl::transport::tls::CertificateInfo;
 use kv_repl::{Halt, NodeId, Obstacle, PeerProblem, Replica, ReplicaStatus};
-use kv_store::Store;
+use kv_store::{Slots, Store};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
@@ -18,6 +18,7 @@ use crate::archive::ArchiveStatus;
 use crate::monitor::certificates::{self, Port};
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
+use crate::node::shards::map::unavailable_slots;
 use crate::node::status::halt;
 use crate::node::status::health::is_disk_full;
 use crate::node::status::import::ImportStatus;
@@ -63,6 +64,8 @@ const ALL: &[Rule] = &[
     Rule("client_limit", WARNING, client_limit),
     Rule("archive_behind", WARNING, archive_behind),
     Rule("archive_problem", WARNING, archive_problem),
+    Rule("slots_unavailable", CRITICAL, slots_unavailable),
+    Rule("move_failing", WARNING, move_failing),
     Rule("import_running", WARNING, |facts| import(facts, false)),
     Rule("import_abandoned", CRITICAL, |facts| import(facts, true)),
 ];
@@ -108,6 +111,10 @@ struct Facts {
     had_disk_corruption: bool,
     had_memory_corruption: bool,
     certificates: BTreeMap<Port, CertificateInfo>,
+    /// The slots of other shards that are not available, if this node's own has a leader.
+    unavailable_slots: Slots,
+    /// Why the move that this node leads does not go on.
+    move_obstacle: Option<String>,
     clients_count: u64,
     clients_count_max: u64,
     archive: ArchiveStatus,
@@ -124,7 +131,15 @@ impl Facts {
         let memory = node.replication.with_store(limited).flatten();
         let refusals = node.counters.errors().get(&b"OOM"[..]).copied().unwrap_or(0);
         let (seen, flaws) = (&node.incidents, stats.scrub_flaws + stats.entries_repaired + stats.checkpoints_skipped);
+        let rules = node.access.rules.current();
+        let own = rules.ownership.as_ref().filter(|_| status.leader.is_some());
+        let moving = node
+            .shards
+            .as_ref()
+            .filter(|_| status.leader == Some(status.me.id) && own.is_some_and(|own| own.outgoing.is_some()));
         Facts {
+            unavailable_slots: own.map(|_| unavailable_slots(&node.shard_map())).unwrap_or_default(),
+            move_obstacle: moving.and_then(|shards| shards.steward.progress.lock().obstacle.clone()),
             id: status.me.id,
             high_memory: memory.filter(|(used, limit)| is_near(*used, *limit)),
             memory_limit_bytes: node.replication.with_store(|store| store.memory_limit_bytes()).flatten().unwrap_or(0),
@@ -150,6 +165,14 @@ fn import(facts: &Facts, is_abandoned: bool) -> Option<String> {
 
 fn is_near(used: u64, limit: u64) -> bool {
     used as f64 >= limit as f64 * NEAR
+}
+
+fn slots_unavailable(Facts { unavailable_slots: slots, .. }: &Facts) -> Option<String> {
+    (!slots.is_empty()).then(|| format!("the slots {slots} have no shard with a leader: see kv-node shard status"))
+}
+
+fn move_failing(facts: &Facts) -> Option<String> {
+    facts.move_obstacle.as_ref().map(|obstacle| format!("a move of slots is held up: {obstacle}"))
 }
 
 /// It names no keys, because the status needs no password.

@@ -8,6 +8,7 @@ pub(crate) mod history;
 pub(crate) mod import;
 pub(crate) mod memory;
 pub(crate) mod overview;
+pub(crate) mod shard;
 pub(crate) mod usage;
 
 use std::collections::BTreeMap;
@@ -144,6 +145,9 @@ pub struct NodeStatus {
     /// The members in its configuration by id: `voter` or `learner`. `None` from older releases.
     #[serde(default)]
     pub members: Option<BTreeMap<u64, String>>,
+    /// The number of its shard, in a sharded cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u64>,
 }
 
 /// The level of releases whose status has no such field.
@@ -218,6 +222,7 @@ impl NodeStatus {
             open_to: node.access.open_to().map(|open_to| open_to.name().to_owned()),
             conditions: Some(conditions::of(node)),
             members: Some(members(&status)),
+            shard: node.options.shard.as_ref().map(|options| options.shard),
         }
     }
 }

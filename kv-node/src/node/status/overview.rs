@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::backend::Backend;
+use crate::node::shards::map::Shard;
 use crate::node::status::NodeStatus;
 use crate::node::status::history::{Event, Series};
 use crate::node::status::usage::Usage;
@@ -47,6 +48,9 @@ pub(crate) struct ClusterOverview {
     /// The newest entry after which all nodes that answer have taken a state hash.
     compared: Option<Compared>,
     nodes: Vec<NodeOverview>,
+    /// All shards, in a sharded cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards: Option<Vec<Shard>>,
 }
 
 /// State hashes that were taken after the same entry.
@@ -124,8 +128,9 @@ impl ClusterOverview {
         let (own, mut nodes) = tokio::join!(own, join_all(status.peers.iter().map(ask)));
         nodes.push(own);
         nodes.sort_by_key(|node| node.id);
+        let shards = node.shards.is_some().then(|| node.shard_map());
         let answers = nodes.iter().filter_map(|node| Some((node.id, &node.overview.as_ref()?.state_hashes)));
-        ClusterOverview { answered_by: me, compared: compare(&answers.collect::<Vec<_>>()), nodes }
+        ClusterOverview { answered_by: me, compared: compare(&answers.collect::<Vec<_>>()), nodes, shards }
     }
 }
 

@@ -17,6 +17,6 @@ pub(super) async fn settle(client: &Client) -> Result<(), Frame> {
         return Err(no_leader());
     }
     // The writes of a node are executed in order, or skipped. So this one comes after all others.
-    let settled = node.replication.advance_clock(client.users.version).await;
+    let settled = node.replication.advance_clock(client.rules.version).await;
     settled.map_err(|refusal| if refusal.is_unknown() { no_leader() } else { refusal })
 }

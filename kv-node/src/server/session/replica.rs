@@ -123,8 +123,8 @@ pub(super) async fn serve<S: AsyncRead>(
 
 /// An error unless the user may send the request, by the newest users that this node has.
 fn check_permissions(client: &mut Client, request: &[Bytes]) -> Result<(), CommandError> {
-    client.node.access.reload_users();
-    client.follow_users();
+    client.node.access.reload_rules();
+    client.follow_rules();
     if client.needs_auth || client.is_removed() {
         return Err(CommandError::NoPassword);
     }

@@ -15,8 +15,8 @@ use crate::spec::{CommandError, Flags, Request};
 /// Waits for a reply, if the user may still have it.
 pub(super) async fn later(client: &mut Client, request: Request<'_>, answer: BoxFuture<'static, Frame>) -> Frame {
     if command::waits_for_permissions(client, request) {
-        client.node.access.fetch_users().await;
-        client.follow_users();
+        client.node.access.fetch_rules().await;
+        client.follow_rules();
         if let Err(error) = check_again(client, request) {
             return error.into_frame();
         }
@@ -46,8 +46,8 @@ pub(super) async fn watch(client: &mut Client, request: Request<'_>) -> Frame {
         return errors::read_error(&client.node.replication, error);
     }
     let node = Arc::clone(&client.node);
-    node.access.reload_users();
-    client.follow_users();
+    node.access.reload_rules();
+    client.follow_rules();
     if let Err(error) = check_again(client, request) {
         return error.into_frame();
     }

@@ -68,7 +68,7 @@ impl Store {
     }
 
     pub(crate) fn send_notice(&mut self, space: Space, key: &[u8], name: &'static str) {
-        if let Some(setting) = self.notices_setting() {
+        if let Some(setting) = self.notices_setting().filter(|_| self.owns(key)) {
             self.send(Message::Notice { space, key: Bytes::copy_from_slice(key), name, setting: setting.clone() });
         }
     }

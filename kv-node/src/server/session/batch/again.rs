@@ -1,4 +1,4 @@
-//! Handles requests once more that were checked against outdated users.
+//! Handles requests once more that were checked against outdated rules: users, or slots.
 
 use std::sync::Arc;
 
@@ -6,19 +6,60 @@ use kv_store::Space;
 
 use super::plan::{Planned, plan};
 use super::{Batch, Outdated, PendingWork};
+use crate::command::slots;
+use crate::node::Node;
 use crate::node::client::Client;
+use crate::node::ownership::SlotState;
 use crate::node::replication::staleness::Staleness;
 use crate::resp::{Frame, Protocol};
 use crate::spec::{CommandError, Request};
 
 impl Batch<'_> {
-    /// Handles requests once more, because other users were in force than those that they were
+    /// Waits until the slots of the next request are not being handed over.
+    pub(super) async fn await_slots(&mut self, client: &mut Client, request: Request<'_>) {
+        while let Some(state) = unsettled(client, request) {
+            self.finish(client, self.replies.len()).await;
+            let may_repeat = await_rules(&client.node, state).await;
+            client.follow_rules();
+            if !may_repeat {
+                return;
+            }
+        }
+    }
+
+    /// The same for the requests that are handled once more.
+    async fn await_slots_of_all(&mut self, client: &mut Client, outdated: &mut [Outdated]) {
+        loop {
+            let waiting = self.steps.iter().filter_map(|(slot, step)| match step {
+                PendingWork::Write { again, .. } | PendingWork::Read { again, .. } => Some((*slot, again)),
+                PendingWork::Execute(_) => Some((*slot, &None)),
+                PendingWork::Answer { .. } => None,
+            });
+            let is_paused = outdated.iter().map(|one| (one.slot, &one.again)).chain(waiting).any(|(slot, again)| {
+                let open = again.as_ref().map(|executed| (&executed.transaction, &executed.watched));
+                slots::unsettled(&client.rules, self.requests[slot], open) == Some(SlotState::Paused)
+            });
+            if !is_paused || !await_rules(&client.node, SlotState::Paused).await {
+                return;
+            }
+            client.follow_rules();
+        }
+    }
+
+    /// Some jobs have met a hand-over. Returns whether that is over, so that they can run again.
+    pub(super) async fn may_repeat_jobs(client: &Client) -> bool {
+        client.node.access.fetch_rules().await;
+        await_rules(&client.node, SlotState::Paused).await && client.node.access.rules.version() != client.rules.version
+    }
+
+    /// Handles requests once more, because other rules were in force than those that they were
     /// checked against. So were those that wait after them.
-    pub(super) fn handle_again(&mut self, client: &mut Client, outdated: Vec<Outdated>) {
-        let before = client.users.version;
-        client.node.access.reload_users();
-        client.follow_users();
-        if client.users.version == before && outdated.is_empty() && !client.needs_auth {
+    pub(super) async fn handle_again(&mut self, client: &mut Client, mut outdated: Vec<Outdated>) {
+        let before = client.rules.version;
+        client.node.access.reload_rules();
+        client.follow_rules();
+        self.await_slots_of_all(client, &mut outdated).await;
+        if client.rules.version == before && outdated.is_empty() && !client.needs_auth {
             return;
         }
         let mut steps: Vec<(usize, Result<PendingWork<'_>, Outdated>)> =
@@ -32,7 +73,13 @@ impl Batch<'_> {
         for (slot, waiting) in steps {
             let handled = match waiting {
                 Ok(PendingWork::Execute(_)) if client.needs_auth => Err(CommandError::NoPassword.into_frame()),
-                // A job is checked where it runs.
+                // A job is checked where it runs, but only this node can redirect its client.
+                Ok(PendingWork::Execute(work)) => {
+                    match slots::check_work(&client.node, &client.rules, &work).map_err(CommandError::into_frame) {
+                        Err(refusal) if !slots::is_moving(&refusal) => Err(refusal),
+                        _ => Ok(PendingWork::Execute(work)),
+                    }
+                }
                 Ok(step) => Ok(step),
                 Err(outdated) => {
                     let next_change = self.deselected.iter().find(|(at, _)| *at >= slot);
@@ -48,6 +95,23 @@ impl Batch<'_> {
     }
 }
 
+/// See [`slots::unsettled`].
+pub(super) fn unsettled(client: &Client, request: Request<'_>) -> Option<SlotState> {
+    slots::unsettled(&client.rules, request, client.transaction.as_ref().map(|open| (open, &client.watched)))
+}
+
+/// Waits for rules that may settle a slot in this state. Returns whether to wait again if they do
+/// not.
+async fn await_rules(node: &Node, state: SlotState) -> bool {
+    match (&node.shards, state) {
+        (Some(shards), SlotState::Paused) => shards.await_handover().await,
+        _ => {
+            node.access.fetch_rules().await;
+            false
+        }
+    }
+}
+
 /// Handles a request once more. The connection may have gone on since, for example with another
 /// transaction.
 fn once_more<'a>(
@@ -56,7 +120,7 @@ fn once_more<'a>(
     outdated: Outdated,
     (protocol, database): (Protocol, Space),
 ) -> Result<PendingWork<'a>, Frame> {
-    let (login, users) = (client.login.clone(), Arc::clone(&client.users));
+    let (login, users) = (client.login.clone(), Arc::clone(&client.rules));
     let mut then = Client::in_name_of(login, users, Arc::clone(&client.node));
     (then.protocol, then.database, then.in_transaction_or_script) = (protocol, database, false);
     then.set_staleness(outdated.staleness);

@@ -13,7 +13,7 @@
 //! A batch stops before a request that waits, such as `WAIT`, and when its replies have grown
 //! large. The session sends the replies so far, and then lets it go on.
 //!
-//! Requests are checked against the users that this node knows ([`users`](crate::auth::users)). If
+//! Requests are checked against the [rules](crate::node::access::rules) that this node knows. If
 //! others were in force when the work was done, it did not count. Then the requests are handled
 //! once more.
 
@@ -39,7 +39,7 @@ use super::fence::{self, Fence};
 use super::outbox::Reply;
 use super::waiting::{admit, is_pop, later, watch};
 use super::{HANGUP_TIME, order};
-use crate::command::{self, Read, SessionAction, Write};
+use crate::command::{self, Read, SessionAction, Write, slots};
 use crate::monitor::slow::Kind;
 use crate::node::Node;
 use crate::node::client::Client;
@@ -244,7 +244,7 @@ impl<'a> Batch<'a> {
             self.wait = Some(Wait::Room);
             return Next::Wait;
         }
-        client.follow_users();
+        client.follow_rules();
         if client.is_removed() { Next::Close } else { Next::Requests }
     }
 
@@ -265,6 +265,10 @@ impl<'a> Batch<'a> {
                 self.reply_at_once(client, slot, frame);
             }
             Planned::Session(action) => return Box::pin(self.serve_session(client, slot, action)).await,
+        }
+        if slots::changes_common(&client.node, request) && client.transaction.is_none() {
+            self.finish(client, slot + 1).await;
+            Box::pin(slots::spread(&client.node, &mut self.replies[slot].frame)).await;
         }
         if let Some(before) = client.subscribed_before.take() {
             // What a transaction has subscribed to counts only if it is executed.
@@ -334,6 +338,9 @@ impl<'a> Batch<'a> {
             Some(refusal) => refusal,
             None => later(client, self.requests[slot], answer).await,
         };
+        if slots::changes_common(&client.node, self.requests[slot]) {
+            Box::pin(slots::spread(&client.node, &mut self.replies[slot].frame)).await;
+        }
         if may_write {
             self.has_written = true;
         }
@@ -398,14 +405,15 @@ impl<'a> Batch<'a> {
             node.pubsub.catch_up_with_messages();
         }
         if self.steps.is_empty() {
-            client.follow_users();
+            client.follow_rules();
         }
         if command::is_refused(client, request) {
             // Another node may have allowed it meanwhile.
             self.finish(client, self.replies.len()).await;
-            node.access.fetch_users().await;
-            client.follow_users();
+            node.access.fetch_rules().await;
+            client.follow_rules();
         }
+        Box::pin(self.await_slots(client, request)).await;
     }
 
     /// Delivers what was published before the next request, which ends subscriptions. A
@@ -542,10 +550,11 @@ fn is_paused(client: &Client, request: Request<'_>) -> bool {
 fn is_ready(client: &Client, request: Request<'_>) -> bool {
     let (node, waiting) = (&client.node, Handling::CHANGES_USER | Handling::AWAITS_MESSAGES | Handling::AWAITS_EARLIER);
     node.pause.paused().is_none()
-        && node.access.users.version() == client.users.version
+        && node.access.rules.version() == client.rules.version
         && !request.command.is_some_and(|command| command.handling.intersects(waiting))
         && !(request.has_handling(Handling::AWAITS_LEVEL) && node.replication.may_be_new())
         && !command::is_refused(client, request)
+        && again::unsettled(client, request).is_none()
 }
 
 /// A request that has to be handled once more.

@@ -37,7 +37,7 @@ impl<'a> Batch<'a> {
             .map_err(|error| errors::read_error(&node.replication, error));
         let needs_time = waited.is_ok() && needs_time(&*node.backend, reads.iter().map(|one| (&one.read, one.request)));
         if needs_time && accepted == Staleness::None {
-            waited = node.replication.advance_clock(client.users.version).await;
+            waited = node.replication.advance_clock(client.rules.version).await;
         }
         if let Err(refusal) = waited {
             reads.iter().for_each(|one| self.replies[one.slot].frame = refusal.clone());
@@ -55,7 +55,7 @@ impl<'a> Batch<'a> {
         let is_current = self.read_some(client, &mut reads, is_long, is_late);
         if !is_current {
             let outdated = reads.map(|one| Outdated { slot: one.slot, again: one.again, staleness: accepted });
-            return self.handle_again(client, outdated.collect());
+            return Box::pin(self.handle_again(client, outdated.collect())).await;
         }
         for Reading { slot, read, request, again } in reads.rev() {
             self.steps.push_front((slot, PendingWork::Read { read, request, staleness: accepted, again }));
@@ -71,7 +71,7 @@ impl<'a> Batch<'a> {
     fn read_some(&mut self, client: &Client, reads: &mut IntoIter<Reading<'a>>, is_long: bool, is_late: bool) -> bool {
         let (node, mut is_current) = (&client.node, false);
         let mut read_some = |view: &ReadView| {
-            is_current = view.rules() == client.users.version;
+            is_current = view.rules() == client.rules.version;
             if !is_current {
                 return;
             }

@@ -7,6 +7,7 @@ use kv_repl::Role;
 use kv_store::Outcome;
 
 use super::{Batch, Outdated, PendingWork};
+use crate::command::slots::is_moving;
 use crate::command::{LONG, LoggedRead, Read, Sharing, Write};
 use crate::node::Node;
 use crate::node::client::Client;
@@ -49,7 +50,7 @@ impl<'a> Batch<'a> {
         let outcomes = client
             .node
             .replication
-            .submit_with_entries(ops, client.users.version, own.as_mut().map(|own| &mut own.entries))
+            .submit_with_entries(ops, client.rules.version, own.as_mut().map(|own| &mut own.entries))
             .await;
         if let Some((own, tracking)) = own.zip(client.tracking.as_mut()) {
             tracking.end_writes(own);
@@ -72,7 +73,7 @@ impl<'a> Batch<'a> {
         answers.into_iter().rev().for_each(|answer| self.steps.push_front(answer));
         self.make_answers(client).await;
         if !outdated.is_empty() {
-            self.handle_again(client, outdated);
+            Box::pin(self.handle_again(client, outdated)).await;
         }
     }
 
@@ -153,7 +154,7 @@ impl<'a> Batch<'a> {
                 self.steps.drain(..count).for_each(|(slot, _)| self.replies[slot].frame = refusal.clone());
                 return;
             }
-            self.handle_again(client, Vec::new());
+            Box::pin(self.handle_again(client, Vec::new())).await;
             if !client.needs_auth {
                 client.confirm_login();
             }
@@ -186,12 +187,21 @@ impl<'a> Batch<'a> {
             tracking.note_script_reads(&client.node.pubsub, traces);
             own.into_iter().for_each(|own| tracking.end_writes(own));
         }
-        for (slot, job) in slots.iter().zip(&*jobs).skip(frames.len()).rev() {
-            self.steps.push_front((*slot, PendingWork::Execute(job.work.clone())));
+        let repeats = client.node.shards.is_some()
+            && frames.iter().any(is_moving)
+            && Box::pin(Batch::may_repeat_jobs(client)).await;
+        for (number, (slot, job)) in slots.into_iter().zip(&*jobs).enumerate().rev() {
+            let reply = if number < frames.len() { frames.pop() } else { None };
+            match reply.filter(|reply| !(repeats && is_moving(reply))) {
+                Some(reply) => {
+                    self.copied_bytes += reply.size_bytes();
+                    self.replies[slot].frame = reply;
+                }
+                None => self.steps.push_front((slot, PendingWork::Execute(job.work.clone()))),
+            }
         }
-        for (slot, frame) in slots.into_iter().zip(frames) {
-            self.copied_bytes += frame.size_bytes();
-            self.replies[slot].frame = frame;
+        if repeats {
+            Box::pin(self.handle_again(client, Vec::new())).await;
         }
     }
 }

@@ -1,0 +1,267 @@
+//! `kv-node shard`: shows the shards of a cluster, adds and removes them, and moves slots.
+//!
+//! The plan is made here, and each of its moves is carried out by a shard. If this program ends, the
+//! running move is finished, and the same command goes on with the rest.
+
+mod plan;
+pub(super) mod report;
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use indicatif::HumanBytes;
+use kv_store::Slots;
+use serde_json::json;
+
+use self::plan::Move;
+use self::report::Report;
+use super::remote::access::Access;
+use super::remote::shards::{ASK_AGAIN_AFTER, Fleet, ShardError};
+use super::serve::parse_peer;
+use super::settings::units::some_bytes;
+use super::{addresses, print_error, print_line};
+use crate::node::ownership::Ownership;
+use crate::node::shards::moves::progress::Progress;
+use crate::resp::Frame;
+
+/// Time between two lines about a move that goes on.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Args)]
+pub(super) struct ShardArgs {
+    #[command(subcommand)]
+    command: ShardCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ShardCommand {
+    /// Show the leader, slots and size of every shard, and the moves under way
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        /// Exit with 1 if a shard is unavailable, or a slot has no owner
+        #[arg(long)]
+        check: bool,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
+    /// Add a shard that was started with a new --shard number. It has no slots until a rebalance
+    Add {
+        /// The shard's number, with each of its peer addresses
+        #[arg(value_name = "SHARD=ADDR,...", required = true, value_delimiter = ',', value_parser = parse_peer)]
+        peers: Vec<(u64, String)>,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
+    /// Move all slots of a shard to the others, and remove it; stop its nodes afterwards
+    Remove {
+        /// The shard's number
+        shard: u64,
+        #[command(flatten)]
+        moving: Moving,
+    },
+    /// Move slots to a shard
+    Move {
+        /// The slots, such as 0-99,200
+        slots: Slots,
+        /// The number of the shard that gets them
+        #[arg(long, value_name = "SHARD")]
+        to: u64,
+        #[command(flatten)]
+        moving: Moving,
+    },
+    /// Move slots until all shards have equally many
+    Rebalance(Moving),
+    /// Roll back the moves that are under way
+    Cancel(Cluster),
+    /// Give a shard slots that no shard has, after a disaster. They begin without keys
+    Assign {
+        /// The slots, such as 0-99,200
+        slots: Slots,
+        /// The number of the shard that gets them
+        #[arg(long, value_name = "SHARD")]
+        to: u64,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Cluster {
+    /// Client address of any node of any shard, or a comma-separated list
+    #[arg(long, value_name = "ADDR")]
+    addr: String,
+    #[command(flatten)]
+    access: Access,
+}
+
+#[derive(Debug, Args)]
+struct Moving {
+    /// Print the plan, and move nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Copy keys at this rate at most, such as 20mb. Unlimited by default
+    #[arg(long, value_name = "BYTES", value_parser = some_bytes)]
+    bytes_per_second: Option<u64>,
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+type Owned = BTreeMap<u64, Slots>;
+
+pub(super) fn run(args: &ShardArgs) -> ExitCode {
+    let result = match &args.command {
+        ShardCommand::Status { json, check, cluster } => status(cluster, *json, *check),
+        ShardCommand::Add { peers, cluster } => add(cluster, peers),
+        ShardCommand::Remove { shard, moving } => remove(moving, *shard),
+        ShardCommand::Move { slots, to, moving } => moving.cluster.discover().and_then(|mut fleet| {
+            let owned = moving.owned(&mut fleet)?;
+            let unowned = owned.values().fold(slots.clone(), |left, own| &left - own);
+            check(owned.contains_key(to), || format!("shard {to} is not in the cluster: use kv-node shard add"))?;
+            check(unowned.is_empty(), || format!("no shard has the slots {unowned}: see kv-node shard status"))?;
+            moving.carry_out(&mut fleet, &plan::gather(&owned, slots, *to))
+        }),
+        ShardCommand::Rebalance(moving) => moving.cluster.discover().and_then(|mut fleet| {
+            let plan = plan::balance(&moving.owned(&mut fleet)?, None);
+            moving.carry_out(&mut fleet, &plan)
+        }),
+        ShardCommand::Cancel(cluster) => cancel(cluster),
+        ShardCommand::Assign { slots, to, cluster } => assign(cluster, slots, *to),
+    };
+    result.map_err(print_error).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn check(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), ShardError> {
+    if holds { Ok(()) } else { Err(ShardError::Other(otherwise())) }
+}
+
+impl Cluster {
+    fn discover(&self) -> Result<Fleet<'_>, ShardError> {
+        Ok(Fleet::discover(addresses::choose(&self.addr, &self.access), &self.access)?)
+    }
+}
+
+fn status(cluster: &Cluster, as_json: bool, checks: bool) -> Result<(), ShardError> {
+    let report = Report::of(&mut cluster.discover()?);
+    match as_json {
+        true => print_line(json!(report)),
+        false => report.lines().iter().for_each(print_line),
+    }
+    check(!checks || report.is_well(), || "not all shards and slots are available".to_owned())
+}
+
+fn add(cluster: &Cluster, peers: &[(u64, String)]) -> Result<(), ShardError> {
+    let (mut fleet, shard) = (cluster.discover()?, peers[0].0);
+    check(peers.iter().all(|(one, _)| *one == shard), || "add one shard at a time".to_owned())?;
+    let through = fleet.registered.clone().into_iter().find(|one| fleet.status(*one).is_some());
+    let through = through.ok_or_else(|| ShardError::Other("no shard of the cluster is available".to_owned()))?;
+    let number = shard.to_string();
+    let arguments: Vec<&str> =
+        ["ADD", &number].into_iter().chain(peers.iter().map(|(_, address)| &address[..])).collect();
+    fleet.order(through, &arguments)?;
+    let count = fleet.await_status(shard)?.ownership.map_or(0, |own| own.slots.len());
+    let advice = if count == 0 { ": give it some with kv-node shard rebalance" } else { "" };
+    print_line(format_args!("shard {shard} is in the cluster, and has {count} slots{advice}"));
+    Ok(())
+}
+
+fn remove(moving: &Moving, shard: u64) -> Result<(), ShardError> {
+    let mut fleet = moving.cluster.discover()?;
+    if fleet.registered.contains(&shard) {
+        check(fleet.registered.len() > 1, || "the last shard cannot be removed".to_owned())?;
+        let plan = plan::balance(&moving.owned(&mut fleet)?, Some(shard));
+        moving.carry_out(&mut fleet, &plan)?;
+        if moving.dry_run {
+            return Ok(());
+        }
+        fleet.order(shard, &["LEAVE"])?;
+    }
+    print_line(format_args!("shard {shard} is not in the cluster any more: stop its nodes now"));
+    Ok(())
+}
+
+fn cancel(cluster: &Cluster) -> Result<(), ShardError> {
+    let mut fleet = cluster.discover()?;
+    let mut count = 0;
+    for shard in fleet.registered.clone() {
+        match fleet.status(shard) {
+            Some(_) => count += usize::from(fleet.order(shard, &["CANCEL"])? == Frame::Integer(1)),
+            None => print_error(ShardError::Unavailable(shard)),
+        }
+    }
+    print_line(format_args!("rolled back {count} of the moves"));
+    Ok(())
+}
+
+fn assign(cluster: &Cluster, slots: &Slots, to: u64) -> Result<(), ShardError> {
+    let mut fleet = cluster.discover()?;
+    check(fleet.registered.contains(&to), || format!("shard {to} is not in the cluster: use kv-node shard add"))?;
+    fleet.order(to, &["ASSIGN", &slots.to_string()])?;
+    let (own, _) = await_idle(&mut fleet, to)?;
+    check((slots - &own.slots).is_empty(), || format!("nothing was assigned: {}", own.failure.unwrap_or_default()))?;
+    print_line(format_args!("shard {to} has the slots {slots}"));
+    Ok(())
+}
+
+/// Waits until a shard has carried out its order, and shows its progress meanwhile.
+fn await_idle(fleet: &mut Fleet<'_>, shard: u64) -> Result<(Ownership, Progress), ShardError> {
+    let mut reported_at = Instant::now();
+    loop {
+        let status = fleet.await_status(shard)?;
+        match status.ownership.filter(|own| own.outgoing.is_none() && own.wanted.is_empty()) {
+            Some(own) => return Ok((own, status.progress)),
+            None if reported_at.elapsed() >= REPORT_INTERVAL => {
+                print_line(format_args!("  shard {shard}: {}", report::show(&status.progress)));
+                reported_at = Instant::now();
+            }
+            None => {}
+        }
+        sleep(ASK_AGAIN_AFTER);
+    }
+}
+
+impl Moving {
+    /// The slots of each shard, once the moves that are under way have ended.
+    fn owned(&self, fleet: &mut Fleet<'_>) -> Result<Owned, ShardError> {
+        let shards = fleet.registered.clone();
+        for shard in shards.iter().filter(|_| !self.dry_run) {
+            await_idle(fleet, *shard)?;
+        }
+        let slots_of = |shard| Ok((shard, fleet.await_status(shard)?.ownership.unwrap_or_default().slots));
+        shards.into_iter().map(slots_of).collect()
+    }
+
+    fn carry_out(&self, fleet: &mut Fleet<'_>, plan: &[Move]) -> Result<(), ShardError> {
+        let count: usize = plan.iter().map(|one| one.slots.len()).sum();
+        print_line(format_args!("plan: {count} slots in {} moves", plan.len()));
+        for Move { slots, from, to } in plan {
+            print_line(format_args!("  {slots} from shard {from} to shard {to}"));
+        }
+        for (number, one) in (1..).zip(plan).filter(|_| !self.dry_run) {
+            let Progress { keys_copied, bytes_sent, paused_ms, .. } = self.move_slots(fleet, one)?;
+            let details =
+                paused_ms.map(|ms| format!(": {keys_copied} keys, {}, paused for {ms} ms", HumanBytes(bytes_sent)));
+            let (slots, details) = (&one.slots, details.unwrap_or_default());
+            print_line(format_args!("{number} of {}: moved {slots} to shard {}{details}", plan.len(), one.to));
+        }
+        Ok(())
+    }
+
+    fn move_slots(&self, fleet: &mut Fleet<'_>, Move { slots, from, to }: &Move) -> Result<Progress, ShardError> {
+        let words = [Some(slots.to_string()), Some(to.to_string()), self.bytes_per_second.map(|rate| rate.to_string())];
+        let arguments: Vec<&str> = ["MOVE"].into_iter().chain(words.iter().flatten().map(String::as_str)).collect();
+        // If the reply was lost, a second order may find that the first one is carried out.
+        let ordered = fleet.order(*from, &arguments);
+        let (source, progress) = await_idle(fleet, *from)?;
+        if (slots - &fleet.await_status(*to)?.ownership.unwrap_or_default().slots).is_empty() {
+            return Ok(progress);
+        }
+        ordered?;
+        let reason = source.failure.unwrap_or_else(|| "another command has moved them".to_owned());
+        Err(ShardError::Other(format!("the move of the slots {slots} to shard {to} was rolled back: {reason}")))
+    }
+}

@@ -1,0 +1,160 @@
+//! The commands behind `kv-node shard`. Each concerns the shard of the node that gets it.
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_store::{Outcome, ReadView, Slots};
+
+use super::admin::OWN;
+use crate::command::Action;
+use crate::command::table::{Command, help};
+use crate::node::client::Client;
+use crate::node::options::{SHARDS_COUNT_MAX, split_address};
+use crate::node::ownership::Ownership;
+use crate::node::shards::moves::calls::Failure;
+use crate::node::shards::moves::orders;
+use crate::node::shards::{Shards, directory};
+use crate::node::status::shard::ShardStatus;
+use crate::resp::Frame;
+use crate::spec::{Argument, CommandError, Handling};
+
+const SHARD: Command = Command { arity: 2, ..OWN };
+const SLOTS: Argument = Argument::string("slots");
+const NUMBER: Argument = Argument::integer("shard");
+
+pub(crate) const COMMANDS: &[Command] = &[Command {
+    name: "kv.shard",
+    arity: -2,
+    summary: "Commands for the shards of a sharded cluster.",
+    subcommands: SUBCOMMANDS,
+    ..OWN
+}];
+
+const SUBCOMMANDS: &[Command] = &[
+    Command {
+        name: "kv.shard|status",
+        handling: Handling::NOT_IN_SCRIPTS.union(Handling::NEVER_WAITS),
+        summary: "Returns the slots and the move of this shard, and the map of all shards, as JSON.",
+        run: status,
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|move",
+        arity: -4,
+        summary: "Begins to move slots of this shard, such as 0-99,200, to another one.",
+        arguments: &[SLOTS, NUMBER, Argument::integer("bytes-per-second").optional()],
+        run: begin_move,
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|cancel",
+        summary: "Rolls back the move of this shard. Returns 1 if there was one.",
+        run: |client, _| {
+            order(client, async |shards| {
+                Ok(Frame::count(u8::from(orders::cancel_move(shards.host(), "it was cancelled").await?)))
+            })
+        },
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|assign",
+        arity: 3,
+        summary: "Makes this shard take slots, without keys, unless another shard has any of them.",
+        arguments: &[SLOTS],
+        run: |client, request| {
+            let slots: Slots = parse(&request[2], "slots")?;
+            order(client, async move |shards| orders::want(shards.host(), &slots).await.map(|()| Frame::OK))
+        },
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|add",
+        arity: -4,
+        summary: "Adds a shard to the cluster, or changes its peer addresses.",
+        arguments: &[NUMBER, Argument::string("peer-address").multiple()],
+        run: add,
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|leave",
+        summary: "Removes this shard from the cluster. It must have no slots.",
+        run: |client, _| order(client, async |shards| set_entry(&shards, shards.options.shard, &[]).await),
+        ..SHARD
+    },
+    Command { name: "kv.shard|help", summary: "Returns this help text.", run: help, ..SHARD },
+];
+
+fn shards_of(client: &Client) -> Result<Arc<Shards>, CommandError> {
+    client.node.shards.clone().ok_or(CommandError::other("ERR this cluster is not sharded"))
+}
+
+fn parse<T: FromStr>(argument: &[u8], what: &str) -> Result<T, CommandError> {
+    let parsed = str::from_utf8(argument).ok().and_then(|text| text.parse().ok());
+    parsed.ok_or_else(|| CommandError::other(format!("ERR invalid {what}")))
+}
+
+fn order<F: Future<Output = Result<Frame, Failure>> + Send + 'static>(
+    client: &Client,
+    store: impl FnOnce(Arc<Shards>) -> F,
+) -> Result<Action, CommandError> {
+    let shards = shards_of(client)?;
+    let stored = store(Arc::clone(&shards));
+    Action::wait(async move {
+        let reply = stored.await;
+        shards.steward.news.notify_one();
+        reply.map_err(|failure| match failure {
+            Failure::Refused(_) => CommandError::other(format!("ERR {failure}")),
+            _ => CommandError::other(format!("TRYAGAIN {failure}")),
+        })
+    })
+}
+
+fn status(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
+    let (shards, node) = (shards_of(client)?, Arc::clone(&client.node));
+    Action::wait(async move {
+        let status = ShardStatus::of(&node, &shards).await;
+        Ok(Frame::Bulk(serde_json::to_vec(&status).expect("its keys are numbers").into()))
+    })
+}
+
+fn begin_move(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let (slots, to): (Slots, u64) = (parse(&request[2], "slots")?, parse(&request[3], "shard")?);
+    let rate = match &request[4..] {
+        [] => None,
+        [rate] => Some(parse::<std::num::NonZeroU64>(rate, "rate")?.get()),
+        _ => return Err(CommandError::Syntax),
+    };
+    order(client, async move |shards| orders::begin_move(shards.host(), &slots, to, rate).await.map(|()| Frame::OK))
+}
+
+fn add(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let shard = parse(&request[2], "shard")?;
+    let addresses: Vec<String> =
+        request[3..].iter().map(|address| parse(address, "address")).collect::<Result<_, _>>()?;
+    if !(1..=SHARDS_COUNT_MAX).contains(&shard) {
+        return Err(CommandError::other(format!("ERR the number of a shard is from 1 to {SHARDS_COUNT_MAX}")));
+    }
+    if addresses.iter().any(|address| split_address(address).1 == 0 || address.contains(',') || address.len() > 300)
+        || addresses.len() > 100
+    {
+        return Err(CommandError::other("ERR expected the shard's peer addresses, each as HOST:PORT"));
+    }
+    order(client, async move |shards| set_entry(&shards, shard, &addresses).await)
+}
+
+/// Stores the directory's entry of a shard, and tells the others.
+async fn set_entry(shards: &Shards, shard: u64, addresses: &[String]) -> Result<Frame, Failure> {
+    let check = |own: &Ownership, _: &ReadView| {
+        let is_empty = own.claim().is_empty() && own.wanted.is_empty() && own.incoming.is_none();
+        let refusal = || Failure::Refused(format!("shard {shard} still has slots, or is receiving some"));
+        (is_empty || !addresses.is_empty()).then_some(()).ok_or_else(refusal)
+    };
+    shards.host().current().await?;
+    match shards.host().submit_while(&[directory::entry_op(shard, addresses)], check).await?[..] {
+        [Outcome::Done] => {}
+        _ => return Err(Failure::Refused("this shard is at its memory limit".to_owned())),
+    }
+    shards.spread().await.map_err(|missing| Failure::Busy(format!("the change has not reached {missing} yet")))?;
+    Ok(Frame::OK)
+}

@@ -1,0 +1,280 @@
+//! One attempt to move slots to another shard, and the end of a move whose slots are released.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_store::{Op, Parked, ReadView, Slots, Space, end_of_prefix, slot_of};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::calls::{Attempt, Failure, Request};
+use super::claim;
+use super::host::{CALL_TIME_MAX, Host};
+use super::planted::{self, Mistake};
+use super::progress::{Progress, Step};
+use super::transfer::{Transfer, WORK_TIME_MAX};
+use crate::node::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE};
+use crate::node::ownership::{Incoming, Outgoing, Ownership, Phase, Released};
+
+const PAGE_BYTES_MAX: u64 = 256 << 10;
+/// The pause while it waits for the target, for the rate limit, or for a parked pop.
+const WAIT_PAUSE: Duration = Duration::from_millis(20);
+/// The slots are frozen after a round that took at most this long. The limit grows by as much each
+/// second, so that heavy writes cannot hold a move up for ever.
+const QUICK_ROUND: Duration = Duration::from_millis(20);
+/// The same for the bytes that are left when they are frozen.
+const LAST_ROUND_BYTES: u64 = 1 << 20;
+/// The same for the time until the last digests agree and no pop is parked.
+const FROZEN_TIME_MAX: Duration = Duration::from_millis(70);
+/// And for one call meanwhile.
+const FROZEN_CALL_TIME_MAX: Duration = Duration::from_millis(250);
+/// A pop that is parked for this long is not about to be delivered.
+const PARKED_LONG: Duration = Duration::from_millis(100);
+/// After this time, the node of an at-most-once pop counts as dead.
+const PARKED_TIME_MAX: Duration = Duration::from_secs(10);
+
+pub(super) struct Source<'a> {
+    host: &'a dyn Host,
+    outgoing: &'a Outgoing,
+    attempt: Attempt,
+    progress: &'a Mutex<Progress>,
+}
+
+/// Tries a move up to the release of its slots. Returns when they were frozen for that.
+pub(super) async fn try_move(host: &dyn Host, progress: &Mutex<Progress>) -> Result<Instant, Failure> {
+    let begun = host.update(|own, _| {
+        let unreleased = own.outgoing.as_mut().filter(|outgoing| !matches!(outgoing.phase, Phase::Released { .. }));
+        let outgoing = unreleased.ok_or_else(replaced)?;
+        // By the clock, numbers also rise across a restore.
+        let number = own.attempts.get(&own.shard).map_or(1, |newest| newest + 1).max(host.clock_ms());
+        own.attempts.insert(own.shard, number);
+        (outgoing.attempt, outgoing.phase) = (number, Phase::Copying);
+        Ok((Attempt { from: own.shard, number }, outgoing.clone()))
+    });
+    let (attempt, outgoing) = begun.await?;
+    let source = Source { host, outgoing: &outgoing, attempt, progress };
+    let result = source.run().await;
+    if let Err(failure) = &result {
+        let end = |own: &mut Ownership, _: &ReadView| {
+            let outgoing = source.own_in(own)?;
+            (outgoing.attempt, outgoing.phase) = (0, Phase::Copying);
+            if let Failure::Refused(reason) = failure {
+                (own.outgoing, own.failure) = (None, Some(reason.clone()));
+            }
+            Ok(())
+        };
+        // If this fails, the next attempt ends the pause, or the slots are released after all.
+        let _ = host.update(end).await;
+    }
+    result
+}
+
+fn replaced() -> Failure {
+    Failure::interrupted("the move was cancelled, or another node has taken it over")
+}
+
+impl Source<'_> {
+    async fn run(&self) -> Result<Instant, Failure> {
+        let Outgoing { to, slots, .. } = self.outgoing;
+        let incoming = Incoming { from: self.attempt.from, attempt: self.attempt.number, slots: slots.clone() };
+        let asked_at = Instant::now();
+        loop {
+            match self.host.call(*to, Request::Begin(incoming.clone()).into(), CALL_TIME_MAX).await {
+                Err(Failure::Busy(obstacle)) if asked_at.elapsed() < WORK_TIME_MAX => {
+                    self.progress.lock().obstacle = Some(obstacle);
+                }
+                answer => break drop(answer?),
+            }
+            self.check(&self.host.local())?;
+            sleep(WAIT_PAUSE).await;
+        }
+        *self.progress.lock() = Progress::default();
+        let mut transfer = Transfer::new(self.host, *to, self.attempt, slots).await?;
+        self.copy(&mut transfer).await?;
+        self.compare(&mut transfer).await?;
+        self.switch(&mut transfer).await
+    }
+
+    /// The move, unless this attempt is over or has released its slots.
+    fn own_in<'o>(&self, own: &'o mut Ownership) -> Result<&'o mut Outgoing, Failure> {
+        let is_own = |outgoing: &&mut Outgoing| {
+            outgoing.attempt == self.attempt.number && !matches!(outgoing.phase, Phase::Released { .. })
+        };
+        own.outgoing.as_mut().filter(is_own).ok_or_else(replaced)
+    }
+
+    fn check(&self, state: &ReadView) -> Result<Phase, Failure> {
+        let phase = self.own_in(&mut self.host.live_in(state)?)?.phase;
+        if self.host.is_leader() { Ok(phase) } else { Err(Failure::NotLeader) }
+    }
+
+    /// Runs a round, and shows that `step` has come to this key.
+    async fn round(&self, transfer: &mut Transfer<'_>, step: Step, at: &[u8]) -> Result<bool, Failure> {
+        tokio::task::yield_now().await;
+        let are_equal = transfer.round().await?;
+        self.check(&transfer.state)?;
+        let progress = &mut *self.progress.lock();
+        (progress.step, progress.keys_copied, progress.bytes_sent) = (step, transfer.keys_copied, transfer.bytes_sent);
+        progress.percent = (100 * transfer.state.rank(at) / transfer.state.len().max(1)) as u8;
+        Ok(are_equal)
+    }
+
+    /// The rate limit covers the first copy of each key. Changes must keep up with the clients.
+    async fn copy(&self, transfer: &mut Transfer<'_>) -> Result<(), Failure> {
+        let rate = self.outgoing.bytes_per_second;
+        let page_bytes = rate.map_or(PAGE_BYTES_MAX, |rate| (rate / 10).clamp(1, PAGE_BYTES_MAX));
+        let (mut next, mut due) = (Some(Bytes::new()), Instant::now());
+        while let Some(from) = &next {
+            self.round(transfer, Step::Copying, from).await?;
+            let (started, sent_before) = (Instant::now(), transfer.bytes_sent);
+            if started < due {
+                sleep((due - started).min(WAIT_PAUSE)).await;
+                continue;
+            }
+            next = transfer.copy_page(page_bytes).await?;
+            let seconds = rate.map_or(0.0, |rate| (transfer.bytes_sent - sent_before) as f64 / rate.max(1) as f64);
+            due = started + Duration::from_secs_f64(seconds);
+        }
+        Ok(())
+    }
+
+    async fn compare(&self, transfer: &mut Transfer<'_>) -> Result<(), Failure> {
+        let mut next = Some(Bytes::new());
+        while let Some(from) = next {
+            self.round(transfer, Step::Comparing, &from).await?;
+            let differing_count;
+            (next, differing_count) = transfer.compare_page(from).await?;
+            if differing_count > 0 {
+                warn!(keys = differing_count, "the target's copy of moving keys differs: they are sent again");
+                self.progress.lock().keys_repaired += differing_count;
+            }
+        }
+        Ok(())
+    }
+
+    async fn switch(&self, transfer: &mut Transfer<'_>) -> Result<Instant, Failure> {
+        let (mut first_try, mut parked) = (Instant::now(), BTreeMap::new());
+        loop {
+            let (started, patience) = (Instant::now(), 1 + first_try.elapsed().as_secs() as u32);
+            transfer.call_time_max = WORK_TIME_MAX;
+            let are_equal = self.round(transfer, Step::Switching, b"").await?;
+            let took = started.elapsed();
+            if self.has_stuck_pops(&transfer.state, &mut parked).await? {
+                sleep(WAIT_PAUSE).await;
+                first_try = Instant::now();
+                continue;
+            }
+            if !are_equal || took > QUICK_ROUND * patience {
+                continue;
+            }
+            transfer.check_clock().await?;
+            let frozen_at = Instant::now();
+            self.set_phase(Phase::Frozen).await?;
+            if planted::is(Mistake::NoRoundAfterFreeze) || self.last_rounds(transfer, patience).await? {
+                return self.release(transfer.shift_ms).await.map(|()| frozen_at);
+            }
+            self.set_phase(Phase::Copying).await?;
+            sleep(10 * WAIT_PAUSE).await;
+        }
+    }
+
+    /// Returns whether the target has all that the frozen slots will ever have here.
+    async fn last_rounds(&self, transfer: &mut Transfer<'_>, patience: u32) -> Result<bool, Failure> {
+        let deadline = Instant::now() + FROZEN_TIME_MAX * patience;
+        transfer.call_time_max = FROZEN_CALL_TIME_MAX * patience;
+        while Instant::now() < deadline && transfer.next_round_bytes()? <= LAST_ROUND_BYTES * u64::from(patience) {
+            let are_equal = transfer.round().await?;
+            // The elements of a parked pop can still return to their key.
+            if self.check(&transfer.state)? != Phase::Frozen
+                || !parked_in(&transfer.state, &self.outgoing.slots).is_empty()
+            {
+                sleep(Duration::from_millis(1)).await;
+            } else if are_equal {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a freeze would wait in vain for parked pops. `seen` has since when each is known.
+    async fn has_stuck_pops(&self, state: &ReadView, seen: &mut BTreeMap<Bytes, Instant>) -> Result<bool, Failure> {
+        let since = |name: Bytes| {
+            let since = seen.get(&name).copied().unwrap_or_else(Instant::now);
+            (name, since)
+        };
+        *seen = parked_in(state, &self.outgoing.slots).into_iter().map(since).collect();
+        let dead =
+            seen.iter().filter(|(name, since)| name.starts_with(AT_MOST_ONCE) && since.elapsed() > PARKED_TIME_MAX);
+        let delete =
+            |name| Op::Delete { keys: vec![name] }.in_space(Space::SYSTEM).encode().expect("it was stored").into();
+        let deletions: Vec<Bytes> = dead.map(|(name, _)| delete(name)).collect();
+        self.host.submit_while(&deletions, |_, _| Ok(())).await?;
+        let is_stuck = seen.values().any(|since| since.elapsed() > PARKED_LONG);
+        self.progress.lock().obstacle = is_stuck.then(|| "a blocking pop has not reached its client yet".to_owned());
+        Ok(is_stuck)
+    }
+
+    async fn set_phase(&self, phase: Phase) -> Result<(), Failure> {
+        self.host.update(|own, _| self.own_in(own).map(|outgoing| outgoing.phase = phase)).await
+    }
+
+    async fn release(&self, shift_ms: i64) -> Result<(), Failure> {
+        let release = |own: &mut Ownership, state: &ReadView| {
+            let Outgoing { to, slots, .. } = self.outgoing;
+            // No read has seen these slots at a later time than that of the frozen state.
+            let not_before_ms = state.clock_ms().saturating_add_signed(shift_ms);
+            self.own_in(own)?.phase = Phase::Released { not_before_ms };
+            (own.slots, own.epoch) = (&own.slots - slots, own.epoch + 1);
+            own.released = Some(Released { to: *to, slots: slots.clone(), at_ms: state.clock_ms() });
+            Ok(())
+        };
+        self.host.update(release).await
+    }
+}
+
+/// The names of the parked pops of keys in these slots.
+fn parked_in(state: &ReadView, slots: &Slots) -> Vec<Bytes> {
+    let system = state.space(Space::SYSTEM);
+    let all = [AT_LEAST_ONCE, AT_MOST_ONCE].map(|prefix| system.range(prefix, end_of_prefix(prefix).as_deref()));
+    let is_moving = |copy| Parked::of(copy).is_some_and(|from| slots.contains(slot_of(from.key)));
+    all.into_iter()
+        .flatten()
+        .filter(|(_, copy)| is_moving(*copy))
+        .map(|(name, _)| Bytes::copy_from_slice(name))
+        .collect()
+}
+
+/// Tells the target that the slots of `own` are released. They come back only if the target has
+/// lost its copy, and no other shard has them.
+pub(super) async fn finish(host: &dyn Host, own: &Ownership, time_max: Duration) -> Result<(), Failure> {
+    let Some(outgoing @ Outgoing { to, slots, phase: Phase::Released { not_before_ms }, .. }) = &own.outgoing else {
+        return Ok(());
+    };
+    let attempt = Attempt { from: own.shard, number: outgoing.attempt };
+    let request = Request::Own { attempt, epoch: own.epoch, not_before_ms: *not_before_ms };
+    let (unowned, epoch) = match host.call(*to, request.into(), time_max).await {
+        Err(_) if planted::is(Mistake::SilenceTakenForRefusal) => (slots.clone(), 0),
+        answer => match slots - &answer?.into_standing()?.ownership.claim() {
+            none if none.is_empty() => (none, 0),
+            missing => claim::without_owner(host, own, missing).await?,
+        },
+    };
+    let end = |own: &mut Ownership, _: &ReadView| {
+        own.outgoing.take_if(|stored| stored == outgoing).ok_or_else(replaced)?;
+        own.leftovers = &own.leftovers | &(slots - &unowned);
+        own.released.iter_mut().for_each(|released| released.at_ms = host.clock_ms());
+        if !unowned.is_empty() {
+            own.gain(&unowned, epoch);
+            (own.released, own.failure) = (None, Some("the target has lost its copy".to_owned()));
+        }
+        Ok(())
+    };
+    host.update(end).await?;
+    match unowned.is_empty() {
+        true => info!(%slots, to, "this shard has handed over slots"),
+        false => warn!(slots = %unowned, to, "the target of a move has lost its copy, so this shard keeps the slots"),
+    }
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! Answers the calls of other shards, above all those of a move to this one.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kv_store::{Outcome, ReadView, slot_of};
+use tokio::time::sleep;
+use tracing::info;
+
+use super::calls::{Answer, Attempt, Failure, Message, Reply, Request, Standing};
+use super::digest::{self, Depth};
+use super::host::{CALL_TIME_MAX, Host};
+use super::orders::{IMPORTING, is_importing};
+use super::planted::{self, Mistake};
+use crate::node::ownership::{Incoming, Ownership};
+use crate::node::shards::directory::registered;
+
+/// A page of a comparison ends after so many stored keys, or bytes of those that move.
+const PAGE_KEYS_MAX: usize = 2048;
+const PAGE_BYTES_MAX: u64 = 256 << 10;
+
+/// `Exchange` is not answered here.
+pub(crate) async fn answer(host: &dyn Host, Message { head, items }: Message<Request>) -> Reply {
+    match head {
+        Request::Describe => describe(host).await,
+        Request::Clock => Ok(Answer::Digests { at_ms: 0, clock_ms: host.clock_ms() }.into()),
+        Request::Begin(incoming) => begin(host, &incoming).await,
+        Request::Write { attempt, ops_count, at_ms } => {
+            let (ops, keys) = items.split_at_checked(ops_count).ok_or_else(Failure::malformed)?;
+            write(host, attempt, ops).await?;
+            let (state, _) = copy_at(host, attempt, at_ms)?;
+            let digest = |item: &Bytes| match item.split_first() {
+                Some((0, key)) => Ok(digest::of(state.get(key), Depth::Whole, 0)),
+                Some((1, key)) => Ok(digest::of(state.get(key), Depth::Outline, 0)),
+                _ => Err(Failure::malformed()),
+            };
+            Ok(digests(host, &state, keys.iter().map(digest).collect::<Result<_, _>>()?))
+        }
+        Request::List { attempt, at_ms } => list(host, attempt, at_ms, items.first().ok_or_else(Failure::malformed)?),
+        Request::Own { attempt, epoch, not_before_ms } => own(host, attempt, epoch, not_before_ms).await,
+        Request::Exchange { .. } => Err(Failure::malformed()),
+    }
+}
+
+async fn describe(host: &dyn Host) -> Reply {
+    let state = host.current().await?;
+    let ownership = Ownership::of(&state).ok_or_else(|| Failure::Busy("the shard is still starting".to_owned()))?;
+    let (is_live, registered) = (ownership.is_confirmed_by(host.cluster().as_deref()), registered(&state, &ownership));
+    Ok(Answer::Standing(Box::new(Standing { ownership, is_live, registered })).into())
+}
+
+async fn begin(host: &dyn Host, new: &Incoming) -> Reply {
+    let obstacle = host.update(|own, state| {
+        if own.incoming.as_ref() == Some(new) {
+            return Ok(None);
+        }
+        if own.attempts.get(&new.from).is_some_and(|newest| *newest >= new.attempt) {
+            return Err(over());
+        }
+        if own.incoming.as_ref().is_some_and(|earlier| earlier.from == new.from) {
+            own.abandon_incoming();
+        }
+        check_fitness(own, state)?;
+        let kept = &(&own.claim() | &own.leftovers) | &own.wanted;
+        Ok(match &own.incoming {
+            Some(other) => Some(format!("shard {} is receiving slots from shard {}", own.shard, other.from)),
+            None if !(&kept & &new.slots).is_empty() => {
+                Some(format!("shard {} still has earlier keys of these slots", own.shard))
+            }
+            None => {
+                own.attempts.insert(new.from, new.attempt);
+                own.incoming = Some(new.clone());
+                None
+            }
+        })
+    });
+    obstacle.await?.map_or(Ok(Answer::Done.into()), |obstacle| Err(Failure::Busy(obstacle)))
+}
+
+fn check_fitness(own: &Ownership, state: &ReadView) -> Result<(), Failure> {
+    if is_importing(state) {
+        return Err(Failure::Refused(IMPORTING.to_owned()));
+    }
+    let unknown = || Failure::Refused(format!("shard {} is not in the cluster: use kv-node shard add", own.shard));
+    registered(state, own).contains(&own.shard).then_some(()).ok_or_else(unknown)
+}
+
+fn over() -> Failure {
+    Failure::interrupted("the target has given up this attempt")
+}
+
+fn incoming_of(own: &Ownership, attempt: Attempt) -> Result<&Incoming, Failure> {
+    let is_it = |incoming: &&Incoming| (incoming.from, incoming.attempt) == (attempt.from, attempt.number);
+    own.incoming.as_ref().filter(is_it).ok_or_else(over)
+}
+
+/// Other outcomes, such as that of an edit whose key has expired here, show in the digests.
+async fn write(host: &dyn Host, attempt: Attempt, ops: &[Bytes]) -> Result<(), Failure> {
+    let check = |own: &Ownership, state: &ReadView| match planted::is(Mistake::LateWritesAccepted) {
+        true => Ok(()),
+        false => incoming_of(own, attempt).and_then(|_| check_fitness(own, state)),
+    };
+    for outcome in host.submit_while(ops, check).await? {
+        match outcome {
+            Outcome::OutOfMemory => return Err(Failure::Refused("the target has reached its memory limit".to_owned())),
+            Outcome::Invalid | Outcome::TooLarge => {
+                return Err(Failure::Refused(
+                    "the target cannot store a key: it may run an earlier release".to_owned(),
+                ));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// The state with the copy, no earlier than `at_ms`.
+fn copy_at(host: &dyn Host, attempt: Attempt, at_ms: u64) -> Result<(ReadView, Incoming), Failure> {
+    let state = host.local();
+    let incoming = incoming_of(&host.live_in(&state)?, attempt)?.clone();
+    Ok((state.at(at_ms), incoming))
+}
+
+fn digests(host: &dyn Host, state: &ReadView, items: Vec<Bytes>) -> Message<Answer> {
+    Message { head: Answer::Digests { at_ms: state.clock_ms(), clock_ms: host.clock_ms() }, items }
+}
+
+fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, from: &[u8]) -> Reply {
+    let (state, Incoming { slots, .. }) = copy_at(host, attempt, at_ms)?;
+    let mut bytes = 0;
+    let end = state.stored_range(from, None).enumerate().find_map(|(count, (key, stored))| {
+        let is_full = count == PAGE_KEYS_MAX || bytes >= PAGE_BYTES_MAX;
+        bytes += if slots.contains(slot_of(key)) { key.len() as u64 + stored.size_bytes() } else { 0 };
+        is_full.then_some(key)
+    });
+    let pairs = digest::of_range(&state, &slots, (from, end), 0).into_iter().flat_map(<[Bytes; 2]>::from);
+    Ok(digests(host, &state, [Bytes::copy_from_slice(end.unwrap_or_default())].into_iter().chain(pairs).collect()))
+}
+
+async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, not_before_ms: u64) -> Reply {
+    let early = Duration::from_millis(not_before_ms.saturating_sub(host.clock_ms()));
+    if !early.is_zero() {
+        sleep(early.min(CALL_TIME_MAX)).await;
+    }
+    if host.clock_ms() < not_before_ms {
+        return Err(Failure::Busy("the target's clock is behind".to_owned()));
+    }
+    let taken = host.update(|own, _| {
+        let Ok(Incoming { slots, .. }) = incoming_of(own, attempt).cloned() else {
+            // If its `Begin` is still on the way, it must not count.
+            own.attempts
+                .entry(attempt.from)
+                .and_modify(|newest| *newest = attempt.number.max(*newest))
+                .or_insert(attempt.number);
+            return Ok(None);
+        };
+        own.incoming = None;
+        own.gain(&slots, epoch);
+        Ok(Some(slots))
+    });
+    if let Some(slots) = taken.await? {
+        info!(%slots, from = attempt.from, "this shard has taken over slots");
+    }
+    describe(host).await
+}
+
+/// Gives up a move to this shard if its source has. An attempt that is over never comes back.
+pub(super) async fn check_source(host: &dyn Host, incoming: &Incoming) -> Result<(), Failure> {
+    let source = host.call(incoming.from, Request::Describe.into(), CALL_TIME_MAX).await?.into_standing()?;
+    let goes_on = source.ownership.outgoing.is_some_and(|outgoing| outgoing.attempt == incoming.attempt);
+    if goes_on || !source.is_live {
+        return Ok(());
+    }
+    let abandon = |own: &mut Ownership, _: &ReadView| {
+        if own.incoming.as_ref() == Some(incoming) {
+            own.abandon_incoming();
+        }
+        Ok(())
+    };
+    host.update(abandon).await
+}

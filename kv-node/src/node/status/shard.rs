@@ -1,0 +1,54 @@
+//! The reply to `KV.SHARD STATUS`.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::node::Node;
+use crate::node::ownership::Ownership;
+use crate::node::shards::Shards;
+use crate::node::shards::directory::registered;
+use crate::node::shards::map::Shard;
+use crate::node::shards::moves::progress::Progress;
+
+/// How long it waits for a leader.
+const CURRENT_WITHIN: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ShardStatus {
+    pub(crate) shard: u64,
+    /// Whether a quorum has confirmed that this state is the newest.
+    pub(crate) is_current: bool,
+    pub(crate) is_leader: bool,
+    /// Absent until the shard has confirmed it.
+    pub(crate) ownership: Option<Ownership>,
+    /// The shards that may have slots.
+    pub(crate) registered: Vec<u64>,
+    /// That of the last move that this node has led.
+    pub(crate) progress: Progress,
+    /// With those of slots that are arriving or have left.
+    pub(crate) keys: u64,
+    pub(crate) memory_bytes: u64,
+    pub(crate) map: Vec<Shard>,
+}
+
+impl ShardStatus {
+    pub(crate) async fn of(node: &Node, shards: &Shards) -> ShardStatus {
+        let host = shards.host();
+        let current = timeout(CURRENT_WITHIN, host.current()).await.ok().and_then(Result::ok);
+        let (is_current, state) = (current.is_some(), current.unwrap_or_else(|| host.local()));
+        let ownership = host.live_in(&state).ok();
+        ShardStatus {
+            shard: shards.options.shard,
+            is_current,
+            is_leader: host.is_leader(),
+            registered: ownership.as_ref().map(|own| registered(&state, own)).unwrap_or_default(),
+            ownership,
+            progress: shards.steward.progress.lock().clone(),
+            keys: state.len(),
+            memory_bytes: state.memory_bytes(),
+            map: node.shard_map(),
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Imports into a sharded cluster.
+
+use super::data::fill;
+use super::import;
+use super::importer::Importer;
+use super::server::Redis;
+use super::{connect, one_node};
+use crate::cluster::eventually;
+use crate::cluster::resp::several;
+use crate::shards::Sharded;
+
+/// Waits until `b` and `a`, which are in the first and the second shard, have this value.
+fn await_value(cluster: &Sharded, value: &str) {
+    eventually(value, || {
+        let found = [cluster.ask(0, 0, "GET b"), cluster.ask(1, 0, "GET a")];
+        if found == [value; 2] { Ok(()) } else { Err(found.join(" ")) }
+    });
+}
+
+#[test]
+fn the_keys_of_one_redis_are_divided_among_the_shards() {
+    let (redis, cluster) = (Redis::start(""), Sharded::start(&[1, 1]));
+    let (address, mut source, url) = (cluster.address(1, 0), redis.connect(), redis.url());
+    fill(&mut source, 7);
+    import(&address, &["--from", &url, "--dry-run"], 1, "the cluster has only 1");
+    source.ask_all(&several("SELECT 0; FLUSHDB; SWAPDB 0 2; SELECT 14; FLUSHDB; SELECT 0; MSET a 0 b 0"));
+    import(&address, &[&redis.save()], 0, "imported");
+    import(&address, &["--from", &url, "--compare"], 0, "both sides are equal");
+
+    let mut importer = Importer::start(&address, &["--from", &url, "--flush"]);
+    importer.await_text("following");
+    source.ask_all(&several("DEL a b; MSET a 1 b 1; SET {b}lock 1 EX 9000"));
+    await_value(&cluster, "1");
+    assert!(cluster.try_command("shard move 0 --to 2").is_err_and(|refusal| refusal.contains("import")));
+    import(&address, &["--from", &url, "--cut-over"], 0, "both sides are equal");
+    assert!(cluster.try_command("shard move 0 --to 2").is_ok());
+
+    source.ask("CLIENT UNPAUSE");
+    let mut importer = Importer::start(&address, &["--from", &url, "--flush"]);
+    importer.await_text("following");
+    source.ask("RENAME a b");
+    importer.await_text("its keys are in several slots");
+}
+
+#[test]
+fn a_redis_cluster_and_an_unsharded_cluster_move_in() {
+    let (shards, unsharded, cluster) = (Redis::cluster(), one_node(), Sharded::start(&[1, 1]));
+    for (shard, key) in [(0, "b"), (2, "a")] {
+        shards[shard].connect().ask(&format!("SET {key} redis"));
+    }
+    connect(&unsharded, 1).ask("MSET a kv b kv");
+    for (url, value) in [(shards[0].url(), "redis"), (format!("redis://{}", unsharded.address(1)), "kv")] {
+        import(&cluster.address(0, 0), &["--from", &url, "--flush", "--cut-over"], 0, "both sides are equal");
+        await_value(&cluster, value);
+    }
+}

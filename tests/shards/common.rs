@@ -1,0 +1,53 @@
+//! Users, functions and settings are the same on all shards.
+
+use super::{Sharded, shown};
+use crate::cluster::resp::Reply;
+
+const LIBRARY: &str = "#!lua name=shop\nredis.register_function('price', function() return 7 end)";
+
+#[test]
+fn a_change_on_any_node_is_on_all_shards_when_it_is_confirmed() {
+    let cluster = Sharded::start(&[3, 1]);
+    let follower = (cluster.leader(0) + 1) % 3;
+    assert_eq!(cluster.ask(0, follower, "ACL SETUSER ada on >secret ~* +get"), "+OK");
+    assert_eq!(cluster.ask(1, 0, "ACL SETUSER bob on >other ~* +set"), "+OK");
+    assert_eq!(cluster.ask(1, 0, "CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru"), "+OK");
+    let mut ada = cluster.connect(1, 0);
+    assert_eq!([shown(&mut ada, "AUTH ada secret"), cluster.ask(0, follower, "AUTH bob other")], ["+OK", "+OK"]);
+    assert!(shown(&mut ada, "SET a 1").starts_with("-NOPERM"));
+    cluster.expect_soon(0, follower, "CONFIG GET maxmemory*", "allkeys-lru");
+    cluster.expect_soon(0, follower, "CONFIG GET maxmemory", "104857600");
+    assert_eq!(cluster.ask(0, follower, "ACL DELUSER ada"), ":1");
+    assert!(cluster.ask(1, 0, "AUTH ada secret").starts_with("-WRONGPASS"));
+
+    // A cluster client sends these to every shard.
+    for shard in [0, 1] {
+        assert_eq!(cluster.connect(shard, 0).call(&["FUNCTION", "LOAD", LIBRARY]).text().as_deref(), Some("shop"));
+        assert_eq!(cluster.ask(1, 0, "FCALL price 1 a"), ":7");
+    }
+    let other = cluster.connect(1, 0).call(&["FUNCTION", "LOAD", &LIBRARY.replace('7', "8")]);
+    assert_eq!(other, Reply::Line("-ERR Library 'shop' already exists".to_owned()));
+    for shard in [1, 0] {
+        assert_eq!(cluster.ask(shard, 0, "FUNCTION DELETE shop"), "+OK");
+        assert_eq!(cluster.ask(0, 0, "FCALL price 1 b"), "-ERR Function not found");
+    }
+}
+
+#[test]
+fn a_shard_that_was_down_or_is_new_gets_the_changes() {
+    let mut cluster = Sharded::prepare(&[1, 1, 1]);
+    (0..2).for_each(|shard| cluster.run_with(shard, 0, &cluster.shard_options(shard, 2)));
+    cluster.expect_soon(1, 0, "SET a 1", "+OK");
+    cluster.expect_soon(0, 0, "SET b 1", "+OK");
+    assert_eq!(cluster.ask(1, 0, "ACL SETUSER old on nopass"), "+OK");
+    cluster.kill(1, 0);
+    assert!(cluster.ask(0, 0, "ACL SETUSER new on nopass").contains("has not reached shard 2 yet"));
+    cluster.ask(0, 0, "ACL DELUSER old");
+    cluster.connect(0, 0).call(&["FUNCTION", "LOAD", LIBRARY]);
+    for shard in [2, 1] {
+        cluster.run(shard, 0);
+        cluster.expect_soon(shard, 0, "FCALL price 0", ":7");
+        cluster.expect_soon(shard, 0, "AUTH new any", "+OK");
+        assert!(cluster.ask(shard, 0, "AUTH old any").starts_with("-WRONGPASS"));
+    }
+}

@@ -1,0 +1,123 @@
+//! `kv-node shard`, and backups across moves.
+
+use std::path::Path;
+
+use super::moves::SLOT;
+use super::{KEYS, Sharded};
+use crate::cluster::{eventually, run_kv_node};
+
+impl Sharded {
+    /// Replaces a shard of one node by a backup or an archive, and starts it.
+    fn restore(&mut self, shard: usize, source: &Path, options: &[&str]) {
+        let dir = self.dir.path().join(format!("{shard}-0"));
+        self.kill(shard, 0);
+        std::fs::remove_dir_all(&dir).expect("removed");
+        let words = ["restore", &source.display().to_string(), "--dir", &dir.display().to_string(), "--id", "1"];
+        let output = run_kv_node(&[&words[..], options].concat());
+        assert!(output.status.success(), "{output:?}");
+        self.run(shard, 0);
+    }
+}
+
+#[test]
+fn a_shard_is_added_filled_emptied_and_removed() {
+    let mut cluster = Sharded::prepare(&[1, 1, 1]);
+    (0..2).for_each(|shard| cluster.run_with(shard, 0, &cluster.shard_options(shard, 2)));
+    for (shard, key) in [0, 0, 1].into_iter().zip(KEYS) {
+        cluster.expect_soon(shard, 0, &format!("SET {key} {key}"), "+OK");
+    }
+    cluster.run(2, 0);
+    assert!(cluster.try_command("shard move 0 --to 3").is_err_and(|refusal| refusal.contains("kv-node shard add")));
+    let added = cluster.command(&format!("shard add 3=127.0.0.1:{}", cluster.nodes[2][0].peer_port));
+    assert!(added.contains("has 0 slots"), "{added}");
+    assert!(cluster.command("shard rebalance --dry-run").contains("plan: 5461 slots in 6 moves"));
+    assert!(cluster.command("shard rebalance").contains("6 of 6: moved"));
+    assert!(cluster.command("shard rebalance").contains("plan: 0 slots"));
+    cluster.wait_until_complete();
+    assert_eq!([cluster.ask(0, 0, "GET b"), cluster.ask(2, 0, "GET c"), cluster.ask(2, 0, "GET a")], KEYS);
+    assert!(cluster.command("status").contains("5462-8191,13653-16383"));
+
+    for _ in 0..2 {
+        assert!(cluster.command("shard remove 3").contains("stop its nodes now"));
+    }
+    cluster.kill(2, 0);
+    assert_eq!(cluster.command("shard status --check").matches(" 8192 ").count(), 2);
+    assert_eq!([cluster.ask(0, 0, "GET b"), cluster.ask(0, 0, "GET c"), cluster.ask(1, 0, "GET a")], KEYS);
+    cluster.expect_soon(1, 0, "CLUSTER INFO", "cluster_known_nodes:2");
+}
+
+#[test]
+fn restored_shards_never_share_a_slot() {
+    let mut cluster = Sharded::start(&[1, 1]);
+    let [old, new] = ["old", "new"].map(|name| cluster.dir.path().join(name));
+    cluster.ask(0, 0, "SET b old");
+    cluster.command(&format!("backup --all-shards --to {}", old.display()));
+    cluster.command(&format!("shard move {SLOT} --to 2"));
+    assert_eq!([cluster.ask(1, 0, "SET b new"), cluster.ask(1, 0, "ACL SETUSER ada on nopass")], ["+OK", "+OK"]);
+    cluster.command(&format!("backup --all-shards --to {}", new.display()));
+
+    // Beside a live shard, and beside a later backup, the earlier one gives way.
+    cluster.restore(0, &old.join("shard-1.backup"), &[]);
+    cluster.expect_in_log(0, 0, "other shards have slots of this shard's backup");
+    assert_eq!([cluster.ask(0, 0, "AUTH ada any"), cluster.ask(1, 0, "GET b")], ["+OK", "new"]);
+    cluster.kill(1, 0);
+    cluster.restore(0, &old.join("shard-1.backup"), &[]);
+    cluster.expect_soon(0, 0, "GET b", "-CLUSTERDOWN");
+    cluster.restore(1, &new.join("shard-2.backup"), &[]);
+    cluster.expect_soon(1, 0, "GET b", "new");
+    cluster.expect_in_log(0, 0, "other shards have slots of this shard's backup");
+
+    // Now neither has the slot.
+    cluster.restore(1, &old.join("shard-2.backup"), &[]);
+    eventually("the report", || match cluster.try_command("shard status --check") {
+        Err(report) if report.contains("no available shard has the slots 3300: restore") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    assert!(
+        cluster
+            .try_command("shard assign 3300-3301 --to 2")
+            .is_err_and(|refusal| refusal.contains("shard 1 has the slots 3301"))
+    );
+    cluster.command(&format!("shard assign {SLOT} --to 2"));
+    assert_eq!(cluster.ask(1, 0, "SETNX b again"), ":1");
+}
+
+#[test]
+fn archives_are_restored_to_a_time_before_or_after_a_move() {
+    let mut cluster = Sharded::prepare(&[1, 1]);
+    let archives = [0, 1].map(|shard| cluster.dir.path().join(format!("archive-{shard}")));
+    for (shard, archive) in archives.iter().enumerate() {
+        std::fs::create_dir(archive).expect("writable");
+        let options = [cluster.shard_options(shard, 2), vec![format!("--archive={}", archive.display())]].concat();
+        cluster.run_with(shard, 0, &options);
+    }
+    cluster.wait_until_complete();
+    let has_all = |shard: usize, key: &str| {
+        cluster.ask(shard, 0, &format!("SET {key} 1"));
+        eventually("the archive", || {
+            let log = run_kv_node(&["backup", "log", &archives[shard].display().to_string()]);
+            if String::from_utf8_lossy(&log.stdout).contains(key) { Ok(()) } else { Err(format!("{log:?}")) }
+        });
+    };
+    let now = || {
+        [(0, "{c}"), (1, "{a}")]
+            .into_iter()
+            .for_each(|(shard, tag)| has_all(shard, &format!("{tag}{}", fastrand::u64(..))));
+        let now = chrono::DateTime::<chrono::Utc>::from(std::time::SystemTime::now())
+            .to_rfc3339_opts(chrono::SecondsFormat::Millis, true);
+        [(0, "{c}"), (1, "{a}")]
+            .into_iter()
+            .for_each(|(shard, tag)| has_all(shard, &format!("{tag}{}", fastrand::u64(..))));
+        now
+    };
+    cluster.ask(0, 0, "SET b before");
+    let before = now();
+    cluster.command(&format!("shard move {SLOT} --to 2"));
+    cluster.ask(1, 0, "SET b after");
+    for (time, owner, value) in [(now(), 1, "after"), (before, 0, "before")] {
+        (0..2).for_each(|shard| cluster.kill(shard, 0));
+        (0..2).for_each(|shard| cluster.restore(shard, &archives[shard], &["--to-time", &time]));
+        cluster.expect_soon(owner, 0, "GET b", value);
+        cluster.expect_soon(1 - owner, 0, "GET b", "-MOVED");
+    }
+}
