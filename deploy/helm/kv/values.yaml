@@ -4,6 +4,11 @@
 # `helm upgrade`, not with `kubectl scale`.
 replicas: 3
 
+# Number of shards, from 1 to 16, or 0 for an unsharded cluster. Each is the StatefulSet NAME-shard-N, with `replicas`
+# nodes. Clients use the protocol of Redis Cluster, and must reach every pod by its DNS name. `helm upgrade` changes the
+# number, but not from or to 0. Before you add a removed shard again with other `replicas`, delete its volume claims.
+shards: 0
+
 image:
   # Built with deploy/docker/Dockerfile.
   repository: kv-node
@@ -55,7 +60,8 @@ auth:
 tls:
   enabled: false
   # A Secret with tls.crt, tls.key and ca.crt. The certificate is for server and client authentication, and names
-  # NAME and each NAME-N.NAME-nodes. For Sentinel clients, it also names *.NAME-nodes.NAMESPACE.svc.CLUSTER_DOMAIN.
+  # NAME and each NAME-N.NAME-nodes. For Sentinel clients or shards, it also names
+  # *.NAME-nodes.NAMESPACE.svc.CLUSTER_DOMAIN.
   existingSecret: ""
   # Or let cert-manager issue it.
   certManager:
@@ -69,7 +75,7 @@ tls:
 # Behave as programs written for Redis expect: kv-node serve --drop-in.
 dropIn: true
 
-# A port for clients that are configured for Redis Sentinel.
+# A port for clients that are configured for Redis Sentinel. Not with `shards`.
 sentinel:
   enabled: false
   port: 26379
@@ -80,7 +86,7 @@ settings: {}
 # Other environment variables of the nodes, such as [{name: KV_LOG, value: debug}].
 extraEnv: []
 
-# Continuous backup for point-in-time recovery. Set `url` or `existingClaim`.
+# Continuous backup for point-in-time recovery. Set `url` or `existingClaim`. Each shard adds /shard-N to the address.
 archive:
   # s3://BUCKET/PREFIX
   url: ""
@@ -104,6 +110,7 @@ backup:
   existingClaim: ""
   # One CronJob each. It replaces /backup/KEY.backup and /backup/KEY.users once the new backup is complete, so there are
   # as many backups as schedules. Set a schedule to null to remove it.
+  # Shards are saved one after the other, to /backup/KEY.shard-N.backup. If slots move meanwhile, the files may lack some.
   schedules:
     odd-days: "0 3 1-31/2 * *"
     even-days: "0 3 2-30/2 * *"
@@ -115,13 +122,19 @@ backup:
 restore:
   # While this is set, the release runs no nodes, and restores to the empty volume of the first one. It is a file such
   # as /backup/weekly.backup, /archive/kv, s3://BUCKET/PREFIX, or - for the standard input of the pod NAME-restore.
+  # With the same value, each shard finds its own file or archive, or has the pod NAME-shard-N-restore. A directory of
+  # `kv-node backup --all-shards` in /backup works too. Set `shards` to the number that was backed up.
   from: ""
   # Options of kv-node restore, such as [--to-time, "2026-05-01 12:00:00", --with-users].
   args: []
 
 membership:
   # Before each upgrade and rollback, a Job makes the pods the cluster's only members. Without it, use kv-node member.
+  # With shards, it first drains those that go, and a second Job adds new ones and rebalances the slots after each
+  # upgrade. Without them, use kv-node shard. Skip them with --no-hooks for the upgrade that turns TLS on.
   hook: true
+  # Time limit of each Job. Keep it below Helm's --timeout, and raise both to move much data.
+  deadlineSeconds: 270
 
 # Resources of the pods that change members, take backups and run `helm test`.
 taskResources:
@@ -153,11 +166,11 @@ metrics:
     # Also create a PrometheusRule with the alerts of deploy/prometheus/alerts.yml.
     alerts: true
 
-# Machine maintenance evicts at most one node at a time.
+# Machine maintenance evicts at most one node at a time, or one of each shard.
 podDisruptionBudget:
   enabled: true
 
-# Whether nodes must be on different machines, and spread evenly over zones: required, preferred or none.
+# Whether the nodes (of a shard) must be on different machines, and spread evenly over zones: required, preferred or none.
 spread:
   machines: required
   zones: preferred

@@ -33,17 +33,25 @@ class Missing(Exception):
     """An object that a pod needs does not exist yet."""
 
 
+def expand(text, variables):
+    return re.sub(r"\$\((\w+)\)", lambda name: variables.get(name[1], name[0]), text)
+
+
 def variables_of(container, pod_name, read):
     """The environment of a container. `read(kind, name)` returns the data of a Secret or a ConfigMap."""
-    variables = dict(IMAGE_VARIABLES)
-    for source in container.get("envFrom", []):
-        variables |= read("secrets", source["secretRef"]["name"])
     # References in values do not see the image's variables.
     own = {}
+    for source in container.get("envFrom", []):
+        [(field, reference)] = source.items()
+        try:
+            own |= read({"secretRef": "secrets", "configMapRef": "configmaps"}[field], reference["name"])
+        except Missing:
+            if not reference.get("optional"):
+                raise
     for variable in container.get("env", []):
         match variable.get("valueFrom"):
             case None:
-                value = re.sub(r"\$\((\w+)\)", lambda name: own.get(name[1], name[0]), variable.get("value", ""))
+                value = expand(variable.get("value", ""), own)
             case {"fieldRef": {"fieldPath": "metadata.name"}}:
                 value = pod_name
             case {"configMapKeyRef": {"name": name, "key": key}}:
@@ -51,7 +59,7 @@ def variables_of(container, pod_name, read):
             case other:
                 raise NotImplementedError(other)
         own[variable["name"]] = value
-    return variables | own
+    return IMAGE_VARIABLES | own
 
 
 def http_get(address, port, path, context=None, name=None, headers=None):
@@ -113,7 +121,7 @@ class Kubelet:
             # In place and in one write of a fixed size, because the pods have this file mounted.
             path.touch()
             with open(path, "r+") as file:
-                file.write(("\n".join(lines) + "\n").ljust(2048, "\n"))
+                file.write(("\n".join(lines) + "\n").ljust(4096, "\n"))
         return path
 
 
@@ -247,12 +255,19 @@ class Pod:
         assert (process.returncode != 0) == fails, f"{self.name}: kv-node {arguments}: {output} {errors}"
         return errors if fails else output
 
+    def run_beside(self, *command, **options):
+        """Runs a program of this machine with the pod's network and host names. Returns the standard output."""
+        script = f"{tool('mount')} --no-mtab --bind {self.hosts} /etc/hosts; exec {shlex.join(map(str, command))}"
+        return run("nsenter", f"--net=/run/netns/{self.network}", tool("unshare"), "--mount", "/bin/sh", "-ec", script,
+                   **options)
+
     def run_containers(self):
         [main] = self.spec["containers"]
         for container in [*self.spec.get("initContainers", []), main]:
             with open(self.log, "a") as log:
                 stdin = subprocess.PIPE if container.get("stdin") else subprocess.DEVNULL
-                self.process = self.start(container, container["args"], stdin=stdin, stdout=log, stderr=log)
+                arguments = [expand(word, self.variables[container["name"]]) for word in container["args"]]
+                self.process = self.start(container, arguments, stdin=stdin, stdout=log, stderr=log)
             self.supervise(container)
             if self.spec["restartPolicy"] == "Always" and (self.process.returncode or not self.deleted.is_set()):
                 self.complain(f"the node exited with {self.process.returncode}")

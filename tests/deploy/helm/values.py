@@ -33,6 +33,7 @@ FEATURES = {
 # These are combined with the others in pairs.
 DETAILS = {
     "replicas": [3, 1, 7],
+    "shards": [0, 2],
     "dropIn": [True, False],
     "memory": ["2Gi", "512Mi"],
     "maxmemory": ["", 0, "100mb"],
@@ -62,6 +63,8 @@ REFUSED = [
     ("replicas=0", "replicas"),
     ("replicas=8", "replicas"),
     ("replica=3", "replica"),
+    ("shards=17", "shards"),
+    ("shards=2,sentinel.enabled=true", "only one of"),
     ("memory=2G", "memory"),
     ("memory=256Mi", "at least 512Mi"),
     ("sentinel.port=7001", "sentinel"),
@@ -104,23 +107,30 @@ def install_custom_resources(api):
             eventually(lambda: api.call("GET", path_of(f"{group}/v1", kind, "default")))
 
 
+def is_allowed(values):
+    return not (values.get("shards") and values.get("sentinel"))
+
+
 def pairwise():
-    """Few combinations, in which each choice meets every choice of each other value."""
+    """Few combinations, in which each choice meets every allowed choice of each other value."""
     choices, chance = FEATURES | DETAILS, random.Random(1)
     pairs_of = lambda row: set(itertools.combinations(row.items(), 2))
+    values_of = lambda row: {name: choices[name][index] for name, index in row.items()}
     missing = {((one, i), (other, j)) for one, other in itertools.combinations(choices, 2)
-               for i in range(len(choices[one])) for j in range(len(choices[other]))}
+               for i in range(len(choices[one])) for j in range(len(choices[other]))
+               if is_allowed(values_of({one: i, other: j}))}
     while missing:
         rows = [{name: chance.randrange(len(choices[name])) for name in choices} | dict(min(missing)) for _ in range(20)]
-        row = max(rows, key=lambda row: len(pairs_of(row) & missing))
+        row = max((row for row in rows if is_allowed(values_of(row))), key=lambda row: len(pairs_of(row) & missing))
         missing -= pairs_of(row)
-        yield {name: choices[name][index] for name, index in row.items()}
+        yield values_of(row)
 
 
 def all_features():
     chance = random.Random(1)
     for row in itertools.product(*FEATURES.values()):
-        yield dict(zip(FEATURES, row)) | {name: chance.choice(choices) for name, choices in DETAILS.items()}
+        values = dict(zip(FEATURES, row)) | {name: chance.choice(choices) for name, choices in DETAILS.items()}
+        yield values if is_allowed(values) else values | {"shards": 0}
 
 
 def references(value):
@@ -128,7 +138,7 @@ def references(value):
     match value:
         case {"secret": {"secretName": name} as source} | {"configMap": {"name": name} as source}:
             yield name, [item["key"] for item in source.get("items", [])]
-        case {"secretRef": {"name": name}}:
+        case {"secretRef": {"name": name}} | {"configMapRef": {"name": name}}:
             yield name, []
         case {"name": name, "key": key}:
             yield name, [key]
@@ -138,7 +148,8 @@ def references(value):
 
 
 def check_selectors(objects):
-    """The Services select only nodes, and the NetworkPolicy admits the chart's other pods to the client port only."""
+    """The Services select only nodes, a disruption budget only those of its StatefulSet, and the NetworkPolicy admits
+    the chart's other pods to the client port only."""
     for found in objects:
         pod = found.get("spec", {}).get("jobTemplate", found)
         pod = pod.get("spec", {}).get("template", pod)
@@ -148,6 +159,9 @@ def check_selectors(objects):
         for other in objects:
             if other["kind"] == "Service":
                 assert selects(other["spec"]["selector"]) == is_node, found["metadata"]["name"]
+            elif other["kind"] in ("StatefulSet", "PodDisruptionBudget"):
+                is_own = is_node and other["metadata"]["name"] == found["metadata"]["name"]
+                assert selects(other["spec"]["selector"]["matchLabels"]) == is_own, found["metadata"]["name"]
             elif other["kind"] == "NetworkPolicy":
                 ports = {port["port"] for rule in other["spec"]["ingress"] for port in rule["ports"]
                          if any(selects(peer["podSelector"].get("matchLabels", {})) for peer in rule.get("from", []))}
@@ -203,6 +217,14 @@ def test_wrong_values_are_refused(release):
         assert cause in error, f"{values}: {error}"
 
 
+def test_the_hook_can_drain_every_shard_that_the_schema_allows(release):
+    most = json.loads((CHART / "values.schema.json").read_text())["properties"]["shards"]["maximum"]
+    for count in (1, most):
+        objects = render(release.api, release.namespace, {"shards": count}, "--show-only=templates/resharding.yaml")
+        drained = [int(number) for number in re.findall(r"\$\(SHARD_(\d+)\)", json.dumps(objects))]
+        assert drained == list(range(most, count, -1)), drained
+
+
 def test_the_generated_files_are_current(release):
     release.helm("lint", "--strict", "--kube-version=1.30.0", CHART)
     subprocess.run([ROOT / "deploy/helm/generate", release.directory], env=release.api.environment, check=True)
@@ -211,6 +233,15 @@ def test_the_generated_files_are_current(release):
         assert is_current, f"deploy/{name} is stale: run deploy/helm/generate"
     version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.M)[1]
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version, "update Chart.yaml"
+
+
+def expect_alerts(release, rules, series, job, count):
+    firing = {"expr": "count by (job) (ALERTS{alertstate='firing'})", "eval_time": "5m",
+              "exp_samples": [{"labels": f'{{job="{job}"}}', "value": count}]}
+    (release.directory / "rules.yml").write_text(json.dumps(rules))
+    (release.directory / "test.yml").write_text(json.dumps(
+        {"rule_files": ["rules.yml"], "tests": [{"interval": "1m", "input_series": series, "promql_expr_test": [firing]}]}))
+    run("promtool", "test", "rules", release.directory / "test.yml")
 
 
 def test_the_alerts_fire_only_for_their_release(release):
@@ -222,9 +253,18 @@ def test_the_alerts_fire_only_for_their_release(release):
         selectors = re.findall(r"\b(?:kv_\w+|up)\b(\{[^}]*\})?", rule["expr"])
         assert selectors and all(f'job="{job}"' in selector for selector in selectors), rule["expr"]
     series = [{"series": f'up{{job="{name}",instance="kv-0"}}', "values": "0x5"} for name in (job, "kv-other")]
-    firing = {"expr": "count by (job) (ALERTS{alertstate='firing'})", "eval_time": "5m",
-              "exp_samples": [{"labels": f'{{job="{job}"}}', "value": 2}]}
-    (release.directory / "rules.yml").write_text(json.dumps(spec["PrometheusRule"]))
-    (release.directory / "test.yml").write_text(json.dumps(
-        {"rule_files": ["rules.yml"], "tests": [{"interval": "1m", "input_series": series, "promql_expr_test": [firing]}]}))
-    run("promtool", "test", "rules", release.directory / "test.yml")
+    expect_alerts(release, spec["PrometheusRule"], series, job, 2)
+
+
+def test_a_shard_without_a_leader_fires_an_alert(release):
+    objects = render(release.api, release.namespace, {"shards": 2, "metrics": {"serviceMonitor": {"enabled": True}}})
+    spec = {found["kind"]: found.get("spec") for found in objects}
+    [rule] = [rule for rule in spec["ServiceMonitor"]["endpoints"][0]["relabelings"] if rule["targetLabel"] == "job"]
+    jobs = []
+    for nodes in (found for found in objects if found["kind"] == "StatefulSet"):
+        labels = {"__meta_kubernetes_pod_label_" + re.sub(r"\W", "_", name): value
+                  for name, value in nodes["spec"]["template"]["metadata"]["labels"].items()}
+        jobs.append(rule["replacement"].replace("$1", labels[rule["sourceLabels"][0]]))
+    series = [{"series": f'kv_has_leader{{job="{job}"}}', "values": f"{has_leader}x5"}
+              for job, has_leader in zip([*jobs, "kv-other"], (1, 0, 0))]
+    expect_alerts(release, spec["PrometheusRule"], series, jobs[1], 1)

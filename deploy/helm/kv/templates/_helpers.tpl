@@ -11,7 +11,23 @@
 {{- $name -}}
 {{- end }}
 
+{{/*
+The shards' numbers as a JSON list, or only 0 without shards. The helpers describe one shard if they are given the root
+with such a number in `shard`.
+*/}}
+{{- define "kv.shards" -}}
+{{- untilStep (min 1 (int .Values.shards) | int) (add1 (int .Values.shards) | int) 1 | toJson -}}
+{{- end }}
+
+{{/* The name of the StatefulSet. */}}
+{{- define "kv.setName" -}}
+{{ include "kv.name" . }}{{ with .shard }}-shard-{{ . }}{{ end }}
+{{- end }}
+
 {{- define "kv.selector" -}}
+{{ with .shard -}}
+app.kubernetes.io/component: shard-{{ . }}
+{{ end -}}
 app.kubernetes.io/instance: {{ include "kv.name" . | quote }}
 app.kubernetes.io/name: kv-node
 {{- end }}
@@ -35,17 +51,41 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
+{{/* What follows a pod's name in its host name. With shards it is the full name, to which clients are redirected. */}}
+{{- define "kv.subdomain" -}}
+{{ include "kv.name" . }}-nodes{{ if .Values.shards }}.{{ include "kv.domain" . }}{{ end }}
+{{- end }}
+
 {{/* The value of --peers. */}}
 {{- define "kv.peers" -}}
-{{- $name := include "kv.name" . -}}
+{{- $name := include "kv.setName" . -}}
+{{- $subdomain := include "kv.subdomain" . -}}
 {{- range $ordinal := until (int .Values.replicas) -}}
-{{ if $ordinal }},{{ end }}{{ add1 $ordinal }}={{ $name }}-{{ $ordinal }}.{{ $name }}-nodes:7101
+{{ if $ordinal }},{{ end }}{{ add1 $ordinal }}={{ $name }}-{{ $ordinal }}.{{ $subdomain }}:7101
 {{- end -}}
 {{- end }}
 
-{{/* The client addresses of all nodes. */}}
+{{/* One shard's part of --shard-peers. */}}
+{{- define "kv.shardPeers" -}}
+{{- regexReplaceAll "[0-9]=" (include "kv.peers" .) (printf "%v=" .shard) -}}
+{{- end }}
+
+{{/* The client addresses of the nodes in --peers. */}}
 {{- define "kv.addresses" -}}
 {{- regexReplaceAll "[0-9]=" (include "kv.peers" .) "" | replace ":7101" ":7001" -}}
+{{- end }}
+
+{{/* A helper's text for each shard, joined with commas. Takes the root and the helper's name. */}}
+{{- define "kv.ofAllShards" -}}
+{{- $root := index . 0 -}}
+{{- range $index, $shard := include "kv.shards" $root | fromJsonArray -}}
+{{ if $index }},{{ end }}{{ include (index $ 1) (set (omit $root) "shard" $shard) }}
+{{- end -}}
+{{- end }}
+
+{{/* Takes the address of the release's archive, and the number of a shard. */}}
+{{- define "kv.archiveOf" -}}
+{{- if index . 1 }}{{ index . 0 | trimSuffix "/" }}/shard-{{ index . 1 }}{{ else }}{{ index . 0 }}{{ end -}}
 {{- end }}
 
 {{- define "kv.domain" -}}
@@ -176,6 +216,9 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{/* The rules between values, whose messages would be unreadable in the schema. */}}
 {{- define "kv.check" -}}
 {{- $v := .Values -}}
+{{- $name := include "kv.name" . -}}
+{{- $unsharded := and (or $v.shards $v.restore.from) (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
+{{- $sharded := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-shard-1" $name) -}}
 {{- if lt (include "kv.memoryMi" . | atoi) 512 -}}
 {{- fail "memory: a node needs at least 512Mi" -}}
 {{- else if and $v.auth.existingSecret $v.auth.password -}}
@@ -194,7 +237,32 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- fail "restore.from: /backup needs backup.existingClaim" -}}
 {{- else if and (hasPrefix "/archive/" $v.restore.from) (not $v.archive.existingClaim) -}}
 {{- fail "restore.from: /archive needs archive.existingClaim" -}}
-{{- else if and $v.restore.from (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kv.name" .)) -}}
+{{- else if and $v.shards $v.sentinel.enabled -}}
+{{- fail "set only one of shards and sentinel.enabled: a sharded cluster needs Redis Cluster clients" -}}
+{{- else if and $v.shards $unsharded -}}
+{{- fail "shards: an unsharded release cannot become sharded. Install another release, and copy the keys" -}}
+{{- else if and (not $v.shards) $sharded -}}
+{{- fail "shards: a sharded release cannot become unsharded. Set shards to 1 or more" -}}
+{{- else if and $v.restore.from (or $unsharded $sharded) -}}
 {{- fail "restore.from would stop the running cluster: uninstall it and delete its volume claims first" -}}
+{{- else if and $v.shards .Release.IsUpgrade -}}
+{{- include "kv.checkReturningShards" . -}}
+{{- end -}}
+{{- end }}
+
+{{/* The volumes of a removed shard remember its members, and it may have no quorum with another number of pods. */}}
+{{- define "kv.checkReturningShards" -}}
+{{- $name := include "kv.name" . -}}
+{{- with (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-shards" $name)).data -}}
+{{- range $shard := untilStep (add1 (len .) | int) (add1 $.Values.shards | int) 1 -}}
+{{- $claims := list -}}
+{{- range until 7 -}}
+{{- $claim := printf "data-%s-shard-%d-%d" $name $shard . -}}
+{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}{{ $claims = append $claims $claim }}{{ end -}}
+{{- end -}}
+{{- if and $claims (ne (len $claims) (int $.Values.replicas)) -}}
+{{- fail (printf "shard %d was removed with another number of replicas: delete its volume claims first (%s)" $shard (join " " $claims)) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 {{- end }}

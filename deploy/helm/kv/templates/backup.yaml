@@ -19,14 +19,24 @@ spec:
         spec:
           {{- include "kv.pod" . | nindent 10 }}
           restartPolicy: Never
+          {{- /* One shard after the other. --all-shards cannot replace an earlier backup. */}}
+          {{- range $index, $shard := include "kv.shards" . | fromJsonArray }}
+          {{- with set (omit $) "shard" $shard }}
+          {{- $isLast := eq (int $shard) (int .Values.shards) }}
+          {{- if $isLast }}
           containers:
-            - name: backup
+          {{- else if not $index }}
+          initContainers:
+          {{- end }}
+            - name: backup{{ with $shard }}-{{ . }}{{ end }}
               {{- include "kv.container" . | nindent 14 }}
               args:
                 - backup
                 - --force
-                - --to=/backup/{{ $key }}.backup
+                - --to=/backup/{{ $key }}{{ with $shard }}.shard-{{ . }}{{ end }}.backup
+                {{- if $isLast }}
                 - --users-to=/backup/{{ $key }}.users
+                {{- end }}
                 {{- with .Values.backup.bytesPerSecond }}
                 - --bytes-per-second={{ . }}
                 {{- end }}
@@ -38,6 +48,8 @@ spec:
               volumeMounts:
                 - {name: backup, mountPath: /backup}
                 {{- include "kv.items" (list (include "kv.accessMounts" .) 16) }}
+          {{- end }}
+          {{- end }}
           volumes:
             - name: backup
               persistentVolumeClaim: {claimName: {{ quote .Values.backup.existingClaim }}}

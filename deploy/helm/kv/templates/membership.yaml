@@ -5,7 +5,7 @@ quorum may be lost. A new pod is not ready until it is a member, so a later hook
 The Job sees the ConfigMap of the previous revision, which tells it whether the list changes without `lookup`. Its
 volumes are optional, because Argo CD runs it before the first installation too.
 */ -}}
-{{- if and .Values.membership.hook (not .Values.restore.from) }}
+{{- if and .Values.membership.hook (not .Values.restore.from) (not .Values.shards) }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -17,7 +17,7 @@ metadata:
 spec:
   backoffLimit: 2
   # Less than Helm's default timeout, so that no attempt runs after Helm has given up.
-  activeDeadlineSeconds: 270
+  activeDeadlineSeconds: {{ .Values.membership.deadlineSeconds | default 270 | int }}
   template:
     metadata: {{- include "kv.podMetadata" (list . "kv.taskSelector") | nindent 6 }}
     spec:

@@ -2,8 +2,9 @@
 {{- if $monitor.enabled }}
 {{- $name := include "kv.name" . }}
 {{- $labels := merge (include "kv.labels" . | fromYaml) $monitor.labels | toYaml }}
-{{- /* The alerts expect one job per cluster. */}}
+{{- /* The alerts expect one job per Raft cluster, so each shard has its own. */}}
 {{- $job := printf "kv-%s/%s" .Release.Namespace $name }}
+{{- $matcher := printf (empty .Values.shards | ternary `job="%s"` `job=~"%s/shard-[0-9]+"`) $job }}
 {{- if and .Values.auth.enabled (not $monitor.existingSecret) }}
 # A ServiceMonitor takes the user name only from a Secret.
 apiVersion: v1
@@ -45,7 +46,14 @@ spec:
           secret: {name: {{ include "kv.tlsSecret" . | quote }}, key: ca.crt}
       {{- end }}
       relabelings:
+        {{- if .Values.shards }}
+        - action: replace
+          targetLabel: job
+          sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]
+          replacement: {{ $job }}/$1
+        {{- else }}
         - {action: replace, targetLabel: job, replacement: {{ $job }}}
+        {{- end }}
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
 {{- if $monitor.alerts }}
 ---
@@ -53,8 +61,8 @@ spec:
 {{- $rules := .Files.Get "alerts.yml" | fromYaml }}
 {{- range $rules.groups }}
 {{- range .rules }}
-{{- $expr := regexReplaceAll `\b(kv_\w+)\{?` (regexReplaceAll `\b(kv_\w+)([^\w{]|$)` .expr "${1}{}${2}") (printf `${1}{job="%s",` $job) }}
-{{- $_ := set . "expr" ($expr | replace ",}" "}" | replace `job=~"kv(-.*)?"` (printf `job="%s"` $job)) }}
+{{- $expr := regexReplaceAll `\b(kv_\w+)\{?` (regexReplaceAll `\b(kv_\w+)([^\w{]|$)` .expr "${1}{}${2}") (printf `${1}{%s,` $matcher) }}
+{{- $_ := set . "expr" ($expr | replace ",}" "}" | replace `job=~"kv(-.*)?"` $matcher) }}
 {{- end }}
 {{- end }}
 apiVersion: monitoring.coreos.com/v1

@@ -8,12 +8,32 @@ metadata:
   name: {{ $name }}-peers
   labels: {{- include "kv.labels" . | nindent 4 }}
 data:
+{{- if .Values.shards }}
+  shard-peers: {{ include "kv.ofAllShards" (list . "kv.shardPeers") }}
+  {{- range include "kv.shards" . | fromJsonArray }}
+  peers-{{ . }}: {{ include "kv.peers" (set (omit $) "shard" .) }}
+  {{- end }}
+---
+# Tells the hook of the next revision which shards it may have to drain.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-shards
+  labels: {{- include "kv.labels" . | nindent 4 }}
+data:
+  {{- range include "kv.shards" . | fromJsonArray }}
+  SHARD_{{ . }}: {{ quote . }}
+  {{- end }}
+{{- else }}
   peers: {{ include "kv.peers" . }}
+{{- end }}
+{{- range $shard := include "kv.shards" . | fromJsonArray }}
+{{- with set (omit $) "shard" $shard }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ include "kv.setName" . }}
   labels: {{- include "kv.labels" . | nindent 4 }}
 spec:
   serviceName: {{ $name }}-nodes
@@ -64,7 +84,12 @@ spec:
             - name: KV_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: KV_PEERS
-              valueFrom: {configMapKeyRef: {name: {{ $name }}-peers, key: peers}}
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-peers, key: peers{{ with $shard }}-{{ . }}{{ end }}}}
+            {{- if $shard }}
+            - {name: KV_SHARD, value: {{ quote $shard }}}
+            - name: KV_SHARD_PEERS
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-peers, key: shard-peers}}
+            {{- end }}
             {{- include "kv.items" (list (include "kv.accessEnv" .) 12) }}
             {{- if not .Values.auth.enabled }}
             - {name: KV_PROTECTED_MODE, value: "no"}
@@ -83,7 +108,7 @@ spec:
             - {name: KV_CLIENT_AUTHORITY, value: /run/secrets/kv-tls/ca.crt}
             {{- end }}
             # For `kubectl exec`: the certificate does not name 127.0.0.1.
-            - {name: KV_ADDR, value: "$(KV_ID).{{ $name }}-nodes:7001"}
+            - {name: KV_ADDR, value: "$(KV_ID).{{ include "kv.subdomain" . }}:7001"}
             {{- end }}
             {{- if .Values.sentinel.enabled }}
             - {name: KV_SENTINEL_LISTEN, value: {{ quote .Values.sentinel.port }}}
@@ -92,7 +117,7 @@ spec:
             - {name: KV_ADVERTISE, value: "$(KV_ID).{{ $name }}-nodes.{{ include "kv.domain" . }}"}
             {{- end }}
             {{- if or $archive.url $archive.existingClaim }}
-            - {name: KV_ARCHIVE, value: {{ $archive.url | default "/archive/kv" | quote }}}
+            - {name: KV_ARCHIVE, value: {{ include "kv.archiveOf" (list ($archive.url | default "/archive/kv") $shard) | quote }}}
             - {name: KV_ARCHIVE_INTERVAL, value: {{ $archive.interval }}}
             - {name: KV_ARCHIVE_COPY_INTERVAL, value: {{ $archive.copyInterval }}}
             {{- with $archive.keep }}
@@ -147,4 +172,6 @@ spec:
     - metadata:
         name: data
       spec: {{- include "kv.claimSpec" . | nindent 8 }}
+{{- end }}
+{{- end }}
 {{- end }}

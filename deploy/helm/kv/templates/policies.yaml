@@ -1,14 +1,19 @@
 {{- if .Values.podDisruptionBudget.enabled }}
+{{- range $shard := include "kv.shards" . | fromJsonArray }}
+{{- with set (omit $) "shard" $shard }}
+---
 # Machine maintenance evicts at most one pod at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "kv.name" . }}
+  name: {{ include "kv.setName" . }}
   labels: {{- include "kv.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "kv.selector" . | nindent 6 }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---

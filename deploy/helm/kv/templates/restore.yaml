@@ -6,6 +6,15 @@
 {{- $_ := set $claims $kind (index $.Values $kind).existingClaim -}}
 {{- end -}}
 {{- end -}}
+{{- $from := .Values.restore.from -}}
+{{- if or (not .shard) (eq $from "-") -}}
+{{- else if not (hasPrefix "/backup/" $from) -}}
+{{- $from = include "kv.archiveOf" (list $from .shard) -}}
+{{- else if hasSuffix ".backup" $from -}}
+{{- $from = printf "%s.shard-%v.backup" (trimSuffix ".backup" $from) .shard -}}
+{{- else -}}
+{{- $from = printf "%s/shard-%v.backup" (trimSuffix "/" $from) .shard -}}
+{{- end -}}
 {{ include "kv.pod" . }}
 {{- with include "kv.serviceAccount" . }}
 serviceAccountName: {{ quote . }}
@@ -19,7 +28,7 @@ restartPolicy: Never
 containers:
   - name: restore
     {{- include "kv.container" . | nindent 4 }}
-    args: {{ concat (list "restore" .Values.restore.from) .Values.restore.args (list "--id" "1" "--dir" "/data/node") | toJson }}
+    args: {{ concat (list "restore" $from) .Values.restore.args (list "--id" "1" "--dir" "/data/node") | toJson }}
     {{- if eq .Values.restore.from "-" }}
     stdin: true
     stdinOnce: true
@@ -39,7 +48,7 @@ containers:
       {{- end }}
 volumes:
   - name: data
-    persistentVolumeClaim: {claimName: data-{{ include "kv.name" . }}-0}
+    persistentVolumeClaim: {claimName: data-{{ include "kv.setName" . }}-0}
   {{- range $kind, $claim := $claims }}
   - name: {{ $kind }}
     persistentVolumeClaim: {claimName: {{ quote $claim }}}
@@ -47,7 +56,10 @@ volumes:
 {{- end }}
 
 {{- if .Values.restore.from }}
-{{- $name := include "kv.name" . }}
+{{- range $shard := include "kv.shards" . | fromJsonArray }}
+{{- with set (omit $) "shard" $shard }}
+{{- $name := include "kv.setName" . }}
+---
 # The StatefulSet adopts this claim, because it has the name of the first pod's.
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -80,5 +92,7 @@ spec:
   template:
     metadata: {{- $metadata | nindent 6 }}
     spec: {{- $pod | nindent 6 }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- end }}

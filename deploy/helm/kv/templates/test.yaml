@@ -17,7 +17,7 @@ spec:
       {{- include "kv.container" . | nindent 6 }}
       args: [{{ $command }}]
       env:
-        - {name: KV_ADDR, value: {{ include "kv.addresses" . | quote }}}
+        - {name: KV_ADDR, value: {{ include "kv.ofAllShards" (list . "kv.addresses") | quote }}}
         {{- include "kv.items" (list (include "kv.accessEnv" .) 8) }}
       resources: {{- toYaml .Values.taskResources | nindent 8 }}
       volumeMounts: {{- include "kv.items" (list (include "kv.accessMounts" .) 8) }}
