@@ -427,6 +427,7 @@ const STARTED: &[(&str, &str)] = &[
     ("kv-node/src/command/kv/backup.rs", "awaited"),
     ("kv-node/src/command/server/saving.rs", "awaited"),
     ("kv-node/src/http/disk.rs", "awaited"),
+    ("kv-node/src/node/shards/moves/transfer.rs", "awaited"),
     ("kv-node/src/executor/mod.rs", "the clients that wait for it panic, and the server ends"),
 ];
 

@@ -49,8 +49,17 @@ fn a_redis_cluster_and_an_unsharded_cluster_move_in() {
         shards[shard].connect().ask(&format!("SET {key} redis"));
     }
     connect(&unsharded, 1).ask("MSET a kv b kv");
-    for (url, value) in [(shards[0].url(), "redis"), (format!("redis://{}", unsharded.address(1)), "kv")] {
-        import(&cluster.address(0, 0), &["--from", &url, "--flush", "--cut-over"], 0, "both sides are equal");
-        await_value(&cluster, value);
-    }
+    let (address, url) = (cluster.address(0, 0), format!("redis://{}", unsharded.address(1)));
+    import(&address, &["--from", &shards[0].url(), "--cut-over"], 0, "both sides are equal");
+    await_value(&cluster, "redis");
+
+    import(&address, &["--from", &format!("redis://{}", cluster.address(1, 0)), "--flush"], 1, "is a kv-node");
+    import(&address, &["--from", &url, "--flush", "--cut-over"], 1, "stop its clients");
+    let mut importer = Importer::start(&address, &["--from", &url, "--flush"]);
+    importer.await_text("following");
+    connect(&unsharded, 1).ask("MSET a later b later");
+    await_value(&cluster, "later");
+    import(&address, &["--from", &url, "--compare"], 0, "both sides are equal");
+    drop(importer);
+    import(&address, &["--finish"], 0, "the import has ended");
 }

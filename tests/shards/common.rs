@@ -45,9 +45,13 @@ fn a_shard_that_was_down_or_is_new_gets_the_changes() {
     cluster.ask(0, 0, "ACL DELUSER old");
     cluster.connect(0, 0).call(&["FUNCTION", "LOAD", LIBRARY]);
     for shard in [2, 1] {
-        cluster.run(shard, 0);
+        let options = [cluster.shard_options(shard, 3), vec!["--max-memory=77777777".to_owned()]].concat();
+        cluster.run_with(shard, 0, &options);
         cluster.expect_soon(shard, 0, "FCALL price 0", ":7");
         cluster.expect_soon(shard, 0, "AUTH new any", "+OK");
         assert!(cluster.ask(shard, 0, "AUTH old any").starts_with("-WRONGPASS"));
+        // This sends all that the shard has to the first one.
+        cluster.ask(shard, 0, "ACL SETUSER last");
+        assert!(!cluster.ask(0, 0, "CONFIG GET maxmemory").contains("77777777"));
     }
 }

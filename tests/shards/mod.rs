@@ -155,8 +155,8 @@ impl Sharded {
         });
     }
 
-    /// Runs `kv-node` with these words and the addresses of the first shard. Returns all its output,
-    /// as an error if it has failed.
+    /// Runs `kv-node` with these words and the addresses of the first shard. Returns all its
+    /// output, as an error if it has failed.
     pub(crate) fn try_command(&self, words: &str) -> Result<String, String> {
         let addresses: Vec<String> = (0..self.nodes[0].len()).map(|node| self.address(0, node)).collect();
         let addresses = addresses.join(",");

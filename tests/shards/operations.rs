@@ -28,8 +28,10 @@ fn a_shard_is_added_filled_emptied_and_removed() {
     }
     cluster.run(2, 0);
     assert!(cluster.try_command("shard move 0 --to 3").is_err_and(|refusal| refusal.contains("kv-node shard add")));
+    assert_eq!(cluster.ask(0, 0, "CONFIG SET maxmemory 1"), "+OK");
     let added = cluster.command(&format!("shard add 3=127.0.0.1:{}", cluster.nodes[2][0].peer_port));
     assert!(added.contains("has 0 slots"), "{added}");
+    assert_eq!(cluster.ask(0, 0, "CONFIG SET maxmemory 0"), "+OK");
     assert!(cluster.command("shard rebalance --dry-run").contains("plan: 5461 slots in 6 moves"));
     assert!(cluster.command("shard rebalance").contains("6 of 6: moved"));
     assert!(cluster.command("shard rebalance").contains("plan: 0 slots"));
@@ -51,10 +53,15 @@ fn restored_shards_never_share_a_slot() {
     let mut cluster = Sharded::start(&[1, 1]);
     let [old, new] = ["old", "new"].map(|name| cluster.dir.path().join(name));
     cluster.ask(0, 0, "SET b old");
-    cluster.command(&format!("backup --all-shards --to {}", old.display()));
+    [&old, &new]
+        .into_iter()
+        .for_each(|to| drop(cluster.command(&format!("backup --all-shards --to {}", to.display()))));
+    assert!(
+        cluster.try_command(&format!("backup --all-shards --force --to {}", cluster.dir.path().display())).is_err()
+    );
     cluster.command(&format!("shard move {SLOT} --to 2"));
     assert_eq!([cluster.ask(1, 0, "SET b new"), cluster.ask(1, 0, "ACL SETUSER ada on nopass")], ["+OK", "+OK"]);
-    cluster.command(&format!("backup --all-shards --to {}", new.display()));
+    cluster.command(&format!("backup --all-shards --force --to {}", new.display()));
 
     // Beside a live shard, and beside a later backup, the earlier one gives way.
     cluster.restore(0, &old.join("shard-1.backup"), &[]);
@@ -88,13 +95,18 @@ fn archives_are_restored_to_a_time_before_or_after_a_move() {
     let archives = [0, 1].map(|shard| cluster.dir.path().join(format!("archive-{shard}")));
     for (shard, archive) in archives.iter().enumerate() {
         std::fs::create_dir(archive).expect("writable");
-        let options = [cluster.shard_options(shard, 2), vec![format!("--archive={}", archive.display())]].concat();
+        let options = [
+            cluster.shard_options(shard, 2),
+            vec![format!("--archive={}", archive.display()), "--archive-interval=1s".to_owned()],
+        ]
+        .concat();
         cluster.run_with(shard, 0, &options);
     }
     cluster.wait_until_complete();
     let has_all = |shard: usize, key: &str| {
-        cluster.ask(shard, 0, &format!("SET {key} 1"));
         eventually("the archive", || {
+            // The first write can be in a copy of the state, which the log does not show.
+            cluster.ask(shard, 0, &format!("SET {key} 1"));
             let log = run_kv_node(&["backup", "log", &archives[shard].display().to_string()]);
             if String::from_utf8_lossy(&log.stdout).contains(key) { Ok(()) } else { Err(format!("{log:?}")) }
         });
@@ -120,4 +132,16 @@ fn archives_are_restored_to_a_time_before_or_after_a_move() {
         cluster.expect_soon(owner, 0, "GET b", value);
         cluster.expect_soon(1 - owner, 0, "GET b", "-MOVED");
     }
+}
+
+#[test]
+fn users_that_are_restored_with_one_shard_reach_the_others() {
+    let mut cluster = Sharded::start(&[1, 1]);
+    let [dir, users] = ["backup", "users"].map(|name| cluster.dir.path().join(name));
+    assert_eq!(cluster.ask(0, 0, "ACL SETUSER ada on >secret"), "+OK");
+    cluster.command(&format!("backup --all-shards --to {} --users-to {}", dir.display(), users.display()));
+    cluster.kill(1, 0);
+    cluster.restore(0, &dir.join("shard-1.backup"), &[]);
+    cluster.restore(1, &dir.join("shard-2.backup"), &["--users-from", &users.display().to_string()]);
+    (0..2).for_each(|shard| cluster.expect_soon(shard, 0, "AUTH ada secret", "+OK"));
 }

@@ -3,6 +3,7 @@
 mod part_file;
 mod rdb;
 mod save;
+mod shards;
 mod summary;
 
 use std::fs::File;

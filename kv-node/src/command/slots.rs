@@ -5,7 +5,7 @@
 //! work is done, it is checked again.
 
 use bytes::Bytes;
-use kv_store::{hash_tag, slot_of};
+use kv_store::{Outcome, hash_tag, slot_of};
 
 use crate::node::Node;
 use crate::node::access::rules::Rules;
@@ -125,23 +125,60 @@ pub(super) fn has_left(rules: &Rules, slot: u16) -> bool {
     matches!(rules.state_of(slot), SlotState::Arriving | SlotState::Elsewhere)
 }
 
-/// The state of the slots of a request, if it is worth waiting for newer rules: `Paused` or
-/// `Arriving`. `open` is the transaction that it may execute.
+/// Why it is worth waiting for newer rules before a request is checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unsettled {
+    Paused,
+    Arriving(u16),
+}
+
+/// `open` is the transaction that the request may execute.
 pub(crate) fn unsettled(
     rules: &Rules,
     request: Request<'_>,
     open: Option<(&Transaction, &Watches)>,
-) -> Option<SlotState> {
+) -> Option<Unsettled> {
     let own = rules.ownership.as_ref().filter(|own| own.paused().is_some() || own.incoming.is_some())?;
-    let is_unsettled = |state: &SlotState| matches!(state, SlotState::Paused | SlotState::Arriving);
+    let of_slot = |slot| match own.state_of(slot) {
+        SlotState::Paused => Some(Unsettled::Paused),
+        SlotState::Arriving => Some(Unsettled::Arriving(slot)),
+        SlotState::Served | SlotState::Elsewhere => None,
+    };
     match (request.command?.name, open) {
-        ("flushall" | "flushdb", _) => own.paused().map(|_| SlotState::Paused),
+        ("flushall" | "flushdb", _) => own.paused().map(|_| Unsettled::Paused),
         ("exec", Some((transaction, watched))) => {
             let queued = if let UsedSlots::One(slot) = transaction.slots { Some(slot) } else { None };
-            let slots = queued.into_iter().chain(watched.iter().map(|one| slot_of(&one.key)));
-            slots.map(|slot| own.state_of(slot)).find(is_unsettled)
+            queued.into_iter().chain(watched.iter().map(|one| slot_of(&one.key))).find_map(of_slot)
         }
-        _ => Some(own.state_of(slot_of_request(request)?)).filter(is_unsettled),
+        _ => of_slot(slot_of_request(request)?),
+    }
+}
+
+/// Whether a request on these keys that was checked against `before` passes under `now` too.
+pub(super) fn still_passes(before: &Rules, now: &Rules, keys: &[Bytes]) -> bool {
+    now.are_like(before) && keys.iter().all(|key| now.state_of(slot_of(key)) == before.state_of(slot_of(key)))
+}
+
+/// Replicates the ops of such a request, also if slots move meanwhile that it does not use.
+pub(super) async fn submit(
+    node: &Node,
+    checked: &Rules,
+    keys: &[Bytes],
+    ops: Vec<Bytes>,
+) -> Vec<Result<Outcome, Frame>> {
+    let (mut outcomes, mut version) = (Vec::new(), checked.version);
+    loop {
+        outcomes.extend(node.replication.submit(ops[outcomes.len()..].to_vec(), version).await);
+        let Some(refused) = outcomes.iter().position(|outcome| *outcome == Ok(Outcome::OtherRules)) else {
+            return outcomes;
+        };
+        let now = node.access.reload_rules();
+        let is_certain = outcomes[refused..].iter().all(|outcome| *outcome == Ok(Outcome::OtherRules));
+        if !is_certain || now.version == version || !still_passes(checked, &now, keys) {
+            return outcomes;
+        }
+        outcomes.truncate(refused);
+        version = now.version;
     }
 }
 

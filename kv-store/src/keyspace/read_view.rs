@@ -226,9 +226,9 @@ impl ReadView {
         self.settings.as_ref()?.get(name)
     }
 
-    /// Whether a key is in the slots of [`SLOTS_SETTING`](crate::SLOTS_SETTING), or there is no such
-    /// setting. Other keys are on their way from or to another store: ops treat them like all keys,
-    /// but they are never evicted, and cause no [notices](crate::Message::Notice).
+    /// Whether a key is in the slots of [`SLOTS_SETTING`](crate::SLOTS_SETTING), or there is no
+    /// such setting. Other keys are on their way from or to another store: ops treat them like all
+    /// keys, but they are never evicted, and cause no [notices](crate::Message::Notice).
     pub fn owns(&self, key: &[u8]) -> bool {
         let slots =
             self.settings.as_ref().and_then(|settings| settings.slots.as_ref()).filter(|_| self.has_level_5_settings);

@@ -35,7 +35,7 @@ use subtle::{Choice, ConstantTimeEq};
 pub(crate) use log::{Context, Refusals, Refused};
 pub(crate) use rights::Denied;
 pub(crate) use selector::Selector;
-pub(crate) use text::{has_spaces, merge_selectors};
+pub(crate) use text::{Lines, has_spaces, merge_selectors};
 
 /// The user of connections that have not logged in.
 pub(crate) const DEFAULT_USER: &[u8] = b"default";
@@ -94,6 +94,11 @@ impl Users {
     /// Whether there still is the user of this name who was added [`since`](User::since) then.
     pub(crate) fn has(&self, name: &[u8], since: Index) -> bool {
         self.get(name).is_some_and(|user| user.since == since)
+    }
+
+    /// Whether they are the same, whichever entries have set them.
+    pub(crate) fn are_like(&self, other: &Users) -> bool {
+        self.all == other.all
     }
 
     /// All users, in the order of their names.

@@ -10,6 +10,7 @@
 //! rules as `ACL LIST` shows them, so these are read by the same code as the arguments of `ACL
 //! SETUSER`. Names and patterns have no spaces. No word of a selector ends with a parenthesis.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -146,27 +147,42 @@ fn password_hash(text: &[u8]) -> Result<[u8; 32], RuleError> {
 impl Users {
     /// The text that the store keeps.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let line = |(name, user): (&Bytes, &User)| {
-            [b"user ", &name[..], format!(" {} ", user.since).as_bytes(), &user.describe()].concat()
-        };
-        std::iter::once(VERSION.to_vec()).chain(self.iter().map(line)).collect::<Vec<_>>().join(&b'\n')
+        Lines(self.iter().map(|(name, user)| (name.clone(), (user.since, user.describe().into()))).collect()).encode()
     }
 
     /// The users of such a text, which the entry `version` has set. `None` if a newer release has
     /// written it.
     pub(crate) fn decode(catalog: &Catalog, version: Index, text: &[u8]) -> Option<Users> {
+        let user = |(name, (since, rules)): (Bytes, (Index, Bytes))| {
+            Some((name, Arc::new(User::described(catalog, since, &rules)?)))
+        };
+        Some(Users { version, all: Lines::decode(text)?.0.into_iter().map(user).collect::<Option<_>>()? })
+    }
+}
+
+/// The stored text by name: [`User::since`] and the rules, which are not interpreted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Lines(pub(crate) BTreeMap<Bytes, (Index, Bytes)>);
+
+impl Lines {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let line = |(name, (since, rules)): (&Bytes, &(Index, Bytes))| {
+            [b"user ", &name[..], format!(" {since} ").as_bytes(), rules].concat()
+        };
+        std::iter::once(VERSION.to_vec()).chain(self.0.iter().map(line)).collect::<Vec<_>>().join(&b'\n')
+    }
+
+    /// `None` if a newer release has written it.
+    pub(crate) fn decode(text: &[u8]) -> Option<Lines> {
         let mut lines = text.split(|byte| *byte == b'\n');
-        if lines.next() != Some(VERSION) {
-            return None;
-        }
-        let mut users = Users { version, all: Default::default() };
-        for line in lines {
+        lines.next().filter(|version| *version == VERSION)?;
+        let user = |line: &[u8]| {
             let (name, rest) = split_once(line.strip_prefix(b"user ")?)?;
             let (since, rules) = split_once(rest)?;
             let since = Index::new(std::str::from_utf8(since).ok()?.parse().ok()?);
-            users.all.insert(Bytes::copy_from_slice(name), Arc::new(User::described(catalog, since, rules)?));
-        }
-        Some(users)
+            Some((Bytes::copy_from_slice(name), (since, Bytes::copy_from_slice(rules))))
+        };
+        lines.map(user).collect::<Option<_>>().map(Lines)
     }
 }
 
@@ -177,7 +193,7 @@ fn split_once(line: &[u8]) -> Option<(&[u8], &[u8])> {
 
 impl User {
     /// The user of a text from [`User::describe`]. `None` if a newer release has written it.
-    pub(crate) fn described(catalog: &Catalog, since: Index, rules: &[u8]) -> Option<User> {
+    fn described(catalog: &Catalog, since: Index, rules: &[u8]) -> Option<User> {
         let rules: Vec<Bytes> = rules.split(|byte| *byte == b' ').map(Bytes::copy_from_slice).collect();
         let mut user = User { since, ..User::new() };
         for rule in merge_selectors(&rules).ok()? {

@@ -13,7 +13,6 @@ use bytes::{Buf, Bytes};
 use clap::Args;
 use kv_store::{BackupError, BackupSummary, backup};
 use rustix::process::nice;
-use serde_json::json;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -23,7 +22,6 @@ use super::rdb::{self, RdbFormat, RdbSummary};
 use super::summary::{Shown, to_json};
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
-use crate::cli::remote::shards::{Fleet, ShardError};
 use crate::cli::settings::units::some_bytes;
 use crate::cli::{print_error, print_line};
 use crate::resp::Frame;
@@ -31,7 +29,7 @@ use crate::resp::Frame;
 /// How long a reply may take. It is longer than a node looks for a leader.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 /// A backup gets a tenth of the time of another thread that wants the same processor.
-const BACKGROUND_NICE: i32 = 10;
+pub(super) const BACKGROUND_NICE: i32 = 10;
 /// A node ends a backup that is not read for a minute.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Time between two reports of progress.
@@ -49,18 +47,18 @@ pub(super) struct SaveArgs {
     /// Output file, or - for standard output. The file appears only once it is complete
     #[arg(long, value_name = "FILE", required = true)]
     to: Option<PathBuf>,
-    /// Back up every shard of a sharded cluster. --to is then a new directory, with a file for each
-    #[arg(long, conflicts_with_all = ["force", "stale", "format"])]
+    /// Back up every shard of a sharded cluster. --to is then a directory, with a file for each
+    #[arg(long, conflicts_with_all = ["stale", "format"])]
     all_shards: bool,
     /// Also save the users, with their password hashes, to this file
     #[arg(long, value_name = "FILE")]
-    users_to: Option<PathBuf>,
+    pub(super) users_to: Option<PathBuf>,
     /// Write an RDB file for Redis or Valkey, instead of a backup for `kv-node restore`
     #[arg(long, value_enum)]
     format: Option<RdbFormat>,
     /// Overwrite the file if it exists
     #[arg(long)]
-    force: bool,
+    pub(super) force: bool,
     /// Back up this node's local state, which may be stale. Works without a quorum
     #[arg(long)]
     stale: bool,
@@ -70,9 +68,9 @@ pub(super) struct SaveArgs {
     bytes_per_second: Option<u64>,
     /// Print JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
     #[command(flatten)]
-    access: Access,
+    pub(super) access: Access,
 }
 
 /// What was written.
@@ -110,7 +108,7 @@ pub(super) fn run(args: &SaveArgs) -> ExitCode {
         return ExitCode::FAILURE;
     }
     if args.all_shards {
-        return save_shards(args, &addr, &to)
+        return super::shards::save(args, &addr, &to)
             .map_err(|error| print_error(format_args!("no backup was written: {error}")))
             .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
@@ -126,47 +124,8 @@ pub(super) fn run(args: &SaveArgs) -> ExitCode {
     status
 }
 
-/// The shards are saved one after the other. Each slot is in some file if none moves meanwhile.
-fn save_shards(args: &SaveArgs, addr: &str, to: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    if is_standard(to) || to.exists() {
-        return Err("with --all-shards, --to must name a directory that does not exist yet".into());
-    }
-    let addr = crate::cli::addresses::choose(addr, &args.access);
-    let mut fleet = Fleet::discover(addr, &args.access)?;
-    let shards = fleet.registered.clone();
-    let epochs = |fleet: &mut Fleet<'_>| -> Result<Vec<_>, ShardError> {
-        let epoch = |shard| Ok((shard, fleet.await_status(shard)?.ownership.map(|own| own.epoch)));
-        shards.iter().copied().map(epoch).collect()
-    };
-    let (before, mut summaries) = (epochs(&mut fleet)?, Vec::new());
-    let part = tempfile::Builder::new().suffix(".part").tempdir_in(resolved(to).parent().unwrap_or(to))?;
-    let publish_users = args.users_to.as_deref().map(|path| save_users(args, addr, path)).transpose()?;
-    let _ = nice(BACKGROUND_NICE);
-    for shard in &shards {
-        let (file, addresses) = (part.path().join(format!("shard-{shard}.backup")), fleet.address_list(*shard));
-        let addr = crate::cli::addresses::choose(&addresses, &args.access);
-        if let Saved::Backup(summary) = write_to(&file, false, |out| receive(addr, args, out, &file))? {
-            summaries.push((shard, summary));
-        }
-    }
-    if epochs(&mut fleet)? != before {
-        return Err("slots have moved meanwhile: run it again when the resharding is done".into());
-    }
-    fs::rename(part.path(), to)?;
-    fs::File::open(resolved(to).parent().unwrap_or(to))?.sync_all()?;
-    publish_users.map_or(Ok(()), |publish| publish())?;
-    if args.json {
-        let shards: Vec<_> =
-            summaries.iter().map(|(shard, summary)| json!({ "shard": shard, "backup": to_json(summary) })).collect();
-        print_line(json!({ "shards": shards }));
-    } else {
-        summaries.iter().for_each(|(shard, summary)| print_line(format_args!("shard {shard}:\n{}", Shown(summary))));
-    }
-    Ok(())
-}
-
 /// One spelling of the path of a file that need not exist.
-fn resolved(path: &Path) -> PathBuf {
+pub(super) fn resolved(path: &Path) -> PathBuf {
     let resolve = || Some(Path::new(".").join(path.parent()?).canonicalize().ok()?.join(path.file_name()?));
     resolve().unwrap_or_else(|| path.to_owned())
 }
@@ -243,7 +202,11 @@ pub(super) fn write_to(to: &Path, replaces: bool, write: impl FnOnce(&mut dyn Wr
 }
 
 /// Writes the file of the users. Returns what publishes it, once the backup is complete.
-fn save_users(args: &SaveArgs, addr: &str, to: &Path) -> Result<impl FnOnce() -> Result<(), SaveError>, SaveError> {
+pub(super) fn save_users(
+    args: &SaveArgs,
+    addr: &str,
+    to: &Path,
+) -> Result<impl FnOnce() -> Result<(), SaveError>, SaveError> {
     let failed = |source| SaveError::Write { path: to.to_owned(), source };
     let users = crate::cli::restore::users::fetch(&mut Client::connect_with(addr, ANSWER_TIME_MAX, &args.access)?)?;
     let mut file = PartFile::create(to, args.force).map_err(failed)?;
@@ -252,7 +215,7 @@ fn save_users(args: &SaveArgs, addr: &str, to: &Path) -> Result<impl FnOnce() ->
 }
 
 /// Copies a backup from the node to `out`, which is the file `to`, and verifies it.
-fn receive(addr: &str, args: &SaveArgs, out: &mut dyn Write, to: &Path) -> Outcome {
+pub(super) fn receive(addr: &str, args: &SaveArgs, out: &mut dyn Write, to: &Path) -> Outcome {
     let mut client = Client::connect_with(addr, ANSWER_TIME_MAX, &args.access)?;
     let request = [Some("KV.BACKUP"), args.stale.then_some("STALE"), args.format.map(RdbFormat::option)];
     let fields = client.call(&request.into_iter().flatten().collect::<Vec<_>>()).map_err(|error| match error {

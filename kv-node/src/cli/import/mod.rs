@@ -116,19 +116,25 @@ pub(super) fn run(args: &ImportArgs) -> ExitCode {
 
 fn import(args: &ImportArgs) -> Result<(), Error> {
     let connect = |address: &String| Target::connect(address, &args.access, args.skip_unsupported);
-    let target = args.addr.as_ref().map(connect).transpose()?;
+    let mut target = args.addr.as_ref().map(connect).transpose()?;
     if args.users {
         return users::run(args, target);
     }
     if let Some(path) = &args.file {
         return files::import(args, path, target);
     }
+    let is_sharded = target.as_mut().is_some_and(|target| target.lanes()[0].slots.is_some());
+    let source = || {
+        let mut source = Source::new(&args.source)?;
+        is_sharded.then(|| source.allow_kv(args.cut_over));
+        Ok::<_, Error>(source)
+    };
     match target {
         Some(target) if args.finish => finish(target),
-        Some(mut target) if args.compare => compare::run(&Source::new(&args.source)?, &mut target),
-        Some(target) if !args.dry_run => migrate(args, &Source::new(&args.source)?, target),
-        target if args.scan => scan::dry_run(&Source::new(&args.source)?, target),
-        target => follow::dry_run(&Source::new(&args.source)?, target),
+        Some(mut target) if args.compare => compare::run(&source()?, &mut target),
+        Some(target) if !args.dry_run => migrate(args, &source()?, target),
+        target if args.scan => scan::dry_run(&source()?, target),
+        target => follow::dry_run(&source()?, target),
     }
 }
 

@@ -9,11 +9,13 @@ use super::error::{Error, code_of};
 use super::shards::{self, Primary};
 use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::{Access, TlsAccess};
+use crate::node::status::NodeStatus;
 use crate::resp::Frame;
 use crate::util::hex::parse_byte;
 
 /// The longest string that Redis sends by default.
 const BULK_BYTES_MAX: usize = 512 << 20;
+const USE_BACKUP: &str = "use kv-node backup and restore";
 /// As Redis' `repl-timeout`.
 pub(super) const SILENCE_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -43,6 +45,8 @@ pub(super) struct SourceArgs {
 
 /// A primary, and the servers that may replace it.
 pub(super) struct Source {
+    /// Why a kv-node cannot be the source. It could be the target itself, which would be flushed.
+    refuses_kv: Option<&'static str>,
     servers: Vec<Server>,
     access: Access,
     passwords: Vec<Vec<u8>>,
@@ -70,7 +74,14 @@ impl Source {
             TlsAccess::new(args.from_tls_authority.clone(), args.from_tls_cert.clone(), args.from_tls_key.clone());
         let passwords = Access::new(TlsAccess::default(), args.from_password_file.clone()).passwords();
         let (passwords, psync_command) = (passwords.map_err(Error::fatal)?, args.psync_command.clone());
-        Ok(Source { servers, access: Access::new(tls, None), passwords, psync_command })
+        Ok(Source { servers, access: Access::new(tls, None), passwords, psync_command, refuses_kv: Some(USE_BACKUP) })
+    }
+
+    /// Lets an unsharded kv be the source, because the target is sharded.
+    pub(super) fn allow_kv(&mut self, cuts_over: bool) {
+        // `CLIENT PAUSE` holds the clients of one node only.
+        let advice = "instead of --cut-over, stop its clients, run --compare, end the importer, and run --finish";
+        self.refuses_kv = cuts_over.then_some(advice);
     }
 
     /// Connects to the server with the data, or to each primary of a Redis Cluster.
@@ -107,11 +118,12 @@ impl Source {
             connected.and_then(|client| client.log_in(server.user.as_deref(), passwords)).map_err(of_redis)?;
         client.replies.bulk_bytes_max = BULK_BYTES_MAX;
         client.call(&["PING"]).map_err(of_redis)?;
-        // It could be the target itself, which would be flushed.
-        if client.call(&["KV.STATUS"]).is_ok() {
-            return Err(Error::Fatal(format!("{} is a kv-node: use kv-node backup and restore", server.address)));
+        let Ok(Frame::Bulk(status)) = client.call(&["KV.STATUS"]) else { return Ok(client) };
+        let is_unsharded = serde_json::from_slice::<NodeStatus>(&status).is_ok_and(|status| status.shard.is_none());
+        match self.refuses_kv.or((!is_unsharded).then_some(USE_BACKUP)) {
+            Some(advice) => Err(Error::Fatal(format!("{} is a kv-node: {advice}", server.address))),
+            None => Ok(client),
         }
-        Ok(client)
     }
 }
 

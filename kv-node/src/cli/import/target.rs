@@ -215,7 +215,7 @@ impl Target {
             self.lanes.iter().any(|lane| !lane.gathered.ops.is_empty()),
         )?;
         let is_sharded = self.lanes[0].slots.is_some();
-        let what = is_sharded.then(|| failure(&command, "its keys are in several slots")).unwrap_or_default();
+        let what = if is_sharded { failure(&command, "its keys are in several slots") } else { String::new() };
         let parts = if is_sharded { by_slot(command) } else { Some(vec![(None, command)]) };
         match parts.is_some() {
             false if !self.skips_failures => return Err(Error::unless_skipped(&what)),

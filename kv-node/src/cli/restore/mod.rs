@@ -31,6 +31,8 @@ use crate::archive::{Address, Findings, Hints, ReadError, Reader, Restored, Seen
 use crate::auth::users::SETTING;
 use crate::node::access::protection::BOOTSTRAP_MARK;
 use crate::node::ownership::Ownership;
+use crate::node::replication::levels::Feature;
+use crate::node::shards::common::items::forgetting_ops;
 
 /// The exit status after restoring a state that may be wrong.
 const UNVERIFIED: u8 = 3;
@@ -125,6 +127,13 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
         let (mut machine, (summary, findings)) = load(args, secret)?;
         let of_archive = machine.setting(SETTING).filter(|_| args.with_users).map(|users| users.to_vec());
         (kept, shard) = (settings::kept_of(&machine), Ownership::of(&machine).map(|ownership| ownership.shard));
+        if shard.is_some() {
+            machine.set_level(Feature::Shards.level());
+            machine.replace_settings(b"");
+            for op in forgetting_ops() {
+                machine.apply(summary.last.index, 0, &op);
+            }
+        }
         // The state of an archive becomes like that of a backup: the new cluster raises its level
         // by itself, and has only the settings that are added here.
         machine.set_level(1);

@@ -1,6 +1,7 @@
 //! The options for settings that all nodes have together. They are only the first values: a restart
 //! with an old file must not undo a `CONFIG SET`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -14,6 +15,7 @@ use crate::cli::settings::units::bytes;
 use crate::node::pubsub::notifications::Classes;
 use crate::node::replication::first_values::set_if_unset;
 use crate::node::replication::levels::Feature;
+use crate::node::shards::Shards;
 
 /// How long a new cluster may take to reach the feature level that has formulas.
 const LEVEL_TIME_MAX: Duration = Duration::from_secs(60);
@@ -45,7 +47,12 @@ fn classes(text: &str) -> Result<String, &'static str> {
 
 impl FirstSettings {
     /// Gives a new cluster these settings when it has a leader. Those of an older one stay.
-    pub(super) async fn apply(self, replica: Replica<Store>, is_restored: bool) {
+    pub(super) async fn apply(self, replica: Replica<Store>, is_restored: bool, shards: Option<Arc<Shards>>) {
+        if let Some(shards) = shards
+            && !shards.is_first().await
+        {
+            return;
+        }
         let policy = Some(self.maxmemory_policy).filter(|policy| *policy != EvictionPolicy::NoEviction);
         let classes = Some(self.notify_keyspace_events.as_bytes()).filter(|classes| !classes.is_empty());
         let setting = |name, value| Op::SetSetting { name, value: Some(value), is_rule: false };

@@ -370,7 +370,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     if is_reachable && !node.access.always_authenticates() {
         tokio::spawn(warn_if_open(node.clone(), replica.clone()));
     }
-    tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored));
+    tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored, node.shards.clone()));
     monitoring.spawn(defrag::run(replica.clone().into()));
     let archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
     info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");

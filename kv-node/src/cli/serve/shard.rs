@@ -37,9 +37,10 @@ pub(in crate::cli) struct ShardArgs {
 }
 
 impl ShardArgs {
-    /// The most sockets of the bus: one to each shard, and one from each listed node.
+    /// The most sockets of the bus: for reports and for calls, one to each shard and one from each
+    /// listed node.
     pub(super) fn sockets_count(&self) -> u64 {
-        2 * self.shard_peers.len() as u64
+        4 * self.shard_peers.len() as u64
     }
 }
 

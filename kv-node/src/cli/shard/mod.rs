@@ -1,7 +1,7 @@
 //! `kv-node shard`: shows the shards of a cluster, adds and removes them, and moves slots.
 //!
-//! The plan is made here, and each of its moves is carried out by a shard. If this program ends, the
-//! running move is finished, and the same command goes on with the rest.
+//! The plan is made here, and each of its moves is carried out by a shard. If this program ends,
+//! the running move is finished, and the same command goes on with the rest.
 
 mod plan;
 pub(super) mod report;

@@ -13,6 +13,7 @@ use crate::command::table::Command;
 use crate::command::{Action, Read, integer};
 use crate::node::client::Client;
 use crate::node::client::flush::reply_to_flush;
+use crate::node::ownership::Ownership;
 use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE};
@@ -130,7 +131,13 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: READ,
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         summary: "Returns a random key.",
-        run: |_, _| Ok(Action::read(1, |view| random_key(&view.database()))),
+        run: |client, _| {
+            // It passes over the keys of other shards' slots.
+            let has_others =
+                |own: &Ownership| own.incoming.is_some() || own.paused().is_some() || !own.leftovers.is_empty();
+            let cost = if client.rules.ownership.as_ref().is_some_and(has_others) { LONG } else { 1 };
+            Ok(Action::read(cost, |view| random_key(&view.database())))
+        },
         ..KEYSPACE
     },
     Command {

@@ -7,16 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv_store::{Failure, Index, Op, Outcome, ReadView, Space, Version};
+use kv_store::{Failure, Op, Outcome, ReadView, Space, Version};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::dump::serialize;
 use crate::command::args::Arguments;
+use crate::command::slots;
 use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::Node;
+use crate::node::access::rules::Rules;
 use crate::node::client::Client;
 use crate::node::clients::watched::unchanged;
 use crate::node::replication::errors::reply_to_write;
@@ -86,7 +88,7 @@ fn after_keys(request: &[Bytes]) -> Option<usize> {
 struct Migration {
     node: Arc<Node>,
     /// The version of the users that the request was checked against.
-    users: Index,
+    rules: Arc<Rules>,
     space: Space,
     host: String,
     /// `None` if the argument is no port.
@@ -128,7 +130,7 @@ fn migrate(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
     let timeout_ms = u64::try_from(integer(&request[5])?).ok().filter(|ms| *ms > 0);
     let migration = Migration {
         node: Arc::clone(&client.node),
-        users: client.rules.version,
+        rules: Arc::clone(&client.rules),
         space: client.database,
         host: String::from_utf8_lossy(&request[1]).into_owned(),
         port: parse_integer(&request[2]).and_then(|port| port.try_into().ok()),
@@ -146,7 +148,7 @@ impl Migration {
     /// After an error about one key it goes on with the others, and then returns the first.
     async fn run(&self) -> Result<Frame, Frame> {
         // The TTLs that are sent count from now, and the state has the users that are in force.
-        self.node.replication.advance_clock(self.users).await?;
+        self.node.replication.advance_clock(self.rules.version).await?;
         let mut left: Vec<&Bytes> =
             self.read(|view| Ok(self.keys.iter().filter(|key| view.get(key).is_some()).collect()))?;
         left.sort_unstable();
@@ -174,17 +176,17 @@ impl Migration {
         outcome.map(|()| if has_sent { Frame::OK } else { no_key() })
     }
 
-    /// Reads the database as it is now, unless the users have changed. A view keeps all that is
-    /// overwritten in memory, so none is held while the target is awaited.
+    /// Reads the database as it is now, unless the rules for it have changed. A view keeps all that
+    /// is overwritten in memory, so none is held while the target is awaited.
     fn read<T>(&self, work: impl FnOnce(&ReadView) -> Result<T, CommandError>) -> Result<T, Frame> {
         block(|| {
             let mut view = None;
             self.node.backend.read(&mut |state| view = Some(state.space(self.space)));
             let view = view.expect("the backend has called the closure");
-            if view.rules() != self.users {
+            if !slots::still_passes(&self.rules, &self.node.access.rules_of(&view), &self.keys) {
                 // The next attempt is checked against the new ones.
                 self.node.access.reload_rules();
-                return Err(Frame::error("TRYAGAIN the ACL users have changed meanwhile: send it again"));
+                return Err(Frame::error("TRYAGAIN the ACL users or the slots have changed meanwhile: send it again"));
             }
             work(&view).map_err(CommandError::into_frame)
         })
@@ -233,7 +235,7 @@ impl Migration {
             let op = Op::Transaction { conditions, then, otherwise, failure: Failure::GoOn };
             Bytes::from(op.encode().expect("a stored key is within all limits"))
         };
-        let outcomes = self.node.replication.submit(keys.iter().map(op).collect(), self.users).await;
+        let outcomes = slots::submit(&self.node, &self.rules, &self.keys, keys.iter().map(op).collect()).await;
         let mut clock_ms = 0;
         self.node.backend.read(&mut |state| clock_ms = state.clock_ms());
         keys.iter().zip(outcomes).try_for_each(|(Sent { key, deadline_ms, .. }, outcome)| {

@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{Outcome, ReadView, Slots};
+use kv_store::{ReadView, Slots};
 
 use super::admin::OWN;
 use crate::command::Action;
@@ -151,10 +151,7 @@ async fn set_entry(shards: &Shards, shard: u64, addresses: &[String]) -> Result<
         (is_empty || !addresses.is_empty()).then_some(()).ok_or_else(refusal)
     };
     shards.host().current().await?;
-    match shards.host().submit_while(&[directory::entry_op(shard, addresses)], check).await?[..] {
-        [Outcome::Done] => {}
-        _ => return Err(Failure::Refused("this shard is at its memory limit".to_owned())),
-    }
+    shards.host().submit_while(&[directory::entry_op(shard, addresses)], check).await?;
     shards.spread().await.map_err(|missing| Failure::Busy(format!("the change has not reached {missing} yet")))?;
     Ok(Frame::OK)
 }

@@ -15,6 +15,7 @@ use kv_store::{
 use tokio::time::timeout;
 
 use crate::command::Action;
+use crate::command::slots;
 use crate::command::table::{Command, help};
 use crate::node::Node;
 use crate::node::access::protection::{self, yes_or_no};
@@ -279,7 +280,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     if client.in_transaction_or_script && !ops.is_empty() {
         return Err(CommandError::other("ERR CONFIG SET of a replicated setting is not allowed inside a transaction"));
     }
-    let (node, users) = (Arc::clone(&client.node), client.rules.version);
+    let (node, rules) = (Arc::clone(&client.node), Arc::clone(&client.rules));
     let finish = move |node: &Node, outcome| {
         if outcome == Outcome::Done {
             live.iter().for_each(|(setting, value)| (setting.value)(node).store(*value, Relaxed));
@@ -290,7 +291,7 @@ fn set(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         0 => Ok(Action::Reply(finish(&node, Outcome::Done))),
         1 => Action::write(&Op::decode(&ops[0])?, move |outcome| finish(&node, outcome)),
         _ => Action::wait(async move {
-            let outcomes = node.replication.submit(ops.into_iter().map(Bytes::from).collect(), users).await;
+            let outcomes = slots::submit(&node, &rules, &[], ops.into_iter().map(Bytes::from).collect()).await;
             let failure = outcomes.into_iter().find(|outcome| *outcome != Ok(Outcome::Done));
             Ok(match failure.unwrap_or(Ok(Outcome::Done)) {
                 Ok(Outcome::OtherRules) => Frame::error("TRYAGAIN the ACL users have changed meanwhile: send it again"),

@@ -96,8 +96,8 @@ impl PubSub {
         self.listeners.lock().of_log.deliver(self, &message, Some(Instant::now()));
     }
 
-    /// Slots have left this shard. Empties the client-side caches, and wakes the subscribers, so that
-    /// they end their subscriptions to shard channels of those slots.
+    /// Slots have left this shard. Empties the client-side caches, and wakes the subscribers, so
+    /// that they end their subscriptions to shard channels of those slots.
     pub(crate) fn report_lost_slots(&self) {
         self.dispatch();
         let (registry, nothing) =

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_store::{Op, PutManyCondition, ReadView, Space};
+use kv_store::{Failure, Op, PutManyCondition, ReadView, Space};
 
 use crate::node::ownership::Ownership;
 
@@ -41,5 +41,10 @@ pub(crate) fn registered(state: &ReadView, own: &Ownership) -> Vec<u64> {
 pub(crate) fn entry_op(shard: u64, addresses: &[String]) -> Bytes {
     let (key, value) = (format!("{PREFIX}{shard}"), addresses.join(","));
     let op = Op::PutMany { pairs: vec![(key.as_bytes(), value.as_bytes())], condition: PutManyCondition::Always };
-    op.in_space(Space::SYSTEM).encode().expect("within all limits").into()
+    // A full cluster must be able to grow.
+    let (then, failure) = (vec![op.in_space(Space::SYSTEM)], Failure::UndoWithoutMemoryLimit);
+    Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure }
+        .encode()
+        .expect("within all limits")
+        .into()
 }

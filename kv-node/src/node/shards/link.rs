@@ -158,7 +158,8 @@ impl Host for Shards {
     fn call(&self, shard: u64, request: Message<Request>, time_max: Duration) -> BoxFuture<'_, Reply> {
         Box::pin(async move {
             let reply = timeout(time_max, self.call_leader(shard, &request));
-            // A leader that hangs keeps its connections, so only the report of its successor shows it.
+            // A leader that hangs keeps its connections, so only the report of its successor shows
+            // it.
             tokio::select! {
                 biased;
                 reply = reply => reply.unwrap_or_else(|_| Err(Failure::Interrupted(format!("shard {shard} has not answered in time")))),

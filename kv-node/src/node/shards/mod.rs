@@ -5,7 +5,7 @@
 //! shards comes over the [`bus`], and may be stale: that costs a client a redirect, never a write.
 
 pub(crate) mod bus;
-mod common;
+pub(crate) mod common;
 pub(crate) mod directory;
 mod link;
 pub(crate) mod map;
@@ -23,7 +23,7 @@ use parking_lot::RwLock;
 use tokio::time::{sleep, timeout};
 
 use self::link::{Dial, Idle};
-use self::map::Shard;
+use self::map::{Owner, Shard};
 use self::moves::calls::Failure;
 use self::moves::host::Host;
 use self::moves::steward::Steward;
@@ -31,7 +31,7 @@ use crate::node::access::Access;
 use crate::node::access::rules::Rules;
 use crate::node::calls;
 use crate::node::options::ShardOptions;
-use crate::node::ownership::Ownership;
+use crate::node::ownership::{Ownership, SlotState};
 use crate::node::pubsub::PubSub;
 use crate::node::replication::Replication;
 
@@ -52,7 +52,7 @@ pub(crate) struct Shards {
     dial: OnceLock<Dial>,
     idle: Idle,
     merging: tokio::sync::Mutex<()>,
-    /// Held by the one request that looks for the end of a pause.
+    /// The requests that wait take turns to look at the state.
     looking: tokio::sync::Mutex<()>,
 }
 
@@ -79,11 +79,36 @@ impl Shards {
     /// Waits until this node knows rules under which requests need not pause. Returns `false` if
     /// that takes too long.
     pub(crate) async fn await_handover(&self) -> bool {
-        let is_paused = |rules: &Rules| rules.ownership.as_ref().is_some_and(|own| own.paused().is_some());
+        self.await_end_of(|rules| rules.ownership.as_ref().is_some_and(|own| own.paused().is_some())).await
+    }
+
+    /// Whether the options of this node give the cluster its first settings. A shard that comes
+    /// later takes those of the others. It waits until this shard is live.
+    pub(crate) async fn is_first(&self) -> bool {
+        let rules = self.access.rules.wait_for(|rules| rules.ownership.is_some()).await;
+        let is_founder = rules.ownership.as_ref().is_some_and(|own| own.founders.contains(&own.shard));
+        is_founder && !common::items::has_settings(&self.local())
+    }
+
+    /// Waits while a slot is released to this shard, and this node does not serve it yet.
+    pub(crate) async fn await_arrival(&self, slot: u16) {
+        let is_due = |rules: &Rules| {
+            rules.state_of(slot) == SlotState::Arriving
+                && self.owner(slot, rules.ownership.as_ref()) == Owner::ThisShardSoon
+        };
+        if is_due(&*self.access.fetch_rules().await) {
+            self.await_end_of(is_due).await;
+        }
+    }
+
+    /// Returns `false` if it takes too long until this node knows rules of which this is not true.
+    async fn await_end_of(&self, holds: impl Fn(&Rules) -> bool) -> bool {
         let over = async {
-            let _turn = self.looking.lock().await;
-            while is_paused(&self.access.reload_rules()) {
-                sleep(PAUSE_INTERVAL).await;
+            while holds(&self.access.reload_rules()) {
+                tokio::select! {
+                    _ = self.access.rules.wait_for(|rules| !holds(rules)) => {}
+                    () = async { let _turn = self.looking.lock().await; sleep(PAUSE_INTERVAL).await } => {}
+                }
             }
         };
         timeout(PAUSE_MAX, over).await.is_ok()

@@ -22,9 +22,9 @@ pub(crate) mod host;
 pub(crate) mod orders;
 mod planted;
 pub(crate) mod progress;
-#[cfg(test)]
-mod simulation;
 mod source;
 pub(crate) mod steward;
 pub(crate) mod target;
+#[cfg(test)]
+mod tests;
 mod transfer;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::{Op, Parked, ReadView, Slots, Space, end_of_prefix, slot_of};
+use kv_store::{Parked, ReadView, Slots, Space, end_of_prefix, slot_of};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -32,8 +32,8 @@ const FROZEN_TIME_MAX: Duration = Duration::from_millis(70);
 const FROZEN_CALL_TIME_MAX: Duration = Duration::from_millis(250);
 /// A pop that is parked for this long is not about to be delivered.
 const PARKED_LONG: Duration = Duration::from_millis(100);
-/// After this time, the node of an at-most-once pop counts as dead.
-const PARKED_TIME_MAX: Duration = Duration::from_secs(10);
+/// After this time, the move is rolled back: only the node of an at-most-once pop knows its fate.
+const PARKED_TIME_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Source<'a> {
     host: &'a dyn Host,
@@ -161,7 +161,7 @@ impl Source<'_> {
             transfer.call_time_max = WORK_TIME_MAX;
             let are_equal = self.round(transfer, Step::Switching, b"").await?;
             let took = started.elapsed();
-            if self.has_stuck_pops(&transfer.state, &mut parked).await? {
+            if self.has_stuck_pops(&transfer.state, &mut parked)? {
                 sleep(WAIT_PAUSE).await;
                 first_try = Instant::now();
                 continue;
@@ -199,18 +199,15 @@ impl Source<'_> {
     }
 
     /// Whether a freeze would wait in vain for parked pops. `seen` has since when each is known.
-    async fn has_stuck_pops(&self, state: &ReadView, seen: &mut BTreeMap<Bytes, Instant>) -> Result<bool, Failure> {
+    fn has_stuck_pops(&self, state: &ReadView, seen: &mut BTreeMap<Bytes, Instant>) -> Result<bool, Failure> {
         let since = |name: Bytes| {
             let since = seen.get(&name).copied().unwrap_or_else(Instant::now);
             (name, since)
         };
         *seen = parked_in(state, &self.outgoing.slots).into_iter().map(since).collect();
-        let dead =
-            seen.iter().filter(|(name, since)| name.starts_with(AT_MOST_ONCE) && since.elapsed() > PARKED_TIME_MAX);
-        let delete =
-            |name| Op::Delete { keys: vec![name] }.in_space(Space::SYSTEM).encode().expect("it was stored").into();
-        let deletions: Vec<Bytes> = dead.map(|(name, _)| delete(name)).collect();
-        self.host.submit_while(&deletions, |_, _| Ok(())).await?;
+        if seen.values().any(|since| since.elapsed() > PARKED_TIME_MAX) {
+            return Err(Failure::Refused("a node with an undelivered pop is down: start it, or remove it".to_owned()));
+        }
         let is_stuck = seen.values().any(|since| since.elapsed() > PARKED_LONG);
         self.progress.lock().obstacle = is_stuck.then(|| "a blocking pop has not reached its client yet".to_owned());
         Ok(is_stuck)

@@ -18,6 +18,8 @@ use crate::node::options::ShardOptions;
 use crate::node::ownership::{Ownership, Phase};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// For each shard, a confirmation waits this long before it is tried again.
+const CONFIRM_PAUSE: Duration = Duration::from_millis(20);
 /// How often a target asks whether its source goes on.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A shard logs why it waits only after this time, and again at this interval.
@@ -87,7 +89,12 @@ impl Steward {
         failures: &mut u32,
     ) -> Result<(), Failure> {
         if !own.is_confirmed_by(host.cluster().as_deref()) {
-            return claim::confirm(host, own, &options.numbers()).await;
+            let result = claim::confirm(host, own, &options.numbers()).await;
+            if result.is_err() {
+                // Each try asks all shards, and all of them may be trying.
+                sleep(CONFIRM_PAUSE * options.peers.len() as u32).await;
+            }
+            return result;
         }
         let result = match own.outgoing.as_ref().map(|outgoing| outgoing.phase) {
             Some(Phase::Released { .. }) => {

@@ -6,10 +6,9 @@ use kv_store::Space;
 
 use super::plan::{Planned, plan};
 use super::{Batch, Outdated, PendingWork};
-use crate::command::slots;
+use crate::command::slots::{self, Unsettled};
 use crate::node::Node;
 use crate::node::client::Client;
-use crate::node::ownership::SlotState;
 use crate::node::replication::staleness::Staleness;
 use crate::resp::{Frame, Protocol};
 use crate::spec::{CommandError, Request};
@@ -37,9 +36,9 @@ impl Batch<'_> {
             });
             let is_paused = outdated.iter().map(|one| (one.slot, &one.again)).chain(waiting).any(|(slot, again)| {
                 let open = again.as_ref().map(|executed| (&executed.transaction, &executed.watched));
-                slots::unsettled(&client.rules, self.requests[slot], open) == Some(SlotState::Paused)
+                slots::unsettled(&client.rules, self.requests[slot], open) == Some(Unsettled::Paused)
             });
-            if !is_paused || !await_rules(&client.node, SlotState::Paused).await {
+            if !is_paused || !await_rules(&client.node, Unsettled::Paused).await {
                 return;
             }
             client.follow_rules();
@@ -49,7 +48,7 @@ impl Batch<'_> {
     /// Some jobs have met a hand-over. Returns whether that is over, so that they can run again.
     pub(super) async fn may_repeat_jobs(client: &Client) -> bool {
         client.node.access.fetch_rules().await;
-        await_rules(&client.node, SlotState::Paused).await && client.node.access.rules.version() != client.rules.version
+        await_rules(&client.node, Unsettled::Paused).await && client.node.access.rules.version() != client.rules.version
     }
 
     /// Handles requests once more, because other rules were in force than those that they were
@@ -96,19 +95,20 @@ impl Batch<'_> {
 }
 
 /// See [`slots::unsettled`].
-pub(super) fn unsettled(client: &Client, request: Request<'_>) -> Option<SlotState> {
+pub(super) fn unsettled(client: &Client, request: Request<'_>) -> Option<Unsettled> {
     slots::unsettled(&client.rules, request, client.transaction.as_ref().map(|open| (open, &client.watched)))
 }
 
 /// Waits for rules that may settle a slot in this state. Returns whether to wait again if they do
 /// not.
-async fn await_rules(node: &Node, state: SlotState) -> bool {
+async fn await_rules(node: &Node, state: Unsettled) -> bool {
     match (&node.shards, state) {
-        (Some(shards), SlotState::Paused) => shards.await_handover().await,
-        _ => {
-            node.access.fetch_rules().await;
+        (Some(shards), Unsettled::Paused) => shards.await_handover().await,
+        (Some(shards), Unsettled::Arriving(slot)) => {
+            shards.await_arrival(slot).await;
             false
         }
+        (None, _) => false,
     }
 }
 

@@ -163,7 +163,6 @@ fn heavy_the_simulation_finds_planted_mistakes() {
     {
         PLANTED.set(Some(mistake));
         let found = (0..100).find(|seed| !simulate(*seed).0.is_empty());
-        println!("{mistake:?}: seed {found:?}");
         assert!(found.is_some(), "{mistake:?}");
     }
 }
