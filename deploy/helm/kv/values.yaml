@@ -110,7 +110,7 @@ backup:
   existingClaim: ""
   # One CronJob each. It replaces /backup/KEY.backup and /backup/KEY.users once the new backup is complete, so there are
   # as many backups as schedules. Set a schedule to null to remove it.
-  # Shards are saved one after the other, to /backup/KEY.shard-N.backup. If slots move meanwhile, the files may lack some.
+  # With shards, KEY.backup is a directory with a file for each.
   schedules:
     odd-days: "0 3 1-31/2 * *"
     even-days: "0 3 2-30/2 * *"
@@ -122,8 +122,8 @@ backup:
 restore:
   # While this is set, the release runs no nodes, and restores to the empty volume of the first one. It is a file such
   # as /backup/weekly.backup, /archive/kv, s3://BUCKET/PREFIX, or - for the standard input of the pod NAME-restore.
-  # With the same value, each shard finds its own file or archive, or has the pod NAME-shard-N-restore. A directory of
-  # `kv-node backup --all-shards` in /backup works too. Set `shards` to the number that was backed up.
+  # With the same value, each shard finds its own file or archive, or has the pod NAME-shard-N-restore.
+  # Set `shards` to the number that was backed up.
   from: ""
   # Options of kv-node restore, such as [--to-time, "2026-05-01 12:00:00", --with-users].
   args: []

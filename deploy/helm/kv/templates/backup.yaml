@@ -19,24 +19,17 @@ spec:
         spec:
           {{- include "kv.pod" . | nindent 10 }}
           restartPolicy: Never
-          {{- /* One shard after the other. --all-shards cannot replace an earlier backup. */}}
-          {{- range $index, $shard := include "kv.shards" . | fromJsonArray }}
-          {{- with set (omit $) "shard" $shard }}
-          {{- $isLast := eq (int $shard) (int .Values.shards) }}
-          {{- if $isLast }}
           containers:
-          {{- else if not $index }}
-          initContainers:
-          {{- end }}
-            - name: backup{{ with $shard }}-{{ . }}{{ end }}
+            - name: backup
               {{- include "kv.container" . | nindent 14 }}
               args:
                 - backup
                 - --force
-                - --to=/backup/{{ $key }}{{ with $shard }}.shard-{{ . }}{{ end }}.backup
-                {{- if $isLast }}
-                - --users-to=/backup/{{ $key }}.users
+                {{- if .Values.shards }}
+                - --all-shards
                 {{- end }}
+                - --to=/backup/{{ $key }}.backup
+                - --users-to=/backup/{{ $key }}.users
                 {{- with .Values.backup.bytesPerSecond }}
                 - --bytes-per-second={{ . }}
                 {{- end }}
@@ -48,8 +41,6 @@ spec:
               volumeMounts:
                 - {name: backup, mountPath: /backup}
                 {{- include "kv.items" (list (include "kv.accessMounts" .) 16) }}
-          {{- end }}
-          {{- end }}
           volumes:
             - name: backup
               persistentVolumeClaim: {claimName: {{ quote .Values.backup.existingClaim }}}

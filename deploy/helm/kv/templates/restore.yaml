@@ -10,8 +10,6 @@
 {{- if or (not .shard) (eq $from "-") -}}
 {{- else if not (hasPrefix "/backup/" $from) -}}
 {{- $from = include "kv.archiveOf" (list $from .shard) -}}
-{{- else if hasSuffix ".backup" $from -}}
-{{- $from = printf "%s.shard-%v.backup" (trimSuffix ".backup" $from) .shard -}}
 {{- else -}}
 {{- $from = printf "%s/shard-%v.backup" (trimSuffix "/" $from) .shard -}}
 {{- end -}}
