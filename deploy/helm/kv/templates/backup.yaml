@@ -34,7 +34,7 @@ spec:
                 - --bytes-per-second={{ . }}
                 {{- end }}
               env:
-                - {name: KV_ADDR, value: {{ include "kv.addresses" . | quote }}}
+                - {name: KV_ADDR, value: {{ include "kv.ofAllShards" (list . "kv.addresses") | quote }}}
                 {{- include "kv.items" (list (include "kv.accessEnv" .) 16) }}
               resources: {{- toYaml .Values.taskResources | nindent 16 }}
               terminationMessagePolicy: FallbackToLogsOnError
