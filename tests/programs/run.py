@@ -10,7 +10,8 @@ Each program is a file in python/, node/ or ruby/. It gets the address of a foll
 those of the other follower and the leader in KV_OTHER_URLS. When it prints 'kill the leader' it
 waits for a line of input; by then the cluster has another leader. The processes that it starts are
 killed when it exits. A Python program whose packages conflict with requirements.txt pins them in
-a .txt file of its own name.
+a .txt file of its own name. A program whose name ends with _sharded gets three shards of its own,
+and kv-node in KV_NODE_BINARY to move slots; --url leaves it out.
 """
 
 import argparse
@@ -25,7 +26,8 @@ import sys
 import threading
 import time
 
-from cluster import Cluster
+from cluster import Cluster, binary
+from sharded import sharded_cluster
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -72,9 +74,10 @@ def kill_group(process):
     process.wait()
 
 
-def run(command, urls, kill_leader):
+def run(command, urls, kill_leader, **variables):
     """Runs a program to its end. Returns None, or why it failed."""
     environment = dict(os.environ, KV_URL=urls[0], KV_OTHER_URLS=" ".join(urls[1:]), PYTHONDONTWRITEBYTECODE="1")
+    environment.update(variables)
     process = subprocess.Popen(
         ["timeout", str(SECONDS_MAX), *command], start_new_session=True,
         env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
@@ -99,6 +102,15 @@ def run(command, urls, kill_leader):
     return f"exit status {process.returncode}\n" + "".join(output)
 
 
+def run_sharded(command):
+    with sharded_cluster(ROOT) as (urls, directory):
+        problem = run(command, urls, lambda: None, KV_NODE_BINARY=os.path.abspath(binary(ROOT)))
+    if problem:
+        return f"{problem}logs of the nodes: {directory}"
+    shutil.rmtree(directory)
+    return None
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", help="programs to run; all if none is named")
@@ -106,6 +118,8 @@ def main():
     arguments = parser.parse_args()
     paths = [*HERE.glob("python/*.py"), *HERE.glob("node/*.mjs"), *HERE.glob("ruby/*.rb")]
     programs = sorted(path for path in paths if path.stem != "failover")
+    if arguments.url:
+        programs = [path for path in programs if not path.stem.endswith("_sharded")]
     unknown = set(arguments.names) - {path.stem for path in programs}
     if unknown:
         parser.error(f"no such program: {', '.join(sorted(unknown))}")
@@ -116,7 +130,10 @@ def main():
         for program, command in commands.items():
             urls = cluster.urls() if cluster else [arguments.url] * 3
             started = time.monotonic()
-            problem = run(command, urls, cluster.kill_leader if cluster else lambda: None)
+            if program.stem.endswith("_sharded"):
+                problem = run_sharded(command)
+            else:
+                problem = run(command, urls, cluster.kill_leader if cluster else lambda: None)
             if cluster:
                 cluster.restart()
             print(f"{'FAILED' if problem else 'ok':6} {program.stem:24} {time.monotonic() - started:5.1f} s", flush=True)
