@@ -13,6 +13,9 @@ use bytes::Bytes;
 use kv_store::{Op, ReadView, SLOTS_COUNT, SLOTS_SETTING, Slots};
 use serde::{Deserialize, Serialize};
 
+/// For this long, released slots are shown with their target even if that has not reported them.
+const RELEASED_SHOWN_MS: u64 = 10_000;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ownership {
     pub(crate) shard: u64,
@@ -36,8 +39,8 @@ pub(crate) struct Ownership {
     /// Slots that it takes unless another shard has them.
     #[serde(with = "as_text")]
     pub(crate) wanted: Slots,
-    /// The last slots that it has released.
-    pub(crate) released: Option<Released>,
+    /// The slots that it has released lately, once for each target.
+    pub(crate) released: Vec<Released>,
     /// Why the last move was rolled back, or wanted slots were not taken.
     pub(crate) failure: Option<String>,
 }
@@ -142,6 +145,25 @@ impl Ownership {
         self.paused().map_or_else(|| self.slots.clone(), |paused| &self.slots | paused)
     }
 
+    /// The released slots that other nodes may not know at their new owner yet.
+    pub(crate) fn released_lately(&self, now_ms: u64) -> impl Iterator<Item = &Released> {
+        let waiting = self.outgoing.as_ref().filter(|outgoing| matches!(outgoing.phase, Phase::Released { .. }));
+        let is_open = move |released: &Released| waiting.is_some_and(|outgoing| outgoing.to == released.to);
+        self.released.iter().filter(move |released| now_ms < released.at_ms + RELEASED_SHOWN_MS || is_open(released))
+    }
+
+    pub(crate) fn note_release(&mut self, slots: &Slots, to: u64, now_ms: u64) {
+        let (mut all, mut newest) = (Vec::new(), Released { to, slots: slots.clone(), at_ms: now_ms });
+        for earlier in self.released_lately(now_ms) {
+            match earlier.to == to {
+                true => newest.slots = &newest.slots | &earlier.slots,
+                false => all.push(Released { slots: &earlier.slots - slots, ..*earlier }),
+            }
+        }
+        all.push(newest);
+        self.released = all;
+    }
+
     /// Gives up the move to this shard, if there is one.
     pub(crate) fn abandon_incoming(&mut self) {
         if let Some(incoming) = self.incoming.take() {
@@ -185,6 +207,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_slots_of_several_moves_are_shown_with_their_last_target() {
+        let mut own = Ownership::default();
+        for (slots, to, now_ms) in [("1-3", 2, 0), ("4", 2, 5000), ("3", 3, 6000)] {
+            own.note_release(&slots.parse().expect("valid"), to, now_ms);
+        }
+        let shown =
+            |now_ms| own.released_lately(now_ms).map(|one| format!("{}: {}", one.to, one.slots)).collect::<Vec<_>>();
+        assert_eq!((shown(14_000).join(" "), shown(15_500).join(" ")), ("2: 1-2,4 3: 3".to_owned(), "3: 3".to_owned()));
+    }
+
     /// Golden bytes: checkpoints and backups have them.
     #[test]
     fn it_is_stored_as_text() {
@@ -198,7 +231,7 @@ mod tests {
             "8192-16383\n",
             r#"{"shard":2,"founders":[1,2],"confirmed_by":null,"epoch":0,"slots":"8192-16383","outgoing":{"to":1,"#,
             r#""slots":"9000","bytes_per_second":null,"attempt":7,"phase":{"released":{"not_before_ms":5}}},"#,
-            r#""incoming":null,"attempts":{},"leftovers":"","wanted":"","released":null,"failure":null}"#
+            r#""incoming":null,"attempts":{},"leftovers":"","wanted":"","released":[],"failure":null}"#
         );
         assert_eq!(store.setting(SLOTS_SETTING), Some(&Bytes::from(text)));
         assert_eq!(Ownership::of(&store), Some(ownership));

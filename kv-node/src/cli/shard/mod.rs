@@ -237,7 +237,7 @@ impl Moving {
 
     fn carry_out(&self, fleet: &mut Fleet<'_>, plan: &[Move]) -> Result<(), ShardError> {
         let count: usize = plan.iter().map(|one| one.slots.len()).sum();
-        print_line(format_args!("plan: {count} slots in {} moves", plan.len()));
+        print_line(format_args!("plan: {count} slots to move"));
         for Move { slots, from, to } in plan {
             print_line(format_args!("  {slots} from shard {from} to shard {to}"));
         }

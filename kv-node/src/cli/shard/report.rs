@@ -37,6 +37,16 @@ pub(in crate::cli) struct ShardReport {
 
 impl Report {
     pub(in crate::cli) fn of(fleet: &mut Fleet<'_>) -> Report {
+        let first = Report::of_one_pass(fleet);
+        if first.unserved.is_empty() || first.shards.iter().any(|shard| !shard.available) {
+            return first;
+        }
+        // Slots can move from a shard that is asked later to one that was asked earlier.
+        let second = Report::of_one_pass(fleet);
+        Report { unserved: &first.unserved & &second.unserved, ..second }
+    }
+
+    fn of_one_pass(fleet: &mut Fleet<'_>) -> Report {
         let (mut shards, mut unserved) = (Vec::new(), Slots::all());
         for shard in fleet.known().chain(fleet.registered.clone()).collect::<BTreeSet<u64>>() {
             let (status, registered) = (fleet.status(shard), fleet.registered.contains(&shard));
@@ -44,13 +54,7 @@ impl Report {
                 ShardReport { shard, addr: fleet.address_list(shard), registered, ..ShardReport::default() };
             if let Some((status, own)) = status.and_then(|mut status| status.ownership.take().map(|own| (status, own)))
             {
-                // Slots can move from a shard that is asked later to one that was asked earlier.
-                let released = own.released.as_ref().filter(|released| {
-                    status.map.iter().any(|other| {
-                        other.number == released.to && other.has_leader && (&released.slots - &other.slots).is_empty()
-                    })
-                });
-                unserved = &unserved - &released.map_or_else(|| own.claim(), |released| &released.slots | &own.claim());
+                unserved = &unserved - &own.claim();
                 let Ownership { slots, outgoing: moving, failure, .. } = own;
                 let (progress, keys, memory_bytes) =
                     (moving.is_some().then_some(status.progress), status.keys, status.memory_bytes);

@@ -9,9 +9,6 @@ use crate::node::options::split_address;
 use crate::node::ownership::{Ownership, Released, as_text};
 use crate::util::hex::hex;
 
-/// For this long, released slots are shown with their target even if that has not reported them.
-const RELEASED_SHOWN_MS: u64 = 10_000;
-
 /// One shard, as one of its nodes sees it. An unsharded cluster is one shard with all slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shard {
@@ -22,7 +19,7 @@ pub(crate) struct Shard {
     pub(crate) epoch: u64,
     #[serde(with = "as_text")]
     pub(crate) slots: Slots,
-    pub(crate) released: Option<Released>,
+    pub(crate) released: Vec<Released>,
     /// The target of its move, if it has one.
     pub(crate) moves_to: Option<u64>,
     /// The id of its Raft cluster, in hexadecimal. Zeros before the bootstrap.
@@ -78,7 +75,7 @@ impl Shard {
             is_live: true,
             epoch: 0,
             slots: Slots::all(),
-            released: None,
+            released: Vec::new(),
             moves_to: None,
             cluster: hex(&status.cluster.unwrap_or_default()),
             term: status.term.get(),
@@ -111,7 +108,7 @@ impl Shards {
             is_live: rules.ownership.is_some(),
             epoch: *epoch,
             slots: slots.clone(),
-            released: rules.ownership.as_ref().and_then(|own| self.recently_released(own)).cloned(),
+            released: rules.ownership.iter().flat_map(|own| self.released_lately(own)).cloned().collect(),
             moves_to: outgoing.as_ref().map(|outgoing| outgoing.to),
             ..whole
         };
@@ -122,9 +119,8 @@ impl Shards {
         own
     }
 
-    fn recently_released<'a>(&self, own: &'a Ownership) -> Option<&'a Released> {
-        let is_recent = |released: &&Released| self.replication.backend.clock_ms() < released.at_ms + RELEASED_SHOWN_MS;
-        own.released.as_ref().filter(|released| own.paused() == Some(&released.slots) || is_recent(released))
+    fn released_lately<'a>(&self, own: &'a Ownership) -> impl Iterator<Item = &'a Released> {
+        own.released_lately(self.replication.backend.clock_ms())
     }
 
     /// All live shards and this node's own, in the order of their numbers. No slot is in two.
@@ -139,10 +135,11 @@ impl Shards {
     pub(crate) fn owner(&self, slot: u16, own: Option<&Ownership>) -> Owner {
         let others = self.others.read();
         let claiming = others.values().filter(|shard| shard.slots.contains(slot)).max_by_key(|shard| shard.epoch);
-        let released = own.and_then(|own| self.recently_released(own));
-        let mut released = released.into_iter().chain(others.values().filter_map(|shard| shard.released.as_ref()));
+        let released = own.into_iter().flat_map(|own| self.released_lately(own));
+        let released = released.chain(others.values().flat_map(|shard| &shard.released));
         let number = claiming.map(|shard| shard.number);
-        let number = number.or_else(|| Some(released.find(|released| released.slots.contains(slot))?.to));
+        let number =
+            number.or_else(|| Some(released.filter(|one| one.slots.contains(slot)).max_by_key(|one| one.at_ms)?.to));
         match number.and_then(|number| others.get(&number)?.master()) {
             Some(master) => Owner::Node(master.host.clone(), master.port),
             None if number == Some(self.options.shard) => Owner::ThisShardSoon,
@@ -174,7 +171,9 @@ fn resolve(mut all: Vec<Shard>) -> Vec<Shard> {
         shard.slots = &shard.slots & &free;
         free = &free - &shard.slots;
     }
-    for Released { to, slots, .. } in all.iter().filter_map(|shard| shard.released.clone()).collect::<Vec<_>>() {
+    let mut released: Vec<Released> = all.iter().flat_map(|shard| shard.released.clone()).collect();
+    released.sort_by_key(|one| std::cmp::Reverse(one.at_ms));
+    for Released { to, slots, .. } in released {
         if let Some(target) = all.iter_mut().find(|shard| shard.number == to) {
             target.slots = &target.slots | &(&slots & &free);
             free = &free - &slots;
@@ -192,7 +191,7 @@ mod tests {
     fn reports_from_before_and_after_a_move_give_each_slot_one_owner() {
         let shard = |number, epoch, slots: &str, released: &str| {
             let (cluster, members, slots) = (String::new(), Vec::new(), slots.parse().expect("valid"));
-            let released = Some(Released { to: 2, slots: released.parse().expect("valid"), at_ms: 0 });
+            let released = vec![Released { to: 2, slots: released.parse().expect("valid"), at_ms: 0 }];
             Shard {
                 number,
                 is_live: true,

@@ -90,7 +90,7 @@ pub(super) async fn confirm(host: &dyn Host, stored: Ownership, listed: &[u64]) 
     own.abandon_incoming();
     (own.leftovers, own.slots) = (&own.leftovers | &(&claim - &kept), Slots::default());
     own.gain(&kept, newest_epoch(&all));
-    (own.outgoing, own.released, own.wanted, own.confirmed_by) = (None, None, Slots::default(), host.cluster());
+    (own.outgoing, own.released, own.wanted, own.confirmed_by) = (None, Vec::new(), Slots::default(), host.cluster());
     let state = host.current().await?;
     if Ownership::of(&state).as_ref() == Some(&stored) && host.replace(&own, state.rules()).await? {
         info!(shard = own.shard, slots = %kept, "this shard has confirmed its slots");

@@ -16,7 +16,7 @@ use super::planted::{self, Mistake};
 use super::progress::{Progress, Step};
 use super::transfer::{Transfer, WORK_TIME_MAX};
 use crate::node::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE};
-use crate::node::ownership::{Incoming, Outgoing, Ownership, Phase, Released};
+use crate::node::ownership::{Incoming, Outgoing, Ownership, Phase};
 
 const PAGE_BYTES_MAX: u64 = 256 << 10;
 /// The pause while it waits for the target, for the rate limit, or for a parked pop.
@@ -222,9 +222,9 @@ impl Source<'_> {
             let Outgoing { to, slots, .. } = self.outgoing;
             // No read has seen these slots at a later time than that of the frozen state.
             let not_before_ms = state.clock_ms().saturating_add_signed(shift_ms);
+            own.note_release(slots, *to, self.host.clock_ms());
             self.own_in(own)?.phase = Phase::Released { not_before_ms };
             (own.slots, own.epoch) = (&own.slots - slots, own.epoch + 1);
-            own.released = Some(Released { to: *to, slots: slots.clone(), at_ms: state.clock_ms() });
             Ok(())
         };
         self.host.update(release).await
@@ -261,10 +261,10 @@ pub(super) async fn finish(host: &dyn Host, own: &Ownership, time_max: Duration)
     let end = |own: &mut Ownership, _: &ReadView| {
         own.outgoing.take_if(|stored| stored == outgoing).ok_or_else(replaced)?;
         own.leftovers = &own.leftovers | &(slots - &unowned);
-        own.released.iter_mut().for_each(|released| released.at_ms = host.clock_ms());
+        own.note_release(slots, *to, host.clock_ms());
         if !unowned.is_empty() {
             own.gain(&unowned, epoch);
-            (own.released, own.failure) = (None, Some("the target has lost its copy".to_owned()));
+            own.failure = Some("the target has lost its copy".to_owned());
         }
         Ok(())
     };
