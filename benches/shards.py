@@ -132,6 +132,7 @@ def moves():
     print("| the slot has | takes, s | frozen, ms | longest wait, ms | the other slot, ms |\n|---|--:|--:|--:|--:|")
     shapes = {"1,000 keys": (1000, "SET", KEY, VALUE), "a million keys": (1_000_000, "SET", KEY, VALUE),
               "a list of a million": (1_000_000, "RPUSH", "{06S}", VALUE)}
+    rate = ["--bytes-per-second", ARGS.bytes_per_second] if ARGS.bytes_per_second else []
     for name, (count, *command) in shapes.items():
         with running([3, 3]) as nodes:
             source, is_done, waits = leader(nodes), threading.Event(), {}
@@ -141,7 +142,7 @@ def moves():
             for client in clients:
                 client.start()
             started = time.monotonic()
-            moved = subprocess.run([binary(ROOT), "shard", "move", "0", "--to", "2", "--addr", f"127.0.0.1:{source.port}"],
+            moved = subprocess.run([binary(ROOT), "shard", "move", "0", "--to", "2", "--addr", f"127.0.0.1:{source.port}", *rate],
                                    capture_output=True, text=True)
             took = time.monotonic() - started
             until(lambda: source.ask("DBSIZE").startswith(":1\r"))
@@ -172,6 +173,7 @@ def many():
 PARTS = {part.__name__: part for part in (cost, moves, many)}
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--rounds", type=int, default=9)
+parser.add_argument("--bytes-per-second", help="the rate limit of moves")
 parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join(PARTS))
 ARGS = parser.parse_args()
 for part in ARGS.parts or PARTS:
