@@ -22,11 +22,11 @@ use crate::util::blocking::block;
 
 /// A key of at most this size is sent whole when it changes.
 const SMALL_BYTES_MAX: u64 = 2 << 10;
-/// Limits of one call, which the other writes of the target wait for.
-const BATCH_OPS_MAX: usize = 512;
+/// Limits of one call, which the other writes of the target wait for. The simulation has few keys.
+const BATCH_OPS_MAX: usize = if cfg!(test) { 1 } else { 512 };
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// A page ends after so many stored keys, moving or not.
-const PAGE_KEYS_MAX: usize = 4096;
+const PAGE_KEYS_MAX: usize = if cfg!(test) { 3 } else { 4096 };
 /// Most memory of the changes that wait.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
 /// After so many rounds in a row with a difference in a key that was sent whole, it gives up.
@@ -110,7 +110,8 @@ impl<'a> Transfer<'a> {
     /// goes on, if any.
     pub(super) async fn copy_page(&mut self, bytes_max: u64) -> Result<Option<Bytes>, Failure> {
         let Some(from) = self.uncopied.take() else { return Ok(None) };
-        let (state, mut page, mut bytes) = (self.state.clone(), Vec::new(), 0);
+        // The changes up to the newest state are not in the backlog for these keys.
+        let (state, mut page, mut bytes) = (self.newest.clone(), Vec::new(), 0);
         for (count, (key, stored)) in state.stored_range(&from, None).enumerate() {
             if count == PAGE_KEYS_MAX || bytes >= bytes_max {
                 self.uncopied = Some(Bytes::copy_from_slice(key));

@@ -141,7 +141,8 @@ fn simulate(seed: u64) -> (Vec<String>, u64) {
 
 fn seeds() -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    number("KV_SEED").map_or(0..number("KV_SEEDS").unwrap_or(3), |seed| seed..seed + 1)
+    // Seed 7 has a write that comes between a round and the next page.
+    number("KV_SEED").map_or(number("KV_SEEDS").map_or(5..8, |count| 0..count), |seed| seed..seed + 1)
 }
 
 #[test]

@@ -134,11 +134,21 @@ impl Node {
         let peers = (1..=self.world.shards_count()).map(|shard| (shard, Vec::new())).collect();
         let (options, node) = (ShardOptions { shard: self.shard, peers, is_listed: true }, self.clone());
         self.stop();
-        self.with(|shard| {
-            shard.nodes[self.node]
-                .tasks
-                .spawn(async move { panic!("{}", Steward::default().run(&node, &options).await) })
-        });
+        let run = async move {
+            let steward = Steward::default();
+            // The comparison repairs what the rounds have missed, which would hide their mistakes.
+            let repaired = async {
+                while steward.progress.lock().keys_repaired == 0 {
+                    sleep(Duration::from_millis(10)).await;
+                }
+                node.world.state.lock().violations.push("the comparison has found a difference".to_owned());
+                std::future::pending().await
+            };
+            let reason: String =
+                tokio::select! { biased; reason = steward.run(&node, &options) => reason, never = repaired => never };
+            panic!("{reason}");
+        };
+        self.with(|shard| shard.nodes[self.node].tasks.spawn(run));
     }
 
     pub(super) fn stop(&self) {
