@@ -32,6 +32,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_repl::testing::{ManualClock, MemoryLog, use_clock};
+use kv_repl::transport::Transport;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Consistency, Op, Replica, ReplicaConfig, ReplicatedStore, Role};
 use socket2::{Domain, Socket, Type};
@@ -107,7 +108,9 @@ impl TestCluster {
             clock: ManualClock::at(wall_clock_ms()),
             dir: tempfile::tempdir().expect("a temporary directory"),
         };
-        (0..count).for_each(|node| cluster.restart(node));
+        // All listen before any dials, because a refused node waits before it dials again.
+        let transports: Vec<_> = (0..count).map(|node| cluster.network.transport(&peer_address(node))).collect();
+        transports.into_iter().enumerate().for_each(|(node, transport)| cluster.run(node, transport));
         for node in 0..count {
             cluster
                 .on(node, |store| async move { store.wait_ready(PATIENCE).await })
@@ -183,8 +186,12 @@ impl TestCluster {
     /// up: requests do.
     pub fn restart(&mut self, node: usize) {
         self.kill(node);
+        self.run(node, self.network.transport(&peer_address(node)));
+    }
+
+    fn run(&mut self, node: usize, transport: impl Transport) {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-        let (config, transport) = (self.config(node), self.network.transport(&peer_address(node)));
+        let config = self.config(node);
         let (log, options, socket) = (self.nodes[node].log.clone(), self.options.clone(), bind(self.address(node)));
         socket.listen(1024).and_then(|()| socket.set_nonblocking(true)).expect("the port is reserved");
         let (store, server) = wait(&runtime, async move {
