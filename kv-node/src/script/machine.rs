@@ -6,7 +6,6 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bstr::BStr;
 use bytes::Bytes;
 use kv_store::Version;
 use mlua::{Function, Lua, LuaOptions, RegistryKey, Result, StdLib, Table, Value};
@@ -19,7 +18,7 @@ use super::memory::{DECODED_BYTES_MAX, OUT_OF_MEMORY};
 use super::options::Options;
 use super::reply::Names;
 use super::run::{KillSwitch, Run, VALUE_WORK};
-use super::{Call, Callee, Digest, Limits, SharedHost, api, bits, builtin, json, msgpack, pace, packing};
+use super::{Call, Callee, Digest, Limits, SharedHost, api, bits, builtin, json, msgpack, pace, packing, values};
 use crate::resp::Frame;
 
 /// The name of the chunks that set up what scripts see.
@@ -283,7 +282,7 @@ impl Machine {
             let table = self.lua.create_table_with_capacity(texts.len(), 0)?;
             for (position, text) in texts.iter().enumerate() {
                 self.run.spend(VALUE_WORK)?;
-                table.raw_seti(position + 1, BStr::new(text))?;
+                table.raw_seti(position + 1, values::text(text))?;
             }
             Ok(table)
         })

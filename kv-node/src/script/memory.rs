@@ -144,7 +144,7 @@ impl Drop for Reservation<'_> {
 
 /// The output of a native function. Writing to it obeys the limits of both memory and time.
 pub(super) struct Buffer<'a> {
-    lua: &'a Lua,
+    pub(super) lua: &'a Lua,
     run: &'a Rc<Run>,
     bytes: Vec<u8>,
     reservation: Reservation<'a>,
@@ -166,10 +166,29 @@ impl<'a> Buffer<'a> {
         Ok(())
     }
 
-    /// Moves the bytes from position `from` on back to `to`, before those in between.
-    pub(super) fn move_back(&mut self, from: usize, to: usize) -> Result<()> {
-        self.bytes[to..].rotate_left(from - to);
-        self.run.spend((from - to) / 8)
+    /// The caller counts its work.
+    #[inline]
+    pub(super) fn push_byte(&mut self, byte: u8) -> Result<()> {
+        if self.bytes.len() == self.bytes.capacity() {
+            return self.push(&[byte]);
+        }
+        self.bytes.push(byte);
+        Ok(())
+    }
+
+    pub(super) fn truncate(&mut self, length: usize) {
+        self.bytes.truncate(length);
+    }
+
+    /// Replaces the byte at a position, and inserts further ones behind it.
+    pub(super) fn replace_byte(&mut self, at: usize, byte: u8, further: &[u8]) -> Result<()> {
+        self.bytes[at] = byte;
+        if further.is_empty() {
+            return Ok(());
+        }
+        self.push(further)?;
+        self.bytes[at + 1..].rotate_right(further.len());
+        self.run.spend((self.bytes.len() - at) / 8)
     }
 
     /// Repeats the contents until they have this length.
@@ -201,7 +220,8 @@ impl<'a> Buffer<'a> {
 
     /// The contents as a string of the script.
     pub(super) fn finish(&self) -> Result<Value> {
-        let text = self.lua.create_string(&self.bytes)?;
+        let heap_bytes = self.bytes.len() + DECODED_BYTES_MAX;
+        let text = self.run.memory.within(self.lua, heap_bytes, || self.lua.create_string(&self.bytes))?;
         pace::adjust(self.lua, self.run)?;
         Ok(Value::String(text))
     }

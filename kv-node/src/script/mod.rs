@@ -41,6 +41,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod texts;
+mod values;
 
 use std::cell::RefCell;
 use std::fmt;

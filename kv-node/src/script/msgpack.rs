@@ -2,13 +2,13 @@
 
 use std::rc::Rc;
 
-use bstr::BStr;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 use super::arguments::{Arguments, RESULTS_MAX, native};
 use super::error::raise;
 use super::memory::{Buffer, DECODED_BYTES_MAX};
 use super::run::{Run, VALUE_WORK};
+use super::values::{self, Key};
 
 /// Tables that are nested deeper are packed as nil.
 const PACK_DEPTH_MAX: usize = 16;
@@ -52,15 +52,7 @@ fn put(run: &Run, out: &mut Buffer<'_>, value: &Value, depth: usize) -> Result<(
             put_number(out, 0xCA, &(*number as f32).to_be_bytes())
         }
         Value::Number(number) => put_number(out, 0xCB, &number.to_be_bytes()),
-        Value::String(text) => {
-            let text = text.as_bytes();
-            match text.len() {
-                length @ 0..32 => out.push(&[0xA0 | length as u8])?,
-                length @ 32..256 => out.push(&[0xD9, length as u8])?,
-                length => put_length(out, [0xDA, 0xDB], length)?,
-            }
-            out.push(&text)
-        }
+        Value::String(text) => put_text(out, &text.as_bytes()),
         Value::Table(table) if depth < PACK_DEPTH_MAX => put_table(run, out, table, depth + 1),
         _ => out.push(&[0xC0]),
     }
@@ -80,51 +72,64 @@ fn put_integer(out: &mut Buffer<'_>, number: i64) -> Result<()> {
     }
 }
 
+#[inline]
 fn put_number(out: &mut Buffer<'_>, tag: u8, bytes: &[u8]) -> Result<()> {
-    out.push(&[tag])?;
+    out.push_byte(tag)?;
     out.push(bytes)
 }
 
-/// A length of 16 or 32 bits, each with its tag.
-fn put_length(out: &mut Buffer<'_>, [short, long]: [u8; 2], length: usize) -> Result<()> {
-    match u16::try_from(length) {
-        Ok(length) => put_number(out, short, &length.to_be_bytes()),
-        Err(_) => put_number(out, long, &(length as u32).to_be_bytes()),
+fn put_text(out: &mut Buffer<'_>, text: &[u8]) -> Result<()> {
+    match text.len() {
+        length @ 0..32 => out.push_byte(0xA0 | length as u8)?,
+        length @ 32..0x100 => out.push(&[0xD9, length as u8])?,
+        length @ 0x100..0x1_0000 => put_number(out, 0xDA, &(length as u16).to_be_bytes())?,
+        length => put_number(out, 0xDB, &(length as u32).to_be_bytes())?,
     }
+    out.push(text)
 }
 
 fn put_table(run: &Run, out: &mut Buffer<'_>, table: &Table, depth: usize) -> Result<()> {
-    // Even a table without items can have millions of slots to walk.
-    run.check()?;
-    // One key that is no index makes it a map, and the first key of a map is rarely one. Its header
-    // is inserted afterwards.
-    let (start, mut max, mut count, mut is_list, mut is_written) = (out.as_bytes().len(), 0, 0, true, false);
-    table.for_each(|key: Value, value: Value| {
-        match key {
-            Value::Integer(key @ 1..) => max = key.max(max),
-            _ => (is_list, is_written) = (false, is_written || count == 0),
-        }
+    // A small table has a header of one byte, which is set afterwards. One key that is no index
+    // makes it a map, and the first key of a map is rarely one. A list may still turn out to be a
+    // map, so only its plain values are written in advance.
+    let (start, mut max, mut count, mut written) = (out.as_bytes().len(), 0, 0usize, 0);
+    let (mut is_list, mut is_written) = (true, false);
+    let lua = out.lua;
+    out.push_byte(0)?;
+    values::for_each_pair(lua, run, table, |key, value| {
         count += 1;
-        run.spend(VALUE_WORK)?;
-        if is_written { put_pair(run, out, &key, &value, depth) } else { Ok(()) }
+        match key {
+            Key::Any(&Value::Integer(place @ 1..)) if !is_written => {
+                max = place.max(max);
+                if place == written + 1 && !value.is_table() {
+                    written = place;
+                    put(run, out, value, depth)?;
+                }
+            }
+            _ => (is_list, is_written) = (false, is_written || count == 1),
+        }
+        if is_written { put_pair(run, out, key, value, depth) } else { Ok(()) }
     })?;
-    let header = |out: &mut Buffer<'_>, small: u8, tags| {
-        if count < 16 { out.push(&[small | count as u8]) } else { put_length(out, tags, count) }
-    };
-    if is_list && max == count as i64 {
-        header(out, 0x90, [0xDC, 0xDD])?;
-        return (1..=max).try_for_each(|place| put(run, out, &table.raw_get::<Value>(place)?, depth));
+    is_list &= max == count as i64;
+    if is_list {
+        (written + 1..=max).try_for_each(|place| put(run, out, &table.raw_get::<Value>(place)?, depth))?;
+    } else if !is_written {
+        out.truncate(start + 1);
+        values::for_each_pair(lua, run, table, |key, value| put_pair(run, out, key, value, depth))?;
     }
-    let end = out.as_bytes().len();
-    header(out, 0x80, [0xDE, 0xDF])?;
-    if is_written {
-        return out.move_back(end, start);
+    let (small, short, long) = if is_list { (0x90, 0xDC, 0xDD) } else { (0x80, 0xDE, 0xDF) };
+    match u16::try_from(count) {
+        Ok(count @ 0..16) => out.replace_byte(start, small | count as u8, &[]),
+        Ok(count) => out.replace_byte(start, short, &count.to_be_bytes()),
+        Err(_) => out.replace_byte(start, long, &(count as u32).to_be_bytes()),
     }
-    table.for_each(|key: Value, value: Value| put_pair(run, out, &key, &value, depth))
 }
 
-fn put_pair(run: &Run, out: &mut Buffer<'_>, key: &Value, value: &Value, depth: usize) -> Result<()> {
-    put(run, out, key, depth)?;
+fn put_pair(run: &Run, out: &mut Buffer<'_>, key: Key<'_>, value: &Value, depth: usize) -> Result<()> {
+    match key {
+        Key::Text(text) => put_text(out, text)?,
+        Key::Any(key) => put(run, out, key, depth)?,
+    }
     put(run, out, value, depth)
 }
 
@@ -216,10 +221,10 @@ impl<'a> Input<'a> {
     }
 
     /// The next value, if it is a string of less than 32 bytes.
-    fn short_text(&mut self) -> Result<Option<&'a BStr>> {
+    fn short_text(&mut self) -> Result<Option<&'a [u8]>> {
         let Some(tag @ 0xA0..0xC0) = self.rest.first() else { return Ok(None) };
         self.run.spend(VALUE_WORK)?;
-        Ok(Some(BStr::new(&self.take(1 + usize::from(tag & 0x1F))?[1..])))
+        Ok(Some(&self.take(1 + usize::from(tag & 0x1F))?[1..]))
     }
 
     fn text(&mut self, length: usize) -> Result<Value> {
@@ -237,7 +242,10 @@ impl<'a> Input<'a> {
     fn list(&mut self, count: usize, depth: usize) -> Result<Value> {
         let list = self.table(depth)?;
         for place in 1..=count {
-            list.raw_seti(place, self.value(depth + 1)?)?;
+            match self.short_text()? {
+                Some(text) => list.raw_seti(place, values::text(text))?,
+                None => list.raw_seti(place, self.value(depth + 1)?)?,
+            }
         }
         Ok(Value::Table(list))
     }
@@ -245,11 +253,10 @@ impl<'a> Input<'a> {
     fn map(&mut self, count: usize, depth: usize) -> Result<Value> {
         let map = self.table(depth)?;
         for _ in 0..count {
-            // Short strings need no reference.
             match self.short_text()? {
                 Some(key) => match self.short_text()? {
-                    Some(text) => map.raw_set(key, text)?,
-                    None => map.raw_set(key, self.value(depth + 1)?)?,
+                    Some(text) => map.raw_set(values::text(key), values::text(text))?,
+                    None => map.raw_set(values::text(key), self.value(depth + 1)?)?,
                 },
                 None => map.raw_set(self.value(depth + 1)?, self.value(depth + 1)?)?,
             }

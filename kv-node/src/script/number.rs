@@ -9,6 +9,13 @@ pub(super) fn general(number: f64, digits: usize) -> String {
         let name = if number.is_nan() { "nan" } else { "inf" };
         return format!("{}{name}", if number.is_sign_negative() { "-" } else { "" });
     }
+    // Few digits that give the number again are also what rounding to more of them gives.
+    if digits <= f64::DIGITS as usize && (1.0..1e15).contains(&number.abs()) {
+        let shortest = number.to_string();
+        if shortest.bytes().filter(u8::is_ascii_digit).count() <= digits {
+            return shortest;
+        }
+    }
     // One digit before the point, then the exponent.
     let scientific = format!("{:.*e}", digits - 1, number);
     let (mantissa, exponent) = scientific.split_once('e').expect("the form of this format");

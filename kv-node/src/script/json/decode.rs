@@ -5,7 +5,6 @@
 
 use std::borrow::Cow;
 
-use bstr::BStr;
 use mlua::{Error, Lua, Result, Value};
 
 use super::{DEPTH_MAX, Settings};
@@ -13,6 +12,7 @@ use crate::script::arguments::Arguments;
 use crate::script::error::raise;
 use crate::script::memory::DECODED_BYTES_MAX;
 use crate::script::run::{Run, VALUE_WORK};
+use crate::script::values;
 
 pub(super) fn decode(settings: &Settings, arguments: &Arguments<'_>) -> Result<Value> {
     let text = arguments.string(1)?;
@@ -223,9 +223,9 @@ impl<'a> Decoder<'a> {
                 // Without a reference for it.
                 (Token::String(text), _) => {
                     self.run.spend(VALUE_WORK)?;
-                    object.raw_set(BStr::new(&key), BStr::new(&text))?;
+                    object.raw_set(values::text(&key), values::text(&text))?;
                 }
-                _ => object.raw_set(BStr::new(&key), self.value(first)?)?,
+                _ => object.raw_set(values::text(&key), self.value(first)?)?,
             }
             let after = self.next();
             match after.0 {
@@ -243,7 +243,13 @@ impl<'a> Decoder<'a> {
             return Ok(Value::Table(array));
         }
         for position in 1.. {
-            array.raw_seti(position, self.value(found)?)?;
+            match found {
+                (Token::String(text), _) => {
+                    self.run.spend(VALUE_WORK)?;
+                    array.raw_seti(position, values::text(&text))?;
+                }
+                _ => array.raw_seti(position, self.value(found)?)?,
+            }
             let after = self.next();
             match after.0 {
                 Token::ArrayEnd => break,
