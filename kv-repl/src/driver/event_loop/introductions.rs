@@ -66,6 +66,8 @@ struct Peer {
     takes_held_blocks: bool,
     /// Whether it was told that this node is short of disk.
     knows_short: bool,
+    /// Whether it has asked a question itself, which shows that it can send to this node.
+    has_asked: bool,
 }
 
 /// Whether this disk has stored its epochs. The other nodes must not learn an epoch that the disk
@@ -122,8 +124,9 @@ impl Introductions {
         let machine = if is_first_release { Levels::FIRST.machine } else { 0 };
         let levels = Levels { replication: level_max, machine };
         let token = self.token.wrapping_add(connection);
-        let (takes_member_requests, takes_held_blocks, knows_short) = (false, false, false);
-        self.peers.insert(peer, Peer { token, levels, takes_member_requests, takes_held_blocks, knows_short });
+        let (takes_member_requests, takes_held_blocks, knows_short, has_asked) = (false, false, false, false);
+        let known = Peer { token, levels, takes_member_requests, takes_held_blocks, knows_short, has_asked };
+        self.peers.insert(peer, known);
         if is_first_release {
             self.disk.answered(peer, Configuration::default());
         }
@@ -220,6 +223,15 @@ impl Introductions {
         asked
     }
 
+    /// The question to repeat at a peer's first one. Its answer was lost if the peer had no
+    /// connection to this node yet.
+    fn ask_back(&mut self, from: Member) -> Option<Introduce> {
+        let peer = self.peers.get_mut(&from)?;
+        let is_due = !std::mem::replace(&mut peer.has_asked, true) && peer.levels.machine == 0;
+        let token = peer.token;
+        is_due.then(|| self.question(token))
+    }
+
     fn question(&self, token: u64) -> Introduce {
         let is_short_of_disk = self.is_short;
         Introduce { token, machine_level_max: self.own_levels.machine, takes_member_requests: true, is_short_of_disk }
@@ -288,6 +300,9 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         } else {
             self.introductions.short.remove(&from);
         }
+        if let Some(own) = self.introductions.ask_back(from) {
+            self.send(from, Message::Introduce(own));
+        }
         let reply = IntroduceReply {
             token: question.token,
             machine_level_max: self.introductions.own_levels.machine,
@@ -308,6 +323,8 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
         if let Some(later) = self.introductions.disk.hear(from, reply) {
             self.hear_later_epoch(now, later);
         }
+        // The peer's next message may need the verdict.
+        self.introductions.disk.decide(self.raft.configuration());
         if reply.is_needless && self.introductions.is_older() {
             self.give_up(now, GiveUpReason::OlderCopy);
         }
@@ -420,6 +437,26 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             let payload = epochs::payload(self.introductions.me, current);
             self.introductions.tell_at = now + RETRY_PAUSE_MAX;
             self.submit(now, vec![Proposal { kind: kind::EPOCH, payload }]);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Incarnation, NodeId};
+
+    #[test]
+    fn a_question_is_repeated_once_when_the_peer_can_answer() {
+        let [me, peer] = [1, 2].map(|id| Member::new(NodeId::new(id), Incarnation::new(id)));
+        let (config, levels) = (ReplicaConfig::new(1, "", [(1, "")]), Levels { replication: EPOCHS_SINCE, machine: 1 });
+        let mut introductions = Introductions::new(&NodeState::new(me), &config, levels, LastEpochs::default());
+        assert_eq!(introductions.ask_back(peer), None, "there is no connection to it");
+        for connection in [1, 2] {
+            introductions.connected(Duration::ZERO, peer, connection, EPOCHS_SINCE);
+            let (_, question) = introductions.ask(Duration::ZERO).remove(0);
+            assert_eq!(introductions.ask_back(peer), Some(question));
+            assert_eq!(introductions.ask_back(peer), None, "two nodes must not ask each other for ever");
         }
     }
 }
