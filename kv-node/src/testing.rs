@@ -228,6 +228,7 @@ impl TestCluster {
         config.raft.heartbeat_interval = HEARTBEAT_INTERVAL;
         (config.raft.election_timeout_min, config.raft.election_timeout_max) =
             (ELECTION_TIMEOUT_MIN, 2 * ELECTION_TIMEOUT_MIN);
+        config.raft.campaigns_at_start = node == 0;
         use_clock(&mut config, &self.clock);
         config
     }

@@ -48,6 +48,14 @@ impl Raft {
         may_vote && !self.is_stalled() && is_whole && !self.is_diverged
     }
 
+    /// See [`Options::campaigns_at_start`](super::Options::campaigns_at_start).
+    pub(super) fn hurry_first_election(&mut self) {
+        let is_waiting = matches!(self.state, State::Follower(_) | State::PreCandidate(_));
+        if self.options.campaigns_at_start && is_waiting && self.heard_leader_at.is_none() {
+            self.election_at = self.now;
+        }
+    }
+
     /// The election timeout has passed, or it is this node's turn: asks the voters whether they
     /// would elect this node.
     pub(super) fn start_pre_vote(&mut self) {

@@ -16,6 +16,7 @@ impl Raft {
         replaced.into_iter().for_each(|replaced| self.handle_disconnected(now, replaced));
         self.connections.insert(peer, connection);
         self.set_connection(peer, Some(connection));
+        self.hurry_first_election();
         // If the leader does not know that this replica differs, it sends no state.
         if self.is_diverged && self.followed() == Some(peer) {
             self.report_mark();

@@ -250,6 +250,7 @@ impl Raft {
             has_input: true,
         };
         raft.reset_election_timer();
+        raft.hurry_first_election();
         raft
     }
 

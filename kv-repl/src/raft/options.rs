@@ -78,6 +78,10 @@ pub struct Options {
     /// `heartbeat_interval`: then these alone decide. Nor has it under a leader that serves lease
     /// reads, or below feature level 5.
     pub fast_failover: bool,
+    /// Whether a voter that has heard no leader since its start asks for pre-votes at once, and on
+    /// each new connection; false by default. A new cluster then needs no election timeout. It
+    /// disturbs no leader. Set it on one node only, because several would split their votes.
+    pub campaigns_at_start: bool,
     /// Seed of the election timeouts and of the tokens of requests. Use another one at each start
     /// of a node, so that it can tell late replies to the process before. The node's identity is
     /// mixed in.
@@ -148,6 +152,7 @@ impl Default for Options {
             serves_lease_reads: true,
             short_lease: false,
             fast_failover: true,
+            campaigns_at_start: false,
             seed: 0,
         }
     }

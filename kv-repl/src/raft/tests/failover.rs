@@ -208,3 +208,14 @@ fn a_short_promise_outlasts_the_connection_of_its_leader() {
     assert!(!grants(&mut raft, SECOND + MS * 39, 3));
     assert!((SECOND + MS * 40..SECOND + MS * 60).contains(&next_pre_vote(&mut raft)));
 }
+
+#[test]
+fn a_node_that_campaigns_at_its_start_does_so_until_it_hears_a_leader() {
+    let mut raft = follower_with(3, Options { campaigns_at_start: true, ..Options::default() });
+    assert_eq!(next_pre_vote(&mut raft), Duration::ZERO);
+    raft.handle_connected(MS, member(1), 1);
+    assert_eq!(next_pre_vote(&mut raft), MS, "the first request may have had no connection");
+    hear(&mut raft, 2 * MS, Duration::ZERO);
+    raft.handle_connected(3 * MS, member(1), 2);
+    assert!(next_pre_vote(&mut raft) > 200 * MS);
+}
