@@ -19,10 +19,21 @@ use crate::base::wire::{Reader, Sink};
 use crate::storage::digest::{Secret, Sum};
 use crate::storage::value::StoredValueRef;
 
-/// Most elements, and most bytes. Beyond either, the fixed cost of trees no longer matters. Tests
-/// change the layout sooner.
-pub(crate) const COUNT_MAX: u64 = if cfg!(test) { 8 } else { 64 };
-pub(crate) const BYTES_MAX: usize = 4096;
+/// Most elements. Beyond them, the fixed cost of trees no longer matters. It is highest for a hash
+/// with field TTLs, which has two. Tests change the layout sooner.
+pub(crate) const fn count_max(kind: Kind) -> u64 {
+    match kind {
+        _ if cfg!(test) => 8,
+        Kind::Hash => 128,
+        _ => 64,
+    }
+}
+
+/// The same for the bytes.
+pub(crate) const fn bytes_max(kind: Kind) -> usize {
+    if matches!(kind, Kind::Hash) { 8192 } else { 4096 }
+}
+
 /// Distinguishes it from the packed form, which begins with its kind.
 const IS_FLAT: u8 = 0x80;
 const HAS_SUM: u8 = 0x40;
@@ -127,8 +138,9 @@ impl FlatBuf {
 
     pub(super) fn has_room(&self, key: &[u8], value: &[u8]) -> bool {
         let bytes = self.bytes.len() + ELEMENT_HEADER_BYTES_MAX + key.len() + value.len() + size_of::<Sum>();
-        let replaces = |(_, old): Keyed<'_>| bytes - key.len() - old.value.len() <= BYTES_MAX;
-        self.as_ref().len() < COUNT_MAX && bytes <= BYTES_MAX
+        let kind = self.as_ref().kind();
+        let replaces = |(_, old): Keyed<'_>| bytes - key.len() - old.value.len() <= bytes_max(kind);
+        self.as_ref().len() < count_max(kind) && bytes <= bytes_max(kind)
             || self.as_ref().elements().find(|element| element.0 == key).is_some_and(replaces)
     }
 

@@ -124,7 +124,7 @@ fn a_trim_hashes_only_the_blocks_at_its_ends() {
 fn a_change_of_the_layout_does_not_hide_corruption() {
     for (kind, grows) in [(Kind::List, true), (Kind::Hash, true), (Kind::List, false)] {
         let mut large = LargeBuf::new(kind, &secret());
-        (0..flat::COUNT_MAX).for_each(|number| large.insert(&number.to_be_bytes(), b"value"));
+        (0..flat::count_max(kind)).for_each(|number| large.insert(&number.to_be_bytes(), b"value"));
         let LargeBuf::Flat(flat) = large else { panic!("it is flat") };
         let mut bytes = flat.into_bytes();
         let at = bytes.windows(5).position(|window| window == b"value").unwrap();
@@ -133,7 +133,7 @@ fn a_change_of_the_layout_does_not_hide_corruption() {
         if grows {
             large.insert(&[9; 8], b"more")
         } else {
-            large.remove_ranks(1..flat::COUNT_MAX)
+            large.remove_ranks(1..flat::count_max(kind))
         }
         assert!(large.as_ref().audit(&secret()).is_err(), "{kind:?} {grows}");
     }

@@ -145,7 +145,8 @@ impl Collection {
     /// The flat layout, if it has shrunk to a fraction of what that holds.
     pub(crate) fn to_flat_if_small(&self) -> Option<FlatBuf> {
         let RangeDigest { count, bytes, .. } = self.total();
-        if count == 0 || count > flat::COUNT_MAX / 2 || bytes > flat::BYTES_MAX as u64 * 3 / 4 {
+        let (count_max, bytes_max) = (flat::count_max(self.kind()), flat::bytes_max(self.kind()) as u64);
+        if count == 0 || count > count_max / 2 || bytes > bytes_max * 3 / 4 {
             return None;
         }
         let mut flat = FlatBuf::new(self.kind(), &self.0.secret);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::base::kind::Kind;
 use crate::base::limits::{OUTCOME_BYTES_MAX, SCAN_KEYS_MAX};
 use crate::keyspace::applying::{Applying, OUTCOME_HEADER_BYTES_MAX};
 use crate::outcome::{self, Outcome};
@@ -10,9 +11,10 @@ use crate::storage::large::flat;
 
 /// A large collection counts as copied within these bounds, whatever its layout. They are part of
 /// the state machine.
-const COPIED_COUNT_MAX: u64 = 64;
-const COPIED_BYTES_MAX: usize = 4096;
-const _: () = assert!(flat::COUNT_MAX <= COPIED_COUNT_MAX && flat::BYTES_MAX <= COPIED_BYTES_MAX);
+const COPIED_COUNT_MAX: u64 = 128;
+const COPIED_BYTES_MAX: usize = 8192;
+const _: () =
+    assert!(flat::count_max(Kind::Hash) <= COPIED_COUNT_MAX && flat::bytes_max(Kind::Hash) <= COPIED_BYTES_MAX);
 
 impl Applying<'_> {
     pub(crate) fn get(&mut self, key: &[u8]) -> Outcome {
