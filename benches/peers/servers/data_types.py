@@ -2,7 +2,7 @@
 """Measures collections, streams and messages on three nodes, beside one server with `appendfsync always`.
 
     data_types.py [--server valkey-server] [--rounds 7] [speed] [memory] [latency] [fanout] [huge] [eviction]
-                  [growth] [expiry] [scale]
+                  [growth] [expiry] [libraries] [scale]
 """
 
 import argparse
@@ -141,32 +141,35 @@ def resident_mb(process):
 
 def memory():
     """MiB that the data add to one process: counted, resident, resident after a restart, and the other server's; two ratios; the rest of the process. They are
-    loaded twice, into two databases, because the first time also fills the buffers whose size does not depend on the data."""
+    loaded and saved twice, into two databases, because the first time also fills the buffers whose size does not depend on the data."""
     def twice(port, process, requests, rest):
         sizes = []
         for database in 0, 1:
             Client(port).pour(encode([("SELECT", database)]) + requests)
+            Client(port).ask("SAVE")
             time.sleep(rest)
             sizes.append(resident_mb(process))
         return sizes[1] - sizes[0], sizes[1]
 
-    for name, requests in shapes.SHAPES.items():
-        if not re.search(ARGS.shapes, name):
-            continue
-        requests = encode(requests())
+    def measure(name):
+        requests = encode(shapes.SHAPES[name]())
         with contextlib.closing(Cluster(ROOT, count=1)) as node:
             port, empty = node.ports[1], resident_mb(node.processes[1])
             Client(port).ask("RPUSH", "ready", "")
             ours, total = twice(port, node.processes[1], requests, ARGS.rest)
             counted = Client(port).info("used_memory_dataset") / 2**21
-            Client(port).ask("SAVE")
             kill(node.processes.pop(1))
             node.restart()
             time.sleep(ARGS.rest / 2)
             restarted = (resident_mb(node.processes[1]) - empty) / 2
         with peer("--appendonly", "no") as (ports, process):
             theirs, _ = twice(ports[0], process, requests, 0.5)
-        row(name, counted, ours, restarted, theirs, f"{max(ours, restarted) / counted:.2f}", f"{ours / theirs:.2f}", total - 2 * ours)
+        return name, counted, ours, restarted, theirs, f"{max(ours, restarted) / counted:.2f}", f"{ours / theirs:.2f}", total - 2 * ours
+
+    # A node rests most of the time.
+    with concurrent.futures.ThreadPoolExecutor(3) as pool:
+        for cells in pool.map(measure, (name for name in shapes.SHAPES if re.search(ARGS.shapes, name))):
+            row(*cells)
 
 
 def timed_ms(work):
@@ -353,6 +356,25 @@ def expiry():
         row(seconds(ours), seconds(theirs))
 
 
+def libraries():
+    """Nanoseconds for one call of cjson or cmsgpack in a script, in the best round, and the ratio."""
+    tables = {
+        "4 fields": "local t = {attempts = 3, delay = 0, name = 'mail', to = '000000012345'}",
+        "20 fields": "local t = {} for i = 1, 20 do t['field' .. i] = i % 2 == 0 and i * 1000 or 'value number ' .. i end",
+        "nested": "local t = {name = 'mail', data = {to = {'a@example.org', 'b@example.org'}, price = 19.99, ids = {1, 2, 3, 4, 5, 6, 7, 8}}, "
+                  "opts = {attempts = 3, backoff = {type = 'fixed', delay = 1000}, lifo = false}, timestamp = 1700000000123}",
+    }
+    count = 20_000
+    with kv() as (ours, _), peer() as (theirs, _):
+        clients = [Client(ours[0]), Client(theirs[0])]
+        for write, read in ("cjson.encode", "cjson.decode"), ("cmsgpack.pack", "cmsgpack.unpack"):
+            for (name, table), (function, argument) in itertools.product(tables.items(), [(write, "t"), (read, "s")]):
+                script = f"{table} local s = {write}(t) for i = 1, {count} do {function}({argument}) end"
+                rounds = [[timed_ms(lambda: client.ask("EVAL", script, 0)) for client in clients] for _ in range(ARGS.rounds)]
+                best = [min(times) * 1e6 / count for times in zip(*rounds)]
+                row(f"{function}, {name}", *best, f"{best[0] / best[1]:.2f}")
+
+
 def scale():
     """Three nodes with many keys and one huge collection of each type, under random writes: seconds for each event, the peak of
     resident memory as a multiple of the counted one, and the longest write of another client in milliseconds."""
@@ -407,7 +429,7 @@ def scale():
         row("elections", cluster.status(leader)["term"] - term)
 
 
-PARTS = {part.__name__: part for part in (speed, memory, latency, fanout, huge, eviction, growth, expiry, scale)}
+PARTS = {part.__name__: part for part in (speed, memory, latency, fanout, huge, eviction, growth, expiry, libraries, scale)}
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--server", default="valkey-server", help="the program to compare with")
 parser.add_argument("--rounds", type=int, default=7)

@@ -2,6 +2,7 @@
 """Measures this store beside Valkey, Redis and etcd, and prints tables for docs/benchmarks.md.
 
     benches/peers/servers/run.py                   throughput, latency, and what each request costs
+    benches/peers/servers/run.py --page            every table of that page and its chart, in about an hour
     benches/peers/servers/run.py --grow clients    how they change with 1 to 1,024 clients
     benches/peers/servers/run.py --grow nodes      ... with 1, 3, 5 and 7 nodes
     benches/peers/servers/run.py --grow keys       ... with ten thousand to ten million keys
@@ -22,6 +23,7 @@ import platform
 import resource
 import signal
 import statistics
+import subprocess
 import sys
 import tempfile
 from typing import NamedTuple
@@ -29,7 +31,7 @@ from typing import NamedTuple
 import chart
 import costs
 import failures
-from servers import REQUESTS, ROOT, SERVERS, VALUE, call
+from servers import REQUESTS, ROOT, SERVERS, VALUE, Valkey, binary, call
 
 KEYS = 1_000_000
 # The rows of the chart, if they are measured.
@@ -175,6 +177,33 @@ def machine(directory, servers):
             f"Linux {platform.release()}. {versions}.")
 
 
+def measure_page(rounds, seconds):
+    """Runs all measurements of docs/benchmarks.md in its order, with one build."""
+    here = ["benches/peers/servers/run.py", "--rounds", rounds, "--seconds", seconds, "--only", "kv"]
+    data_types = ["benches/peers/servers/data_types.py", "--server", Valkey.programs[0], "--rounds", rounds]
+    failover = ["benches/failover.py", "--rounds", 8, "--load-seconds", 0]
+    commands = [
+        [*here, "kv1", "valkey", "waitaof", "etcd", "--chart", "docs/images/throughput.svg"],
+        [*here, "zones", "--rows", "1 client", "SET, 64 clients", "script, 64 clients"],
+        [*here, "short-lease", "lease", "valkey", "--rows", "GET, 1 client", "GET, 64 clients"],
+        [*data_types, "libraries", "huge", "growth", "expiry", "eviction", "fanout"],
+        failover,
+        [*failover, "--loaded"],
+        [*failover, "--", "--short-lease-reads"],
+        [*data_types, "--rest", 12, "memory", "scale"],
+        [*data_types, "--keys", KEYS, "scale"],
+        ["benches/shards.py"],
+    ]
+    environment = dict(os.environ, KV_NODE_BINARY=str(binary(ROOT)))
+    failed = []
+    for command in ([str(word) for word in words] for words in commands):
+        print("\n$", *command, flush=True)
+        if subprocess.run(command, cwd=ROOT, env=environment).returncode:
+            failed.append(" ".join(command))
+    if failed:
+        sys.exit("failed: " + "; ".join(failed))
+
+
 def say(line):
     print(line, file=sys.stderr, flush=True)
 
@@ -184,6 +213,7 @@ def arguments():
     table = parser.add_mutually_exclusive_group()
     table.add_argument("--grow", choices=["clients", "nodes", "keys"], help="what grows from row to row")
     table.add_argument("--failures", action="store_true", help="memory, restarts, lost followers and failover")
+    table.add_argument("--page", action="store_true", help="every table of docs/benchmarks.md, and its chart")
     parser.add_argument("--only", nargs="+", choices=[server.name for server in SERVERS], help="only these servers")
     parser.add_argument("--rows", nargs="+", metavar="TEXT", help="only the rows whose names end with one of these")
     parser.add_argument("--chart", metavar="FILE", help="draw the throughput as an SVG file")
@@ -197,10 +227,12 @@ def main():
     # Servers and files are removed also when this program is asked to end.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: sys.exit(128 + number))
+    if options.page:
+        return measure_page(options.rounds, options.seconds)
     # For 1,024 clients.
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    wanted = options.only or [server.name for server in SERVERS]
+    wanted = options.only or [server.name for server in SERVERS if server.is_default]
     needed = "keys" if options.failures else options.grow or "clients"
     servers = [server for server in SERVERS if server.name in wanted and needed in server.grows]
     for server in [server for server in servers if not server.is_installed()]:

@@ -20,6 +20,7 @@ import urllib.request
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 sys.path.insert(0, str(ROOT / "tests" / "programs"))
 from cluster import Cluster, binary, free_port  # noqa: E402
+from delay import DistantCluster  # noqa: E402
 
 VALUE = b"v" * 128
 SECONDS_MAX = 120
@@ -54,6 +55,8 @@ class Server:
     grows = ("clients", "nodes", "keys")
     commands = ("SET", "GET", *REQUESTS)
     clients_min = 1
+    # Whether it is measured without `--only`.
+    is_default = True
 
     @classmethod
     def takes(cls, case):
@@ -120,13 +123,14 @@ class RedisLike(Server):
 class Kv(RedisLike):
     name, title, packages = "kv", "kv, majority-synced", "redis-tools"
     programs = ["redis-benchmark"]
+    cluster_type, options = Cluster, ()
 
     @classmethod
     def version(cls):
         return "kv " + call(["git", "-C", ROOT, "describe", "--always", "--dirty"]).strip()
 
     def __init__(self, place, nodes, keys):
-        self.cluster = Cluster(ROOT, nodes, place)
+        self.cluster = self.cluster_type(ROOT, nodes, place, self.options)
         try:
             self.processes = self.cluster.processes.values()
             self.port = self.cluster.ports[self.cluster.leader()]
@@ -183,6 +187,26 @@ class OneKv(Kv):
 
     def __init__(self, place, _nodes, keys):
         super().__init__(place, 1, keys)
+
+
+class KvVariant(Kv):
+    grows, is_default = ("clients",), False
+
+    @classmethod
+    def version(cls):
+        return cls.title
+
+
+class ShortLeaseKv(KvVariant):
+    name, title, options = "short-lease", "kv, --short-lease-reads", ("--short-lease-reads",)
+
+
+class LeaseKv(KvVariant):
+    name, title, options = "lease", "kv, --lease-reads", ("--lease-reads",)
+
+
+class DistantKv(KvVariant):
+    name, title, cluster_type = "zones", "kv, 2 ms round trip", DistantCluster
 
 
 class Redis(RedisLike):
@@ -337,7 +361,7 @@ class Etcd(Server):
         return int(found["kvs"][0]["version"]) if "kvs" in found else 0
 
 
-SERVERS = [Kv, OneKv, Valkey, Redis, ReplicatedValkey, Etcd]
+SERVERS = [Kv, OneKv, ShortLeaseKv, LeaseKv, DistantKv, Valkey, Redis, ReplicatedValkey, Etcd]
 
 
 def start(directory, *command):
