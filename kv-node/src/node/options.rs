@@ -152,12 +152,23 @@ pub(crate) fn split_address(address: &str) -> (&str, u16) {
     (host.trim_start_matches('[').trim_end_matches(']'), port.parse().unwrap_or(0))
 }
 
+/// The address with this host and port. An IPv6 address gets brackets, unless it has them.
+pub(crate) fn join_address(host: &str, port: impl std::fmt::Display) -> String {
+    let needs_brackets = host.contains(':') && !host.starts_with('[');
+    if needs_brackets { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
 /// The highest number of a shard. Every node has a connection to each other shard.
 pub(crate) const SHARDS_COUNT_MAX: u64 = 1000;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_ipv6_addresses_get_brackets() {
+        assert_eq!(["a", "::1", "[::1]"].map(|host| join_address(host, 1)), ["a:1", "[::1]:1", "[::1]:1"]);
+    }
 
     #[test]
     fn addresses_are_split() {

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use super::error::Error;
 use super::source::Server;
 use crate::cli::client::Client;
+use crate::node::options::join_address;
 use crate::resp::Frame;
 use kv_store::slot_of;
 
@@ -88,8 +89,8 @@ pub(super) fn list(client: &mut Client, encrypts: bool) -> Result<Vec<(String, S
     let address = |member: &Member| match (member.address.rsplit_once(':'), &member.host_name) {
         (Some((_, port)), Some(name)) if encrypts => format!("{name}:{port}"),
         (Some(("", _)), _) => client.address().to_owned(),
-        (Some((ip, port)), _) if ip.contains(':') => format!("[{ip}]:{port}"),
-        _ => member.address.clone(),
+        (Some((ip, port)), _) => join_address(ip, port),
+        (None, _) => member.address.clone(),
     };
     Ok(all.iter().map(|member| (address(member), member.slots.clone())).collect())
 }

@@ -9,6 +9,7 @@ use super::error::Error;
 use super::shards::Primary;
 use super::source::{Source, call_if_offered, field, info, is_primary, number_of};
 use crate::cli::client::Client;
+use crate::node::options::join_address;
 use crate::resp::Frame;
 
 const HELLO_CHANNEL: &str = "__sentinel__:hello";
@@ -91,14 +92,10 @@ impl Seen {
             name.strip_prefix("slave")?.parse::<u32>().ok()?;
             let part = |name: &str| value.split(',').find_map(|part| part.strip_prefix(name));
             // Importers have no port.
-            Some(address_of(part("ip=")?, part("port=").filter(|port| *port != "0")?))
+            Some(join_address(part("ip=")?, part("port=").filter(|port| *port != "0")?))
         };
         Ok(Seen { replication_id, replicas: fields.iter().filter_map(address).collect() })
     }
-}
-
-fn address_of(host: &str, port: &str) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Whether Sentinels watch a server, or may do so.
@@ -163,7 +160,7 @@ fn await_hello(mut client: Client) -> Result<(String, String), Error> {
         && let Some(Frame::Bulk(hello)) = message.last()
         && let [_, _, _, _, name, host, port, _] = String::from_utf8_lossy(hello).split(',').collect::<Vec<_>>()[..]
     {
-        return Ok((name.to_owned(), address_of(host, port)));
+        return Ok((name.to_owned(), join_address(host, port)));
     }
     Err(client.nonsense("not a message of a Sentinel").into())
 }

@@ -8,6 +8,7 @@ use thiserror::Error;
 
 use super::access::Access;
 use super::client::{Client, ClientError};
+use crate::node::options::join_address;
 use crate::node::status::shard::ShardStatus;
 use crate::resp::Frame;
 
@@ -64,10 +65,7 @@ impl<'a> Fleet<'a> {
     fn learn(&mut self, status: &ShardStatus, address: &str) {
         for shard in &status.map {
             let members = shard.members.iter().filter(|member| member.port > 0);
-            let addresses = members.map(|member| match member.host.contains(':') {
-                true => format!("[{}]:{}", member.host, member.port),
-                false => format!("{}:{}", member.host, member.port),
-            });
+            let addresses = members.map(|member| join_address(&member.host, member.port));
             self.addresses.insert(shard.number, addresses.collect());
         }
         // The address that a node announces may not work from this machine; this one does.

@@ -14,6 +14,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, lookup_host};
 
+use crate::node::options::join_address;
+
 /// Most connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
 
@@ -70,7 +72,7 @@ impl ListenAddress {
 
     /// An address for connections from this machine; `None` if the system picks the port.
     pub(crate) fn local(&self) -> Option<String> {
-        let address = if self.is_wildcard() { with_port("127.0.0.1", self.port) } else { self.to_string() };
+        let address = if self.is_wildcard() { join_address("127.0.0.1", self.port) } else { self.to_string() };
         (self.port > 0).then_some(address)
     }
 
@@ -82,11 +84,11 @@ impl ListenAddress {
             let has_port = advertised.rsplit_once(':').is_some_and(|(host, port)| {
                 port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']'))
             });
-            return if has_port { advertised.to_owned() } else { with_port(advertised, self.port) };
+            return if has_port { advertised.to_owned() } else { join_address(advertised, self.port) };
         }
         if self.is_wildcard() {
             let host = own_peer_address.rsplit_once(':').map_or(own_peer_address, |(host, _)| host);
-            return with_port(host, self.port);
+            return join_address(host, self.port);
         }
         self.to_string()
     }
@@ -124,13 +126,8 @@ impl ListenAddress {
 
 impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&with_port(self.host.as_deref().unwrap_or("*"), self.port))
+        f.write_str(&join_address(self.host.as_deref().unwrap_or("*"), self.port))
     }
-}
-
-fn with_port(host: &str, port: u16) -> String {
-    let needs_brackets = host.contains(':') && !host.starts_with('[');
-    if needs_brackets { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Whether the machine does not have the address, or does not support its address family.
