@@ -178,7 +178,7 @@ impl<'a> Comparer<'a> {
         self.on_redis(|all| {
             let mut found = Vec::new();
             for (primary, _) in all {
-                let own: Vec<Bytes> = keys.iter().filter(|key| primary.slots.has(key)).cloned().collect();
+                let own: Vec<Bytes> = keys.iter().filter(|key| primary.has(key)).cloned().collect();
                 found.extend(absent(&mut primary.client, scan.database, own)?);
             }
             Ok(found)
@@ -199,7 +199,7 @@ impl<'a> Comparer<'a> {
             let mut theirs = self.on_redis(|all| {
                 let mut theirs = BTreeMap::new();
                 for (primary, knows) in all {
-                    let own: Vec<Bytes> = names.iter().filter(|name| primary.slots.has(name)).cloned().collect();
+                    let own: Vec<Bytes> = names.iter().filter(|name| primary.has(name)).cloned().collect();
                     let digests = digests(&mut primary.client, *knows, (database, &own), depth, horizon_ms)?;
                     theirs.extend(own.into_iter().zip(digests));
                 }

@@ -14,7 +14,7 @@ use super::error::Error;
 use super::link::{Idle, Link, Start};
 use super::load::{Loader, OnUnfit, Options, Tally};
 use super::rewrite::is;
-use super::shards::Primary;
+use super::shards::{Primary, position_text};
 use super::source::{Source, field, replication_offset};
 use super::spool::Spooled;
 use super::target::Target;
@@ -208,7 +208,7 @@ impl<'a> Follower<'a> {
             return Ok(Some(Error::fatal("the cluster has no import to resume")));
         };
         let primaries = self.source.primaries()?;
-        let is_same = |(stream, primary): (&Stream, &Primary)| *stream.slots == primary.slots.to_string();
+        let is_same = |(stream, primary): (&Stream, &Primary)| *stream.slots == position_text(&primary.slots);
         if primaries.len() != stored.shards_count || !stored.streams.iter().zip(&primaries).all(is_same) {
             return Ok(Some(Error::SlotsMoved));
         }
@@ -246,7 +246,7 @@ impl<'a> Follower<'a> {
             }
             (Start::Snapshot { id, offset }, None) => {
                 print_line(format_args!("loading a snapshot of {address}"));
-                let slots = primary.slots.to_string().into();
+                let slots = position_text(&primary.slots).into();
                 self.load_snapshot(&mut link, Stream { slots, replication_id: id.into(), offset, database: 0 })?;
             }
             // Redis may have restarted without its data. Then the cluster has the only copy.

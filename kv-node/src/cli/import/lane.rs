@@ -114,15 +114,19 @@ pub(super) fn ask_position(client: &mut Client, request: &[&str]) -> Result<Byte
     }
 }
 
-/// A command as commands that each have one slot, with their first key if they have any. `None` if
-/// it cannot be divided.
-pub(super) fn by_slot(command: Vec<Bytes>) -> Option<Vec<(Option<Bytes>, Vec<Bytes>)>> {
+/// A command whose keys are in one slot, with the first of them if it has any.
+type Part = (Option<Bytes>, Vec<Bytes>);
+
+/// Divides a command by slot. The error is the command, if it cannot be divided.
+pub(super) fn by_slot(command: Vec<Bytes>) -> Result<Vec<Part>, Vec<Bytes>> {
     let keys = catalog().resolve(&command).keys().unwrap_or_default();
     if keys.iter().all(|key| slot_of(key) == slot_of(&keys[0])) {
-        return Some(vec![(keys.into_iter().next(), command)]);
+        return Ok(vec![(keys.into_iter().next(), command)]);
     }
     // Redis passes `MSETNX` on only if it has set all keys.
     let forms = [("DEL", "DEL", 1), ("UNLINK", "DEL", 1), ("MSET", "SET", 2), ("MSETNX", "SET", 2)];
-    let (_, name, count) = forms.into_iter().find(|(name, ..)| is(&command[0], name))?;
-    Some(command[1..].chunks(count).map(|words| (Some(words[0].clone()), [&[name.into()], words].concat())).collect())
+    let Some((_, name, count)) = forms.into_iter().find(|(name, ..)| is(&command[0], name)) else {
+        return Err(command);
+    };
+    Ok(command[1..].chunks(count).map(|words| (Some(words[0].clone()), [&[name.into()], words].concat())).collect())
 }

@@ -203,11 +203,12 @@ impl<'a> Copier<'a> {
         let keys: Vec<_> = keys.into_iter().collect();
         for chunk in keys.chunk_by(|one, next| one.0 == next.0).flat_map(|same| same.chunks(KEYS_AT_ONCE)) {
             self.loader.database = chunk[0].0;
-            for (Primary { client, slots, .. }, knows) in &mut self.primaries {
-                let own: Vec<&Bytes> = chunk.iter().map(|(_, key)| key).filter(|key| slots.has(key)).collect();
+            for (primary, knows) in &mut self.primaries {
+                let own: Vec<&Bytes> = chunk.iter().map(|(_, key)| key).filter(|key| primary.has(key)).collect();
                 if own.is_empty() {
                     continue;
                 }
+                let client = &mut primary.client;
                 client.call(&["SELECT", &self.loader.database.to_string()])?;
                 let mut encoded = Vec::new();
                 for key in &own {

@@ -214,17 +214,20 @@ impl Target {
             command.iter().map(Bytes::len).sum(),
             self.lanes.iter().any(|lane| !lane.gathered.ops.is_empty()),
         )?;
-        let is_sharded = self.lanes[0].slots.is_some();
-        let what = if is_sharded { failure(&command, "its keys are in several slots") } else { String::new() };
-        let parts = if is_sharded { by_slot(command) } else { Some(vec![(None, command)]) };
-        match parts.is_some() {
-            false if !self.skips_failures => return Err(Error::unless_skipped(&what)),
-            false => print_error(what),
-            true => {}
+        let parts = if self.lanes[0].slots.is_some() { by_slot(command) } else { Ok(vec![(None, command)]) };
+        if let Err(command) = &parts {
+            let what = failure(command, "its keys are in several slots");
+            if !self.skips_failures {
+                return Err(Error::unless_skipped(&what));
+            }
+            print_error(what);
         }
-        for (key, words) in parts.into_iter().flatten() {
-            for lane in self.lanes.iter_mut().filter(|lane| key.as_ref().is_none_or(|key| lane.has(key))) {
-                lane.gathered.commands.push(Command { database, words: words.clone(), before: self.stage.clone() });
+        for (key, mut words) in parts.into_iter().flatten() {
+            let mut lanes =
+                self.lanes.iter_mut().filter(|lane| key.as_ref().is_none_or(|key| lane.has(key))).peekable();
+            while let Some(lane) = lanes.next() {
+                let words = if lanes.peek().is_some() { words.clone() } else { mem::take(&mut words) };
+                lane.gathered.commands.push(Command { database, words, before: self.stage.clone() });
             }
         }
         self.stage.items_count().into_iter().for_each(|count| *count += 1);
