@@ -180,9 +180,7 @@ impl Migration {
     /// is overwritten in memory, so none is held while the target is awaited.
     fn read<T>(&self, work: impl FnOnce(&ReadView) -> Result<T, CommandError>) -> Result<T, Frame> {
         block(|| {
-            let mut view = None;
-            self.node.backend.read(&mut |state| view = Some(state.space(self.space)));
-            let view = view.expect("the backend has called the closure");
+            let view = self.node.replication.local_view().space(self.space);
             if !slots::still_passes(&self.rules, &self.node.access.rules_of(&view), &self.keys) {
                 // The next attempt is checked against the new ones.
                 self.node.access.reload_rules();

@@ -254,13 +254,7 @@ impl Reading {
         blocked.catch_up().await?;
         let mut has_waited = false;
         loop {
-            let mut state = None;
-            node.backend.read(&mut |now| state = Some(now.clone()));
-            let found = self.look(
-                &state.expect("the backend has called the closure"),
-                space,
-                std::mem::replace(&mut has_waited, true),
-            );
+            let found = self.look(&node.replication.local_view(), space, std::mem::replace(&mut has_waited, true));
             if let Some(entries) = found.map_err(|error| reply_to_write(error.into()))? {
                 node.access.reload_rules();
                 return blocked.check_permissions().map(|()| entries);

@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use kv_repl::{NodeId, ReplicatedStore};
-use kv_store::Store;
+use kv_store::{ReadView, Store};
 
 use self::availability::Availability;
 use self::preparation::Preparations;
@@ -60,6 +60,13 @@ impl Replication {
     /// The replicated store, if the backend is one.
     pub(crate) fn store(&self) -> Option<ReplicatedStore> {
         self.backend.replica().cloned().map(ReplicatedStore::from)
+    }
+
+    /// The state of this node, which may be out of date. Apply goes on while it is read.
+    pub(crate) fn local_view(&self) -> ReadView {
+        let mut local = None;
+        self.backend.read(&mut |state| local = Some(state.clone()));
+        local.expect("the backend has called the closure")
     }
 
     /// Briefly reads the local store, if the backend is a replica.

@@ -120,9 +120,7 @@ impl Host for Shards {
     }
 
     fn local(&self) -> ReadView {
-        let mut local = None;
-        self.replication.backend.read(&mut |state| local = Some(state.clone()));
-        local.expect("the backend has called the closure")
+        self.replication.local_view()
     }
 
     fn current(&self) -> BoxFuture<'_, Result<ReadView, Failure>> {

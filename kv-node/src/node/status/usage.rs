@@ -48,9 +48,7 @@ impl Usage {
     pub(super) fn of(node: &Node) -> Usage {
         let mut usage = Usage { clients: Clients::of(node), slowest_commands: slowest(node), ..Usage::default() };
         // On a copy, so that apply does not wait for the sample.
-        let mut state = None;
-        node.backend.read(&mut |view| state = Some(view.clone()));
-        state.inspect(|view| usage.add_data(view));
+        usage.add_data(&node.replication.local_view());
         usage
     }
 

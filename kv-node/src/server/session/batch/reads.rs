@@ -86,9 +86,7 @@ impl<'a> Batch<'a> {
             self.copied_bytes = view.copied_bytes();
         };
         if is_long {
-            let mut view = None;
-            node.backend.read(&mut |now| view = Some(now.clone()));
-            let view = view.expect("the backend has called the closure");
+            let view = node.replication.local_view();
             let view = if is_late { view.at(node.backend.clock_ms()) } else { view };
             // Others must not wait for `KEYS` or `LCS`.
             block(|| read_some(&view));
