@@ -17,7 +17,7 @@ use crate::node::client::Client;
 use crate::node::options::{FollowerMode, split_address};
 use crate::node::ownership::SlotState;
 use crate::node::replication::staleness::Staleness;
-use crate::node::shards::map::{Member, Shard, long_id};
+use crate::node::shards::map::{Member, Shard, long_id, unavailable_slots};
 use crate::resp::Frame;
 use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
 use crate::spec::{Argument, Category, CommandError, Flags, Group, Request, Spec};
@@ -191,7 +191,7 @@ pub(super) fn redirect(client: &Client, request: Request<'_>) -> Option<CommandE
 fn info(node: &Node) -> String {
     let all = node.shard_map();
     let assigned_count: usize = all.iter().map(|shard| shard.slots.len()).sum();
-    let ok_count: usize = all.iter().filter(|shard| shard.has_leader).map(|shard| shard.slots.len()).sum();
+    let ok_count = usize::from(SLOTS_COUNT) - unavailable_slots(&all).len();
     // Clients wait while the state is `fail`, so one shard without a leader must not cause it.
     let state = if assigned_count == usize::from(SLOTS_COUNT) && ok_count > 0 { "ok" } else { "fail" };
     let own = all.iter().find(|shard| shard.members.iter().any(|member| member.is_me));

@@ -177,6 +177,24 @@ impl Ownership {
     }
 }
 
+/// For a task that looks at the ownership often: it is parsed only when its text has changed.
+#[derive(Default)]
+pub(crate) struct OwnershipCache {
+    text: Option<Bytes>,
+    parsed: Option<Ownership>,
+}
+
+impl OwnershipCache {
+    /// The same as [`Ownership::of`].
+    pub(crate) fn of(&mut self, state: &ReadView) -> Option<&Ownership> {
+        let text = state.setting(SLOTS_SETTING);
+        if self.text.as_ref() != text {
+            (self.text, self.parsed) = (text.cloned(), Ownership::of(state));
+        }
+        self.parsed.as_ref()
+    }
+}
+
 /// [`Slots`] in JSON.
 pub(crate) mod as_text {
     use kv_store::Slots;

@@ -8,18 +8,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_store::{Failure, Op, PutManyCondition, ReadView, Space};
+use kv_store::{ReadView, Space};
 
+use super::common::items::writing_ops;
 use crate::node::ownership::Ownership;
 
 pub(super) const PREFIX: &str = "shard:";
+
+fn key_of(shard: u64) -> String {
+    format!("{PREFIX}{shard}")
+}
+
+fn addresses_in(value: &[u8]) -> Option<Vec<String>> {
+    Some(str::from_utf8(value).ok()?.split_terminator(',').map(str::to_owned).collect())
+}
+
+/// The peer addresses of a shard that has an entry; none if it was removed.
+pub(super) fn entry(state: &ReadView, shard: u64) -> Option<Vec<String>> {
+    addresses_in(state.get_in(Space::SYSTEM, key_of(shard).as_bytes())?.value)
+}
 
 /// The peer addresses of each; none if it was removed.
 pub(super) fn entries(state: &ReadView) -> BTreeMap<u64, Vec<String>> {
     let system = state.space(Space::SYSTEM);
     let entries = system.prefix(PREFIX.as_bytes()).filter_map(|(key, stored)| {
-        let addresses = str::from_utf8(stored.value).ok()?.split_terminator(',').map(str::to_owned).collect();
-        Some((str::from_utf8(&key[PREFIX.len()..]).ok()?.parse().ok()?, addresses))
+        Some((str::from_utf8(&key[PREFIX.len()..]).ok()?.parse().ok()?, addresses_in(stored.value)?))
     });
     entries.collect()
 }
@@ -39,12 +52,7 @@ pub(crate) fn registered(state: &ReadView, own: &Ownership) -> Vec<u64> {
 
 /// The op that adds a shard, or removes it if it has no addresses.
 pub(crate) fn entry_op(shard: u64, addresses: &[String]) -> Bytes {
-    let (key, value) = (format!("{PREFIX}{shard}"), addresses.join(","));
-    let op = Op::PutMany { pairs: vec![(key.as_bytes(), value.as_bytes())], condition: PutManyCondition::Always };
-    // A full cluster must be able to grow.
-    let (then, failure) = (vec![op.in_space(Space::SYSTEM)], Failure::UndoWithoutMemoryLimit);
-    Op::Transaction { conditions: Vec::new(), then, otherwise: Vec::new(), failure }
-        .encode()
-        .expect("within all limits")
-        .into()
+    // These ops ignore the memory limit: a full cluster must be able to grow.
+    let mut ops = writing_ops(&[(key_of(shard).into(), Some(addresses.join(",").into()))].into());
+    ops.pop().expect("within all limits")
 }

@@ -192,7 +192,7 @@ pub(super) fn storing_ops(own: &Items, taken: &Items) -> Vec<Bytes> {
 
 /// The ops that write or delete keys of the system space, also at the memory limit. That is one op
 /// if it fits, so that the keys of a library change together.
-fn writing_ops(keys: &BTreeMap<Bytes, Option<Bytes>>) -> Vec<Bytes> {
+pub(in crate::node::shards) fn writing_ops(keys: &BTreeMap<Bytes, Option<Bytes>>) -> Vec<Bytes> {
     let writes = keys.iter().map(|(key, value)| match value {
         Some(value) => Op::PutMany { pairs: vec![(key, value)], condition: PutManyCondition::Always },
         None => Op::Delete { keys: vec![key] },

@@ -18,11 +18,11 @@ use crate::node::shards::directory::registered;
 /// How often a survey asks all shards before it gives up for now.
 const PASSES_COUNT_MAX: usize = 5;
 
-async fn ask(host: &dyn Host, shards: impl IntoIterator<Item = u64>) -> Vec<(u64, Result<Standing, Failure>)> {
+async fn ask(host: &dyn Host, shards: impl IntoIterator<Item = u64>) -> Vec<Result<Standing, Failure>> {
     let ask = |shard| async move {
         let standing = host.call(shard, Request::Describe.into(), CALL_TIME_MAX).await;
         let failed = |failure| Failure::Interrupted(format!("shard {shard} does not answer: {failure}"));
-        (shard, standing.and_then(|answer| answer.into_standing()).map_err(failed))
+        standing.and_then(|answer| answer.into_standing()).map_err(failed)
     };
     join_all(shards.into_iter().map(ask)).await
 }
@@ -35,7 +35,7 @@ async fn survey(host: &dyn Host, own: &Ownership) -> Result<Vec<Standing>, Failu
     let mut before = None;
     for _ in 0..PASSES_COUNT_MAX {
         let answers = ask(host, shards.iter().copied().filter(|shard| *shard != own.shard)).await;
-        let all = answers.into_iter().map(|(_, standing)| standing).collect::<Result<Vec<_>, _>>()?;
+        let all = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
         // A shard that has never served knows only its options.
         shards.extend(all.iter().filter(|other| has_served(&other.ownership)).flat_map(|other| &other.registered));
         let claim = |other: &Standing| (other.ownership.shard, (other.ownership.epoch, other.ownership.claim()));
@@ -66,7 +66,7 @@ pub(super) async fn without_owner(host: &dyn Host, own: &Ownership, slots: Slots
 pub(super) async fn confirm(host: &dyn Host, stored: Ownership, listed: &[u64]) -> Result<(), Failure> {
     let known: BTreeSet<u64> = registered(&host.local(), &stored).into_iter().chain(listed.iter().copied()).collect();
     let answers = ask(host, known.into_iter().filter(|shard| *shard != stored.shard)).await;
-    let live = answers.into_iter().filter_map(|(_, standing)| standing.ok()).find(|other| other.is_live);
+    let live = answers.into_iter().flatten().find(|other| other.is_live);
     let mut own = stored.clone();
     if let Some(Standing { ownership: live, .. }) = &live {
         if !has_served(&own) {

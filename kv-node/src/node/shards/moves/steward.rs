@@ -15,7 +15,7 @@ use super::host::{CALL_TIME_MAX, Host};
 use super::progress::Progress;
 use super::{claim, orders, source, target};
 use crate::node::options::ShardOptions;
-use crate::node::ownership::{Ownership, Phase};
+use crate::node::ownership::{Ownership, OwnershipCache, Phase};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// For each shard, a confirmation waits this long before it is tried again.
@@ -54,8 +54,9 @@ impl Steward {
 
     async fn lead(&self, host: &dyn Host, options: &ShardOptions) -> String {
         let (mut failures_count, mut logged_at) = (0, Instant::now());
+        let mut cache = OwnershipCache::default();
         loop {
-            let stored = Ownership::of(&host.local());
+            let stored = cache.of(&host.local());
             let result = match stored {
                 Some(own) if own.shard != options.shard => {
                     return format!(
@@ -67,7 +68,7 @@ impl Steward {
                     Err(Failure::Refused(reason)) => return reason,
                     result => result,
                 },
-                Some(own) if host.is_leader() => self.step(host, own, options, &mut failures_count).await,
+                Some(own) if host.is_leader() => self.step(host, own.clone(), options, &mut failures_count).await,
                 Some(_) => {
                     failures_count = 0;
                     Ok(())
@@ -152,12 +153,13 @@ async fn found(host: &dyn Host, options: &ShardOptions) -> Result<(), Failure> {
 
 /// Deletes the keys of slots that have left, or that will not arrive.
 async fn tidy(host: &dyn Host) -> Infallible {
-    let mut checked_at = Instant::now();
+    let (mut checked_at, mut cache) = (Instant::now(), OwnershipCache::default());
     loop {
         sleep(LOOK_INTERVAL).await;
-        let Some(Ok(own)) = host.is_leader().then(|| host.live_in(&host.local())) else { continue };
+        let stored = if host.is_leader() { cache.of(&host.local()) } else { None };
+        let Some(own) = stored.filter(|own| own.is_confirmed_by(host.cluster().as_deref())) else { continue };
         let result = match &own.incoming {
-            _ if !own.leftovers.is_empty() => delete_leftovers(host, &own).await,
+            _ if !own.leftovers.is_empty() => delete_leftovers(host, own).await,
             Some(incoming) if checked_at.elapsed() >= CHECK_INTERVAL => {
                 checked_at = Instant::now();
                 target::check_source(host, incoming).await
