@@ -47,14 +47,15 @@ pub(super) fn run(args: &StatusArgs) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let is_sharded = nodes.iter().any(|node| node.shard.is_some());
-    let fleet = is_sharded.then(|| Fleet::discover(address, &args.access).ok()).flatten();
+    let shard = nodes.iter().find_map(|node| node.shard);
+    let fleet = shard.and_then(|_| Fleet::discover(address, &args.access).ok());
     let shards = fleet.map(|mut fleet| Report::of(&mut fleet));
     if args.json {
         print_line(
             shards.map_or_else(|| json!({ "nodes": nodes }), |all| json!({ "nodes": nodes, "shards": all.shards })),
         );
     } else {
+        shard.inspect(|shard| print_line(format_args!("nodes of shard {shard}:")));
         table(TITLES, &nodes.iter().map(row).collect::<Vec<_>>()).iter().for_each(print_line);
         upgrade(&nodes).iter().for_each(print_line);
         last_election(&nodes).iter().for_each(print_line);

@@ -7,11 +7,13 @@ use clap::Args;
 use super::member::{LeaderError, ask_the_leader};
 use super::remote::access::Access;
 use super::remote::client::ClientError;
-use super::{print_error, print_line};
+use super::remote::nodes;
+use super::{addresses, print_error, print_line};
 
 #[derive(Debug, Args)]
 pub(super) struct UpgradeArgs {
-    /// Client address of any node of the cluster
+    /// Client address of any node of the cluster. In a sharded cluster, only the shard of that node
+    /// is upgraded
     #[arg(long, value_name = "ADDR")]
     addr: String,
     #[command(flatten)]
@@ -19,9 +21,19 @@ pub(super) struct UpgradeArgs {
 }
 
 pub(super) fn run(args: &UpgradeArgs) -> ExitCode {
-    match ask_the_leader(&args.addr, &args.access, &["KV.UPGRADE".to_owned()]) {
+    let chosen = addresses::choose(&args.addr, &args.access);
+    let shard = nodes::ask(chosen, &args.access).ok().and_then(|status| status.shard);
+    // The other addresses may be those of other shards.
+    let through = if shard.is_some() { chosen } else { &args.addr };
+    match ask_the_leader(through, &args.access, &["KV.UPGRADE".to_owned()]) {
         Ok(_) => {
-            print_line("the upgrade is finished: all features that the nodes support are enabled");
+            let enabled = "all features that the nodes support are enabled";
+            match shard {
+                None => print_line(format_args!("the upgrade is finished: {enabled}")),
+                Some(shard) => print_line(format_args!(
+                    "the upgrade of shard {shard} is finished: {enabled}. Each other shard needs its own kv-node upgrade"
+                )),
+            }
             ExitCode::SUCCESS
         }
         Err(LeaderError::Client(ClientError::Refused { address, text })) if text.starts_with("ERR unknown command") => {
