@@ -117,18 +117,18 @@ pub(super) fn run(args: &ImportArgs) -> ExitCode {
 fn import(args: &ImportArgs) -> Result<(), Error> {
     let connect = |address: &String| Target::connect(address, &args.access, args.skip_unsupported);
     let mut target = args.addr.as_ref().map(connect).transpose()?;
-    if args.users {
-        return users::run(args, target);
-    }
-    if let Some(path) = &args.file {
-        return files::import(args, path, target);
-    }
     let is_sharded = target.as_mut().is_some_and(|target| target.lanes()[0].slots.is_some());
     let source = || {
         let mut source = Source::new(&args.source)?;
         is_sharded.then(|| source.allow_kv(args.cut_over));
         Ok::<_, Error>(source)
     };
+    if args.users {
+        return users::run(args, source, target);
+    }
+    if let Some(path) = &args.file {
+        return files::import(args, path, target);
+    }
     match target {
         Some(target) if args.finish => finish(target),
         Some(mut target) if args.compare => compare::run(&source()?, &mut target),

@@ -20,10 +20,14 @@ struct Imported {
     rules: Vec<Bytes>,
 }
 
-pub(super) fn run(args: &ImportArgs, target: Option<Target>) -> Result<(), Error> {
+pub(super) fn run(
+    args: &ImportArgs,
+    source: impl FnOnce() -> Result<Source, Error>,
+    target: Option<Target>,
+) -> Result<(), Error> {
     let text = match &args.file {
         Some(path) => read_file(path)?,
-        None => read_server(&Source::new(&args.source)?)?,
+        None => read_server(&source()?)?,
     };
     let mut unfit = Vec::new();
     let mut users = parse(&text, &mut unfit).map_err(|error| Error::Fatal(format!("{error}; nothing was written")))?;
