@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv_store::{Failure, Op, Outcome, ReadView, Space, Version};
+use kv_store::{Failure, Op, Outcome, ReadView, Space, Version, slot_of};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -87,7 +87,7 @@ fn after_keys(request: &[Bytes]) -> Option<usize> {
 
 struct Migration {
     node: Arc<Node>,
-    /// The version of the users that the request was checked against.
+    /// Those that the request was checked against.
     rules: Arc<Rules>,
     space: Space,
     host: String,
@@ -236,6 +236,8 @@ impl Migration {
         let outcomes = slots::submit(&self.node, &self.rules, &self.keys, keys.iter().map(op).collect()).await;
         let mut clock_ms = 0;
         self.node.backend.read(&mut |state| clock_ms = state.clock_ms());
+        let rules = self.node.access.rules.current();
+        let is_moving = |key: &[u8]| rules.state_of(slot_of(key)) != self.rules.state_of(slot_of(key));
         keys.iter().zip(outcomes).try_for_each(|(Sent { key, deadline_ms, .. }, outcome)| {
             let kept = |why| Frame::error(format!("ERR key '{}' was copied but not deleted: {why}", quote(key, 128)));
             match outcome? {
@@ -249,6 +251,7 @@ impl Migration {
                     ))),
                 },
                 Outcome::Transaction { .. } => Err(kept("it has changed meanwhile; retry with REPLACE")),
+                Outcome::OtherRules if is_moving(key) => Err(kept("its slot has moved meanwhile; retry with REPLACE")),
                 Outcome::OtherRules => Err(kept("permissions have changed meanwhile; retry with REPLACE")),
                 refused => Err(reply_to_write(refused)),
             }
