@@ -1,5 +1,6 @@
 //! Sharded clusters of real processes.
 
+mod bus;
 mod clients;
 mod commands;
 mod common;

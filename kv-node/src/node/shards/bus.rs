@@ -141,7 +141,11 @@ impl<T: Transport> Bus<T> {
                     Ok(stream) => followers.push(self.report(stream, source)),
                     Err(_) => sleep(REDIAL_PAUSE).await,
                 },
-                Some(Err(error)) = followers.next() => debug!(%error, "a node of another shard has disconnected"),
+                // If the pattern did not match a result, no follower would be served until the next
+                // connection arrives.
+                Some(ended) = followers.next() => if let Err(error) = ended {
+                    debug!(%error, "a node of another shard has disconnected");
+                },
             }
         }
     }
