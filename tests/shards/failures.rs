@@ -1,10 +1,8 @@
 //! Nodes and whole shards that fail.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-
-use redis::cluster::ClusterClient;
 use rustix::process::Signal;
 
+use super::writer::Writer;
 use super::{KEYS, Sharded};
 use crate::cluster::eventually;
 
@@ -12,48 +10,21 @@ use crate::cluster::eventually;
 #[test]
 fn no_acknowledged_write_is_lost_when_leaders_are_killed() {
     let mut cluster = Sharded::start(&[3, 3]);
-    let urls = cluster.all().into_iter().map(|(shard, node)| format!("redis://{}", cluster.address(shard, node)));
-    // By default, it sleeps for minutes if a node is still loading at one of its last retries.
-    let client = ClusterClient::builder(urls.collect::<Vec<_>>()).min_retry_wait(10).max_retry_wait(100).build();
-    let client = client.expect("valid addresses");
-    let (is_done, count) = (AtomicBool::new(false), AtomicU64::new(0));
-    let acknowledged = std::thread::scope(|scope| {
-        let writer = scope.spawn(|| {
-            let (mut connection, mut acknowledged) = (client.get_connection().expect("it connects"), Vec::new());
-            for number in (0..).take_while(|_| !is_done.load(Relaxed)) {
-                if redis::cmd("SADD").arg(KEYS[number % 3]).arg(number).exec(&mut connection).is_ok() {
-                    acknowledged.push(number);
-                    count.fetch_add(1, Relaxed);
-                } else if let Ok(new) = client.get_connection() {
-                    // Without a redirect, this client keeps a dead node in its map.
-                    connection = new;
-                }
-            }
-            acknowledged
+    let writer = Writer::start(&cluster);
+    for shard in [0, 1] {
+        let leader = cluster.leader(shard);
+        writer.expect_more();
+        cluster.kill(shard, leader);
+        // The other shard sends clients to the new leader.
+        eventually("the new leader in a redirect", || {
+            let reply = cluster.ask(1 - shard, 0, &format!("SCARD {}", KEYS[2 * shard]));
+            if reply.ends_with(&cluster.address(shard, cluster.leader(shard))) { Ok(()) } else { Err(reply) }
         });
-        let failures = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            for shard in [0, 1] {
-                let (leader, before) = (cluster.leader(shard), count.load(Relaxed));
-                eventually("writes", || if count.load(Relaxed) > before + 30 { Ok(()) } else { Err("too few") });
-                cluster.kill(shard, leader);
-                // The other shard sends clients to the new leader.
-                eventually("the new leader in a redirect", || {
-                    let reply = cluster.ask(1 - shard, 0, &format!("SCARD {}", KEYS[2 * shard]));
-                    if reply.ends_with(&cluster.address(shard, cluster.leader(shard))) { Ok(()) } else { Err(reply) }
-                });
-                let before = count.load(Relaxed);
-                eventually("writes", || if count.load(Relaxed) > before + 30 { Ok(()) } else { Err("too few") });
-                cluster.run(shard, leader);
-            }
-        }));
-        is_done.store(true, Relaxed);
-        assert!(failures.is_ok());
-        writer.join().expect("it does not panic")
-    });
+        writer.expect_more();
+        cluster.run(shard, leader);
+    }
     cluster.wait_until_complete();
-    let mut connection = client.get_connection().expect("it connects");
-    let members = KEYS.map(|key| redis::cmd("SMEMBERS").arg(key).query::<Vec<usize>>(&mut connection).expect("read"));
-    acknowledged.iter().for_each(|number| assert!(members[number % 3].contains(number), "{number} is lost"));
+    writer.finish();
 }
 
 #[test]

@@ -8,14 +8,17 @@ mod failures;
 mod founding;
 mod moves;
 mod operations;
+mod upgrade;
+mod writer;
 
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::resp::Connection;
+use crate::cluster::resp::{Connection, Reply, words};
 use crate::cluster::{ELECTION_TIMEOUT_MS, eventually, free_port, kv_node, run_kv_node};
 
 /// Keys of the first, second and third of three shards.
@@ -30,6 +33,8 @@ pub(crate) struct Sharded {
 struct Node {
     port: u16,
     peer_port: u16,
+    /// Differs from `peer_port` if a relay is in between.
+    peer_listen_port: u16,
     process: Option<Child>,
 }
 
@@ -52,7 +57,10 @@ impl Node {
 impl Sharded {
     /// Shards with so many nodes each, none of which runs.
     fn prepare(sizes: &[usize]) -> Sharded {
-        let node = |_| Node { port: free_port(), peer_port: free_port(), process: None };
+        let node = |_| {
+            let peer_port = free_port();
+            Node { port: free_port(), peer_port, peer_listen_port: peer_port, process: None }
+        };
         let nodes = sizes.iter().map(|size| (0..*size).map(node).collect()).collect();
         Sharded { nodes, dir: tempfile::tempdir().expect("a directory") }
     }
@@ -97,8 +105,10 @@ impl Sharded {
             ELECTION_TIMEOUT_MS,
         ]);
         command.args([format!("--id={}", node + 1), format!("--peers={}", peers.collect::<Vec<_>>().join(","))]);
-        command
-            .args([format!("--listen=127.0.0.1:{}", own.port), format!("--peer-listen=127.0.0.1:{}", own.peer_port)]);
+        command.args([
+            format!("--listen=127.0.0.1:{}", own.port),
+            format!("--peer-listen=127.0.0.1:{}", own.peer_listen_port),
+        ]);
         command.args(["--write-timeout-ms=20s", "--dir"]).arg(&dir).args(options);
         let log = File::create(dir.with_extension("log")).expect("writable");
         let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
@@ -107,6 +117,15 @@ impl Sharded {
 
     fn kill(&mut self, shard: usize, node: usize) {
         self.nodes[shard][node].kill();
+    }
+
+    /// Stops a node as an operator does.
+    fn stop(&mut self, shard: usize, node: usize) {
+        self.signal(shard, node, Signal::TERM);
+        let process = self.nodes[shard][node].process.as_mut().expect("it runs");
+        let status = eventually("its exit", || process.try_wait().expect("it was started").ok_or("it runs"));
+        assert!(status.success(), "{status}");
+        self.nodes[shard][node].process = None;
     }
 
     fn signal(&self, shard: usize, node: usize, signal: Signal) {
@@ -142,6 +161,21 @@ impl Sharded {
         });
     }
 
+    /// The reply to `KV.SHARD STATUS`, once it is current.
+    fn status(&self, shard: usize, node: usize) -> Value {
+        eventually("a current status", || {
+            let reply = self.ask(shard, node, "KV.SHARD STATUS");
+            serde_json::from_str::<Value>(&reply).ok().filter(|status| status["is_current"] == true).ok_or(reply)
+        })
+    }
+
+    /// Gives a shard 400 kB in the slot of a hash tag, so that a rate limit can prolong its move.
+    fn add_ballast(&self, shard: usize, tag: &str) {
+        let requests = (0..40).map(|number| words(&format!("SET {{{tag}}}ballast{number} {}", "x".repeat(10_000))));
+        let replies = self.connect(shard, self.leader(shard)).ask_all(&requests.collect::<Vec<_>>());
+        assert!(!replies.iter().any(Reply::is_error), "{replies:?}");
+    }
+
     /// Waits until all nodes show the same complete map.
     fn wait_until_complete(&self) {
         let all = self.all();
@@ -159,7 +193,11 @@ impl Sharded {
     /// Runs `kv-node` with these words and the addresses of the first shard. Returns all its
     /// output, as an error if it has failed.
     pub(crate) fn try_command(&self, words: &str) -> Result<String, String> {
-        let addresses: Vec<String> = (0..self.nodes[0].len()).map(|node| self.address(0, node)).collect();
+        self.try_command_at(0, words)
+    }
+
+    fn try_command_at(&self, shard: usize, words: &str) -> Result<String, String> {
+        let addresses: Vec<String> = (0..self.nodes[shard].len()).map(|node| self.address(shard, node)).collect();
         let addresses = addresses.join(",");
         let output = run_kv_node(&words.split(' ').chain(["--addr", &addresses]).collect::<Vec<_>>());
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -180,7 +218,7 @@ impl Sharded {
 
 fn shown(connection: &mut Connection, request: &str) -> String {
     match connection.ask(request) {
-        crate::cluster::resp::Reply::Line(line) => line,
+        Reply::Line(line) => line,
         reply => reply.text().unwrap_or_else(|| format!("{reply:?}")),
     }
 }

@@ -8,9 +8,13 @@
 mod cluster;
 mod groups;
 mod groups_node;
+#[expect(dead_code, reason = "the tests of imports use the rest")]
+#[path = "../import/importer.rs"]
+mod importer;
 mod level_4;
 mod level_5;
 mod nodes;
+mod shards;
 mod writer;
 
 use cluster::Release;

@@ -73,12 +73,17 @@ impl Writer {
         eventually("a hundred more writes", || if confirmed() >= wanted { Ok(()) } else { Err(confirmed()) });
     }
 
-    /// Stops the client, and expects all its confirmed writes on each node.
-    pub(crate) fn finish(mut self, addresses: [String; 3]) {
+    /// Stops the client. Returns the key and the value of each confirmed write.
+    pub(crate) fn stop(&mut self) -> Vec<(String, u64)> {
         self.progress.ends.store(true, Ordering::Relaxed);
         self.thread.take().expect("it runs").join().expect("each write was confirmed in the end");
-        let confirmed = self.progress.confirmed.load(Ordering::Relaxed);
-        let keys: Vec<String> = (0..confirmed).map(key).collect();
+        (0..self.progress.confirmed.load(Ordering::Relaxed)).map(|number| (key(number), number)).collect()
+    }
+
+    /// Stops the client, and expects all its confirmed writes on each node.
+    pub(crate) fn finish(mut self, addresses: [String; 3]) {
+        let keys: Vec<String> = self.stop().into_iter().map(|(key, _)| key).collect();
+        let confirmed = keys.len() as u64;
         for address in addresses {
             let mut connection = connect(&address).expect("the node listens");
             let found: Vec<Option<u64>> = connection.mget(&keys).expect("readable");
