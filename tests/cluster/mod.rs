@@ -25,7 +25,7 @@ use tempfile::TempDir;
 
 pub use binary::{benches, cargo, kv_node};
 pub use ports::{free_port, free_port_block};
-use relay::Relay;
+pub use relay::Relay;
 pub use release::Release;
 
 /// How long a test waits for an event before it fails.

@@ -5,7 +5,6 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -20,8 +19,16 @@ pub struct Relay {
 #[derive(Default)]
 struct State {
     cut: bool,
-    is_slow: Arc<AtomicBool>,
+    faults: Arc<Mutex<Faults>>,
     streams: Vec<TcpStream>,
+}
+
+/// What happens to the bytes of open connections.
+#[derive(Default)]
+struct Faults {
+    is_slow: bool,
+    refused_text: Option<&'static str>,
+    refusals_count: usize,
 }
 
 impl Relay {
@@ -67,7 +74,21 @@ impl Relay {
 
     /// From now on it passes a megabyte a second.
     pub fn slow_down(&self) {
-        self.state.lock().expect("no panic under the lock").is_slow.store(true, Relaxed);
+        self.with_faults(|faults| faults.is_slow = true);
+    }
+
+    /// From now on it closes a connection instead of passing on a small message with this text.
+    pub fn refuse(&self, text: Option<&'static str>) {
+        self.with_faults(|faults| faults.refused_text = text);
+    }
+
+    pub fn refusals_count(&self) -> usize {
+        self.with_faults(|faults| faults.refusals_count)
+    }
+
+    fn with_faults<T>(&self, work: impl FnOnce(&mut Faults) -> T) -> T {
+        let state = self.state.lock().expect("no panic under the lock");
+        work(&mut state.faults.lock().expect("no panic under the lock"))
     }
 
     pub fn heal(&self) {
@@ -85,16 +106,23 @@ fn join(incoming: TcpStream, target: u16, state: &Mutex<State>) {
         // Otherwise the relay would delay small packets, and slow down the cluster.
         to.set_nodelay(true).expect("an open socket");
         let (from, to) = (from.try_clone().expect("a handle"), to.try_clone().expect("a handle"));
-        let is_slow = state.is_slow.clone();
-        thread::spawn(move || copy(from, to, &is_slow));
+        let faults = state.faults.clone();
+        thread::spawn(move || copy(from, to, &faults));
     }
     state.streams.extend([incoming, outgoing]);
 }
 
-fn copy(mut from: TcpStream, mut to: TcpStream, is_slow: &AtomicBool) {
+fn copy(mut from: TcpStream, mut to: TcpStream, faults: &Mutex<Faults>) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(count @ 1..) = from.read(&mut buffer) {
-        if is_slow.load(Relaxed) {
+        let mut faults = faults.lock().expect("no panic under the lock");
+        if faults.refused_text.is_some_and(|text| String::from_utf8_lossy(&buffer[..count]).contains(text)) {
+            faults.refusals_count += 1;
+            break;
+        }
+        let is_slow = faults.is_slow;
+        drop(faults);
+        if is_slow {
             thread::sleep(Duration::from_micros(count as u64));
         }
         if to.write_all(&buffer[..count]).is_err() {

@@ -8,6 +8,7 @@ mod failures;
 mod founding;
 mod moves;
 mod operations;
+mod requests;
 mod upgrade;
 mod writer;
 

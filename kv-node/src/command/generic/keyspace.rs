@@ -339,3 +339,38 @@ fn clear(client: &Client, name: &'static str, op: &Op<'_>, request: &[Bytes]) ->
     options.end()?;
     Action::write(op, reply_to_flush(client, name))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::backend::testing::TestBackend;
+    use crate::command::tests::node;
+    use crate::node::access::rules::Rules;
+    use crate::node::options::NodeOptions;
+    use crate::node::ownership::{Incoming, Outgoing, Phase};
+
+    /// A quick read runs while no entry is applied, so it must not pass over a million keys.
+    #[test]
+    fn a_random_key_is_a_long_read_while_the_shard_has_keys_of_other_slots() {
+        let (own, slots) = (Ownership::founding(1, vec![1, 2]), || "9000".parse().unwrap());
+        let phase = Phase::Released { not_before_ms: 0 };
+        let released = Outgoing { to: 2, slots: slots(), bytes_per_second: None, attempt: 1, phase };
+        let table = [
+            (Ownership { incoming: Some(Incoming { from: 2, attempt: 1, slots: slots() }), ..own.clone() }, LONG),
+            (Ownership { outgoing: Some(released), ..own.clone() }, LONG),
+            (Ownership { leftovers: slots(), ..own.clone() }, LONG),
+            (own, 1),
+        ];
+        let command = COMMANDS.iter().find(|command| command.name == "randomkey").unwrap();
+        let mut client = Client::new(1, node(Arc::new(TestBackend::new()), NodeOptions::default()));
+        for (ownership, cost) in table {
+            let mut rules = Rules::default();
+            rules.ownership = Some(ownership);
+            client.rules = Arc::new(rules);
+            let Ok(Action::Read(read)) = (command.run)(&mut client, &["RANDOMKEY".into()]) else { panic!("no read") };
+            assert_eq!(read.estimate(&client.node), cost, "{:?}", client.rules.ownership);
+        }
+    }
+}
