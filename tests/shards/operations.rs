@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use serde_json::json;
+
 use super::moves::SLOT;
-use super::{KEYS, Sharded};
+use super::{KEYS, Sharded, shown};
 use crate::cluster::{eventually, run_kv_node};
 
 impl Sharded {
@@ -16,6 +18,21 @@ impl Sharded {
         let output = run_kv_node(&[&words[..], options].concat());
         assert!(output.status.success(), "{output:?}");
         self.run(shard, 0);
+    }
+
+    /// Kills a shard's leader, and at once sends `KV.SHARD` with these words to a follower, again
+    /// after each `TRYAGAIN`. Returns the reply, when the killed node is back.
+    fn order_during_failover(&mut self, shard: usize, words: &str) -> String {
+        let leader = self.leader(shard);
+        let mut follower = self.connect(shard, (leader + 1) % 3);
+        self.kill(shard, leader);
+        let reply = eventually(words, || {
+            let reply = shown(&mut follower, &format!("KV.SHARD {words}"));
+            if reply.starts_with("-TRYAGAIN") { Err(reply) } else { Ok(reply) }
+        });
+        self.run(shard, leader);
+        self.status(shard, leader);
+        reply
     }
 }
 
@@ -46,6 +63,37 @@ fn a_shard_is_added_filled_emptied_and_removed() {
     assert_eq!(cluster.command("shard status --check").matches(" 8192 ").count(), 2);
     assert_eq!([cluster.ask(0, 0, "GET b"), cluster.ask(0, 0, "GET c"), cluster.ask(1, 0, "GET a")], KEYS);
     cluster.expect_soon(1, 0, "CLUSTER INFO", "cluster_known_nodes:2");
+}
+
+#[test]
+fn a_follower_takes_every_order_during_a_failover() {
+    let mut cluster = Sharded::start(&[1, 3]);
+    let backup = cluster.dir.path().join("backup");
+    cluster.command(&format!("backup --all-shards --to {}", backup.display()));
+    cluster.add_ballast(1, "a");
+    assert_eq!(cluster.ask(1, 0, "KV.SHARD MOVE 8192-16383 1 100"), "+OK");
+    eventually("a copy", || if cluster.ask(0, 0, "DBSIZE") == ":0" { Err("none") } else { Ok(()) });
+    // After a `TRYAGAIN`, the move may be rolled back already.
+    assert!(cluster.order_during_failover(1, "CANCEL").starts_with(':'));
+    assert_eq!(cluster.status(1, 0)["ownership"]["failure"], "it was cancelled");
+    cluster.expect_soon(0, 0, "DBSIZE", ":0");
+
+    let follower = (cluster.leader(1) + 1) % 3;
+    assert!(cluster.ask(1, follower, "KV.SHARD LEAVE").starts_with("-ERR shard 2 still has slots"));
+    cluster.command("shard move 8192-16383 --to 1");
+    assert_eq!(cluster.order_during_failover(1, "LEAVE"), "+OK");
+    assert_eq!(cluster.status(0, 0)["registered"], json!([1]));
+
+    let peers: Vec<String> = cluster.nodes[1].iter().map(|node| format!("127.0.0.1:{}", node.peer_port)).collect();
+    assert_eq!(cluster.order_during_failover(1, &format!("ADD 2 {}", peers.join(" "))), "+OK");
+    assert_eq!(cluster.status(0, 0)["registered"], json!([1, 2]));
+
+    // The slots that the first shard has got since its backup have no owner then.
+    cluster.restore(0, &backup.join("shard-1.backup"), &[]);
+    cluster.expect_soon(0, 0, "SET b 1", "+OK");
+    assert_eq!(cluster.order_during_failover(1, "ASSIGN 8192-16383"), "+OK");
+    cluster.expect_soon(1, 0, "EXISTS {a}ballast0", ":0");
+    cluster.wait_until_complete();
 }
 
 #[test]
@@ -90,7 +138,7 @@ fn restored_shards_never_share_a_slot() {
 }
 
 #[test]
-fn archives_are_restored_to_a_time_before_or_after_a_move() {
+fn archives_are_restored_to_a_time_before_during_or_after_a_move() {
     let mut cluster = Sharded::prepare(&[1, 1]);
     let archives = [0, 1].map(|shard| cluster.dir.path().join(format!("archive-{shard}")));
     for (shard, archive) in archives.iter().enumerate() {
@@ -103,34 +151,47 @@ fn archives_are_restored_to_a_time_before_or_after_a_move() {
         cluster.run_with(shard, 0, &options);
     }
     cluster.wait_until_complete();
-    let has_all = |shard: usize, key: &str| {
-        eventually("the archive", || {
+    let await_archives = || {
+        let keys = ["{c}", "{a}"].map(|tag| format!("{tag}{}", fastrand::u64(..)));
+        eventually("the archives", || {
             // The first write can be in a copy of the state, which the log does not show.
-            cluster.ask(shard, 0, &format!("SET {key} 1"));
-            let log = run_kv_node(&["backup", "log", &archives[shard].display().to_string()]);
-            if String::from_utf8_lossy(&log.stdout).contains(key) { Ok(()) } else { Err(format!("{log:?}")) }
+            (0..2).for_each(|shard| drop(cluster.ask(shard, 0, &format!("SET {} 1", keys[shard]))));
+            archives.iter().zip(&keys).try_for_each(|(archive, key)| {
+                let log = run_kv_node(&["backup", "log", &archive.display().to_string()]);
+                if String::from_utf8_lossy(&log.stdout).contains(key) { Ok(()) } else { Err(format!("{log:?}")) }
+            })
         });
     };
     let now = || {
-        [(0, "{c}"), (1, "{a}")]
-            .into_iter()
-            .for_each(|(shard, tag)| has_all(shard, &format!("{tag}{}", fastrand::u64(..))));
-        let now = chrono::DateTime::<chrono::Utc>::from(std::time::SystemTime::now())
-            .to_rfc3339_opts(chrono::SecondsFormat::Millis, true);
-        [(0, "{c}"), (1, "{a}")]
-            .into_iter()
-            .for_each(|(shard, tag)| has_all(shard, &format!("{tag}{}", fastrand::u64(..))));
-        now
+        await_archives();
+        let now = chrono::DateTime::<chrono::Utc>::from(std::time::SystemTime::now());
+        await_archives();
+        now.to_rfc3339_opts(chrono::SecondsFormat::Millis, true)
     };
     cluster.ask(0, 0, "SET b before");
+    cluster.add_ballast(0, "b");
     let before = now();
+    // At this rate, it stays in the middle of the copy.
+    assert_eq!(cluster.ask(0, 0, &format!("KV.SHARD MOVE {SLOT} 2 100")), "+OK");
+    eventually("a copy", || {
+        Some(cluster.status(0, 0)).filter(|status| status["progress"]["keys_copied"] != 0).ok_or("none")
+    });
+    cluster.ask(0, 0, "SET b during");
+    let during = now();
+    assert_eq!(cluster.ask(0, 0, "KV.SHARD CANCEL"), ":1");
     cluster.command(&format!("shard move {SLOT} --to 2"));
     cluster.ask(1, 0, "SET b after");
-    for (time, owner, value) in [(now(), 1, "after"), (before, 0, "before")] {
+    for (time, owner, value) in [(now(), 1, "after"), (during, 0, "during"), (before, 0, "before")] {
         (0..2).for_each(|shard| cluster.kill(shard, 0));
         (0..2).for_each(|shard| cluster.restore(shard, &archives[shard], &["--to-time", &time]));
         cluster.expect_soon(owner, 0, "GET b", value);
         cluster.expect_soon(1 - owner, 0, "GET b", "-MOVED");
+
+        // What the other shard had of the slot at that time must not come back with a move.
+        assert_eq!(cluster.ask(owner, 0, "DEL {b}ballast0"), ":1");
+        assert!(cluster.command(&format!("shard move {SLOT} --to {}", 2 - owner)).contains(": 40 keys"));
+        let count = format!("CLUSTER COUNTKEYSINSLOT {SLOT}");
+        assert_eq!([cluster.ask(1 - owner, 0, "GET b"), cluster.ask(1 - owner, 0, &count)], [value, ":40"]);
     }
 }
 
@@ -140,8 +201,17 @@ fn users_that_are_restored_with_one_shard_reach_the_others() {
     let [dir, users] = ["backup", "users"].map(|name| cluster.dir.path().join(name));
     assert_eq!(cluster.ask(0, 0, "ACL SETUSER ada on >secret"), "+OK");
     cluster.command(&format!("backup --all-shards --to {} --users-to {}", dir.display(), users.display()));
-    cluster.kill(1, 0);
-    cluster.restore(0, &dir.join("shard-1.backup"), &[]);
-    cluster.restore(1, &dir.join("shard-2.backup"), &["--users-from", &users.display().to_string()]);
-    (0..2).for_each(|shard| cluster.expect_soon(shard, 0, "AUTH ada secret", "+OK"));
+    // The shard that confirms its slots last takes the users of the other, so try both ways.
+    for with_users in [0, 1] {
+        cluster.kill(1, 0);
+        for shard in 0..2 {
+            let options = ["--users-from", users.to_str().expect("a plain path")];
+            let options = if shard == with_users { &options[..] } else { &[] };
+            cluster.restore(shard, &dir.join(format!("shard-{}.backup", shard + 1)), options);
+        }
+        cluster.wait_until_complete();
+        // This sends all that each shard has to the other.
+        (0..2).for_each(|shard| assert_eq!(cluster.ask(shard, 0, "ACL SETUSER last"), "+OK"));
+        (0..2).for_each(|shard| cluster.expect_soon(shard, 0, "AUTH ada secret", "+OK"));
+    }
 }
