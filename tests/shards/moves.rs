@@ -101,7 +101,8 @@ fn keys_of_every_type_move_whole_and_nothing_shows_twice() {
     assert!(cluster.command("shard cancel").contains("rolled back 1"));
     cluster.expect_soon(1, 0, "DBSIZE", ":0");
 
-    assert!(cluster.command(&format!("shard move {SLOT} --to 2")).contains("moved 3300 to shard 2: 14 keys"));
+    assert!(cluster.command(&format!("shard move {SLOT} --to 2")).contains("moved 3300 to shard 2"));
+    assert_eq!(cluster.status(0, 0)["progress"]["keys_copied"], 14);
     assert_eq!(contents(&cluster, 1), before);
     assert_eq!(cluster.ask(0, 0, "GET {b}string5"), format!("-MOVED {SLOT} {}", cluster.address(1, 0)));
     eventually("the deletion", || Some(cluster.ask(0, 0, "DBSIZE")).filter(|size| size != ":1").map_or(Ok(()), Err));
