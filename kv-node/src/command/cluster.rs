@@ -274,7 +274,11 @@ fn line(shard: &Shard, member: &Member) -> String {
     let (Member { id, host, port, .. }, peer_port, term) = (member, split_address(&member.peer_address).1, shard.term);
     let mut line = format!("{id} {host}:{port}@{peer_port} {myself}{role}{state}{no_address} {of} 0 0 {term} {link}");
     for range in shard.slots.ranges().into_iter().filter(|_| member.is_master) {
-        write!(line, " {}-{}", range.start(), range.end()).expect("a string takes all that is written to it");
+        let written = match range.start() == range.end() {
+            true => write!(line, " {}", range.start()),
+            false => write!(line, " {}-{}", range.start(), range.end()),
+        };
+        written.expect("a string takes all that is written to it");
     }
     line + "\n"
 }
