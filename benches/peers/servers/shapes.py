@@ -13,8 +13,9 @@ def text(n, size=16):
 
 def many(count, each, start, words):
     """Keys with `each` elements, `count` elements in all. `words` gives those of element n."""
-    for first in range(0, count, min(each, 100)):
-        numbers = range(first, first + min(each, 100))
+    step = each if each < 200 else 100
+    for first in range(0, count, step):
+        numbers = range(first, first + step)
         yield (start, f"key:{first // each:07}", *(word for n in numbers for word in words(n)))
 
 
@@ -91,7 +92,8 @@ SHAPES = {
     "hashes of 3 fields": lambda: many(1_500_000, 3, "HSET", field),
     "hashes of 1 field with a TTL": lambda: with_field_ttls(400_000, 1),
     "hashes of 100 fields with TTLs": lambda: with_field_ttls(600_000, 100),
-    "hashes of 200 fields with TTLs": lambda: with_field_ttls(MILLION, 200),
+    # Just too many for the flat layout.
+    "hashes of 130 fields with TTLs": lambda: with_field_ttls(MILLION, 130),
     "hashes of 200 fields": lambda: many(MILLION, 200, "HSET", field),
     "one hash": lambda: many(MILLION, MILLION, "HSET", field),
     "one hash with field TTLs": lambda: with_field_ttls(MILLION, MILLION),
