@@ -10,6 +10,7 @@ use thiserror::Error;
 use tokio::sync::Notify;
 
 use super::ReplicatedStore;
+use super::history::History;
 use crate::driver::state::replicated::{COMMAND_HEADER_BYTES, Effect};
 use crate::types::{Entry, Index};
 
@@ -197,6 +198,17 @@ fn drop_condition(op: &mut Op<'_>) {
 }
 
 impl Tail {
+    /// [`Tail::take`] for the mutations of a simulated node, which has no handle.
+    #[cfg(feature = "testing")]
+    pub(crate) fn of_simulated(
+        shared: &crate::driver::shared::Shared<Store>,
+        bytes_max: usize,
+    ) -> impl Fn() -> Result<Vec<Applied>, TailError> + use<> {
+        let begin = |history: &Arc<History>| Entries::begin(history, bytes_max, Content::Mutations);
+        let entries = History::with(shared, bytes_max, begin);
+        move || entries.take()
+    }
+
     /// Takes the entries that wait.
     ///
     /// # Errors
@@ -228,6 +240,13 @@ impl Tail {
 }
 
 impl Entries {
+    fn begin(history: &History, bytes_max: usize, content: Content) -> Entries {
+        let queue =
+            Arc::new(Queue { waiting: Mutex::new(Ok(Waiting::default())), bytes_max, content, news: Notify::new() });
+        history.add_tail(Tailing(Arc::downgrade(&queue)));
+        Entries(queue)
+    }
+
     pub(super) fn take(&self) -> Result<Vec<Applied>, TailError> {
         self.0.waiting.lock().as_mut().map(|waiting| std::mem::take(waiting).entries).map_err(|error| *error)
     }
@@ -263,10 +282,7 @@ impl ReplicatedStore {
     }
 
     fn begin_tail(&self, bytes_max: usize, content: Content) -> Entries {
-        let queue =
-            Arc::new(Queue { waiting: Mutex::new(Ok(Waiting::default())), bytes_max, content, news: Notify::new() });
-        self.with_history(|history| history.add_tail(Tailing(Arc::downgrade(&queue))));
-        Entries(queue)
+        self.with_history(|history| Entries::begin(history, bytes_max, content))
     }
 }
 

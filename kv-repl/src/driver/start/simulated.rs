@@ -82,7 +82,7 @@ pub(crate) struct SimNode<S: StateMachine> {
 
 /// A write that was submitted to a node.
 pub(crate) struct PendingWrite<O> {
-    answers: oneshot::Receiver<Vec<Answer<O>>>,
+    pub(crate) answers: oneshot::Receiver<Vec<Answer<O>>>,
     ticket: Ticket,
 }
 
@@ -309,9 +309,14 @@ impl<S: StateMachine> SimNode<S> {
 
     /// Submits a client's command.
     pub(crate) fn submit(&self, command: Bytes) -> PendingWrite<S::Outcome> {
+        self.submit_all(vec![command])
+    }
+
+    /// Submits commands that are executed in this order.
+    pub(crate) fn submit_all(&self, commands: Vec<Bytes>) -> PendingWrite<S::Outcome> {
         let room = room().try_acquire_owned().expect("a new semaphore is free");
         let (reply, answers) = oneshot::channel();
-        let ticket = Ticket::new(vec![(kind::COMMAND, command)], room);
+        let ticket = Ticket::new(commands.into_iter().map(|command| (kind::COMMAND, command)).collect(), room);
         // If the queue is full, the write ends at once.
         let _ = self.submissions.try_send(Submission { reply, ticket: ticket.clone() });
         PendingWrite { answers, ticket }
@@ -339,10 +344,15 @@ impl<S: StateMachine> SimNode<S> {
     }
 
     /// Submits a client's read. When it is answered, the client may read the state.
-    pub(crate) fn read(&self) -> oneshot::Receiver<Ready> {
+    pub(crate) fn read(&self, consistency: Consistency) -> oneshot::Receiver<Ready> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.reads.try_send(ReadRequest { reply, consistency: Consistency::Lease });
+        let _ = self.reads.try_send(ReadRequest { reply, consistency });
         answer
+    }
+
+    /// What its event loop shares with its handle.
+    pub(crate) fn shared(&self) -> &Shared<S> {
+        &self.task.shared
     }
 
     /// Reads the applied state.

@@ -11,7 +11,7 @@ use tracing::trace;
 use super::scripts::Script;
 use super::{Event, Request, Simulation, Workload, trace};
 use crate::StateMachine;
-use crate::driver::reads::Ready;
+use crate::driver::reads::{Consistency, Ready};
 use crate::driver::start::simulated::{PendingWrite, SimNode, WriteResult};
 use crate::testing::linearizability::{Model, Operation, check};
 
@@ -139,7 +139,7 @@ impl<W: Workload> Simulation<W> {
         let answer = match (request.command, is_script.then(|| self.begin_script(node)).flatten()) {
             (Some(_), Some(script)) => Answer::Script(script),
             (Some(command), None) => Answer::Write(running.submit(command)),
-            (None, _) => Answer::Read(running.read()),
+            (None, _) => Answer::Read(running.read(Consistency::Lease)),
         };
         let (is_read, is_script) = (matches!(answer, Answer::Read(_)), matches!(answer, Answer::Script(_)));
         let called = self.objects.tick();

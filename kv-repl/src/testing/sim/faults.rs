@@ -330,6 +330,13 @@ impl<W: Workload> Simulation<W> {
         self.duration_below(if is_slow { SECOND / 4 } else { SECOND / 500 })
     }
 
+    /// Lets no more faults happen, and undoes those that last.
+    pub(super) fn begin_calm(&mut self) {
+        self.is_calm = true;
+        self.end_faults();
+        self.restore_voters();
+    }
+
     /// Ends all faults that last, and restarts nodes of the older release as the newer one.
     pub(super) fn end_faults(&mut self) {
         (self.network.loses_one_in, self.network.duplicates_one_in, self.network.delays_one_in) = (0, 0, 0);
@@ -341,6 +348,11 @@ impl<W: Workload> Simulation<W> {
             machine.disk_hangs_until = machine.disk_hangs_until.min(self.now);
             machine.full_until = machine.full_until.min(self.now);
         }
+        self.upgrade_all();
+    }
+
+    /// Restarts nodes of the older release as the newer one.
+    pub(super) fn upgrade_all(&mut self) {
         for node in 0..self.machines.len() {
             if std::mem::replace(&mut self.machines[node].level_max, LEVEL_MAX) != LEVEL_MAX {
                 self.kill_and_restart(node);

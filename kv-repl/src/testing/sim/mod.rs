@@ -24,6 +24,7 @@
 
 mod bootstrap;
 mod clients;
+mod cluster;
 mod commitment;
 mod disk;
 mod event;
@@ -73,6 +74,7 @@ use crate::raft::{Options, Raft, Role};
 use crate::types::{Index, Member, NodeId, Term};
 use crate::{StartError, StateMachine, planted};
 
+pub use self::cluster::{Cluster, Process, Submitted};
 pub use self::random::Random;
 pub use self::report::{Fault, Report};
 pub use self::settings::Settings;
@@ -283,9 +285,7 @@ impl<W: Workload> Simulation<W> {
     /// Phase 2: ends the faults, and waits until the cluster has converged and has answered every
     /// client.
     fn wait_for_convergence(&mut self) {
-        self.is_calm = true;
-        self.end_faults();
-        self.restore_voters();
+        self.begin_calm();
         let (calm_at, until) = (self.now, self.now + self.settings.calm_within);
         let before: Vec<u64> = self.clients.iter().map(|client| client.done).collect();
         let goal = self.running().map(|node| node.core().committed()).max().unwrap_or(Index::ZERO);

@@ -26,6 +26,8 @@ const RESOLUTION: Duration = Duration::from_millis(3);
 /// What is known of the clocks in a run.
 #[derive(Default)]
 pub(super) struct Clocks {
+    /// How far all clocks are ahead of those of other clusters.
+    pub(super) ahead_ms: u64,
     /// The machine whose clock can be wrong.
     wrong: Option<usize>,
     /// How far ahead a leader has stamped entries with its own clock, at the first feature level.
@@ -35,7 +37,8 @@ pub(super) struct Clocks {
 impl<W: Workload> Simulation<W> {
     /// The wall clock of a machine.
     pub(super) fn wall_clock(&self, node: usize) -> Duration {
-        Duration::from_millis(CLOCK_BEGIN_MS.saturating_add_signed(self.machines[node].clock_ahead_ms)) + self.now
+        let begin_ms = CLOCK_BEGIN_MS + self.clocks.ahead_ms;
+        Duration::from_millis(begin_ms.saturating_add_signed(self.machines[node].clock_ahead_ms)) + self.now
     }
 
     /// How far the cluster's time may get ahead. Nodes rely on their monotonic clocks, which in
@@ -46,7 +49,7 @@ impl<W: Workload> Simulation<W> {
     }
 
     pub(super) fn right_clock_ms(&self) -> u64 {
-        CLOCK_BEGIN_MS + self.now.as_millis() as u64
+        CLOCK_BEGIN_MS + self.clocks.ahead_ms + self.now.as_millis() as u64
     }
 
     /// Sets the wrong clock of this run ahead, back, or right. It is that of `node`, if no clock
