@@ -2,20 +2,27 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
 use kv_repl::testing::linearizability::{Model, Operation, check};
-use kv_store::{Condition, End, Expiry, ExpiryCondition, ListOp, ListRef, Op, Outcome, ReadView, slot_of};
-use tokio::time::Instant;
+use kv_store::{Condition, End, Expiry, ExpiryCondition, Index, ListOp, ListRef, Op, Outcome, ReadView, slot_of};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::world::{NODES_COUNT, World};
+use super::node::Node;
+use super::world::{SHARDS_COUNT, World};
+use crate::node::ownership::SlotState;
 use crate::node::shards::moves::host::Host;
 
 /// With so many elements, a queue is sent as its edits.
 const LONG_QUEUE: u64 = 400;
+/// A history is checked after so many operations, and at its end.
+const CHECK_EVERY: usize = 16;
 const TTL_MS: u64 = 600;
 /// The offset between two clocks is known only to a round trip.
 const CLOCK_ERROR_MS: u64 = 3;
+/// Clients soon try another node, so that the slots change while they move.
+const READ_TIME_MAX: Duration = Duration::from_millis(50);
+const WRITE_TIME_MAX: Duration = Duration::from_millis(600);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Input {
@@ -67,34 +74,38 @@ enum Answer<T> {
     Refused,
 }
 
-/// Does what a session does, on one node after the other.
+/// A node that serves a key as far as it knows, and the rules under which it does.
+fn route(world: &Arc<World>, key: &[u8]) -> Option<(Node, Index)> {
+    let first = world.any_shard();
+    let shards = (first..first + SHARDS_COUNT).map(|shard| 1 + shard % SHARDS_COUNT);
+    shards.filter_map(|shard| world.nodes(shard).pop()).find_map(|node| {
+        let state = node.local();
+        serves(&node, &state, key).then(|| (node, state.rules()))
+    })
+}
+
+fn serves(node: &Node, state: &ReadView, key: &[u8]) -> bool {
+    state.owns(key)
+        && (node as &dyn Host).live_in(state).is_ok_and(|own| own.state_of(slot_of(key)) == SlotState::Served)
+}
+
+/// Does what a session does.
 async fn write(world: &Arc<World>, key: &[u8], op: Op<'_>) -> Answer<Outcome> {
-    let op = Bytes::from(op.encode().expect("valid"));
-    for _ in 0..20 {
-        let node = world.node(1 + world.below(world.shards_count()), world.below(NODES_COUNT as u64) as usize);
-        let known = node.local();
-        if node.serves(&known, slot_of(key)) {
-            match node.submit(vec![op.clone()], known.rules()).await.map(|mut outcomes| outcomes.remove(0)) {
-                Ok(Outcome::OtherRules) => {}
-                Ok(outcome) => return Answer::Known(outcome),
-                Err(_) => return Answer::Unknown,
-            }
-        }
+    let Some((node, rules)) = route(world, key) else { return Answer::Refused };
+    let mut write = node.begin_write(vec![op.encode().expect("valid").into()], rules);
+    let outcomes = timeout(WRITE_TIME_MAX, write.outcomes()).await.ok().flatten();
+    match outcomes.map(|mut outcomes| outcomes.remove(0)) {
+        Some(Outcome::OtherRules) => Answer::Refused,
+        Some(outcome) => Answer::Known(outcome),
+        None if write.give_up() => Answer::Refused,
+        None => Answer::Unknown,
     }
-    Answer::Refused
 }
 
 async fn read(world: &Arc<World>, key: &[u8]) -> Option<ReadView> {
-    for _ in 0..20 {
-        let node = world.node(1 + world.below(world.shards_count()), world.below(NODES_COUNT as u64) as usize);
-        if node.serves(&node.local(), slot_of(key))
-            && let Ok(state) = node.current().await
-            && node.serves(&state, slot_of(key))
-        {
-            return Some(state);
-        }
-    }
-    None
+    let (node, _) = route(world, key)?;
+    let read = async { node.current().await.ok().filter(|state| serves(&node, state, key)) };
+    timeout(READ_TIME_MAX, node.run(read)).await.ok()??
 }
 
 async fn perform(world: &Arc<World>, key: &[u8], input: Input) -> Answer<(u64, u64)> {
@@ -132,6 +143,7 @@ pub(super) async fn use_queue(world: Arc<World>, key: String, is_long: bool, end
         };
         match perform(&world, key.as_bytes(), input).await {
             Answer::Known(output) => {
+                world.state.lock().counts.operations += 1;
                 history.push(Operation { called: 2 * step, returned: Some((2 * step + 1, output)), input })
             }
             Answer::Unknown => {
@@ -142,16 +154,29 @@ pub(super) async fn use_queue(world: Arc<World>, key: String, is_long: bool, end
                 world.pause(20).await;
                 continue;
             }
-            Answer::Refused => return world.state.lock().violations.push(format!("{key} is not served")),
+            Answer::Refused => return world.report(format!("{key} is not served")),
+        }
+        // A run with a violation ends early.
+        if (is_last || history.len() % CHECK_EVERY == 0)
+            && let Err(contradiction) = check::<Queue>(&history)
+        {
+            let unexplained: Vec<_> = contradiction.unexplained.iter().map(|at| &history[*at]).take(2).collect();
+            return world.report(format!("{key} is not linearizable: {unexplained:?}"));
         }
         if is_last {
-            break;
+            return;
         }
-        world.pause(40).await;
+        think(&world, key.as_bytes()).await;
     }
-    if let Err(contradiction) = check::<Queue>(&history) {
-        let unexplained: Vec<_> = contradiction.unexplained.iter().map(|at| &history[*at]).take(2).collect();
-        world.state.lock().violations.push(format!("{key} is not linearizable: {unexplained:?}"));
+}
+
+/// Operations take most of a run's CPU time, so they are frequent only while their key moves.
+async fn think(world: &World, key: &[u8]) {
+    for _ in 0..20 {
+        world.pause(50).await;
+        if world.is_moving(key) {
+            return;
+        }
     }
 }
 
@@ -166,8 +191,13 @@ pub(super) async fn hold_lock(world: Arc<World>, name: String, value_bytes: usiz
         let put = Op::Put { key: &key, value: &value, condition, deadline, want_previous: false };
         let mut is_known = matches!(write(&world, &key, put).await, Answer::Known(_));
         let mut absent_count = 0;
-        while is_known && absent_count < 5 && Instant::now() < end {
-            world.pause(if absent_count == 0 { TTL_MS + 100 } else { 60 }).await;
+        while is_known && absent_count < 3 && Instant::now() < end {
+            match (absent_count, world.below(2)) {
+                (0, 0) => world.pause(TTL_MS + 100).await,
+                // The copy of a moving lock expires before this renewal reaches it.
+                (0, _) => sleep(Duration::from_millis(until_ms.saturating_sub(world.now_ms() + world.below(20)))).await,
+                _ => world.pause(60).await,
+            }
             let (called_ms, condition) = (world.now_ms(), ExpiryCondition::Always);
             let renew = Op::ExpireIn { key: &key, after_ms: TTL_MS as i64, condition, want_value: true };
             let violation = match write(&world, &key, renew).await {
@@ -176,16 +206,25 @@ pub(super) async fn hold_lock(world: Arc<World>, name: String, value_bytes: usiz
                     (absent_count > 0 || found != value).then_some("has come back, or has another value")
                 }
                 Answer::Known(_) => {
+                    world.state.lock().counts.expiries += u64::from(absent_count == 0);
                     absent_count += 1;
-                    (world.now_ms() + CLOCK_ERROR_MS < until_ms).then_some("has expired early")
+                    (world.now_ms() + tolerance_ms(&world) < until_ms).then_some("has expired early")
                 }
                 answer => {
                     is_known = matches!(answer, Answer::Refused);
                     None
                 }
             };
-            world.state.lock().violations.extend(violation.map(|violation| format!("lock {name} {violation}")));
+            if let Some(violation) = violation {
+                world.report(format!("lock {} {violation}; its TTL ends at {until_ms} ms", key.escape_ascii()));
+            }
         }
         world.pause(20).await;
     }
+}
+
+/// How much too early a lock may expire.
+fn tolerance_ms(world: &World) -> u64 {
+    let tolerances = (1..=SHARDS_COUNT).map(|shard| world.with(shard, |shard| shard.cluster.time_tolerance()));
+    CLOCK_ERROR_MS + tolerances.max().unwrap_or_default().as_millis() as u64
 }

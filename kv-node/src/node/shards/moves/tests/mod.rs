@@ -1,112 +1,80 @@
-//! Moves slots among simulated shards, with faults, from one seed and in simulated time.
+//! Moves slots among three simulated shards, with faults, from one seed and in simulated time.
 //!
-//! Nodes crash and are cut off, former leaders go on, writes and calls are lost, late or repeated,
-//! clocks differ, moves are cancelled, and shards are restored at any step. No slot may have two
+//! Each shard is a cluster of kv-repl's simulator: the real driver and log, with all its faults and
+//! checks. Besides, calls between shards are lost, late or repeated, their clocks differ, moves are
+//! cancelled, and leaders fail or shards are restored during a hand-over. No slot may have two
 //! owners, each key must be linearizable, and no TTL may run short. Once the faults end, all slots
 //! must be served, and no key may be left where it does not belong.
 
 mod clients;
+mod faults;
+mod node;
+mod workload;
 mod world;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, select};
+use kv_repl::testing::sim::{Cluster, Fault, Report};
 use kv_store::{Slots, slot_of};
 use tokio::time::{Instant, sleep};
 
-use self::world::{LATE_MS_MAX, NODES_COUNT, World};
+use self::node::LATE_MS_MAX;
+use self::world::{Counts, SHARDS_COUNT, World};
 use super::host::Host;
 use super::orders;
 use super::planted::{Mistake, PLANTED};
 use crate::node::ownership::Ownership;
 
+const COMMAND: &str = "cargo test -p kv-node --lib slots_move_under_faults -- --nocapture";
+/// Unoptimized, a seed takes over ten seconds. This one has many mishaps of calls.
+const DEFAULT_SEED: u64 = 2;
+/// With so many seeds, every kind of fault must have happened.
+const SEEDS_FOR_COVERAGE: u64 = 30;
+
 const FAULTS_TIME: Duration = Duration::from_secs(20);
-const CALM_TIME: Duration = Duration::from_secs(40);
+const CALM_TIME: Duration = Duration::from_secs(60);
 const KEYS_COUNT: u64 = 8;
 
 fn key(number: u64) -> String {
     format!("key {number}")
 }
 
-fn start(seed: u64, shards_count: u64) -> Arc<World> {
-    let world = World::new(seed, shards_count);
-    (1..=shards_count).for_each(|shard| (0..NODES_COUNT).for_each(|node| world.node(shard, node).start()));
-    world
-}
-
-fn in_simulated_time<T>(run: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(run)
-}
-
 /// Orders moves of the keys' slots, and cancels a few.
-async fn operate(world: &Arc<World>, end: Instant) {
+async fn operate(world: &Arc<World>, shard: u64, end: Instant) {
     while Instant::now() < end {
-        world.pause(150).await;
-        let node = world.node(1 + world.below(3), 0);
+        world.pause(300).await;
+        let Some(node) = world.nodes(shard).pop() else { continue };
         let chosen: Slots =
             (0..KEYS_COUNT).filter(|_| world.below(2) == 0).map(|one| slot_of(key(one).as_bytes())).collect();
         let slots = &chosen & &Ownership::of(&node.local()).unwrap_or_default().slots;
         let rate = (world.below(3) == 0).then_some(20_000);
-        let _ = match world.below(15) {
-            0 => orders::cancel_move(&node, "cancelled").await.map(drop),
-            1 => orders::want(&node, &chosen).await,
-            _ => orders::begin_move(&node, &slots, 1 + world.below(3), rate).await,
+        let order = async {
+            match world.below(15) {
+                0 => orders::cancel_move(&node, "cancelled").await.map(drop),
+                1 => orders::want(&node, &chosen).await,
+                _ => orders::begin_move(&node, &slots, world.any_shard(), rate).await,
+            }
         };
-    }
-}
-
-/// Lets faults happen to one shard.
-async fn harm(world: &Arc<World>, shard: u64, end: Instant) {
-    let nodes = [0, 1].map(|node| world.node(shard, node));
-    while Instant::now() < end {
-        world.pause(1500).await;
-        // Half of the faults wait for a hand-over.
-        let is_handing_over =
-            |shard: &world::Shard| Ownership::of(&shard.store).is_some_and(|own| own.paused().is_some());
-        for _ in 0..world.below(2) * 150 {
-            if world.state.lock().shards.iter().any(is_handing_over) {
-                break;
-            }
-            world.pause(5).await;
-        }
-        let (leader, other) = if nodes[0].is_leader() { (&nodes[0], &nodes[1]) } else { (&nodes[1], &nodes[0]) };
-        let set_leader =
-            |node: &world::Node, leads| node.with(|shard| shard.nodes[node.node].believes_it_leads = leads);
-        match world.below(12) {
-            0..4 => leader.stop(),
-            4..8 => leader.with(|shard| shard.nodes[leader.node].stuck_at = Some(shard.last())),
-            8..11 => {}
-            _ => {
-                nodes.iter().for_each(world::Node::stop);
-                sleep(Duration::from_millis(2 * LATE_MS_MAX)).await;
-                leader.with(|shard| {
-                    shard.cluster += 1;
-                    shard.look_at_slots();
-                });
-                other.start();
-            }
-        }
-        world.pause(100).await;
-        set_leader(other, true);
-        world.pause(800).await;
-        set_leader(leader, false);
-        leader.with(|shard| shard.nodes[leader.node].stuck_at = None);
-        if leader.with(|shard| shard.nodes[leader.node].tasks.is_empty()) {
-            leader.start();
-        }
+        node.run(order).await;
     }
 }
 
 /// What is still wrong when the faults are long over.
-fn disorder(world: &World) -> Option<String> {
-    let (state, mut owned) = (world.state.lock(), Slots::default());
-    for shard in &state.shards {
-        let own = Ownership::of(&shard.store).unwrap_or_default();
+fn disorder(world: &Arc<World>) -> Option<String> {
+    let mut owned = Slots::default();
+    for node in (1..=SHARDS_COUNT).flat_map(|shard| world.nodes(shard)) {
+        let state = node.local();
+        let Ok(own) = (&node as &dyn Host).live_in(&state) else {
+            return Some(format!("shard {} has not confirmed its slots", node.shard));
+        };
         if own.outgoing.is_some() || own.incoming.is_some() || !own.leftovers.is_empty() || !own.wanted.is_empty() {
             return Some(format!("unfinished: {own:?}"));
         }
-        if let Some((key, _)) = shard.store.stored().find(|(key, _)| !shard.store.owns(key)) {
+        if let Some((key, _)) = state.stored().find(|(key, _)| !state.owns(key)) {
             return Some(format!("shard {} has the key {}", own.shard, key.escape_ascii()));
         }
         owned = &owned | &own.slots;
@@ -114,56 +82,120 @@ fn disorder(world: &World) -> Option<String> {
     (owned != Slots::all()).then(|| format!("no shard has the slots {}", &Slots::all() - &owned))
 }
 
-/// Returns the violations, and the highest epoch.
-fn simulate(seed: u64) -> (Vec<String>, u64) {
-    in_simulated_time(async {
-        let (world, end) = (start(seed, 3), Instant::now() + FAULTS_TIME);
-        world.state.lock().mishaps = [0, 3, 20][seed as usize % 3];
-        let queues = (0..KEYS_COUNT)
-            .map(|one| clients::use_queue(Arc::clone(&world), key(one), one % 2 == 0, end + CALM_TIME / 4));
-        let locks = (0..KEYS_COUNT)
-            .map(|one| clients::hold_lock(Arc::clone(&world), key(one), [9, 5000][one as usize % 2], end));
-        let faults = async {
-            tokio::join!(operate(&world, end), join_all((1..=3).map(|shard| harm(&world, shard, end))));
-            world.state.lock().mishaps = 0;
-        };
-        tokio::join!(faults, join_all(queues), join_all(locks));
-        while disorder(&world).is_some() && Instant::now() < end + 2 * CALM_TIME {
-            sleep(Duration::from_millis(500)).await;
+/// Waits until all is in order, or reports what is not.
+async fn settle(world: &Arc<World>) {
+    let end = Instant::now() + CALM_TIME;
+    while let Some(disorder) = disorder(world) {
+        if Instant::now() > end {
+            return world.report(disorder);
         }
-        let disorder = disorder(&world);
-        (1..=3).for_each(|shard| (0..NODES_COUNT).for_each(|node| world.node(shard, node).stop()));
-        let state = world.state.lock();
-        let epoch = state.shards.iter().filter_map(|shard| Some(Ownership::of(&shard.store)?.epoch)).max();
-        (state.violations.iter().cloned().chain(disorder).collect(), epoch.unwrap_or(0))
-    })
+        sleep(Duration::from_millis(200)).await;
+    }
 }
 
-fn seeds() -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
-    // Seed 7 has a write that comes between a round and the next page.
-    number("KV_SEED").map_or(number("KV_SEEDS").map_or(5..8, |count| 0..count), |seed| seed..seed + 1)
+/// The shards are founded, slots move under faults, and all comes to rest.
+async fn play(world: &Arc<World>) {
+    world.pause(if world.below(3) == 0 { 5000 } else { 1 }).await;
+    (1..=SHARDS_COUNT).for_each(|shard| world.with_cluster(shard, Cluster::end_faults));
+    settle(world).await;
+
+    let calm_ms_max = [2000, 8000, 16_000][world.below(3) as usize];
+    let end = Instant::now() + FAULTS_TIME;
+    let last_call = end + Duration::from_millis(LATE_MS_MAX);
+    let queues = (0..KEYS_COUNT).map(|one| clients::use_queue(Arc::clone(world), key(one), one % 2 == 0, last_call));
+    let locks =
+        (0..KEYS_COUNT).map(|one| clients::hold_lock(Arc::clone(world), key(one), [9, 5000][one as usize % 2], end));
+    let orders = (1..=SHARDS_COUNT).map(|shard| operate(world, shard, end));
+    let faults = (1..=SHARDS_COUNT).map(|shard| faults::harm(world, shard, end));
+    let spells = (1..=SHARDS_COUNT).map(|shard| faults::alternate(world, shard, calm_ms_max, end));
+    let all_faults = async {
+        join_all(spells).await;
+        world.state.lock().mishaps = 0;
+    };
+    tokio::join!(all_faults, join_all(orders), join_all(faults), join_all(queues), join_all(locks));
+    settle(world).await;
+}
+
+/// Returns what has happened, or the violations.
+///
+/// # Panics
+///
+/// If a check of a single cluster fails.
+fn simulate(seed: u64) -> Result<(Counts, Report), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let world = runtime.block_on(async { World::new(seed) });
+    let failure = |cause: &str| {
+        let timeline = |shard| format!("shard {shard}:\n{}\n", world.with(shard, |shard| shard.cluster.timeline()));
+        let timelines: String = (1..=SHARDS_COUNT).map(timeline).collect();
+        format!("{timelines}{cause}\nseed {seed} failed\nagain: KV_SEED={seed} {COMMAND}")
+    };
+    let run = catch_unwind(AssertUnwindSafe(|| {
+        runtime.block_on(select(pin!(world.run()), pin!(play(&world))));
+        let (state, mut report) = (&mut *world.state.lock(), Report::default());
+        if !state.violations.is_empty() {
+            return Err(state.violations.join("\n"));
+        }
+        state.shards.iter_mut().for_each(|shard| report.add(&shard.cluster.finish()));
+        Ok((state.counts.clone(), report))
+    }));
+    run.unwrap_or_else(|_| panic!("{}", failure("see the panic above"))).map_err(|violations| failure(&violations))
+}
+
+#[expect(clippy::print_stdout, reason = "prints the report")]
+fn run_seed(seed: u64) -> (Counts, Report) {
+    let (counts, report) = simulate(seed).unwrap_or_else(|failure| panic!("{failure}"));
+    println!("seed {seed}: {counts:?}\n{report}");
+    (counts, report)
+}
+
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
 #[test]
 fn slots_move_under_faults_without_a_loss() {
-    let mut epochs = 0;
-    for seed in seeds() {
-        let (violations, epoch) = simulate(seed);
-        assert!(violations.is_empty(), "KV_SEED={seed}: {violations:#?}");
-        epochs += epoch;
+    use Fault::*;
+    if let Some(seed) = number("KV_SEED") {
+        run_seed(seed);
+        return;
     }
-    assert!(epochs > 10 * (seeds().end - seeds().start - 1), "slots have moved: {epochs}");
+    let seeds = number("KV_SEEDS").map_or(DEFAULT_SEED..DEFAULT_SEED + 1, |count| 1..count + 1);
+    let runs: Vec<_> = seeds.clone().map(run_seed).collect();
+    let (runs_count, mut all) = (runs.len() as u64, Report::default());
+    runs.iter().for_each(|(_, report)| all.add(report));
+    let total = |count: fn(&Counts) -> u64| runs.iter().map(|(counts, _)| count(counts)).sum::<u64>();
+
+    assert!(total(|counts| counts.moves) >= 3 * runs_count, "too few moves were completed");
+    assert!(total(|counts| counts.operations) >= 100 * runs_count, "too few operations were answered");
+    assert!(total(|counts| counts.expiries) >= 5 * runs_count, "too few locks have expired");
+    assert!(total(|counts| counts.mishaps) > 0, "no call was lost, late or repeated");
+    assert!(all.operations > 0 && all.leases > 0 && all.delivered > 0, "a check of the clusters had no input");
+    for kinds in [
+        &[FailedSync, FullDisk, HungDisk, BitFlip, Wipe, CheckpointLoss, OlderCopy][..],
+        &[Kill, PowerLoss, TotalPowerLoss],
+        &[OneWayCut, PartialPartition, Isolation, Split],
+    ] {
+        assert!(kinds.iter().any(|kind| all.faults.contains_key(kind)), "none of {kinds:?} has happened");
+    }
+    if runs_count >= SEEDS_FOR_COVERAGE {
+        assert_eq!(all.missing(), [], "kinds of faults that never happened");
+        assert!(total(|counts| counts.restores) > 0, "no shard was restored");
+        let (again, first) = (run_seed(seeds.start), &runs[0]);
+        assert_eq!((&again.0, again.1.to_string()), (&first.0, first.1.to_string()), "a seed gives another run");
+    }
 }
 
+/// The search for each mistake begins at a seed that finds it soon. That only saves time.
 #[test]
 fn heavy_the_simulation_finds_planted_mistakes() {
-    use Mistake::*;
-    for mistake in
-        [NoRoundAfterFreeze, ClocksTakenForEqual, SilenceTakenForRefusal, UncomparedCopyOwned, LateWritesAccepted]
-    {
+    for (mistake, first) in [
+        (Mistake::NoRoundAfterFreeze, 2),
+        (Mistake::ClocksTakenForEqual, 5),
+        (Mistake::SilenceTakenForRefusal, 4),
+        (Mistake::UncomparedCopyOwned, 1),
+        (Mistake::LateWritesAccepted, 2),
+    ] {
         PLANTED.set(Some(mistake));
-        let found = (0..100).find(|seed| !simulate(*seed).0.is_empty());
-        assert!(found.is_some(), "{mistake:?}");
+        assert!((first..first + 40).any(|seed| simulate(seed).is_err()), "{mistake:?} was not found");
     }
 }
