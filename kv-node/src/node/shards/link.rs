@@ -119,6 +119,10 @@ impl Host for Shards {
         self.replication.backend.clock_ms()
     }
 
+    fn clock_lag_ms(&self) -> Option<u64> {
+        self.replication.backend.replica()?.clock_lag_ms()
+    }
+
     fn local(&self) -> ReadView {
         self.replication.local_view()
     }

@@ -1,12 +1,21 @@
-//! The time that a deadline counts from, if a node has to compute it.
+//! How late the true time can be, for deadlines that a node has to compute.
 
 use super::replica::Replica;
-use crate::driver::host::{Host, RealHost, monotonic};
+use crate::driver::host::monotonic;
+#[cfg(feature = "store")]
+use crate::driver::host::{Host, RealHost};
 use crate::driver::traits::StateMachine;
 
 impl<S: StateMachine> Replica<S> {
+    /// How far [`Replica::clock_ms`] may be behind the true time, in milliseconds. It can step
+    /// forward by as much. `None` until this node knows the clocks of a majority.
+    pub fn clock_lag_ms(&self) -> Option<u64> {
+        self.inner.shared.time.lag_ms_at(monotonic())
+    }
+
     /// Like [`Replica::clock_ms`], but never behind the true time if a majority's clocks are known
     /// and right.
+    #[cfg(feature = "store")]
     pub(crate) fn latest_clock_ms(&self) -> u64 {
         let latest_ms = self.inner.shared.time.latest_at(monotonic());
         latest_ms.unwrap_or_else(|| self.clock_ms().max(RealHost.wall_clock_ms()))

@@ -3,7 +3,6 @@
 mod archive;
 pub(crate) mod backup;
 mod calls;
-#[cfg(feature = "store")]
 mod clock;
 mod halt;
 mod leadership;

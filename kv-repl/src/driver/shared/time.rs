@@ -33,9 +33,13 @@ impl SharedTime {
 
     /// A time that neither the cluster's nor the true time has passed when the monotonic clock is
     /// `now`, in milliseconds since 1970.
-    #[cfg(feature = "store")]
     pub(crate) fn latest_at(&self, now: Duration) -> Option<u64> {
         self.manual_ms().or_else(|| continued_ms(&self.latest_began_us, now))
+    }
+
+    /// How far the cluster's time may be behind the true time when the monotonic clock is `now`.
+    pub(crate) fn lag_ms_at(&self, now: Duration) -> Option<u64> {
+        Some(self.latest_at(now)?.saturating_sub(self.at(now)?))
     }
 
     /// The cluster's time, if a test sets it.

@@ -34,7 +34,7 @@ use crate::raft::Role;
 /// ```
 pub struct Cluster<W: Workload>(Simulation<W>);
 
-/// A node of a [`Cluster`], from one start until it exits.
+/// A node of a [`Cluster`], from one start until it exits. The order is by node, then by start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
     node: usize,
@@ -65,6 +65,12 @@ impl<W: Workload> Cluster<W> {
         if !may_drift {
             self.0.machines.iter_mut().for_each(|machine| machine.clock = Clock::EXACT);
         }
+    }
+
+    /// Sets the one wall clock that may be wrong, as [`Fault::ClockJump`] does at random.
+    pub fn set_wrong_clock(&mut self, process: Process, ahead_ms: i64) {
+        assert_eq!(*self.0.clocks.wrong.get_or_insert(process.node), process.node, "another clock is wrong");
+        self.0.machines[process.node].clock_ahead_ms = ahead_ms;
     }
 
     /// How far the cluster's time may be ahead of the true time by now.
@@ -141,6 +147,11 @@ impl<W: Workload> Cluster<W> {
         let monotonic = self.0.machines[process.node].clock.local(self.0.now);
         let known_ms = self.node(process).shared().time.at(monotonic);
         known_ms.unwrap_or_else(|| self.0.wall_clock(process.node).as_millis() as u64)
+    }
+
+    /// As [`Replica::clock_lag_ms`](crate::Replica::clock_lag_ms).
+    pub fn clock_lag_ms(&self, process: Process) -> Option<u64> {
+        self.node(process).shared().time.lag_ms_at(self.0.machines[process.node].clock.local(self.0.now))
     }
 
     /// Reads the applied state of a node.

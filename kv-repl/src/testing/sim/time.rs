@@ -29,7 +29,7 @@ pub(super) struct Clocks {
     /// How far all clocks are ahead of those of other clusters.
     pub(super) ahead_ms: u64,
     /// The machine whose clock can be wrong.
-    wrong: Option<usize>,
+    pub(super) wrong: Option<usize>,
     /// How far ahead a leader has stamped entries with its own clock, at the first feature level.
     stamped_ahead_ms: u64,
 }

@@ -18,7 +18,7 @@ pub(crate) enum Request {
     Describe,
     /// Prepares the target for an attempt. Answer: `Done`.
     Begin(Incoming),
-    /// Answer: `Digests` without any.
+    /// Answer: `Digests` without any. Its `clock_ms` includes how far the time may be behind.
     Clock,
     /// The items are so many ops, and then keys, each after a byte for its
     /// [depth](super::digest::Depth). Answer: `Digests`, one for each key.

@@ -26,6 +26,9 @@ pub(crate) trait Host: Send + Sync {
     /// The time that an entry would have now.
     fn clock_ms(&self) -> u64;
 
+    /// How far that time may be behind the true time; `None` if that is not known.
+    fn clock_lag_ms(&self) -> Option<u64>;
+
     /// The state of this node, which may be out of date.
     fn local(&self) -> ReadView;
 

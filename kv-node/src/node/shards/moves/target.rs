@@ -18,12 +18,18 @@ use crate::node::shards::directory::registered;
 /// A page of a comparison ends after so many stored keys, or bytes of those that move.
 const PAGE_KEYS_MAX: usize = 2048;
 const PAGE_BYTES_MAX: u64 = 256 << 10;
+/// Clocks that are right can be this far apart.
+const LAG_IGNORED_MS: u64 = 50;
+/// The hand-over waits for the lag, and TTLs grow by it. With a larger one, the move fails.
+const LAG_MS_MAX: u64 = 1000;
 
 /// `Exchange` is not answered here.
 pub(crate) async fn answer(host: &dyn Host, Message { head, items }: Message<Request>) -> Reply {
     match head {
         Request::Describe => describe(host).await,
-        Request::Clock => Ok(Answer::Digests { at_ms: 0, clock_ms: host.clock_ms() }.into()),
+        Request::Clock => {
+            Ok(Answer::Digests { at_ms: 0, clock_ms: host.clock_ms() + allowance_ms(host.clock_lag_ms())? }.into())
+        }
         Request::Begin(incoming) => begin(host, &incoming).await,
         Request::Write { attempt, ops_count, at_ms } => {
             let (ops, keys) = items.split_at_checked(ops_count).ok_or_else(Failure::malformed)?;
@@ -39,6 +45,18 @@ pub(crate) async fn answer(host: &dyn Host, Message { head, items }: Message<Req
         Request::List { attempt, at_ms } => list(host, attempt, at_ms, items.first().ok_or_else(Failure::malformed)?),
         Request::Own { attempt, epoch, not_before_ms } => own(host, attempt, epoch, not_before_ms).await,
         Request::Exchange { .. } => Err(Failure::malformed()),
+    }
+}
+
+/// What is added to the time that the source measures. A time that is behind catches up later, and
+/// the TTLs that have arrived meanwhile would run short by as much.
+fn allowance_ms(lag_ms: Option<u64>) -> Result<u64, Failure> {
+    match lag_ms {
+        Some(..=LAG_IGNORED_MS) => Ok(0),
+        Some(lag_ms @ ..=LAG_MS_MAX) => Ok(lag_ms),
+        _ => Err(Failure::Busy(
+            "the target's time may be behind: start all its nodes, and check their clocks".to_owned(),
+        )),
     }
 }
 
@@ -178,4 +196,15 @@ pub(super) async fn check_source(host: &dyn Host, incoming: &Incoming) -> Result
         Ok(())
     };
     host.update(abandon).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lag_is_ignored_or_allowed_for_or_refused() {
+        let allowances = [Some(50), Some(51), Some(1000), Some(1001), None].map(|lag_ms| allowance_ms(lag_ms).ok());
+        assert_eq!(allowances, [Some(0), Some(51), Some(1000), None, None]);
+    }
 }

@@ -67,7 +67,7 @@ fn number_of(element: &[u8]) -> u64 {
     u64::from_be_bytes(element.try_into().expect("a number"))
 }
 
-enum Answer<T> {
+pub(super) enum Answer<T> {
     Known(T),
     Unknown,
     /// No node has served it.
@@ -90,7 +90,7 @@ fn serves(node: &Node, state: &ReadView, key: &[u8]) -> bool {
 }
 
 /// Does what a session does.
-async fn write(world: &Arc<World>, key: &[u8], op: Op<'_>) -> Answer<Outcome> {
+pub(super) async fn write(world: &Arc<World>, key: &[u8], op: Op<'_>) -> Answer<Outcome> {
     let Some((node, rules)) = route(world, key) else { return Answer::Refused };
     let mut write = node.begin_write(vec![op.encode().expect("valid").into()], rules);
     let outcomes = timeout(WRITE_TIME_MAX, write.outcomes()).await.ok().flatten();

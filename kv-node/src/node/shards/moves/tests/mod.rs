@@ -8,6 +8,7 @@
 
 mod clients;
 mod faults;
+mod lag;
 mod node;
 mod workload;
 mod world;
@@ -29,7 +30,6 @@ use super::orders;
 use super::planted::{Mistake, PLANTED};
 use crate::node::ownership::Ownership;
 
-const COMMAND: &str = "cargo test -p kv-node --lib slots_move_under_faults -- --nocapture";
 /// Unoptimized, a seed takes over ten seconds. This one has many mishaps of calls.
 const DEFAULT_SEED: u64 = 2;
 /// With so many seeds, every kind of fault must have happened.
@@ -116,21 +116,22 @@ async fn play(world: &Arc<World>) {
     settle(world).await;
 }
 
-/// Returns what has happened, or the violations.
+/// Plays a scenario in the world of a seed. Returns what has happened, or the violations.
 ///
 /// # Panics
 ///
 /// If a check of a single cluster fails.
-fn simulate(seed: u64) -> Result<(Counts, Report), String> {
+fn simulate(seed: u64, scenario: impl AsyncFnOnce(&Arc<World>)) -> Result<(Counts, Report), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let world = runtime.block_on(async { World::new(seed) });
     let failure = |cause: &str| {
         let timeline = |shard| format!("shard {shard}:\n{}\n", world.with(shard, |shard| shard.cluster.timeline()));
         let timelines: String = (1..=SHARDS_COUNT).map(timeline).collect();
-        format!("{timelines}{cause}\nseed {seed} failed\nagain: KV_SEED={seed} {COMMAND}")
+        let test = std::thread::current().name().unwrap_or("moves::tests").to_owned();
+        format!("{timelines}{cause}\nseed {seed} failed\nagain: KV_SEED={seed} cargo test -p kv-node --lib {test}")
     };
     let run = catch_unwind(AssertUnwindSafe(|| {
-        runtime.block_on(select(pin!(world.run()), pin!(play(&world))));
+        runtime.block_on(select(pin!(world.run()), pin!(scenario(&world))));
         let (state, mut report) = (&mut *world.state.lock(), Report::default());
         if !state.violations.is_empty() {
             return Err(state.violations.join("\n"));
@@ -143,7 +144,7 @@ fn simulate(seed: u64) -> Result<(Counts, Report), String> {
 
 #[expect(clippy::print_stdout, reason = "prints the report")]
 fn run_seed(seed: u64) -> (Counts, Report) {
-    let (counts, report) = simulate(seed).unwrap_or_else(|failure| panic!("{failure}"));
+    let (counts, report) = simulate(seed, play).unwrap_or_else(|failure| panic!("{failure}"));
     println!("seed {seed}: {counts:?}\n{report}");
     (counts, report)
 }
@@ -196,6 +197,6 @@ fn heavy_the_simulation_finds_planted_mistakes() {
         (Mistake::LateWritesAccepted, 2),
     ] {
         PLANTED.set(Some(mistake));
-        assert!((first..first + 40).any(|seed| simulate(seed).is_err()), "{mistake:?} was not found");
+        assert!((first..first + 40).any(|seed| simulate(seed, play).is_err()), "{mistake:?} was not found");
     }
 }

@@ -120,6 +120,10 @@ impl Host for Node {
         self.with(|cluster, process| cluster.clock_ms(process))
     }
 
+    fn clock_lag_ms(&self) -> Option<u64> {
+        self.with(|cluster, process| cluster.clock_lag_ms(process))
+    }
+
     fn local(&self) -> ReadView {
         self.with(|cluster, process| cluster.local(process, Store::view))
     }
