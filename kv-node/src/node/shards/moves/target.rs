@@ -42,7 +42,11 @@ pub(crate) async fn answer(host: &dyn Host, Message { head, items }: Message<Req
             };
             Ok(digests(host, &state, keys.iter().map(digest).collect::<Result<_, _>>()?))
         }
-        Request::List { attempt, at_ms } => list(host, attempt, at_ms, items.first().ok_or_else(Failure::malformed)?),
+        Request::List { attempt, at_ms } => {
+            // A new or former leader may not have applied the writes that another one has answered.
+            host.current().await?;
+            list(host, attempt, at_ms, items.first().ok_or_else(Failure::malformed)?)
+        }
         Request::Own { attempt, epoch, not_before_ms } => own(host, attempt, epoch, not_before_ms).await,
         Request::Exchange { .. } => Err(Failure::malformed()),
     }
