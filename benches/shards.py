@@ -50,11 +50,11 @@ class Node:
 
 
 @contextlib.contextmanager
-def running(sizes, is_sharded=True):
+def running(sizes, is_sharded=True, directory=None):
     """Shards with so many nodes each."""
     nodes = [Node(shard) for shard, size in enumerate(sizes, 1) for _ in range(size)]
     everyone = ",".join(f"{node.shard}={node.peer}" for node in nodes)
-    with tempfile.TemporaryDirectory(prefix="kv-shards-") as place, contextlib.ExitStack() as stack:
+    with tempfile.TemporaryDirectory(prefix="kv-shards-", dir=directory) as place, contextlib.ExitStack() as stack:
         for node in nodes:
             own = [other for other in nodes if other.shard == node.shard]
             peers = ",".join(f"{number}={other.peer}" for number, other in enumerate(own, 1))
@@ -130,11 +130,16 @@ def longest_wait(port, key, is_done, waits):
 def moves():
     """A slot moves between two shards of three nodes, while clients write to it and to another slot of its shard."""
     print("| the slot has | takes, s | frozen, ms | longest wait, ms | the other slot, ms |\n|---|--:|--:|--:|--:|")
-    shapes = {"1,000 keys": (1000, "SET", KEY, VALUE), "a million keys": (1_000_000, "SET", KEY, VALUE),
-              "a list of a million": (1_000_000, "RPUSH", "{06S}", VALUE)}
+    keys = (1_000_000, "SET", KEY, VALUE)
     rate = ["--bytes-per-second", ARGS.bytes_per_second] if ARGS.bytes_per_second else []
-    for name, (count, *command) in shapes.items():
-        with running([3, 3]) as nodes:
+    for name, directory, (count, *command) in [
+        ("1,000 keys", None, (1000, "SET", KEY, VALUE)),
+        ("a list of a million", None, (1_000_000, "RPUSH", "{06S}", VALUE)),
+        ("a million keys", None, keys),
+        # All six nodes share one disk, unlike those of a real cluster.
+        ("the same on tmpfs", "/dev/shm", keys),
+    ]:
+        with running([3, 3], directory=directory) as nodes:
             source, is_done, waits = leader(nodes), threading.Event(), {}
             load(source, count, *command, options=("-c", "16", "-P", "32", "-r", "1000000000"))
             time.sleep(count / 100_000)
