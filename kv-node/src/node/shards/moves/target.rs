@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::{Outcome, ReadView, slot_of};
+use kv_store::{Op, Outcome, ReadView, slot_of};
 use tokio::time::sleep;
 use tracing::info;
 
@@ -164,7 +164,11 @@ async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, not_before_ms: u64) 
     if !early.is_zero() {
         sleep(early.min(CALL_TIME_MAX)).await;
     }
-    if host.clock_ms() < not_before_ms {
+    // Only the time of an entry binds a later leader, whose clock may be behind.
+    if host.local().clock_ms() < not_before_ms {
+        host.submit_while(&[Op::Clock.encode().expect("it has no fields").into()], |_, _| Ok(())).await?;
+    }
+    if host.local().clock_ms() < not_before_ms {
         return Err(Failure::Busy("the target's clock is behind".to_owned()));
     }
     let taken = host.update(|own, _| {
