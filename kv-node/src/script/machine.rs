@@ -73,7 +73,7 @@ impl Machine {
             // A panic must end the node, even within `pcall`.
             LuaOptions::new().catch_rust_panics(false),
         )?;
-        let run = Rc::new(Run::new(Arc::clone(switch), limits));
+        let run = Rc::new(Run::new(&lua, Arc::clone(switch), limits));
         let compiler = Rc::new(Compiler::new(&lua)?);
         let globals = lua.globals();
         let names = Rc::new(Names::new(&lua)?);

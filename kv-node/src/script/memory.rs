@@ -5,6 +5,7 @@
 //! fit in the script's limit together with the heap, and all of them in half of the limit.
 
 use std::cell::Cell;
+use std::ffi::c_void;
 use std::rc::Rc;
 
 use mlua::{Error, Lua, Result, Value};
@@ -17,6 +18,8 @@ const SMALL_BYTES: usize = 4096;
 /// Caught errors are collected whenever they have taken this much.
 const ERRORS_BYTES_MAX: usize = 16 << 20;
 const STEPS_PER_CYCLE: usize = 16;
+/// Far below Lua's limit of 200 nested native calls.
+const SHALLOW_CALLS_MAX: usize = 64;
 
 /// Most bytes of the heap that a byte of JSON or MessagePack becomes: a table, and its slot in
 /// another.
@@ -32,6 +35,7 @@ pub(super) fn out_of_memory() -> Error {
 /// What the running script has taken.
 pub(super) struct Memory {
     bytes_max: usize,
+    main_thread: *const c_void,
     reserved_bytes: Cell<usize>,
     /// Caught errors since the last full collection.
     errors_bytes: Cell<usize>,
@@ -41,10 +45,11 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn new(bytes_max: usize) -> Memory {
+    pub(super) fn new(lua: &Lua, bytes_max: usize) -> Memory {
         let zero = || Cell::new(0);
         Memory {
             bytes_max,
+            main_thread: lua.current_thread().to_pointer(),
             reserved_bytes: zero(),
             errors_bytes: zero(),
             large_errors_bytes: zero(),
@@ -86,12 +91,19 @@ impl Memory {
     /// has no limit meanwhile: under one, mlua wraps each allocation in a protected call, which
     /// takes longer than the allocation.
     pub(super) fn within<T>(&self, lua: &Lua, bytes: usize, run: impl FnOnce() -> Result<T>) -> Result<T> {
-        if bytes > self.available_bytes(lua) {
+        if bytes > self.available_bytes(lua) || !self.is_shallow(lua) {
             return run();
         }
         let limit = lua.set_memory_limit(0)?;
         let result = run();
         lua.set_memory_limit(limit).and(result)
+    }
+
+    /// Whether the stack has room for the collector's finalizer. Its overflow in an unprotected
+    /// allocation would jump past the native code, and leave the heap without a limit. A coroutine
+    /// does not show the calls that have resumed it.
+    fn is_shallow(&self, lua: &Lua) -> bool {
+        lua.current_thread().to_pointer() == self.main_thread && lua.inspect_stack(SHALLOW_CALLS_MAX, |_| ()).is_none()
     }
 
     fn available_bytes(&self, lua: &Lua) -> usize {

@@ -96,7 +96,7 @@ fn put_table(run: &Run, out: &mut Buffer<'_>, table: &Table, depth: usize) -> Re
     let (mut is_list, mut is_written) = (true, false);
     let lua = out.lua;
     out.push_byte(0)?;
-    values::for_each_pair(lua, run, table, |key, value| {
+    values::for_each_pair(lua, run, table, depth, |key, value| {
         count += 1;
         match key {
             Key::Any(&Value::Integer(place @ 1..)) if !is_written => {
@@ -115,7 +115,7 @@ fn put_table(run: &Run, out: &mut Buffer<'_>, table: &Table, depth: usize) -> Re
         (written + 1..=max).try_for_each(|place| put(run, out, &table.raw_get::<Value>(place)?, depth))?;
     } else if !is_written {
         out.truncate(start + 1);
-        values::for_each_pair(lua, run, table, |key, value| put_pair(run, out, key, value, depth))?;
+        values::for_each_pair(lua, run, table, depth, |key, value| put_pair(run, out, key, value, depth))?;
     }
     let (small, short, long) = if is_list { (0x90, 0xDC, 0xDD) } else { (0x80, 0xDE, 0xDF) };
     match u16::try_from(count) {

@@ -83,7 +83,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(switch: Arc<KillSwitch>, limits: Limits) -> Run {
+    pub(super) fn new(lua: &Lua, switch: Arc<KillSwitch>, limits: Limits) -> Run {
         Run {
             switch,
             runs_count: Cell::new(0),
@@ -91,7 +91,7 @@ impl Run {
             time_max: Cell::new(limits.time_max),
             work_left: Cell::new(WORK_PER_CHECK),
             interval: Cell::new(0),
-            memory: Memory::new(limits.memory_bytes_max),
+            memory: Memory::new(lua, limits.memory_bytes_max),
             read_only: RefCell::default(),
             thrown: RefCell::default(),
             host: RefCell::new(None),

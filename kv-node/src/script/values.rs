@@ -12,6 +12,8 @@ use super::run::{Run, VALUE_WORK};
 const SHORT_BYTES_MAX: usize = 256;
 /// In such a heap, the copy of one key needs no reservation, and one table is walked quickly.
 const SMALL_HEAP_BYTES_MAX: usize = 8 << 20;
+/// The quick way to walk a table is a native call, and Lua nests only 200 of them.
+const NESTED_CALLS_MAX: usize = 16;
 const END_OF_PASS: Error = Error::StackError;
 
 /// A string to store in a table.
@@ -28,19 +30,25 @@ pub(super) enum Key<'a> {
     Any(&'a Value),
 }
 
-/// Visits all pairs of a table once, in Lua's order, and counts that work.
+/// Visits all pairs of a table once, in Lua's order, and counts that work. `depth` is the number
+/// of walks that are under way.
 pub(super) fn for_each_pair(
     lua: &Lua,
     run: &Run,
     table: &Table,
+    depth: usize,
     mut visit: impl FnMut(Key<'_>, &Value) -> Result<()>,
 ) -> Result<()> {
     let is_heap_small = lua.used_memory() <= SMALL_HEAP_BYTES_MAX;
     // In a large heap, even a table without items can have millions of slots to walk.
     if is_heap_small { run.spend(VALUE_WORK) } else { run.check() }?;
     let mut visit = |key: Key<'_>, value: &Value| run.spend(VALUE_WORK).and_then(|()| visit(key, value));
+    if depth > NESTED_CALLS_MAX {
+        return table.pairs().try_for_each(|pair| pair.and_then(|(key, value)| visit(Key::Any(&key), &value)));
+    }
     let mut visited_count = 0;
-    if is_heap_small && table.raw_len() == 0 {
+    // A weak table can lose pairs between two passes.
+    if is_heap_small && table.raw_len() == 0 && table.metatable().is_none() {
         // mlua turns a number into a string here, and fails on other types. So this pass ends at
         // the first key that may be no string, and the next one goes on there.
         let mut failure = None;
@@ -54,8 +62,10 @@ pub(super) fn for_each_pair(
                 END_OF_PASS
             })
         });
-        if pass.is_ok() || failure.is_some() {
-            return failure.map_or(Ok(()), Err);
+        match (failure, pass) {
+            (Some(error), _) => return Err(error),
+            (None, Err(Error::StackError | Error::FromLuaConversionError { .. })) => {}
+            (None, result) => return result,
         }
     }
     table.for_each(|key: Value, value: Value| {

@@ -125,9 +125,9 @@ impl Encoder<'_> {
         // One key that is no index makes it an object, and the first key of an object is rarely
         // one.
         let (start, mut places, mut is_object) = (self.out.as_bytes().len(), Places::default(), false);
-        for_each_pair(self.out.lua, self.run, table, |key, value| {
+        for_each_pair(self.out.lua, self.run, table, depth as usize, |key, value| {
             let is_first = places.items == 0 && !is_object;
-            is_object |= is_first && !matches!(key, Key::Any(Value::Integer(1..)));
+            is_object |= is_first && !matches!(key, Key::Any(Value::Integer(1..=INDEX_MAX)));
             if is_object {
                 return self.member(key, value, is_first, depth);
             }
@@ -180,7 +180,7 @@ impl Encoder<'_> {
 
     fn object(&mut self, table: &Table, depth: i64) -> Result<()> {
         let mut is_first = true;
-        for_each_pair(self.out.lua, self.run, table, |key, value| {
+        for_each_pair(self.out.lua, self.run, table, depth as usize, |key, value| {
             self.member(key, value, std::mem::take(&mut is_first), depth)
         })?;
         self.out.push(if is_first { b"{}" } else { b"}" })

@@ -231,3 +231,30 @@ fn unpack_has_the_limits_of_redis() {
         expect_error(&refusal, "ERR user_script:1: too many results to unpack");
     }
 }
+
+#[test]
+fn a_stack_overflow_in_the_collector_leaves_the_memory_limit_in_force() {
+    for nest in ["pcall(f, n - 1)", "coroutine.resume(coroutine.create(f), n - 1)"] {
+        let mut echo = Echo::new(Limits { memory_bytes_max: 8 << 20, ..PATIENT });
+        let script = format!(
+            "local function f(n)
+                 if n > 0 then return {nest} end
+                 for _ = 1, 2000 do cjson.encode(cjson.decode('[[], [], []]')) end
+             end
+             for n = 190, 200 do f(n) end
+             local text = 'x' for _ = 1, 24 do text = text .. text end return #text"
+        );
+        expect_error(&echo.run(&script).unwrap_err(), "ERR not enough memory");
+    }
+}
+
+#[test]
+fn objects_are_encoded_with_all_keys_and_at_every_depth() {
+    let mut echo = Echo::new(PATIENT);
+    let large_keys = "for key = 2^40, 2^40 + 50 do
+                          if not cjson.encode({[key] = 7, a = 2}):find(':7') then return key end
+                      end return 0";
+    echo.check(large_keys, Frame::Integer(0));
+    let deep = "local t = {} for _ = 1, 999 do t = {a = t} end return #cjson.encode(t)";
+    echo.check(deep, Frame::Integer(999 * 6 + 2));
+}
