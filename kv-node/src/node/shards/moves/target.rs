@@ -164,11 +164,16 @@ async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, not_before_ms: u64) 
     if !early.is_zero() {
         sleep(early.min(CALL_TIME_MAX)).await;
     }
-    // Only the time of an entry binds a later leader, whose clock may be behind.
-    if host.local().clock_ms() < not_before_ms {
+    // Only the time of an entry binds a later leader, whose clock may be behind. An import holds
+    // that time, and must not hold up the slots.
+    let is_early = || {
+        let state = host.local();
+        not_before_ms > if state.is_clock_held() { host.clock_ms() } else { state.clock_ms() }
+    };
+    if is_early() {
         host.submit_while(&[Op::Clock.encode().expect("it has no fields").into()], |_, _| Ok(())).await?;
     }
-    if host.local().clock_ms() < not_before_ms {
+    if is_early() {
         return Err(Failure::Busy("the target's clock is behind".to_owned()));
     }
     let taken = host.update(|own, _| {
