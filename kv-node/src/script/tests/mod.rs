@@ -256,5 +256,6 @@ fn objects_are_encoded_with_all_keys_and_at_every_depth() {
                       end return 0";
     echo.check(large_keys, Frame::Integer(0));
     let deep = "local t = {} for _ = 1, 999 do t = {a = t} end return #cjson.encode(t)";
-    echo.check(deep, Frame::Integer(999 * 6 + 2));
+    let encode = move || Echo::new(PATIENT).check(deep, Frame::Integer(999 * 6 + 2));
+    std::thread::Builder::new().stack_size(64 << 20).spawn(encode).unwrap().join().unwrap();
 }
