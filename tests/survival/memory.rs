@@ -118,7 +118,8 @@ fn memory_returns_to_the_system_after_scattered_deletions() {
         writes.exec(&mut client).expect("confirmed");
     }
     // Each page of the allocator keeps some.
-    client.del::<_, ()>((0..50_000).filter(|key| key % 10 > 0).collect::<Vec<_>>()).expect("confirmed");
+    let deleted: Vec<_> = (0..50_000).filter(|key| key % 10 > 0).collect();
+    deleted.chunks(1000).for_each(|keys| client.del::<_, ()>(keys).expect("confirmed"));
     eventually("less than the values took, with the buffers of the node", || {
         match anonymous_kib().saturating_sub(empty_kib) {
             ..100_000 => Ok(()),
