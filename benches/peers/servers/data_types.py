@@ -13,6 +13,7 @@ import random
 import re
 import resource
 import selectors
+import shutil
 import socket
 import statistics
 import subprocess
@@ -405,15 +406,10 @@ def scale():
             while ((cluster.status(follower) or {}).get("applied") or 0) < cluster.status(leader)["committed"] - 1000:
                 time.sleep(0.1)
 
-        def checkpoints(count):
-            for _ in range(count):
-                time.sleep(0.1)
-                client.ask("SAVE")
-
         term = cluster.status(leader)["term"]
         time.sleep(ARGS.rest)
         row("at rest", "", f"{max(map(resident_mb, cluster.processes.values())) / counted:.2f}", "")
-        observe("checkpoint", lambda: checkpoints(1))
+        observe("checkpoint", lambda: (time.sleep(0.1), client.ask("SAVE")))
         with tempfile.TemporaryDirectory() as directory:
             observe("backup", lambda: call([cluster.binary, "backup", "--addr", f"127.0.0.1:{port}", "--to", f"{directory}/backup"]))
         with tempfile.TemporaryDirectory() as directory:
@@ -421,10 +417,9 @@ def scale():
         kill(cluster.processes.pop(follower))
         observe("restart of a follower", start_follower)
         kill(cluster.processes.pop(follower))
-        # The log then no longer has what the follower lacks.
-        client.pour(encode(("SET", "n", "0" * MILLION) for _ in range(200)) + b"DEL n\r\n")
-        observe("three checkpoints", lambda: checkpoints(3))
-        observe("restart and catch-up by a checkpoint", start_follower)
+        # The log of a large node reaches far back, so only an empty follower is certain to need a checkpoint.
+        shutil.rmtree(f"{cluster.dir}/node{follower}")
+        observe("catch-up of an empty node", start_follower)
         assert "received a checkpoint" in open(f"{cluster.dir}/node{follower}.log").read()
         row("elections", cluster.status(leader)["term"] - term)
 
