@@ -6,8 +6,9 @@
 //! unsigned ones, so that small numbers of either sign are short: 0, -1, 1, -2 become 0, 1, 2, 3
 //! (zigzag).
 
-/// Receives encoded bytes: either a buffer, or a counter that measures their length.
-pub(crate) trait Sink {
+/// Receives encoded bytes: either a buffer, or a counter that measures their length. The methods
+/// that return the sink write fields that others follow.
+pub(crate) trait Sink: Sized {
     fn put(&mut self, bytes: &[u8]);
 
     fn u8(&mut self, byte: u8) {
@@ -38,6 +39,28 @@ pub(crate) trait Sink {
     fn bytes(&mut self, bytes: &[u8]) {
         self.varint(bytes.len() as u64);
         self.put(bytes);
+    }
+
+    /// Writes the count, then the items.
+    fn many<T>(&mut self, many: &[T], write: impl Fn(&mut Self, &T)) {
+        self.varint(many.len() as u64);
+        many.iter().for_each(|one| write(self, one));
+    }
+
+    /// A tag, or flags.
+    fn byte(&mut self, byte: u8) -> &mut Self {
+        self.u8(byte);
+        self
+    }
+
+    fn key(&mut self, key: &[u8]) -> &mut Self {
+        self.bytes(key);
+        self
+    }
+
+    fn number(&mut self, number: u64) -> &mut Self {
+        self.varint(number);
+        self
     }
 }
 

@@ -234,36 +234,36 @@ impl Op<'_> {
             Op::Evict { keys } => out.many(keys, |out, (key, version)| version.write(out.key(key))),
             Op::Take { key } | Op::Get { key } | Op::GetElements { key } => out.bytes(key),
             Op::Rebuild { key, origin, if_absent, ops } => {
-                out.flags(*origin as u8 | flag(2, *if_absent)).key(key).many(ops, |out, op| op.write(out))
+                out.byte(*origin as u8 | flag(2, *if_absent)).key(key).many(ops, |out, op| op.write(out))
             }
             Op::DeleteRange { from, to } => write_range(out, from, *to),
             Op::Increment { key, by } => out.key(key).signed(*by),
             Op::IncrementDecimal { key, by } => by.write(out.key(key)),
             Op::Append { key, value } => out.key(key).bytes(value),
             Op::SetRange { key, offset, value } => out.key(key).number(*offset).bytes(value),
-            Op::PutMany { pairs, condition } => write_pairs(out.flags(*condition as u8), pairs),
+            Op::PutMany { pairs, condition } => write_pairs(out.byte(*condition as u8), pairs),
             Op::PutManyUntil { pairs, condition, deadline } => {
-                write_pairs(out.flags(*condition as u8 | expiry_bits(*deadline)), pairs);
+                write_pairs(out.byte(*condition as u8 | expiry_bits(*deadline)), pairs);
                 write_expiry(out, *deadline);
             }
             Op::ChangeBits { key, steps } => out.key(key).many(steps, write_step),
             Op::Collection { key, op } => op.write(out.key(key)),
-            Op::Publish { channel, text, is_sharded } => out.flags(flag(0, *is_sharded)).key(channel).bytes(text),
+            Op::Publish { channel, text, is_sharded } => out.byte(flag(0, *is_sharded)).key(channel).bytes(text),
             Op::CombineBits { key, operator, sources } => {
-                out.flags(*operator as u8).key(key).many(sources, |out, key| out.bytes(key));
+                out.byte(*operator as u8).key(key).many(sources, |out, key| out.bytes(key));
             }
             Op::SetDeadline { key, deadline, condition, want_value } => {
-                out.flags(*condition as u8 | flag(3, deadline.is_some()) | flag(4, *want_value)).bytes(key);
+                out.byte(*condition as u8 | flag(3, deadline.is_some()) | flag(4, *want_value)).bytes(key);
                 deadline.iter().for_each(|deadline_ms| out.varint(*deadline_ms));
             }
             Op::ExpireIn { key, after_ms, condition, want_value } => {
-                out.flags(*condition as u8 | flag(4, *want_value)).key(key).signed(*after_ms);
+                out.byte(*condition as u8 | flag(4, *want_value)).key(key).signed(*after_ms);
             }
             Op::Copy { from, to, if_absent, remove_source } => {
-                out.flags(flag(0, *if_absent) | flag(1, *remove_source)).key(from).bytes(to);
+                out.byte(flag(0, *if_absent) | flag(1, *remove_source)).key(from).bytes(to);
             }
             Op::CopyToSpace { from, space, to, if_absent, remove_source } => {
-                write_space(out.flags(flag(0, *if_absent) | flag(1, *remove_source)).key(from).key(to), *space);
+                write_space(out.byte(flag(0, *if_absent) | flag(1, *remove_source)).key(from).key(to), *space);
             }
             Op::GetRange { key, first, last } => {
                 out.key(key).signed(*first);
@@ -281,46 +281,21 @@ impl Op<'_> {
                 bytes.iter().for_each(|bytes| out.varint(*bytes));
             }
             Op::Transaction { conditions, then, otherwise, failure } => {
-                out.flags(*failure as u8).many(conditions, |out, compare| write_compare(out, compare));
+                out.byte(*failure as u8).many(conditions, |out, compare| write_compare(out, compare));
                 out.many(then, |out, op| op.write(out));
                 out.many(otherwise, |out, op| op.write(out));
             }
             Op::SetSetting { name, value, is_rule } => {
-                out.flags(flag(0, value.is_some()) | flag(1, *is_rule)).bytes(name);
+                out.byte(flag(0, value.is_some()) | flag(1, *is_rule)).bytes(name);
                 value.iter().for_each(|value| out.bytes(value));
             }
             Op::UnderRules { rules, op } => op.write(out.number(rules.get())),
             Op::Part { number, is_last, ops } => {
-                out.flags(flag(0, *is_last)).number((*number).into()).many(ops, |out, op| op.write(out));
+                out.byte(flag(0, *is_last)).number((*number).into()).many(ops, |out, op| op.write(out));
             }
         }
     }
 }
-
-/// Writes fields that others follow.
-trait Fields: Sink + Sized {
-    fn flags(&mut self, flags: u8) -> &mut Self {
-        self.u8(flags);
-        self
-    }
-
-    fn key(&mut self, key: &[u8]) -> &mut Self {
-        self.bytes(key);
-        self
-    }
-
-    fn number(&mut self, number: u64) -> &mut Self {
-        self.varint(number);
-        self
-    }
-
-    fn many<T>(&mut self, many: &[T], write: impl Fn(&mut Self, &T)) {
-        self.varint(many.len() as u64);
-        many.iter().for_each(|one| write(self, one));
-    }
-}
-
-impl<S: Sink> Fields for S {}
 
 fn flag(bit: u8, is_set: bool) -> u8 {
     u8::from(is_set) << bit
@@ -341,8 +316,7 @@ fn write_step(out: &mut impl Sink, step: &BitStep) {
         FieldChange::Add(number) => (2, Some(number)),
     };
     out.u8(change | (step.overflow as u8) << 2 | flag(4, step.field.is_signed));
-    out.u8(step.field.bits);
-    out.varint(step.field.offset.into());
+    out.byte(step.field.bits).varint(step.field.offset.into());
     number.into_iter().for_each(|number| out.signed(number));
 }
 
@@ -376,7 +350,7 @@ fn write_put(
         Condition::IfValue(_) => 3,
         Condition::IfVersion(_) => 4,
     };
-    out.flags(condition_bits | expiry_bits(deadline) | flag(5, want_previous)).key(key).bytes(value);
+    out.byte(condition_bits | expiry_bits(deadline) | flag(5, want_previous)).key(key).bytes(value);
     write_expiry(out, deadline);
     match condition {
         Condition::IfValue(value) => out.bytes(value),
@@ -386,8 +360,7 @@ fn write_put(
 }
 
 fn write_range(out: &mut impl Sink, from: &[u8], to: Option<&[u8]>) {
-    out.u8(flag(0, to.is_some()));
-    out.bytes(from);
+    out.byte(flag(0, to.is_some())).bytes(from);
     to.iter().for_each(|to| out.bytes(to));
 }
 
@@ -400,8 +373,7 @@ fn write_compare(out: &mut impl Sink, compare: &Compare<'_>) {
         Target::Range { .. } => 4,
         Target::VersionIn(..) => 5,
     });
-    out.u8(compare.relation as u8);
-    out.bytes(compare.key);
+    out.byte(compare.relation as u8).bytes(compare.key);
     match compare.target {
         Target::Value(value) => out.bytes(value),
         Target::Version(version) => version.write(out),

@@ -109,62 +109,35 @@ impl Outcome {
             Outcome::OutOfMemory => out.u8(TAG_OUT_OF_MEMORY),
             Outcome::WrongType => out.u8(TAG_WRONG_TYPE),
             Outcome::NotHyperLogLog(error) => out.put(&[TAG_NOT_HYPERLOGLOG, *error as u8]),
-            Outcome::Score(score) => {
-                out.u8(TAG_SCORE);
-                out.put(&score.to_bytes());
+            Outcome::Score(score) => out.byte(TAG_SCORE).put(&score.to_bytes()),
+            Outcome::Popped { key, elements, scores } => {
+                out.byte(TAG_POPPED).number((*key).into()).many(elements, |out, element| out.bytes(element));
+                out.many(scores, |out, score| out.put(&score.to_bytes()));
             }
-            Outcome::Popped { key, elements, scores } => write_popped(out, *key, elements, scores),
-            Outcome::Stream(outcome) => {
-                out.u8(TAG_STREAM);
-                outcome.write(out);
-            }
+            Outcome::Stream(outcome) => outcome.write(out.byte(TAG_STREAM)),
             Outcome::Previous { value, done } => {
                 out.put(&[TAG_PREVIOUS, u8::from(*done) | u8::from(value.is_some()) << 1]);
                 value.iter().for_each(|value| out.bytes(value));
             }
-            Outcome::Count(count) => {
-                out.u8(TAG_COUNT);
-                out.varint(*count);
-            }
-            Outcome::Integer(number) => {
-                out.u8(TAG_INTEGER);
-                out.signed(*number);
-            }
-            Outcome::Integers(numbers) => {
-                out.u8(TAG_INTEGERS);
-                out.varint(numbers.len() as u64);
-                for number in numbers {
-                    out.u8(u8::from(number.is_some()));
-                    number.iter().for_each(|number| out.signed(*number));
-                }
-            }
-            Outcome::Length(bytes) => {
-                out.u8(TAG_LENGTH);
-                out.varint(*bytes);
-            }
-            Outcome::Decimal(number) => {
-                out.u8(TAG_DECIMAL);
-                number.write(out);
-            }
+            Outcome::Count(count) => out.byte(TAG_COUNT).varint(*count),
+            Outcome::Integer(number) => out.byte(TAG_INTEGER).signed(*number),
+            Outcome::Integers(numbers) => out.byte(TAG_INTEGERS).many(numbers, |out, number| {
+                out.u8(u8::from(number.is_some()));
+                number.iter().for_each(|number| out.signed(*number));
+            }),
+            Outcome::Length(bytes) => out.byte(TAG_LENGTH).varint(*bytes),
+            Outcome::Decimal(number) => number.write(out.byte(TAG_DECIMAL)),
             Outcome::Value(stored) => {
                 out.put(&[TAG_VALUE, u8::from(stored.is_some())]);
                 stored.iter().for_each(|stored| write_pair(out, &stored.as_ref()));
             }
             Outcome::Pairs(pairs) => {
-                out.u8(TAG_PAIRS);
-                out.varint(pairs.len() as u64);
-                pairs.iter().for_each(|(key, stored)| write_item(out, key, &stored.as_ref()));
+                out.byte(TAG_PAIRS).many(pairs, |out, (key, stored)| write_pair(out.key(key), &stored.as_ref()));
             }
             Outcome::Transaction { held, outcomes } => {
-                out.put(&[TAG_TRANSACTION, u8::from(*held)]);
-                out.varint(outcomes.len() as u64);
-                outcomes.iter().for_each(|outcome| outcome.write(out));
+                out.byte(TAG_TRANSACTION).byte(u8::from(*held)).many(outcomes, |out, outcome| outcome.write(out));
             }
-            Outcome::Failed { op, outcome } => {
-                out.u8(TAG_FAILED);
-                out.varint(u64::from(*op));
-                outcome.write(out);
-            }
+            Outcome::Failed { op, outcome } => outcome.write(out.byte(TAG_FAILED).number((*op).into())),
         }
     }
 }
@@ -172,22 +145,8 @@ impl Outcome {
 /// The size of a pair in the encoded outcome of a scan.
 pub(crate) fn item_bytes(key: &[u8], stored: &StoredValueRef<'_>) -> usize {
     let mut count = Counter::default();
-    write_item(&mut count, key, stored);
+    write_pair(count.key(key), stored);
     count.0
-}
-
-fn write_popped(out: &mut impl Sink, key: u32, elements: &[Bytes], scores: &[Score]) {
-    out.u8(TAG_POPPED);
-    out.varint(key.into());
-    out.varint(elements.len() as u64);
-    elements.iter().for_each(|element| out.bytes(element));
-    out.varint(scores.len() as u64);
-    scores.iter().for_each(|score| out.put(&score.to_bytes()));
-}
-
-fn write_item(out: &mut impl Sink, key: &[u8], stored: &StoredValueRef<'_>) {
-    out.bytes(key);
-    write_pair(out, stored);
 }
 
 fn write_pair(out: &mut impl Sink, stored: &StoredValueRef<'_>) {

@@ -105,10 +105,7 @@ pub enum StreamError {
 }
 
 const ERRORS: [StreamError; 10] = {
-    use StreamError::{
-        CountTooSmall, GroupExists, IdBeforeRemoved, IdTooSmall, NameTooLong, NoEntry, NoGroup, NoIdLeft, NoStream,
-        OtherEntry,
-    };
+    use StreamError::*;
     [
         NoStream,
         NoGroup,
