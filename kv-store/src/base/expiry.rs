@@ -53,6 +53,12 @@ pub enum ExpiryCondition {
     IfAnyAndEarlier,
 }
 
+impl ExpiryCondition {
+    /// In the order of their bytes.
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Always, Self::IfNone, Self::IfAny, Self::IfLater, Self::IfEarlier, Self::IfAnyAndEarlier];
+}
+
 /// The table above.
 pub(crate) fn expiry_condition_holds(condition: ExpiryCondition, before: Option<u64>, new: Option<u64>) -> bool {
     match condition {

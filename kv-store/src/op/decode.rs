@@ -154,8 +154,7 @@ fn read_expiry(reader: &mut Reader<'_>, flags: u8) -> Result<Expiry, OpError> {
 }
 
 fn put_many_condition(flags: u8) -> Result<PutManyCondition, OpError> {
-    let all = [PutManyCondition::Always, PutManyCondition::IfNonePresent, PutManyCondition::IfAllPresent];
-    all.get(usize::from(flags & 0b11)).copied().ok_or(OpError::UnknownFlags { found: flags })
+    PutManyCondition::ALL.get(usize::from(flags & 0b11)).copied().ok_or(OpError::UnknownFlags { found: flags })
 }
 
 type Pairs<'a> = Vec<(&'a [u8], &'a [u8])>;
@@ -207,15 +206,7 @@ fn read_set_expiry<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {
 }
 
 fn expiry_condition(flags: u8) -> Result<ExpiryCondition, OpError> {
-    Ok(match flags & 0b111 {
-        0 => ExpiryCondition::Always,
-        1 => ExpiryCondition::IfNone,
-        2 => ExpiryCondition::IfAny,
-        3 => ExpiryCondition::IfLater,
-        4 => ExpiryCondition::IfEarlier,
-        5 => ExpiryCondition::IfAnyAndEarlier,
-        _ => return Err(OpError::UnknownFlags { found: flags }),
-    })
+    ExpiryCondition::ALL.get(usize::from(flags & 0b111)).copied().ok_or(OpError::UnknownFlags { found: flags })
 }
 
 fn read_set_memory_limit<'a>(reader: &mut Reader<'a>) -> Result<Op<'a>, OpError> {

@@ -28,12 +28,6 @@ use crate::types::shared::copies_for_outcome;
 use crate::types::string::numbers::{add_decimal, add_integer};
 use crate::types::string::put::PutManyCondition;
 
-/// The conditions in the order of their bytes.
-const CONDITIONS: [ExpiryCondition; 6] = {
-    use ExpiryCondition::{Always, IfAny, IfAnyAndEarlier, IfEarlier, IfLater, IfNone};
-    [Always, IfNone, IfAny, IfLater, IfEarlier, IfAnyAndEarlier]
-};
-
 /// A change of a hash. See [`HashRef`] for an example.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -140,18 +134,14 @@ impl<'a> HashOp<'a> {
                 by: Decimal::read(from.reader).ok_or(OpError::Malformed)?,
             },
             4 => HashOp::Expire {
-                condition: from.one_of(&CONDITIONS)?,
+                condition: from.one_of(&ExpiryCondition::ALL)?,
                 deadline: from.expiry()?,
                 fields: from.many(|from| from.value())?,
             },
             5 => HashOp::Take { fields: from.many(|from| from.value())? },
             6 => HashOp::SetUntil {
                 if_key_present: from.optional(Source::flag)?,
-                condition: from.one_of(&[
-                    PutManyCondition::Always,
-                    PutManyCondition::IfNonePresent,
-                    PutManyCondition::IfAllPresent,
-                ])?,
+                condition: from.one_of(&PutManyCondition::ALL)?,
                 deadline: from.expiry()?,
                 fields: from.many(|from| Ok((from.value()?, from.value()?)))?,
             },

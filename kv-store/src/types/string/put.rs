@@ -52,6 +52,9 @@ pub enum PutManyCondition {
 pub(crate) const PREFETCHED_KEYS: usize = 64;
 
 impl PutManyCondition {
+    /// In the order of their bytes.
+    pub(crate) const ALL: [Self; 3] = [Self::Always, Self::IfNonePresent, Self::IfAllPresent];
+
     pub(crate) fn holds(self, mut present: impl Iterator<Item = bool>) -> bool {
         match self {
             PutManyCondition::Always => true,
