@@ -203,17 +203,33 @@ impl<'a> Op<'a> {
     /// Replaces each TTL of the op, in milliseconds, by what `change` returns for it. Returns
     /// whether it has any.
     pub fn change_ttls(&mut self, change: &mut dyn FnMut(u64) -> u64) -> bool {
-        self.change_times(&mut |time| match time {
-            Time::Deadline(Expiry::In(after_ms)) => {
-                *after_ms = change(*after_ms);
-                true
-            }
-            Time::Expiry(after_ms @ 1..) => {
+        let mut change_expiry = |expiry: &mut Expiry| {
+            let Expiry::In(after_ms) = expiry else { return false };
+            *after_ms = change(*after_ms);
+            true
+        };
+        match self {
+            Op::Put { deadline, .. } | Op::PutManyUntil { deadline, .. } => change_expiry(deadline),
+            Op::Collection { op: CollectionOp::Hash(op), .. } => op.expiry_mut().is_some_and(change_expiry),
+            Op::ExpireIn { after_ms: after_ms @ 1.., .. } => {
                 *after_ms = i64::try_from(change(after_ms.unsigned_abs())).unwrap_or(i64::MAX);
                 true
             }
-            Time::Deadline(_) | Time::Expiry(..) => false,
-        })
+            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.change_ttls(change),
+            Op::Transaction { then, otherwise, .. } => {
+                then.iter_mut().chain(otherwise).fold(false, |has_any, op| op.change_ttls(change) | has_any)
+            }
+            Op::Part { ops, .. } | Op::Rebuild { ops, .. } => {
+                ops.iter_mut().fold(false, |has_any, op| op.change_ttls(change) | has_any)
+            }
+            Op::PutMany { .. } | Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } => false,
+            Op::Collection { .. } | Op::SetDeadline { .. } | Op::Publish { .. } | Op::Evict { .. } => false,
+            Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
+            Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
+            Op::Get { .. } | Op::GetElements { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,
+            Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::SetMemoryLimit { .. } => false,
+            Op::SetSetting { .. } | Op::ExpireIn { after_ms: ..=0, .. } => false,
+        }
     }
 
     /// Makes the idle times that the op starts in consumer groups begin later, by the milliseconds
@@ -256,38 +272,4 @@ impl<'a> Op<'a> {
             _ => false,
         }
     }
-
-    /// Returns whether any call of `change` has returned true.
-    fn change_times(&mut self, change: &mut dyn FnMut(Time<'_>) -> bool) -> bool {
-        match self {
-            Op::Put { deadline, .. } | Op::PutManyUntil { deadline, .. } => change(Time::Deadline(deadline)),
-            Op::Collection { op: CollectionOp::Hash(op), .. } => {
-                op.expiry_mut().is_some_and(|expiry| change(Time::Deadline(expiry)))
-            }
-            Op::ExpireIn { after_ms, .. } => change(Time::Expiry(after_ms)),
-            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.change_times(change),
-            Op::Transaction { then, otherwise, .. } => {
-                then.iter_mut().chain(otherwise).fold(false, |has_any, op| op.change_times(change) | has_any)
-            }
-            Op::Part { ops, .. } | Op::Rebuild { ops, .. } => {
-                ops.iter_mut().fold(false, |has_any, op| op.change_times(change) | has_any)
-            }
-            Op::PutMany { .. } | Op::Delete { .. } | Op::Take { .. } | Op::DeleteRange { .. } => false,
-            Op::Collection { .. } | Op::SetDeadline { .. } | Op::Publish { .. } | Op::Evict { .. } => false,
-            Op::Increment { .. } | Op::IncrementDecimal { .. } | Op::Append { .. } | Op::SetRange { .. } => false,
-            Op::ChangeBits { .. } | Op::CombineBits { .. } | Op::Copy { .. } | Op::CopyToSpace { .. } => false,
-            Op::Get { .. } | Op::GetElements { .. } | Op::GetRange { .. } | Op::Scan { .. } | Op::Clock => false,
-            Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::SetMemoryLimit { .. } | Op::SetSetting { .. } => {
-                false
-            }
-        }
-    }
-}
-
-/// A part of an op that is about time.
-enum Time<'a> {
-    /// The expiry time of a put, or of fields.
-    Deadline(&'a mut Expiry),
-    /// The TTL for a present key.
-    Expiry(&'a mut i64),
 }
