@@ -215,6 +215,15 @@ pub trait Backend: Send + Sync + 'static {
     }
 }
 
+impl dyn Backend {
+    /// Like [`Backend::read`], and returns the result of `look`.
+    pub(crate) fn with_state<T>(&self, mut look: impl FnMut(&ReadView) -> T) -> T {
+        let mut result = None;
+        self.read(&mut |state| result = Some(look(state)));
+        result.expect("the backend has called the closure")
+    }
+}
+
 /// This machine's clock, in milliseconds since 1970.
 pub(crate) fn wall_clock_ms() -> u64 {
     since_1970_ms(SystemTime::now())

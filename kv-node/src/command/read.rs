@@ -207,11 +207,7 @@ impl Read {
 
     /// Its cost in the present state of this node.
     pub(crate) fn estimate(&self, node: &Node) -> usize {
-        self.fixed_cost().unwrap_or_else(|| {
-            let mut cost = 0;
-            node.backend.read(&mut |state| cost = self.cost_in(state));
-            cost
-        })
+        self.fixed_cost().unwrap_or_else(|| node.backend.with_state(|state| self.cost_in(state)))
     }
 
     /// Whether it needs no more than strings, so that its reply shares its memory with the store.
@@ -383,15 +379,13 @@ pub(crate) fn needs_time<'a>(
     if !is_due && !reads.clone().any(|(read, _)| read.tells_time) {
         return false;
     }
-    let mut needs_time = false;
-    backend.read(&mut |view| {
+    backend.with_state(|view| {
         let concerns = |(read, request): (&Read, Request<'_>)| {
             let next_ms = |key: &Bytes| view.get_in(read.space, key)?.next_expiry_ms();
             let has_expired = |key: &Bytes| next_ms(key).is_some_and(|next_ms| next_ms <= now_ms);
             read.tells_time && now_ms > view.clock_ms() + CLOCK_AGE_MAX_MS
                 || is_due && read.keys(request).is_none_or(|keys| keys.iter().any(has_expired))
         };
-        needs_time = now_ms > view.clock_ms() && reads.clone().any(concerns);
-    });
-    needs_time
+        now_ms > view.clock_ms() && reads.clone().any(concerns)
+    })
 }

@@ -181,12 +181,13 @@ fn eval_known(client: &mut Client, request: &[Bytes], name: &'static str) -> Res
 /// A restored state has loaded scripts before its new cluster has the feature level for them. Until
 /// then they cannot change, so this node's copy is current.
 fn known_text(node: &Node, digest: Digest) -> Option<Bytes> {
-    let mut text = node.scripts.get(digest);
-    if text.is_none() && !node.replication.has(Feature::Databases) {
-        let key = key_of(digest);
-        node.backend.read(&mut |state| text = state.get_in(Space::SYSTEM, &key).map(|stored| stored.value_bytes()));
-    }
-    text
+    let text = node.scripts.get(digest);
+    if text.is_none() && !node.replication.has(Feature::Databases) { loaded_text(node, digest) } else { text }
+}
+
+/// The text of a loaded script in the state of this node.
+fn loaded_text(node: &Node, digest: Digest) -> Option<Bytes> {
+    node.backend.with_state(|state| Some(state.get_in(Space::SYSTEM, &key_of(digest))?.value_bytes()))
 }
 
 fn with_text(request: &[Bytes], name: &'static str, text: Bytes) -> Vec<Bytes> {
@@ -201,33 +202,21 @@ pub(crate) fn with_loaded_script(state: &ReadView, request: &[Bytes]) -> Option<
     Some(loaded.map(|stored| with_text(request, name, stored.value_bytes())).ok_or(Frame::error(NO_SCRIPT)))
 }
 
-fn any_text(node: &Node, digest: Digest) -> Option<Bytes> {
-    let mut text = node.scripts.get(digest);
-    node.backend.read(&mut |state| {
-        text = text.take().or_else(|| Some(state.get_in(Space::SYSTEM, &key_of(digest))?.value_bytes()))
-    });
-    text
-}
-
 /// Whether a request runs a script or function with the flag `no-writes`, as far as this node
 /// knows.
 pub(super) fn declares_no_writes(node: &Node, command: &Spec, request: &[Bytes]) -> bool {
     let has_flag =
         |text: &[u8]| Call { text, keys: &[], arguments: &[], is_read_only: false, function: None }.options().no_writes;
-    let mut is_flagged = false;
     match command.name {
-        "eval" => is_flagged = has_flag(&request[1]),
-        "evalsha" => {
-            is_flagged =
-                Digest::parse(&request[1]).and_then(|digest| any_text(node, digest)).is_some_and(|text| has_flag(&text))
-        }
-        "fcall" => node.backend.read(&mut |state| {
-            is_flagged =
-                Libraries::of(state).find(&request[1]).is_some_and(|found| found.declaration.options().no_writes);
+        "eval" => has_flag(&request[1]),
+        "evalsha" => Digest::parse(&request[1])
+            .and_then(|digest| node.scripts.get(digest).or_else(|| loaded_text(node, digest)))
+            .is_some_and(|text| has_flag(&text)),
+        "fcall" => node.backend.with_state(|state| {
+            Libraries::of(state).find(&request[1]).is_some_and(|found| found.declaration.options().no_writes)
         }),
-        _ => {}
+        _ => false,
     }
-    is_flagged
 }
 
 fn key_of(digest: Digest) -> Vec<u8> {
@@ -256,13 +245,10 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     let (node, text) = (Arc::clone(&client.node), request[2].clone());
     let digest = ScriptCache::check(&text, node.options.script_time_max).map_err(CommandError::other)?;
     let name = Frame::text(digest.to_string());
-    let mut is_full = false;
-    node.backend.read(&mut |state| {
-        is_full = state
-            .memory_limit_bytes()
-            .is_some_and(|limit| state.memory_bytes() + text.len() as u64 + ROOM_BYTES > limit);
+    let lacks_room = node.backend.with_state(|state| {
+        state.memory_limit_bytes().is_some_and(|limit| state.memory_bytes() + text.len() as u64 + ROOM_BYTES > limit)
     });
-    is_full &= node.eviction.policy() == kv_store::EvictionPolicy::NoEviction;
+    let is_full = lacks_room && node.eviction.policy() == kv_store::EvictionPolicy::NoEviction;
     let stays_here = is_full || text.len() > VALUE_BYTES_MAX || !node.replication.has(Feature::Databases);
     // The rest of a transaction is handled before the op is applied.
     if stays_here || client.in_transaction_or_script {
@@ -298,9 +284,7 @@ fn exists(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     };
     // Within a transaction the leader would answer, which has another cache.
     if is_certain || client.in_transaction_or_script {
-        let mut frame = Frame::Null;
-        client.node.backend.read(&mut |state| frame = reply(state));
-        return Ok(Action::Reply(frame));
+        return Ok(Action::Reply(client.node.backend.with_state(reply)));
     }
     Ok(Action::Read(Read::new(count, move |view| reply(view.state())).of_state()))
 }

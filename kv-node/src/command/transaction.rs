@@ -278,11 +278,8 @@ fn read(mut parts: Vec<Part>, watched: Watches) -> Action {
 /// Whether the memory limit could refuse some ops of a transaction and let others pass, because the
 /// cluster is not upgraded yet. The executor decides for all of them at every level.
 fn may_be_split(node: &Node) -> bool {
-    let mut has_limit = false;
-    if !node.replication.has(Feature::WholeTransactions) {
-        node.backend.read(&mut |view| has_limit = view.memory_limit_bytes().is_some());
-    }
-    has_limit
+    !node.replication.has(Feature::WholeTransactions)
+        && node.backend.with_state(|view| view.memory_limit_bytes().is_some())
 }
 
 /// A command of a transaction.

@@ -125,12 +125,10 @@ fn log(page: &mut Page, stats: &Stats) {
 }
 
 fn data(page: &mut Page, node: &Node) {
-    let (mut keys_count, mut data_bytes) = (0, 0);
-    node.backend.read(&mut |view| (keys_count, data_bytes) = view.total_len_and_bytes());
+    let (keys_count, data_bytes) = node.backend.with_state(|view| view.total_len_and_bytes());
     page.gauge("kv_keys", "Keys in the store.", keys_count);
     page.gauge("kv_data_bytes", "Size of all keys and values in memory.", data_bytes);
-    let (mut used_bytes, mut limit_bytes) = (0, None);
-    node.backend.read(&mut |view| (used_bytes, limit_bytes) = (view.memory_bytes(), view.memory_limit_bytes()));
+    let (used_bytes, limit_bytes) = node.backend.with_state(|view| (view.memory_bytes(), view.memory_limit_bytes()));
     page.gauge("kv_memory_used_bytes", "Size of the data as it counts against maxmemory.", used_bytes);
     page.gauge("kv_memory_limit_bytes", "The setting maxmemory; 0 if there is no limit.", limit_bytes.unwrap_or(0));
     page.gauge("kv_process_memory_bytes", "Memory used by the process.", command::process_memory_bytes());

@@ -234,8 +234,7 @@ impl Migration {
             Bytes::from(op.encode().expect("a stored key is within all limits"))
         };
         let outcomes = slots::submit(&self.node, &self.rules, &self.keys, keys.iter().map(op).collect()).await;
-        let mut clock_ms = 0;
-        self.node.backend.read(&mut |state| clock_ms = state.clock_ms());
+        let clock_ms = self.node.backend.with_state(|state| state.clock_ms());
         let rules = self.node.access.rules.current();
         let is_moving = |key: &[u8]| rules.state_of(slot_of(key)) != self.rules.state_of(slot_of(key));
         keys.iter().zip(outcomes).try_for_each(|(Sent { key, deadline_ms, .. }, outcome)| {

@@ -180,8 +180,7 @@ fn usage(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
     Action::report(move || {
-        let (mut keys_count, mut bytes) = (0, 0);
-        node.backend.read(&mut |view| (keys_count, bytes) = (view.total_len_and_bytes().0, view.memory_bytes()));
+        let (keys_count, bytes) = node.backend.with_state(|view| (view.total_len_and_bytes().0, view.memory_bytes()));
         let status = process_status();
         let [used_bytes, peak_bytes] = ["VmRSS:", "VmHWM:"].map(|name| process_bytes(&status, name));
         let percentage = |part: u64, whole: u64| {
@@ -207,8 +206,8 @@ fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
 fn doctor(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
     Action::report(move || {
-        let (mut bytes, mut limit_bytes, policy) = (0, None, node.eviction.policy());
-        node.backend.read(&mut |view| (bytes, limit_bytes) = (view.memory_bytes(), view.memory_limit_bytes()));
+        let policy = node.eviction.policy();
+        let (bytes, limit_bytes) = node.backend.with_state(|view| (view.memory_bytes(), view.memory_limit_bytes()));
         Ok(Frame::text(match limit_bytes {
             None => format!("The data uses {bytes} bytes, and there is no limit."),
             Some(limit_bytes) if policy != EvictionPolicy::NoEviction => {

@@ -134,8 +134,7 @@ fn import(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
     }
     then.push(set_position(next));
     // Only versions can be compared in other spaces. If this node lags, the condition fails.
-    let mut stored = Default::default();
-    client.node.backend.read(&mut |state| stored = position(state));
+    let stored = client.node.backend.with_state(position);
     if stored.0 != *expected {
         return Err(CommandError::other(OTHER_POSITION));
     }

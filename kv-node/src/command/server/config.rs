@@ -147,15 +147,11 @@ enum NewSetting {
 
 /// The memory limit as this node knows it; 0 if there is none.
 fn memory_limit(node: &Node) -> u64 {
-    let mut limit_bytes = None;
-    node.backend.read(&mut |view| limit_bytes = view.memory_limit_bytes());
-    limit_bytes.unwrap_or(0)
+    node.backend.with_state(|view| view.memory_limit_bytes()).unwrap_or(0)
 }
 
 fn formula(node: &Node) -> MemoryFormula {
-    let mut formula = MemoryFormula::default();
-    node.backend.read(&mut |view| formula = view.memory_formula());
-    formula
+    node.backend.with_state(|view| view.memory_formula())
 }
 
 /// Every write is durable on a majority before it is confirmed. In terms of Redis' settings this is

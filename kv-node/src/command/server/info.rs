@@ -175,8 +175,7 @@ fn memory(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
     let system_bytes = process_bytes(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
     field(text, "total_system_memory", system_bytes);
     field(text, "total_system_memory_human", in_mib(system_bytes));
-    let mut counts = (0, 0);
-    node.backend.read(&mut |view| counts = Libraries::of(view).counts());
+    let counts = node.backend.with_state(|view| Libraries::of(view).counts());
     field(text, "number_of_libraries", counts.0);
     field(text, "number_of_functions", counts.1);
     // What counts for the limit: it does not depend on the allocator of a node.
@@ -414,8 +413,9 @@ pub(crate) fn files(node: &Node, part: &str, suffix: &str) -> Vec<(PathBuf, Meta
 }
 
 fn keyspace(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
-    let (mut spaces, store) = (Vec::new(), node.backend.fork());
-    node.backend.read(&mut |view| spaces = view.spaces().filter(|(space, _)| *space != Space::SYSTEM).collect());
+    let store = node.backend.fork();
+    let spaces: Vec<_> =
+        node.backend.with_state(|view| view.spaces().filter(|(space, _)| *space != Space::SYSTEM).collect());
     for (space, pairs) in spaces {
         let expires_count = match &store {
             Some((store, _)) => store.expiring_count_in(space),

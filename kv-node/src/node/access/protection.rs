@@ -97,13 +97,8 @@ impl Access {
     /// Whether protected mode is on, as far as this node knows; `None` while it has no state.
     pub(crate) fn protected_mode(&self) -> Option<bool> {
         let mark = self.replication.backend.founding_mark()?;
-        let mut is_on = mark == BOOTSTRAP_MARK;
-        self.replication.backend.read(&mut |view| {
-            if let Some(setting) = view.setting(SETTING.as_bytes()) {
-                is_on = &setting[..] != b"no";
-            }
-        });
-        Some(is_on)
+        let is_on = self.replication.backend.with_state(|view| Some(&view.setting(SETTING.as_bytes())?[..] != b"no"));
+        Some(is_on.unwrap_or(mark == BOOTSTRAP_MARK))
     }
 
     /// Whether every client needs a password or a certificate, whatever the state of the cluster

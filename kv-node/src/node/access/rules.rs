@@ -80,15 +80,13 @@ impl Access {
     /// Reads the rules of the local state, and ends the connections of users that were removed.
     pub(crate) fn reload_rules(&self) -> Arc<Rules> {
         // Without the lock first, because a slow command can keep this waiting.
-        let mut version = Index::ZERO;
-        self.replication.backend.read(&mut |view| version = view.rules());
-        if version == self.rules.version() {
+        if self.replication.backend.with_state(ReadView::rules) == self.rules.version() {
             return self.rules.current();
         }
         let cluster = self.replication.cluster_id();
         let has_changed = self.rules.rules.send_if_modified(|known| {
-            let mut newer = None;
-            self.replication.backend.read(&mut |view| newer = (view.rules() != known.version).then(|| view.clone()));
+            let newer =
+                self.replication.backend.with_state(|view| (view.rules() != known.version).then(|| view.clone()));
             let Some(view) = newer else { return false };
             // The state can show a moment before the status has its cluster.
             if cluster.is_none() && Ownership::of(&view).is_some() {

@@ -115,13 +115,10 @@ impl Parking {
 
     /// Returns or deletes the copies that no process will deliver.
     async fn sweep(&self, first_seen: &mut HashMap<Bytes, Instant>) {
-        let mut copies = None;
-        self.replication.backend.read(&mut |state| copies = Some(state.space(Space::SYSTEM)));
+        let copies = self.replication.backend.with_state(|state| state.space(Space::SYSTEM));
         let (mut returns, mut dead, mut seen) = (Vec::new(), Vec::new(), HashMap::new());
         let ranges = [(AT_LEAST_ONCE, b"parked;"), (AT_MOST_ONCE, b"popped;")];
-        for (name, copy) in
-            copies.iter().flat_map(|all| ranges.iter().flat_map(|(from, to)| all.range(from, Some(*to))))
-        {
+        for (name, copy) in ranges.iter().flat_map(|(from, to)| copies.range(from, Some(*to))) {
             let since = first_seen.get(name).copied().unwrap_or_else(Instant::now);
             let name = Bytes::copy_from_slice(name);
             match (self.fate_of(&name, since), Parked::of(copy)) {

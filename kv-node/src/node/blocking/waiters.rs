@@ -115,11 +115,9 @@ impl Queue {
 impl Wanted {
     /// The type of the first key that is present on this node.
     pub(crate) fn first_kind(&self, replication: &Replication) -> Option<Kind> {
-        let mut kind = None;
-        replication.backend.read(&mut |state| {
-            kind = self.keys.iter().find_map(|key| state.get_in(self.space, key)).map(|stored| stored.kind())
-        });
-        kind
+        replication
+            .backend
+            .with_state(|state| self.keys.iter().find_map(|key| Some(state.get_in(self.space, key)?.kind())))
     }
 
     /// Whether a key has an element on this node.
@@ -128,8 +126,7 @@ impl Wanted {
     }
 
     fn available(&self, replication: &Replication, key: &[u8]) -> u64 {
-        let mut count = 0;
-        replication.backend.read(&mut |state| count = self.count_in(state.get_in(self.space, key)));
+        let count = replication.backend.with_state(|state| self.count_in(state.get_in(self.space, key)));
         count + u64::from(self.time_to_claim(replication, key).is_some_and(|time| time.is_zero()))
     }
 
@@ -140,11 +137,10 @@ impl Wanted {
     }
 
     fn time_to_claim(&self, replication: &Replication, key: &[u8]) -> Option<Duration> {
-        let (idle_ms, mut delivered_ms) = (self.claims_idle_ms?, None);
-        replication.backend.read(&mut |state| {
-            let stream = StreamRef::of(state.get_in(self.space, key)).ok();
-            delivered_ms =
-                stream.and_then(|stream| Some(stream.claimable(&self.group, 1, self.keys.len()).first()?.delivered_ms));
+        let idle_ms = self.claims_idle_ms?;
+        let delivered_ms = replication.backend.with_state(|state| {
+            let stream = StreamRef::of(state.get_in(self.space, key)).ok()?;
+            Some(stream.claimable(&self.group, 1, self.keys.len()).first()?.delivered_ms)
         });
         Some(Duration::from_millis(
             delivered_ms?.saturating_add(idle_ms).saturating_sub(replication.backend.clock_ms()),

@@ -66,9 +66,8 @@ impl Watches {
         self.keys.entry((space, Bytes::copy_from_slice(key))).or_insert_with_key(|(_, key)| {
             self.held_bytes += 2 * key.len() + WATCH_BYTES;
             // It begins before the version is read, so it misses nothing after that.
-            let (tracker, mut watched) = (replication.store().map(|store| Arc::new(store.track_key(space, key))), None);
-            replication.backend.read(&mut |state| watched = Some(Watched::in_state(state, space, key.clone())));
-            (watched.expect("the backend has called the closure"), tracker)
+            let tracker = replication.store().map(|store| Arc::new(store.track_key(space, key)));
+            (replication.backend.with_state(|state| Watched::in_state(state, space, key.clone())), tracker)
         });
     }
 

@@ -25,11 +25,7 @@ impl Classes {
 
     /// Those that are set, as this node knows.
     pub(crate) fn of(replication: &Replication) -> Classes {
-        let mut classes = None;
-        replication
-            .backend
-            .read(&mut |state| classes = state.setting(NOTICES_SETTING).and_then(|text| Classes::parse(text)));
-        classes.unwrap_or_default()
+        replication.backend.with_state(|state| Classes::parse(state.setting(NOTICES_SETTING)?)).unwrap_or_default()
     }
 
     pub(crate) fn text(&self) -> String {

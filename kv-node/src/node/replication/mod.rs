@@ -64,9 +64,7 @@ impl Replication {
 
     /// The state of this node, which may be out of date. Apply goes on while it is read.
     pub(crate) fn local_view(&self) -> ReadView {
-        let mut local = None;
-        self.backend.read(&mut |state| local = Some(state.clone()));
-        local.expect("the backend has called the closure")
+        self.backend.with_state(ReadView::clone)
     }
 
     /// Briefly reads the local store, if the backend is a replica.

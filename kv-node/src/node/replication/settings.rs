@@ -30,15 +30,11 @@ pub(crate) const KEPT: [&[u8]; 6] = [
 impl Replication {
     /// How long a script may run, as far as this node knows.
     pub(crate) fn script_time_max(&self) -> Duration {
-        let mut time_max = self.script_time_default;
-        self.backend.read(&mut |state| time_max = self.script_time_max_in(state));
-        time_max
+        self.backend.with_state(|state| self.script_time_max_in(state))
     }
 
     pub(crate) fn idle_time_max(&self) -> Option<Duration> {
-        let mut seconds = None;
-        self.backend
-            .read(&mut |state| seconds = state.setting(IDLE_TIMEOUT.as_bytes()).and_then(|text| parse_integer(text)));
+        let seconds = self.backend.with_state(|state| parse_integer(state.setting(IDLE_TIMEOUT.as_bytes())?));
         seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs()))
     }
 

@@ -27,9 +27,7 @@ pub struct ImportStatus {
 
 impl ImportStatus {
     pub(crate) fn of(node: &Node) -> Option<ImportStatus> {
-        let mut stored = None;
-        node.backend
-            .read(&mut |state| stored = state.get_in(Space::SYSTEM, POSITION_KEY).map(|pair| pair.value_bytes()));
+        let stored = node.backend.with_state(|state| Some(state.get_in(Space::SYSTEM, POSITION_KEY)?.value_bytes()));
         let unknown = || Position { stage: Stage::Loading, ..Position::default() };
         let Position { stage, sent_ms, lag_bytes, .. } = Position::decode(&stored?).unwrap_or_else(unknown);
         let state = match stage {

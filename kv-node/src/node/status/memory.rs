@@ -21,15 +21,13 @@ pub struct MemoryStatus {
 
 impl MemoryStatus {
     pub(crate) fn of(node: &Node) -> MemoryStatus {
-        let mut status = MemoryStatus::default();
-        node.backend.read(&mut |view| {
+        node.backend.with_state(|view| {
             let size = |formula: MemoryFormula| (formula.name().to_owned(), view.memory_bytes_by(formula));
-            status = MemoryStatus {
+            MemoryStatus {
                 formula: view.memory_formula().name().to_owned(),
                 bytes_by_formula: [MemoryFormula::V1, MemoryFormula::V2].map(size).into(),
                 limit_bytes: view.memory_limit_bytes(),
-            };
-        });
-        status
+            }
+        })
     }
 }

@@ -86,8 +86,7 @@ async fn ask_for_overview(backend: &dyn Backend, id: NodeId) -> Option<Overview>
 impl Overview {
     async fn of(node: &Node) -> Overview {
         let status = node.backend.status();
-        let (mut keys, mut data_bytes) = (0, 0);
-        node.backend.read(&mut |view| (keys, data_bytes) = view.total_len_and_bytes());
+        let (keys, data_bytes) = node.backend.with_state(|view| view.total_len_and_bytes());
         let marks = node.backend.state_hashes().into_iter().map(|(index, hash)| (index.get(), hex(&hash)));
         let state = (status.hash_index.get(), hex(&status.state_hash));
         Overview {
