@@ -49,6 +49,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::auth::passwords::Passwords;
 use crate::backend::embedded::Embedded;
+use crate::backend::starting::Starting;
 use crate::node::Node;
 use crate::node::access::protection::is_loopback;
 use crate::node::options::{About, NodeOptions};
@@ -198,11 +199,11 @@ pub(crate) async fn start(
     let served = Served::claim(store.status().me)?;
     let (address, http_address) = (clients.local_addr()?, monitors.as_ref().map(TcpListener::local_addr).transpose()?);
     let advertised = options.advertised_address.clone().unwrap_or_else(|| address.to_string());
-    let backend = Arc::new(Embedded::new(Replica::clone(store), &advertised));
+    let embedded = Arc::new(Embedded::new(Replica::clone(store), &advertised));
     let about =
         About { client_address: address.to_string(), peer_address: String::new(), dir: PathBuf::from(store.dir()) };
-    let node = Node::with_options(backend.clone(), about, options);
-    backend.exchange_addresses().await;
+    let node = Node::with_options(Arc::new(Starting::embedded(Arc::clone(&embedded))), about, options);
+    embedded.exchange_addresses().await;
 
     let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
     tasks.spawn(server::run(clients, Arc::clone(&node), stop.clone()));
@@ -210,17 +211,17 @@ pub(crate) async fn start(
         tasks.spawn(stop.clone().run_until_cancelled_owned(http::run(listener, Arc::clone(&node))).map(drop));
         tasks.spawn(stop.clone().run_until_cancelled_owned(history::record(node)).map(drop));
     }
-    tasks.spawn(follow(store.clone(), backend, stop.clone()));
+    tasks.spawn(follow(store.clone(), embedded, stop.clone()));
     Ok(Server { address, http_address, stop, tasks, _served: served })
 }
 
 /// Keeps the addresses of the other servers, and stops this one with its node.
-async fn follow(store: ReplicatedStore, backend: Arc<Embedded>, stop: CancellationToken) {
+async fn follow(store: ReplicatedStore, embedded: Arc<Embedded>, stop: CancellationToken) {
     let exchanging = async {
         // The node may have had no cluster at the first exchange. If it gets none, go on anyway.
         let _ = store.wait_ready(ADDRESSES_INTERVAL).await;
         loop {
-            backend.exchange_addresses().await;
+            embedded.exchange_addresses().await;
             sleep(ADDRESSES_INTERVAL).await;
         }
     };

@@ -1,4 +1,4 @@
-//! The backend of a server within another program, which owns the replica.
+//! What differs for a server within another program, which owns the replica.
 //!
 //! That program has its own use for calls between nodes, and for the client address in the
 //! replica's configuration. So the server's calls have a prefix, and the servers tell each other
@@ -10,16 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all};
-use kv_repl::types::Levels;
-use kv_repl::{
-    LevelError, Mark, MembershipError, NodeId, Obstacle, ReadError, Replica, ReplicaStatus, Role, Stats, TransferError,
-    Watch, WriteError,
-};
-use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
+use futures::future::join_all;
+use kv_repl::{NodeId, Replica, ReplicaStatus};
+use kv_store::Store;
 use parking_lot::Mutex;
 
-use crate::backend::{AnswerCall, Backend, CallRefused, MakeCall, Membership};
+use crate::backend::AnswerCall;
 
 const CALL: &[u8] = b"\0kv-node call\0";
 /// The caller's address follows, and the answer is that of the other node.
@@ -27,21 +23,21 @@ const ADDRESS: &[u8] = b"\0kv-node address\0";
 const ADDRESS_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Embedded {
-    replica: Replica<Store>,
+    pub(super) replica: Replica<Store>,
     address: Bytes,
     addresses: Arc<Mutex<BTreeMap<NodeId, String>>>,
 }
 
 impl Embedded {
-    /// The backend of a server that clients reach at `address`.
+    /// For a server that clients reach at `address`.
     pub(crate) fn new(replica: Replica<Store>, address: &str) -> Embedded {
-        let backend = Embedded { replica, address: address.to_owned().into(), addresses: Arc::default() };
-        let (own, addresses) = (backend.address.clone(), Arc::clone(&backend.addresses));
-        backend.replica.serve_calls_with_prefix(ADDRESS, move |from, request| {
+        let embedded = Embedded { replica, address: address.to_owned().into(), addresses: Arc::default() };
+        let (own, addresses) = (embedded.address.clone(), Arc::clone(&embedded.addresses));
+        embedded.replica.serve_calls_with_prefix(ADDRESS, move |from, request| {
             addresses.lock().insert(from, String::from_utf8_lossy(&request[ADDRESS.len()..]).into_owned());
             std::future::ready(own.clone()).boxed()
         });
-        backend
+        embedded
     }
 
     /// Exchanges addresses with the connected peers that run a server.
@@ -55,144 +51,19 @@ impl Embedded {
         };
         join_all(self.replica.status().peers.iter().filter(|peer| peer.connected).map(|peer| exchange(peer.id))).await;
     }
-}
 
-impl Backend for Embedded {
-    fn status(&self) -> ReplicaStatus {
+    /// The status of the replica, with the addresses of the other servers.
+    pub(super) fn status(&self) -> ReplicaStatus {
         let (mut status, addresses) = (self.replica.status(), self.addresses.lock());
         status.peers.iter_mut().for_each(|peer| peer.client_address = addresses.get(&peer.id).cloned());
         status
     }
 
-    fn call_leader<'a>(&'a self, request: MakeCall<'a>) -> BoxFuture<'a, Result<Bytes, CallRefused>> {
-        self.replica.call_leader(Box::new(|| self.wrap_call(request())))
+    pub(super) fn wrap_call(request: &[u8]) -> Bytes {
+        [CALL, request].concat().into()
     }
 
-    fn call_node(&self, to: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, CallRefused>> {
-        self.replica.call_node(to, self.wrap_call(request))
-    }
-
-    fn wrap_call(&self, request: Bytes) -> Bytes {
-        [CALL, &request].concat().into()
-    }
-
-    fn serve_calls(&self, answer: AnswerCall) {
+    pub(super) fn serve_calls(&self, answer: AnswerCall) {
         self.replica.serve_calls_with_prefix(CALL, move |_, request| answer(request.slice(CALL.len()..)));
-    }
-
-    fn submit(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<Outcome, WriteError>>> {
-        Backend::submit(&self.replica, ops)
-    }
-
-    fn submit_with_indexes(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<(Outcome, Index), WriteError>>> {
-        Backend::submit_with_indexes(&self.replica, ops)
-    }
-
-    fn barrier(&self) -> BoxFuture<'_, Result<Index, ReadError>> {
-        Backend::barrier(&self.replica)
-    }
-
-    fn is_current(&self) -> bool {
-        Backend::is_current(&self.replica)
-    }
-
-    fn read(&self, look: &mut dyn FnMut(&ReadView)) {
-        Backend::read(&self.replica, look)
-    }
-
-    fn mark(&self) -> BoxFuture<'_, Result<Index, WriteError>> {
-        Backend::mark(&self.replica)
-    }
-
-    fn unmark(&self, index: Index) -> BoxFuture<'_, Result<(), WriteError>> {
-        Backend::unmark(&self.replica, index)
-    }
-
-    fn marked(&self, index: Index) -> Option<Mark<Store>> {
-        Backend::marked(&self.replica, index)
-    }
-
-    fn state_hashes(&self) -> Vec<(Index, [u8; 32])> {
-        Backend::state_hashes(&self.replica)
-    }
-
-    fn role(&self) -> Role {
-        Backend::role(&self.replica)
-    }
-
-    fn stats(&self) -> Stats {
-        Backend::stats(&self.replica)
-    }
-
-    fn founding_mark(&self) -> Option<[u8; 8]> {
-        Backend::founding_mark(&self.replica)
-    }
-
-    fn expiring_count(&self) -> u64 {
-        Backend::expiring_count(&self.replica)
-    }
-
-    fn expired_count(&self) -> u64 {
-        Backend::expired_count(&self.replica)
-    }
-
-    fn obstacle(&self) -> Option<Obstacle> {
-        Backend::obstacle(&self.replica)
-    }
-
-    fn durable(&self) -> BoxFuture<'_, Vec<(NodeId, Index)>> {
-        Backend::durable(&self.replica)
-    }
-
-    fn checkpoint(&self) -> BoxFuture<'_, Result<Index, String>> {
-        Backend::checkpoint(&self.replica)
-    }
-
-    fn fork(&self) -> Option<(Store, Index)> {
-        Backend::fork(&self.replica)
-    }
-
-    fn replica(&self) -> Option<&Replica<Store>> {
-        Backend::replica(&self.replica)
-    }
-
-    fn backup(&self) -> Option<Backup> {
-        Backend::backup(&self.replica)
-    }
-
-    fn watch_prefix(&self, prefix: &[u8]) -> Option<Watch> {
-        Backend::watch_prefix(&self.replica, prefix)
-    }
-
-    fn next_deadline_ms(&self) -> Option<u64> {
-        Backend::next_deadline_ms(&self.replica)
-    }
-
-    fn clock_ms(&self) -> u64 {
-        Backend::clock_ms(&self.replica)
-    }
-
-    fn change_member(&self, id: NodeId, to: Membership) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Backend::change_member(&self.replica, id, to)
-    }
-
-    fn transfer_leadership(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<NodeId, TransferError>> {
-        Backend::transfer_leadership(&self.replica, to)
-    }
-
-    fn report_corruption(&self, found: Corruption) {
-        Backend::report_corruption(&self.replica, found)
-    }
-
-    fn is_short_of_disk(&self) -> bool {
-        Backend::is_short_of_disk(&self.replica)
-    }
-
-    fn is_cluster_short_of_disk(&self) -> bool {
-        Backend::is_cluster_short_of_disk(&self.replica)
-    }
-
-    fn upgrade(&self) -> BoxFuture<'_, Result<Levels, LevelError>> {
-        Backend::upgrade(&self.replica)
     }
 }

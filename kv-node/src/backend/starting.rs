@@ -1,7 +1,7 @@
-//! The backend of a node that is still reading its data: it refuses requests until the replica is
-//! ready, and passes them on from then on.
+//! The backend of a server. It refuses requests while the replica is still reading its data, and
+//! passes them on from then on. The replica of an [`Embedded`] server is ready from the start.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -14,6 +14,7 @@ use kv_repl::{
 use kv_store::{Backup, Corruption, Index, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 
+use crate::backend::embedded::Embedded;
 use crate::backend::{AnswerCall, Backend, CallRefused, MakeCall, Membership, wall_clock_ms};
 
 /// A replica that may not be ready yet.
@@ -24,11 +25,20 @@ pub(crate) struct Starting {
     replica: OnceLock<Replica<Store>>,
     /// What answers calls from other nodes, until the replica has it.
     answer: Mutex<Option<AnswerCall>>,
+    /// Set if another program owns the replica.
+    embedded: Option<Arc<Embedded>>,
 }
 
 impl Starting {
     pub(crate) fn new(id: NodeId) -> Starting {
-        Starting { id, empty: Store::new([0; 32]), replica: OnceLock::new(), answer: Mutex::default() }
+        Starting { id, empty: Store::new([0; 32]), replica: OnceLock::new(), answer: Mutex::default(), embedded: None }
+    }
+
+    /// The backend of a server within another program.
+    pub(crate) fn embedded(embedded: Arc<Embedded>) -> Starting {
+        let replica = embedded.replica.clone();
+        let id = replica.status().me.id;
+        Starting { replica: OnceLock::from(replica), embedded: Some(embedded), ..Starting::new(id) }
     }
 
     /// Passes all further requests on to `replica`.
@@ -94,8 +104,11 @@ impl Backend for Starting {
     }
 
     fn status(&self) -> ReplicaStatus {
-        let initial = || ReplicaStatus::initial(Member::new(self.id, Incarnation::new(0)));
-        self.replica.get().map_or_else(initial, Backend::status)
+        match (&self.embedded, self.replica.get()) {
+            (Some(embedded), _) => embedded.status(),
+            (None, Some(replica)) => replica.status(),
+            (None, None) => ReplicaStatus::initial(Member::new(self.id, Incarnation::new(0))),
+        }
     }
 
     fn role(&self) -> Role {
@@ -159,18 +172,25 @@ impl Backend for Starting {
     }
 
     fn call_leader<'a>(&'a self, request: MakeCall<'a>) -> BoxFuture<'a, Result<Bytes, CallRefused>> {
+        let request: MakeCall<'a> =
+            if self.embedded.is_some() { Box::new(|| Embedded::wrap_call(&request())) } else { request };
         self.or(|replica| replica.call_leader(request), || Err(CallRefused::NotSent))
     }
 
     fn call_node(&self, to: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, CallRefused>> {
-        self.or(|replica| replica.call_node(to, request), || Err(CallRefused::NotSent))
+        self.or(|replica| replica.call_node(to, self.wrap_call(request)), || Err(CallRefused::NotSent))
+    }
+
+    fn wrap_call(&self, request: Bytes) -> Bytes {
+        if self.embedded.is_some() { Embedded::wrap_call(&request) } else { request }
     }
 
     fn serve_calls(&self, answer: AnswerCall) {
         let mut waiting = self.answer.lock();
-        match self.replica.get() {
-            Some(replica) => Backend::serve_calls(replica, answer),
-            None => *waiting = Some(answer),
+        match (&self.embedded, self.replica.get()) {
+            (Some(embedded), _) => embedded.serve_calls(answer),
+            (None, Some(replica)) => Backend::serve_calls(replica, answer),
+            (None, None) => *waiting = Some(answer),
         }
     }
 
