@@ -250,8 +250,8 @@ impl Read {
 
 /// A read that happens at a position of the log.
 pub(crate) struct LoggedRead {
-    read: Read,
-    keys: Vec<Bytes>,
+    pub(super) read: Read,
+    pub(super) keys: Vec<Bytes>,
 }
 
 impl LoggedRead {

@@ -17,7 +17,7 @@ use kv_store::{Op, Outcome, Space};
 use super::action::SessionAction;
 use super::read::{CountedView, LoggedRead, QUICK_COST_MAX, Read, Sharing};
 use super::table::Command;
-use super::{Action, Reply, catalog, earlier, try_dispatch};
+use super::{Action, catalog, earlier, try_dispatch};
 use crate::command::read::Cost;
 use crate::command::{Report, Scope, Write};
 use crate::node::Node;
@@ -164,8 +164,8 @@ fn measure_elements(parts: &[(Space, Part)], node: &Node) -> Result<Option<usize
     for (_, part) in parts {
         match part {
             Part::Write(write) => sharing.add_write(&write.op),
-            Part::Read(read, _) if !read.can_be_logged(node) => return Err(NotLoggable),
-            Part::Read(read, keys) if !read.is_on_strings() => {
+            Part::Read(LoggedRead { read, .. }) if !read.can_be_logged(node) => return Err(NotLoggable),
+            Part::Read(LoggedRead { read, keys }) if !read.is_on_strings() => {
                 sharing.add_read(read, keys.len());
                 node.backend.read(&mut |state| {
                     let cost = read.cost_in(state);
@@ -199,7 +199,7 @@ fn is_large(parts: &[(Space, Part)]) -> bool {
     const OPS_BYTES_MAX: usize = 4 << 20;
     let (keys_count, ops_bytes) = parts.iter().fold((0, 0), |(count, bytes), (_, part)| match part {
         Part::Write(write) => (count + 1, bytes + write.op.len()),
-        Part::Read(_, keys) => (count + keys.len(), bytes),
+        Part::Read(logged) => (count + logged.keys.len(), bytes),
         Part::Ready(_) | Part::Report(_) | Part::Work(_) => (count, bytes),
     });
     keys_count > KEYS_COUNT_MAX || ops_bytes > OPS_BYTES_MAX
@@ -256,7 +256,7 @@ fn items(parts: Vec<(Space, Part)>, requests: &[Vec<Bytes>], protocol: Protocol)
 
 fn read(mut parts: Vec<Part>, watched: Watches) -> Action {
     let costs = parts.iter_mut().map(|part| match part {
-        Part::Read(read, _) => (std::mem::replace(&mut read.cost, Cost::Fixed(0)), read.space),
+        Part::Read(LoggedRead { read, .. }) => (std::mem::replace(&mut read.cost, Cost::Fixed(0)), read.space),
         // It looks at the state, which must not be locked meanwhile.
         Part::Report(_) => (Cost::Fixed(QUICK_COST_MAX + 1), Space::ZERO),
         _ => (Cost::Fixed(0), Space::ZERO),
@@ -265,7 +265,7 @@ fn read(mut parts: Vec<Part>, watched: Watches) -> Action {
     let cost = Cost::measured(move |state, _| {
         costs.iter().map(|(cost, space)| cost.of(state, *space)).fold(watched_count, usize::saturating_add)
     });
-    let tells_time = parts.iter().any(|part| matches!(part, Part::Read(read, _) if read.tells_time));
+    let tells_time = parts.iter().any(|part| matches!(part, Part::Read(logged) if logged.read.tells_time));
     let read = Read::new(cost, move |view| {
         if watched.tracked() == Tracked::Written || !watched.iter().all(|one| one.has_version_in(view.state())) {
             return Frame::NullArray;
@@ -288,7 +288,8 @@ enum Part {
     Ready(Frame),
     Report(Report),
     Write(Write),
-    Read(Read, Vec<Bytes>),
+    /// It is logged only if the transaction writes.
+    Read(LoggedRead),
     /// It has no op, and the executor runs it.
     Work(Item),
 }
@@ -303,7 +304,7 @@ impl Part {
         match self {
             Part::Ready(frame) => frame,
             Part::Report(report) => report(),
-            Part::Read(read, _) => read.run(view),
+            Part::Read(logged) => logged.read.run(view),
             Part::Write(..) | Part::Work(_) => unreachable!("a transaction that only reads"),
         }
     }
@@ -328,9 +329,10 @@ impl Scope for Queued<'_> {
     }
 
     fn read(&mut self, read: Read) -> Self::Output {
-        Ok(read
-            .keys(self.0)
-            .map_or_else(|| Part::Work(Item::Request(self.0.args.to_vec())), |keys| Part::Read(read, keys)))
+        Ok(match read.keys(self.0) {
+            Some(keys) => Part::Read(LoggedRead::new(read, keys)),
+            None => Part::Work(Item::Request(self.0.args.to_vec())),
+        })
     }
 
     fn execute(&mut self, mut work: Work) -> Self::Output {
@@ -351,47 +353,34 @@ pub(crate) fn not_allowed() -> Frame {
     Frame::error("ERR Command not allowed inside a transaction")
 }
 
-/// A command with its place in the outcomes of the transaction.
-enum Expected {
-    Ready(Frame),
-    Report(Report),
-    Write(Reply),
-    Read(LoggedRead),
-}
-
 fn write(
-    parts: Vec<Part>,
+    mut parts: Vec<Part>,
     watched: &Watches,
     elements_cost: Option<usize>,
     node: Arc<Node>,
 ) -> Result<Action, CommandError> {
     let conditions = watched.iter().map(|watched| unchanged(watched.space, &watched.key, watched.version)).collect();
-    let mut written = Vec::new();
-    let mut expected = Vec::with_capacity(parts.len());
-    for part in parts {
-        written.push(if let Part::Write(write) = &part { write.op.clone() } else { Bytes::new() });
-        expected.push(match part {
-            Part::Ready(frame) => Expected::Ready(frame),
-            Part::Report(report) => Expected::Report(report),
-            Part::Write(write) => Expected::Write(write.reply),
-            Part::Read(read, keys) => Expected::Read(LoggedRead::new(read, keys)),
-            Part::Work(_) => unreachable!("the executor runs such a transaction"),
-        });
-    }
     let mut ops = Vec::new();
-    for (part, op) in expected.iter().zip(&written) {
+    for part in &parts {
         match part {
-            Expected::Ready(_) | Expected::Report(_) => {}
-            Expected::Write(_) => ops.push(Op::decode(op)?),
-            Expected::Read(read) => ops.extend(read.ops()),
+            Part::Ready(_) | Part::Report(_) => {}
+            Part::Write(write) => ops.push(Op::decode(&write.op)?),
+            Part::Read(read) => ops.extend(read.ops()),
+            Part::Work(_) => unreachable!("the executor runs such a transaction"),
         }
     }
     let failure = node.replication.transaction_failure();
     let op = Op::Transaction { conditions, then: ops, otherwise: Vec::new(), failure }.encode()?.into();
-    Ok(Action::Write(Write { op, reply: Box::new(move |outcome| replies(expected, outcome, &node)), elements_cost }))
+    // The replies do not need the ops, which may be large.
+    for part in &mut parts {
+        if let Part::Write(write) = part {
+            write.op = Bytes::new();
+        }
+    }
+    Ok(Action::Write(Write { op, reply: Box::new(move |outcome| replies(parts, outcome, &node)), elements_cost }))
 }
 
-fn replies(expected: Vec<Expected>, outcome: Outcome, node: &Node) -> Frame {
+fn replies(parts: Vec<Part>, outcome: Outcome, node: &Node) -> Frame {
     let outcomes = match outcome {
         Outcome::Transaction { held: true, outcomes } => outcomes,
         Outcome::Transaction { held: false, .. } => return Frame::NullArray,
@@ -401,14 +390,15 @@ fn replies(expected: Vec<Expected>, outcome: Outcome, node: &Node) -> Frame {
     let mut outcomes = outcomes.into_iter();
     let mut copied_bytes = 0;
     let reply = |part| match part {
-        Expected::Ready(frame) => frame,
-        Expected::Report(report) => report(),
-        Expected::Write(reply) => reply(outcomes.next().unwrap_or(Outcome::Invalid)),
-        Expected::Read(read) => {
+        Part::Ready(frame) => frame,
+        Part::Report(report) => report(),
+        Part::Write(write) => (write.reply)(outcomes.next().unwrap_or(Outcome::Invalid)),
+        Part::Read(read) => {
             let reply = read.reply_from(&mut outcomes, node, copied_bytes);
             copied_bytes += reply.owned_bytes();
             reply
         }
+        Part::Work(_) => unreachable!("the executor runs such a transaction"),
     };
-    Frame::Array(expected.into_iter().map(reply).collect())
+    Frame::Array(parts.into_iter().map(reply).collect())
 }
