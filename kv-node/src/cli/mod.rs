@@ -11,6 +11,7 @@ mod completions;
 mod config;
 mod config_check;
 mod doctor;
+mod handshake;
 mod health;
 mod import;
 mod leader;

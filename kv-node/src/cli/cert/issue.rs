@@ -1,7 +1,6 @@
 //! Makes keys and certificates, and tries them out.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use kv_repl::transport::tls::{client_config, server_config};
@@ -9,10 +8,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     date_time_ymd,
 };
-use rustls::pki_types::ServerName;
-use rustls::{ClientConnection, ServerConnection};
 use sha2::{Digest, Sha256};
 
+use crate::cli::handshake::handshake;
 use crate::util::hex::hex;
 
 /// Most bytes of a host name.
@@ -103,39 +101,7 @@ pub(super) fn check(authority: &Pair, issued: &Pair) -> Result<(), String> {
         (authority.certificate.as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes());
     let client = client_config(trusted, Some((certificate, key))).map_err(|error| error.to_string())?;
     let server = server_config(certificate, key, Some(trusted)).map_err(|error| error.to_string())?;
-    let host = ServerName::try_from("localhost").expect("a valid name");
-    connect(client, server, host).map_err(|error| error.to_string())
-}
-
-fn connect(
-    client: rustls::ClientConfig,
-    server: rustls::ServerConfig,
-    host: ServerName<'static>,
-) -> Result<(), Box<dyn std::error::Error>> {
-    let mut client = ClientConnection::new(Arc::new(client), host)?;
-    let mut server = ServerConnection::new(Arc::new(server))?;
-    while client.is_handshaking() || server.is_handshaking() {
-        pass(&mut client, &mut server)?;
-        pass(&mut server, &mut client)?;
-    }
-    Ok(())
-}
-
-/// Gives one side what the other one has to say.
-fn pass<F, T>(
-    from: &mut rustls::ConnectionCommon<F>,
-    to: &mut rustls::ConnectionCommon<T>,
-) -> Result<(), Box<dyn std::error::Error>> {
-    let mut sent = Vec::new();
-    while from.wants_write() {
-        from.write_tls(&mut sent)?;
-    }
-    let mut rest = &sent[..];
-    while !rest.is_empty() {
-        to.read_tls(&mut rest)?;
-        to.process_new_packets()?;
-    }
-    Ok(())
+    handshake(server, client, "localhost").map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

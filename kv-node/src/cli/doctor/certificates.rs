@@ -1,17 +1,17 @@
 //! Whether certificates fit their keys, their authority and the addresses of the node. Client and
 //! server of a handshake are both in this process, with the configurations that a node uses.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kv_repl::transport::tls::{TlsError, client_config, server_config};
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
-use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
+use rustls::{ClientConfig, ServerConfig};
 
 use super::Finding;
+use crate::cli::handshake::handshake;
 use crate::cli::serve::ServeArgs;
 use crate::node::options::split_address;
 
@@ -19,8 +19,6 @@ const CHECK: &str = "certificates";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// A certificate that is valid for fewer days should be renewed.
 const RENEWAL_DAYS: u32 = 14;
-/// Most messages of a handshake. It has a few.
-const ROUNDS_MAX: usize = 16;
 
 pub(super) fn check(args: &ServeArgs, client_authority: Option<&Path>) -> Vec<Finding> {
     [of_nodes(args), of_clients(args, client_authority)].into_iter().flatten().collect()
@@ -72,8 +70,10 @@ fn judge(
 ) -> Finding {
     let host = split_address(address).0;
     let shake = |later| {
-        let (server, client) = configure().map_err(|error| error.to_string())?;
-        handshake(server, client, host, later).map_err(|error| error.to_string())
+        let (mut server, mut client) = configure().map_err(|error| error.to_string())?;
+        let clock = Arc::new(Later(later));
+        (server.time_provider, client.time_provider) = (clock.clone(), clock);
+        handshake(server, client, host).map_err(|error| error.to_string())
     };
     if let Err(error) = shake(Duration::ZERO) {
         let found = format!("{option} is not valid for {host}: {error}");
@@ -99,36 +99,6 @@ impl TimeProvider for Later {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + self.0))
     }
-}
-
-/// A handshake at a later time. The error is that of the side that refuses the other.
-fn handshake(mut server: ServerConfig, mut client: ClientConfig, host: &str, later: Duration) -> io::Result<()> {
-    let clock = Arc::new(Later(later));
-    (server.time_provider, client.time_provider) = (clock.clone(), clock);
-    let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let mut client = Connection::from(ClientConnection::new(Arc::new(client), host).map_err(io::Error::other)?);
-    let mut server = Connection::from(ServerConnection::new(Arc::new(server)).map_err(io::Error::other)?);
-    for _ in 0..ROUNDS_MAX {
-        pass(&mut client, &mut server)?;
-        pass(&mut server, &mut client)?;
-        if !client.is_handshaking() && !server.is_handshaking() {
-            return Ok(());
-        }
-    }
-    Err(io::Error::other("the TLS handshake did not complete"))
-}
-
-fn pass(from: &mut Connection, to: &mut Connection) -> io::Result<()> {
-    let mut bytes = Vec::new();
-    while from.wants_write() {
-        from.write_tls(&mut bytes)?;
-    }
-    let mut rest = &bytes[..];
-    while !rest.is_empty() {
-        to.read_tls(&mut rest)?;
-        to.process_new_packets().map_err(io::Error::other)?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]
