@@ -1,7 +1,6 @@
 //! `CLUSTER` and what belongs to it: shows the nodes as clients of a Redis Cluster expect them. The
 //! leader of each shard is a master, and its other nodes are replicas.
 
-use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -272,15 +271,9 @@ fn line(shard: &Shard, member: &Member) -> String {
     let (state, link) = if member.is_connected { ("", "connected") } else { (",fail", "disconnected") };
     let no_address = if member.port == 0 { ",noaddr" } else { "" };
     let (Member { id, host, port, .. }, peer_port, term) = (member, split_address(&member.peer_address).1, shard.term);
-    let mut line = format!("{id} {host}:{port}@{peer_port} {myself}{role}{state}{no_address} {of} 0 0 {term} {link}");
-    for range in shard.slots.ranges().into_iter().filter(|_| member.is_master) {
-        let written = match range.start() == range.end() {
-            true => write!(line, " {}", range.start()),
-            false => write!(line, " {}-{}", range.start(), range.end()),
-        };
-        written.expect("a string takes all that is written to it");
-    }
-    line + "\n"
+    let has_slots = member.is_master && !shard.slots.is_empty();
+    let slots = if has_slots { format!(" {}", shard.slots).replace(',', " ") } else { String::new() };
+    format!("{id} {host}:{port}@{peer_port} {myself}{role}{state}{no_address} {of} 0 0 {term} {link}{slots}\n")
 }
 
 fn links(members: &[Member]) -> Frame {
