@@ -17,8 +17,10 @@ const NESTED_CALLS_MAX: usize = 16;
 const END_OF_PASS: Error = Error::StackError;
 
 /// A string to store in a table.
+pub(super) type Text<'a> = Either<&'a str, &'a BStr>;
+
 #[inline]
-pub(super) fn text(bytes: &[u8]) -> Either<&str, &BStr> {
+pub(super) fn text(bytes: &[u8]) -> Text<'_> {
     let short = (bytes.len() <= SHORT_BYTES_MAX).then(|| str::from_utf8(bytes).ok()).flatten();
     short.map_or(Either::Right(BStr::new(bytes)), Either::Left)
 }

@@ -5,14 +5,14 @@
 
 use std::borrow::Cow;
 
-use mlua::{Error, Lua, Result, Value};
+use mlua::{Either, Error, Lua, Result, Value};
 
 use super::{DEPTH_MAX, Settings};
 use crate::script::arguments::Arguments;
 use crate::script::error::raise;
 use crate::script::memory::DECODED_BYTES_MAX;
 use crate::script::run::{Run, VALUE_WORK};
-use crate::script::values;
+use crate::script::values::{self, Text};
 
 pub(super) fn decode(settings: &Settings, arguments: &Arguments<'_>) -> Result<Value> {
     let text = arguments.string(1)?;
@@ -25,7 +25,7 @@ pub(super) fn decode(settings: &Settings, arguments: &Arguments<'_>) -> Result<V
     let mut decoder = Decoder { lua: arguments.lua, run: arguments.run, settings, text: &text, position: 0, depth: 0 };
     let first = decoder.next();
     let heap_bytes = text.len().saturating_mul(DECODED_BYTES_MAX);
-    let value = arguments.run.memory.within(arguments.lua, heap_bytes, || decoder.value(first))?;
+    let value = arguments.run.memory.within(arguments.lua, heap_bytes, || decoder.value(&first))?;
     match decoder.next() {
         (Token::End, _) => Ok(value),
         other => Err(decoder.unexpected("the end", &other)),
@@ -181,17 +181,25 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    fn value(&mut self, found: Found<'_>) -> Result<Value> {
+    fn value(&mut self, found: &Found<'_>) -> Result<Value> {
         self.run.spend(VALUE_WORK)?;
         match found.0 {
-            Token::String(text) => self.lua.create_string(&*text).map(Value::String),
+            Token::String(ref text) => self.lua.create_string(&**text).map(Value::String),
             Token::Number(number) => Ok(Value::Number(number)),
             Token::Boolean(value) => Ok(Value::Boolean(value)),
             Token::Null => Ok(Value::NULL),
             Token::ObjectBegin => self.nested(Decoder::object),
             Token::ArrayBegin => self.nested(Decoder::array),
-            _ => Err(self.unexpected("value", &found)),
+            _ => Err(self.unexpected("value", found)),
         }
+    }
+
+    /// A value to store in a table. A string is stored without a reference for it.
+    #[inline(always)]
+    fn item<'f>(&mut self, found: &'f Found<'_>) -> Result<Either<Text<'f>, Value>> {
+        let Token::String(text) = &found.0 else { return self.value(found).map(Either::Right) };
+        self.run.spend(VALUE_WORK)?;
+        Ok(Either::Left(values::text(text)))
     }
 
     fn nested(&mut self, parse: fn(&mut Self) -> Result<Value>) -> Result<Value> {
@@ -219,14 +227,7 @@ impl<'a> Decoder<'a> {
                 return Err(self.unexpected("colon", &colon));
             }
             let first = self.next();
-            match first {
-                // Without a reference for it.
-                (Token::String(text), _) => {
-                    self.run.spend(VALUE_WORK)?;
-                    object.raw_set(values::text(&key), values::text(&text))?;
-                }
-                _ => object.raw_set(values::text(&key), self.value(first)?)?,
-            }
+            object.raw_set(values::text(&key), self.item(&first)?)?;
             let after = self.next();
             match after.0 {
                 Token::ObjectEnd => return Ok(Value::Table(object)),
@@ -243,13 +244,7 @@ impl<'a> Decoder<'a> {
             return Ok(Value::Table(array));
         }
         for position in 1.. {
-            match found {
-                (Token::String(text), _) => {
-                    self.run.spend(VALUE_WORK)?;
-                    array.raw_seti(position, values::text(&text))?;
-                }
-                _ => array.raw_seti(position, self.value(found)?)?,
-            }
+            array.raw_seti(position, self.item(&found)?)?;
             let after = self.next();
             match after.0 {
                 Token::ArrayEnd => break,
