@@ -107,8 +107,8 @@ impl<T: Transport> Bus<T> {
             tokio::select! {
                 _ = look.tick() => {
                     let listed = self.shards.listed();
-                    self.shards.others.write().retain(|number, _| listed.contains(number));
-                    running.extend(listed.into_iter().filter(|number| followed.insert(*number)).map(|number| self.follow(number)));
+                    self.shards.others.write().retain(|number, _| listed.contains_key(number));
+                    running.extend(listed.into_keys().filter(|number| followed.insert(*number)).map(|number| self.follow(number)));
                 }
                 Some(number) = running.next() => drop(followed.remove(&number)),
             }
@@ -209,7 +209,7 @@ impl<T: Transport> Bus<T> {
     /// removed.
     async fn follow(&self, number: u64) -> u64 {
         let (mut position, mut is_lost) = (Hello::default(), false);
-        while self.shards.listed_addresses(number).is_some() {
+        while self.shards.listed().contains_key(&number) {
             let mut was_heard = false;
             for address in self.shards.addresses_of(number, false) {
                 let Err(error) = self.follow_at(number, &address, &mut position, &mut was_heard).await else {
@@ -279,7 +279,7 @@ impl Shards {
     /// The peer addresses of a shard: its members, and the listed ones. Calls try the leader first.
     /// A follower of the shard tries it last, because the other nodes report at once when it fails.
     pub(super) fn addresses_of(&self, number: u64, is_leader_first: bool) -> Vec<String> {
-        let listed = self.listed_addresses(number).unwrap_or_default();
+        let listed = self.listed().remove(&number).unwrap_or_default();
         let others = self.others.read();
         let mut members: Vec<_> = others.get(&number).into_iter().flat_map(|shard| &shard.members).collect();
         fastrand::shuffle(&mut members);
@@ -311,8 +311,8 @@ impl Shards {
     /// Notes the report of a shard, and what its node has heard of others. Returns `false` if the
     /// report is older than what is known, or its shard was removed.
     fn note(&self, shard: Shard, mut heard: Vec<Shard>) -> bool {
-        let is_listed = self.listed_addresses(shard.number).is_some();
-        heard.retain(|other| other.is_live && self.listed_addresses(other.number).is_some());
+        let listed = self.listed();
+        heard.retain(|other| other.is_live && listed.contains_key(&other.number));
         let mut others = self.others.write();
         for other in heard {
             if others.get(&other.number).is_none_or(|known| !known.is_live) {
@@ -320,7 +320,7 @@ impl Shards {
             }
         }
         // A node that is starting, or has lost its disk, does not know its slots yet.
-        let is_older = !is_listed
+        let is_older = !listed.contains_key(&shard.number)
             || others.get(&shard.number).is_some_and(|known| {
                 known.is_live && !shard.is_live
                     || known.cluster == shard.cluster && (known.term > shard.term || known.epoch > shard.epoch)

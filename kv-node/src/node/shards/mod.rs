@@ -12,7 +12,7 @@ pub(crate) mod map;
 pub(crate) mod moves;
 mod recent;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -155,19 +155,18 @@ impl Shards {
         all.into_iter().filter(|shard| *shard != self.options.shard).collect()
     }
 
-    /// The other shards in the options or the directory, unless they were removed.
-    fn listed(&self) -> BTreeSet<u64> {
-        let entries = directory::entries(&self.local());
-        let is_removed = |shard: &u64| entries.get(shard).is_some_and(Vec::is_empty);
-        let all = self.options.peers.keys().chain(entries.keys()).copied();
-        all.filter(|shard| *shard != self.options.shard && !is_removed(shard)).collect()
-    }
-
-    /// The peer addresses of a shard in the options and the directory, if it is one of those.
-    fn listed_addresses(&self, shard: u64) -> Option<Vec<String>> {
-        let (given, stored) = (self.options.peers.get(&shard), directory::entry(&self.local(), shard));
-        let is_listed = stored.as_ref().map_or(given.is_some(), |stored| !stored.is_empty());
-        let all = given.into_iter().flatten().cloned().chain(stored.into_iter().flatten());
-        (is_listed && shard != self.options.shard).then(|| all.collect())
+    /// The other shards in the options or the directory, unless they were removed. Each has its
+    /// peer addresses from both.
+    fn listed(&self) -> BTreeMap<u64, Vec<String>> {
+        let mut all = self.options.peers.clone();
+        for (shard, stored) in directory::entries(&self.local()) {
+            if stored.is_empty() {
+                all.remove(&shard);
+            } else {
+                all.entry(shard).or_default().extend(stored);
+            }
+        }
+        all.remove(&self.options.shard);
+        all
     }
 }
