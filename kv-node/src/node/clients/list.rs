@@ -1,6 +1,5 @@
 //! The lines of `CLIENT LIST`, of this node and of the others.
 
-use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -37,12 +36,10 @@ pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> Str
     let unread_bytes = activity.unread_bytes.load(Relaxed);
     let [sub, psub, ssub] = activity.subscriptions.each_ref().map(|count| count.load(Relaxed));
     let redirect = activity.redirect.load(Relaxed);
-    let mut line = String::new();
-    let written = writeln!(
-        line,
+    format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} multi={} \
          watch={} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll={} omem={unread_bytes} \
-         tot-mem={unread_bytes} events=r cmd={command} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
+         tot-mem={unread_bytes} events=r cmd={command} user={} redir={redirect} resp={} lib-name={} lib-ver={}\n",
         connection.id,
         endpoints.client,
         endpoints.local,
@@ -59,9 +56,7 @@ pub(crate) fn connection_line(catalog: &Catalog, connection: &Connection) -> Str
         activity.protocol.load(Relaxed),
         text(&names.library),
         text(&names.library_version),
-    );
-    written.expect("a string takes all that is written to it");
-    line
+    )
 }
 
 pub(crate) fn flags(connection: &Connection) -> String {
