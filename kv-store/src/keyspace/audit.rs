@@ -60,6 +60,16 @@ impl Store {
 }
 
 impl ReadView {
+    /// Verifies the memory of these keys and their values, as [`Store::audit_slice`] does for a
+    /// range. Absent keys are skipped. It is fastest if the keys are in order.
+    ///
+    /// # Errors
+    ///
+    /// The memory of these keys, or of their neighbors, is corrupt.
+    pub fn audit_keys(&self, keys: &[&[u8]]) -> Result<(), Corruption> {
+        self.tree.audit_keys(keys)
+    }
+
     pub(crate) fn verify_settings(&self) -> Result<(), Corruption> {
         let is_intact = self.settings.as_ref().is_none_or(|settings| settings.hash() == settings.computed_hash());
         if is_intact { Ok(()) } else { Err(Corruption::Settings) }
@@ -130,6 +140,18 @@ mod tests {
                 assert_eq!(store.digest(), intact.digest(), "the state hash does not show it");
                 assert!(pass(&store, bytes_max).is_err(), "key {number}, byte {from_end}, slices of {bytes_max}");
             }
+        }
+    }
+
+    #[test]
+    fn an_audit_of_keys_finds_their_flipped_bits_and_skips_distant_keys() {
+        let (intact, keys) = (filled(), [3, 61, 62, 500].map(key));
+        let keys = keys.each_ref().map(Vec::as_slice);
+        assert_eq!(intact.audit_keys(&keys), Ok(()));
+        for (number, is_found) in [(3, true), (61, true), (62, true), (119, false)] {
+            let mut store = intact.fork();
+            store.state.tree.unguarded().flip_bit(&key(number), 0);
+            assert_eq!(store.audit_keys(&keys).is_err(), is_found, "key {number}");
         }
     }
 

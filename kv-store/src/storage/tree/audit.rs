@@ -38,6 +38,11 @@ impl Tree {
         let next = slice.subtree(&self.root, None)?.break_value();
         Ok(AuditedSlice { bytes: slice.bytes, next })
     }
+
+    /// Verifies the pairs of these keys, and the nodes on their paths.
+    pub(crate) fn audit_keys(&self, keys: &[&[u8]]) -> Result<(), Corruption> {
+        self.root.audit_keys(keys, self.secret())
+    }
 }
 
 impl<F: FnMut(&[u8], &StoredValueRef<'_>) -> Result<(), Corruption>> Slice<'_, F> {
@@ -61,17 +66,7 @@ impl<F: FnMut(&[u8], &StoredValueRef<'_>) -> Result<(), Corruption>> Slice<'_, F
     fn leaf(&mut self, leaf: &Leaf, from: &[u8], to: Option<&[u8]>) -> Progress {
         for at in leaf.find(self.from).unwrap_or_else(|at| at)..leaf.count() {
             let (key, pair) = leaf.stored(at);
-            let large = pair.large().zip(self.secret);
-            large.map_or(Ok(()), |(large, secret)| large.audit(secret))?;
-            // The sum of the leaf has covered the bytes of all other pairs.
-            if let Some(stored) = leaf.stored_contribution(at) {
-                let computed = if large.is_some() {
-                    kept_digest_of(key, &pair, self.secret)
-                } else {
-                    digest_of(key, &pair, self.secret)
-                };
-                require(stored == computed.sum, Corruption::Pairs)?;
-            }
+            verify_outside(leaf, at, self.secret)?;
             let is_in_range = from <= key && to.is_none_or(|to| key < to);
             require(is_in_range && leaf.find(key) == Ok(at), Corruption::Index)?;
             (self.check)(key, &pair)?;
@@ -82,6 +77,31 @@ impl<F: FnMut(&[u8], &StoredValueRef<'_>) -> Result<(), Corruption>> Slice<'_, F
         }
         Ok(ControlFlow::Continue(()))
     }
+}
+
+impl Subtree {
+    fn audit_keys(&self, keys: &[&[u8]], secret: Option<&Secret>) -> Result<(), Corruption> {
+        require(self.node.digest(secret) == self.digest, Corruption::Pairs)?;
+        match &*self.node {
+            Node::Leaf(leaf) => {
+                keys.iter().flat_map(|key| leaf.find(key)).try_for_each(|at| verify_outside(leaf, at, secret))
+            }
+            Node::Inner(children) => keys
+                .chunk_by(|one, next| children.child_of(one) == children.child_of(next))
+                .try_for_each(|run| children[children.child_of(run[0])].audit_keys(run, secret)),
+        }
+    }
+}
+
+/// Verifies what the sum of a leaf does not cover: a large collection, and the bytes of a pair
+/// whose contribution is stored.
+fn verify_outside(leaf: &Leaf, at: usize, secret: Option<&Secret>) -> Result<(), Corruption> {
+    let (key, pair) = leaf.stored(at);
+    let large = pair.large().zip(secret);
+    large.map_or(Ok(()), |(large, secret)| large.audit(secret))?;
+    let Some(stored) = leaf.stored_contribution(at) else { return Ok(()) };
+    let computed = if large.is_some() { kept_digest_of(key, &pair, secret) } else { digest_of(key, &pair, secret) };
+    require(stored == computed.sum, Corruption::Pairs)
 }
 
 fn require(holds: bool, otherwise: Corruption) -> Result<(), Corruption> {
