@@ -3,17 +3,15 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kv_repl::raft::Agreed;
-use kv_repl::types::kind;
-use kv_repl::{ReadError, Replica, ReplicatedStore, StateCorruption};
-use kv_store::{Backup, Index, Store};
+use kv_repl::{Replica, ReplicatedStore, StateCorruption};
+use kv_store::{Backup, Store};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::format::{Copy, Part};
 use super::names::{CopyName, HistoryId, Object};
 use super::place::{Location, is_transient};
-use super::writer::{WriteError, read};
+use super::writer::WriteError;
 
 /// Size of all parts but the last. One of them is in memory at a time.
 const PART_BYTES: usize = 8 << 20;
@@ -22,8 +20,7 @@ const MOMENT_TIME_MAX: Duration = Duration::from_secs(60);
 const MOMENT_PAUSE: Duration = Duration::from_millis(10);
 /// How long the nodes may take to compare their states. A comparison can be lost, so it is
 /// repeated.
-const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(10);
-const AGREEMENT_PAUSE: Duration = Duration::from_millis(50);
+const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(50);
 /// How often a part is sent again before the copy is given up.
 const ATTEMPTS_MAX: u32 = 5;
 
@@ -61,7 +58,7 @@ pub(super) fn try_freeze(replica: &Replica<Store>, cluster: [u8; 32]) -> Option<
 /// How often the state of this node was found wrong or replaced.
 pub(super) fn faults(replica: &Replica<Store>) -> u64 {
     let stats = replica.stats();
-    stats.state_differences + stats.states_replaced + u64::from(replica.is_diverged())
+    stats.state_differences + stats.checkpoints_installed
 }
 
 /// A number that no other copy has.
@@ -115,7 +112,7 @@ async fn send_parts(
         parts.push(Part::of(&part));
         put(place, &format!("{history}/{object}"), part).await?;
     }
-    confirm(replica, name.last.index, faults).await?;
+    confirm(replica, faults).await?;
     let whole = Copy { cluster, last: name.last, clock_ms: name.clock_ms, parts: parts.clone(), state, settings };
     put(place, &format!("{history}/{}", Object::Whole(name)), whole.encode()).await
 }
@@ -124,23 +121,15 @@ async fn send_parts(
 /// Otherwise a replica with faulty memory could give its state to the archive before a comparison
 /// finds the fault. The copied state must not have been found wrong, or replaced, since `faults`
 /// were counted.
-async fn confirm(replica: &Replica<Store>, copied: Index, faults_before: u64) -> Result<(), WriteError> {
-    for _ in 0..ATTEMPTS_MAX {
-        let mut next = replica.compare_states().await.map_err(|_| ReadError::NoLeader)?;
-        let started = Instant::now();
-        while started.elapsed() < AGREEMENT_TIME_MAX {
-            let entries = read(replica, next, PART_BYTES).await?;
-            let is_later = |agreed: Agreed| agreed.index > copied;
-            let agreements = entries.iter().filter(|entry| entry.kind() == kind::AGREED);
-            if agreements.filter_map(|entry| Agreed::decode(&entry.payload())).any(is_later) {
-                // The entry is applied, so this node has compared its own hash.
-                return if faults(replica) == faults_before { Ok(()) } else { Err(WriteError::Differs) };
-            }
-            next = entries.last().map_or(next, |last| last.index().next());
-            sleep(AGREEMENT_PAUSE).await;
+async fn confirm(replica: &Replica<Store>, faults_before: u64) -> Result<(), WriteError> {
+    let started = Instant::now();
+    loop {
+        match replica.confirm_state().await {
+            _ if faults(replica) != faults_before || replica.is_diverged() => return Err(WriteError::Differs),
+            Err(kv_repl::WriteError::Unknown) if started.elapsed() < AGREEMENT_TIME_MAX => sleep(MOMENT_PAUSE).await,
+            confirmed => return confirmed.map_err(WriteError::Unconfirmed),
         }
     }
-    Err(WriteError::Unconfirmed)
 }
 
 fn next_part(backup: &mut Backup) -> Bytes {

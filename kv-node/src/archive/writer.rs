@@ -63,8 +63,8 @@ pub(crate) enum WriteError {
     Expiring,
     #[error("this node's state has diverged from the majority's, or its memory is corrupt")]
     Differs,
-    #[error("timed out waiting for a quorum to confirm this node's state hash")]
-    Unconfirmed,
+    #[error("no quorum has confirmed this node's state hash: {0}")]
+    Unconfirmed(kv_repl::WriteError),
     #[error("the archive has no full copy")]
     NoCopy,
     #[error("the full copy {0} is corrupt or incomplete")]

@@ -214,6 +214,11 @@ impl<S: StateMachine> Replica<S> {
         self.wait(self.replica.compare_states())
     }
 
+    /// See [`crate::Replica::confirm_state`].
+    pub fn confirm_state(&self) -> Result<(), WriteError> {
+        self.wait(self.replica.confirm_state())
+    }
+
     /// See [`crate::Replica::checkpoint`].
     pub fn checkpoint(&self) -> Result<Index, ReplicaCheckpointError> {
         self.wait(self.replica.checkpoint())

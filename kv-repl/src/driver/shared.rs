@@ -1,6 +1,7 @@
 //! The data that the handle, the event loop and the applier share. Each lock is held only briefly.
 //! The applier publishes applied entries after it has released the state.
 
+mod comparison;
 mod idle;
 mod pending;
 mod time;
@@ -36,6 +37,7 @@ use crate::planted::{self, Mistake};
 use crate::raft::{Cause, Role};
 use crate::types::{Configuration, EntryId, Index, NodeId, Term};
 
+pub(crate) use self::comparison::Comparison;
 pub(crate) use self::pending::{Answer, LARGE_OUTCOME_BYTES};
 
 /// The number of marks that are kept with their states.

@@ -61,6 +61,8 @@ pub struct Stats {
     pub state_differences: u64,
     /// How often the state was replaced by the leader's because of that.
     pub states_replaced: u64,
+    /// How often a checkpoint of the leader has replaced the state, for that reason or to catch up.
+    pub checkpoints_installed: u64,
     /// How often all of the log and the checkpoints was verified while the node ran.
     pub scrubs: u64,
     /// Bytes that were read for that. A group does not count those of the shared log.
@@ -116,6 +118,7 @@ pub(crate) struct Counters {
     pub(crate) checkpoint_bytes_reused: Counter,
     pub(crate) state_differences: Counter,
     pub(crate) states_replaced: Counter,
+    pub(crate) checkpoints_installed: Counter,
     pub(crate) scrubs: Counter,
     pub(crate) scrub_bytes: Counter,
     pub(crate) scrub_flaws: Counter,
@@ -178,6 +181,7 @@ impl Counters {
             checkpoint_bytes_reused: self.checkpoint_bytes_reused.get(),
             state_differences: self.state_differences.get(),
             states_replaced: self.states_replaced.get(),
+            checkpoints_installed: self.checkpoints_installed.get(),
             scrubs: self.scrubs.get(),
             scrub_bytes: self.scrub_bytes.get(),
             scrub_flaws: self.scrub_flaws.get(),

@@ -8,6 +8,7 @@ mod halt;
 mod leadership;
 pub(crate) mod log_end;
 pub(crate) mod log_lock;
+mod marks;
 mod membership;
 pub(crate) mod replica;
 mod slow;

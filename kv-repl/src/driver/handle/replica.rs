@@ -211,47 +211,7 @@ impl<S: StateMachine> Replica<S> {
         (0..count).map(|at| if too_large.contains(&at) { Err(WriteError::TooLarge) } else { next() }).collect()
     }
 
-    /// Appends a mark to the log, and returns its position. When a replica applies the mark, it
-    /// notes its state hash and the state with that hash: see [`Replica::marked`]. The hash must be
-    /// the same on all nodes. A kept state can take as much memory as the present one, until
-    /// [`Replica::unmark`].
-    ///
-    /// # Errors
-    ///
-    /// As for [`Replica::write`].
-    pub async fn mark(&self) -> Result<Index, WriteError> {
-        self.append_mark(None).await
-    }
-
-    /// As [`Replica::mark`], but the replicas only compare their hashes, and keep no state. Nodes
-    /// of a release without this call keep one.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Replica::write`].
-    pub async fn compare_states(&self) -> Result<Index, WriteError> {
-        self.append_mark(Some(Index::ZERO)).await
-    }
-
-    /// Makes every replica release the state that it keeps for the mark at `index`, if it keeps
-    /// one. Nodes of a release without this call keep it.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Replica::write`].
-    pub async fn unmark(&self, index: Index) -> Result<(), WriteError> {
-        self.append_mark(Some(index)).await.map(drop)
-    }
-
-    async fn append_mark(&self, releases: Option<Index>) -> Result<Index, WriteError> {
-        let command = releases.map_or_else(Bytes::new, |index| Bytes::copy_from_slice(&index.get().to_le_bytes()));
-        match self.replicate(vec![(kind::MARK, command)]).await?.pop() {
-            Some(Answer::Marked(index)) => Ok(index),
-            _ => Err(WriteError::Unknown),
-        }
-    }
-
-    async fn replicate(&self, commands: Vec<(Kind, Bytes)>) -> Result<Vec<Answer<S::Outcome>>, WriteError> {
+    pub(super) async fn replicate(&self, commands: Vec<(Kind, Bytes)>) -> Result<Vec<Answer<S::Outcome>>, WriteError> {
         if commands.is_empty() {
             return Ok(Vec::new());
         }

@@ -5,20 +5,21 @@
 //! The difference is that the simulation calls them one after the other, instead of threads and a
 //! runtime.
 
+mod wires;
+
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
+use self::wires::Wires;
 use super::boot::{Boot, Booted, Known, boot, store_record};
 use super::{core_boot, draw_nonce};
 use crate::codec::Frame;
@@ -36,14 +37,14 @@ use crate::driver::handle::replica::room;
 use crate::driver::host::Host;
 use crate::driver::lock::{DerivedCommand, Grant};
 use crate::driver::machines::Machines;
-use crate::driver::peers::connection::{Link, PeerEvent, PeerSet};
+use crate::driver::peers::connection::{PeerEvent, PeerSet};
 use crate::driver::peers::handshake::Identity;
 use crate::driver::reads::{Consistency, ReadRequest, Ready};
 use crate::driver::receipts::Receipts;
-use crate::driver::shared::{Answer, Shared};
+use crate::driver::shared::{Answer, Comparison, Shared};
 use crate::driver::state::bootstrap::{BootstrapRecord, Bootstrapping};
 use crate::driver::state::epochs::Epoch;
-use crate::driver::state::members::{DesiredMember, DesiredMembers};
+use crate::driver::state::members::DesiredMember;
 use crate::driver::traits::{Log, LogError, StateMachine};
 use crate::driver::workers::applier::Applier;
 use crate::driver::workers::apply_queue::ApplyQueue;
@@ -52,7 +53,7 @@ use crate::driver::workers::scrub::Scrub;
 use crate::message::Message;
 use crate::raft::{self, Raft};
 use crate::testing::sim::log::{SimLog, SimReader};
-use crate::types::{Configuration, EntryId, Index, Member, NodeId, Place, kind};
+use crate::types::{Configuration, EntryId, Index, Kind, Member, NodeId, Place, kind};
 
 /// The bytes of a checkpoint in one message. Each checkpoint needs several messages.
 const PIECE_BYTES: u64 = 4 << 10;
@@ -314,9 +315,25 @@ impl<S: StateMachine> SimNode<S> {
 
     /// Submits commands that are executed in this order.
     pub(crate) fn submit_all(&self, commands: Vec<Bytes>) -> PendingWrite<S::Outcome> {
+        self.submit_entries(commands.into_iter().map(|command| (kind::COMMAND, command)).collect())
+    }
+
+    /// As [`Replica::confirm_state`](crate::Replica::confirm_state), without a timeout.
+    pub(crate) fn confirm_state(&self) -> impl Future<Output = bool> + use<S> {
+        let comparison = Comparison::begin(&self.task.shared);
+        let mark = self.submit_entries(vec![(kind::MARK, Bytes::from_static(&[0; 8]))]);
+        async move {
+            match mark.answers.await.ok().and_then(|mut answers| answers.pop()) {
+                Some(Answer::Marked(mark)) => comparison.agrees_at(mark).await,
+                _ => false,
+            }
+        }
+    }
+
+    fn submit_entries(&self, entries: Vec<(Kind, Bytes)>) -> PendingWrite<S::Outcome> {
         let room = room().try_acquire_owned().expect("a new semaphore is free");
         let (reply, answers) = oneshot::channel();
-        let ticket = Ticket::new(commands.into_iter().map(|command| (kind::COMMAND, command)).collect(), room);
+        let ticket = Ticket::new(entries, room);
         // If the queue is full, the write ends at once.
         let _ = self.submissions.try_send(Submission { reply, ticket: ticket.clone() });
         PendingWrite { answers, ticket }
@@ -515,46 +532,6 @@ impl<S: StateMachine> SimNode<S> {
     /// Whether its state differs from the majority's.
     pub(crate) fn is_diverged(&self) -> bool {
         self.task.shared.is_diverged.load(Ordering::Acquire)
-    }
-}
-
-/// The receiving ends of a node's links. The simulation delivers the messages.
-#[derive(Clone, Default)]
-struct Wires {
-    all: Arc<Mutex<Vec<Wire>>>,
-    /// The feature level of the cluster.
-    level: Arc<AtomicU16>,
-}
-
-struct Wire {
-    to: NodeId,
-    frames: mpsc::Receiver<Frame>,
-    is_new: bool,
-}
-
-impl Wires {
-    fn take_dialed(&self) -> Vec<NodeId> {
-        let mut wires = self.all.lock();
-        wires.retain(|wire| !wire.frames.is_closed());
-        wires.iter_mut().filter_map(|wire| std::mem::take(&mut wire.is_new).then_some(wire.to)).collect()
-    }
-}
-
-impl PeerSet for Wires {
-    fn dial(&self, peer: NodeId, addresses: Vec<String>) -> Link {
-        let (link, frames) = Link::to(peer, addresses);
-        self.all.lock().push(Wire { to: peer, frames, is_new: true });
-        link
-    }
-
-    fn set_members(&self, _desired: &DesiredMembers) {}
-
-    fn set_level(&self, level: u16) {
-        self.level.store(level, Ordering::Relaxed);
-    }
-
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
-        task.now_or_never().expect("simulated programs answer at once");
     }
 }
 

@@ -420,6 +420,7 @@ impl<S: StateMachine, R: LogReader> Applier<S, R> {
     fn restore(&mut self, mut new: Replicated<S>) -> Result<Replicated<S>, String> {
         new.commit()?;
         new.keep();
+        self.shared.counters.checkpoints_installed.add(1);
         self.receipts.skip();
         let last = new.applied;
         let mine = new.session(self.node);

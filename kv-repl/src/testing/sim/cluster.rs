@@ -98,7 +98,21 @@ impl<W: Workload> Cluster<W> {
     /// [`Cluster::end_faults`].
     pub fn inject(&mut self, process: Process, fault: Fault) {
         assert!(self.0.is_current(process.node, process.life), "the process has ended");
-        self.0.inject_and_count(fault, process.node);
+        if self.takes_faults() {
+            self.0.inject_and_count(fault, process.node);
+        }
+    }
+
+    /// Whether faults can be injected. Not while a [wrong state](Fault::WrongState) is undetected:
+    /// it could then reach a majority.
+    pub fn takes_faults(&self) -> bool {
+        !self.0.hides_wrong_state()
+    }
+
+    /// Executes a command on this node alone, as [`Fault::WrongState`] does with a random one.
+    pub fn execute_alone(&mut self, process: Process, command: &Bytes) {
+        assert!(self.0.is_current(process.node, process.life), "the process has ended");
+        assert!(self.0.execute_alone(process.node, command), "the command has changed nothing");
     }
 
     /// Ends all faults, and begins to make all nodes voters again.
@@ -108,9 +122,10 @@ impl<W: Workload> Cluster<W> {
 
     /// Lets faults happen again, the first one at once.
     pub fn resume_faults(&mut self) {
-        self.0.events.retain(|_, event| !matches!(event, Event::Fault | Event::RestoreVoters));
+        self.0.events.retain(|_, event| !matches!(event, Event::Fault | Event::RestoreVoters | Event::WrongState));
         self.0.is_calm = false;
         self.0.plan(Duration::ZERO, Event::Fault);
+        self.0.plan_wrong_state();
     }
 
     /// Ends the faults, runs until the cluster has converged, and checks the history of the
@@ -165,6 +180,19 @@ impl<W: Workload> Cluster<W> {
         let ready = self.node(process).read(Consistency::Linearizable);
         self.plan_turn(process);
         async { ready.await.is_ok() }
+    }
+
+    /// As [`Replica::confirm_state`](crate::Replica::confirm_state). It has no timeout, even if the
+    /// node ends.
+    pub fn confirm_state(&mut self, process: Process) -> impl Future<Output = bool> + use<W> {
+        let confirmed = self.node(process).confirm_state();
+        self.plan_turn(process);
+        confirmed
+    }
+
+    /// As [`Replica::is_diverged`](crate::Replica::is_diverged).
+    pub fn is_diverged(&self, process: Process) -> bool {
+        self.node(process).is_diverged()
     }
 
     /// Submits commands that are executed in this order.

@@ -8,6 +8,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::{Event, Fault, Simulation, Workload};
 use crate::driver::start::simulated::SimNode;
 use crate::types::Index;
@@ -80,10 +82,14 @@ impl<W: Workload> Simulation<W> {
     }
 
     pub(super) fn make_state_wrong(&mut self, node: usize) -> bool {
-        let Some(command) = self.workload.next(&mut self.random).command else { return false };
+        self.workload.next(&mut self.random).command.is_some_and(|command| self.execute_alone(node, &command))
+    }
+
+    /// Returns whether that has changed the state.
+    pub(super) fn execute_alone(&mut self, node: usize, command: &Bytes) -> bool {
         let Some(running) = self.machines[node].node.as_ref() else { return false };
         let after = running.applied();
-        let has_changed = running.execute_alone(&command);
+        let has_changed = running.execute_alone(command);
         if has_changed {
             self.machines[node].state = WrongState { is_wrong: true, after, ..WrongState::default() };
         }
