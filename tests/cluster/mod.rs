@@ -10,6 +10,7 @@
 mod binary;
 pub mod certificates;
 pub mod http;
+pub mod memory;
 mod ports;
 mod relay;
 mod release;

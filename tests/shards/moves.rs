@@ -114,6 +114,25 @@ fn keys_of_every_type_move_whole_and_nothing_shows_twice() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_flipped_bit_in_the_memory_of_the_source_does_not_move() {
+    use crate::cluster::memory::{MARKER, flip_bits};
+
+    let mut cluster = Sharded::prepare(&[1, 1]);
+    cluster.run_with(0, 0, &[cluster.shard_options(0, 2), vec!["--audit-bytes-per-second=0".to_owned()]].concat());
+    cluster.run(1, 0);
+    cluster.wait_until_complete();
+    assert!(!cluster.connect(0, 0).call(&["SET", "{b}balance", MARKER]).is_error());
+    flip_bits(cluster.nodes[0][0].process.as_ref().expect("it runs").id().into(), "{b}balance");
+    assert_eq!(cluster.ask(0, 0, "GET {b}balance"), "<9000 euros>");
+
+    assert_eq!(cluster.ask(0, 0, &format!("KV.SHARD MOVE {SLOT} 2")), "+OK");
+    cluster.expect_soon(1, 0, "GET {b}balance", "euros");
+    assert_eq!(cluster.ask(1, 0, "GET {b}balance"), MARKER);
+    cluster.expect_in_log(0, 0, "memory corruption detected");
+}
+
+#[test]
 fn commands_transactions_scripts_and_pops_count_once_while_their_slot_moves() {
     let cluster = Sharded::start(&[3, 1]);
     fill(&cluster, 0);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{SinkExt, StreamExt};
 use kv_repl::Role;
-use kv_store::{Index, Outcome, ReadView};
+use kv_store::{Corruption, Index, Outcome, ReadView};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
@@ -146,6 +146,17 @@ impl Host for Shards {
             };
             outcomes.into_iter().map(|outcome| outcome.map_err(failure)).collect()
         })
+    }
+
+    fn confirm_state(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async {
+            let store = self.replication.store().ok_or_else(|| Failure::interrupted("this node has no data yet"))?;
+            store.confirm_state().await.map_err(Failure::interrupted)
+        })
+    }
+
+    fn report_corruption(&self, found: Corruption) {
+        self.replication.backend.report_corruption(found);
     }
 
     fn follow(&self) -> Changes {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{Index, Mutation, Outcome, ReadView};
+use kv_store::{Corruption, Index, Mutation, Outcome, ReadView};
 
 use super::calls::{Failure, Message, Reply, Request};
 use crate::node::ownership::Ownership;
@@ -38,6 +38,12 @@ pub(crate) trait Host: Send + Sync {
     /// Replicates ops that take effect only under these rules. This node has applied those that
     /// have an outcome.
     fn submit(&self, ops: Vec<Bytes>, rules: Index) -> BoxFuture<'_, Result<Vec<Outcome>, Failure>>;
+
+    /// Succeeds if a majority of the shard has the same state as this node.
+    fn confirm_state(&self) -> BoxFuture<'_, Result<(), Failure>>;
+
+    /// Stops this node, which then loads its state from its disk.
+    fn report_corruption(&self, found: Corruption);
 
     fn follow(&self) -> Changes;
 

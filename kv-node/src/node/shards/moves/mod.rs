@@ -5,7 +5,7 @@
 //! ```text
 //! source                                   target
 //! Copying    -- Begin, Write, List -->     Incoming: has the keys, and shows them to nobody
-//! Frozen     -- Write ------------->       both have the same keys
+//! Frozen     -- Write ------------->       both have the same keys, as a majority of the source
 //! Released   -- Own --------------->       owns and serves the slots
 //! (done)     answers MOVED, and deletes its keys
 //! ```

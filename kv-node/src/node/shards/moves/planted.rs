@@ -13,6 +13,8 @@ pub(super) enum Mistake {
     UncomparedCopyOwned,
     /// The target writes for an attempt that is over.
     LateWritesAccepted,
+    /// The source's leader does not compare its state with the majority's.
+    UnconfirmedStateReleased,
 }
 
 #[cfg(test)]

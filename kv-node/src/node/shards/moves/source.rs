@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_store::{Parked, ReadView, Slots, Space, end_of_prefix, slot_of};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::calls::{Attempt, Failure, Request};
@@ -166,13 +166,14 @@ impl Source<'_> {
                 first_try = Instant::now();
                 continue;
             }
-            if !are_equal || took > QUICK_ROUND * patience {
+            if !are_equal || took > QUICK_ROUND * patience || !self.confirms_within(QUICK_ROUND * patience).await? {
                 continue;
             }
             transfer.check_clock().await?;
             let frozen_at = Instant::now();
             self.set_phase(Phase::Frozen).await?;
-            if planted::is(Mistake::NoRoundAfterFreeze) || self.last_rounds(transfer, patience).await? {
+            let is_complete = planted::is(Mistake::NoRoundAfterFreeze) || self.last_rounds(transfer, patience).await?;
+            if is_complete && self.is_confirmed(FROZEN_CALL_TIME_MAX * patience).await? {
                 return self.release(transfer.shift_ms).await.map(|()| frozen_at);
             }
             self.set_phase(Phase::Copying).await?;
@@ -196,6 +197,24 @@ impl Source<'_> {
             }
         }
         Ok(false)
+    }
+
+    /// A rehearsal of [`Source::is_confirmed`]: followers that apply late would prolong the freeze.
+    async fn confirms_within(&self, time_max: Duration) -> Result<bool, Failure> {
+        let started = Instant::now();
+        if !planted::is(Mistake::UnconfirmedStateReleased) {
+            self.host.confirm_state().await?;
+        }
+        Ok(started.elapsed() <= time_max)
+    }
+
+    /// Whether a majority agrees in time with the state that was copied. If this node had diverged,
+    /// the target would have wrong keys, and the other nodes would delete the right ones.
+    async fn is_confirmed(&self, time_max: Duration) -> Result<bool, Failure> {
+        if planted::is(Mistake::UnconfirmedStateReleased) {
+            return Ok(true);
+        }
+        timeout(time_max, self.host.confirm_state()).await.map_or(Ok(false), |confirmed| confirmed.map(|()| true))
     }
 
     /// Whether a freeze would wait in vain for parked pops. `seen` has since when each is known.

@@ -141,12 +141,22 @@ impl<'a> Transfer<'a> {
         let end = Some(end.clone()).filter(|end| !end.is_empty());
         let theirs: BTreeMap<Bytes, Bytes> = pairs.as_chunks().0.iter().cloned().map(|[key, sum]| (key, sum)).collect();
         let ours = block(|| digest::of_range(&state, self.slots, (&from, end.as_deref()), self.shift_ms));
+        self.audit(&state, &ours)?;
         let keys = ours.keys().chain(theirs.keys()).filter(|key| ours.get(*key) != theirs.get(*key));
         let is_new = |key: &&Bytes| !matches!(self.backlog.get(*key), Some(None));
         let differing: BTreeSet<Bytes> = keys.filter(is_new).cloned().collect();
         let count = differing.len() as u64;
         self.backlog.extend(differing.into_iter().map(|key| (key, None)));
         Ok((end, count))
+    }
+
+    /// A flipped bit changes neither the state hash nor the comparison: both sides would have it.
+    fn audit(&self, state: &ReadView, digests: &BTreeMap<Bytes, Bytes>) -> Result<(), Failure> {
+        let keys: Vec<&[u8]> = digests.keys().map(|key| &key[..]).collect();
+        block(|| state.audit_keys(&keys)).map_err(|found| {
+            self.host.report_corruption(found);
+            Failure::interrupted("the memory of the source's leader is corrupt")
+        })
     }
 
     /// Sends all changes so far. Returns whether the target's digests agree.

@@ -64,7 +64,8 @@ pub(super) async fn harm(world: &Arc<World>, shard: u64, end: Instant) {
 /// What moves see of a restore from the newest state: all processes end, and the next ones have
 /// another cluster id.
 async fn restore(world: &Arc<World>, shard: u64) {
-    let Some(node) = world.nodes(shard).pop() else { return };
+    let node = world.nodes(shard).pop().filter(|node| node.with(|cluster, _| cluster.takes_faults()));
+    let Some(node) = node else { return };
     node.with(|cluster, process| cluster.inject(process, Fault::TotalPowerLoss));
     world.with(shard, |shard| shard.is_being_restored = true);
     // After a read, no write of an earlier process can take effect any more.

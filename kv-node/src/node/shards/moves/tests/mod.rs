@@ -7,9 +7,11 @@
 //! must be served, and no key may be left where it does not belong.
 
 mod clients;
+mod divergence;
 mod faults;
 mod lag;
 mod node;
+mod parked;
 mod workload;
 mod world;
 
@@ -180,6 +182,7 @@ fn slots_move_under_faults_without_a_loss() {
     }
     if runs_count >= SEEDS_FOR_COVERAGE {
         assert_eq!(all.missing(), [], "kinds of faults that never happened");
+        assert!(all.faults.contains_key(&WrongState), "no state has diverged");
         assert!(total(|counts| counts.restores) > 0, "no shard was restored");
         let (again, first) = (run_seed(seeds.start), &runs[0]);
         assert_eq!((&again.0, again.1.to_string()), (&first.0, first.1.to_string()), "a seed gives another run");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kv_repl::testing::sim::{Cluster, Process, Submitted};
-use kv_store::{Index, Outcome, ReadView, Store};
+use kv_store::{Corruption, Index, Outcome, ReadView, Store};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -133,6 +133,9 @@ impl Host for Node {
             if timeout(REQUEST_TIME_MAX, self.with(Cluster::barrier)).await != Ok(true) {
                 return Err(Failure::interrupted("no leader"));
             }
+            if self.with(|cluster, process| cluster.is_diverged(process)) {
+                return Err(Failure::interrupted("its state has diverged"));
+            }
             let has_level = self.with(|cluster, process| cluster.local(process, Store::level)) == Store::LEVEL_MAX;
             has_level.then(|| self.local()).ok_or_else(|| Failure::Busy("the feature level is too low".to_owned()))
         })
@@ -144,6 +147,17 @@ impl Host for Node {
             let outcomes = timeout(REQUEST_TIME_MAX, write.outcomes()).await.ok().flatten();
             outcomes.ok_or_else(|| Failure::interrupted(if write.give_up() { "not written" } else { "unknown" }))
         })
+    }
+
+    fn confirm_state(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async {
+            let is_confirmed = timeout(REQUEST_TIME_MAX, self.with(Cluster::confirm_state)).await == Ok(true);
+            is_confirmed.then_some(()).ok_or_else(|| Failure::interrupted("no majority has this state"))
+        })
+    }
+
+    fn report_corruption(&self, found: Corruption) {
+        self.world.report(format!("shard {}: {found}", self.shard));
     }
 
     fn follow(&self) -> Changes {

@@ -186,6 +186,7 @@ impl Shard {
         let seed = u64::from(random.u32(..));
         let mut settings = Settings::for_seed(seed);
         (settings.clients, settings.scrubs, settings.versions) = (1, random.u8(..4) == 0, true);
+        settings.wrong_states = seed.is_multiple_of(2);
         let rules = Arc::new(Mutex::new(Index::ZERO));
         let mut cluster = Cluster::new(Counters { rules: Arc::clone(&rules) }, seed, &settings);
         cluster.set_clocks(random.u64(0..3) * 400, may_drift);
