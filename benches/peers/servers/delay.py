@@ -1,59 +1,7 @@
 """A cluster whose nodes reach each other through relays that delay every byte."""
 
-import contextlib
-import queue
-import socket
-import threading
-import time
-
 from cluster import Cluster
-
-
-class Relay:
-    """Forwards the connections to its port, and delays each direction."""
-
-    def __init__(self, target_port, seconds):
-        self.target, self.seconds = ("127.0.0.1", target_port), seconds
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.port = self.listener.getsockname()[1]
-        spawn(self.accept)
-
-    def accept(self):
-        with contextlib.suppress(OSError):
-            while True:
-                near, _ = self.listener.accept()
-                try:
-                    far = socket.create_connection(self.target)
-                except OSError:
-                    near.close()
-                    continue
-                for source, sink in (near, far), (far, near):
-                    sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    in_flight = queue.SimpleQueue()
-                    spawn(self.receive, source, in_flight)
-                    spawn(deliver, in_flight, sink)
-
-    def receive(self, source, in_flight):
-        with contextlib.suppress(OSError):
-            while data := source.recv(1 << 20):
-                in_flight.put((time.monotonic() + self.seconds, data))
-        in_flight.put(None)
-
-    def close(self):
-        self.listener.shutdown(socket.SHUT_RDWR)
-        self.listener.close()
-
-
-def deliver(in_flight, sink):
-    with contextlib.suppress(OSError):
-        for due, data in iter(in_flight.get, None):
-            time.sleep(max(0, due - time.monotonic()))
-            sink.sendall(data)
-        sink.shutdown(socket.SHUT_RDWR)
-
-
-def spawn(work, *arguments):
-    threading.Thread(target=work, args=arguments, daemon=True).start()
+from relay import Relay
 
 
 class DistantCluster(Cluster):

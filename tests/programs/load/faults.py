@@ -1,47 +1,13 @@
 """A cluster whose links can be cut and whose disks can stall, for outages.py."""
 
-import contextlib
 import os
 import pathlib
-import socket
 import subprocess
-import threading
 import time
 
 from cluster import Cluster, free_port
 from load.targets import ask, kill, start_redis, wait_until
-
-
-class Link:
-    """Relays the connections that one node dials to another. While it is cut, nothing passes, and nothing is closed."""
-
-    def __init__(self, target):
-        self.target, self.is_open = target, threading.Event()
-        self.is_open.set()
-        self.listener = socket.create_server(("127.0.0.1", free_port()))
-        self.port = self.listener.getsockname()[1]
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self):
-        while True:
-            near = self.listener.accept()[0]
-            self.is_open.wait()
-            try:
-                far = socket.create_connection(("127.0.0.1", self.target))
-            except OSError:
-                near.close()
-                continue
-            for source, sink in (near, far), (far, near):
-                sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                threading.Thread(target=self.copy, args=(source, sink), daemon=True).start()
-
-    def copy(self, source, sink):
-        with contextlib.suppress(OSError):
-            while (data := source.recv(1 << 16)) and self.is_open.wait():
-                sink.sendall(data)
-        self.is_open.wait()
-        with contextlib.suppress(OSError):
-            sink.shutdown(socket.SHUT_RDWR)
+from relay import Relay
 
 
 class FaultyCluster(Cluster):
@@ -57,7 +23,7 @@ class FaultyCluster(Cluster):
         peers = []
         for other, peer in enumerate(self.peers.split(","), 1):
             if other != node and (node, other) not in self.links:
-                self.links[node, other] = Link(int(peer.rpartition(":")[2]))
+                self.links[node, other] = Relay(int(peer.rpartition(":")[2]))
             peers.append(peer if other == node else f"{other}=127.0.0.1:{self.links[node, other].port}")
         options = [*self.options, f"--sentinel-listen=127.0.0.1:{self.sentinel_ports[node]}"]
         return ",".join(peers), options, dict(os.environ, LD_PRELOAD=str(self.library), SYNC_DIR=self.dir)
