@@ -23,6 +23,8 @@ from cluster import binary, free_port  # noqa: E402
 # This hash tag has slot 0, which the first shard has.
 KEY = "{06S}:__rand_int__"
 VALUE = "v" * 128
+# Short, so that the speed of the machine hardly drifts between the turns of a round.
+ROUND_REQUESTS = 8000
 
 
 class Node:
@@ -98,8 +100,8 @@ def cost():
             times = {name: [] for name in leaders}
             for _, (name, node) in itertools.product(range(ARGS.rounds), leaders.items()):
                 before = node.cpu_seconds()
-                load(node, 40_000, *command)
-                times[name].append((node.cpu_seconds() - before) / 40_000 * 1e6)
+                load(node, ROUND_REQUESTS, *command)
+                times[name].append((node.cpu_seconds() - before) / ROUND_REQUESTS * 1e6)
             for name, own in times.items():
                 ratio = statistics.median(one / other for one, other in zip(own, times["unsharded"]))
                 rows[name].append(f"{statistics.median(own):.1f} ({ratio:.2f})")
@@ -177,7 +179,7 @@ def many():
 
 PARTS = {part.__name__: part for part in (cost, moves, many)}
 parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("--rounds", type=int, default=9)
+parser.add_argument("--rounds", type=int, default=41)
 parser.add_argument("--bytes-per-second", help="the rate limit of moves")
 parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join(PARTS))
 ARGS = parser.parse_args()

@@ -9,6 +9,8 @@ import argparse
 import concurrent.futures
 import contextlib
 import itertools
+import os
+import pathlib
 import random
 import re
 import resource
@@ -141,31 +143,34 @@ def resident_mb(process):
 
 
 def memory():
-    """MiB that the data add to one process: counted, resident, resident after a restart, and the other server's; two ratios; the rest of the process. They are
-    loaded and saved twice, into two databases, because the first time also fills the buffers whose size does not depend on the data."""
-    def twice(port, process, requests, rest):
+    """MiB that the data add to one process: counted, resident, resident after a restart, and the other server's; two ratios; the rest of the process. The
+    data are loaded into one database, which also fills the buffers whose size does not depend on them, and then `--copies` times into further ones."""
+    loads = 1 + ARGS.copies
+
+    def growth(port, process, requests, rest):
         sizes = []
-        for database in 0, 1:
-            Client(port).pour(encode([("SELECT", database)]) + requests)
+        for databases in range(1), range(1, loads):
+            for database in databases:
+                Client(port).pour(encode([("SELECT", database)]) + requests)
             Client(port).ask("SAVE")
             time.sleep(rest)
             sizes.append(resident_mb(process))
-        return sizes[1] - sizes[0], sizes[1]
+        return (sizes[1] - sizes[0]) / ARGS.copies, sizes[1]
 
     def measure(name):
         requests = encode(shapes.SHAPES[name]())
         with contextlib.closing(Cluster(ROOT, count=1)) as node:
             port, empty = node.ports[1], resident_mb(node.processes[1])
             Client(port).ask("RPUSH", "ready", "")
-            ours, total = twice(port, node.processes[1], requests, ARGS.rest)
-            counted = Client(port).info("used_memory_dataset") / 2**21
+            ours, total = growth(port, node.processes[1], requests, ARGS.rest)
+            counted = Client(port).info("used_memory_dataset") / 2**20 / loads
             kill(node.processes.pop(1))
             node.restart()
             time.sleep(ARGS.rest / 2)
-            restarted = (resident_mb(node.processes[1]) - empty) / 2
+            restarted = (resident_mb(node.processes[1]) - empty) / loads
         with peer("--appendonly", "no") as (ports, process):
-            theirs, _ = twice(ports[0], process, requests, 0.5)
-        return name, counted, ours, restarted, theirs, f"{max(ours, restarted) / counted:.2f}", f"{ours / theirs:.2f}", total - 2 * ours
+            theirs, _ = growth(ports[0], process, requests, 0.5)
+        return name, counted, ours, restarted, theirs, f"{max(ours, restarted) / counted:.2f}", f"{ours / theirs:.2f}", total - loads * ours
 
     # A node rests most of the time.
     with concurrent.futures.ThreadPoolExecutor(3) as pool:
@@ -388,8 +393,10 @@ def scale():
         counted = client.info("used_memory_dataset") / 2**20
         row(f"{ARGS.keys:,} keys", f"{counted:,.0f} MiB")
 
+        write = f"set key:{RANDOM} {'w' * shapes.VALUE_BYTES}"
+
         def observe(name, event):
-            load = f"redis-benchmark -p {port} -q -c 16 -n {10**9} -r {ARGS.keys} set key:{RANDOM} {'w' * shapes.VALUE_BYTES}"
+            load = f"redis-benchmark -p {port} -q -c 16 -n {10**9} -r {ARGS.keys} {write}"
             writers, other = subprocess.Popen(load.split(), stdout=subprocess.DEVNULL), Client(port)
             with concurrent.futures.ThreadPoolExecutor() as pool:
                 seconds, peak, pause = pool.submit(lambda: timed_ms(event) / 1000), 0, 0
@@ -406,6 +413,15 @@ def scale():
             while ((cluster.status(follower) or {}).get("applied") or 0) < cluster.status(leader)["committed"] - 1000:
                 time.sleep(0.1)
 
+        def crash_follower():
+            """A restart loads a checkpoint and replays the log behind it. Both grow with the keys here, and are not in the page cache."""
+            Client(cluster.ports[follower]).ask("SAVE")
+            call(["redis-benchmark", "-p", port, "-q", "-P", 16, "-n", ARGS.keys // 10, "-r", ARGS.keys, *write.split()])
+            kill(cluster.processes.pop(follower))
+            for path in filter(pathlib.Path.is_file, pathlib.Path(cluster.dir, f"node{follower}").rglob("*")):
+                with path.open() as file:
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
         term = cluster.status(leader)["term"]
         time.sleep(ARGS.rest)
         row("at rest", "", f"{max(map(resident_mb, cluster.processes.values())) / counted:.2f}", "")
@@ -414,7 +430,7 @@ def scale():
             observe("backup", lambda: call([cluster.binary, "backup", "--addr", f"127.0.0.1:{port}", "--to", f"{directory}/backup"]))
         with tempfile.TemporaryDirectory() as directory:
             observe("export", lambda: call(["redis-cli", "-p", port, "--rdb", f"{directory}/dump.rdb"]))
-        kill(cluster.processes.pop(follower))
+        crash_follower()
         observe("restart of a follower", start_follower)
         kill(cluster.processes.pop(follower))
         # The log of a large node reaches far back, so only an empty follower is certain to need a checkpoint.
@@ -431,6 +447,7 @@ parser.add_argument("--rounds", type=int, default=7)
 parser.add_argument("--elements", type=int, default=10 * MILLION, help="the size of the sorted set of `huge`")
 parser.add_argument("--keys", type=int, default=10 * MILLION, help="the size of `scale`: ten million keys make 4 GB")
 parser.add_argument("--shapes", default="", help="a pattern for the rows of `memory`")
+parser.add_argument("--copies", type=int, default=1, help="with more, the buffers of a process matter less in `memory`; at most 15")
 parser.add_argument("--rest", type=int, default=6, help="seconds after which `memory` and `scale` measure a node at rest")
 parser.add_argument("parts", nargs="*", metavar="PART")
 ARGS = parser.parse_args()
