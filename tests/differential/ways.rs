@@ -59,7 +59,8 @@ fn on_strings(value_bytes: usize) {
 /// Requests are chosen on the data of `small`, and compared on that of `start`.
 pub(super) fn four_ways(forms: &[&str], random: Requests, small: &[Request], start: &[Request]) {
     let mut node = Cluster::prepare_one();
-    node.run_with(1, &["--write-timeout-ms", "50000", "--script-timeout-ms", "50000"]);
+    // The log is read at the end. On a slow machine, the time of applying it would truncate it.
+    node.run_with(1, &["--write-timeout-ms=50000", "--script-timeout-ms=50000", "--checkpoint-log-bytes=8gb"]);
     node.await_databases(&[1]);
     let mut kv = Connection::open(&node.address(1)).expect("the node listens");
     let (mut failures, mut logged) = (Vec::new(), Vec::new());

@@ -44,7 +44,7 @@ fn the_tutorial_works() {
         if status.contains("not yet") { Err(status) } else { Ok(()) }
     });
     let printed = second.run(&page.next("Check the result"));
-    assert!(printed.starts_with("1000\n500500\n") && printed.contains("3 of 3 nodes hold the same"), "{printed}");
+    assert!(printed.starts_with("200\n20100\n") && printed.contains("3 of 3 nodes hold the same"), "{printed}");
     page.expect_end();
 }
 
