@@ -29,6 +29,8 @@ from servers import RANDOM, ROOT, Cluster, call, free_port, kill, wait_for
 
 MILLION = 1_000_000
 REQUESTS = 12_000
+# For one step of `scale`.
+STEP_SECONDS_MAX = 1800
 # The rows of `redis-benchmark`, all on one key but the first of each kind, and those that it lacks.
 WRITES = ["-t set", "-t lpush", "-t rpop", "-t sadd", "-t spop", "-t hset", "-t zadd", "-t zpopmin", "xadd events * field xxx"]
 READS = ["-t get", f"hget myhash element:{RANDOM}", f"zscore myzset element:{RANDOM}", "lrange ranged 0 99", "xrange events - + count 10"]
@@ -416,20 +418,22 @@ def scale():
         def crash_follower():
             """A restart loads a checkpoint and replays the log behind it. Both grow with the keys here, and are not in the page cache."""
             Client(cluster.ports[follower]).ask("SAVE")
-            call(["redis-benchmark", "-p", port, "-q", "-P", 16, "-n", ARGS.keys // 10, "-r", ARGS.keys, *write.split()])
+            call(["redis-benchmark", "-p", port, "-q", "-P", 16, "-n", ARGS.keys // 10, "-r", ARGS.keys, *write.split()], STEP_SECONDS_MAX)
             kill(cluster.processes.pop(follower))
             for path in filter(pathlib.Path.is_file, pathlib.Path(cluster.dir, f"node{follower}").rglob("*")):
                 with path.open() as file:
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
         term = cluster.status(leader)["term"]
+        # Otherwise the measured checkpoint waits for one that the filling has begun.
+        client.ask("SAVE")
         time.sleep(ARGS.rest)
         row("at rest", "", f"{max(map(resident_mb, cluster.processes.values())) / counted:.2f}", "")
         observe("checkpoint", lambda: (time.sleep(0.1), client.ask("SAVE")))
         with tempfile.TemporaryDirectory() as directory:
-            observe("backup", lambda: call([cluster.binary, "backup", "--addr", f"127.0.0.1:{port}", "--to", f"{directory}/backup"]))
+            observe("backup", lambda: call([cluster.binary, "backup", "--addr", f"127.0.0.1:{port}", "--to", f"{directory}/backup"], STEP_SECONDS_MAX))
         with tempfile.TemporaryDirectory() as directory:
-            observe("export", lambda: call(["redis-cli", "-p", port, "--rdb", f"{directory}/dump.rdb"]))
+            observe("export", lambda: call(["redis-cli", "-p", port, "--rdb", f"{directory}/dump.rdb"], STEP_SECONDS_MAX))
         crash_follower()
         observe("restart of a follower", start_follower)
         kill(cluster.processes.pop(follower))
@@ -447,7 +451,7 @@ parser.add_argument("--rounds", type=int, default=7)
 parser.add_argument("--elements", type=int, default=10 * MILLION, help="the size of the sorted set of `huge`")
 parser.add_argument("--keys", type=int, default=10 * MILLION, help="the size of `scale`: ten million keys make 4 GB")
 parser.add_argument("--shapes", default="", help="a pattern for the rows of `memory`")
-parser.add_argument("--copies", type=int, default=1, help="with more, the buffers of a process matter less in `memory`; at most 15")
+parser.add_argument("--copies", type=int, default=5, help="with more, the buffers of a process matter less in `memory`; at most 15")
 parser.add_argument("--rest", type=int, default=6, help="seconds after which `memory` and `scale` measure a node at rest")
 parser.add_argument("parts", nargs="*", metavar="PART")
 ARGS = parser.parse_args()

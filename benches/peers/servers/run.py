@@ -2,7 +2,7 @@
 """Measures this store beside Valkey, Redis and etcd, and prints tables for docs/benchmarks.md.
 
     benches/peers/servers/run.py                   throughput, latency, and what each request costs
-    benches/peers/servers/run.py --page            every table of that page and its chart, in about an hour
+    benches/peers/servers/run.py --page            every table of that page and its chart, in one or two hours
     benches/peers/servers/run.py --grow clients    how they change with 1 to 1,024 clients
     benches/peers/servers/run.py --grow nodes      ... with 1, 3, 5 and 7 nodes
     benches/peers/servers/run.py --grow keys       ... with ten thousand to ten million keys
@@ -192,7 +192,7 @@ def measure_page(rounds, seconds):
         [*failover, "--", "--short-lease-reads"],
         [*data_types, "--rest", 12, "memory", "scale"],
         [*data_types, "--keys", KEYS, "scale"],
-        ["benches/shards.py"],
+        ["benches/shards.py", "--rounds", 25],
     ]
     environment = dict(os.environ, KV_NODE_BINARY=str(binary(ROOT)))
     failed = []

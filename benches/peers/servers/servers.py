@@ -374,9 +374,9 @@ def kill(process):
     process.wait()
 
 
-def call(command):
+def call(command, seconds_max=SECONDS_MAX):
     """Runs a program to its end, and returns its output."""
-    done = subprocess.run(list(map(str, command)), stdout=subprocess.PIPE, text=True, timeout=SECONDS_MAX, check=True)
+    done = subprocess.run(list(map(str, command)), stdout=subprocess.PIPE, text=True, timeout=seconds_max, check=True)
     return done.stdout
 
 
