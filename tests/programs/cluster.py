@@ -51,9 +51,9 @@ class Cluster:
         except (OSError, ValueError):
             return None
 
-    def leader(self):
+    def leader(self, seconds_max=60):
         """Waits until the running nodes follow one leader."""
-        until = time.monotonic() + 60
+        until = time.monotonic() + seconds_max
         while time.monotonic() < until:
             states = {node: self.status(node) for node in self.processes}
             leaders = [node for node, status in states.items() if status and status["role"] == "leader"]

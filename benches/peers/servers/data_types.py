@@ -9,6 +9,7 @@ import argparse
 import concurrent.futures
 import contextlib
 import itertools
+import math
 import os
 import pathlib
 import random
@@ -29,7 +30,7 @@ from servers import RANDOM, ROOT, Cluster, call, free_port, kill, wait_for
 
 MILLION = 1_000_000
 REQUESTS = 12_000
-# For one step of `scale`.
+# For one step of `memory` or `scale`.
 STEP_SECONDS_MAX = 1800
 # The rows of `redis-benchmark`, all on one key but the first of each kind, and those that it lacks.
 WRITES = ["-t set", "-t lpush", "-t rpop", "-t sadd", "-t spop", "-t hset", "-t zadd", "-t zpopmin", "xadd events * field xxx"]
@@ -167,7 +168,8 @@ def memory():
             ours, total = growth(port, node.processes[1], requests, ARGS.rest)
             counted = Client(port).info("used_memory_dataset") / 2**20 / loads
             kill(node.processes.pop(1))
-            node.restart()
+            node.start(1)
+            node.leader(STEP_SECONDS_MAX)
             time.sleep(ARGS.rest / 2)
             restarted = (resident_mb(node.processes[1]) - empty) / loads
         with peer("--appendonly", "no") as (ports, process):
@@ -412,7 +414,8 @@ def scale():
 
         def start_follower():
             cluster.start(follower)
-            while ((cluster.status(follower) or {}).get("applied") or 0) < cluster.status(leader)["committed"] - 1000:
+            position = lambda node, field, unknown: (cluster.status(node) or {}).get(field) or unknown
+            while position(follower, "applied", 0) < position(leader, "committed", math.inf) - 1000:
                 time.sleep(0.1)
 
         def crash_follower():
