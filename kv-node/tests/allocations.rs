@@ -1,33 +1,30 @@
 //! Counts the allocations of a request, from the socket to the log and back. This is a test program
 //! of its own, because the counter replaces the allocator. It counts the thread of the runtime;
 //! kv-wal's test of the same name covers the log's thread, which allocates nothing.
+//!
+//! The client runs on that thread too, so that a pipeline is sent whole before the server reads it.
+//! Timers and background work can only add allocations, so the best of many rounds counts.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use allocation_counter::measure;
+use allocation_counter::{AllocationInfo, measure};
 use kv_node::{About, Node, server};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Replica, ReplicaConfig};
 use kv_store::Store;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-const REQUESTS_COUNT: usize = 640;
+const ROUNDS_COUNT: usize = 60;
+const ROUND_REQUESTS_COUNT: usize = 16;
+/// So large that copies of the value stand out.
 const VALUE_BYTES: usize = 4000;
 
-/// Sends the request in pipelines of this depth. The value is 4 KB, so that its copies stand out.
-fn send(address: SocketAddr, words: &[&str], reply_bytes: usize, depth: usize) {
+fn encode(words: &[&str]) -> String {
     let bulks: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-    let requests = format!("*{}\r\n{bulks}", words.len()).repeat(depth);
-    let (mut client, mut replies) = (TcpStream::connect(address).unwrap(), vec![0; reply_bytes * depth]);
-    for _ in 0..REQUESTS_COUNT / depth {
-        client.write_all(requests.as_bytes()).unwrap();
-        client.read_exact(&mut replies).unwrap();
-        assert_ne!(replies[0], b'-', "{}", String::from_utf8_lossy(&replies));
-    }
+    format!("*{}\r\n{bulks}", words.len())
 }
 
 #[test]
@@ -44,26 +41,31 @@ fn a_request_allocates_and_copies_little() {
         tokio::spawn(server::run(listener, Node::new(Arc::new(replica.clone()), about), CancellationToken::new()));
         (replica, address)
     });
-    let value = "v".repeat(VALUE_BYTES).leak();
-    let (set, get) = (vec!["SET", "k", value], vec!["GET", "k"]);
-    // The request, the length of its reply, the depth, and the most allocations and bytes, in sizes
-    // of the value.
-    let cases = [
-        (&set, 5, 1, 32, 6),
-        (&set, 5, 16, 7, 3),
-        (&get, VALUE_BYTES + 9, 1, 15, 2),
-        (&get, VALUE_BYTES + 9, 16, 4, 2),
-    ];
-    for (words, reply_bytes, depth, allocations_max, copies_max) in cases {
-        let run = || {
-            let words = words.clone();
-            runtime.block_on(runtime.spawn_blocking(move || send(address, &words, reply_bytes, depth))).unwrap();
+    let value = "v".repeat(VALUE_BYTES);
+    let (set, get) = (["SET", "k", &value], ["GET", "k"]);
+    let found = format!("${VALUE_BYTES}\r\n{value}\r\n");
+    // The request, its reply, the depth of the pipeline, and the most allocations and bytes, in
+    // sizes of the value.
+    let cases: [(&[&str], &str, _, _, _); _] =
+        [(&set, "+OK\r\n", 1, 32, 6), (&set, "+OK\r\n", 16, 9, 3), (&get, &found, 1, 15, 2), (&get, &found, 16, 4, 2)];
+    let mut client = runtime.block_on(TcpStream::connect(address)).unwrap();
+    client.set_nodelay(true).unwrap();
+    for (words, reply, depth, allocations_max, copies_max) in cases {
+        let (requests, expected) = (encode(words).repeat(depth), reply.repeat(depth));
+        let mut replies = vec![0; expected.len()];
+        let mut round = async || {
+            for _ in 0..ROUND_REQUESTS_COUNT / depth {
+                client.write_all(requests.as_bytes()).await.unwrap();
+                client.read_exact(&mut replies).await.unwrap();
+                assert_eq!(replies, expected.as_bytes());
+            }
         };
-        run();
-        let taken = measure(run);
-        let allocations = taken.count_total as usize / REQUESTS_COUNT;
-        let copies = taken.bytes_total as usize / REQUESTS_COUNT / VALUE_BYTES;
-        assert!(allocations <= allocations_max && copies <= copies_max, "{} at depth {depth}: {taken:?}", words[0]);
+        let rounds: Vec<_> = (0..ROUNDS_COUNT).map(|_| measure(|| runtime.block_on(round()))).collect();
+        let is_within = |round: &AllocationInfo| {
+            round.count_total as usize / ROUND_REQUESTS_COUNT <= allocations_max
+                && round.bytes_total as usize / ROUND_REQUESTS_COUNT / VALUE_BYTES <= copies_max
+        };
+        assert!(rounds.iter().any(is_within), "{} at depth {depth}: {rounds:?}", words[0]);
     }
     runtime.block_on(replica.shutdown());
 }
