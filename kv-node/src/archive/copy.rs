@@ -31,7 +31,7 @@ pub(super) struct Frozen {
     backup: Backup,
     state: Bytes,
     /// How often this node's state had been found wrong or replaced.
-    faults: u64,
+    invalidations: u64,
 }
 
 /// Takes a read view of the present state. Waits for a moment at which no expired key is stored.
@@ -47,18 +47,12 @@ pub(super) async fn freeze(replica: &Replica<Store>, cluster: [u8; 32]) -> Resul
 
 /// The same, if this is such a moment.
 pub(super) fn try_freeze(replica: &Replica<Store>, cluster: [u8; 32]) -> Option<Frozen> {
-    let faults = faults(replica);
+    let invalidations = replica.stats().state_invalidations();
     let (backup, state) = ReplicatedStore::from(replica.clone()).backup_for_replay()?;
     // During an import, the store's clock does not tell when this state was reached.
     let clock_ms = if backup.view().is_clock_held() { replica.clock_ms() } else { backup.view().clock_ms() };
     let name = CopyName { last: backup.last_entry(), clock_ms, run: draw() };
-    Some(Frozen { name, cluster, backup, state, faults })
-}
-
-/// How often the state of this node was found wrong or replaced.
-pub(super) fn faults(replica: &Replica<Store>) -> u64 {
-    let stats = replica.stats();
-    stats.state_differences + stats.checkpoints_installed
+    Some(Frozen { name, cluster, backup, state, invalidations })
 }
 
 /// A number that no other copy has.
@@ -91,7 +85,7 @@ async fn send_parts(
     frozen: Frozen,
     parts: &mut Vec<Part>,
 ) -> Result<(), WriteError> {
-    let Frozen { name, cluster, mut backup, state, faults } = frozen;
+    let Frozen { name, cluster, mut backup, state, invalidations } = frozen;
     let settings = backup.view().settings_bytes();
     loop {
         // Making a part takes milliseconds of processor time.
@@ -112,24 +106,28 @@ async fn send_parts(
         parts.push(Part::of(&part));
         put(place, &format!("{history}/{object}"), part).await?;
     }
-    confirm(replica, faults).await?;
+    confirm(replica, invalidations).await?;
     let whole = Copy { cluster, last: name.last, clock_ms: name.clock_ms, parts: parts.clone(), state, settings };
     put(place, &format!("{history}/{}", Object::Whole(name)), whole.encode()).await
 }
 
 /// Waits until a majority has agreed on a state hash at a later entry, and this node had the same.
 /// Otherwise a replica with faulty memory could give its state to the archive before a comparison
-/// finds the fault. The copied state must not have been found wrong, or replaced, since `faults`
-/// were counted.
-async fn confirm(replica: &Replica<Store>, faults_before: u64) -> Result<(), WriteError> {
+/// finds the fault.
+async fn confirm(replica: &Replica<Store>, invalidations: u64) -> Result<(), WriteError> {
     let started = Instant::now();
     loop {
         match replica.confirm_state().await {
-            _ if faults(replica) != faults_before || replica.is_diverged() => return Err(WriteError::Differs),
+            _ if !is_still_valid(replica, invalidations) => return Err(WriteError::Differs),
             Err(kv_repl::WriteError::Unknown) if started.elapsed() < AGREEMENT_TIME_MAX => sleep(MOMENT_PAUSE).await,
             confirmed => return confirmed.map_err(WriteError::Unconfirmed),
         }
     }
+}
+
+/// Whether the state has not been found wrong, or replaced, since `invalidations` were counted.
+pub(super) fn is_still_valid(replica: &Replica<Store>, invalidations: u64) -> bool {
+    replica.stats().state_invalidations() == invalidations && !replica.is_diverged()
 }
 
 fn next_part(backup: &mut Backup) -> Bytes {
@@ -153,5 +151,57 @@ async fn put(place: &Location, name: &str, object: Bytes) -> Result<(), WriteErr
             sent => return Ok(sent?),
         }
         attempt += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use kv_repl::ReplicaConfig;
+    use kv_repl::testing::alter_checkpoint;
+    use kv_repl::transport::memory::MemoryNetwork;
+    use kv_store::{Index, Op};
+
+    use super::*;
+    use crate::archive::place::Address;
+    use crate::backend::testing::PATIENCE;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_copy_of_a_diverged_state_is_discarded_although_the_node_has_recovered() {
+        let (dir, network) = (tempfile::tempdir().unwrap(), MemoryNetwork::new());
+        let open = async |id: u64| {
+            let peers = (1..=3).map(|id: u64| (id, id.to_string()));
+            let config = ReplicaConfig::new(id, dir.path().join(id.to_string()), peers);
+            Replica::<Store>::open(config, network.transport(&id.to_string())).await.unwrap()
+        };
+        let nodes = join_all([1, 2, 3].map(&open)).await;
+        nodes[2].wait_ready(PATIENCE).await.unwrap();
+        ReplicatedStore::from(nodes[2].clone()).put(b"k", b"v").await.unwrap();
+        nodes[2].checkpoint().await.unwrap();
+        join_all(nodes.iter().map(Replica::shutdown)).await;
+        let files = std::fs::read_dir(dir.path().join("3/checkpoints")).unwrap().map(|file| file.unwrap().path());
+        let newest = files.filter(|path| path.extension().is_some_and(|end| end == "checkpoint")).max().unwrap();
+        let delete = Op::Delete { keys: vec![b"k"] }.encode().unwrap();
+        alter_checkpoint(&newest, |store: &mut Store| drop(store.apply(Index::new(1), 0, &delete))).unwrap();
+
+        // Alone, the node cannot learn that its state is wrong.
+        let node = open(3).await;
+        let history = HistoryId { cluster: [1; 32], number: 1 };
+        let wrong = freeze(&node, history.cluster).await.unwrap();
+        let others = join_all([1, 2].map(&open)).await;
+        let started = Instant::now();
+        while node.confirm_state().await.is_err() {
+            assert!(started.elapsed() < PATIENCE, "the state is replaced");
+            sleep(MOMENT_PAUSE).await;
+        }
+
+        let place = Address::Directory(dir.path().join("archive")).open(true).unwrap();
+        let sent = send(node.clone(), place.clone(), history, wrong).await;
+        assert!(matches!(sent, Err(WriteError::Differs)), "{sent:?}");
+        assert_eq!(place.list("").await.unwrap(), [""; 0]);
+        let right = freeze(&node, history.cluster).await.unwrap();
+        send(node.clone(), place.clone(), history, right).await.unwrap();
+        assert_ne!(place.list("").await.unwrap(), [""; 0]);
+        join_all(others.iter().chain([&node]).map(Replica::shutdown)).await;
     }
 }

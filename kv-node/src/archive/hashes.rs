@@ -11,7 +11,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::copy::faults;
+use super::copy::is_still_valid;
 use super::names::{HashName, HistoryId, Object};
 use super::place::Location;
 use super::writer::WriteError;
@@ -42,7 +42,7 @@ impl Hashes {
             return;
         }
         self.next_at = Some(Instant::now() + interval.saturating_mul(HASH_INTERVALS));
-        let (replica, faults_before) = (replica.clone(), faults(replica));
+        let (replica, invalidations) = (replica.clone(), replica.stats().state_invalidations());
         let ((view, hashed), last, _) = replica.copy_for_replay(|store| (store.view(), sum(store)));
         self.sum = hashed;
         self.computing.spawn(async move {
@@ -50,7 +50,7 @@ impl Hashes {
             // A hash of corrupt memory would make a restore refuse the right state.
             let hash_and_audit = move || (view.portable_digest(), view.audited_digest() == view.digest());
             let (hash, is_intact) = spawn_blocking(hash_and_audit).await?;
-            match is_intact && faults(&replica) == faults_before && !replica.is_diverged() {
+            match is_intact && is_still_valid(&replica, invalidations) {
                 true => Ok((HashName { last, hash }, started.elapsed())),
                 false => Err(WriteError::Differs),
             }

@@ -94,6 +94,17 @@ impl Stats {
     pub fn log_sync_range_us(range: usize) -> Option<u64> {
         (range + 1 < LOG_SYNC_RANGES).then(|| 64 << range)
     }
+
+    /// How often this node's state was found wrong or was replaced. If this rises while data is
+    /// copied out of the state, a later [confirmation](crate::Replica::confirm_state) says nothing
+    /// about the copy.
+    ///
+    /// ```
+    /// assert_eq!(kv_repl::Stats::default().state_invalidations(), 0);
+    /// ```
+    pub fn state_invalidations(&self) -> u64 {
+        self.state_differences + self.checkpoints_installed
+    }
 }
 
 /// The live counters behind [`Stats`].

@@ -9,26 +9,22 @@ use crate::types::Index;
 /// A comparison of the state that this node had when it began.
 pub(crate) struct Comparison<S: StateMachine> {
     shared: Arc<Shared<S>>,
-    faults_before: u64,
+    invalidations: u64,
 }
 
 impl<S: StateMachine> Comparison<S> {
     /// Call it before the mark is proposed.
     pub(crate) fn begin(shared: &Arc<Shared<S>>) -> Self {
-        Comparison { shared: Arc::clone(shared), faults_before: faults_of(shared) }
+        Comparison { shared: Arc::clone(shared), invalidations: shared.counters.read().state_invalidations() }
     }
 
     /// Waits until a majority has had the same hash at `mark` or later, or the state is found
     /// wrong. The agreement with a state that was replaced meanwhile does not count.
     pub(crate) async fn agrees_at(self, mark: Index) -> bool {
         let shared = &self.shared;
-        let is_sound = || shared.may_serve() && faults_of(shared) == self.faults_before;
+        let is_sound = || shared.may_serve() && shared.counters.read().state_invalidations() == self.invalidations;
         let mut moved = shared.moved.subscribe();
         let _ = moved.wait_for(|()| shared.agreed() >= mark || !is_sound()).await;
         is_sound()
     }
-}
-
-fn faults_of<S: StateMachine>(shared: &Shared<S>) -> u64 {
-    shared.counters.state_differences.get() + shared.counters.checkpoints_installed.get()
 }
