@@ -7,7 +7,7 @@ use super::replica::Replica;
 use crate::driver::error::WriteError;
 use crate::driver::shared::{Answer, Comparison};
 use crate::driver::traits::StateMachine;
-use crate::types::{Index, kind};
+use crate::types::{Index, Kind, kind};
 
 impl<S: StateMachine> Replica<S> {
     /// Appends a mark to the log, and returns its position. When a replica applies the mark, it
@@ -64,10 +64,14 @@ impl<S: StateMachine> Replica<S> {
     }
 
     async fn append_mark(&self, releases: Option<Index>) -> Result<Index, WriteError> {
-        let command = releases.map_or_else(Bytes::new, |index| Bytes::copy_from_slice(&index.get().to_le_bytes()));
-        match self.replicate(vec![(kind::MARK, command)]).await?.pop() {
+        match self.replicate(vec![mark_entry(releases)]).await?.pop() {
             Some(Answer::Marked(index)) => Ok(index),
             _ => Err(WriteError::Unknown),
         }
     }
+}
+
+/// A mark. With `releases`, the replicas keep no state for it, and release that of the mark there.
+pub(crate) fn mark_entry(releases: Option<Index>) -> (Kind, Bytes) {
+    (kind::MARK, releases.map_or_else(Bytes::new, |index| Bytes::copy_from_slice(&index.get().to_le_bytes())))
 }

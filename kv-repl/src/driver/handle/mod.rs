@@ -8,7 +8,7 @@ mod halt;
 mod leadership;
 pub(crate) mod log_end;
 pub(crate) mod log_lock;
-mod marks;
+pub(crate) mod marks;
 mod membership;
 pub(crate) mod replica;
 mod slow;

@@ -33,6 +33,7 @@ use crate::driver::event_loop::origin::{Submission, Ticket};
 use crate::driver::event_loop::{Inboxes, Parts, Task};
 use crate::driver::events::{CoreSender, NodeEvent};
 use crate::driver::handle::log_lock::{Answers, LockRequest, expect_receipts};
+use crate::driver::handle::marks::mark_entry;
 use crate::driver::handle::replica::room;
 use crate::driver::host::Host;
 use crate::driver::lock::{DerivedCommand, Grant};
@@ -321,7 +322,7 @@ impl<S: StateMachine> SimNode<S> {
     /// As [`Replica::confirm_state`](crate::Replica::confirm_state), without a timeout.
     pub(crate) fn confirm_state(&self) -> impl Future<Output = bool> + use<S> {
         let comparison = Comparison::begin(&self.task.shared);
-        let mark = self.submit_entries(vec![(kind::MARK, Bytes::from_static(&[0; 8]))]);
+        let mark = self.submit_entries(vec![mark_entry(Some(Index::ZERO))]);
         async move {
             match mark.answers.await.ok().and_then(|mut answers| answers.pop()) {
                 Some(Answer::Marked(mark)) => comparison.agrees_at(mark).await,
