@@ -13,7 +13,7 @@ pub(super) enum Mistake {
     UncomparedCopyOwned,
     /// The target writes for an attempt that is over.
     LateWritesAccepted,
-    /// The source's leader does not compare its state with the majority's.
+    /// The source's leader does not compare its frozen state with the majority's.
     UnconfirmedStateReleased,
 }
 

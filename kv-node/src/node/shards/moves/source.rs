@@ -200,11 +200,10 @@ impl Source<'_> {
     }
 
     /// A rehearsal of [`Source::is_confirmed`]: followers that apply late would prolong the freeze.
+    /// It has no timeout, so that they do not get one mark after the other.
     async fn confirms_within(&self, time_max: Duration) -> Result<bool, Failure> {
         let started = Instant::now();
-        if !planted::is(Mistake::UnconfirmedStateReleased) {
-            self.host.confirm_state().await?;
-        }
+        self.host.confirm_state().await?;
         Ok(started.elapsed() <= time_max)
     }
 

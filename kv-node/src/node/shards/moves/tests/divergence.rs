@@ -2,29 +2,29 @@
 //! changes only keys that do not move.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use kv_repl::testing::sim::Cluster;
-use kv_store::{Condition, Expiry, Op, Outcome, slot_of};
+use kv_store::{Condition, Expiry, Op, Outcome};
+use tokio::time::sleep;
 
 use super::clients::{Answer, write};
 use super::workload::under_rules;
-use super::world::{SHARDS_COUNT, World};
-use super::{key, number, settle, simulate};
+use super::world::World;
+use super::{calm_source, number, order_move, settle, simulate};
 use crate::node::shards::moves::host::Host;
-use crate::node::shards::moves::orders;
 use crate::node::shards::moves::planted::{Mistake, PLANTED};
 
-async fn move_a_wrong_key(world: &Arc<World>) {
-    (1..=SHARDS_COUNT).for_each(|shard| world.with_cluster(shard, Cluster::end_faults));
-    settle(world).await;
-    let source = world.leader(1).expect("it has a leader");
-    let key = (0..).map(key).map(String::into_bytes).find(|key| source.local().owns(key)).expect("it has slots");
+/// The leader diverges when its state has been confirmed so many times.
+async fn move_a_wrong_key(world: &Arc<World>, confirmations: u64) {
+    let (source, key) = calm_source(world).await;
     let (condition, deadline) = (Condition::Always, Expiry::None);
     let put = |value| Op::Put { key: &key, value, condition, deadline, want_previous: false };
     assert!(matches!(write(world, &key, put(b"right")).await, Answer::Known(Outcome::Done)));
-    let slots = [slot_of(&key)].into_iter().collect();
-    assert_eq!(source.run(orders::begin_move(&source, &slots, 2, None)).await, Some(Ok(())));
+    order_move(&source, &key).await;
 
+    while world.state.lock().counts.confirmations < confirmations {
+        sleep(Duration::from_millis(1)).await;
+    }
     let wrong = under_rules(put(b"wrong").encode().expect("valid").into(), source.local().rules());
     source.with(|cluster, process| cluster.execute_alone(process, &wrong));
     settle(world).await;
@@ -39,8 +39,12 @@ async fn move_a_wrong_key(world: &Arc<World>) {
 #[test]
 fn heavy_a_diverged_leader_does_not_hand_over_its_keys() {
     let seed = number("KV_SEED").unwrap_or(1);
-    simulate(seed, move_a_wrong_key).unwrap_or_else(|failure| panic!("{failure}"));
+    let diverge_after = |count| simulate(seed, async |world| move_a_wrong_key(world, count).await);
+    // Before the copy, and between the rehearsal and the freeze.
+    for confirmations in [0, 1] {
+        diverge_after(confirmations).unwrap_or_else(|failure| panic!("{failure}"));
+    }
     PLANTED.set(Some(Mistake::UnconfirmedStateReleased));
-    let failure = simulate(seed, move_a_wrong_key).expect_err("the mistake is found");
+    let failure = diverge_after(1).expect_err("the mistake is found");
     assert!(failure.contains("the target has Some(\"wrong\")"), "{failure}");
 }

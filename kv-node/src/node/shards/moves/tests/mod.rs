@@ -25,7 +25,7 @@ use kv_repl::testing::sim::{Cluster, Fault, Report};
 use kv_store::{Slots, slot_of};
 use tokio::time::{Instant, sleep};
 
-use self::node::LATE_MS_MAX;
+use self::node::{LATE_MS_MAX, Node};
 use self::world::{Counts, SHARDS_COUNT, World};
 use super::host::Host;
 use super::orders;
@@ -93,6 +93,21 @@ async fn settle(world: &Arc<World>) {
         }
         sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// Ends all faults. Returns the leader of the first shard, and a key that it owns.
+async fn calm_source(world: &Arc<World>) -> (Node, Vec<u8>) {
+    (1..=SHARDS_COUNT).for_each(|shard| world.with_cluster(shard, Cluster::end_faults));
+    settle(world).await;
+    let source = world.leader(1).expect("it has a leader");
+    let key = (0..).map(key).map(String::into_bytes).find(|key| source.local().owns(key)).expect("it has slots");
+    (source, key)
+}
+
+/// Begins to move the slot of a key to the second shard.
+async fn order_move(source: &Node, key: &[u8]) {
+    let slots = [slot_of(key)].into_iter().collect();
+    assert_eq!(source.run(orders::begin_move(source, &slots, 2, None)).await, Some(Ok(())));
 }
 
 /// The shards are founded, slots move under faults, and all comes to rest.

@@ -152,6 +152,7 @@ impl Host for Node {
     fn confirm_state(&self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async {
             let is_confirmed = timeout(REQUEST_TIME_MAX, self.with(Cluster::confirm_state)).await == Ok(true);
+            self.world.state.lock().counts.confirmations += u64::from(is_confirmed);
             is_confirmed.then_some(()).ok_or_else(|| Failure::interrupted("no majority has this state"))
         })
     }

@@ -47,6 +47,8 @@ pub(super) struct Counts {
     pub(super) operations: u64,
     /// Locks that were seen to expire.
     pub(super) expiries: u64,
+    /// States of sources that a majority has confirmed.
+    pub(super) confirmations: u64,
 }
 
 pub(super) struct Shard {
