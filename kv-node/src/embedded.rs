@@ -49,7 +49,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::auth::passwords::Passwords;
 use crate::backend::embedded::Embedded;
-use crate::backend::starting::Starting;
+use crate::backend::server::ServerBackend;
 use crate::node::Node;
 use crate::node::access::protection::is_loopback;
 use crate::node::options::{About, NodeOptions};
@@ -202,7 +202,7 @@ pub(crate) async fn start(
     let embedded = Arc::new(Embedded::new(Replica::clone(store), &advertised));
     let about =
         About { client_address: address.to_string(), peer_address: String::new(), dir: PathBuf::from(store.dir()) };
-    let node = Node::with_options(Arc::new(Starting::embedded(Arc::clone(&embedded))), about, options);
+    let node = Node::with_options(Arc::new(ServerBackend::embedded(Arc::clone(&embedded))), about, options);
     embedded.exchange_addresses().await;
 
     let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());

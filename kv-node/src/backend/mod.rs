@@ -3,7 +3,7 @@
 //! The replica implements it. The tests of the commands use a replica too, with faults around it.
 
 pub(crate) mod embedded;
-pub(crate) mod starting;
+pub(crate) mod server;
 #[cfg(test)]
 pub(crate) mod testing;
 

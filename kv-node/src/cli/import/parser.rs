@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::rewrite::is;
 use super::shown;
-use crate::backend::starting::Starting;
+use crate::backend::server::ServerBackend;
 use crate::command::{catalog, syntax_error};
 use crate::node::Node;
 use crate::node::client::Client;
@@ -31,7 +31,8 @@ impl Parser {
         let about = About { client_address: String::new(), peer_address: String::new(), dir: Default::default() };
         let options =
             NodeOptions { databases_count: databases_count.try_into().unwrap_or(u32::MAX), ..Default::default() };
-        let mut client = Client::new(0, Node::with_options(Arc::new(Starting::new(NodeId::new(1))), about, options));
+        let mut client =
+            Client::new(0, Node::with_options(Arc::new(ServerBackend::new(NodeId::new(1))), about, options));
         client.node.replication.assume_newest_level();
         // As within the `MULTI` of a batch.
         client.in_transaction_or_script = true;

@@ -56,7 +56,7 @@ use super::print_error;
 use super::settings::units::{bytes, some_bytes, some_milliseconds};
 use super::settings::unknown_variables;
 use crate::archive::{Archive, Archiving};
-use crate::backend::starting::Starting;
+use crate::backend::server::ServerBackend;
 use crate::http;
 use crate::monitor::counters::EARLIER_CORRUPTIONS;
 use crate::node::Node;
@@ -337,10 +337,10 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
     let peers = listen("--peer-listen", &args.peer_listen).await?.remove(0);
     let monitors = listen_if_set("--http", &args.http).await?;
 
-    let starting = Arc::new(Starting::new(NodeId::new(id)));
+    let backend = Arc::new(ServerBackend::new(NodeId::new(id)));
     let about =
         About { client_address: args.listen.to_string(), peer_address: peer_address.to_owned(), dir: args.dir.clone() };
-    let node = Node::with_options(starting.clone(), about, options);
+    let node = Node::with_options(backend.clone(), about, options);
     args.drop_in.set_defaults(&node.slow);
     let shutdown = node.process.shutdown.get_or_init(CancellationToken::new);
     // Answers from the first moment to the last.
@@ -365,7 +365,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
             failure = server.failure() => return Err(ServeError::Stopped(failure)),
         },
     };
-    starting.set_ready(replica.clone());
+    backend.set_ready(replica.clone());
     node.access.reload_rules();
     if is_reachable && !node.access.always_authenticates() {
         tokio::spawn(warn_if_open(node.clone(), replica.clone()));

@@ -8,7 +8,7 @@ use kv_store::KEY_BYTES_MAX;
 use proptest::prelude::*;
 
 use super::{check, talk, talk_to, talk_with};
-use crate::backend::starting::Starting;
+use crate::backend::server::ServerBackend;
 use crate::backend::testing::TestBackend;
 use crate::command::catalog;
 use crate::node::options::NodeOptions;
@@ -137,7 +137,7 @@ fn http_closes_the_connection_and_executes_nothing() {
 
 #[test]
 fn a_loading_node_answers_only_commands_that_need_no_data() {
-    let talk = |sent: &str| talk_to(Arc::new(Starting::new(NodeId::new(1))), sent.as_bytes());
+    let talk = |sent: &str| talk_to(Arc::new(ServerBackend::new(NodeId::new(1))), sent.as_bytes());
     let loading = "-LOADING this node is still loading its data from disk; retry shortly\r\n";
     for refused in ["PING", "GET a", "SET a 1", "DBSIZE", "SCAN 0", "FLUSHALL", "KV.MARK", "KV.HASH 1"] {
         assert_eq!(talk(&format!("{refused}\r\n")), loading, "{refused}");

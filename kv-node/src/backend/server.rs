@@ -18,7 +18,7 @@ use crate::backend::embedded::Embedded;
 use crate::backend::{AnswerCall, Backend, CallRefused, MakeCall, Membership, wall_clock_ms};
 
 /// A replica that may not be ready yet.
-pub(crate) struct Starting {
+pub(crate) struct ServerBackend {
     id: NodeId,
     /// What reads see meanwhile.
     empty: Store,
@@ -29,16 +29,22 @@ pub(crate) struct Starting {
     embedded: Option<Arc<Embedded>>,
 }
 
-impl Starting {
-    pub(crate) fn new(id: NodeId) -> Starting {
-        Starting { id, empty: Store::new([0; 32]), replica: OnceLock::new(), answer: Mutex::default(), embedded: None }
+impl ServerBackend {
+    pub(crate) fn new(id: NodeId) -> ServerBackend {
+        ServerBackend {
+            id,
+            empty: Store::new([0; 32]),
+            replica: OnceLock::new(),
+            answer: Mutex::default(),
+            embedded: None,
+        }
     }
 
     /// The backend of a server within another program.
-    pub(crate) fn embedded(embedded: Arc<Embedded>) -> Starting {
+    pub(crate) fn embedded(embedded: Arc<Embedded>) -> ServerBackend {
         let replica = embedded.replica.clone();
         let id = replica.status().me.id;
-        Starting { replica: OnceLock::from(replica), embedded: Some(embedded), ..Starting::new(id) }
+        ServerBackend { replica: OnceLock::from(replica), embedded: Some(embedded), ..ServerBackend::new(id) }
     }
 
     /// Passes all further requests on to `replica`.
@@ -65,7 +71,7 @@ impl Starting {
     }
 }
 
-impl Backend for Starting {
+impl Backend for ServerBackend {
     fn submit(&self, ops: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<Outcome, WriteError>>> {
         let count = ops.len();
         self.or(|replica| replica.submit(ops), || vec![Err(WriteError::NoLeader); count])
