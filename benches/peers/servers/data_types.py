@@ -26,7 +26,7 @@ import time
 
 import costs
 import shapes
-from servers import RANDOM, ROOT, Cluster, call, free_port, kill, wait_for
+from servers import NO_AUDIT, RANDOM, ROOT, Cluster, call, free_port, kill, wait_for
 
 MILLION = 1_000_000
 REQUESTS = 12_000
@@ -338,7 +338,7 @@ def growth():
         yield lambda: benchmark(port, f"publish {RANDOM} xxx", count, keys=number)
 
     def cost(load, number):
-        with contextlib.closing(Cluster(ROOT)) as cluster, load(cluster.ports[cluster.leader()], number) as run:
+        with contextlib.closing(Cluster(ROOT, options=NO_AUDIT)) as cluster, load(cluster.ports[cluster.leader()], number) as run:
             pids = [process.pid for process in cluster.processes.values()]
             costs.wait_until_idle(pids)
             before = costs.cpu_seconds(pids)

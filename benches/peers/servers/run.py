@@ -36,6 +36,10 @@ from servers import REQUESTS, ROOT, SERVERS, VALUE, Valkey, binary, call
 KEYS = 1_000_000
 # The rows of the chart, if they are measured.
 HEADLINE = ("SET, 64 clients", "SET, 64 clients, pipeline of 16", "GET, 64 clients")
+# The shapes of data in the memory table of `--page`. All of them would take twice as long.
+PAGE_SHAPES = ("strings of 1 byte, keys of 7", "strings of 100 bytes", "strings of 17,000 bytes", "strings of 1 byte with TTLs, keys of 64",
+               "strings after churn", "hashes of 3 fields", "hashes of 1 field with a TTL", "hashes of 130 fields with TTLs",
+               "lists of 10 elements", "one list", "sets of 200 members", "one sorted set", "streams of 5 entries with a group", "one stream")
 
 
 class Case(NamedTuple):
@@ -190,8 +194,9 @@ def measure_page(rounds, seconds):
         failover,
         [*failover, "--loaded"],
         [*failover, "--", "--short-lease-reads"],
-        [*data_types, "--rest", 12, "memory", "scale"],
-        [*data_types, "--keys", KEYS, "scale"],
+        [*data_types, "--rest", 12, "--shapes", f"^({'|'.join(PAGE_SHAPES)})$", "memory"],
+        [*data_types, "--rest", 12, "scale"],
+        [*data_types, "--rest", 12, "--keys", KEYS, "scale"],
         ["benches/shards.py", "--rounds", 25],
     ]
     environment = dict(os.environ, KV_NODE_BINARY=str(binary(ROOT)))

@@ -25,6 +25,8 @@ from delay import DistantCluster  # noqa: E402
 VALUE = b"v" * 128
 SECONDS_MAX = 120
 RANDOM = "__rand_int__"
+# The memory audit works at a fixed rate. It would count towards any workload that it overlaps, and slow the other servers' turns.
+NO_AUDIT = ("--audit-bytes-per-second", "0")
 RATE_LIMITER = ("local c = redis.call('INCR', KEYS[1]) if c == 1 then redis.call('EXPIRE', KEYS[1], ARGV[2]) end "
                 "if c > tonumber(ARGV[1]) then return 0 end return 1")
 # What a job queue does for one job.
@@ -130,7 +132,7 @@ class Kv(RedisLike):
         return "kv " + call(["git", "-C", ROOT, "describe", "--always", "--dirty"]).strip()
 
     def __init__(self, place, nodes, keys):
-        self.cluster = self.cluster_type(ROOT, nodes, place, self.options)
+        self.cluster = self.cluster_type(ROOT, nodes, place, NO_AUDIT + self.options)
         try:
             self.processes = self.cluster.processes.values()
             self.port = self.cluster.ports[self.cluster.leader()]
