@@ -1,17 +1,10 @@
 //! Makes the state of a stopped node wrong, as a software fault or faulty memory could: its
 //! contents are wrong, and its checksums are valid.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use kv_repl::testing::alter_checkpoint;
 use kv_store::{Condition, Deadline, Index, Op, Store};
-
-/// The newest checkpoint in the directory of a node.
-pub(crate) fn newest_checkpoint(node: &Path) -> Option<PathBuf> {
-    let files = std::fs::read_dir(node.join("checkpoints")).ok()?;
-    let paths = files.map(|file| file.expect("readable").path());
-    paths.filter(|path| path.extension().is_some_and(|extension| extension == "checkpoint")).max()
-}
 
 /// Adds pairs with these keys and the value `fault` to a checkpoint.
 pub(crate) fn add_faults(checkpoint: &Path, keys: &[&str]) {

@@ -1,11 +1,12 @@
 //! Promises about `kv-node verify`: it proves that all nodes hold the same state, or names the keys
 //! that differ.
 
+use kv_repl::testing::newest_checkpoint;
 use redis::Commands;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
-use crate::wrong_state::{add_faults, newest_checkpoint};
+use crate::wrong_state::add_faults;
 
 /// `verify` says MATCH when all nodes have the same hash at one index, recomputed from every stored
 /// byte.

@@ -4,13 +4,13 @@
 use std::fs;
 use std::path::Path;
 
-use kv_repl::testing::alter_checkpoint;
+use kv_repl::testing::{alter_checkpoint, newest_checkpoint};
 use kv_store::{HashOp, ListOp, Score, ScoreCondition, SetOp, SortedSetOp, Store};
 use redis::Commands;
 use serde_json::Value;
 
 use super::lead;
-use super::wrong_state::{add_faults, newest_checkpoint};
+use super::wrong_state::add_faults;
 use crate::cluster::resp::{Connection, Reply, several};
 use crate::cluster::{Cluster, eventually, run_kv_node};
 

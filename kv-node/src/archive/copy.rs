@@ -158,7 +158,7 @@ async fn put(place: &Location, name: &str, object: Bytes) -> Result<(), WriteErr
 mod tests {
     use futures::future::join_all;
     use kv_repl::ReplicaConfig;
-    use kv_repl::testing::alter_checkpoint;
+    use kv_repl::testing::{alter_checkpoint, newest_checkpoint};
     use kv_repl::transport::memory::MemoryNetwork;
     use kv_store::{Index, Op};
 
@@ -179,8 +179,7 @@ mod tests {
         ReplicatedStore::from(nodes[2].clone()).put(b"k", b"v").await.unwrap();
         nodes[2].checkpoint().await.unwrap();
         join_all(nodes.iter().map(Replica::shutdown)).await;
-        let files = std::fs::read_dir(dir.path().join("3/checkpoints")).unwrap().map(|file| file.unwrap().path());
-        let newest = files.filter(|path| path.extension().is_some_and(|end| end == "checkpoint")).max().unwrap();
+        let newest = newest_checkpoint(&dir.path().join("3")).unwrap();
         let delete = Op::Delete { keys: vec![b"k"] }.encode().unwrap();
         alter_checkpoint(&newest, |store: &mut Store| drop(store.apply(Index::new(1), 0, &delete))).unwrap();
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::driver::checkpoint::file;
 use crate::driver::traits::StateMachine;
@@ -16,12 +16,8 @@ use crate::driver::traits::StateMachine;
 /// node.write("alice 5".to_owned()).await?;
 /// node.checkpoint().await?;
 /// node.shutdown().await;
-/// for file in std::fs::read_dir(config.dir.join("checkpoints"))? {
-///     let path = file?.path();
-///     if path.extension().is_some_and(|extension| extension == "checkpoint") {
-///         testing::alter_checkpoint::<Ledger>(&path, |ledger| ledger.0.clear())?;
-///     }
-/// }
+/// let newest = testing::newest_checkpoint(&config.dir).expect("it has just been written");
+/// testing::alter_checkpoint::<Ledger>(&newest, |ledger| ledger.0.clear())?;
 /// let node = Replica::<Ledger>::open(config, network.transport("one")).await?;
 /// assert!(node.local(|ledger, _| ledger.0.is_empty()), "the change went unnoticed");
 #[doc = include_str!("../doc/end.md")]
@@ -36,4 +32,14 @@ pub fn alter_checkpoint<S: StateMachine>(path: &Path, alter: impl FnOnce(&mut S)
     let mut altered = Vec::new();
     file::write::<S>(machine.view(), &meta, &mut altered)?;
     fs::write(path, altered)
+}
+
+/// The newest checkpoint in the data directory of a node. [`alter_checkpoint`] has an example.
+///
+/// ```
+/// assert_eq!(kv_repl::testing::newest_checkpoint("no/such/node".as_ref()), None);
+/// ```
+pub fn newest_checkpoint(dir: &Path) -> Option<PathBuf> {
+    let paths = fs::read_dir(dir.join("checkpoints")).ok()?.flatten().map(|file| file.path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "checkpoint")).max()
 }

@@ -7,7 +7,7 @@
 //! | [`conformance`] | checks a state machine or a log of your own |
 //! | [`MemoryLog`], [`Counter`] | a log without a disk, and a small state machine |
 //! | [`use_clock`], [`limit_machine_level`] | a time that a test sets, and a node of an older version |
-//! | [`alter_checkpoint`] | makes the state of a stopped node wrong |
+//! | [`newest_checkpoint`], [`alter_checkpoint`] | make the state of a stopped node wrong |
 
 pub mod conformance;
 mod control;
@@ -21,7 +21,7 @@ mod summary;
 
 pub use control::{ManualClock, limit_machine_level, use_clock};
 pub use counter::Counter;
-pub use divergence::alter_checkpoint;
+pub use divergence::{alter_checkpoint, newest_checkpoint};
 #[doc(hidden)]
 pub use ledger::Ledger;
 pub use memory_log::MemoryLog;
