@@ -95,10 +95,14 @@ async fn settle(world: &Arc<World>) {
     }
 }
 
-/// Ends all faults. Returns the leader of the first shard, and a key that it owns.
-async fn calm_source(world: &Arc<World>) -> (Node, Vec<u8>) {
+async fn calm_down(world: &Arc<World>) {
     (1..=SHARDS_COUNT).for_each(|shard| world.with_cluster(shard, Cluster::end_faults));
     settle(world).await;
+}
+
+/// Ends all faults. Returns the leader of the first shard, and a key that it owns.
+async fn calm_source(world: &Arc<World>) -> (Node, Vec<u8>) {
+    calm_down(world).await;
     let source = world.leader(1).expect("it has a leader");
     let key = (0..).map(key).map(String::into_bytes).find(|key| source.local().owns(key)).expect("it has slots");
     (source, key)
@@ -113,8 +117,7 @@ async fn order_move(source: &Node, key: &[u8]) {
 /// The shards are founded, slots move under faults, and all comes to rest.
 async fn play(world: &Arc<World>) {
     world.pause(if world.below(3) == 0 { 5000 } else { 1 }).await;
-    (1..=SHARDS_COUNT).for_each(|shard| world.with_cluster(shard, Cluster::end_faults));
-    settle(world).await;
+    calm_down(world).await;
 
     let calm_ms_max = [2000, 8000, 16_000][world.below(3) as usize];
     let end = Instant::now() + FAULTS_TIME;
