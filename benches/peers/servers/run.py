@@ -2,7 +2,7 @@
 """Measures this store beside Valkey, Redis and etcd, and prints tables for docs/benchmarks.md.
 
     benches/peers/servers/run.py                   throughput, latency, and what each request costs
-    benches/peers/servers/run.py --page            every table of that page and its chart, in one or two hours
+    benches/peers/servers/run.py --page            every table of that page and its chart, in about 90 minutes
     benches/peers/servers/run.py --grow clients    how they change with 1 to 1,024 clients
     benches/peers/servers/run.py --grow nodes      ... with 1, 3, 5 and 7 nodes
     benches/peers/servers/run.py --grow keys       ... with ten thousand to ten million keys
@@ -35,7 +35,7 @@ from servers import REQUESTS, ROOT, SERVERS, VALUE, Valkey, binary, call
 
 KEYS = 1_000_000
 # The rows of the chart, if they are measured.
-HEADLINE = ("SET, 64 clients", "SET, 64 clients, pipeline of 16", "GET, 64 clients")
+HEADLINE = ("SET, 256 clients", "SET, 64 clients, pipeline of 16", "GET, 64 clients")
 # The shapes of data in the memory table of `--page`. All of them would take twice as long.
 PAGE_SHAPES = ("strings of 1 byte, keys of 7", "strings of 100 bytes", "strings of 17,000 bytes", "strings of 1 byte with TTLs, keys of 64",
                "strings after churn", "hashes of 3 fields", "hashes of 1 field with a TTL", "hashes of 130 fields with TTLs",
