@@ -49,11 +49,12 @@ fn a_node_with_a_damaged_log_is_not_ready_until_others_repair_it() {
     let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
     let leader = cluster.leader();
     let mut client = cluster.client(leader);
-    // Without sound entries after it, the node would begin again as a new member.
+    // Without intact batches after the damaged one, the node would rejoin as a new member. A
+    // follower that lags writes several entries in one batch.
     for (key, value) in [("key", "<some value>"), ("later", "1"), ("last", "2")] {
         redis::cmd("SET").arg(key).arg(value).exec(&mut client).expect("confirmed");
+        cluster.settle_on_disks();
     }
-    cluster.settle_on_disks();
     (1..=3).for_each(|id| cluster.kill(id));
     damage(&cluster.dir(1).join("log"), "<some value>");
     cluster.run_with(1, &["--http", &format!("127.0.0.1:{}", ports[0])]);
