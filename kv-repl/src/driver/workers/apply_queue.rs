@@ -7,6 +7,7 @@
 //! machine [marks as slow](StateMachine::is_slow). The order of the log is kept: the event loop
 //! applies nothing while the thread has unfinished tasks.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -28,15 +29,30 @@ const FEW_ENTRIES_TIME_MAX: Duration = Duration::from_micros(400);
 const FEW_ENTRIES: u32 = 64;
 /// Most bytes of committed entries that wait for the thread in memory. Further entries are read
 /// from the log again.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+const WAITING_BYTES_MAX: usize = 32 << 20;
 /// How long the thread waits for another task.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// The event loop's side of the queue.
 pub(crate) struct ApplyQueue<S: StateMachine, R: LogReader> {
     /// Tasks for the thread. `None` if there is no thread: then this applies all entries itself.
-    tasks: Option<Worker<ApplyTask<S>>>,
+    tasks: Option<Worker<Queued<S>>>,
     common: Arc<Common<S, R>>,
+    /// The queued overflow that is not known to be durable, oldest first.
+    unsynced: VecDeque<Arc<Overflow>>,
+}
+
+enum Queued<S> {
+    Task(ApplyTask<S>),
+    Overflow(Arc<Overflow>),
+}
+
+/// Committed entries beyond [`WAITING_BYTES_MAX`]. They stay in memory only until they can be read
+/// from the log: a follower that catches up receives entries that are committed already.
+struct Overflow {
+    first: Index,
+    last: Index,
+    pieces: Mutex<Option<Vec<Entries>>>,
 }
 
 /// The data that the event loop and the thread share.
@@ -61,50 +77,75 @@ impl<S: StateMachine, R: LogReader> ApplyQueue<S, R> {
         let common = Arc::new(Common::new(applier));
         // When the node has stopped, for whatever reason, its files must be free.
         let finishing = Finishing(common.clone());
-        let (tasks, ending) = Worker::new("apply", core, LINGER, move |task: Option<ApplyTask<S>>| {
-            task.map_or(Ok(()), |task| finishing.0.work(task))
+        let (tasks, ending) = Worker::new("apply", core, LINGER, move |queued: Option<Queued<S>>| {
+            queued.map_or(Ok(()), |queued| finishing.0.work(queued))
         });
-        (ApplyQueue { tasks: Some(tasks), common }, ending)
+        (ApplyQueue { tasks: Some(tasks), common, unsynced: VecDeque::new() }, ending)
     }
 
     /// A queue without a thread, for the simulator.
     #[cfg(feature = "testing")]
     pub(crate) fn without_thread(mut applier: Applier<S, R>) -> Self {
         applier.checkpointer.without_thread();
-        ApplyQueue { tasks: None, common: Arc::new(Common::new(applier)) }
+        ApplyQueue { tasks: None, common: Arc::new(Common::new(applier)), unsynced: VecDeque::new() }
     }
 
     /// Applies committed entries, here or on the thread. Entries up to `durable` can also be read
     /// from the log.
-    pub(crate) fn apply(&self, pieces: Vec<Entries>, durable: Index) -> Result<(), String> {
+    pub(crate) fn apply(&mut self, pieces: Vec<Entries>, durable: Index) -> Result<(), String> {
         let first = pieces.first().and_then(|piece| piece.first()).map(Entry::index);
         let last = pieces.last().and_then(|piece| piece.last()).map(Entry::index);
         let Some((first, last)) = first.zip(last) else { return Ok(()) };
         if self.tasks.is_none() {
             return self.push(ApplyTask::Entries(pieces));
         }
+        self.release_up_to(durable);
         if self.common.unfinished.load(Ordering::Acquire) == 0 {
             let mut timed = self.common.applier.lock();
             if timed.is_brief(count(&pieces)) && !pieces.iter().flatten().any(is_slow::<S>) {
                 return timed.work(ApplyTask::Entries(pieces), false);
             }
         }
-        let is_much = self.common.waiting_bytes.load(Ordering::Relaxed) > WAITING_BYTES_MAX;
-        if is_much && last <= durable {
-            self.push(ApplyTask::Stored { first, last })
-        } else {
+        if self.common.waiting_bytes.load(Ordering::Relaxed) <= WAITING_BYTES_MAX {
             self.common.waiting_bytes.fetch_add(bytes(&pieces), Ordering::Relaxed);
-            self.push(ApplyTask::Entries(pieces))
+            return self.push(ApplyTask::Entries(pieces));
         }
+        let overflow = Arc::new(Overflow { first, last, pieces: Mutex::new(Some(pieces)) });
+        self.unsynced.push_back(overflow.clone());
+        self.release_up_to(durable);
+        self.enqueue(Queued::Overflow(overflow))
     }
 
     /// Gives a task to the thread. Without a thread, carries it out here.
     pub(crate) fn push(&self, task: ApplyTask<S>) -> Result<(), String> {
-        let Some(tasks) = &self.tasks else { return self.common.applier.lock().work(task, false) };
+        self.enqueue(Queued::Task(task))
+    }
+
+    fn enqueue(&self, queued: Queued<S>) -> Result<(), String> {
+        let Some(tasks) = &self.tasks else { return self.common.applier.lock().work(queued.into_task(), false) };
         self.common.unfinished.fetch_add(1, Ordering::Relaxed);
         // If the thread has failed, its `NodeEvent::Failed` stops the node.
-        tasks.push(task);
+        tasks.push(queued);
         Ok(())
+    }
+
+    /// Frees the overflow that the log has.
+    fn release_up_to(&mut self, durable: Index) {
+        while let Some(overflow) = self.unsynced.pop_front_if(|overflow| overflow.last <= durable) {
+            overflow.pieces.lock().take();
+        }
+    }
+}
+
+impl<S> Queued<S> {
+    fn into_task(self) -> ApplyTask<S> {
+        match self {
+            Queued::Task(task) => task,
+            Queued::Overflow(overflow) => {
+                let stored = ApplyTask::Stored { first: overflow.first, last: overflow.last };
+                overflow.pieces.lock().take().map_or(stored, ApplyTask::Entries)
+            }
+        }
     }
 }
 
@@ -118,9 +159,9 @@ impl<S: StateMachine, R: LogReader> Common<S, R> {
     }
 
     /// Carries out a task on the thread.
-    fn work(&self, task: ApplyTask<S>) -> Result<(), String> {
-        let bytes = if let ApplyTask::Entries(pieces) = &task { bytes(pieces) } else { 0 };
-        self.applier.lock().work(task, true)?;
+    fn work(&self, queued: Queued<S>) -> Result<(), String> {
+        let bytes = if let Queued::Task(ApplyTask::Entries(pieces)) = &queued { bytes(pieces) } else { 0 };
+        self.applier.lock().work(queued.into_task(), true)?;
         self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.unfinished.fetch_sub(1, Ordering::Release);
         Ok(())
@@ -171,7 +212,7 @@ fn bytes(pieces: &[Entries]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::RangeInclusive;
+    use std::ops::{Range, RangeInclusive};
 
     use kv_wal::fs::RealFs;
     use tempfile::TempDir;
@@ -181,14 +222,40 @@ mod tests {
     use crate::driver::checkpoint::directory::CheckpointDir;
     use crate::driver::events::NodeEvent;
     use crate::driver::shared::Shared;
-    use crate::driver::test_util::{Counter, Reset, entry, state_at};
-    use crate::types::NodeId;
+    use crate::driver::test_util::{Counter, entry, state_at};
+    use crate::driver::traits::LogError;
+    use crate::types::{EntryId, NodeId};
 
-    type Queue = ApplyQueue<Counter, Reset>;
+    type Queue = ApplyQueue<Counter, EndlessLog>;
+
+    /// A log of no-ops that notes which of them are read.
+    #[derive(Clone, Default)]
+    struct EndlessLog(Arc<Mutex<Vec<u64>>>);
+
+    impl LogReader for EndlessLog {
+        fn read(&self, range: Range<Index>, _bytes_max: usize) -> Result<Vec<Entry>, LogError> {
+            let indexes = range.start.get()..range.end.get();
+            self.0.lock().extend(indexes.clone());
+            Ok(indexes.map(|at| entry(at, kind::NOOP, b"")).collect())
+        }
+
+        fn base(&self) -> EntryId {
+            EntryId::ZERO
+        }
+
+        fn last(&self) -> EntryId {
+            entry(u32::MAX.into(), kind::NOOP, b"").id()
+        }
+
+        fn term_runs(&self) -> Vec<EntryId> {
+            Vec::new()
+        }
+    }
 
     struct Running {
         queue: Queue,
         ending: Ending,
+        log: EndlessLog,
         shared: Arc<Shared<Counter>>,
         events: UnboundedReceiver<NodeEvent>,
         _dir: TempDir,
@@ -199,10 +266,10 @@ mod tests {
         let shared = Arc::new(Shared::new(state_at(0)));
         let checkpoints = CheckpointDir::open(dir.path(), Arc::new(RealFs)).expect("opens");
         let (core, events) = CoreSender::channel();
-        let me = (NodeId::new(1), 1);
-        let applier = Applier::new(shared.clone(), Reset, checkpoints, core.clone(), me, u64::MAX);
+        let (me, log) = ((NodeId::new(1), 1), EndlessLog::default());
+        let applier = Applier::new(shared.clone(), log.clone(), checkpoints, core.clone(), me, u64::MAX);
         let (queue, ending) = ApplyQueue::start(applier, core);
-        Running { queue, ending, shared, events, _dir: dir }
+        Running { queue, ending, log, shared, events, _dir: dir }
     }
 
     fn entries(range: RangeInclusive<u64>) -> Vec<Entries> {
@@ -217,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_short_batch_is_applied_before_the_call_returns() {
-        let running = start();
+        let mut running = start();
         set_each(&running.queue, Duration::from_nanos(1));
         running.queue.apply(entries(1..=8), Index::ZERO).expect("applied");
         assert_eq!(running.shared.applied(), Index::new(8));
@@ -237,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_long_batch_or_one_of_unknown_length_goes_to_the_thread() {
-        let running = start();
+        let mut running = start();
         // The thread cannot work while this lock is held.
         let mut held = running.queue.common.applier.lock();
         assert!(!held.is_brief(1));
@@ -278,12 +345,21 @@ mod tests {
     }
 
     #[test]
-    fn entries_beyond_the_limit_are_read_from_the_log_again() {
-        let running = start();
-        running.queue.common.waiting_bytes.store(WAITING_BYTES_MAX + 1, Ordering::Relaxed);
-        running.queue.apply(entries(1..=3), Index::new(3)).expect("queued");
-        drop(running.queue);
-        (running.ending)();
-        assert_eq!(running.shared.applied(), Index::ZERO, "this log no longer has them");
+    fn entries_beyond_the_limit_are_read_from_the_log_once_they_are_durable() {
+        for (durable, read_last) in [(2, 0), (3, 3), (6, 6)] {
+            let mut running = start();
+            let common = running.queue.common.clone();
+            common.waiting_bytes.store(WAITING_BYTES_MAX + 1, Ordering::Relaxed);
+            // As if the thread were busy with a long task.
+            let busy = common.applier.lock();
+            common.unfinished.fetch_add(1, Ordering::Relaxed);
+            running.queue.apply(entries(1..=3), Index::ZERO).expect("queued");
+            running.queue.apply(entries(4..=6), Index::new(durable)).expect("queued");
+            drop(busy);
+            drop(running.queue);
+            (running.ending)();
+            assert_eq!(running.shared.applied(), Index::new(6));
+            assert_eq!(*running.log.0.lock(), Vec::from_iter(1..=read_last));
+        }
     }
 }
