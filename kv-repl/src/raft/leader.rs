@@ -526,7 +526,7 @@ impl Sending<'_> {
             peer.need_snapshot(self.log.base().index, self.now + self.options.heartbeat_interval);
         }
         let last = self.log.last().index;
-        while peer.has_window(self.options.inflight_messages_max) {
+        while peer.has_window(self.log, self.options) {
             let is_probe = matches!(peer.progress, Progress::Probe { .. });
             if !is_probe && peer.next_index > last {
                 break;

@@ -40,7 +40,8 @@ pub struct Options {
     /// message under load. Followers learn it that much later, unless their clients wait for it, or
     /// it is the only new commit for that long.
     pub commit_delay_max: Duration,
-    /// AppendEntries messages with entries in flight to one follower, at most.
+    /// AppendEntries messages with entries in flight to one follower, at most. A quarter of that
+    /// while the entries come from the disk.
     pub inflight_messages_max: usize,
     /// Bytes of entries in one AppendEntries, at most [`PROPOSAL_BYTES_MAX`]. One entry is sent
     /// however large it is.

@@ -335,8 +335,11 @@ impl Peer {
         }
     }
 
-    /// Whether another message with entries can be sent now.
-    pub(super) fn has_window(&self, messages_max: usize) -> bool {
+    /// Whether another message with entries can be sent now. A follower that catches up from the
+    /// disk gets only full messages, which it holds several times in memory until they are durable.
+    pub(super) fn has_window(&self, log: &Log, options: &Options) -> bool {
+        let all = options.inflight_messages_max;
+        let messages_max = if self.next_index < log.tail_first() { (all / 4).max(2).min(all) } else { all };
         match &self.progress {
             Progress::Probe { is_sent } => !is_sent,
             Progress::Replicate { in_flight, reading } => reading.is_none() && in_flight.len() < messages_max,
@@ -423,16 +426,20 @@ mod tests {
         assert_eq!((peer.match_index, peer.next_index), (index(6), index(10)));
     }
 
+    fn has_window(peer: &Peer, inflight_messages_max: usize) -> bool {
+        peer.has_window(&log(), &Options { inflight_messages_max, ..Options::default() })
+    }
+
     #[test]
     fn one_acknowledgement_frees_all_messages_before_it() {
         let mut peer = replicating(2);
         for last in [4, 6, 9] {
-            assert!(peer.has_window(3));
+            assert!(has_window(&peer, 3));
             peer.sent(index(last), NOW);
         }
-        assert!(!peer.has_window(3));
+        assert!(!has_window(&peer, 3));
         peer.acknowledged(index(6), &log());
-        assert!(peer.has_window(2));
+        assert!(has_window(&peer, 2));
     }
 
     /// Its disk hangs after entry 6, and then works again.

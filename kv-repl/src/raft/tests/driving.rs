@@ -1,11 +1,11 @@
 //! What the driver can rely on when it calls the core's methods.
 
-use super::lone::{SECOND, append, durable_at, elected, follower, heartbeat, outputs};
+use super::lone::{SECOND, append, durable_at, elected, elected_with, follower, heartbeat, outputs};
 use super::sim::member;
-use super::{id, index};
+use super::{entries, id, index};
 use crate::message::{InstallSnapshot, InstallSnapshotReply, Message, Proposal, SnapshotResult, VoteReply};
 use crate::raft::progress::{Peer, Progress, SnapshotTransfer};
-use crate::raft::{Options, ProposeError, Raft, Role, SnapshotProgress};
+use crate::raft::{LogRead, LogReadResult, Options, Output, ProposeError, Raft, Role, SnapshotProgress};
 use crate::types::{EntryId, Incarnation, Index, Member, kind};
 
 const NOW: std::time::Duration = SECOND.saturating_mul(3);
@@ -37,6 +37,28 @@ fn proposals_between_two_polls_are_one_message_to_each_peer() {
     }
     let (sent, _) = outputs(&mut raft, NOW);
     assert_eq!(sent.iter().map(|message| message.entries().len()).collect::<Vec<_>>(), [2, 2]);
+}
+
+#[test]
+fn a_follower_that_catches_up_from_the_disk_has_a_smaller_window() {
+    let mut raft = elected_with(Options { tail_bytes_max: 0, ..Options::default() });
+    raft.propose(NOW, 0, &vec![command(); 100]).expect("it leads");
+    outputs(&mut raft, NOW);
+    durable_at(&mut raft, 2, 106);
+    outputs(&mut raft, NOW);
+    let mut reads_after = |acknowledged| {
+        durable_at(&mut raft, 1, acknowledged);
+        let mut reads = Vec::new();
+        while let Some(output) = raft.poll_output() {
+            let Output::ReadLog(read) = output else { continue };
+            reads.push(read.from.get());
+            let result = LogReadResult::Entries(entries(2, read.from.get()..=read.from.get()).into());
+            raft.handle_log_read(NOW, LogRead { peer: read.peer, token: read.token, result });
+        }
+        reads
+    };
+    assert_eq!(reads_after(6), Vec::from_iter(7..=14));
+    assert_eq!(reads_after(8), [15, 16]);
 }
 
 #[test]
