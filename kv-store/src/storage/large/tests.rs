@@ -103,10 +103,21 @@ proptest! {
             assert_eq!(earlier.0.as_ref().sum_under(&secret()), earlier.0.as_ref().sum(&secret()));
         }
         if let (LargeBuf::Trees(members), Kind::SortedSet, 3..) = (&large, kind, twin.len()) {
-            let inner = twin.clone().into_iter().skip(1).take(twin.len() - 2).collect();
-            check(LargeRef::Trees(&members.slice(1..twin.len() as u64 - 1)), &inner);
+            let len = twin.len();
+            for ranks in [0..len, 1..len - 1, len / 3..len, len / 2..len / 2 + 1] {
+                let part = twin.clone().into_iter().skip(ranks.start).take(ranks.len()).collect();
+                check(LargeRef::Trees(&members.slice(ranks.start as u64..ranks.end as u64)), &part);
+            }
         }
     }
+}
+
+#[test]
+fn a_slice_of_all_members_shares_the_index() {
+    let mut set = LargeBuf::new(Kind::SortedSet, &secret());
+    (0..1000u16).for_each(|number| set.insert(&Score::new(number.into()).unwrap().key(&number.to_be_bytes()), b""));
+    let LargeBuf::Trees(set) = set else { panic!("it is too large to be flat") };
+    assert!(!set.slice(0..1000).owns_at_least(1));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::base::kind::Kind;
 use crate::storage::corruption::Corruption;
 use crate::storage::digest::{RangeDigest, Secret, Sum};
 use crate::storage::stream_records;
-use crate::storage::tree::{Builder, Tree};
+use crate::storage::tree::Tree;
 use crate::storage::value::StoredValueRef;
 use crate::storage::window::Window;
 
@@ -122,12 +122,15 @@ impl Collection {
 
     /// A sorted set with only the members of these ranks. It shares their leaves.
     pub(crate) fn slice(&self, ranks: Range<u64>) -> Collection {
-        let mut trees = Trees::clone(&self.0);
-        let members = trees.keyed.as_mut().expect("the ranks exist");
-        members.remove_ranks(ranks.end..members.total().count);
-        members.remove_ranks(0..ranks.start);
-        let key_at = |rank| Some(self.keyed()?.nth(rank)?.0);
-        trees.filter_index(key_at(ranks.start).unwrap_or_default(), key_at(ranks.end), true);
+        let (mut trees, total_count) = (Trees::clone(&self.0), self.total().count);
+        let outside = [ranks.end..total_count, 0..ranks.start];
+        if is_worth_reindexing(total_count - (ranks.end - ranks.start), total_count) {
+            trees.filter_index(self.keyed().expect("the ranks exist"), ranks, true);
+            let members = trees.keyed.as_mut().expect("the ranks exist");
+            outside.into_iter().for_each(|ranks| members.remove_ranks(ranks));
+        } else {
+            outside.into_iter().for_each(|ranks| trees.remove_keyed(ranks));
+        }
         trees.into()
     }
 
@@ -259,9 +262,8 @@ impl Trees {
             let (kind, secret, index) = (self.kind, self.secret.clone(), self.index.take());
             return drop(Trees { kind, secret, numbered: None, keyed: Some(keyed), index });
         }
-        if self.kind == Kind::SortedSet && count > total_count / REINDEXED_FROM_ONE_IN {
-            let key_at = |rank| keyed.nth(rank).map(|(key, _)| key);
-            self.filter_index(key_at(ranks.start).unwrap_or_default(), key_at(ranks.end), false);
+        if self.kind == Kind::SortedSet && is_worth_reindexing(count, total_count) {
+            self.filter_index(&keyed, ranks.clone(), false);
         } else if let Some(index) = &mut self.index {
             let indexed =
                 keyed.range_of_ranks(ranks.clone()).filter_map(|(key, old)| index_entry(self.kind, key, &old));
@@ -273,19 +275,17 @@ impl Trees {
         self.keyed = Some(keyed);
     }
 
-    /// Keeps in the index of a sorted set the members with keys from `from` on and before `to`, or
-    /// the others. This is one pass in order, which beats a lookup for each.
-    fn filter_index(&mut self, from: &[u8], to: Option<&[u8]>, keeps_inside: bool) {
+    /// Keeps in the index of a sorted set those of its `members` that have these ranks, or the
+    /// others.
+    fn filter_index(&mut self, members: &Tree, ranks: Range<u64>, keeps_inside: bool) {
         let Some(index) = self.index.take() else { return };
-        let (mut kept, mut key) = (Builder::new(None), Vec::new());
-        for (named, score) in index.range(b"", None) {
-            key.clear();
-            [score.value, &named[NAME_HASH_BYTES..]].into_iter().for_each(|part| key.extend_from_slice(part));
-            if (from <= &key[..] && to.is_none_or(|to| &key[..] < to)) == keeps_inside {
-                assert!(kept.push(named, &score), "the index is in order");
-            }
-        }
-        self.index = Some(kept.finish());
+        let member_at = |rank| members.nth(rank).and_then(|(key, _)| key.split_first_chunk()).expect("the rank exists");
+        let [first, last] =
+            [ranks.start, ranks.end - 1].map(member_at).map(|(score, name)| (u64::from_be_bytes(*score), name));
+        self.index = Some(index.filtered(|named, score| {
+            let score = u64::from_be_bytes(score.try_into().expect("the index holds scores"));
+            (first..=last).contains(&(score, &named[NAME_HASH_BYTES..])) == keeps_inside
+        }));
         if index.owns_at_least(FREED_ELSEWHERE_MIN) {
             free_elsewhere(index);
         }
@@ -304,6 +304,11 @@ impl Drop for Trees {
             free_elsewhere((self.numbered.take(), self.keyed.take(), self.index.take()));
         }
     }
+}
+
+/// Whether a pass over the index of a sorted set beats a lookup for each member that is removed.
+fn is_worth_reindexing(removed_count: u64, total_count: u64) -> bool {
+    removed_count > total_count / REINDEXED_FROM_ONE_IN
 }
 
 /// Drops something on another thread, or here if none can be started.

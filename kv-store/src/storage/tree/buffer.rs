@@ -54,11 +54,6 @@ impl Buffer {
         &mut self.own_room()[range.start..end]
     }
 
-    /// Removes all bytes, and keeps the memory.
-    pub(super) fn clear(&mut self) {
-        self.len = 0;
-    }
-
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.room.len()

@@ -6,25 +6,23 @@ use kv_wal::Index;
 use triomphe::Arc;
 
 use super::hashing::{BATCH_LEAVES, Hashing};
-use super::leaf::Leaf;
+use super::leaf::OpenLeaf;
 use super::remove::refill;
 use super::sorted::Sorted;
 use super::{INNER_CHILDREN_MAX, LEAF_PAIRS_MAX, Node, Subtree, Tree, fill};
 use crate::base::version::Version;
 use crate::storage::chunks::Chunks;
-use crate::storage::digest::{RangeDigest, Secret, Sum};
+use crate::storage::digest::{RangeDigest, Secret};
 use crate::storage::value::StoredValueRef;
 
-const LEAF_PAIRS: usize = fill::usual(LEAF_PAIRS_MAX);
+pub(super) const LEAF_PAIRS: usize = fill::usual(LEAF_PAIRS_MAX);
 const INNER_CHILDREN: usize = fill::usual(INNER_CHILDREN_MAX);
 
 /// Receives pairs in key order, and builds a tree from them.
 #[derive(Debug)]
 pub(crate) struct Builder {
     secret: Option<Secret>,
-    /// The leaf that is being filled. Its memory is reused, and finished leaves get only as much as
-    /// they need.
-    open: Leaf,
+    open: OpenLeaf,
     /// Finished leaves that are not hashed yet. Their digests are still zero.
     closed: Vec<Subtree>,
     hashing: Hashing,
@@ -32,23 +30,22 @@ pub(crate) struct Builder {
 
 impl Builder {
     pub(crate) fn new(secret: Option<Secret>) -> Builder {
-        Builder { hashing: Hashing::new(secret.clone()), secret, open: Leaf::new(), closed: Vec::new() }
+        Builder { hashing: Hashing::new(secret.clone()), secret, open: OpenLeaf::new(), closed: Vec::new() }
     }
 
     /// Adds a pair. Returns `false`, and does not add it, if its key is not after the previous one.
     #[must_use]
     pub(crate) fn push(&mut self, key: &[u8], pair: &StoredValueRef<'_>) -> bool {
-        let count = self.open.count();
-        if count > 0 && self.open.key(count - 1) >= key {
+        if self.open.last_key() >= Some(key) {
             return false;
         }
-        if count == LEAF_PAIRS {
+        if self.open.count() == LEAF_PAIRS {
             self.close_leaf();
         }
         // It is hashed with its leaf.
         let chunks = pair.is_chunked().then(|| Chunks::new(pair.value.to_vec(), None));
         let pair = chunks.as_ref().map_or(*pair, |chunks| pair.with_chunks(chunks));
-        self.open.insert(self.open.count(), key, &pair, Sum::ZERO);
+        self.open.push(key, &pair);
         true
     }
 
@@ -59,13 +56,11 @@ impl Builder {
         }
         self.close_leaf();
         self.hashing.take(self.closed);
-        let mut leaves = self.hashing.finish();
-        refill_last(&mut leaves, self.secret.as_ref());
-        Tree { root: root_above(leaves, self.secret.as_ref()), secret: self.secret }
+        Tree { root: root_of_leaves(self.hashing.finish(), self.secret.as_ref()), secret: self.secret }
     }
 
     fn close_leaf(&mut self) {
-        let node = Node::Leaf(self.open.take());
+        let node = Node::Leaf(self.open.close());
         self.closed.push(Subtree { from: node.from(), digest: RangeDigest::default(), node: Arc::new(node) });
         if self.closed.len() == BATCH_LEAVES {
             self.hashing.take(mem::take(&mut self.closed));
@@ -110,6 +105,12 @@ impl UnsortedBuilder {
         }
         Some(builder.finish())
     }
+}
+
+/// The root of a tree with these leaves, of which only the last may be underfull.
+pub(super) fn root_of_leaves(mut leaves: Vec<Subtree>, secret: Option<&Secret>) -> Subtree {
+    refill_last(&mut leaves, secret);
+    root_above(leaves, secret)
 }
 
 /// The root of a tree with these nodes, which have the same depth.

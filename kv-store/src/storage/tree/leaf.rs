@@ -14,6 +14,8 @@
 //! change of `records` moves it back. So a write during a checkpoint needs memory for one record,
 //! and not for all of its leaf.
 
+mod open;
+
 use std::mem;
 use std::ops::Range;
 
@@ -24,8 +26,10 @@ use super::heads::Heads;
 use super::places::Places;
 use super::{LEAF_PAIRS_MAX, Large, fill, record, sorted};
 use crate::storage::digest::{RangeDigest, Secret, Sum};
-use crate::storage::value::StoredValueRef;
+use crate::storage::value::{Body, StoredValueRef};
 use crate::storage::window::Window;
+
+pub(super) use open::OpenLeaf;
 
 /// Longest record inside a leaf. Longer ones get their own allocation.
 const RECORD_BYTES_MAX: usize = 384;
@@ -129,8 +133,6 @@ impl Leaf {
     /// Flips a bit in the record at `at`, `from_end` bytes before its last one.
     #[cfg(test)]
     pub(super) fn flip_bit(&mut self, at: usize, from_end: usize) {
-        use crate::storage::value::Body;
-
         let (mut record, mut body) = (self.record(at).to_vec(), self.stored(at).1.body());
         match &mut body {
             Some(Body::Chunks(chunks)) => chunks.flip_bit(chunks.as_ref().len() - 1 - from_end),
@@ -266,17 +268,6 @@ impl Leaf {
         }
     }
 
-    /// Returns a leaf with all pairs that uses no more memory than they need. This leaf becomes
-    /// empty, and keeps its memory for the next pairs.
-    pub(super) fn take(&mut self) -> Leaf {
-        self.rebuild(self.count());
-        let taken = Leaf { records: Buffer::of(&[&self.records]), ..self.clone() };
-        (self.heads, self.large_places) = (Heads::new(), Places::default());
-        self.records.clear();
-        self.large.clear();
-        taken
-    }
-
     /// Moves the records that begin in the window to new allocations.
     pub(super) fn compact(&mut self, mut window: Window) {
         if window.has_start() && !self.records.is_shared() {
@@ -310,7 +301,7 @@ impl Leaf {
         self.start(at)..usize::from(self.ends[at])
     }
 
-    fn record(&self, at: usize) -> &[u8] {
+    pub(super) fn record(&self, at: usize) -> &[u8] {
         if self.is_large(at) {
             return &self.large[self.large_before(at)];
         }
@@ -321,7 +312,7 @@ impl Leaf {
     fn put(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum) {
         let (bytes, body) = (record::bytes(key, stored), stored.body());
         let write = |out: &mut [u8]| record::write(key, stored, contribution, out);
-        let is_small = bytes <= RECORD_BYTES_MAX && body.is_none();
+        let is_small = fits_into_leaf(bytes, body.as_ref());
         if (is_small || !self.span(at).is_empty()) && !self.defers(if is_small { bytes } else { 0 }) {
             self.settle();
             if is_small {
@@ -360,7 +351,7 @@ impl Leaf {
         }
         for at in 0..self.count() {
             let Some(large) = self.is_large(at).then(|| &self.large[self.large_before(at)]) else { continue };
-            if large.len() > RECORD_BYTES_MAX || large.body().is_some() {
+            if !fits_into_leaf(large.len(), large.body()) {
                 self.vacate(at);
             } else if let Some(record) = self.take_large(at) {
                 self.resize(at, record.len()).copy_from_slice(&record);
@@ -431,6 +422,11 @@ impl Leaf {
         heads.rebuild(count, |at| self.key(at));
         self.heads = heads;
     }
+}
+
+/// Whether a record of this length belongs inside its leaf.
+fn fits_into_leaf(bytes: usize, body: Option<&Body>) -> bool {
+    bytes <= RECORD_BYTES_MAX && body.is_none()
 }
 
 #[cfg(test)]

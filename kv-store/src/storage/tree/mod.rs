@@ -26,6 +26,7 @@ mod change;
 mod compact;
 mod drain;
 mod fill;
+mod filter;
 mod hashing;
 mod heads;
 mod insert;

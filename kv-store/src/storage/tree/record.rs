@@ -148,8 +148,12 @@ pub(super) fn write(key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum, 
     assert!(rest.is_empty(), "the record has the computed length");
 }
 
-/// The key and the value of a record.
-fn key_and_value<'a>(record: &'a [u8], layout: &Layout) -> (&'a [u8], &'a [u8]) {
+/// The key of a record, and as much of its value as is stored there.
+pub(super) fn key_and_value(record: &[u8]) -> (&[u8], &[u8]) {
+    split(record, &Layout::of_flags(record[0]))
+}
+
+fn split<'a>(record: &'a [u8], layout: &Layout) -> (&'a [u8], &'a [u8]) {
     let (length, rest) = record[layout.key_length_at..].split_first().expect("a record has a key length");
     if *length != LONG_KEY {
         return rest.split_at(usize::from(*length));
@@ -160,7 +164,7 @@ fn key_and_value<'a>(record: &'a [u8], layout: &Layout) -> (&'a [u8], &'a [u8]) 
 
 /// The key of a record.
 pub(super) fn key(record: &[u8]) -> &[u8] {
-    key_and_value(record, &Layout::of_flags(record[0])).0
+    key_and_value(record).0
 }
 
 /// The pair's contribution to the sum, if the record stores it.
@@ -202,7 +206,7 @@ pub(super) fn read(record: &[u8]) -> (&[u8], StoredValueRef<'_>) {
     let created = if layout.has(HAS_CREATED) { Index::new(number(layout.width)) } else { index };
     let op = if layout.has(HAS_OP) { number(4) as u32 } else { 0 };
     let deadline_ms = layout.has(HAS_EXPIRY).then(|| number(8));
-    let (key, value) = key_and_value(record, &layout);
+    let (key, value) = split(record, &layout);
     let stored = StoredValueRef::new(value, Version { index, op }, created, deadline_ms);
     (key, if layout.has(IS_PACKED) { stored.with_inline(value) } else { stored })
 }

@@ -81,7 +81,7 @@ fn check(tree: &Tree, model: &Model) {
     let found: Vec<_> = tree.range(b"", None).map(|(key, stored)| (key.to_vec(), stored)).collect();
     let expected: Vec<_> = model.iter().map(|(key, number)| (key.clone(), stored(*number))).collect();
     assert_eq!(found, expected);
-    assert_eq!(tree.total(), naive_digest(model, b"", None));
+    assert_eq!(tree.total(), expected.iter().map(|(key, stored)| digest_of(key, stored, tree.secret())).sum());
 }
 
 fn naive_range<'a>(
@@ -165,6 +165,18 @@ proptest! {
         prop_assert!(tree.nth(model.len() as u64).is_none());
         prop_assert!(tree.nth(u64::MAX).is_none());
         prop_assert_eq!(tree.rank(&probe) as usize, model.range(..probe).count());
+    }
+
+    #[test]
+    fn a_filter_keeps_the_pairs_that_it_accepts(mut model in model(), changed in vec(key(), 0..50), one_in in 1usize..20) {
+        let mut tree = Tree::new(None);
+        model.iter().for_each(|(key, number)| _ = tree.insert(key, stored(*number)));
+        // Writes to shared leaves defer their records.
+        let _view = tree.clone();
+        changed.into_iter().for_each(|key| run(&mut tree, &mut model, 1, &TreeEdit::Insert(key)));
+        let keeps = |key: &[u8], value: &[u8]| (usize::from(*key.last().unwrap_or(&0)) + value.len()) % one_in == 1;
+        model.retain(|key, number| keeps(key, stored(*number).value));
+        check(&tree.filtered(keeps), &model);
     }
 
     #[test]
