@@ -16,7 +16,7 @@
 //! same leaf again and again. So the record of a large pair holds this contribution. For a small
 //! pair, hashing again is cheap on a processor that has instructions for SHA-256, and storing the
 //! contribution would double the metadata. On other processors a hash takes ten times as long, and
-//! is stored unless the pair is very small.
+//! is stored unless the pair is very small. A small collection gets it with its first change.
 //!
 //! All integers are little-endian. The length of the key is one byte, or 255 followed by a u32.
 //! Records exist only in memory, so their format may change with any release.
@@ -37,12 +37,14 @@ const HAS_CONTRIBUTION: u8 = 1 << 6;
 const IS_PACKED: u8 = 1 << 7;
 
 /// The contribution is stored if key and value have at least this many bytes together.
-fn kept_bytes_min() -> usize {
+fn kept_bytes_min(stored: &StoredValueRef<'_>) -> usize {
     if cfg!(test) {
         // Low, so that many pairs reach it, inside and outside of their leaf.
         350
     } else if hashes_fast() {
         4096
+    } else if stored.created == stored.version.index && stored.inline_collection().is_some() {
+        384
     } else {
         96
     }
@@ -88,7 +90,7 @@ impl Layout {
         let created = if_so(stored.created != stored.version.index, HAS_CREATED);
         let op = if_so(stored.version.op != 0, HAS_OP);
         let deadline = if_so(stored.deadline_ms.is_some(), HAS_EXPIRY);
-        let is_kept = stored.has_body() || key.len() + inline_value(stored).len() >= kept_bytes_min();
+        let is_kept = stored.has_body() || key.len() + inline_value(stored).len() >= kept_bytes_min(stored);
         let (contribution, packed) =
             (if_so(is_kept, HAS_CONTRIBUTION), if_so(stored.inline_collection().is_some(), IS_PACKED));
         Layout::of_flags((width - 1) | created | op | deadline | contribution | packed)
@@ -235,7 +237,7 @@ mod tests {
             write(&key, &stored, sum, &mut record);
             prop_assert_eq!(super::key(&record), &key[..]);
             prop_assert_eq!(read(&record), (&key[..], stored));
-            let is_kept = key.len() + value.len() >= kept_bytes_min();
+            let is_kept = key.len() + value.len() >= kept_bytes_min(&stored);
             prop_assert_eq!(contribution(&record), is_kept.then_some(sum));
             set_contribution(&mut record, other);
             prop_assert_eq!(contribution(&record), is_kept.then_some(other));
