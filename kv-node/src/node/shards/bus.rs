@@ -209,7 +209,7 @@ impl<T: Transport> Bus<T> {
     /// removed.
     async fn follow(&self, number: u64) -> u64 {
         let (mut position, mut is_lost) = (Hello::default(), false);
-        while self.shards.listed().contains_key(&number) {
+        while self.shards.is_listed(number) {
             let mut was_heard = false;
             for address in self.shards.addresses_of(number, false) {
                 let Err(error) = self.follow_at(number, &address, &mut position, &mut was_heard).await else {
@@ -311,8 +311,8 @@ impl Shards {
     /// Notes the report of a shard, and what its node has heard of others. Returns `false` if the
     /// report is older than what is known, or its shard was removed.
     fn note(&self, shard: Shard, mut heard: Vec<Shard>) -> bool {
-        let listed = self.listed();
-        heard.retain(|other| other.is_live && listed.contains_key(&other.number));
+        let is_listed = self.is_listed(shard.number);
+        heard.retain(|other| other.is_live && self.is_listed(other.number));
         let mut others = self.others.write();
         for other in heard {
             if others.get(&other.number).is_none_or(|known| !known.is_live) {
@@ -320,7 +320,7 @@ impl Shards {
             }
         }
         // A node that is starting, or has lost its disk, does not know its slots yet.
-        let is_older = !listed.contains_key(&shard.number)
+        let is_older = !is_listed
             || others.get(&shard.number).is_some_and(|known| {
                 known.is_live && !shard.is_live
                     || known.cluster == shard.cluster && (known.term > shard.term || known.epoch > shard.epoch)

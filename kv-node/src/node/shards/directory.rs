@@ -23,6 +23,11 @@ fn addresses_in(value: &[u8]) -> Option<Vec<String>> {
     Some(str::from_utf8(value).ok()?.split_terminator(',').map(str::to_owned).collect())
 }
 
+/// The peer addresses of a shard, if it has an entry; none if it was removed.
+pub(super) fn entry(state: &ReadView, shard: u64) -> Option<Vec<String>> {
+    addresses_in(state.space(Space::SYSTEM).get(key_of(shard).as_bytes())?.value)
+}
+
 /// The peer addresses of each shard that has an entry; none if it was removed.
 pub(super) fn entries(state: &ReadView) -> BTreeMap<u64, Vec<String>> {
     let system = state.space(Space::SYSTEM);

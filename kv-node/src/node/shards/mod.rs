@@ -169,4 +169,11 @@ impl Shards {
         all.remove(&self.options.shard);
         all
     }
+
+    /// Whether [`Shards::listed`] has this shard. It does not read the others.
+    fn is_listed(&self, shard: u64) -> bool {
+        let stored = directory::entry(&self.local(), shard);
+        shard != self.options.shard
+            && stored.map_or_else(|| self.options.peers.contains_key(&shard), |stored| !stored.is_empty())
+    }
 }
