@@ -3,7 +3,11 @@
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use kv_wal::fs::RealFs;
+
+use crate::driver::checkpoint::directory::CheckpointDir;
 use crate::driver::checkpoint::file;
 use crate::driver::traits::StateMachine;
 
@@ -40,6 +44,6 @@ pub fn alter_checkpoint<S: StateMachine>(path: &Path, alter: impl FnOnce(&mut S)
 /// assert_eq!(kv_repl::testing::newest_checkpoint("no/such/node".as_ref()), None);
 /// ```
 pub fn newest_checkpoint(dir: &Path) -> Option<PathBuf> {
-    let paths = fs::read_dir(dir.join("checkpoints")).ok()?.flatten().map(|file| file.path());
-    paths.filter(|path| path.extension().is_some_and(|extension| extension == "checkpoint")).max()
+    let checkpoints = CheckpointDir::for_reading(&dir.join("checkpoints"), Arc::new(RealFs));
+    Some(checkpoints.path(*checkpoints.list().ok()?.first()?))
 }
