@@ -9,6 +9,7 @@
 
 mod binary;
 pub mod certificates;
+pub mod damage;
 pub mod http;
 pub mod memory;
 mod ports;

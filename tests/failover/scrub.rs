@@ -1,32 +1,19 @@
 //! The disks of all nodes are damaged while they run and a client writes. They repair themselves,
 //! and the next start finds nothing.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use redis::Commands;
 
 use super::checker;
+use crate::cluster::damage::flip_near;
 use crate::cluster::{Cluster, Setup, eventually};
 
 const PAGE_BYTES: usize = 4096;
 
-/// Flips a bit in a log that is in use: in the value, or in the header of the batch around it.
-fn flip(log: &Path, value: &str, in_header: bool) {
-    let mut flipped = 0;
-    for entry in std::fs::read_dir(log).expect("its log") {
-        let path = entry.expect("readable").path();
-        let bytes = std::fs::read(&path).unwrap_or_default();
-        let found = bytes.windows(value.len()).position(|part| part == value.as_bytes());
-        let Some(found) = found else { continue };
-        let at = if in_header { found / PAGE_BYTES * PAGE_BYTES + 20 } else { found };
-        let file = File::options().write(true).open(&path).expect("writable");
-        file.write_all_at(&[bytes[at] ^ 1], at as u64).expect("written");
-        flipped += 1;
-    }
-    assert_eq!(flipped, 1, "{value}");
+/// The offset of a byte in the header of the batch that holds this offset.
+fn in_batch_header(at: usize) -> usize {
+    at / PAGE_BYTES * PAGE_BYTES + 20
 }
 
 fn figure(cluster: &Cluster, id: usize, name: &str) -> u64 {
@@ -48,7 +35,8 @@ fn damaged_disks_are_repaired_while_a_client_writes() {
     let checked = std::thread::scope(|scope| {
         let checker = scope.spawn(|| checker::write_until(&done, &address));
         for id in 1..=3 {
-            flip(&cluster.dir(id).join("log"), &format!("<value {id}>"), id == 2);
+            let choose = |at| if id == 2 { in_batch_header(at) } else { at };
+            flip_near(&cluster.dir(id).join("log"), &format!("<value {id}>"), choose);
         }
         for id in 1..=3 {
             eventually(&format!("node {id} has repaired its log"), || match figure(&cluster, id, "scrub_repairs") {

@@ -2,7 +2,6 @@
 //! metrics, the alerts and the status page.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -10,6 +9,7 @@ use redis::Commands;
 
 use super::browser::{Browser, Look};
 use super::{ask, prometheus, run, value};
+use crate::cluster::damage::flip_value;
 use crate::cluster::http::get;
 use crate::cluster::{Cluster, Setup, eventually, free_port};
 
@@ -73,7 +73,7 @@ fn the_memory_limit_and_a_repaired_disk_are_reported_everywhere() {
     client.del::<_, ()>("large").expect("confirmed");
     node.expect_gone("memory_");
 
-    flip_a_bit(&cluster.dir(1).join("log"), b"<a marked value>");
+    flip_value(&cluster.dir(1).join("log"), "<a marked value>");
     node.expect("disk_corruption", "warning", "found corruption on its disk");
 }
 
@@ -84,21 +84,10 @@ fn a_corrupt_checkpoint_at_startup_is_reported() {
         redis::pipe().set("key", value).cmd("SAVE").exec(&mut cluster.client(1)).expect("confirmed");
     }
     cluster.kill(1);
-    flip_a_bit(&cluster.dir(1).join("checkpoints"), b"<newer>");
+    flip_value(&cluster.dir(1).join("checkpoints"), "<newer>");
     cluster.run_with(1, &["--scrub-bytes-per-second", "0"]);
     cluster.leader();
     assert!(ask(&cluster, 1, &["status"]).1.contains("found corruption on its disk"));
-}
-
-fn flip_a_bit(dir: &Path, value: &[u8]) {
-    for file in fs::read_dir(dir).expect("it exists").flatten() {
-        let bytes = fs::read(file.path()).unwrap_or_default();
-        if let Some(at) = bytes.windows(value.len()).position(|part| part == value) {
-            let file = fs::File::options().write(true).open(file.path()).expect("writable");
-            return file.write_all_at(&[bytes[at] ^ 1], at as u64).expect("written");
-        }
-    }
-    panic!("no file has the value");
 }
 
 /// Writes a self-signed certificate that ends so many days from now. Returns that time in seconds.

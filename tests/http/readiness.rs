@@ -1,11 +1,8 @@
 //! What a node says while it cannot serve clients. Other tests make the rest of the troubles, and
 //! expect the same there: full disks, older copies of a directory, and data that is still read.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
-
 use super::{is_ready, run};
+use crate::cluster::damage::flip_value;
 use crate::cluster::http::expect_not_ready;
 use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
 
@@ -25,24 +22,6 @@ fn a_removed_node_is_not_ready() {
     });
 }
 
-/// Flips a bit of a value in the log of a node that does not run.
-fn damage(log: &Path, value: &str) {
-    let mut flipped = 0;
-    for entry in std::fs::read_dir(log).expect("its log") {
-        let path = entry.expect("readable").path();
-        let bytes = std::fs::read(&path).expect("readable");
-        let Some(at) = bytes.windows(value.len()).position(|part| part == value.as_bytes()) else { continue };
-        File::options()
-            .write(true)
-            .open(&path)
-            .expect("writable")
-            .write_all_at(&[bytes[at] ^ 1], at as u64)
-            .expect("written");
-        flipped += 1;
-    }
-    assert_eq!(flipped, 1, "{value} is in one place");
-}
-
 #[test]
 fn a_node_with_a_damaged_log_is_not_ready_until_others_repair_it() {
     let mut cluster = Cluster::prepare(Setup::default());
@@ -56,7 +35,7 @@ fn a_node_with_a_damaged_log_is_not_ready_until_others_repair_it() {
         cluster.settle_on_disks();
     }
     (1..=3).for_each(|id| cluster.kill(id));
-    damage(&cluster.dir(1).join("log"), "<some value>");
+    flip_value(&cluster.dir(1).join("log"), "<some value>");
     cluster.run_with(1, &["--http", &format!("127.0.0.1:{}", ports[0])]);
     expect_not_ready(ports[0], &cluster.address(1), "log", "this node has lost log entries");
 
