@@ -240,7 +240,8 @@ def huge():
             client.ask("RPUSH", "l", *range(first, first + 5000), *range(5000))
         for request in ["ZADD z 5 new", "ZRANK z 500000", "ZRANGE z 500000 500000", "ZREM z new", "COPY z y", "ZADD y 1 new",
                         "RENAME y x", "LTRIM l 0 999999", "LRANGE l 0 -1", "SUNIONSTORE u s0 s1", "DEL x", "ZRANGESTORE w z 0 -1",
-                        "SAVE", f"ZREMRANGEBYRANK z 0 {ARGS.elements // 2}", "DEL z", "PEXPIRE w 500", "BLPOP until-it-has-expired 2"]:
+                        f"ZRANGESTORE v z 0 {ARGS.elements // 2}", "DEL v", "SAVE",
+                        f"ZREMRANGEBYRANK z 0 {ARGS.elements // 2}", "DEL z", "PEXPIRE w 500", "BLPOP until-it-has-expired 2"]:
             client.send(request.split())
             started, pauses = time.perf_counter(), []
             with selectors.DefaultSelector() as selector:
@@ -419,8 +420,10 @@ def scale():
                 time.sleep(0.1)
 
         def crash_follower():
-            """A restart loads a checkpoint and replays the log behind it. Both grow with the keys here, and are not in the page cache."""
-            Client(cluster.ports[follower]).ask("SAVE")
+            """A restart loads the follower's checkpoint, and a catch-up the leader's. Both replay the log behind it, which
+            grows with the keys here. The follower's files are not in the page cache."""
+            with concurrent.futures.ThreadPoolExecutor() as pool:
+                list(pool.map(lambda node: Client(cluster.ports[node]).ask("SAVE"), (leader, follower)))
             call(["redis-benchmark", "-p", port, "-q", "-P", 16, "-n", ARGS.keys // 10, "-r", ARGS.keys, *write.split()], STEP_SECONDS_MAX)
             kill(cluster.processes.pop(follower))
             for path in filter(pathlib.Path.is_file, pathlib.Path(cluster.dir, f"node{follower}").rglob("*")):

@@ -31,6 +31,7 @@ from typing import NamedTuple
 import chart
 import costs
 import failures
+import shapes
 from servers import REQUESTS, ROOT, SERVERS, VALUE, Valkey, binary, call
 
 KEYS = 1_000_000
@@ -40,6 +41,7 @@ HEADLINE = ("SET, 256 clients", "SET, 64 clients, pipeline of 16", "GET, 64 clie
 PAGE_SHAPES = ("strings of 1 byte, keys of 7", "strings of 100 bytes", "strings of 17,000 bytes", "strings of 1 byte with TTLs, keys of 64",
                "strings after churn", "hashes of 3 fields", "hashes of 1 field with a TTL", "hashes of 130 fields with TTLs",
                "lists of 10 elements", "one list", "sets of 200 members", "one sorted set", "streams of 5 entries with a group", "one stream")
+assert set(PAGE_SHAPES) <= set(shapes.SHAPES), "a shape of the page was renamed"
 
 
 class Case(NamedTuple):
