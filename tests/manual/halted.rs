@@ -24,11 +24,14 @@ fn the_procedure_for_halted_nodes_works() {
     let archive = sub_dir(&cluster, "archive").display().to_string();
     (1..=3).for_each(|id| cluster.run_with(id, &["--archive", &archive]));
     cluster.await_databases(&[1, 2, 3]);
-    let members: Vec<_> = (0..500).map(|score| (score, format!("{score:08000}"))).collect();
-    cluster.client(1).zadd_multiple::<_, _, _, ()>("ranking", &members).expect("confirmed");
+    let members: Vec<_> = (0..200).map(|score| (score, format!("{score:060000}"))).collect();
+    for some in members.chunks(10) {
+        cluster.client(1).zadd_multiple::<_, _, _, ()>("ranking", some).expect("confirmed");
+    }
     cluster.settle_on_disks();
 
-    let copies = (0..400).map(|number| words(&format!("ZRANGESTORE copy{number} today {number} -1")));
+    // Each result shares the members, but needs inner nodes with copies of some of them.
+    let copies = (0..3000).map(|number| words(&format!("ZRANGESTORE copy{number} today 20 -1")));
     let fatal: Vec<_> =
         ["MULTI", "COPY ranking today"].map(words).into_iter().chain(copies).chain([words("EXEC")]).collect();
     let mut client = Connection::open(&cluster.address(1)).expect("it listens");
@@ -45,9 +48,9 @@ fn the_procedure_for_halted_nodes_works() {
             .map(|mut all| all.remove(0))
             .ok_or("not yet")
     });
-    assert!(message.contains("(transaction: COPY, 400 x ZRANGESTORE)"), "{message}");
+    assert!(message.contains("(transaction: COPY, 3000 x ZRANGESTORE)"), "{message}");
     let status = run_kv_node(&["status", "--addr", &cluster.address(2)]);
-    assert!(String::from_utf8_lossy(&status.stdout).contains("400 x ZRANGESTORE"), "{status:?}");
+    assert!(String::from_utf8_lossy(&status.stdout).contains("3000 x ZRANGESTORE"), "{status:?}");
 
     let (home, mut page) = (super::home(), Page::read("troubleshooting.md"));
     let site = Site::new(home.path(), "first");
@@ -55,7 +58,7 @@ fn the_procedure_for_halted_nodes_works() {
     let commands = page.next("Halted nodes").replace("1234", index).replace("10.0.0.1:7001", &cluster.address(2));
     page.expect_end();
     let printed = Terminal::open(&site, 1).run_exactly(&commands);
-    assert!(printed.contains(&format!("{index} transaction: COPY, 400 x ZRANGESTORE on \"today\"")), "{printed}");
+    assert!(printed.contains(&format!("{index} transaction: COPY, 3000 x ZRANGESTORE on \"today\"")), "{printed}");
 
     for id in 1..=3 {
         eventually("the node serves", || cluster.client(id).set::<_, _, ()>("after", id));
