@@ -29,8 +29,9 @@ impl OpenLeaf {
 
     pub(in crate::storage::tree) fn last_key(&self) -> Option<&[u8]> {
         let at = self.count.checked_sub(1)?;
-        let large = self.leaf.large.last().filter(|_| self.leaf.is_large(at));
-        Some(record::key(large.map_or_else(|| &self.records[self.leaf.span(at)], |large| large)))
+        let last: &[u8] =
+            if self.leaf.is_large(at) { self.leaf.large.last()? } else { &self.records[self.leaf.span(at)] };
+        Some(record::key(last))
     }
 
     /// Appends a pair. Its contribution is zero until [`Leaf::hash`].
