@@ -41,7 +41,7 @@ pub struct Options {
     /// it is the only new commit for that long.
     pub commit_delay_max: Duration,
     /// AppendEntries messages with entries in flight to one follower, at most. A quarter of that
-    /// while the entries come from the disk.
+    /// while the entries come from the disk, but not reduced below four.
     pub inflight_messages_max: usize,
     /// Bytes of entries in one AppendEntries, at most [`PROPOSAL_BYTES_MAX`]. One entry is sent
     /// however large it is.

@@ -339,7 +339,7 @@ impl Peer {
     /// disk gets only full messages, which it holds several times in memory until they are durable.
     pub(super) fn has_window(&self, log: &Log, options: &Options) -> bool {
         let all = options.inflight_messages_max;
-        let messages_max = if self.next_index < log.tail_first() { (all / 4).max(2).min(all) } else { all };
+        let messages_max = if self.next_index < log.tail_first() { (all / 4).max(4).min(all) } else { all };
         match &self.progress {
             Progress::Probe { is_sent } => !is_sent,
             Progress::Replicate { in_flight, reading } => reading.is_none() && in_flight.len() < messages_max,

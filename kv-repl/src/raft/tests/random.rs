@@ -226,7 +226,7 @@ fn heavy_safe_under_faults_and_live_after_them() {
         all.joint,
         all.wiped,
         all.spoiled * 4,
-        all.repaired as usize * 3,
+        all.repaired as usize * 2,
         all.covered as usize * 100,
     ];
     assert!(happened.iter().all(|one| *one > count / 2), "too little has happened under faults: {all:?}");
