@@ -154,7 +154,7 @@ spec:
               app.kubernetes.io/name: kv-node
       containers:
         - name: kv-node
-          image: "kv-node:0.1.3"
+          image: "kv-node:0.1.4"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -17,10 +17,12 @@ const KIND_OP: Kind = Kind(1);
 const KIND_CLOCK: Kind = Kind(2);
 /// An entry with an op that is applied at level 5.
 const KIND_OP_5: Kind = Kind(3);
+/// An entry with an op that is applied at level 6.
+const KIND_OP_6: Kind = Kind(4);
 /// Earlier releases wrote every op as [`KIND_OP`], and it must replay as they applied it.
 const LEVEL_OF_KIND_OP: u16 = 4;
 
-const _: () = assert!(Store::LEVEL_MAX == 5, "a new level needs a new kind of entry");
+const _: () = assert!(Store::LEVEL_MAX == 6, "a new level needs a new kind of entry");
 
 pub(super) const fn id_of(index: Index) -> EntryId {
     EntryId::new(TERM, index)
@@ -64,6 +66,7 @@ impl AppliedState {
         let outcome = match entry.kind() {
             KIND_OP => Some(self.apply_op(entry, LEVEL_OF_KIND_OP)),
             KIND_OP_5 => Some(self.apply_op(entry, 5)),
+            KIND_OP_6 => Some(self.apply_op(entry, 6)),
             _ => {
                 self.store.advance_clock(entry.stamp_ms());
                 None
@@ -84,7 +87,7 @@ impl AppliedState {
 
 /// Whether this release knows the kind of an entry.
 pub(super) fn is_known(entry: &Entry) -> bool {
-    [KIND_OP, KIND_CLOCK, KIND_OP_5].contains(&entry.kind())
+    [KIND_OP, KIND_CLOCK, KIND_OP_5, KIND_OP_6].contains(&entry.kind())
 }
 
 /// The log, and the counters that decide when a checkpoint is due.
@@ -134,7 +137,11 @@ impl Journal {
         };
         let entries: Vec<Entry> = match change {
             WriteRequest::Ops { encoded, level } => {
-                let kind = if *level > LEVEL_OF_KIND_OP { KIND_OP_5 } else { KIND_OP };
+                let kind = match *level {
+                    ..=LEVEL_OF_KIND_OP => KIND_OP,
+                    5 => KIND_OP_5,
+                    6.. => KIND_OP_6,
+                };
                 encoded.iter().map(|op| encode(kind, op)).collect()
             }
             WriteRequest::Clock { .. } => vec![encode(KIND_CLOCK, b"")],
