@@ -303,6 +303,8 @@ impl Progress {
     fn see(&mut self, applied: Index, now: Instant) {
         let archived = if self.archived.is_restorable { self.archived.last } else { Index::ZERO };
         while self.seen.pop_front_if(|(index, _)| *index <= archived).is_some() {}
+        // A restored node has higher indexes of its own until it joins its new cluster.
+        while self.seen.pop_back_if(|(index, _)| *index > applied).is_some() {}
         let is_new = self.seen.back().is_none_or(|(last, _)| *last < applied);
         if is_new && applied > archived && self.seen.len() < SEEN_MAX {
             self.seen.push_back((applied, now));
@@ -403,6 +405,22 @@ mod tests {
             (123, archived(9, true), 9, false),
             (999, None, 9, false),
             (1000, None, 10, false),
+        ] {
+            archive.hear(answer, Index::new(applied), start + Duration::from_secs(seconds));
+            assert_eq!(archive.status().behind, expected, "after {seconds} s");
+        }
+    }
+
+    #[test]
+    fn the_index_of_a_restored_node_does_not_count_in_the_cluster_that_it_joins() {
+        let (archive, start) = (archive(), Instant::now());
+        for (seconds, answer, applied, expected) in [
+            (0, None, 9000, false),
+            (2, archived(0, false), 5, false),
+            (4, archived(5, true), 5, false),
+            (100, archived(5, true), 6, false),
+            (161, archived(5, true), 6, true),
+            (162, archived(6, true), 6, false),
         ] {
             archive.hear(answer, Index::new(applied), start + Duration::from_secs(seconds));
             assert_eq!(archive.status().behind, expected, "after {seconds} s");
