@@ -1,5 +1,5 @@
 //! With the default settings, a blocking pop loses an element only if its own node dies, and gives
-//! none to two clients.
+//! none to two clients. With `--drop-in`, a job outlasts the connections of its worker.
 
 use super::{ask, connect, roles, start};
 use crate::cluster::resp::{Connection, words};
@@ -74,4 +74,49 @@ fn a_delivered_element_stays_gone_and_a_shutdown_is_no_timeout() {
     cluster.stop(follower);
     assert_eq!(worker.await_end(), 0);
     assert_eq!(ask(&mut connect(&cluster, leader), "LRANGE jobs 0 -1"), r#"*[$"2"]"#);
+}
+
+/// Workers that take jobs as Celery does: with `BRPOP`, and then a write over another connection.
+/// The node of the workers ends these connections in every way, and a job that was fetched just
+/// before must return.
+#[test]
+fn a_job_returns_if_the_node_ends_its_workers_connections() {
+    let mut cluster = start(&["--drop-in", super::PATIENT]);
+    let [leader, follower, _] = roles(&cluster);
+    assert_eq!(ask(&mut connect(&cluster, leader), "ACL SETUSER worker on nopass ~* +@all"), "+OK");
+
+    // In one pipeline with the pop, so the copy cannot be deleted before. The attempt is repeated
+    // if this machine has stalled the node between the two requests.
+    let interrupt = |cluster: &mut Cluster, job: &str, request: &str| {
+        eventually(request, || {
+            let mut producer = connect(cluster, leader);
+            producer.ask("DEL jobs");
+            assert_eq!(ask(&mut producer, &format!("RPUSH jobs {job}")), ":1");
+            let [mut popper, _recorder] = [(); 2].map(|()| log_in(cluster, follower));
+            popper.send(&[words("BRPOP jobs 0"), words(request)]);
+            assert_eq!(popper.receive().items()[1].text().as_deref(), Some(job));
+            if request == "SHUTDOWN" {
+                cluster.wait(follower);
+                cluster.run(follower);
+                cluster.await_databases(&[follower]);
+            }
+            let returned = ask(&mut producer, "BRPOP jobs 5");
+            if returned.contains(job) { Ok(()) } else { Err(format!("the job is lost: {returned}")) }
+        });
+    };
+    interrupt(&mut cluster, "killed", "CLIENT KILL USER worker");
+    interrupt(&mut cluster, "stopped", "SHUTDOWN");
+
+    // Neither the worker's own `QUIT` nor the end of another user's connection repeats a job.
+    let (mut popper, mut other) = (log_in(&cluster, follower), connect(&cluster, follower));
+    assert_eq!(ask(&mut other, "RPUSH jobs once"), ":1");
+    popper.send(&["BRPOP jobs 0", "CLIENT KILL USER default", "QUIT"].map(words));
+    other.await_end();
+    assert_eq!(ask(&mut connect(&cluster, leader), "BRPOP jobs 1.5"), "*-1");
+}
+
+fn log_in(cluster: &Cluster, id: usize) -> Connection {
+    let mut connection = connect(cluster, id);
+    assert_eq!(ask(&mut connection, "AUTH worker any"), "+OK");
+    connection
 }

@@ -161,7 +161,7 @@ impl Node {
             Node {
                 jobs: Jobs::new(replication.clone(), counters.clone(), start_executor),
                 waiters: Waiters::new(replication.clone(), presence.clone()),
-                parking: Parking::new(replication.clone(), access.clone(), options.parks_pops),
+                parking: Parking::new(replication.clone(), access.clone(), connections.clone(), options.parks_pops),
                 eviction: Arc::new(Eviction::new(replication.clone(), access.clone())),
                 sentinel: Sentinel::new(replication.clone(), pubsub.clone(), &options, client_address),
                 shards: options

@@ -1,7 +1,8 @@
 //! Accepts clients, and runs a session for each.
 //!
-//! On shutdown no more clients are accepted, and every session finishes its current batch and sends
-//! the replies. Sessions that take too long are cut off.
+//! On shutdown no more clients are accepted, and workers get a moment to record the jobs that they
+//! have fetched. Then every session finishes its current batch and sends the replies. Sessions that
+//! take too long are cut off.
 //!
 //! A panic in a session ends the server, and with it the node: an assumption about its data was
 //! wrong.
@@ -81,6 +82,7 @@ async fn accept(listener: &Listener) -> io::Result<Stream> {
 
 pub(crate) async fn run_port(listener: Listener, port: Port, node: Arc<Node>, stop: CancellationToken) {
     let mut sessions = JoinSet::new();
+    let closing = CancellationToken::new();
     let mut background = JoinSet::new();
     background.spawn(Arc::clone(&node).serve_in_background());
     let mut has_failed = false;
@@ -105,7 +107,7 @@ pub(crate) async fn run_port(listener: Listener, port: Port, node: Arc<Node>, st
             Ok(stream) => {
                 has_failed = false;
                 match Arc::clone(&node.client_permits).try_acquire_owned() {
-                    Ok(place) => drop(sessions.spawn(serve(stream, port, Arc::clone(&node), stop.clone(), place))),
+                    Ok(place) => drop(sessions.spawn(serve(stream, port, Arc::clone(&node), closing.clone(), place))),
                     Err(_) => refuse(&stream, &node),
                 }
             }
@@ -120,6 +122,8 @@ pub(crate) async fn run_port(listener: Listener, port: Port, node: Arc<Node>, st
     }
     node.is_stopping.store(true, Relaxed);
     drop(listener);
+    node.parking.begin_stop().await;
+    closing.cancel();
     let all_ended =
         timeout(STOP_TIME_MAX, async { while sessions.join_next().await.map(expect_no_panic).is_some() {} });
     if all_ended.await.is_err() {
@@ -128,7 +132,7 @@ pub(crate) async fn run_port(listener: Listener, port: Port, node: Arc<Node>, st
     sessions.shutdown().await;
     background.shutdown().await;
     // Without a quorum, this shutdown is like a crash for the last pops.
-    let _ = timeout(STOP_TIME_MAX, node.parking.settle_pops()).await;
+    let _ = timeout(STOP_TIME_MAX, node.parking.end_stop()).await;
     info!("stopped serving clients");
 }
 

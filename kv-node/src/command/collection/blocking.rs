@@ -13,6 +13,7 @@ use crate::command::table::Command;
 use crate::node::blocking::waiters::Wanted;
 use crate::node::client::Client;
 use crate::node::clients::lease::PopLease;
+use crate::node::replication::errors::WAIT_CUT_SHORT;
 use crate::resp::Frame;
 use crate::spec::flags::{REMOVE_FAST, WRITE};
 use crate::spec::keys::{self, Keys};
@@ -152,7 +153,8 @@ fn wait(
     let seconds = parse_score(timeout).ok_or(CommandError::other("ERR timeout is not a float or out of range"))?;
     let until = deadline((seconds.get() * 1000.0).ceil() as i64)?;
     // An element that is moved stays stored anyway.
-    let lease = (moving.is_none() && !client.in_transaction_or_script).then(|| client.node.parking.lease());
+    let lease = (moving.is_none() && !client.in_transaction_or_script)
+        .then(|| client.node.parking.lease(client.login.user.clone()));
     let op = match (moving, &lease) {
         (Some(op), _) => op,
         (None, None) => pop_op(pop, kind),
@@ -175,6 +177,11 @@ fn wait(
     };
     let mut blocked = Blocked::new(client, request, until);
     Action::wait(async move {
+        // Its elements would only return, and be delivered twice.
+        if lease.as_ref().is_some_and(PopLease::is_at_least_once) && blocked.connection.is_ended_by_node() {
+            lease.into_iter().for_each(PopLease::discard);
+            return Ok(Frame::error(WAIT_CUT_SHORT));
+        }
         let taken = blocked.take(&wanted, &op).await;
         match (&taken, lease) {
             (Ok(Outcome::Popped { .. }), lease) => *blocked.connection.lease.lock() = lease,

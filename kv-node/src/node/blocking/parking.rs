@@ -9,62 +9,74 @@
 //! |---|---|---|---|
 //! | at most once | `popped:` node, process, random | the first byte | is deleted |
 //! | at least once | `parked:` node, random | the last byte | returns |
+//!
+//! At least once, a copy also returns if the node ends a connection or loses its quorum before the
+//! deletion, because the worker may not have recorded its job.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::Role;
 use kv_store::{OP_KEYS_MAX, Op, Outcome, ParkOp, Parked, Space};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::info;
 
 use crate::node::access::Access;
-use crate::node::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, PopLease, PopLeases};
+use crate::node::clients::connections::Connections;
+use crate::node::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, PopLease, PopLeases, REACTION_TIME};
 use crate::node::replication::Replication;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a copy outlives its delivery. One entry then deletes many. And a worker has recorded
-/// its job by then, as Celery does with its next write, unless the quorum was lost.
-const RELEASE_DELAY: Duration = Duration::from_millis(20);
+/// How long a node that stops keeps its connections after an at-least-once delivery.
+const DRAIN_TIME: Duration = Duration::from_millis(500);
 /// The leader takes another node for dead if a copy of it stays for this long.
 const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct Parking {
     replication: Arc<Replication>,
     access: Arc<Access>,
-    leases: Arc<PopLeases>,
+    connections: Arc<Connections>,
     /// Distinguishes this run of the node from earlier ones.
     process: u64,
     is_at_least_once: bool,
 }
 
 impl Parking {
-    pub(crate) fn new(replication: Arc<Replication>, access: Arc<Access>, is_at_least_once: bool) -> Parking {
-        Parking { replication, access, leases: Arc::default(), process: fastrand::u64(..), is_at_least_once }
+    pub(crate) fn new(
+        replication: Arc<Replication>,
+        access: Arc<Access>,
+        connections: Arc<Connections>,
+        is_at_least_once: bool,
+    ) -> Parking {
+        Parking { replication, access, connections, process: fastrand::u64(..), is_at_least_once }
     }
 
-    /// A lease for one pop.
-    pub(crate) fn lease(&self) -> PopLease {
+    /// A lease for one pop of this user.
+    pub(crate) fn lease(&self, user: Bytes) -> PopLease {
         let (node, random) = (self.replication.id().get().to_be_bytes(), fastrand::u128(..).to_be_bytes());
         let name = Bytes::from(match self.is_at_least_once {
             true => [AT_LEAST_ONCE, &node, &random].concat(),
             false => [AT_MOST_ONCE, &node, &self.process.to_be_bytes(), &random].concat(),
         });
-        PopLease::new(&self.leases, name)
+        PopLease::new(self.leases(), name, user)
     }
 
     /// Deletes the copies that were delivered, and returns those that were not, for ever.
     pub(crate) async fn run(&self) {
         let release = async {
             loop {
-                self.leases.news.notified().await;
-                let names = self.delivered();
-                sleep(RELEASE_DELAY).await;
-                while !self.release(&names).await && !self.is_at_least_once {
-                    sleep(SWEEP_INTERVAL).await;
+                self.leases().news.notified().await;
+                let until = Instant::now();
+                // One entry then deletes many.
+                sleep(REACTION_TIME).await;
+                if self.is_at_least_once {
+                    self.release_recorded(until).await;
+                } else {
+                    while !self.release(until).await {
+                        sleep(SWEEP_INTERVAL).await;
+                    }
                 }
             }
         };
@@ -78,37 +90,58 @@ impl Parking {
         tokio::join!(release, sweep);
     }
 
-    /// The same once more, after the last client has left.
-    pub(crate) async fn settle_pops(&self) {
-        self.release(&self.delivered()).await;
-        // This write follows all earlier pops of this node.
-        if self.leases.has_abandoned.load(Relaxed)
-            && self.replication.advance_clock(self.access.reload_rules().version).await.is_ok()
-        {
+    /// Prepares for a stop. The jobs that a crash would return now will return. No more are
+    /// delivered, and the connections stay open for workers that are slow to record theirs.
+    pub(crate) async fn begin_stop(&self) {
+        self.leases().begin_stop();
+        let Some(last) = self.leases().last_delivery().filter(|last| last.elapsed() < DRAIN_TIME) else { return };
+        self.connections.all().iter().for_each(|connection| connection.end_waits());
+        sleep_until(last + DRAIN_TIME).await;
+    }
+
+    /// Settles all copies, after the last connection has ended.
+    pub(crate) async fn end_stop(&self) {
+        self.leases().end_stop();
+        self.release(Instant::now()).await;
+        if self.leases().has_abandoned() && self.follow_earlier_writes().await {
             self.sweep(&mut HashMap::new()).await;
         }
     }
 
-    fn delivered(&self) -> Vec<Bytes> {
-        self.leases.delivered.lock().iter().cloned().collect()
+    fn leases(&self) -> &Arc<PopLeases> {
+        &self.connections.leases
     }
 
-    /// Returns whether it has deleted these delivered copies. If not, those that may be delivered
-    /// again are left to return.
-    async fn release(&self, names: &[Bytes]) -> bool {
-        let PopLeases { held, delivered, .. } = &*self.leases;
+    /// Deletes the copies that were delivered `until` then, unless a request since their delivery
+    /// has found no quorum: that may have been the write that records the job.
+    async fn release_recorded(&self, until: Instant) {
+        if !self.follow_earlier_writes().await {
+            return self.leases().interrupt_until(until);
+        }
+        if let Some(failed_at) = self.replication.availability.last_failure() {
+            self.leases().interrupt_until(failed_at);
+        }
+        self.release(until).await;
+    }
+
+    /// Returns `true` when each earlier write of this node is applied, or never will be.
+    async fn follow_earlier_writes(&self) -> bool {
+        self.replication.advance_clock(self.access.reload_rules().version).await.is_ok()
+    }
+
+    /// Returns whether it has deleted the copies that were delivered `until` then. If not, those
+    /// that may be delivered again are left to return.
+    async fn release(&self, until: Instant) -> bool {
+        let names = self.leases().delivered_until(until);
         let outcomes = loop {
-            let outcomes = self.replication.submit(deletions(names), self.access.reload_rules().version).await;
+            let outcomes = self.replication.submit(deletions(&names), self.access.reload_rules().version).await;
             if !outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::OtherRules))) {
                 break outcomes;
             }
         };
         let is_done = outcomes.iter().all(|outcome| matches!(outcome, Ok(Outcome::Count(_))));
         if is_done || self.is_at_least_once {
-            for set in [delivered, held] {
-                let set = &mut *set.lock();
-                names.iter().for_each(|name| _ = set.remove(name));
-            }
+            self.leases().forget(&names);
         }
         is_done
     }
@@ -149,7 +182,7 @@ impl Parking {
         let is_member =
             || self.replication.backend.status().configuration.members().any(|member| member.id.get() == node);
         match (kind, node == self.replication.id().get()) {
-            (_, true) if self.leases.held.lock().contains(name) => Fate::Stay,
+            (_, true) if self.leases().holds(name) => Fate::Stay,
             (AT_MOST_ONCE, true) if !rest.starts_with(&self.process.to_be_bytes()) => Fate::Delete,
             (_, true) => Fate::Return,
             (AT_LEAST_ONCE, false) if is_overdue() => Fate::Return,

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::lease::PopLease;
+use super::lease::{PopLease, PopLeases};
 use super::mailbox::{Gate, Letter, MAILBOX_BYTES_MAX};
 use crate::auth::users::DEFAULT_USER;
 use crate::node::clients::mailbox::Mailbox;
@@ -26,9 +26,14 @@ use crate::node::clients::mailbox::Mailbox;
 /// does not keep its connection.
 pub(crate) const PROBE_AFTER: Duration = Duration::from_secs(300);
 
-/// The open connections, by id.
+/// The open connections.
 #[derive(Default)]
-pub(crate) struct Connections(Mutex<BTreeMap<u64, Open>>);
+pub(crate) struct Connections {
+    /// By id.
+    open: Mutex<BTreeMap<u64, Open>>,
+    /// The leases of their blocking pops.
+    pub(crate) leases: Arc<PopLeases>,
+}
 
 struct Open {
     connection: Arc<Connection>,
@@ -46,36 +51,45 @@ impl Connections {
     /// Lists a connection until the result is dropped. `stop` ends its session.
     pub(crate) fn add(&self, connection: Arc<Connection>, stop: CancellationToken) -> Listed<'_> {
         let id = connection.id;
-        self.0.lock().insert(id, Open { connection, stop });
+        self.open.lock().insert(id, Open { connection, stop });
         Listed { connections: self, id }
     }
 
     /// All connections in the order of their ids.
     pub(crate) fn all(&self) -> Vec<Arc<Connection>> {
-        self.0.lock().values().map(|open| Arc::clone(&open.connection)).collect()
+        self.open.lock().values().map(|open| Arc::clone(&open.connection)).collect()
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Connection>> {
-        self.0.lock().get(&id).map(|open| Arc::clone(&open.connection))
+        self.open.lock().get(&id).map(|open| Arc::clone(&open.connection))
     }
 
     /// Closes a connection after its present requests.
     pub(crate) fn end(&self, id: u64) {
-        if let Some(open) = self.0.lock().get(&id) {
+        if let Some(open) = self.open.lock().get(&id) {
+            self.interrupt(&open.connection);
             open.stop.cancel();
         }
     }
 
-    /// Closes the connections that have been idle for longer than this.
+    /// Call this before the node ends a connection: the jobs that its user has just fetched may not
+    /// be recorded yet.
+    pub(crate) fn interrupt(&self, connection: &Connection) {
+        let user = connection.names().user.clone();
+        self.leases.interrupt(user);
+    }
+
+    /// Closes the connections that have been idle for longer than this. That interrupts no work.
     pub(crate) fn end_idle(&self, time_max: Duration) {
         let is_due = |one: &Connection| one.activity.is_idle.load(Relaxed) && one.idle() > time_max;
-        self.0.lock().values().filter(|open| is_due(&open.connection)).for_each(|open| open.stop.cancel());
+        self.open.lock().values().filter(|open| is_due(&open.connection)).for_each(|open| open.stop.cancel());
     }
 
     /// Closes a connection at once. Returns whether it was open.
     pub(crate) fn kill(&self, id: u64) -> bool {
-        let open = self.0.lock();
+        let open = self.open.lock();
         let Some(open) = open.get(&id) else { return false };
+        self.interrupt(&open.connection);
         open.connection.is_killed.store(true, Relaxed);
         open.connection.killed.notify_one();
         open.stop.cancel();
@@ -108,7 +122,7 @@ impl Connections {
 
 impl Drop for Listed<'_> {
     fn drop(&mut self) {
-        self.connections.0.lock().remove(&self.id);
+        self.connections.open.lock().remove(&self.id);
     }
 }
 
@@ -327,6 +341,11 @@ impl Connection {
     /// Whether its input has ended, or the node stops.
     pub(crate) fn is_ending(&self) -> bool {
         self.is_ending.load(Relaxed)
+    }
+
+    /// Whether it ends although the client has not closed its side.
+    pub(crate) fn is_ended_by_node(&self) -> bool {
+        self.is_ending() && !self.has_hung_up()
     }
 
     pub(crate) fn is_blocked(&self) -> bool {

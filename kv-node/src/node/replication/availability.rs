@@ -13,8 +13,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_repl::Obstacle;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Replication;
 
@@ -26,6 +27,7 @@ const PROBE_TIME_MAX: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Availability {
     failures: Notify,
+    last_failure: Mutex<Option<Instant>>,
     is_timing_out: AtomicBool,
     is_down: AtomicBool,
 }
@@ -33,7 +35,13 @@ pub(crate) struct Availability {
 impl Availability {
     /// A request has found no quorum in time.
     pub(crate) fn note_failure(&self) {
+        *self.last_failure.lock() = Some(Instant::now());
         self.failures.notify_one();
+    }
+
+    /// When that has last happened.
+    pub(crate) fn last_failure(&self) -> Option<Instant> {
+        *self.last_failure.lock()
     }
 
     /// Whether reads have not succeeded since then. The node may know no reason.

@@ -92,6 +92,10 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite>(stream: S, client: Client, 
 enum End {
     /// At once, without the waiting replies.
     Now,
+    /// The same, because its replies exceed this limit.
+    Overrun(Bound),
+    /// The same, because its user may no longer listen.
+    Denied,
     /// After all replies have been sent.
     Answered,
     /// The same, but the client may still be sending.
@@ -136,12 +140,22 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         let end = if self.is_refused().await { End::Disconnected } else { self.run(stop).await };
         match end {
             End::Now => {}
+            End::Overrun(bound) => {
+                self.interrupt();
+                let (client, limit) = (self.connection.id, bound.name());
+                warn!(client, limit, "disconnected a client: output buffer limit exceeded");
+            }
+            End::Denied => self.interrupt(),
             End::Answered => self.leave(false).await,
             End::Disconnected => match self.client.handshake.request.take() {
                 Some(request) => Box::pin(self.hand_over(request, stop)).await,
                 None => self.leave(true).await,
             },
         }
+    }
+
+    fn interrupt(&self) {
+        self.client.node.connections.interrupt(&self.connection);
     }
 
     /// Whether protected mode refuses the client. Then it has been told.
@@ -218,13 +232,11 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 }
                 () = &mut stopped => return self.end_when_stopped(),
                 () = standstill(), if !self.outbox.is_empty() => if self.outbox.is_total_exceeded() {
-                    log_disconnect(&self.connection, Bound::AllClients);
-                    return End::Now;
+                    return End::Overrun(Bound::AllClients);
                 },
             }
             if let Some(bound) = self.overrun() {
-                log_disconnect(&self.connection, bound);
-                return End::Now;
+                return End::Overrun(bound);
             }
         }
     }
@@ -273,8 +285,11 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
 
     /// Sends the letters that may be sent. Returns `false` if the connection has to end.
     fn send_mail(&mut self) -> bool {
-        let is_sent = may_listen(&mut self.client)
-            && !self.connection.mailbox.is_closed()
+        if !may_listen(&mut self.client) {
+            self.interrupt();
+            return false;
+        }
+        let is_sent = !self.connection.mailbox.is_closed()
             && self.outbox.put(letters(&self.connection, self.client.protocol)).is_ok();
         self.count_bytes();
         is_sent
@@ -326,8 +341,9 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         let mut is_waiting = false;
         let (next, mut replies) = loop {
             let is_popping = batch.waits_for_element();
-            let Some((next, replies)) = self.run_batch(&mut batch, is_waiting, stopped.as_mut()).await else {
-                return Some(End::Now);
+            let (next, replies) = match self.run_batch(&mut batch, is_waiting, stopped.as_mut()).await {
+                Ok(step) => step,
+                Err(end) => return Some(end),
             };
             if is_popping && replies.len() == 1 && !self.send_invalidations() {
                 return Some(End::Now);
@@ -397,21 +413,19 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 },
                 () = &mut stopped => return Some(self.end_when_stopped()),
                 () = standstill() => if self.outbox.is_total_exceeded() {
-                    log_disconnect(&self.connection, Bound::AllClients);
-                    return Some(End::Now);
+                    return Some(End::Overrun(Bound::AllClients));
                 } else {
                     batch.count_shared_collections(&self.client);
                 },
             }
             if let Some(bound) = self.overrun() {
-                log_disconnect(&self.connection, bound);
-                return Some(End::Now);
+                return Some(End::Overrun(bound));
             }
         }
         self.connection.is_killed().then_some(End::Now)
     }
 
-    /// Runs a batch up to its next wait. Returns `None` if the connection has to end at once.
+    /// Runs a batch up to its next wait. An error says how the connection ends before that.
     ///
     /// Meanwhile earlier replies are sent, because this may take as long as an election. If a
     /// request waits, further requests are read too: only that shows whether the client is gone.
@@ -420,7 +434,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         batch: &mut Batch<'_>,
         is_waiting: bool,
         mut stopped: Stopped<'_, '_>,
-    ) -> Option<(Next, Vec<Reply>)> {
+    ) -> Result<(Next, Vec<Reply>), End> {
         // A client that is gone must not take an element.
         let waits_for_hangup = !batch.waits_for_element();
         // Messages pass only a blocked request.
@@ -441,19 +455,19 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
             let may_read = (is_waiting || is_subscriber) && !self.needs_auth && self.waiting_bytes < WAITING_BYTES_MAX;
             tokio::select! {
                 biased;
-                result = &mut running => return Some(result),
+                result = &mut running => return Ok(result),
                 sent = self.outbox.send_some(), if !self.outbox.is_empty() => if sent.is_err() {
                     self.outbox.clear();
                 },
                 () = mail(&self.connection, true), if may_pass && self.outbox.is_empty() => {
                     if may_listen.as_mut().is_some_and(|may_listen| !may_listen()) {
-                        return None;
+                        return Err(End::Denied);
                     }
-                    self.outbox.put(letters(&self.connection, protocol)).ok()?;
+                    self.outbox.put(letters(&self.connection, protocol)).map_err(|_| End::Now)?;
                 }
                 () = &mut stopped, if !is_ending => {
                     if self.connection.is_killed() {
-                        return None;
+                        return Err(End::Now);
                     }
                     is_ending = true;
                     self.connection.end_waits();
@@ -469,8 +483,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                     self.connection.hang_up();
                 }
                 () = standstill(), if is_waiting && !self.outbox.is_empty() => if self.outbox.is_total_exceeded() {
-                    log_disconnect(&self.connection, Bound::AllClients);
-                    return None;
+                    return Err(End::Overrun(Bound::AllClients));
                 },
             }
         }
@@ -538,10 +551,6 @@ async fn mail(connection: &Connection, must_be_blocked: bool) {
 
 fn letters(connection: &Connection, protocol: Protocol) -> Vec<Reply> {
     connection.mailbox.take(protocol).map(|frame| Reply::unasked(frame, protocol)).collect()
-}
-
-fn log_disconnect(connection: &Connection, bound: Bound) {
-    warn!(client = connection.id, limit = bound.name(), "disconnected a client: output buffer limit exceeded");
 }
 
 /// Unlike `sleep`, this costs nothing in a branch of `select!` that is disabled.

@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures::FutureExt;
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{ChangesError, Replica, ReplicaConfig, ReplicatedStore};
-use kv_store::{Index, Store};
+use kv_store::{Index, Space, Store};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, split};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -155,7 +156,7 @@ fn list(count: usize) -> (String, String) {
 async fn until(mut holds: impl FnMut() -> bool) {
     let waiting = async {
         while !holds() {
-            tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+            tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
     timeout(PATIENCE, waiting).await.expect("it happens");
@@ -416,9 +417,60 @@ async fn a_watch_from_another_cluster_ends_however_often_its_wait_is_dropped() {
         loop {
             match watch.next().now_or_never() {
                 Some(end) => break end,
-                None => tokio::time::sleep(std::time::Duration::from_millis(1)).await,
+                None => tokio::time::sleep(Duration::from_millis(1)).await,
             }
         }
     };
     assert!(matches!(timeout(PATIENCE, end).await, Ok(Some(Err(ChangesError::Gone { .. })))));
+}
+
+/// A node with at-least-once pops, and a worker that has fetched the only job. Nothing deletes or
+/// returns its copy yet.
+async fn fetch_job(options: NodeOptions) -> (Arc<Node>, Talk) {
+    let node = node(Arc::new(TestBackend::new()), NodeOptions { parks_pops: true, ..options });
+    let mut worker = Talk::to(Arc::clone(&node));
+    worker.send(b"RPUSH jobs a\r\nBRPOP jobs 0\r\n").await;
+    worker.expect(":1\r\n*2\r\n$4\r\njobs\r\n$1\r\na\r\n").await;
+    (node, worker)
+}
+
+/// Waits until the copy is gone, and says whether the job is back in its queue.
+async fn has_job_returned(node: &Node) -> bool {
+    let is_settled = || node.replication.local_view().space(Space::SYSTEM).prefix(b"parked:").next().is_none();
+    assert!(!is_settled());
+    tokio::select! {
+        () = node.parking.run() => unreachable!("it runs for ever"),
+        () = until(is_settled) => node.replication.local_view().get(b"jobs").is_some(),
+    }
+}
+
+#[tokio::test]
+async fn a_fetched_job_stays_gone_if_its_worker_leaves_or_is_idle() {
+    let (node, mut worker) = fetch_job(NodeOptions::default()).await;
+    worker.send(b"QUIT\r\n").await;
+    assert_eq!(worker.rest().await, "+OK\r\n");
+    let idle = Talk::of(2, Arc::clone(&node));
+    until(|| {
+        node.connections.end_idle(Duration::ZERO);
+        idle.session.is_finished()
+    })
+    .await;
+    assert!(!has_job_returned(&node).await);
+}
+
+#[tokio::test]
+async fn a_fetched_job_returns_if_another_connection_of_its_user_meets_a_buffer_limit() {
+    let (node, _worker) = fetch_job(limits(64 << 10, usize::MAX)).await;
+    let mut other = Talk::of(2, Arc::clone(&node));
+    other.send(set('a', 1000).0.as_bytes()).await;
+    send_without_end(&mut other, &"GET a\r\n".repeat(10)).await;
+    assert!(has_job_returned(&node).await);
+}
+
+/// The quorum is back in time for the deletion of the copy, but was not for the worker's write.
+#[tokio::test]
+async fn a_fetched_job_returns_if_a_request_has_found_no_quorum_since() {
+    let (node, _worker) = fetch_job(NodeOptions::default()).await;
+    node.replication.availability.note_failure();
+    assert!(has_job_returned(&node).await);
 }
