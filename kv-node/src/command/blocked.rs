@@ -68,7 +68,9 @@ impl Blocked {
         let connection = Arc::clone(&client.connection);
         let cache =
             client.tracking.as_ref().filter(|tracking| tracking.is_noloop).map(|tracking| Arc::clone(&tracking.cache));
-        let client = Client::in_name_of(client.login.clone(), Arc::clone(&client.rules), Arc::clone(&client.node));
+        let database = client.database;
+        let mut client = Client::in_name_of(client.login.clone(), Arc::clone(&client.rules), Arc::clone(&client.node));
+        client.database = database;
         let slot = client.node.shards.as_ref().and_then(|_| slots::slot_of_request(catalog().resolve(request)));
         Blocked { until, request: copies(request), connection, client, cache, slot }
     }

@@ -35,6 +35,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use kv_store::{ReadView, Space};
 
+use self::generic::keyspace::database;
 use crate::auth::users::Context;
 use crate::node::client::Client;
 use crate::node::clients::list::connection_line;
@@ -86,7 +87,8 @@ pub(crate) fn is_refused(client: &Client, request: Request<'_>) -> bool {
         let needs_none = request.args.len() == 2 && client.node.access.accepts_anyone(&client.rules);
         return needs_none || !client.node.access.accepts_password(&client.rules, user, password);
     }
-    let is_denied = |command| client.rules.check(&client.login.user, command, request.args).is_err();
+    let is_denied =
+        |command| client.rules.check(&client.login.user, command, request.args, client.next_database()).is_err();
     !client.needs_auth && client.has_acl() && request.command.is_some_and(is_denied)
 }
 
@@ -116,15 +118,17 @@ pub(crate) fn waits_for_permissions(client: &Client, request: Request<'_>) -> bo
 
 /// An error if the user of the connection may not send this request.
 pub(crate) fn check_permissions(client: &Client, request: Request<'_>) -> Result<(), CommandError> {
-    check_permissions_to(client, request.known()?, request)
+    check_permissions_in(client, request, client.next_database())
 }
 
-fn check_permissions_to(client: &Client, command: &'static Spec, request: Request<'_>) -> Result<(), CommandError> {
+/// The same, as if the connection had selected this database.
+fn check_permissions_in(client: &Client, request: Request<'_>, database: Space) -> Result<(), CommandError> {
+    let command = request.known()?;
     if !client.has_acl() {
         return Ok(());
     }
     let user = &client.login.user;
-    client.rules.check(user, command, request.args).map_err(|denied| {
+    client.rules.check(user, command, request.args, database).map_err(|denied| {
         let is_queued = client.transaction.is_some() || client.in_transaction_or_script;
         let context = if is_queued { Context::Transaction } else { Context::TopLevel };
         client.node.access.refusals.note(&denied, context, user, connection_line(catalog(), &client.connection));
@@ -136,7 +140,10 @@ fn check_permissions_to(client: &Client, command: &'static Spec, request: Reques
 /// such command.
 pub(crate) fn may_send(client: &Client, request: Request<'_>) -> Option<bool> {
     let command = request.command?;
-    Some(!client.has_acl() || client.rules.check(&client.login.user, command, request.args).is_ok())
+    Some(
+        !client.has_acl()
+            || client.rules.check(&client.login.user, command, request.args, client.next_database()).is_ok(),
+    )
 }
 
 /// An error if the user may not run this script. Clients have sent it by its text or by its name,
@@ -145,7 +152,7 @@ pub(crate) fn check_permissions_to_script(client: &Client, request: Request<'_>)
     let by_name =
         request.args[0].to_ascii_lowercase().iter().position(|byte| *byte == b'_').map_or("evalsha", |_| "evalsha_ro");
     let by_name = catalog().find(by_name.as_bytes()).ok_or(CommandError::Syntax)?;
-    let may = |request: &[Bytes]| client.rules.check(&client.login.user, by_name, request).is_ok();
+    let may = |request: &[Bytes]| client.rules.check(&client.login.user, by_name, request, client.database).is_ok();
     let with_name = || {
         let mut request = request.args.to_vec();
         request[1] = Digest::of(&request[1]).to_string().into();
@@ -161,7 +168,7 @@ pub(crate) fn check_permissions_in_script(client: &Client, request: Request<'_>)
         return Ok(());
     }
     let user = &client.login.user;
-    client.rules.check(user, command, request.args).map_err(|denied| {
+    client.rules.check(user, command, request.args, client.database).map_err(|denied| {
         client.node.access.refusals.note(
             &denied,
             Context::Script,
@@ -228,9 +235,14 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
             return Err(error);
         }
     };
+    let selected = match request.args {
+        [_, number] if client.transaction.is_some() && command.name == "select" => database(client, number).ok(),
+        _ => None,
+    };
     match &mut client.transaction {
         Some(transaction) if !command.handling.contains(Handling::AT_ONCE) => {
             transaction.queue(request.args, command.may_write())?;
+            transaction.selected = selected.or(transaction.selected);
             Ok(Action::Reply(Frame::Simple("QUEUED".into())))
         }
         _ => {
@@ -275,7 +287,7 @@ fn check(client: &Client, request: Request<'_>) -> Result<&'static Spec, Command
     if !command.accepts(request.args.len()) {
         return Err(CommandError::Arity(command.name));
     }
-    check_permissions_to(client, command, request)?;
+    check_permissions(client, request)?;
     cluster::check(&client.node, command)?;
     if client.node.options.is_read_only && !read_only::allows(command) {
         return Err(CommandError::other("READONLY You can't write against a read only replica."));

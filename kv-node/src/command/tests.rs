@@ -17,6 +17,7 @@ mod scripts;
 mod server;
 mod strings;
 mod transactions;
+mod user_databases;
 mod users;
 
 use std::sync::Arc;
@@ -117,6 +118,14 @@ impl Connected {
         let read = timeout(PATIENCE, self.0.read_exact(&mut received)).await.expect("a reply comes");
         read.expect("the session is open");
         assert_eq!(String::from_utf8_lossy(&received), text);
+    }
+
+    /// Reads up to the end of this text.
+    async fn skip_to(&mut self, text: &str) {
+        let mut received = Vec::new();
+        while !received.ends_with(text.as_bytes()) {
+            received.push(timeout(PATIENCE, self.0.read_u8()).await.expect("a reply comes").expect("it is open"));
+        }
     }
 
     /// Sends a line, and compares the reply.

@@ -21,7 +21,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kv_store::Index;
+use kv_store::{Index, Space};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
@@ -180,7 +180,11 @@ fn may_read_info(node: &Node, client: SocketAddr, request: &Request<Incoming>) -
     };
     let info = [Bytes::from_static(b"info")];
     users.version == Index::ZERO
-        || node.catalog.resolve(&info).command.is_some_and(|command| users.check(&user, command, &info).is_ok())
+        || node
+            .catalog
+            .resolve(&info)
+            .command
+            .is_some_and(|command| users.check(&user, command, &info, Space::ZERO).is_ok())
 }
 
 /// The user and password in the header of Basic authentication.

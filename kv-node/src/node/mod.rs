@@ -57,6 +57,7 @@ use self::options::{About, FollowerMode, NodeOptions, split_address};
 use self::process::Process;
 use self::pubsub::PubSub;
 use self::replication::Replication;
+use self::replication::levels::Feature;
 use self::replication::presence::Presence;
 use self::sentinel::Sentinel;
 use self::shards::Shards;
@@ -293,6 +294,13 @@ impl Node {
     /// This node's Raft cluster, as if it had all slots.
     pub(crate) fn whole_shard(&self) -> Shard {
         Shard::whole(&self.backend.status(), self.client_address(), &self.about.peer_address)
+    }
+
+    /// Whether the cluster has a feature, on all shards: users and settings spread to each. An
+    /// error is the refusal of a write.
+    pub(crate) async fn has_everywhere(&self, feature: Feature) -> Result<bool, Frame> {
+        let is_here = self.replication.has_for_certain(feature).await?;
+        Ok(is_here && self.shards.as_ref().is_none_or(|shards| shards.do_others_have(feature)))
     }
 
     /// The shards that this node knows. An unsharded cluster is one.

@@ -64,10 +64,16 @@ pub(crate) enum Reach {
     KeysAs(fn(&[Bytes]) -> KeyFlags),
     /// The values of all keys that begin with its first argument.
     Prefix,
-    /// The values of all keys.
+    /// The values of all keys, in all databases.
     AllValues,
     /// The keys that it names, and the values of all keys if this holds of the request.
     AllValuesIf(fn(&[Bytes]) -> bool),
+    /// The databases in its arguments, and not the selected one.
+    Databases,
+    /// All databases.
+    AllDatabases,
+    /// The keys that it names, and the databases in these arguments of the request.
+    KeysAndDatabases(fn(&[Bytes]) -> Vec<&Bytes>),
     /// The channel in its first argument.
     Channel,
     /// The channels in its arguments.

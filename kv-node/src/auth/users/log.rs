@@ -41,7 +41,7 @@ pub(crate) struct Refused {
     pub(crate) count: u64,
     pub(crate) reason: &'static str,
     pub(crate) context: Context,
-    /// The command, key or channel.
+    /// The command, key, channel or database.
     pub(crate) object: Bytes,
     pub(crate) user: Bytes,
     pub(crate) client: String,
@@ -67,6 +67,7 @@ impl Refusals {
             Denied::Command(name) => ("command", name.as_bytes()),
             Denied::Key(key) => ("key", &key[..]),
             Denied::Channel(channel) => ("channel", &channel[..]),
+            Denied::Database(name) => ("database", &name[..]),
         };
         self.add(reason, object, context, user, client);
     }

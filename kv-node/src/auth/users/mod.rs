@@ -17,6 +17,7 @@
 //! applied, for a read after its barrier. If they were not, the request is checked again.
 
 mod commands;
+mod databases;
 mod log;
 mod rights;
 mod selector;
@@ -128,6 +129,11 @@ impl User {
             passwords: Vec::new(),
             selectors: vec![Selector::none()],
         }
+    }
+
+    /// Whether one of its selectors is restricted to some databases.
+    pub(crate) fn has_database_rules(&self) -> bool {
+        self.selectors.iter().any(|selector| selector.describe_databases().is_some())
     }
 
     /// Whether this is the hash of a valid password. The time it takes does not depend on how much

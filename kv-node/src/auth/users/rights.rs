@@ -1,6 +1,7 @@
 //! Whether a user may send a request.
 
 use bytes::Bytes;
+use kv_store::Space;
 
 use super::selector::{Selector, Use};
 use super::{User, Users};
@@ -16,6 +17,8 @@ pub(crate) enum Denied {
     Key(Bytes),
     /// Use this channel.
     Channel(Bytes),
+    /// Use the database of this number, or those that the command of this name uses.
+    Database(Bytes),
 }
 
 impl Denied {
@@ -25,6 +28,7 @@ impl Denied {
             Denied::Command(_) => self.details(user),
             Denied::Key(_) => "No permissions to access a key".to_owned(),
             Denied::Channel(_) => "No permissions to access a channel".to_owned(),
+            Denied::Database(_) => "No permissions to access database".to_owned(),
         }
     }
 
@@ -39,26 +43,33 @@ impl Denied {
             Denied::Command(name) => format!("run the '{name}' command"),
             Denied::Key(key) => format!("access the '{}' key", String::from_utf8_lossy(key)),
             Denied::Channel(channel) => format!("access the '{}' channel", String::from_utf8_lossy(channel)),
+            Denied::Database(name) => format!("access database {}", String::from_utf8_lossy(name)),
         };
         format!("User {} has no permissions to {action}", String::from_utf8_lossy(user))
     }
 }
 
 impl Users {
-    /// Whether a user may send this request, which is one of `command`. A removed user may do
-    /// nothing.
-    pub(crate) fn check(&self, user: &[u8], command: &'static Spec, request: &[Bytes]) -> Result<(), Denied> {
-        self.get(user).map_or(Err(Denied::Command(command.name)), |user| user.check(command, request))
+    /// Whether a user may send this request, which is one of `command`, with this database
+    /// selected. A removed user may do nothing.
+    pub(crate) fn check(
+        &self,
+        user: &[u8],
+        command: &'static Spec,
+        request: &[Bytes],
+        database: Space,
+    ) -> Result<(), Denied> {
+        self.get(user).map_or(Err(Denied::Command(command.name)), |user| user.check(command, request, database))
     }
 }
 
 impl User {
     /// One selector must allow all of the request. Otherwise the error is of the selector that
     /// allows most of it.
-    pub(crate) fn check(&self, command: &'static Spec, request: &[Bytes]) -> Result<(), Denied> {
+    pub(crate) fn check(&self, command: &'static Spec, request: &[Bytes], database: Space) -> Result<(), Denied> {
         let mut nearest = Denied::Command(command.name);
         for selector in &self.selectors {
-            match selector.check(command, request) {
+            match selector.check(command, request, database) {
                 Ok(()) => return Ok(()),
                 Err(Denied::Command(_)) => {}
                 Err(denied) => nearest = denied,
@@ -69,10 +80,11 @@ impl User {
 }
 
 impl Selector {
-    fn check(&self, command: &'static Spec, request: &[Bytes]) -> Result<(), Denied> {
+    fn check(&self, command: &'static Spec, request: &[Bytes], database: Space) -> Result<(), Denied> {
         if !self.commands.allow(command, request) {
             return Err(Denied::Command(command.name));
         }
+        self.databases.check(command, request, database)?;
         // A request with a wrong number of keys is refused for that.
         for (key, flags) in command.keys_of(request).unwrap_or_default() {
             if !self.allows_key(key, key_use(command, flags, request)) {
@@ -106,6 +118,7 @@ fn read_prefix(command: &Spec, request: &[Bytes]) -> Option<Bytes> {
         Reach::Prefix => request.get(1).cloned(),
         Reach::AllValues => Some(Bytes::new()),
         Reach::AllValuesIf(holds) => holds(request).then(Bytes::new),
+        Reach::Databases | Reach::AllDatabases | Reach::KeysAndDatabases(_) => None,
         Reach::Keys | Reach::KeysAs(_) | Reach::Channel | Reach::Channels | Reach::Patterns => None,
     }
 }

@@ -1,8 +1,11 @@
-//! A selector: some commands, with the keys and channels that they may use.
+//! A selector: some commands, with the keys, channels and databases that they may use.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use super::commands::Commands;
+use super::databases::Databases;
 use super::text::RuleError;
 use crate::spec::Catalog;
 use crate::util::glob;
@@ -13,6 +16,7 @@ pub(crate) struct Selector {
     pub(crate) commands: Commands,
     keys: Vec<KeyPattern>,
     channels: Vec<Bytes>,
+    pub(super) databases: Databases,
 }
 
 /// Keys that may be read, written or both.
@@ -50,16 +54,16 @@ impl KeyPattern {
 }
 
 impl Selector {
-    /// Allows nothing.
+    /// Allows no command, key or channel. Databases are open until a rule restricts them.
     pub(crate) fn none() -> Selector {
-        Selector { commands: Commands::new(false), keys: Vec::new(), channels: Vec::new() }
+        Selector { commands: Commands::new(false), keys: Vec::new(), channels: Vec::new(), databases: Databases::All }
     }
 
     /// Allows everything.
     pub(crate) fn all() -> Selector {
         let star = || Bytes::from_static(b"*");
         let keys = vec![KeyPattern { reads: true, writes: true, pattern: star() }];
-        Selector { commands: Commands::new(true), keys, channels: vec![star()] }
+        Selector { commands: Commands::new(true), keys, channels: vec![star()], databases: Databases::All }
     }
 
     pub(super) fn allows_key(&self, key: &[u8], used: Use) -> bool {
@@ -91,6 +95,9 @@ impl Selector {
             b"resetchannels" => self.channels.clear(),
             b"allcommands" => self.commands = Commands::new(true),
             b"nocommands" => self.commands = Commands::new(false),
+            b"alldbs" => self.databases = Databases::All,
+            b"resetdbs" => self.databases = Databases::Only(BTreeSet::new()),
+            [b'd', b'b', b'=', list @ ..] => self.databases = Databases::listed(list)?,
             _ => match rule {
                 [b'~', pattern @ ..] => self.add_keys(true, true, pattern)?,
                 [b'%', rest @ ..] => {
@@ -149,9 +156,16 @@ impl Selector {
         self.channels.iter().map(|channel| [b"&", &channel[..]].concat()).collect::<Vec<_>>().join(&b' ')
     }
 
+    /// The rule for its databases; `None` if it allows all.
+    pub(crate) fn describe_databases(&self) -> Option<String> {
+        self.databases.describe()
+    }
+
     /// The rules that make this selector.
     pub(super) fn describe(&self) -> Vec<u8> {
-        let mut parts = vec![self.describe_keys(), self.describe_channels(), self.commands.describe().into_bytes()];
+        let databases = self.describe_databases().unwrap_or_default().into_bytes();
+        let mut parts =
+            vec![self.describe_keys(), self.describe_channels(), databases, self.commands.describe().into_bytes()];
         if &parts[1][..] != b"&*" {
             parts.insert(1, b"resetchannels".to_vec());
         }

@@ -1,7 +1,7 @@
 //! Rules and their texts, as Redis has them.
 
 use bytes::Bytes;
-use kv_store::Index;
+use kv_store::{Index, Space};
 
 use super::text::RuleError;
 use super::{Denied, User, Users, merge_selectors};
@@ -83,7 +83,7 @@ fn check_permissions(rules: &str, allowed: &[&str], refused: &[&str]) {
     let user = user(rules).unwrap();
     let may = |request: &&str| {
         let request = words(request);
-        user.check(catalog().resolve(&request).known().unwrap(), &request).is_ok()
+        user.check(catalog().resolve(&request).known().unwrap(), &request, Space::ZERO).is_ok()
     };
     assert_eq!(allowed.iter().filter(|request| !may(request)).collect::<Vec<_>>(), Vec::<&&str>::new(), "{rules}");
     assert_eq!(refused.iter().filter(|request| may(request)).collect::<Vec<_>>(), Vec::<&&str>::new(), "{rules}");
@@ -144,17 +144,18 @@ fn a_request_may_be_too_short_or_too_long() {
     for command in catalog().by_number() {
         for count in 0..8 {
             let request = words(&(command.name.replace('|', " ") + &" 1".repeat(count)));
-            let _ = user.check(command, &request);
+            let _ = user.check(command, &request, Space::ZERO);
         }
     }
-    assert!(user.check(catalog().find_any(b"set").unwrap(), &words("SET 1")).is_ok());
+    assert!(user.check(catalog().find_any(b"set").unwrap(), &words("SET 1"), Space::ZERO).is_ok());
 }
 
 #[test]
 fn the_error_is_of_the_selector_that_allows_most() {
     let user = user("+get ~a (+set ~b)").unwrap();
-    let denied =
-        |request: &str| user.check(catalog().resolve(&words(request)).known().unwrap(), &words(request)).unwrap_err();
+    let denied = |request: &str| {
+        user.check(catalog().resolve(&words(request)).known().unwrap(), &words(request), Space::ZERO).unwrap_err()
+    };
     assert_eq!(denied("GET b"), Denied::Key(Bytes::from_static(b"b")));
     assert_eq!(denied("DEL a"), Denied::Command("del"));
 }
@@ -172,7 +173,10 @@ fn users_survive_their_text() {
     let of_newer_release = b"1\nuser ada 5 on ~* ~a &* &b -@all +future +get -@later";
     let read = Users::decode(catalog(), Index::new(1), of_newer_release).unwrap();
     assert!(
-        read.get(b"ada").unwrap().check(catalog().resolve(&words("GET a")).known().unwrap(), &words("GET a")).is_ok()
+        read.get(b"ada")
+            .unwrap()
+            .check(catalog().resolve(&words("GET a")).known().unwrap(), &words("GET a"), Space::ZERO)
+            .is_ok()
     );
     for unknown in [&b"2\nuser ada 0 on"[..], b"", b"1\nada 0 on", b"1\nuser ada on ~*", b"1\nuser ada 0 sometimes"] {
         assert_eq!(Users::decode(catalog(), Index::new(1), unknown), None);

@@ -42,6 +42,8 @@ pub(crate) enum RuleError {
          Try 'resetchannels' to start with an empty list of channels"
     )]
     AfterAllChannels,
+    #[error("The provided database ID is out of range")]
+    DatabaseOutOfRange,
     #[error("The password you are trying to remove from the user does not exist")]
     NoSuchPassword,
     #[error("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")]

@@ -19,6 +19,7 @@ use crate::node::pubsub::subscriptions::Subscriptions;
 use crate::node::replication::staleness::Staleness;
 use crate::resp::{Frame, Protocol, parse_integer};
 use crate::spec::flags::ANY_TIME_FAST;
+use crate::spec::keys::Reach;
 use crate::spec::secrets::follows;
 use crate::spec::{Argument, CommandError, Flags, Group, Handling, quote};
 use crate::{REDIS_VERSION, SERVER_NAME};
@@ -69,6 +70,7 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: 2,
         summary: "Selects the database of this connection.",
         arguments: &[Argument::integer("index")],
+        reach: Reach::Databases,
         run: select,
         ..CONNECTION
     },

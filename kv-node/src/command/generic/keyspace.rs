@@ -17,7 +17,7 @@ use crate::node::ownership::Ownership;
 use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{READ, READ_FAST, REMOVE, REMOVE_FAST, WRITE};
-use crate::spec::keys::{self, Keys};
+use crate::spec::keys::{self, Keys, Reach};
 use crate::spec::{Argument, Category, CommandError, Group};
 use crate::util::glob;
 
@@ -168,6 +168,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Argument::integer("destination-db").after("DB").optional(),
             Argument::word("replace", "REPLACE").optional(),
         ],
+        reach: Reach::KeysAndDatabases(destinations_of_copy),
         run: copy,
         ..KEYSPACE
     },
@@ -178,6 +179,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: Keys::one(keys::READ_AND_CHANGE),
         summary: "Moves a key to another database, unless it exists there.",
         arguments: &[KEY, Argument::integer("db")],
+        reach: Reach::KeysAndDatabases(|request| request.iter().skip(2).collect()),
         run: move_key,
         ..KEYSPACE
     },
@@ -189,6 +191,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "4.0.0",
         summary: "Exchanges the keys of two databases.",
         arguments: &[Argument::integer("index1"), Argument::integer("index2")],
+        reach: Reach::Databases,
         run: swap,
         ..SERVER
     },
@@ -205,6 +208,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "flushall",
         summary: "Deletes the keys of all databases.",
+        reach: Reach::AllDatabases,
         run: |client, request| clear(client, "FLUSHALL", &Op::ClearAll, request),
         ..CLEAR
     },
@@ -282,6 +286,11 @@ fn copy(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
         }
     }
     transfer(client, &request[1], (space, &request[2]), !replaces, false)
+}
+
+/// The argument after each `DB`.
+fn destinations_of_copy(request: &[Bytes]) -> Vec<&Bytes> {
+    request.windows(2).skip(3).filter(|pair| pair[0].eq_ignore_ascii_case(b"db")).map(|pair| &pair[1]).collect()
 }
 
 fn move_key(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

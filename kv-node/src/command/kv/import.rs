@@ -16,7 +16,7 @@ use super::admin::OWN;
 use crate::command::generic::keyspace::database;
 use crate::command::read::LONG;
 use crate::command::table::Command;
-use crate::command::{Action, Derive, Read, catalog, check_permissions, integer, not_allowed};
+use crate::command::{Action, Derive, Read, catalog, check_permissions_in, integer, not_allowed};
 use crate::node::client::Client;
 use crate::node::ownership::SlotState;
 use crate::node::replication::errors::reply_to_write;
@@ -163,11 +163,11 @@ fn guard_transaction(expected: Bytes, next: &[u8]) -> Result<Action, CommandErro
 /// Decodes an op, if the user could do the same with `RESTORE` or `FLUSHALL`.
 fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandError> {
     let op = Op::decode(encoded)?;
-    let may = |request: &[Bytes]| check_permissions(client, catalog().resolve(request));
+    let may = |request: &[Bytes], database| check_permissions_in(client, catalog().resolve(request), database);
     if op == hold_clock()
         && client.node.replication.with_store(|store| Feature::HeldClock.exists_at(store.level())) == Some(true)
     {
-        return may(&["flushall".into()]).map(|()| op);
+        return may(&["flushall".into()], client.database).map(|()| op);
     }
     let mut checked = Ok(());
     op.for_each_effect(&mut |effect| {
@@ -180,11 +180,11 @@ fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandE
             {
                 Err(CommandError::other("ERR slots have moved during the import; nothing was written"))
             }
-            Effect::Key(_, key, _) if client.has_acl() => {
-                may(&["restore".into(), Bytes::copy_from_slice(key), "0".into(), Bytes::new()])
+            Effect::Key(space, key, _) if client.has_acl() => {
+                may(&["restore".into(), Bytes::copy_from_slice(key), "0".into(), Bytes::new()], space)
             }
             Effect::Key(..) => Ok(()),
-            Effect::AllSpaces => may(&["flushall".into()]),
+            Effect::AllSpaces => may(&["flushall".into()], client.database),
             Effect::Range(..) | Effect::Swap(..) | Effect::Message => Err(CommandError::Syntax),
         };
         if checked.is_ok() {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use super::admin::{OWN, log_index};
 use crate::command::args::Arguments;
 use crate::command::table::Command;
-use crate::command::{Action, catalog, check_permissions};
+use crate::command::{Action, catalog, check_permissions_in};
 use crate::node::client::{Client, KeyWatch};
 use crate::node::replication::errors;
 use crate::resp::{Frame, Protocol};
@@ -56,8 +56,8 @@ fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
         watch = watch.after(seen);
     }
     let position = watch.position();
-    client.key_watch = Some(KeyWatch { changes: watch, progress });
-    client.watch_request = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+    let request = request.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+    client.key_watch = Some(KeyWatch { changes: watch, request, database: client.database, progress });
     Ok(Action::Reply(Frame::count(position.get())))
 }
 
@@ -73,10 +73,11 @@ fn progress_interval(milliseconds: i64) -> Result<Interval, CommandError> {
 pub(crate) fn permitted_message(client: &mut Client, message: Frame) -> Frame {
     client.node.access.reload_rules();
     client.follow_rules();
-    let refusal = if client.needs_auth {
-        Err(CommandError::NoPassword)
-    } else {
-        check_permissions(client, catalog().resolve(&client.watch_request))
+    let refusal = match &client.key_watch {
+        _ if client.needs_auth => Err(CommandError::NoPassword),
+        Some(watch) => check_permissions_in(client, catalog().resolve(&watch.request), watch.database),
+        // The message says why the watch has ended.
+        None => Ok(()),
     };
     match refusal {
         Ok(()) => message,
@@ -89,7 +90,7 @@ pub(crate) fn permitted_message(client: &mut Client, message: Frame) -> Frame {
 
 /// Waits for the next message of a connection's watch; for ever, if it has none. Cancel safe.
 pub(crate) async fn next_message(open: &mut Option<KeyWatch>) -> Frame {
-    let Some(KeyWatch { changes, progress }) = open else { return pending().await };
+    let Some(KeyWatch { changes, progress, .. }) = open else { return pending().await };
     let next = tokio::select! {
         biased;
         next = changes.next() => next,

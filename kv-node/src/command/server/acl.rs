@@ -1,8 +1,10 @@
 //! `ACL`: users, and what they may do.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_store::Space;
 
 use crate::auth::users::{DEFAULT_USER, Refused, Selector, User, Users, has_spaces, merge_selectors};
 use crate::backend::wall_clock_ms;
@@ -124,8 +126,8 @@ const SUBCOMMANDS: &[Command] = &[
         summary: "Checks whether a user has permission to run a command, without running it.",
         arguments: &[USER, Argument::string("command"), Argument::string("arg").optional_multiple()],
         run: |client, request| {
-            let asked = request.to_vec();
-            with_users(client, request, move |_, users| dry_run(users, &asked))
+            let (asked, database) = (request.to_vec(), client.database);
+            with_users(client, request, move |_, users| dry_run(users, &asked, database))
         },
         ..ADMIN
     },
@@ -194,31 +196,33 @@ fn get_user(node: &Node, users: &Users, name: &[u8]) -> Frame {
         (Frame::text("passwords"), Frame::Array(user.passwords.iter().map(|hash| Frame::text(hex(hash))).collect())),
     ];
     fields.extend(rights(&user.selectors[0]));
-    let others = user.selectors[1..].iter().map(|selector| Frame::Map(rights(selector).into()));
+    let others = user.selectors[1..].iter().map(|selector| Frame::Map(rights(selector)));
     fields.push((Frame::text("selectors"), Frame::Array(others.collect())));
     Frame::Map(fields)
 }
 
-fn rights(selector: &Selector) -> [(Frame, Frame); 3] {
-    [
+fn rights(selector: &Selector) -> Vec<(Frame, Frame)> {
+    let mut fields = vec![
         (Frame::text("commands"), Frame::text(selector.commands.describe())),
         (Frame::text("keys"), Frame::Bulk(selector.describe_keys().into())),
         (Frame::text("channels"), Frame::Bulk(selector.describe_channels().into())),
-    ]
+    ];
+    fields.extend(selector.describe_databases().map(|rule| (Frame::text("databases"), Frame::text(rule))));
+    fields
 }
 
-/// Changes the users on all nodes. `new_rule` is one that a node of an earlier release would skip,
-/// and erase with its next change of the users.
+/// Changes the users on all nodes. `new_rule` is one that a node without a feature would not
+/// understand.
 fn change(
     client: &Client,
     request: &[Bytes],
-    new_rule: Option<String>,
+    new_rule: Option<(String, Feature)>,
     change: impl Fn(&mut Users) -> Changed + Send + Sync + 'static,
 ) -> Result<Action, CommandError> {
     let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
     Action::wait(async move {
-        if let Some(rule) = new_rule {
-            match node.replication.has_for_certain(Feature::NewerCommands).await {
+        if let Some((rule, feature)) = new_rule {
+            match node.has_everywhere(feature).await {
                 Ok(true) => {}
                 Ok(false) => {
                     return Err(CommandError::other(format!(
@@ -241,7 +245,8 @@ fn set_user(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
         let text = format!("ERR Unmatched parenthesis in acl selector starting at '{}'.", quote(&begun, 128));
         CommandError::other(text)
     })?;
-    let new_rule = rules.iter().find(|rule| earlier::lacks_rule(rule)).map(|rule| shown(rule));
+    let new_rules = rules.iter().filter_map(|rule| Some((shown(rule), feature_of(rule)?)));
+    let new_rule = new_rules.min_by_key(|(_, feature)| Reverse(feature.level()));
     change(client, request, new_rule, move |users| {
         let user = users.entry(&name);
         for rule in &rules {
@@ -251,6 +256,15 @@ fn set_user(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
         }
         Ok(Frame::OK)
     })
+}
+
+/// What the cluster needs to store a rule, if not every release accepts it.
+fn feature_of(rule: &[u8]) -> Option<Feature> {
+    let mut user = User::new();
+    if user.apply(catalog(), rule).is_ok() && user.has_database_rules() {
+        return Some(Feature::DatabaseRules);
+    }
+    earlier::lacks_rule(rule).then_some(Feature::NewerCommands)
 }
 
 /// `CONFIG SET requirepass`. It needs the permission for the `ACL SETUSER` that it stands for.
@@ -275,7 +289,7 @@ fn delete_users(client: &mut Client, request: &[Bytes]) -> Result<Action, Comman
     change(client, request, None, move |users| Ok(Frame::count(names.iter().filter(|name| users.remove(name)).count())))
 }
 
-fn dry_run(users: &Users, request: &[Bytes]) -> Changed {
+fn dry_run(users: &Users, request: &[Bytes], database: Space) -> Changed {
     let (name, request) = (&request[2], &request[3..]);
     let user = users.get(name);
     let user = user.ok_or_else(|| CommandError::other(format!("ERR User '{}' not found", quote(name, 128))))?;
@@ -284,7 +298,7 @@ fn dry_run(users: &Users, request: &[Bytes]) -> Changed {
     if !command.accepts(request.len()) {
         return Err(CommandError::Arity(command.name));
     }
-    Ok(user.check(command, request).map_or_else(|denied| Frame::text(denied.details(name)), |()| Frame::OK))
+    Ok(user.check(command, request, database).map_or_else(|denied| Frame::text(denied.details(name)), |()| Frame::OK))
 }
 
 fn generate_password(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {

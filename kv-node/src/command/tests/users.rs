@@ -18,17 +18,17 @@ const REQUIRED: &str = "-NOAUTH Authentication required.\r\n";
 const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
 
 /// Sends these lines to a node over a new connection, and returns the last reply.
-async fn last(node: &Arc<Node>, lines: &[&str]) -> String {
+pub(super) async fn last(node: &Arc<Node>, lines: &[&str]) -> String {
     let sent = lines.join("\r\n") + "\r\n";
     let replies = String::from_utf8(converse(Arc::clone(node), sent.as_bytes()).await).unwrap();
     replies.trim_end().rsplit("\r\n").next().unwrap_or_default().to_owned()
 }
 
-fn new_node() -> Arc<Node> {
+pub(super) fn new_node() -> Arc<Node> {
     node(Arc::new(TestBackend::new()), NodeOptions::default())
 }
 
-async fn set_user(node: &Arc<Node>, rules: &str) {
+pub(super) async fn set_user(node: &Arc<Node>, rules: &str) {
     assert_eq!(last(node, &[&format!("ACL SETUSER {rules}")]).await, "+OK", "{rules}");
 }
 

@@ -1,7 +1,7 @@
 //! Changes of the users, which go through the log.
 
 use bytes::Bytes;
-use kv_store::{Op, Outcome};
+use kv_store::{Op, Outcome, Space};
 
 use super::Access;
 use crate::auth::users::{DEFAULT_USER, SETTING, Users};
@@ -102,7 +102,7 @@ impl Users {
         let request = ["acl", "setuser", "a"].map(|word| Bytes::from_static(word.as_bytes()));
         self.iter().any(|(name, user)| {
             let has_password = !user.passwords.is_empty() || has_password_file && &name[..] == DEFAULT_USER;
-            user.is_on && (user.needs_no_password || has_password) && user.check(command, &request).is_ok()
+            user.is_on && (user.needs_no_password || has_password) && user.check(command, &request, Space::ZERO).is_ok()
         })
     }
 }

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::Index;
+use kv_store::{Index, Space};
 
 use super::Access;
 use crate::auth::users::{DEFAULT_USER, User, Users, hash_of};
@@ -73,12 +73,12 @@ impl Login {
         is_there && (self.is_certain() || self.unproven.is_some_and(|proof| access.accepts(users, &self.user, proof)))
     }
 
-    /// An error if it may not send this request under these users.
+    /// An error if it may not send this request under these users. The request uses no database.
     pub(crate) fn check(&self, access: &Access, users: &Users, request: &[Bytes]) -> Result<(), CommandError> {
         if !self.is_valid(access, users) {
             return Err(CommandError::NoPassword);
         }
-        let checked = users.check(&self.user, access.catalog.resolve(request).known()?, request);
+        let checked = users.check(&self.user, access.catalog.resolve(request).known()?, request, Space::ZERO);
         checked.map_err(|denied| CommandError::Denied(denied.text(&self.user)))
     }
 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use kv_store::Space;
+
 use crate::node::Node;
 use crate::node::access::login::Login;
 use crate::node::access::rules::Rules;
@@ -17,6 +19,11 @@ impl Client {
         }
         self.rules = self.node.access.rules.current();
         self.needs_auth |= !self.login.is_valid(&self.node.access, &self.rules);
+    }
+
+    /// The database that its next request will use, also if that is queued behind a `SELECT`.
+    pub(crate) fn next_database(&self) -> Space {
+        self.transaction.as_ref().and_then(|open| open.selected).unwrap_or(self.database)
     }
 
     /// Whether its user was removed, so that the connection has to end. Another one may have the

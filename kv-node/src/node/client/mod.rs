@@ -72,8 +72,6 @@ pub(crate) struct Client {
     pub(crate) has_met_paused_slot: bool,
     /// Its running `KV.WATCH`.
     pub(crate) key_watch: Option<KeyWatch>,
-    /// The `KV.WATCH` request.
-    pub(crate) watch_request: Vec<Bytes>,
     pub(crate) monitor: Option<crate::node::clients::monitors::Monitor>,
     /// The backup that it reads.
     pub(crate) backup: Option<Arc<OpenBackup>>,
@@ -86,6 +84,9 @@ pub(crate) struct Client {
 /// What `KV.WATCH` has begun.
 pub(crate) struct KeyWatch {
     pub(crate) changes: Watch,
+    /// The request, and the database that was selected then.
+    pub(crate) request: Vec<Bytes>,
+    pub(crate) database: Space,
     /// When a quiet watch tells its position.
     pub(crate) progress: Option<Interval>,
 }
@@ -138,7 +139,6 @@ impl Client {
             in_transaction_or_script: false,
             has_met_paused_slot: false,
             key_watch: None,
-            watch_request: Vec::new(),
             monitor: None,
             backup: None,
             handshake: Handshake::default(),

@@ -1,6 +1,7 @@
 //! The transaction that a connection has open.
 
 use bytes::Bytes;
+use kv_store::Space;
 
 use crate::node::clients::watched::Watches;
 use crate::spec::CommandError;
@@ -19,6 +20,8 @@ pub(crate) struct Transaction {
     pub(crate) writes: bool,
     /// Whether a request was refused, so that nothing will be executed.
     pub(crate) is_refused: bool,
+    /// The database of its last valid `SELECT`.
+    pub(crate) selected: Option<Space>,
     /// In a sharded cluster: the slots of its requests.
     pub(crate) slots: UsedSlots,
 }

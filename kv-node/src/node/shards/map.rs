@@ -26,6 +26,9 @@ pub(crate) struct Shard {
     pub(crate) cluster: String,
     pub(crate) term: u64,
     pub(crate) has_leader: bool,
+    /// The feature level of its store. Release 0.1.3 does not report it.
+    #[serde(default)]
+    pub(crate) store_level: u16,
     /// The master comes first.
     pub(crate) members: Vec<Member>,
 }
@@ -80,6 +83,7 @@ impl Shard {
             cluster: hex(&status.cluster.unwrap_or_default()),
             term: status.term.get(),
             has_leader: status.leader.is_some(),
+            store_level: status.configuration.levels().machine,
             members: others.chain([member(status.me.id, client_address, peer_address, !is_removed)]).collect(),
         };
         shard.sort();
@@ -202,6 +206,7 @@ mod tests {
                 cluster,
                 term: 1,
                 has_leader: true,
+                store_level: 6,
                 members,
             }
         };

@@ -34,6 +34,7 @@ use crate::node::options::ShardOptions;
 use crate::node::ownership::{Ownership, SlotState};
 use crate::node::pubsub::PubSub;
 use crate::node::replication::Replication;
+use crate::node::replication::levels::Feature;
 
 /// How long a request waits for a hand-over. Only a shard without a quorum makes it that long.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -153,6 +154,12 @@ impl Shards {
         let state = self.local();
         let all = Ownership::of(&state).map(|own| directory::registered(&state, &own)).unwrap_or_default();
         all.into_iter().filter(|shard| *shard != self.options.shard).collect()
+    }
+
+    /// Whether all other shards have reported the level of a feature.
+    pub(crate) fn do_others_have(&self, feature: Feature) -> bool {
+        let level_of = |number| self.others.read().get(&number).map_or(0, |shard| shard.store_level);
+        self.registered_others().into_iter().all(|number| feature.exists_at(level_of(number)))
     }
 
     /// The other shards in the options or the directory, unless they were removed. Each has its
