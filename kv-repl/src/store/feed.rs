@@ -183,6 +183,9 @@ impl Waiting {
             + match &item {
                 FeedItem::Message(Message::Published { channel, text, .. }) => channel.len() + text.len(),
                 FeedItem::Message(Message::Notice { key, .. }) | FeedItem::Changed(_, key) => key.len(),
+                FeedItem::Message(Message::FieldNotice { key, fields, .. }) => {
+                    key.len() + fields.iter().map(|field| size_of_val(field) + field.len()).sum::<usize>()
+                }
                 _ => 0,
             };
         if self.bytes > BYTES_MAX {

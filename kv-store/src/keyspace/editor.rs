@@ -7,7 +7,9 @@
 
 use std::ops::Range;
 
-use super::applying::report::Notices;
+use bytes::Bytes;
+
+use super::applying::report::{Notices, Report};
 use super::journal::mutation::{Edit, owned};
 use crate::base::integer::parse_integer;
 use crate::base::kind::Kind;
@@ -39,6 +41,8 @@ pub(crate) struct Editor {
     pub(crate) notices: Notices,
     /// `None` if nothing listens.
     edits: Option<Vec<Edit>>,
+    /// The fields of a hash that the notices are about; `None` if nothing listens.
+    fields: Option<Vec<Bytes>>,
     /// Whether a change has no edit. Then the whole collection is reported.
     is_unreported: bool,
     secret: Secret,
@@ -46,11 +50,18 @@ pub(crate) struct Editor {
 
 impl Editor {
     pub(crate) fn new(content: Content, secret: Secret) -> Editor {
-        Editor { content, is_changed: false, notices: &[], edits: None, is_unreported: false, secret }
+        Editor { content, is_changed: false, notices: &[], edits: None, fields: None, is_unreported: false, secret }
     }
 
-    pub(crate) fn reporting(self, notices: Notices, wants_edits: bool) -> Editor {
-        Editor { notices, edits: wants_edits.then(Vec::new), ..self }
+    pub(crate) fn reporting(self, notices: Notices, wants_edits: bool, wants_fields: bool) -> Editor {
+        Editor { notices, edits: wants_edits.then(Vec::new), fields: wants_fields.then(Vec::new), ..self }
+    }
+
+    /// Adds a field of a hash to those that the notices are about.
+    pub(crate) fn note_field(&mut self, field: &[u8]) {
+        if let Some(fields) = &mut self.fields {
+            fields.push(owned(field));
+        }
     }
 
     /// Describes the changes since the last call for the journal. The edit is built only if
@@ -71,9 +82,10 @@ impl Editor {
         self.edits.is_some()
     }
 
-    /// The edits; none if they do not describe all changes.
-    pub(crate) fn take_edits(&mut self) -> Vec<Edit> {
-        self.edits.take().filter(|_| !self.is_unreported).unwrap_or_default()
+    /// The report of all changes. It has no edits if they do not describe all of them.
+    pub(crate) fn take_report(&mut self) -> Report {
+        let edits = self.edits.take().filter(|_| !self.is_unreported).unwrap_or_default();
+        Report::of_edits(self.notices, edits).about_fields(self.fields.take().unwrap_or_default())
     }
 
     pub(crate) fn mark_changed(&mut self) {

@@ -52,6 +52,7 @@ impl Store {
         self.before_change_of(key);
         let ReadView { selected, clock_ms, .. } = self.state;
         self.state.is_extended |= selected != Space::ZERO || stored.is_chunked() || stored.kind() != Kind::String;
+        let expired_fields = self.expired_fields_for_notice(key);
         let mut record = self.journal.recorder.as_mut().map(|recorder| {
             move |old: Option<StoredValueRef<'_>>, new: StoredValueRef<'_>| {
                 recorder.changed(selected, key, old.and_then(|old| old.seen_at(clock_ms)), Some(new));
@@ -61,7 +62,7 @@ impl Store {
         let replaced = self.state.tree.overwrite(key, stored, clock_ms, observe);
         let due = replaced.unwrap_or_default();
         self.expiry.change(key, due, stored.due());
-        self.report_if_expired(key, due) || replaced.is_none()
+        self.report_if_expired(key, due, &expired_fields) || replaced.is_none()
     }
 
     /// Changes the value of `key`, which must be live and chunked, and gives it this version.
@@ -131,6 +132,7 @@ impl Store {
     /// Removes and returns the pair of `key`, even if it has expired. Also says whether it has not.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<(StoredValue, bool)> {
         self.before_change_of(key);
+        let expired_fields = self.expired_fields_for_notice(key);
         let stored = self.state.tree.get(key)?;
         let (footprint, live) = (Footprint::of(&stored), stored.seen_at(self.state.clock_ms));
         if let (Some(recorder), Some(_)) = (&mut self.journal.recorder, live) {
@@ -138,7 +140,7 @@ impl Store {
         }
         let removed = (stored.to_stored(), live.is_some());
         self.expiry.change(key, footprint.due, Due::default());
-        self.report_if_expired(key, footprint.due);
+        self.report_if_expired(key, footprint.due, &expired_fields);
         self.state.tree.remove_present(key, footprint);
         Some(removed)
     }
@@ -204,14 +206,31 @@ impl Store {
         recorder.is_automatic = false;
     }
 
+    /// The fields of a hash that has expired as a whole, if a notice has to name them.
+    #[inline]
+    fn expired_fields_for_notice(&self, key: &[u8]) -> Vec<Bytes> {
+        if !self.wants_field_notices() {
+            return Vec::new();
+        }
+        let clock_ms = self.state.clock_ms;
+        let expired =
+            self.state.tree.get(key).filter(|stored| stored.kind() == Kind::Hash && stored.is_expired(clock_ms));
+        let Some(Elements::Large(hash)) = expired.and_then(|stored| stored.elements()) else { return Vec::new() };
+        let fields = hash.by_expiry().take_while(|(at_ms, _)| *at_ms <= clock_ms);
+        fields.map(|(_, field)| owned(&field[NAME_HASH_BYTES..])).collect()
+    }
+
     /// Reports a key with these expiry times that is no longer stored, if it had expired. Returns
     /// whether it had. Unlike its event, this waits for its removal, which has a budget.
-    fn report_if_expired(&mut self, key: &[u8], due: Due) -> bool {
+    fn report_if_expired(&mut self, key: &[u8], due: Due, expired_fields: &[Bytes]) -> bool {
         let has_expired = due.end_ms.is_some_and(|end_ms| end_ms <= self.state.clock_ms);
         if has_expired {
-            let by_fields = due.field_ms.is_some_and(|field_ms| Some(field_ms) <= due.end_ms);
-            let names = if by_fields { &["hexpired", "del"][..] } else { &["expired"] };
-            names.iter().for_each(|name| self.send_notice(self.state.selected, key, name));
+            if due.field_ms.is_some_and(|field_ms| Some(field_ms) <= due.end_ms) {
+                self.send_notice(key, "hexpired", expired_fields);
+                self.send_notice(key, "del", &[]);
+            } else {
+                self.send_notice(key, "expired", &[]);
+            }
             self.record_edit(key, Edit::Expired);
         }
         has_expired
@@ -256,8 +275,10 @@ impl Store {
         let count = hash.expired_count(self.state.clock_ms).min(most as u64);
         assert!(count > 0, "a live pair is due only for a field");
         let version = stored.version.after_expiry_of(count);
-        let fields = hash.by_expiry().take(count as usize).map(|(_, field)| owned(&field[NAME_HASH_BYTES..]));
-        let edit = self.journal.mutations.is_some().then(|| Edit::FieldsExpired(fields.collect()));
+        let fields =
+            || hash.by_expiry().take(count as usize).map(|(_, field)| owned(&field[NAME_HASH_BYTES..])).collect();
+        let edit = self.journal.mutations.is_some().then(|| Edit::FieldsExpired(fields()));
+        let named = if self.wants_field_notices() { fields() } else { Vec::new() };
         let was_automatic = self.journal.set_automatic(true);
         self.change_collection(key, |mut hash| {
             hash.remove_earliest(count);
@@ -265,7 +286,7 @@ impl Store {
         });
         self.journal.set_automatic(was_automatic);
         edit.into_iter().for_each(|edit| self.record_edit(key, edit));
-        self.send_notice(self.state.selected, key, "hexpired");
+        self.send_notice(key, "hexpired", &named);
         count as usize
     }
 }

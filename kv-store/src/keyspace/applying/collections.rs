@@ -66,15 +66,15 @@ impl Applying<'_> {
     ) -> Result<T, Outcome> {
         let (present, secret, wants_edits) = (self.live(key), self.store.secret().clone(), self.wants_edits());
         let deadline_ms = present.and_then(|stored| stored.deadline_ms);
-        let editor_of = |content| Editor::new(content, secret).reporting(notices, wants_edits);
+        let wants_fields = kind == Kind::Hash && self.store.wants_field_notices();
+        let editor_of = |content| Editor::new(content, secret).reporting(notices, wants_edits, wants_fields);
         if let Elements::Packed(bytes) = Elements::of(present, kind)? {
             let mut editor = editor_of(Content::Packed(bytes.to_vec()));
             let result = change(&mut editor);
             if editor.is_changed && editor.elements().len() == 0 {
-                self.notify(key, editor.notices);
-                self.remove(key, DEL);
+                self.remove_emptied(key, &editor.take_report());
             } else if editor.is_changed {
-                let report = Report::of_edits(editor.notices, editor.take_edits());
+                let report = editor.take_report();
                 self.write(key, Draft { value: value_of(editor), deadline_ms }, report);
             }
             return Ok(result);
@@ -83,17 +83,16 @@ impl Applying<'_> {
         self.store.change_collection(key, |collection| {
             let mut editor = editor_of(Content::Large(collection));
             let result = change(&mut editor);
-            changed = Some((result, editor.is_changed, editor.elements().len(), editor.notices, editor.take_edits()));
+            changed = Some((result, editor.is_changed, editor.elements().len(), editor.take_report()));
             let Content::Large(collection) = editor.content else { unreachable!("it never becomes packed again") };
             (collection, editor.is_changed.then_some(version))
         });
-        let (result, is_changed, len, notices, edits) = changed.expect("the store has called the closure");
+        let (result, is_changed, len, report) = changed.expect("the store has called the closure");
         self.changes += u32::from(is_changed);
         if len == 0 {
-            self.notify(key, notices);
-            self.remove(key, DEL);
+            self.remove_emptied(key, &report);
         } else if is_changed {
-            self.report(key, false, Report::of_edits(notices, edits));
+            self.report(key, false, report);
         }
         Ok(result)
     }
@@ -109,7 +108,7 @@ impl Applying<'_> {
             _ => self.write(
                 key,
                 Draft { value: value_of(editor), deadline_ms: None },
-                Report::whole(notices, ExpirySource::Fixed),
+                Report::replacement(notices, ExpirySource::Fixed),
             ),
         }
         Ok(Outcome::Length(len))

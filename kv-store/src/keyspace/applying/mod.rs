@@ -178,6 +178,7 @@ impl<'a> Applying<'a> {
             Value::Shared(Body::Chunks(_)) => self.count_written(length, 0),
             Value::Inline(_) | Value::Shared(Body::Collection(_)) => {}
         }
+        let replaced = if report.is_replacement { self.kind_to_replace(key) } else { None };
         let is_new = match draft.value {
             Value::Inline(bytes) => self.store.overwrite(key, pair.with_inline(&bytes)),
             Value::Shared(body) => self.store.overwrite(key, pair.with_body(&body)),
@@ -189,6 +190,7 @@ impl<'a> Applying<'a> {
                 self.store.overwrite(key, StoredValueRef::new(&bytes, version, self.index, pair.deadline_ms))
             }
         };
+        self.notify_of_replacement(key, replaced);
         self.report(key, is_new, report);
     }
 

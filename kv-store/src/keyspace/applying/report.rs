@@ -1,6 +1,9 @@
 //! What a write tells the [journal](crate::keyspace::journal).
 
+use bytes::Bytes;
+
 use super::Applying;
+use crate::base::kind::Kind;
 use crate::base::space::Space;
 use crate::keyspace::journal::mutation::{Edit, ExpirySource, Mutation, owned};
 
@@ -12,6 +15,10 @@ pub(crate) const DEL: Notices = &["del"];
 /// The report of one write. The notice `new` is added for a key that was absent.
 pub(crate) struct Report {
     notices: Notices,
+    /// The fields of a hash that the notices are about, if anything listens.
+    fields: Vec<Bytes>,
+    /// Whether the new value owes nothing to the previous one.
+    pub(super) is_replacement: bool,
     /// If there are none, the whole value is recorded.
     edits: Vec<Edit>,
     expiry: ExpirySource,
@@ -20,12 +27,21 @@ pub(crate) struct Report {
 impl Report {
     /// The key gets a new value.
     pub(crate) fn whole(notices: Notices, expiry: ExpirySource) -> Report {
-        Report { notices, edits: Vec::new(), expiry }
+        Report { expiry, ..Report::of_edits(notices, Vec::new()) }
+    }
+
+    /// The same for a value that replaces the previous one, whatever its type is.
+    pub(crate) fn replacement(notices: Notices, expiry: ExpirySource) -> Report {
+        Report { is_replacement: true, ..Report::whole(notices, expiry) }
     }
 
     /// The key gets these edits.
     pub(crate) fn of_edits(notices: Notices, edits: Vec<Edit>) -> Report {
-        Report { notices, edits, expiry: ExpirySource::Kept }
+        Report { notices, fields: Vec::new(), is_replacement: false, edits, expiry: ExpirySource::Kept }
+    }
+
+    pub(crate) fn about_fields(self, fields: Vec<Bytes>) -> Report {
+        Report { fields, ..self }
     }
 }
 
@@ -42,7 +58,7 @@ impl Applying<'_> {
     /// Reports a write after which `key` is present.
     pub(crate) fn report(&mut self, key: &[u8], is_new: bool, report: Report) {
         self.notify(key, if is_new { &["new"] } else { &[] });
-        self.notify(key, report.notices);
+        self.notify_of_fields(key, report.notices, &report.fields);
         if !self.wants_edits() {
             return;
         }
@@ -56,6 +72,26 @@ impl Applying<'_> {
         }
     }
 
+    /// Reports a write that has left the collection of `key` empty, and removes the key.
+    pub(super) fn remove_emptied(&mut self, key: &[u8], report: &Report) {
+        self.notify_of_fields(key, report.notices, &report.fields);
+        self.remove(key, DEL);
+    }
+
+    /// The type of a key that is about to be replaced, if it is present and anything listens.
+    #[inline]
+    pub(crate) fn kind_to_replace(&self, key: &[u8]) -> Option<Kind> {
+        if self.store.wants_replacement_notices() { self.live(key).map(|stored| stored.kind()) } else { None }
+    }
+
+    /// Reports that `key` was replaced. `before` is the result of [`Self::kind_to_replace`].
+    #[inline]
+    pub(crate) fn notify_of_replacement(&mut self, key: &[u8], before: Option<Kind>) {
+        let Some(before) = before else { return };
+        let is_same_kind = self.live(key).is_some_and(|stored| stored.kind() == before);
+        self.notify(key, if is_same_kind { &["overwritten"] } else { &["overwritten", "type_changed"] });
+    }
+
     pub(crate) fn report_removal(&mut self, key: &[u8], notices: Notices) {
         self.notify(key, notices);
         if self.wants_edits() {
@@ -65,8 +101,13 @@ impl Applying<'_> {
 
     #[inline]
     pub(crate) fn notify(&mut self, key: &[u8], notices: Notices) {
+        self.notify_of_fields(key, notices, &[]);
+    }
+
+    #[inline]
+    fn notify_of_fields(&mut self, key: &[u8], notices: Notices, fields: &[Bytes]) {
         if self.store.notices_setting().is_some() && !self.is_muted && self.space() != Space::SYSTEM {
-            notices.iter().for_each(|name| self.store.send_notice(self.store.selected, key, name));
+            notices.iter().for_each(|name| self.store.send_notice(key, name, fields));
         }
     }
 }

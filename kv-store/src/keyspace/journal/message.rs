@@ -7,7 +7,13 @@ use crate::base::space::Space;
 use crate::keyspace::store::Store;
 
 /// While a [setting](crate::Op::SetSetting) of this name exists, apply sends a [`Message::Notice`]
-/// for each change. Its value is up to the program.
+/// for each change. Its value is up to the program, except that these letters of Redis ask for
+/// messages that cost more:
+///
+/// | letter | message |
+/// |---|---|
+/// | `o`, `c` | the notices `overwritten` and `type_changed`, if a new value replaces a key |
+/// | `S`, `T`, `I`, `V` | a [`Message::FieldNotice`] after each notice about fields of a hash |
 pub const NOTICES_SETTING: &[u8] = b"notify-keyspace-events";
 
 /// Something that an entry has sent.
@@ -47,6 +53,20 @@ pub enum Message {
         /// The value that the setting had then.
         setting: Bytes,
     },
+    /// Which fields of a hash the preceding [`Notice`](Message::Notice) is about.
+    #[non_exhaustive]
+    FieldNotice {
+        /// The key's space.
+        space: Space,
+        /// The key.
+        key: Bytes,
+        /// The name of the event, such as `hset`.
+        name: &'static str,
+        /// The fields in the order of their changes. There is at least one.
+        fields: Vec<Bytes>,
+        /// The value that the setting had then.
+        setting: Bytes,
+    },
 }
 
 impl Store {
@@ -67,9 +87,31 @@ impl Store {
         self.journal.recorder.as_ref().and_then(|_| self.setting(NOTICES_SETTING))
     }
 
-    pub(crate) fn send_notice(&mut self, space: Space, key: &[u8], name: &'static str) {
-        if let Some(setting) = self.notices_setting().filter(|_| self.owns(key)) {
-            self.send(Message::Notice { space, key: Bytes::copy_from_slice(key), name, setting: setting.clone() });
+    #[inline]
+    pub(crate) fn wants_replacement_notices(&self) -> bool {
+        self.has_notice_letter(b"oc")
+    }
+
+    #[inline]
+    pub(crate) fn wants_field_notices(&self) -> bool {
+        self.has_notice_letter(b"STIV")
+    }
+
+    #[inline]
+    fn has_notice_letter(&self, letters: &[u8]) -> bool {
+        self.notices_setting().is_some_and(|setting| setting.iter().any(|letter| letters.contains(letter)))
+    }
+
+    /// Sends a notice about a key of the selected space, and one about its `fields` if any are
+    /// given.
+    pub(crate) fn send_notice(&mut self, key: &[u8], name: &'static str, fields: &[Bytes]) {
+        let Some(setting) = self.notices_setting().filter(|_| self.owns(key)).cloned() else { return };
+        let space = self.state.selected;
+        let key = Bytes::copy_from_slice(key);
+        if fields.is_empty() {
+            return self.send(Message::Notice { space, key, name, setting });
         }
+        self.send(Message::Notice { space, key: key.clone(), name, setting: setting.clone() });
+        self.send(Message::FieldNotice { space, key, name, fields: fields.to_vec(), setting });
     }
 }

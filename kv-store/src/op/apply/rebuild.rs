@@ -14,6 +14,7 @@ impl Applying<'_> {
         if was_present && if_absent {
             return Outcome::NotDone;
         }
+        let replaced = self.kind_to_replace(key);
         let (savepoint, counts) = (self.store.savepoint(), (self.changes, self.value_bytes));
         let failure = self.muted(|entry| {
             entry.remove(key, &[]);
@@ -33,8 +34,15 @@ impl Applying<'_> {
         let has_ttl = ops.iter().any(|op| matches!(op, Op::ExpireIn { .. } | Op::Put { deadline: Expiry::In(_), .. }));
         let expiry = if has_ttl { ExpirySource::Relative } else { ExpirySource::Fixed };
         match self.live(key) {
-            // As in Redis, a restored key is new even if it replaces one.
-            Some(_) => self.report(key, !was_present || origin == Origin::Restore, Report::whole(notices, expiry)),
+            // As in Redis, a restored key is new even if it replaces one, and that is said last.
+            Some(_) if origin == Origin::Restore => {
+                self.report(key, true, Report::whole(notices, expiry));
+                self.notify_of_replacement(key, replaced);
+            }
+            Some(_) => {
+                self.notify_of_replacement(key, replaced);
+                self.report(key, !was_present, Report::whole(notices, expiry));
+            }
             None if was_present => self.report_removal(key, DEL),
             None => {}
         }

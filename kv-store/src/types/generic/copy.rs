@@ -52,14 +52,19 @@ impl Applying<'_> {
             self.copied_bytes += length;
             self.lent_bytes += length;
         }
-        self.in_space(space, |entry| {
+        let replaced = self.in_space(space, |entry| {
+            let replaced = entry.kind_to_replace(to);
             entry.muted(|entry| entry.write(to, draft, Report::whole(&[], ExpirySource::Kept)));
             // As in Redis, the target is new even if it replaces a key.
             let copied = || [Edit::Copied { space: here, key: owned(from), removes_source: remove_source }];
             entry.report(to, true, entry.edited(&[], copied));
+            replaced
         });
         self.notify(from, of_source);
-        self.in_space(space, |entry| entry.notify(to, of_target));
+        self.in_space(space, |entry| {
+            entry.notify(to, of_target);
+            entry.notify_of_replacement(to, replaced);
+        });
         Outcome::Done
     }
 }

@@ -28,6 +28,7 @@ impl HashEditor<'_> {
     /// Sets a field, which has this expiry time already, or none afterwards.
     pub(super) fn put(&mut self, field: &[u8], value: &[u8], deadline_ms: Option<u64>) {
         self.store(field, value, deadline_ms);
+        self.stored.note_field(field);
         self.stored.note(|| Edit::Fields(vec![(owned(field), owned(value))]));
         if deadline_ms.is_some() {
             self.stored.note(|| Edit::FieldExpiry(owned(field), deadline_ms, ExpirySource::Kept));
@@ -57,7 +58,7 @@ impl HashEditor<'_> {
         }
         let mut notices: Notices = &["hset"];
         for (field, _) in fields.iter().filter(|_| matches!(deadline, Expiry::At(_) | Expiry::In(_))) {
-            let stays = self.expire(field, deadline, ExpiryCondition::Always) == 1;
+            let stays = self.change_expiry(field, deadline, ExpiryCondition::Always) == 1;
             notices = if stays { &["hset", "hexpire"] } else { &["hset", "hdel"] };
         }
         self.stored.notices = notices;
@@ -65,11 +66,23 @@ impl HashEditor<'_> {
 
     /// Returns whether the field was present.
     pub(super) fn remove(&mut self, field: &[u8]) -> bool {
-        self.seen().get(field).is_some() && self.stored.remove(field)
+        let was_present = self.seen().get(field).is_some() && self.stored.remove(field);
+        if was_present {
+            self.stored.note_field(field);
+        }
+        was_present
     }
 
     /// Returns the code of [`HashOp::Expire`].
     pub(super) fn expire(&mut self, field: &[u8], deadline: Expiry, condition: ExpiryCondition) -> i64 {
+        let code = self.change_expiry(field, deadline, condition);
+        if code > 0 {
+            self.stored.note_field(field);
+        }
+        code
+    }
+
+    fn change_expiry(&mut self, field: &[u8], deadline: Expiry, condition: ExpiryCondition) -> i64 {
         let Some((value, before)) = self.seen().get_with_expiry(field) else { return -2 };
         let deadline_ms = match deadline {
             Expiry::None => None,

@@ -95,7 +95,7 @@ impl Applying<'_> {
             BitOperator::FirstAndOthers => finish(value(sources[0]), |others, first| first & others),
             BitOperator::One => finish(&repeated, |any, repeated| any & !repeated),
         }
-        self.write(key, Draft::new(result, None), Report::whole(&["set"], ExpirySource::Fixed));
+        self.write(key, Draft::new(result, None), Report::replacement(&["set"], ExpirySource::Fixed));
         Outcome::Length(length as u64)
     }
 }

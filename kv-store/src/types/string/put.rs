@@ -155,7 +155,7 @@ impl Applying<'_> {
 
 fn report_of(deadline: Expiry) -> Report {
     let has_expiry = matches!(deadline, Expiry::At(_) | Expiry::In(_));
-    Report::whole(if has_expiry { &["set", "expire"] } else { &["set"] }, deadline.into())
+    Report::replacement(if has_expiry { &["set", "expire"] } else { &["set"] }, deadline.into())
 }
 
 /// The table above.

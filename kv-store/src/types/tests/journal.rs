@@ -219,3 +219,23 @@ fn a_long_stream_is_repeated_whole() {
     replica.store.take_mutations().iter().for_each(|mutation| repeat(&mut copy, mutation));
     assert_eq!(contents(&copy.store), contents(&replica.store));
 }
+
+#[test]
+fn replacements_and_fields_are_reported_only_if_the_setting_asks() {
+    let notices = |setting: &[u8]| -> Vec<String> {
+        let mut replica = Replica::with(Kind::Hash, 300);
+        replica.run(&Op::SetSetting { name: NOTICES_SETTING, value: Some(setting), is_rule: false });
+        replica.store.record_events(1 << 20, Default::default());
+        replica.run(&HashOp::Remove { fields: vec![b"1", b"absent", b"0"] }.on(b"k"));
+        replica.run(&Op::PutMany { pairs: vec![(b"k", b"1"), (b"k", b"2")], condition: Default::default() });
+        let text = |message| match message {
+            Message::Notice { name, .. } => name.to_owned(),
+            Message::FieldNotice { fields, .. } => format!("{fields:?}"),
+            other => panic!("{other:?}"),
+        };
+        replica.store.take_messages().into_iter().map(text).collect()
+    };
+    assert_eq!(notices(b"AKEn"), ["hdel", "set", "set"]);
+    assert_eq!(notices(b"I"), ["hdel", r#"[b"1", b"0"]"#, "set", "set"]);
+    assert_eq!(notices(b"c"), ["hdel", "overwritten", "type_changed", "set", "overwritten", "set"]);
+}
