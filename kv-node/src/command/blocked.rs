@@ -154,6 +154,7 @@ impl Blocked {
     /// Waits for `event` as a blocked client. It fails if the node cannot reach a leader.
     pub(super) async fn wait<T>(&self, event: impl Future<Output = T>) -> Result<Woken<T>, Frame> {
         let unblocked = self.connection.block();
+        let _timer = self.connection.activity.blocked_time.start();
         let cut_off = async {
             loop {
                 sleep(CHECK_INTERVAL).await;

@@ -19,7 +19,7 @@ use crate::node::replication::staleness::Staleness;
 use crate::node::shards::map::{Member, Shard, long_id, unavailable_slots};
 use crate::resp::Frame;
 use crate::spec::flags::{ANY_TIME, ANY_TIME_FAST};
-use crate::spec::{Argument, Category, CommandError, Flags, Group, Request, Spec};
+use crate::spec::{Argument, Category, CommandError, Flags, Group, Handling, Request, Spec};
 
 const CLUSTER: Command =
     Command { arity: 2, flags: Flags::STALE, group: Group::Cluster, since: "3.0.0", ..Command::DEFAULT };
@@ -130,7 +130,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cluster|countkeysinslot",
         arity: 3,
-        flags: Flags::READONLY.union(Flags::STALE),
+        handling: Handling::READS_KEYS,
         complexity: "O(n)",
         summary: "Counts the keys in a slot.",
         arguments: &[SLOT],
@@ -141,7 +141,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "cluster|getkeysinslot",
         tips: VARYING,
         arity: 4,
-        flags: Flags::READONLY.union(Flags::STALE),
+        handling: Handling::READS_KEYS,
         complexity: "O(n)",
         summary: "Returns the first keys in a slot.",
         arguments: &[SLOT, Argument::integer("count")],

@@ -1,7 +1,10 @@
-//! The commands of release 0.1.1. Until a cluster is upgraded, a node may know no others.
+//! What earlier releases know. Until a cluster is upgraded, a node may know only the commands of
+//! release 0.1.1, or only the forms of release 0.1.3.
 
 use super::catalog;
-use crate::spec::is_absent;
+use crate::node::client::Client;
+use crate::node::replication::levels::Feature;
+use crate::spec::{CommandError, is_absent};
 
 const COMMANDS: &str = "\
     acl acl|cat acl|deluser acl|dryrun acl|genpass acl|getuser acl|help acl|list acl|log acl|setuser acl|users \
@@ -26,6 +29,13 @@ const COMMANDS: &str = "\
 /// Whether that release has the command or subcommand of this name in lower case.
 pub(super) fn has_command(name: &str) -> bool {
     COMMANDS.split(' ').any(|known| known == name)
+}
+
+/// For a form that release 0.1.3 takes for a syntax error. By itself, it is parsed only by the
+/// client's node. A leader of that release would run the rest of its transaction or script without
+/// it, so there it is refused until the upgrade is complete.
+pub(super) fn allow_newer_form(client: &Client) -> Result<(), CommandError> {
+    if client.in_transaction_or_script { client.node.replication.require(Feature::NewerForms) } else { Ok(()) }
 }
 
 /// Whether an ACL rule or selector names a command or category that only later releases accept.

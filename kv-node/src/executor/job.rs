@@ -175,12 +175,14 @@ impl Runner {
         let database = {
             let Running { client, unit, .. } = &mut *running.borrow_mut();
             unit.begin_script(script.options());
+            client.in_script = true;
             client.database
         };
         let reply = self.engine.run(script, Rc::<RefCell<Running>>::clone(running));
         let Running { client, unit, limit } = &mut *running.borrow_mut();
         // A script selects a database only for itself.
         client.database = database;
+        client.in_script = false;
         unit.end_script();
         limit.take().map_or(reply, Err)
     }

@@ -2,12 +2,12 @@
 //!
 //! Requests that arrive together run in groups, so a group is what is timed: until the replies are
 //! ready, with the confirmation by other nodes. Mostly it has one request. Of several, the log
-//! shows the one that uses the most keys.
+//! shows the one that uses the most keys. The time for which a client is blocked does not count.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -81,6 +81,33 @@ pub(crate) struct Event {
     pub(crate) samples: VecDeque<(u64, u64)>,
     /// The longest time since the last reset.
     pub(crate) worst_ms: u64,
+}
+
+/// For how long the present request of a client has been blocked, in microseconds.
+#[derive(Debug, Default)]
+pub(crate) struct BlockedTime(AtomicU64);
+
+/// Adds the time until it is dropped to a [`BlockedTime`].
+pub(crate) struct BlockedTimer<'a> {
+    total: &'a BlockedTime,
+    started: Instant,
+}
+
+impl BlockedTime {
+    pub(crate) fn start(&self) -> BlockedTimer<'_> {
+        BlockedTimer { total: self, started: Instant::now() }
+    }
+
+    /// Returns the time, and starts over for the next request.
+    pub(crate) fn take(&self) -> Duration {
+        Duration::from_micros(self.0.swap(0, Relaxed))
+    }
+}
+
+impl Drop for BlockedTimer<'_> {
+    fn drop(&mut self) {
+        self.total.0.fetch_add(self.started.elapsed().as_micros() as u64, Relaxed);
+    }
 }
 
 impl Default for Slow {

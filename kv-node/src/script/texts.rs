@@ -62,6 +62,11 @@ impl ScriptCache {
         }
     }
 
+    /// The size of the texts.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.lock().bytes
+    }
+
     pub(crate) fn clear(&self) {
         *self.0.lock() = Known::default();
     }

@@ -8,6 +8,8 @@ pub(crate) struct Argument {
     pub(crate) token: Option<&'static str>,
     pub(crate) is_optional: bool,
     pub(crate) is_multiple: bool,
+    /// Whether each repetition has the token, as in `GET a GET b`.
+    pub(crate) repeats_token: bool,
     pub(crate) choices: &'static [Argument],
     /// Which of the groups of [`Keys`](super::keys::Keys) a key belongs to.
     pub(crate) key_group: i64,
@@ -45,7 +47,16 @@ impl ArgumentKind {
 
 impl Argument {
     const fn new(name: &'static str, kind: ArgumentKind) -> Argument {
-        Argument { name, kind, token: None, is_optional: false, is_multiple: false, choices: &[], key_group: 0 }
+        Argument {
+            name,
+            kind,
+            token: None,
+            is_optional: false,
+            is_multiple: false,
+            repeats_token: false,
+            choices: &[],
+            key_group: 0,
+        }
     }
 
     pub(crate) const fn key(name: &'static str) -> Argument {
@@ -105,5 +116,10 @@ impl Argument {
 
     pub(crate) const fn optional_multiple(self) -> Argument {
         self.optional().multiple()
+    }
+
+    /// An option that may be given any number of times, each time with its token.
+    pub(crate) const fn repeated_option(self) -> Argument {
+        Argument { repeats_token: true, ..self.optional_multiple() }
     }
 }

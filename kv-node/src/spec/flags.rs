@@ -65,6 +65,8 @@ bitflags! {
         const AWAITS_MESSAGES = 1 << 10;
         /// It acts on other connections, which must see the effects of the requests before it.
         const AWAITS_EARLIER = 1 << 11;
+        /// It reads keys without [`Flags::READONLY`], so it is not in the category `@read`.
+        const READS_KEYS = 1 << 12;
     }
 }
 

@@ -55,6 +55,11 @@ impl Spec {
         self.flags.contains(Flags::WRITE) || self.handling.contains(Handling::MAY_WRITE)
     }
 
+    /// Whether it reads or writes keys of the selected database.
+    pub(crate) fn is_on_keys(&self) -> bool {
+        self.flags.intersects(Flags::WRITE | Flags::READONLY) || self.handling.contains(Handling::READS_KEYS)
+    }
+
     /// Whether it belongs to this category for access control, derived as in Redis.
     pub(crate) fn is_in(&self, category: Category) -> bool {
         let is_named = match self.categories {

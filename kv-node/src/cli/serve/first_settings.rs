@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::cli::settings::units::bytes;
-use crate::node::pubsub::notifications::Classes;
+use crate::node::pubsub::notifications::{Classes, LETTERS};
 use crate::node::replication::first_values::set_if_unset;
 use crate::node::replication::levels::Feature;
 use crate::node::shards::Shards;
 
-/// How long a new cluster may take to reach the feature level that has formulas.
+/// How long a new cluster may take to reach the feature level that a setting needs.
 const LEVEL_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, Args)]
@@ -41,8 +41,10 @@ fn policy(text: &str) -> Result<EvictionPolicy, String> {
     EvictionPolicy::of_name(text.as_bytes()).ok_or_else(|| format!("expected one of {}", names.join(", ")))
 }
 
-fn classes(text: &str) -> Result<String, &'static str> {
-    Classes::parse(text.as_bytes()).map(|classes| classes.text()).ok_or("expected letters of Ag$lshzxeKEtmdn")
+fn classes(text: &str) -> Result<String, String> {
+    Classes::parse(text.as_bytes())
+        .map(|classes| classes.text())
+        .ok_or_else(|| format!("expected letters of {LETTERS}"))
 }
 
 impl FirstSettings {
@@ -68,6 +70,8 @@ impl FirstSettings {
         for (option, op, is_new) in wanted.into_iter().flatten() {
             if !is_new && !replica.has_bootstrapped() {
                 info!("--{option} has no effect: it applies at bootstrap only. Use CONFIG SET");
+            } else if !is_known(&replica, &op).await {
+                warn!("could not apply --{option}: its value needs a complete upgrade. Use CONFIG SET after it");
             } else if !set_if_unset(&replica, &op).await {
                 warn!("could not apply --{option}: timed out waiting for a leader. Use CONFIG SET");
             }
@@ -78,19 +82,34 @@ impl FirstSettings {
     }
 }
 
+/// Whether all nodes know the value that an op sets. It waits for the level of a new cluster.
+async fn is_known(replica: &Replica<Store>, op: &Op<'_>) -> bool {
+    let Op::SetSetting { name: NOTICES_SETTING, value: Some(text), .. } = op else { return true };
+    match Classes::parse(text).and_then(|classes| classes.feature()) {
+        Some(feature) => reaches(replica, feature).await == Some(true),
+        None => true,
+    }
+}
+
+/// Whether the cluster has a feature in time; `None` if the node stops.
+async fn reaches(replica: &Replica<Store>, feature: Feature) -> Option<bool> {
+    let has_level = |_: &StatusSummary| std::future::ready(feature.exists_at(replica.local(|store, _| store.level())));
+    match timeout(LEVEL_TIME_MAX, replica.watch().filter(has_level).boxed().next()).await {
+        Ok(summary) => summary.map(|_| true),
+        Err(_) => Some(false),
+    }
+}
+
 /// A cluster that begins with nodes of an earlier release keeps their formula: it may be full by
 /// the time of its upgrade.
 async fn choose_formula(replica: &Replica<Store>) {
-    let has_level = |_: &StatusSummary| {
-        std::future::ready(Feature::MemoryFormulas.exists_at(replica.local(|store, _| store.level())))
-    };
     let value = Some(MemoryFormula::V2.name().as_bytes());
-    let is_settled = match timeout(LEVEL_TIME_MAX, replica.watch().filter(has_level).boxed().next()).await {
-        Ok(Some(_)) => {
+    let is_settled = match reaches(replica, Feature::MemoryFormulas).await {
+        Some(true) => {
             set_if_unset(replica, &Op::SetSetting { name: MEMORY_FORMULA_SETTING, value, is_rule: false }).await
         }
-        Ok(None) => true,
-        Err(_) => false,
+        Some(false) => false,
+        None => true,
     };
     if !is_settled {
         info!("this cluster counts its memory as earlier releases do; see CONFIG SET maxmemory-formula");

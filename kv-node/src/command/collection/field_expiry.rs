@@ -8,7 +8,7 @@ use crate::command::args::Arguments;
 use crate::command::blocked::copies;
 use crate::command::generic::expiry::TIMES;
 use crate::command::table::Command;
-use crate::command::{Action, Read};
+use crate::command::{Action, Read, earlier};
 use crate::node::client::Client;
 use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
@@ -177,17 +177,36 @@ enum Base {
     Epoch,
 }
 
+const MISMATCH: &str = "ERR The `numfields` parameter must match the number of arguments";
+
 /// Reads `FIELDS count field...`. `no_count` is the error for a count that is not positive.
-fn fields<'a>(mut arguments: Arguments<'a>, no_count: &'static str) -> Result<&'a [Bytes], CommandError> {
+fn fields<'a>(arguments: &mut Arguments<'a>, no_count: &'static str) -> Result<&'a [Bytes], CommandError> {
     if !arguments.accept("FIELDS") {
         return Err(CommandError::other("ERR Mandatory argument FIELDS is missing or not at the right position"));
     }
     let count = at_least(1, arguments.value()?, no_count)?;
-    let mismatch = CommandError::other("ERR The `numfields` parameter must match the number of arguments");
-    Some(arguments.rest()).filter(|fields| fields.len() as u64 == count).ok_or(mismatch)
+    arguments.several(count).map_err(|_| CommandError::other(MISMATCH))
 }
 
-const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
+/// The fields of a request that has no other argument after its key.
+fn only_fields(request: &[Bytes]) -> Result<&[Bytes], CommandError> {
+    let mut arguments = Arguments::new(&request[2..]);
+    let fields = fields(&mut arguments, "ERR Number of fields must be a positive integer")?;
+    arguments.end().map_err(|_| CommandError::other(MISMATCH))?;
+    Ok(fields)
+}
+
+/// Reads the conditions that come next.
+fn conditions(arguments: &mut Arguments<'_>) -> Vec<ExpiryCondition> {
+    let all = [
+        ("NX", ExpiryCondition::IfNone),
+        ("XX", ExpiryCondition::IfAny),
+        ("GT", ExpiryCondition::IfLater),
+        ("LT", ExpiryCondition::IfEarlier),
+    ];
+    let next = || all.into_iter().find(|(word, _)| arguments.accept(word)).map(|(_, condition)| condition);
+    std::iter::from_fn(next).collect()
+}
 
 fn deadline(client: &Client, request: &[Bytes], time: i64, unit_ms: u64, base: Base) -> Result<Expiry, CommandError> {
     let time = u64::try_from(time).map_err(|_| CommandError::other("ERR invalid expire time, must be >= 0"))?;
@@ -203,22 +222,23 @@ fn deadline(client: &Client, request: &[Bytes], time: i64, unit_ms: u64, base: B
 fn expire(client: &Client, request: &[Bytes], unit_ms: u64, base: Base) -> Result<Action, CommandError> {
     let mut arguments = Arguments::new(&request[2..]);
     let deadline = deadline(client, request, arguments.integer()?, unit_ms, base)?;
-    let conditions = [
-        ("NX", ExpiryCondition::IfNone),
-        ("XX", ExpiryCondition::IfAny),
-        ("GT", ExpiryCondition::IfLater),
-        ("LT", ExpiryCondition::IfEarlier),
-    ];
-    let condition = conditions.into_iter().find(|(word, _)| arguments.accept(word)).map(|(_, condition)| condition);
-    let fields = slices(fields(arguments, "ERR Parameter `numFields` should be greater than 0")?);
-    Action::write(
-        &HashOp::Expire { fields, deadline, condition: condition.unwrap_or_default() }.on(&request[1]),
-        reply_to_write,
-    )
+    // Since Redis 8, the condition may also follow the fields, and be repeated.
+    let before = conditions(&mut arguments);
+    let fields = slices(fields(&mut arguments, "ERR Parameter `numFields` should be greater than 0")?);
+    let after = conditions(&mut arguments);
+    arguments.end().map_err(|_| CommandError::other(MISMATCH))?;
+    let condition = before.first().or(after.first()).copied().unwrap_or_default();
+    if before.iter().chain(&after).any(|other| *other != condition) {
+        return Err(CommandError::other("ERR Multiple condition flags specified"));
+    }
+    if before.len() > 1 || !after.is_empty() {
+        earlier::allow_newer_form(client)?;
+    }
+    Action::write(&HashOp::Expire { fields, deadline, condition }.on(&request[1]), reply_to_write)
 }
 
 fn persist(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let fields = slices(fields(Arguments::new(&request[2..]), NOT_POSITIVE)?);
+    let fields = slices(only_fields(request)?);
     let op = HashOp::Expire { fields, deadline: Expiry::None, condition: ExpiryCondition::IfAny };
     Action::write(&op.on(&request[1]), |mut outcome| {
         if let Outcome::Integers(codes) = &mut outcome {
@@ -229,7 +249,7 @@ fn persist(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
 }
 
 fn take(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let fields = fields(Arguments::new(&request[2..]), NOT_POSITIVE)?;
+    let fields = only_fields(request)?;
     write_for_values(HashOp::Take { fields: slices(fields) }, &request[1], fields)
 }
 
@@ -323,7 +343,7 @@ fn set_until(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
 }
 
 fn times(request: &[Bytes], unit_ms: u64, base: Base) -> Result<Action, CommandError> {
-    let (key, fields) = (request[1].clone(), fields(Arguments::new(&request[2..]), NOT_POSITIVE)?.to_vec());
+    let (key, fields) = (request[1].clone(), only_fields(request)?.to_vec());
     let read = Read::typed(fields.len(), move |view| {
         let (hash, base_ms) =
             (HashRef::of(view.get(&key))?, if base == Base::Now { view.state().clock_ms() } else { 0 });

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::filter::{Filter, id_of};
+use super::filter::{FILTERS, Filter, id_of};
 use super::tracking;
 use crate::command::action::SessionAction;
 use crate::command::args::Keyword;
@@ -32,7 +32,6 @@ const ON_OTHERS: Handling = CLIENT.handling.union(Handling::AWAITS_EARLIER);
 const ADMIN: Command = Command { flags: ADMIN_OUTSIDE, ..CLIENT };
 
 const ID: Argument = Argument::integer("client-id");
-const TYPE: Argument = Argument::string("type").after("TYPE").optional();
 const ON_OR_OFF: &[Argument] =
     &[Argument::one_of("enabled", &[Argument::word("on", "ON"), Argument::word("off", "OFF")])];
 
@@ -73,7 +72,7 @@ const SUBCOMMANDS: &[Command] = &[
         tips: &["nondeterministic_output"],
         complexity: "O(connections)",
         summary: "Describes each client connection of this node, one per line.",
-        arguments: &[TYPE, ID.after("ID").optional_multiple()],
+        arguments: FILTERS,
         run: list,
         ..ADMIN
     },
@@ -83,16 +82,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: -3,
         complexity: "O(connections)",
         summary: "Disconnects the client with this address, or all clients that match the filters.",
-        arguments: &[
-            Argument::string("ip:port").optional(),
-            ID.after("ID").optional(),
-            TYPE,
-            Argument::string("username").after("USER").optional(),
-            Argument::string("ip:port").after("ADDR").optional(),
-            Argument::string("ip:port").after("LADDR").optional(),
-            Argument::string("yes/no").after("SKIPME").optional(),
-            Argument::integer("maxage").after("MAXAGE").optional(),
-        ],
+        arguments: &[Argument::one_of("filter", &[Argument::string("ip:port"), Argument::block("filters", FILTERS)])],
         run: kill,
         ..ADMIN
     },

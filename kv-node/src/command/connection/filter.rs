@@ -10,7 +10,47 @@ use crate::command::integer;
 use crate::node::clients::connections::{Connection, is_subscriber};
 use crate::node::clients::list::flags;
 use crate::resp::parse_integer;
-use crate::spec::{CommandError, quote};
+use crate::spec::{Argument, CommandError, quote};
+
+const TYPES: &[Argument] = &[
+    Argument::word("normal", "NORMAL"),
+    Argument::word("master", "MASTER"),
+    Argument::word("primary", "PRIMARY"),
+    Argument::word("slave", "SLAVE"),
+    Argument::word("replica", "REPLICA"),
+    Argument::word("pubsub", "PUBSUB"),
+];
+
+/// The filters, as `COMMAND DOCS` describes them.
+pub(super) const FILTERS: &[Argument] = &[
+    Argument::one_of("client-type", TYPES).after("TYPE").optional(),
+    Argument::integer("client-id").after("ID").optional_multiple(),
+    Argument::string("username").after("USER").optional(),
+    Argument::string("addr").after("ADDR").optional(),
+    Argument::string("laddr").after("LADDR").optional(),
+    Argument::one_of("skipme", &[Argument::word("yes", "YES"), Argument::word("no", "NO")]).after("SKIPME").optional(),
+    Argument::integer("maxage").after("MAXAGE").optional(),
+    Argument::string("name").after("NAME").optional(),
+    Argument::integer("idle").after("IDLE").optional(),
+    Argument::string("flags").after("FLAGS").optional(),
+    Argument::string("lib-name").after("LIB-NAME").optional(),
+    Argument::string("lib-ver").after("LIB-VER").optional(),
+    Argument::integer("db").after("DB").optional(),
+    Argument::string("capa").after("CAPA").optional(),
+    Argument::string("ip").after("IP").optional(),
+    Argument::one_of("not-client-type", TYPES).after("NOT-TYPE").optional(),
+    Argument::integer("not-client-id").after("NOT-ID").optional_multiple(),
+    Argument::string("not-username").after("NOT-USER").optional(),
+    Argument::string("not-addr").after("NOT-ADDR").optional(),
+    Argument::string("not-laddr").after("NOT-LADDR").optional(),
+    Argument::string("not-name").after("NOT-NAME").optional(),
+    Argument::string("not-flags").after("NOT-FLAGS").optional(),
+    Argument::string("not-lib-name").after("NOT-LIB-NAME").optional(),
+    Argument::string("not-lib-ver").after("NOT-LIB-VER").optional(),
+    Argument::integer("not-db").after("NOT-DB").optional(),
+    Argument::string("not-capa").after("NOT-CAPA").optional(),
+    Argument::string("not-ip").after("NOT-IP").optional(),
+];
 
 type Test<'a> = Box<dyn Fn(&Connection) -> bool + 'a>;
 
@@ -97,7 +137,7 @@ fn subscribers(kind: &Bytes) -> Result<Option<bool>, CommandError> {
     match Keyword::new(kind).upper() {
         b"NORMAL" => Ok(Some(false)),
         b"PUBSUB" => Ok(Some(true)),
-        b"MASTER" | b"REPLICA" | b"SLAVE" => Ok(None),
+        b"MASTER" | b"PRIMARY" | b"REPLICA" | b"SLAVE" => Ok(None),
         _ => Err(CommandError::other(format!("ERR Unknown client type '{}'", quote(kind, 128)))),
     }
 }

@@ -21,7 +21,7 @@ const PREFIXES_COUNT_MAX: usize = 1000;
 pub(super) const ARGUMENTS: &[Argument] = &[
     Argument::one_of("status", &[Argument::word("on", "ON"), Argument::word("off", "OFF")]),
     Argument::integer("client-id").after("REDIRECT").optional(),
-    Argument::string("prefix").after("PREFIX").optional_multiple(),
+    Argument::string("prefix").after("PREFIX").repeated_option(),
     Argument::word("bcast", "BCAST").optional(),
     Argument::word("optin", "OPTIN").optional(),
     Argument::word("optout", "OPTOUT").optional(),

@@ -60,6 +60,11 @@ impl Libraries {
         (self.0.prefix(LIBRARY_PREFIX).count(), self.0.prefix(FUNCTION_PREFIX).count())
     }
 
+    /// The size of their sources.
+    pub(crate) fn bytes(&self) -> usize {
+        self.sources().map(|(_, source)| source.len()).sum()
+    }
+
     pub(super) fn has(&self, library: &[u8]) -> bool {
         self.source(library).is_some()
     }

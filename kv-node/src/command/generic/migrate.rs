@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
     arguments: &[
         Argument::string("host"),
         Argument::integer("port"),
-        Argument::key("key"),
+        Argument::one_of("key-selector", &[Argument::key("key"), Argument::word("empty-string", "")]),
         Argument::integer("destination-db"),
         Argument::integer("timeout"),
         Argument::word("copy", "COPY").optional(),

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Kind, SetRef, StoredValueRef};
+use kv_store::{EvictionPolicy, KEY_OVERHEAD_BYTES, Kind, SetRef, Space, StoredValueRef};
 
 use crate::command::args::Arguments;
 use crate::command::string::KEY;
 use crate::command::table::{Command, help};
-use crate::command::{Action, Read};
+use crate::command::{Action, Libraries, Read};
 use crate::node::client::Client;
 use crate::resp::{Frame, parse_integer};
 use crate::spec::flags::{ANY_TIME, READ};
@@ -102,14 +102,17 @@ pub(crate) const COMMANDS: &[Command] = &[
             Command {
                 name: "memory|stats",
                 summary: "Returns the memory usage of this node and of its data.",
-                differs: "Lacks the fields about Redis' internals. The allocated memory is the resident memory.",
+                differs: "The allocated memory is the resident memory, so the ratios are 1. Fields about hash tables, \
+                     replication, the AOF and the start of the process are 0.",
                 run: stats,
                 ..OF_NODE
             },
             Command {
                 name: "memory|malloc-stats",
                 summary: "Says that the allocator has no statistics, as Redis does without jemalloc.",
-                run: |_, _| Ok(Action::Reply(Frame::text("Stats not supported for the current allocator"))),
+                run: |_, _| {
+                    Ok(Action::Reply(Frame::verbatim("Stats not supported for the current allocator".to_owned())))
+                },
                 ..OF_NODE
             },
             Command {
@@ -177,29 +180,60 @@ fn usage(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     Ok(Action::Read(Read::new(1, move |view| view.get(&key).map_or(Frame::Null, size)).of_elements()))
 }
 
+/// Fields of `MEMORY STATS` about what a node lacks, or does not measure. Clients that parse the
+/// reply into a structure fail without them.
+const ALWAYS_ZERO: [&str; 13] = [
+    "startup.allocated",
+    "replication.backlog",
+    "clients.slaves",
+    "cluster.links",
+    "aof.buffer",
+    "overhead.db.hashtable.lut",
+    "overhead.db.hashtable.rehashing",
+    "db.dict.rehashing.count",
+    "allocator.muzzy",
+    "allocator-fragmentation.bytes",
+    "allocator-rss.bytes",
+    "rss-overhead.bytes",
+    "fragmentation.bytes",
+];
+/// As in `INFO`, resident and allocated memory are the same figure.
+const RESIDENT: [&str; 4] = ["total.allocated", "allocator.allocated", "allocator.active", "allocator.resident"];
+const RATIOS: [&str; 4] =
+    ["allocator-fragmentation.ratio", "allocator-rss.ratio", "rss-overhead.ratio", "fragmentation"];
+
 fn stats(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     let node = Arc::clone(&client.node);
     Action::report(move || {
         let (keys_count, bytes) = node.backend.with_state(|view| (view.total_len_and_bytes().0, view.memory_bytes()));
+        let libraries = node.backend.with_state(Libraries::of);
+        let spaces: Vec<Space> = node.backend.with_state(|view| view.spaces().map(|(space, _)| space).collect());
         let status = process_status();
         let [used_bytes, peak_bytes] = ["VmRSS:", "VmHWM:"].map(|name| process_bytes(&status, name));
         let percentage = |part: u64, whole: u64| {
             Frame::Double((100.0 * part.min(whole) as f64 / whole.max(1) as f64).to_string().into())
         };
-        Ok(Frame::map([
+        let mut fields = vec![
             ("keys.count", Frame::count(keys_count)),
             ("keys.bytes-per-key", Frame::count(bytes.checked_div(keys_count).unwrap_or(0))),
             ("dataset.bytes", Frame::count(bytes)),
             ("dataset.percentage", percentage(bytes, used_bytes)),
             ("peak.allocated", Frame::count(peak_bytes)),
             ("peak.percentage", percentage(used_bytes, peak_bytes)),
-            ("total.allocated", Frame::count(used_bytes)),
             ("overhead.total", Frame::count(used_bytes.saturating_sub(bytes))),
             ("clients.normal", Frame::count(node.buffers.bytes())),
-            // As in `INFO`, resident and allocated memory are the same figure.
-            ("fragmentation", Frame::Double("1".into())),
-            ("fragmentation.bytes", Frame::Integer(0)),
-        ]))
+            ("lua.caches", Frame::count(node.scripts.bytes())),
+            ("functions.caches", Frame::count(libraries.bytes())),
+        ];
+        fields.extend(RESIDENT.map(|name| (name, Frame::count(used_bytes))));
+        fields.extend(RATIOS.map(|name| (name, Frame::Double("1".into()))));
+        fields.extend(ALWAYS_ZERO.map(|name| (name, Frame::Integer(0))));
+        let databases = spaces.into_iter().filter(|space| *space != Space::SYSTEM).map(|space| {
+            let tables =
+                ["overhead.hashtable.main", "overhead.hashtable.expires"].map(|name| (name, Frame::Integer(0)));
+            (Frame::text(format!("db.{}", space.get())), Frame::map(tables))
+        });
+        Ok(Frame::Map(fields.into_iter().map(|(name, value)| (Frame::text(name), value)).chain(databases).collect()))
     })
 }
 
@@ -208,7 +242,7 @@ fn doctor(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {
     Action::report(move || {
         let policy = node.eviction.policy();
         let (bytes, limit_bytes) = node.backend.with_state(|view| (view.memory_bytes(), view.memory_limit_bytes()));
-        Ok(Frame::text(match limit_bytes {
+        Ok(Frame::verbatim(match limit_bytes {
             None => format!("The data uses {bytes} bytes, and there is no limit."),
             Some(limit_bytes) if policy != EvictionPolicy::NoEviction => {
                 format!("The data uses {bytes} bytes. Above {limit_bytes}, keys are evicted by {}.", policy.name())

@@ -20,7 +20,7 @@ use crate::spec::{Argument, Category, CommandError, Handling};
 const BY: Argument = Argument::pattern("by-pattern").after("BY").at(1).optional();
 const LIMIT: Argument =
     Argument::block("limit", &[Argument::integer("offset"), Argument::integer("count")]).after("LIMIT").optional();
-const GET: Argument = Argument::pattern("get-pattern").after("GET").at(1).optional_multiple();
+const GET: Argument = Argument::pattern("get-pattern").after("GET").at(1).repeated_option();
 const ORDER: Argument =
     Argument::one_of("order", &[Argument::word("asc", "ASC"), Argument::word("desc", "DESC")]).optional();
 const ALPHA: Argument = Argument::word("sorting", "ALPHA").optional();
@@ -69,6 +69,9 @@ struct Sort {
     is_alpha: bool,
     /// The place of the destination in the request.
     store_at: Option<usize>,
+    /// Whether a set is sorted even if `keeps_order` is set, as it has no order to keep. As in
+    /// Redis, a stored result and a script should not depend on chance.
+    sorts_sets: bool,
 }
 
 /// What an element is sorted by.
@@ -79,11 +82,11 @@ enum Weight<'a> {
 }
 
 fn sort(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let sort = Sort::read(request)?;
+    let mut sort = Sort::read(request)?;
+    sort.sorts_sets = sort.store_at.is_some() || client.in_script;
     let (has_patterns, target) = (sort.has_patterns(), sort.store_at.map(|at| request[at].clone()));
     let lookups_count = 1 + sort.get.len();
-    // A stored set is sorted anyway.
-    let page_count = sort.count.filter(|_| sort.keeps_order && target.is_none()).unwrap_or(usize::MAX);
+    let page_count = sort.count.filter(|_| sort.keeps_order && !sort.sorts_sets).unwrap_or(usize::MAX);
     let cost = cost_of(&request[1..2]).map(move |cost| cost.min(page_count).saturating_mul(lookups_count));
     let read = Read::typed(cost, move |view| sort.run(view)).of_elements();
     let read = if has_patterns { read.of_state() } else { read };
@@ -133,8 +136,7 @@ impl Sort {
     fn run(mut self, view: &CountedView<'_>) -> Result<Frame, WrongType> {
         let stored = view.get(&self.key);
         let (kind, len) = stored.map_or((Kind::List, 0), |stored| (stored.kind(), stored.elements_count()));
-        // A set has no order to keep, and a stored result should not depend on chance.
-        if kind == Kind::Set && self.keeps_order && self.store_at.is_some() {
+        if kind == Kind::Set && self.keeps_order && self.sorts_sets {
             (self.keeps_order, self.by, self.is_alpha) = (false, None, true);
         }
         let is_reversed = self.keeps_order && self.is_descending && kind != Kind::Set;

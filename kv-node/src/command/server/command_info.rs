@@ -204,7 +204,11 @@ fn argument_docs(argument: &Argument) -> Frame {
         fields.push((Frame::text("token"), Frame::text(token)));
     }
     if argument.is_optional || argument.is_multiple {
-        let flags = [argument.is_optional.then_some("optional"), argument.is_multiple.then_some("multiple")];
+        let flags = [
+            argument.is_optional.then_some("optional"),
+            argument.is_multiple.then_some("multiple"),
+            argument.repeats_token.then_some("multiple_token"),
+        ];
         fields.push((Frame::text("flags"), words(flags.into_iter().flatten())));
     }
     if !argument.choices.is_empty() {

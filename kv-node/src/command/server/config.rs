@@ -22,7 +22,7 @@ use crate::node::access::protection::{self, yes_or_no};
 use crate::node::client::Client;
 use crate::node::clients::connections::PROBE_AFTER;
 use crate::node::options::split_address;
-use crate::node::pubsub::notifications::Classes;
+use crate::node::pubsub::notifications::{Classes, LETTERS};
 use crate::node::replication::errors::reply_to_write;
 use crate::node::replication::levels::Feature;
 use crate::node::replication::settings::{IDLE_TIMEOUT, SCRIPT_TIMEOUT, SCRIPT_TIMEOUT_MS_MAX};
@@ -319,8 +319,12 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandE
         };
     }
     if name.eq_ignore_ascii_case(NOTIFICATIONS.as_bytes()) {
-        let invalid = || refused(name, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
-        return Ok(NewSetting::Notifications(Classes::parse(value).ok_or_else(invalid)?.text()));
+        let invalid = || refused(name, &format!("Invalid event class character. Use '{LETTERS}'."));
+        let classes = Classes::parse(value).ok_or_else(invalid)?;
+        if let Some(feature) = classes.feature() {
+            node.replication.require(feature)?;
+        }
+        return Ok(NewSetting::Notifications(classes.text()));
     }
     if name.eq_ignore_ascii_case(SCRIPT_TIMEOUT.as_bytes()) {
         return number_within(name, value, 0, SCRIPT_TIMEOUT_MS_MAX).map(|ms| NewSetting::Timeout(SCRIPT_TIMEOUT, ms));

@@ -36,10 +36,12 @@ pub(crate) const COMMANDS: &[Command] = &[
                 .optional(),
             Argument::word("now", "NOW").optional(),
             Argument::word("force", "FORCE").optional(),
+            Argument::word("failover", "FAILOVER").optional(),
             Argument::word("abort", "ABORT").optional(),
         ],
         differs: "Stops this node as SIGTERM does; the connection closes before the process exits. The options have \
-                  no effect, because every acknowledged write is on disk. It cannot be aborted.",
+                  no effect, because every acknowledged write is on disk, and a leader always hands over. It \
+                  cannot be aborted.",
         run: shut_down,
         ..SERVER
     },
@@ -70,13 +72,14 @@ fn shut_down(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
     if client.in_transaction_or_script {
         return Ok(Action::Reply(not_allowed()));
     }
-    let (mut options, mut flags) = (Arguments::new(&request[1..]), [false; 5]);
-    while let Some(place) = ["SAVE", "NOSAVE", "NOW", "FORCE", "ABORT"].iter().position(|word| options.accept(word)) {
+    let (mut options, mut flags) = (Arguments::new(&request[1..]), [false; 6]);
+    let words = ["SAVE", "NOSAVE", "NOW", "FORCE", "FAILOVER", "ABORT"];
+    while let Some(place) = words.iter().position(|word| options.accept(word)) {
         flags[place] = true;
     }
     options.end()?;
     match flags {
-        [false, false, false, false, true] => return Err(CommandError::other("ERR No shutdown in progress.")),
+        [false, false, false, false, false, true] => return Err(CommandError::other("ERR No shutdown in progress.")),
         [true, true, ..] | [.., true] => return Err(CommandError::Syntax),
         _ => {}
     }

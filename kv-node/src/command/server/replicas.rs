@@ -117,6 +117,7 @@ fn wait(
     let (node, connection) = (Arc::clone(&client.node), Arc::clone(&client.connection));
     Action::wait(async move {
         let mut unblocked = connection.block();
+        let _timer = connection.activity.blocked_time.start();
         let last = node.backend.status().applied;
         let mut copies = Copies { is_here: false, followers_count: 0 };
         let mut pause = PAUSE_MIN;
@@ -150,6 +151,7 @@ fn wait_for_redis(client: &mut Client, request: &[Bytes]) -> Result<Action, Comm
             Err(error) => return Ok(errors::read_error(&node.replication, error)),
         };
         let mut unblocked = connection.block();
+        let _timer = connection.activity.blocked_time.start();
         loop {
             let advanced = node.replicas.advanced.notified();
             let count = node.replicas.count_at(last);

@@ -72,7 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "6.0.0",
         complexity: "O(log n) for each operation",
         summary: "Reads integers of any width within a value.",
-        arguments: &[KEY, GET.optional_multiple()],
+        arguments: &[KEY, GET.repeated_option()],
         run: |_, request| bitfield(request, false),
         ..READ_BITS
     },

@@ -11,7 +11,7 @@ use kv_store::{
 use super::{KEY, READ_ONE, WRITE_ONE};
 use crate::command::args::Keyword;
 use crate::command::table::Command;
-use crate::command::{Action, REDIS_VALUE_BYTES_MAX, Read, integer};
+use crate::command::{Action, REDIS_VALUE_BYTES_MAX, Read, earlier, integer};
 use crate::node::client::Client;
 use crate::node::replication::errors::reply_to_write;
 use crate::resp::{Frame, parse_integer};
@@ -24,6 +24,8 @@ pub(crate) const WRITE_BITS: Command = Command { group: Group::Bitmap, flags: WR
 
 const UNIT: Argument =
     Argument::one_of("unit", &[Argument::word("byte", "BYTE"), Argument::word("bit", "BIT")]).optional();
+const END: Argument = Argument::block("end-unit-block", &[Argument::integer("end"), UNIT]).optional();
+const RANGE: Argument = Argument::block("range", &[Argument::integer("start"), END]).optional();
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
@@ -51,10 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.6.0",
         complexity: "O(log n + length of the range)",
         summary: "Counts the 1 bits in a value, or in a range of it.",
-        arguments: &[
-            KEY,
-            Argument::block("range", &[Argument::integer("start"), Argument::integer("end"), UNIT]).optional(),
-        ],
+        arguments: &[KEY, RANGE],
         run: bit_count,
         ..READ_BITS
     },
@@ -65,18 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.8.7",
         complexity: "O(log n + length of the range)",
         summary: "Returns the position of the first 1 or 0 bit in a value.",
-        arguments: &[
-            KEY,
-            Argument::integer("bit"),
-            Argument::block(
-                "range",
-                &[
-                    Argument::integer("start"),
-                    Argument::block("end-unit-block", &[Argument::integer("end"), UNIT]).optional(),
-                ],
-            )
-            .optional(),
-        ],
+        arguments: &[KEY, Argument::integer("bit"), RANGE],
         run: bit_position,
         ..READ_BITS
     },
@@ -187,12 +175,15 @@ impl Part {
     }
 }
 
-fn bit_count(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn bit_count(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let range = &request[2..];
     // Both may mean the first byte if the value is shorter.
     let is_backward = matches!(range, [first, last] | [first, last, _]
         if parse_integer(first).zip(parse_integer(last)).is_some_and(|(first, last)| last < first && first < 0));
-    let part = if range.len() == 1 { Err(CommandError::Syntax) } else { Part::read(range) }?;
+    let part = Part::read(range)?;
+    if range.len() == 1 {
+        earlier::allow_newer_form(client)?;
+    }
     Ok(Action::read_string(&request[1], move |stored| {
         Frame::Integer(
             stored.filter(|_| !is_backward).map_or(0, |stored| count_bits(stored.value, part.bits(stored.value))),

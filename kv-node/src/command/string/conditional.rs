@@ -278,7 +278,9 @@ fn increx(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError
         let by = step.unwrap_or_default();
         let texts = [sum(number, by)?, by].map(|number| number.to_string());
         let (op, reply) = match texts.each_ref().map(|text| parse_integer(text.as_bytes())) {
-            _ if increment.is_float => (Op::IncrementDecimal { key: &key, by }, texts.map(Frame::text)),
+            _ if increment.is_float => {
+                (Op::IncrementDecimal { key: &key, by }, texts.map(|text| Frame::Double(text.into())))
+            }
             [Some(after), Some(by)] => (Op::Increment { key: &key, by }, [after, by].map(Frame::Integer)),
             _ => return Err(CommandError::other("ERR applied increment would overflow")),
         };

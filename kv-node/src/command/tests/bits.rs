@@ -32,8 +32,8 @@ fn bits_are_counted_and_found() {
         "+OK\r\n:8\r\n:-1\r\n:0\r\n:-1\r\n",
     );
     check(
-        &["BITCOUNT a 0", "SET a 1", "BITCOUNT a 0", "BITCOUNT a 0 1 BAD", "BITPOS a 2"],
-        "-ERR syntax error\r\n+OK\r\n-ERR syntax error\r\n-ERR syntax error\r\n-ERR The bit argument must be 1 or 0.\r\n",
+        &["BITCOUNT a 0", "SET a 13", "BITCOUNT a 1", "BITCOUNT a 0 1 BAD", "BITPOS a 2"],
+        ":0\r\n+OK\r\n:4\r\n-ERR syntax error\r\n-ERR The bit argument must be 1 or 0.\r\n",
     );
 }
 

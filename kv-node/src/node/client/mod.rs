@@ -68,6 +68,8 @@ pub(crate) struct Client {
     pub(crate) executed: Option<Box<Executed>>,
     /// Whether its requests run together with others, so that none can wait.
     pub(crate) in_transaction_or_script: bool,
+    /// Whether a script sends its requests.
+    pub(crate) in_script: bool,
     /// Whether a script has used a key whose slot is being handed over.
     pub(crate) has_met_paused_slot: bool,
     /// Its running `KV.WATCH`.
@@ -136,6 +138,7 @@ impl Client {
             database: Space::ZERO,
             executed: None,
             in_transaction_or_script: false,
+            in_script: false,
             has_met_paused_slot: false,
             key_watch: None,
             watch_request: Vec::new(),

@@ -20,6 +20,7 @@ use tracing::warn;
 use super::lease::PopLease;
 use super::mailbox::{Gate, Letter, MAILBOX_BYTES_MAX};
 use crate::auth::users::DEFAULT_USER;
+use crate::monitor::slow::BlockedTime;
 use crate::node::clients::mailbox::Mailbox;
 
 /// TCP keepalive probes a silent client after this time, as in Redis, so that one that has vanished
@@ -192,6 +193,7 @@ pub(crate) struct Activity {
     pub(crate) redirect: AtomicI64,
     /// Bytes of replies that the client has not read.
     pub(crate) unread_bytes: AtomicUsize,
+    pub(crate) blocked_time: BlockedTime,
     pub(crate) is_read_only: AtomicBool,
     /// Whether it has sent a command that needs a quorum.
     pub(crate) uses_data: AtomicBool,
@@ -250,6 +252,7 @@ impl Connection {
             lease: Mutex::default(),
             activity: Activity {
                 last_ms: AtomicU64::new(0),
+                blocked_time: BlockedTime::default(),
                 command: AtomicU16::new(u16::MAX),
                 protocol: AtomicU8::new(2),
                 queued: AtomicI64::new(-1),

@@ -168,6 +168,11 @@ impl PubSub {
                         deliver(Kind::Channel, &channel, &text);
                     }
                 }
+                FeedItem::Message(Message::FieldNotice { space, key, name, fields, setting, .. }) => {
+                    notifications::for_each_field_message(&setting, space, &key, name, &fields, |channel, text| {
+                        deliver(Kind::Channel, &channel, &text);
+                    });
+                }
                 FeedItem::Changed(Space::SYSTEM, _) | FeedItem::AnyChanged(Space::SYSTEM) => {}
                 FeedItem::Changed(_, key) => {
                     registry.caches.invalidate(&self.connections, &key, (cause == FeedCause::Op).then_some(index))

@@ -5,11 +5,16 @@ use bytes::Bytes;
 use kv_store::{NOTICES_SETTING, Space};
 
 use crate::node::replication::Replication;
+use crate::node::replication::levels::Feature;
 
+/// All letters, as the error of Redis lists them.
+pub(crate) const LETTERS: &str = "Ag$lshzxeKEtmdnocaSTIV";
 /// The classes that `A` stands for, in the order in which Redis shows them.
 const ALL: &[u8] = b"g$lshzxetd";
 /// The other letters, in that order.
-const OTHERS: &[u8] = b"nKEm";
+const OTHERS: &[u8] = b"anocKEmSTIV";
+/// Those among them that came with Redis 8.
+const OF_REDIS_8: &[u8] = b"aocSTIV";
 
 /// The letters of the setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,14 +23,24 @@ pub(crate) struct Classes(Vec<u8>);
 impl Classes {
     /// `None` if a letter has no meaning.
     pub(crate) fn parse(text: &[u8]) -> Option<Classes> {
-        let has = |letter: &u8| text.contains(letter) || text.contains(&b'A') && ALL.contains(letter);
-        let is_valid = text.iter().all(|letter| *letter == b'A' || ALL.contains(letter) || OTHERS.contains(letter));
+        let has_all = text.contains(&b'A') || ALL.iter().all(|letter| text.contains(letter));
+        let has = |letter: &u8| match letter {
+            // In Redis 8, `A` includes the class of arrays.
+            b'a' if has_all => false,
+            _ => text.contains(letter) || has_all && ALL.contains(letter),
+        };
+        let is_valid = text.iter().all(|letter| LETTERS.as_bytes().contains(letter));
         is_valid.then(|| Classes(ALL.iter().chain(OTHERS).copied().filter(has).collect()))
     }
 
     /// Those that are set, as this node knows.
     pub(crate) fn of(replication: &Replication) -> Classes {
         replication.backend.with_state(|state| Classes::parse(state.setting(NOTICES_SETTING)?)).unwrap_or_default()
+    }
+
+    /// What the cluster must have before they are stored, if not every release knows them.
+    pub(crate) fn feature(&self) -> Option<Feature> {
+        self.0.iter().any(|letter| OF_REDIS_8.contains(letter)).then_some(Feature::Redis8Notifications)
     }
 
     pub(crate) fn text(&self) -> String {
@@ -41,17 +56,60 @@ pub(super) fn messages(
     key: &Bytes,
     name: &'static str,
 ) -> impl Iterator<Item = (Bytes, Bytes)> {
+    let wants = |letter| is_wanted(setting, space, name, letter);
+    let by_key = wants(b'K').then(|| (channel("keyspace", space, &[key]), Bytes::from(name)));
+    by_key.into_iter().chain(wants(b'E').then(|| (channel("keyevent", space, &[name.as_bytes()]), key.clone())))
+}
+
+/// Calls `send` with each channel and text for a notice about fields of a hash. Redis calls these
+/// subkey notifications.
+pub(super) fn for_each_field_message(
+    setting: &[u8],
+    space: Space,
+    key: &[u8],
+    name: &'static str,
+    fields: &[Bytes],
+    mut send: impl FnMut(Bytes, Bytes),
+) {
+    let wants = |letter| is_wanted(setting, space, name, letter);
+    let counted = |text: &[u8]| [format!("{}:", text.len()).as_bytes(), text].concat();
+    let list = fields.iter().map(|field| counted(field)).collect::<Vec<_>>().join(&b',');
+    let before_list = |first: &[u8]| Bytes::from([first, b"|", &list].concat());
+    if wants(b'S') {
+        send(channel("subkeyspace", space, &[key]), before_list(name.as_bytes()));
+    }
+    if wants(b'T') {
+        send(channel("subkeyevent", space, &[name.as_bytes()]), before_list(&counted(key)));
+    }
+    // A subscriber could not tell where such a key ends.
+    if wants(b'I') && !key.contains(&b'\n') {
+        for field in fields {
+            send(channel("subkeyspaceitem", space, &[key, b"\n", field]), Bytes::from(name));
+        }
+    }
+    if wants(b'V') {
+        send(channel("subkeyspaceevent", space, &[name.as_bytes(), b"|", key]), list.into());
+    }
+}
+
+/// Whether the setting has the class of an event, and the letter of a kind of channel.
+fn is_wanted(setting: &[u8], space: Space, name: &str, channel_letter: u8) -> bool {
     let class = class_of(name);
     let has_class = setting.contains(&class) || setting.contains(&b'A') && ALL.contains(&class);
-    let wants = |letter| has_class && setting.contains(&letter) && space != Space::SYSTEM;
-    let channel = |kind, rest: &[u8]| [format!("__key{kind}@{}__:", space.get()).as_bytes(), rest].concat().into();
-    let by_key = wants(b'K').then(|| (channel("space", key), Bytes::from(name)));
-    by_key.into_iter().chain(wants(b'E').then(|| (channel("event", name.as_bytes()), key.clone())))
+    has_class && setting.contains(&channel_letter) && space != Space::SYSTEM
+}
+
+fn channel(kind: &str, space: Space, parts: &[&[u8]]) -> Bytes {
+    let mut channel = format!("__{kind}@{}__:", space.get()).into_bytes();
+    parts.iter().for_each(|part| channel.extend_from_slice(part));
+    channel.into()
 }
 
 fn class_of(name: &str) -> u8 {
     match name {
         "new" => b'n',
+        "overwritten" => b'o',
+        "type_changed" => b'c',
         "expired" => b'x',
         "evicted" => b'e',
         "set" | "setrange" | "setbit" | "incrby" | "incrbyfloat" | "append" | "pfadd" => b'$',

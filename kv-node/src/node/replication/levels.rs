@@ -56,6 +56,10 @@ pub(crate) enum Feature {
     Redis8Commands,
     /// A store that knows which slots it owns.
     Shards,
+    /// The classes of keyspace notifications that came with Redis 8.
+    Redis8Notifications,
+    /// Forms of commands that release 0.1.3 takes for syntax errors, although it has their ops.
+    NewerForms,
 }
 
 impl Feature {
@@ -66,6 +70,7 @@ impl Feature {
             Feature::Databases | Feature::NewerCommands | Feature::Eviction | Feature::WholeTransactions => 4,
             Feature::Parts | Feature::LoggedElements | Feature::TracedJobs | Feature::Shards => 5,
             Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
+            Feature::Redis8Notifications | Feature::NewerForms => 6,
         }
     }
 

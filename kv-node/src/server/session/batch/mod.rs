@@ -355,7 +355,12 @@ impl<'a> Batch<'a> {
         if has_left && client.connection.lease.lock().take().is_some() {
             self.fence.close_at(slot);
         }
-        self.count(&client.node, slot + 1, started.elapsed());
+        let took = started.elapsed().saturating_sub(client.connection.activity.blocked_time.take());
+        // `KV.WATCH` and the commands for operators wait by design.
+        if self.requests[slot].command.is_some_and(|command| !command.name.starts_with("kv.")) {
+            client.node.slow.log(took, &self.requests[slot..=slot], || client.connection.address_and_name());
+        }
+        self.count(&client.node, slot + 1, took);
         client.connection.is_active_at(Instant::now());
     }
 
