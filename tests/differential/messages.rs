@@ -2,8 +2,9 @@
 //! Redis.
 
 use super::Redis;
-use crate::cluster::Cluster;
+use super::newer::{REDIS, start_server};
 use crate::cluster::resp::{Connection, several};
+use crate::cluster::{Cluster, eventually};
 
 const SUBSCRIPTIONS: &str =
     "SUBSCRIBE a b a; PSUBSCRIBE a* ?; SSUBSCRIBE a s; PING; UNSUBSCRIBE b x; SUNSUBSCRIBE s; GET k";
@@ -12,7 +13,7 @@ const MESSAGES: &str = "PUBLISH a 1; PUBLISH ab 2; PUBLISH b 3; PUBLISH none 4; 
     EVAL_RO return(redis.pcall('publish','ab','9')) 0; PUBSUB NUMSUB a b; PUBSUB SHARDNUMSUB a; PUBSUB NUMPAT; \
     PUBSUB CHANNELS a*; PUBSUB CHANNELS x*; PUBSUB SHARDCHANNELS; PUBSUB CHANNELS a b";
 
-const CHANGES: &str = "CONFIG SET notify-keyspace-events Kq; CONFIG SET notify-keyspace-events EAK; \
+const CHANGES: &str = "CONFIG SET notify-keyspace-events EAK; \
     CONFIG GET notify-keyspace-events; CONFIG SET notify-keyspace-events EAKn; SET k 1; SET k 2 EX 900; SETNX k 3; INCR k; INCRBYFLOAT k 1; APPEND k 0; \
     SETRANGE k 0 7; SETBIT k 0 1; PERSIST k; EXPIRE k 900; COPY k c; RENAME c d; MOVE d 1; MSET a 1 b 2; DEL a a b none; \
     GETDEL k; RPUSH l a b c; LPUSH l d; LSET l 0 e; LINSERT l AFTER e f; LREM l 0 f; LTRIM l 0 2; LMOVE l m LEFT RIGHT; \
@@ -26,6 +27,26 @@ const CHANGES: &str = "CONFIG SET notify-keyspace-events Kq; CONFIG SET notify-k
     MULTI; PFADD p b; SORT n STORE o; EXEC; EVAL redis.call('pfadd','p','c')redis.call('sort','n','store','o') 0; \
     MULTI; SET k v; DEL k; EXEC; EVAL redis.call('set','k','v')redis.call('del','k') 0; \
     CONFIG SET notify-keyspace-events El; SET k v; RPUSH l a; CONFIG SET notify-keyspace-events ";
+
+/// Each way to replace a key, by a value of its type and of another.
+const REPLACEMENTS: &str = "CONFIG SET notify-keyspace-events KAnoc; SET k 1; SET k 2 EX 900; SET k 3 NX; INCR k; APPEND k 0; \
+    GETSET k 1; SET k 2 IFNE 5; MSET k 1 j 2 k 3; RPUSH l 2 1; SADD s a; ZADD z 1 a; GEOADD g 1 1 a; SUNIONSTORE k s; \
+    SINTERSTORE k s; BITOP NOT k j; ZRANGESTORE k z 0 -1; ZUNIONSTORE k 1 z; SORT l STORE k; SORT l STORE k; \
+    GEOSEARCHSTORE k g FROMMEMBER a BYRADIUS 1 km; RESTORE k 0 _ REPLACE; RESTORE k 0 _ REPLACE; COPY l k REPLACE; \
+    COPY j k REPLACE; COPY j k DB 1; COPY l k DB 1 REPLACE; RENAME s k; RENAME k new; SET l 1; SET l 1 PXAT 1; \
+    MULTI; SET z 1; SET z 2; EXEC; EVAL redis.call('set','g','1')redis.call('set','g','2') 0; \
+    CONFIG SET notify-keyspace-events Ec; SET z 1; SET new 1; CONFIG SET notify-keyspace-events Eo; RPUSH l 1; SET l 1; \
+    CONFIG SET notify-keyspace-events ";
+
+/// Each change of fields, in a packed hash and in a large one.
+const FIELD_CHANGES: &str = "CONFIG SET notify-keyspace-events KASTIV; HSET h a 1 bb 2 a 3; HSETNX h a 1; HSETNX h c 1; \
+    HMSET h d 1 e 1; HINCRBY h a 1; HINCRBYFLOAT h a 1; HDEL h e x e; HEXPIRE h 900 FIELDS 4 a x bb a; \
+    HEXPIRE h 900 FIELDS 2 a c NX; HPERSIST h FIELDS 3 a d a; HEXPIRE h 0 FIELDS 2 d x; HGETDEL h FIELDS 2 c x; \
+    HSETEX h EX 900 FIELDS 3 m 1 n 1 m 2; HSETEX h KEEPTTL FIELDS 1 n 1; HSETEX h PXAT 1 FIELDS 2 m 1 o 1; \
+    HGETEX h EX 900 FIELDS 3 a x a; HGETEX h PERSIST FIELDS 3 a x a; HGETEX h PXAT 1 FIELDS 2 a x; HDEL h bb n; \
+    HSET two\nlines a\nb 1; HSET a|b  1; HDEL a|b ; SADD s a; SELECT 1; MULTI; HSET h a 1; HSET h b 1; EXEC; \
+    EVAL redis.call('hset','h','c',1)redis.call('hdel','h','a') 0; CONFIG SET notify-keyspace-events gS; HSET h a 1; \
+    CONFIG SET notify-keyspace-events hT; HSET h a 1; CONFIG SET notify-keyspace-events ";
 
 /// What `DUMP` replies for a list with the element `a`.
 const DUMPED: &[u8] =
@@ -87,4 +108,38 @@ fn listeners_on_another_node_get_the_messages_of_redis() {
         let difference = expected.lines().zip(found.lines()).enumerate().find(|(_, (a, b))| a != b);
         assert!(expected == found, "{listen}: {difference:?}\n--- Redis\n{expected}\n--- kv-node\n{found}");
     }
+}
+
+#[test]
+fn listeners_get_the_notifications_of_redis_8() {
+    let (redis, cluster) = (start_server(REDIS), Cluster::start());
+    cluster.await_databases(&[1, 2, 3]);
+    let connect = |id| Connection::open(&cluster.address(id)).expect("the node listens");
+    for write in [REPLACEMENTS, FIELD_CHANGES] {
+        let expected = transcript([redis.connect(), redis.connect()], "HELLO 2", "PSUBSCRIBE __*", write);
+        let found = transcript([1, 2].map(connect), "HELLO 2", "PSUBSCRIBE __*", write);
+        let difference = expected.lines().zip(found.lines()).enumerate().find(|(_, (a, b))| a != b);
+        assert!(expected == found, "{difference:?}\n--- Redis\n{expected}\n--- kv-node\n{found}");
+    }
+
+    // One field expires from a hash that stays, and one takes its key along.
+    for [mut listener, mut writer] in [[redis.connect(), redis.connect()], [1, 2].map(connect)] {
+        listener.ask("SUBSCRIBE __subkeyevent@0__:hexpired");
+        writer.ask_all(&several("CONFIG SET notify-keyspace-events hT; HSET e a 1 b 2"));
+        for field in ["a", "b"] {
+            writer.ask(&format!("HPEXPIRE e 100 FIELDS 1 {field}"));
+            assert_eq!(listener.receive().items()[2].text(), Some(format!("1:e|1:{field}")));
+        }
+    }
+}
+
+#[test]
+fn a_new_cluster_begins_with_classes_of_redis_8() {
+    let mut node = Cluster::prepare_one();
+    node.run_with(1, &["--notify-keyspace-events=oE"]);
+    node.await_databases(&[1]);
+    let mut kv = Connection::open(&node.address(1)).expect("the node listens");
+    eventually("the first value", || {
+        kv.ask("CONFIG GET notify-keyspace-events").items()[1].text().filter(|text| text == "oE").ok_or("none")
+    });
 }

@@ -11,8 +11,8 @@ use crate::cluster::resp::{Connection, Reply, Request, several, show_request, wo
 use crate::cluster::{Cluster, eventually, missing};
 
 /// Where `.ci/setup` installs them.
-const REDIS: &str = "/usr/local/lib/redis-8.8/bin/redis-server";
-const VALKEY: &str = "/usr/local/lib/valkey-9.1/bin/valkey-server";
+pub(super) const REDIS: &str = "/usr/local/lib/redis-8.8/bin/redis-server";
+pub(super) const VALKEY: &str = "/usr/local/lib/valkey-9.1/bin/valkey-server";
 
 /// `a|b` is one of these words, `-` is none, and `+` a space. `#` is a small number.
 pub(super) const OF_REDIS: &str = "SET a|b #|text; SET a|b|h # IFEQ|IFNE # -|GET -|EX+900|KEEPTTL; GET a|b; DIGEST a|b|h; PERSIST a|b; \
@@ -20,16 +20,24 @@ pub(super) const OF_REDIS: &str = "SET a|b #|text; SET a|b|h # IFEQ|IFNE # -|GET
     DELEX a|b IFDEQ|IFDNE dedb980100c87e72|short; INCREX a|b|h -|BYINT+#|BYINT+-# -|LBOUND+# -|UBOUND+# -|SATURATE -|EX+900|PERSIST|EXAT+1; \
     INCREX f BYFLOAT #.5|-#.25 -|LBOUND+-# -|UBOUND+#.5 -|SATURATE -|EX+900+ENX; BITOP DIFF|DIFF1|ANDOR|ONE c a|b|f|none a|b|c -|a|f; GET c; \
     HSETEX h|a -|FNX|FXX -|EX+900|KEEPTTL|PXAT+1|EXAT+4000000000 FIELDS 1+#+v#|2+#+v#+#+w; HGETEX h|a -|EX+900|PERSIST|PX+0 FIELDS 2 # #; \
-    HPERSIST h FIELDS 2 # #; HGETDEL h FIELDS 2 # #; HLEN h; ZADD y|z # m#; ZUNION|ZINTER 2 y z -|WEIGHTS+#+# AGGREGATE COUNT WITHSCORES; \
+    HEXPIREAT h 400000000# -|-|NX|GT FIELDS 2 # # -|NX|XX|GT|LT; HPERSIST h FIELDS 2 # #; \
+    HGETDEL h FIELDS 2 # #; HLEN h; ZADD y|z # m#; ZUNION|ZINTER 2 y z -|WEIGHTS+#+# AGGREGATE COUNT WITHSCORES; \
     ZUNIONSTORE|ZINTERSTORE x 2 y z AGGREGATE COUNT; ZRANGE x 0 -1 WITHSCORES";
 pub(super) const ON_STREAMS: &str = "XADD s @ f v; XADD s @ f v; XADD s DELREF|ACKED|KEEPREF MAXLEN # @ f v; XGROUP CREATE s g|h 0 MKSTREAM; \
     XREADGROUP GROUP g|h c|d COUNT # STREAMS s >; XREADGROUP GROUP g|h c|d COUNT # STREAMS s >; XACK s g|h ~ ~; \
     XDELEX s -|DELREF|ACKED IDS 2 ~ ~; XACKDEL s g|h|none -|DELREF|ACKED IDS 2 ~ ~; XTRIM s MAXLEN+#|MINID+~ DELREF|ACKED; \
     XNACK s g|h|none SILENT|FAIL IDS 2 ~ ~ -|-|FORCE|RETRYCOUNT+#; XAUTOCLAIM s g|h e 900000 0 JUSTID; XPENDING s g|h; \
     XPENDING s g|h - + 100; XRANGE s - +; XCFGSET s IDMP-MAXSIZE #; XIDMPRECORD none p # ~";
-pub(super) const OF_VALKEY: &str = "SET a #; DELIFEQ a|h #; HSETEX h -|NX|XX -|FNX|FXX -|EX+900 FIELDS 1 # v; DEL h; HMGET h 1 2 3; \
+pub(super) const OF_VALKEY: &str = "SET a #; SET b #x#; BITCOUNT a|b|h|none #|-#|0|x; DELIFEQ a|h #; HSETEX h -|NX|XX -|FNX|FXX -|EX+900 FIELDS 1 # v; DEL h; HMGET h 1 2 3; \
     ZADD z 1 m; ZSCAN z 0 NOSCORES; GEOADD g #.# #.# p#|q#|r#; GEOSEARCH g BYPOLYGON 4 0.05 0.05 6.05 0.95 #.05 7.15 0.55 #.35 ASC WITHDIST; \
     GEOSEARCHSTORE o g BYPOLYGON 3 0.05 0.05 9.05 0.15 4.05 9.15";
+
+pub(super) fn start_server(program: &str) -> Redis {
+    if !Path::new(program).exists() {
+        missing(program);
+    }
+    Redis::start_program(program)
+}
 
 struct Pair {
     server: Connection,
@@ -40,10 +48,7 @@ struct Pair {
 
 impl Pair {
     fn start(program: &str) -> Pair {
-        if !Path::new(program).exists() {
-            missing(program);
-        }
-        let (server, cluster) = (Redis::start_program(program), Cluster::start());
+        let (server, cluster) = (start_server(program), Cluster::start());
         cluster.await_databases(&[1, 2, 3]);
         let kv = Connection::open(&cluster.address(cluster.leader() % 3 + 1)).expect("the node listens");
         Pair { server: server.connect(), kv, cluster, _server: server }
@@ -133,7 +138,28 @@ fn the_commands_of_redis_8() {
          XCFGSET t IDMP-MAXSIZE 0; XCFGSET none IDMP-MAXSIZE 1; XIDMPRECORD t p i 9; XADD t IDMP p i 9 a 1; \
          HSETEX none EX 1 PX 1 FIELDS 1 a 1; HGETEX none FIELDS 2 a; INCREX i ENX; BITOP DIFF a b",
     ));
+    pair.compare(&several(
+        "HPEXPIRE h 900000 FIELDS 1 a XX XX; HPEXPIREAT h 1 LT FIELDS 1 a GT; HEXPIRE h 900 FIELDS 2 a NX; \
+         CONFIG SET notify-keyspace-events q; CONFIG SET notify-keyspace-events VITSmEKconatg; \
+         CONFIG GET notify-keyspace-events; CONFIG SET notify-keyspace-events aAK; CONFIG GET notify-keyspace-events",
+    ));
+    [&mut pair.server, &mut pair.kv].into_iter().for_each(|connection| drop(connection.ask("HELLO 3")));
+    pair.compare(&several(
+        "INCREX n BYFLOAT 1.5; INCREX n BYFLOAT 9 UBOUND 2; MULTI; INCREX n BYFLOAT 1e3; EXEC; \
+         EVAL return(redis.call('increx','n','byfloat',1)) 0; \
+         EVAL redis.setresp(3)return(redis.call('increx','n','byfloat',1)) 0",
+    ));
     pair.expect_all_commands();
+}
+
+#[test]
+fn a_script_gets_a_set_in_order_although_it_asks_for_no_sorting() {
+    let mut pair = Pair::start(REDIS);
+    let sorts =
+        several("SORT s BY nosort; SORT_RO s BY nosort DESC; SORT s BY nosort LIMIT 1 2 GET #; SORT l BY nosort");
+    pair.compare(&several("SADD s c b 9 a 10; RPUSH l c a b"));
+    pair.compare(&[script("EVAL", &sorts), script("EVAL_RO", &sorts[1..2])]);
+    pair.compare(&[words("MULTI"), script("EVAL", &sorts), words("SORT s BY nosort"), words("EXEC")]);
 }
 
 #[test]
@@ -142,7 +168,8 @@ fn the_commands_of_valkey_9() {
     pair.compare_random(OF_VALKEY, 200);
     pair.compare(&several(
         "SCRIPT LOAD return; SCRIPT SHOW 63143b6f8007b98c53ca2149822777b3566f9241; SCRIPT SHOW none; CLIENT CAPA redirect; \
-         CLIENT SETNAME me; CLIENT KILL NAME me; CLIENT KILL NAME me NOT-DB 0 SKIPME no; CLIENT LIST NAME other",
+         CLIENT SETNAME me; CLIENT KILL NAME me; CLIENT KILL NAME me NOT-DB 0 SKIPME no; CLIENT LIST NAME other; \
+         CLIENT KILL TYPE PRIMARY",
     ));
     assert!(
         pair.kv

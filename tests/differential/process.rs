@@ -1,8 +1,10 @@
-//! `MONITOR`, `SHUTDOWN`, and what `INFO` tells of a run.
+//! `MONITOR`, `SLOWLOG`, `SHUTDOWN`, and what `INFO` tells of a run.
+
+use std::time::Instant;
 
 use super::Pair;
 use crate::cluster::eventually;
-use crate::cluster::resp::{Connection, several, words};
+use crate::cluster::resp::{Connection, Reply, several, words};
 
 /// The lines up to that of `ECHO end`, without times and ports.
 fn lines(monitor: &mut Connection) -> Vec<String> {
@@ -79,13 +81,56 @@ fn a_monitor_is_disconnected_if_it_is_slow_or_loses_its_permission() {
 }
 
 #[test]
+fn blocking_commands_are_in_the_slow_log_without_the_time_that_they_were_blocked() {
+    const BLOCKED_US: i64 = 500_000;
+    let mut pair = Pair::start();
+    pair.kv.ask("CONFIG SET slowlog-log-slower-than 0");
+    let mut blocked = pair.connect();
+    let requests = several("BLPOP none 0.5; XREAD BLOCK 500 STREAMS none $; WAIT 1 500; BLPOP jobs 0");
+    for request in &requests {
+        let started = Instant::now();
+        blocked.send(std::slice::from_ref(request));
+        if request[1] == b"jobs" {
+            let is_blocked = || Some(field(&mut pair.kv, "blocked_clients")).filter(|count| count == "1").ok_or("no");
+            eventually("it blocks", is_blocked);
+            pair.kv.ask_all(&several("BLPOP other 0.5; RPUSH jobs a"));
+        }
+        assert!(!blocked.receive().is_error());
+        let elapsed_us = started.elapsed().as_micros() as i64;
+        let log = pair.kv.ask("SLOWLOG GET -1");
+        let words: Vec<Reply> = request.iter().map(|word| Reply::Bulk(b'$', word.clone())).collect();
+        let entry = log.items().iter().find(|entry| entry.items()[3].items() == words).expect("it is logged");
+        // A slow machine adds to both times. Only if the node was busy for half of the timeout can
+        // the wait be shorter than that.
+        let took_us = entry.items()[2].integer().expect("a time");
+        assert!(took_us < elapsed_us - BLOCKED_US / 2, "{entry:?} of {elapsed_us}");
+    }
+}
+
+#[test]
+fn the_keys_of_a_slot_are_not_for_users_who_may_only_read() {
+    let mut pair = Pair::start();
+    pair.kv.ask_all(&several(
+        "SET b 1; SELECT 1; SET {b}other 1; ACL SETUSER reader on nopass ~public:* +@read -@keyspace",
+    ));
+    let (keys, count) = ("CLUSTER GETKEYSINSLOT 3300 9", "CLUSTER COUNTKEYSINSLOT 3300");
+    assert_eq!(format!("{:?}", pair.kv.ask(keys)), r#"*[$"{b}other"]"#);
+    let replies = pair.kv.ask_all(&several(&format!("MULTI; SET {{b}}new 1; {count}; EXEC")));
+    assert_eq!(format!("{:?}", replies[3]), "*[+OK, :2]");
+    pair.kv.ask("AUTH reader any");
+    for request in [keys, count] {
+        assert!(format!("{:?}", pair.kv.ask(request)).starts_with("-NOPERM"), "{request}");
+    }
+}
+
+#[test]
 fn shutdown_ends_the_process_and_keeps_the_data() {
     let mut pair = Pair::start();
     pair.compare(&several("SHUTDOWN x; SHUTDOWN ABORT; SHUTDOWN SAVE NOSAVE; SHUTDOWN ABORT NOW; BGREWRITEAOF"));
     assert!(pair.kv.ask_all(&several("MULTI; SHUTDOWN; EXEC"))[2].items()[0].is_error());
     let first_run = field(&mut pair.kv, "run_id");
     assert_eq!(first_run.len(), 40);
-    assert_eq!(pair.connect().send_and_quit(&several("SET k v; SHUTDOWN NOSAVE")), "+OK\r\n");
+    assert_eq!(pair.connect().send_and_quit(&several("SET k v; SHUTDOWN NOSAVE FAILOVER")), "+OK\r\n");
     assert!(pair.node.wait(1).success());
 
     pair.node.run(1);

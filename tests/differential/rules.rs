@@ -84,7 +84,10 @@ pub(crate) fn agree(request: &Request, redis: &Reply, kv: &Reply) -> bool {
     let mut rules = UNPREDICTABLE.iter().chain(DIFFERENT).filter(|(meant, _)| is_meant(meant));
     let checks_key_first = name.starts_with('x')
         || name.starts_with('h') && ["expire", "ttl", "persist"].iter().any(|part| name.contains(part));
+    // Valkey has this form, and is compared in it.
+    let is_newer = name == "bitcount" && request.len() == 3 && redis.is_error();
     redis == kv
+        || is_newer
         || checks_key_first && Rule::ArgumentsFirst.holds(redis, kv)
         || rules.any(|(_, rule)| rule.holds(redis, kv))
 }

@@ -9,10 +9,6 @@ use crate::cluster::resp::{Connection, Reply, several};
 
 /// What differs on purpose: the command, the field, and why.
 const DIFFERENT: &[(&str, &str, &str)] = &[
-    ("cluster|countkeysinslot", "flags", "it reads keys"),
-    ("cluster|countkeysinslot", "categories", "it reads keys"),
-    ("cluster|getkeysinslot", "flags", "it reads keys"),
-    ("cluster|getkeysinslot", "categories", "it reads keys"),
     ("migrate", "keys", "a password may be the word KEYS, so no search for it finds the keys"),
     ("readonly", "arity", "it takes the greatest age that reads accept"),
     ("time", "flags", "the time is that of the replicated clock, which is not known while the node reads its data"),
@@ -20,10 +16,17 @@ const DIFFERENT: &[(&str, &str, &str)] = &[
     ("cluster|slots", "flags", "the members are not known while the node reads its data"),
 ];
 
-const FIELDS: [&str; 9] = ["name", "arity", "flags", "first key", "last key", "step", "categories", "tips", "keys"];
+pub(super) const FIELDS: [&str; 9] =
+    ["name", "arity", "flags", "first key", "last key", "step", "categories", "tips", "keys"];
 
-/// All commands and subcommands with their fields.
+/// All commands and subcommands with their fields as text.
 pub(super) fn commands(connection: &mut Connection) -> BTreeMap<String, Vec<String>> {
+    let texts = |fields: Vec<Reply>| fields.iter().map(|field| format!("{field:?}")).collect();
+    rows(connection).into_iter().map(|(name, fields)| (name, texts(fields))).collect()
+}
+
+/// All commands and subcommands with their [`FIELDS`].
+pub(super) fn rows(connection: &mut Connection) -> BTreeMap<String, Vec<Reply>> {
     let mut found = BTreeMap::new();
     let mut waiting = connection.ask("COMMAND").items().to_vec();
     while let Some(command) = waiting.pop() {
@@ -31,8 +34,7 @@ pub(super) fn commands(connection: &mut Connection) -> BTreeMap<String, Vec<Stri
         // Notes are texts for people.
         let mut keys = items[8].clone();
         without_notes(&mut keys);
-        let mut fields: Vec<String> = items[..8].iter().map(|field| format!("{:?}", sorted(field))).collect();
-        fields.push(format!("{keys:?}"));
+        let fields = items[..8].iter().map(sorted).chain([keys]).collect();
         found.insert(items[0].text().expect("a name"), fields);
         waiting.extend(items[9].items().iter().cloned());
     }

@@ -6,6 +6,7 @@
 
 #[path = "../cluster/mod.rs"]
 mod cluster;
+mod forms;
 mod groups;
 mod groups_node;
 #[expect(dead_code, reason = "the tests of imports use the rest")]
