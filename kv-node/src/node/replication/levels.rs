@@ -58,6 +58,10 @@ pub(crate) enum Feature {
     Shards,
     /// Users that are restricted to some databases.
     DatabaseRules,
+    /// The classes of keyspace notifications that came with Redis 8.
+    Redis8Notifications,
+    /// Forms of commands that release 0.1.3 takes for syntax errors, although it has their ops.
+    NewerForms,
 }
 
 impl Feature {
@@ -69,6 +73,7 @@ impl Feature {
             Feature::Parts | Feature::LoggedElements | Feature::TracedJobs | Feature::Shards => 5,
             Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
             Feature::DatabaseRules => 6,
+            Feature::Redis8Notifications | Feature::NewerForms => 6,
         }
     }
 
