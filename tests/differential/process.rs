@@ -117,9 +117,12 @@ fn the_keys_of_a_slot_are_not_for_users_who_may_only_read() {
     assert_eq!(format!("{:?}", pair.kv.ask(keys)), r#"*[$"{b}other"]"#);
     let replies = pair.kv.ask_all(&several(&format!("MULTI; SET {{b}}new 1; {count}; EXEC")));
     assert_eq!(format!("{:?}", replies[3]), "*[+OK, :2]");
-    pair.kv.ask("AUTH reader any");
-    for request in [keys, count] {
-        assert!(format!("{:?}", pair.kv.ask(request)).starts_with("-NOPERM"), "{request}");
+    assert!(!pair.kv.ask("ACL SETUSER elsewhere on nopass ~* +@all db=0").is_error());
+    for user in ["reader", "elsewhere"] {
+        assert!(!pair.kv.ask(&format!("AUTH {user} any")).is_error());
+        for request in [keys, count] {
+            assert!(format!("{:?}", pair.kv.ask(request)).starts_with("-NOPERM"), "{user}: {request}");
+        }
     }
 }
 

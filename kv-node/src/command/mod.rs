@@ -262,7 +262,8 @@ pub(crate) fn try_dispatch(client: &mut Client, request: Request<'_>) -> Result<
             }
             // Last, because `EXEC` runs other commands.
             client.ran = Some(command.number);
-            let is_elsewhere = client.database != Space::ZERO && command.is_on_keys();
+            let is_elsewhere =
+                client.database != Space::ZERO && command.flags.intersects(Flags::WRITE | Flags::READONLY);
             if is_elsewhere { action.map(|action| action.in_database(client.database)) } else { action }
         }
     }

@@ -65,8 +65,9 @@ bitflags! {
         const AWAITS_MESSAGES = 1 << 10;
         /// It acts on other connections, which must see the effects of the requests before it.
         const AWAITS_EARLIER = 1 << 11;
-        /// It reads keys without [`Flags::READONLY`], so it is not in the category `@read`.
-        const READS_KEYS = 1 << 12;
+        /// It has [`Flags::READONLY`] because it reads keys, but Redis does not give it that flag.
+        /// So clients do not see the flag, and the command is not in the category `@read`.
+        const HIDES_READONLY = 1 << 12;
     }
 }
 

@@ -64,7 +64,7 @@ impl<'a> Request<'a> {
     /// The keys that can exist; `None` if the command uses keys that it does not name.
     pub(crate) fn keys(self) -> Option<Vec<Bytes>> {
         let command = self.command?;
-        if command.keys.is_none() && command.is_on_keys() {
+        if command.keys.is_none() && command.flags.intersects(Flags::READONLY | Flags::WRITE) {
             return None;
         }
         let keys = command.keys.of(self.args).ok()?;

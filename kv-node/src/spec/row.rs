@@ -55,9 +55,9 @@ impl Spec {
         self.flags.contains(Flags::WRITE) || self.handling.contains(Handling::MAY_WRITE)
     }
 
-    /// Whether it reads or writes keys of the selected database.
-    pub(crate) fn is_on_keys(&self) -> bool {
-        self.flags.intersects(Flags::WRITE | Flags::READONLY) || self.handling.contains(Handling::READS_KEYS)
+    /// The flags that clients see.
+    pub(crate) fn shown_flags(&self) -> Flags {
+        if self.handling.contains(Handling::HIDES_READONLY) { self.flags - Flags::READONLY } else { self.flags }
     }
 
     /// Whether it belongs to this category for access control, derived as in Redis.
@@ -69,7 +69,7 @@ impl Spec {
         is_named
             || match category {
                 Category::Write => self.flags.contains(Flags::WRITE),
-                Category::Read => self.flags.contains(Flags::READONLY) && self.group != Group::Scripting,
+                Category::Read => self.shown_flags().contains(Flags::READONLY) && self.group != Group::Scripting,
                 Category::Admin | Category::Dangerous => self.flags.contains(Flags::ADMIN),
                 Category::PubSub => self.flags.contains(Flags::PUBSUB),
                 Category::Blocking => self.flags.contains(Flags::BLOCKING),

@@ -127,7 +127,7 @@ fn info(command: &'static Spec) -> Frame {
     Frame::Array(vec![
         Frame::text(command.name),
         Frame::Integer(command.arity.into()),
-        words(command.flags.names().chain(movable)),
+        words(command.shown_flags().names().chain(movable)),
         Frame::count(first),
         Frame::Integer(last),
         Frame::count(step),

@@ -13,7 +13,7 @@ use super::outbox::Reply;
 use crate::node::options::NodeOptions;
 use crate::node::replication::errors::WAIT_CUT_SHORT;
 use crate::resp::Frame;
-use crate::spec::{Group, Request, Spec};
+use crate::spec::{Flags, Group, Request, Spec};
 
 const NOTHING_DONE: &str = "; nothing was ";
 
@@ -75,7 +75,9 @@ impl Fence {
 
 /// Whether a command is on keys or messages, and not about the node or the connection.
 pub(super) fn uses_data(command: &Spec) -> bool {
-    command.is_on_keys() || command.may_write() || matches!(command.group, Group::Scripting | Group::Transactions)
+    command.flags.intersects(Flags::WRITE | Flags::READONLY)
+        || command.may_write()
+        || matches!(command.group, Group::Scripting | Group::Transactions)
 }
 
 fn text_of(error: &Frame) -> String {
