@@ -7,6 +7,7 @@
 //! | 3 | 0.1.1 | `SetSetting`, `UnderRules` |
 //! | 4 | 0.1.2 | spaces; collections; `Publish`; eviction; chunked values; ops on bits; `PutManyUntil`; two `Failure`s; two conditions; transactions of more than 65,536 ops |
 //! | 5 | 0.1.3 | `Part`; `GetElements`; `Rebuild`; `Requirement`; HyperLogLogs; the ops and options of Redis 8 on hashes, streams, bits and sorted sets; decimal sums that are rounded; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
+//! | 6 | 0.1.4 | `StreamOp::AddAnew`; `StreamOp::Deduplicate` in a `Rebuild`; Redis' hash for automatic idempotency keys |
 
 use super::Op;
 use super::condition::{Failure, Target};
@@ -29,7 +30,9 @@ impl Op<'_> {
     /// ```
     pub fn level(&self) -> u16 {
         match self {
-            Op::Part { .. } | Op::GetElements { .. } | Op::Rebuild { .. } => 5,
+            Op::Rebuild { ops, .. } if ops.iter().any(Op::sets_deduplication) => 6,
+            Op::Rebuild { ops, .. } | Op::Part { ops, .. } => ops.iter().map(Op::level).fold(5, u16::max),
+            Op::GetElements { .. } => 5,
             Op::Collection { op, .. } => op.level(),
             Op::InSpace { op, .. } => op.level().max(4),
             Op::ClearAll | Op::SwapSpaces { .. } | Op::CopyToSpace { .. } => 4,
@@ -78,7 +81,29 @@ impl Op<'_> {
     /// The lowest level at which the op has the effect that it has at the newest one.
     #[cfg(feature = "durable")]
     pub(crate) fn newest_effect_level(&self) -> u16 {
-        if self.is_corrected_at_level_5() { 5 } else { self.level() }
+        let corrected = if self.has_automatic_key() {
+            6
+        } else if self.is_corrected_at_level_5() {
+            5
+        } else {
+            1
+        };
+        self.level().max(corrected)
+    }
+
+    #[cfg(feature = "durable")]
+    fn has_automatic_key(&self) -> bool {
+        use crate::{CollectionOp, StreamOp};
+
+        match self {
+            Op::Collection {
+                op: CollectionOp::Stream { op: StreamOp::AddWith { once: Some(once), fields, .. }, .. },
+                ..
+            } => once.message == crate::IdempotencyKey::automatic_message(fields),
+            Op::InSpace { op, .. } | Op::UnderRules { op, .. } => op.has_automatic_key(),
+            Op::Transaction { then, otherwise, .. } => then.iter().chain(otherwise).any(Op::has_automatic_key),
+            _ => false,
+        }
     }
 
     #[cfg(feature = "durable")]

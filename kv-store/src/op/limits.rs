@@ -104,10 +104,16 @@ impl Op<'_> {
         let is_allowed = match self {
             Op::Put { key, .. } | Op::SetDeadline { key, .. } | Op::ExpireIn { key, .. } => *key == built,
             Op::Collection { op: CollectionOp::Park(_), .. } => false,
+            // It can forget only what the same op has added, so it is not slow here.
+            Op::Collection { key, .. } if self.sets_deduplication() => *key == built,
             Op::Collection { key, op } => *key == built && op.reach().others.is_empty() && !op.reach().is_slow,
             _ => false,
         };
         if is_allowed { Ok(()) } else { Err(OpError::NotInTransaction { tag: self.tag() }) }
+    }
+
+    pub(super) fn sets_deduplication(&self) -> bool {
+        matches!(self, Op::Collection { op: CollectionOp::Stream { op: crate::StreamOp::Deduplicate { .. }, .. }, .. })
     }
 
     /// Recursion stops soon, because ops in a transaction nest at most three deep.

@@ -3,6 +3,9 @@
 //! A key that has expired is ignored, and removed when its producer has too many. Each new key also
 //! looks at a few others, so that those of producers that have left do not accumulate.
 
+use sha2::{Digest, Sha256};
+use xxhash_rust::xxh3::xxh3_128;
+
 use super::op::require;
 use super::{NAME_BYTES_MAX, StreamRef, VALID, end_of};
 use crate::base::ranks::split_mix;
@@ -14,6 +17,9 @@ use crate::storage::stream_records::{self, BY_AGE, DEDUPLICATION, Deduplication,
 
 /// With so many looks for each new key, at most a third of the keys have expired in the long run.
 const LOOKS_COUNT: usize = 3;
+/// The feature level from which a stream remembers an automatic message as Redis does.
+const PORTABLE_SINCE: u16 = 6;
+const AUTOMATIC_BYTES: usize = 16;
 
 impl<'a> StreamRef<'a> {
     /// `None` if it has never had an idempotency key or a setting for them.
@@ -41,16 +47,62 @@ impl<'a> StreamRef<'a> {
 
     /// The entry that has this key at this time.
     pub(super) fn id_of(self, once: IdempotencyKey<'_>, now_ms: u64) -> Result<Option<StreamId>, StreamError> {
-        require(once.producer.len().max(once.message.len()) <= NAME_BYTES_MAX, StreamError::NameTooLong)?;
+        once.check()?;
         Ok(self.stored_id_of(once).filter(|id| !self.deduplication().unwrap_or_default().has_expired(*id, now_ms)))
     }
 }
 
 impl IdempotencyKey<'_> {
+    /// The message that names an entry by its fields, whatever their order (Redis: IDMPAUTO). Since
+    /// [level 6](crate::Op#levels), a stream remembers Redis' hash of the fields in its place, so a
+    /// repetition is also recognized after a migration from or to Redis.
+    ///
+    /// ```
+    /// use kv_store::IdempotencyKey;
+    ///
+    /// let message = IdempotencyKey::automatic_message(&[(b"to", b"ada"), (b"job", b"mail")]);
+    /// assert_eq!(message, IdempotencyKey::automatic_message(&[(b"job", b"mail"), (b"to", b"ada")]));
+    /// ```
+    pub fn automatic_message(fields: &[(&[u8], &[u8])]) -> [u8; 16] {
+        let mut sorted = fields.to_vec();
+        sorted.sort_unstable();
+        let items = sorted.into_iter().flat_map(|(field, value)| [field, value]);
+        let add = |hash: Sha256, item: &[u8]| hash.chain_update((item.len() as u64).to_le_bytes()).chain_update(item);
+        let hash = items.fold(Sha256::new(), add).finalize();
+        std::array::from_fn(|at| hash[at])
+    }
+
+    /// What is remembered in place of the message, if that is the automatic one of these fields.
+    ///
+    /// The sender of the op cannot choose the hash: if it lags, it does not know the level.
+    pub(super) fn portable_message(self, fields: &[(&[u8], &[u8])], level: u16) -> Option<[u8; AUTOMATIC_BYTES]> {
+        if level < PORTABLE_SINCE || self.message.len() != AUTOMATIC_BYTES {
+            return None;
+        }
+        (self.message == IdempotencyKey::automatic_message(fields)).then(|| hash_as_redis(fields))
+    }
+
+    pub(super) fn check(self) -> Result<(), StreamError> {
+        require(self.producer.len().max(self.message.len()) <= NAME_BYTES_MAX, StreamError::NameTooLong)
+    }
+
     /// About the size of its two records.
     pub(super) fn sizes(self) -> [usize; 2] {
         [self.producer.len() + self.message.len(), self.producer.len() + 2 * self.message.len()]
     }
+}
+
+/// Combines the hashes of the pairs by sum and by parity, which do not depend on their order.
+fn hash_as_redis(fields: &[(&[u8], &[u8])]) -> [u8; AUTOMATIC_BYTES] {
+    let (mut sums, mut parity) = ([0u64; 2], 0u128);
+    for (field, value) in fields {
+        let hash = xxh3_128(&[field, &(field.len() as u64).to_le_bytes()[..], value].concat());
+        sums = [sums[0].wrapping_add(hash as u64), sums[1].wrapping_add((hash >> 64) as u64)];
+        parity ^= hash;
+    }
+    let low = sums[0] ^ ((parity >> 64) as u64).rotate_left(1);
+    let high = sums[1] ^ (parity as u64).rotate_left(1);
+    (u128::from(high) << 64 | u128::from(low)).to_le_bytes()
 }
 
 impl Editor {

@@ -11,6 +11,7 @@
 //! Discard     := 7  references  optional(bytes(group))  many(id)
 //! Remember    := 8  once  id  if present:u8
 //! Deduplicate := 9  optional(seconds:varint)  optional(count:varint)
+//! AddAnew     := 10  references  once  the fields of Add
 //! references  := 0 (keep) | 1 (remove) | 2 (respect)
 //! once        := bytes(producer)  bytes(message)
 //! new id  := 0 | 1 ms:varint | 2 id
@@ -141,12 +142,28 @@ pub enum StreamOp<'a> {
         if_present: bool,
     },
     /// Changes the [`Deduplication`](crate::Deduplication), and then forgets all keys (Redis:
-    /// XCFGSET). Outcome `Done`.
+    /// XCFGSET). Outcome `Done`. It can be part of a [`Rebuild`](crate::Op::Rebuild) since level 6.
     Deduplicate {
         /// For how long keys are remembered.
         seconds: Option<u64>,
         /// How many of each producer.
         count: Option<u64>,
+    },
+    /// Like `AddWith`, but it adds the entry even if the stream remembers the key. Since [level
+    /// 6](crate::Op#levels).
+    AddAnew {
+        /// Its id.
+        id: NewId,
+        /// Its fields with their values.
+        fields: Vec<(&'a [u8], &'a [u8])>,
+        /// Whether an absent key stays absent.
+        if_present: bool,
+        /// What is removed afterwards.
+        trim: Option<Trim>,
+        /// How that treats entries that are not acknowledged.
+        references: References,
+        /// The key that names the new entry from now on.
+        once: IdempotencyKey<'a>,
     },
 }
 
@@ -156,6 +173,9 @@ impl<'a> StreamOp<'a> {
             StreamOp::Add { id, fields, if_present, trim } => out.u8(0).entry(*id, *if_present, *trim, fields),
             StreamOp::AddWith { id, fields, if_present, trim, references, once } => {
                 out.u8(5).u8(*references as u8).optional(*once, Fields::once).entry(*id, *if_present, *trim, fields)
+            }
+            StreamOp::AddAnew { id, fields, if_present, trim, references, once } => {
+                out.u8(10).u8(*references as u8).once(*once).entry(*id, *if_present, *trim, fields)
             }
             StreamOp::TrimWith(trim, references) => out.u8(6).u8(*references as u8).trim(*trim),
             StreamOp::Discard { ids, group, references } => {
@@ -214,6 +234,14 @@ impl<'a> StreamOp<'a> {
             9 => {
                 StreamOp::Deduplicate { seconds: from.optional(Source::number)?, count: from.optional(Source::number)? }
             }
+            10 => StreamOp::AddAnew {
+                references: from.one_of(&References::ALL)?,
+                once: from.once()?,
+                id: from.new_id()?,
+                if_present: from.flag()?,
+                trim: from.optional(Source::trim)?,
+                fields: from.many(|from| Ok((from.value()?, from.value()?)))?,
+            },
             found => return Err(OpError::UnknownTag { found }),
         })
     }
@@ -222,6 +250,7 @@ impl<'a> StreamOp<'a> {
         match self {
             StreamOp::Add { trim: Some(trim), .. }
             | StreamOp::AddWith { trim: Some(trim), .. }
+            | StreamOp::AddAnew { trim: Some(trim), .. }
             | StreamOp::Trim(trim)
             | StreamOp::TrimWith(trim, _)
                 if trim.limit > QUICK_LIMIT_MAX =>
@@ -232,7 +261,7 @@ impl<'a> StreamOp<'a> {
                 Reach::QUICK
             }
             StreamOp::AddWith { .. } | StreamOp::TrimWith(..) | StreamOp::Discard { .. } => Reach::QUICK,
-            StreamOp::Remember { .. } => Reach::QUICK,
+            StreamOp::Remember { .. } | StreamOp::AddAnew { .. } => Reach::QUICK,
             StreamOp::Deduplicate { .. } => Reach::SLOW,
             StreamOp::Group { op, .. } => op.reach(),
         }
@@ -244,6 +273,7 @@ impl<'a> StreamOp<'a> {
             StreamOp::Add { .. } | StreamOp::Trim(_) | StreamOp::Remove { .. } | StreamOp::SetLast { .. } => 4,
             StreamOp::AddWith { .. } | StreamOp::TrimWith(..) | StreamOp::Discard { .. } => 5,
             StreamOp::Remember { .. } | StreamOp::Deduplicate { .. } => 5,
+            StreamOp::AddAnew { .. } => 6,
             StreamOp::Group { op, .. } => op.level(),
         }
     }
@@ -251,14 +281,23 @@ impl<'a> StreamOp<'a> {
     pub(crate) fn apply(&self, entry: &mut Applying<'_>, key: &[u8], now_ms: u64) -> Result<Outcome, Outcome> {
         let stream = StreamRef::of(entry.live(key))?;
         match *self {
-            StreamOp::Add { if_present: true, .. } | StreamOp::AddWith { if_present: true, .. } if !stream.exists() => {
+            StreamOp::Add { if_present: true, .. }
+            | StreamOp::AddWith { if_present: true, .. }
+            | StreamOp::AddAnew { if_present: true, .. }
+                if !stream.exists() =>
+            {
                 Ok(Outcome::NotDone)
             }
             StreamOp::Add { id, ref fields, trim, .. } => {
-                Addition { id, fields, trim, references: References::Keep, once: None }.apply(entry, key, now_ms)
+                Addition { id, fields, trim, references: References::Keep, once: None, adds_anew: false }
+                    .apply(entry, key, now_ms)
             }
             StreamOp::AddWith { id, ref fields, trim, references, once, .. } => {
-                Addition { id, fields, trim, references, once }.apply(entry, key, now_ms)
+                Addition { id, fields, trim, references, once, adds_anew: false }.apply(entry, key, now_ms)
+            }
+            StreamOp::AddAnew { id, ref fields, trim, references, once, .. } => {
+                once.check()?;
+                Addition { id, fields, trim, references, once: Some(once), adds_anew: true }.apply(entry, key, now_ms)
             }
             StreamOp::Trim(trim) => StreamOp::TrimWith(trim, References::Keep).apply(entry, key, now_ms),
             StreamOp::TrimWith(trim, references) => {
@@ -307,24 +346,30 @@ impl<'a> StreamOp<'a> {
     }
 }
 
-/// What both ops that add an entry have in common.
+/// What all ops that add an entry have in common.
 struct Addition<'o, 'a> {
     id: NewId,
     fields: &'o [(&'a [u8], &'a [u8])],
     trim: Option<Trim>,
     references: References,
     once: Option<IdempotencyKey<'a>>,
+    adds_anew: bool,
 }
 
 impl Addition<'_, '_> {
     fn apply(self, entry: &mut Applying<'_>, key: &[u8], now_ms: u64) -> Result<Outcome, Outcome> {
-        let (Addition { id, fields, trim, references, once }, stream) = (self, StreamRef::of(entry.live(key))?);
-        if let Some(once) = once
-            && let Some(id) = stream.id_of(once, now_ms)?
-        {
-            entry.edit(key, Kind::Stream, &[], |stream| stream.count_repetition(once, id))?;
-            return Ok(Outcome::Stream(StreamOutcome::Added(id)));
+        let Addition { id, fields, trim, references, once: given, adds_anew } = self;
+        let stream = StreamRef::of(entry.live(key))?;
+        let message = given.and_then(|given| given.portable_message(fields, entry.level()));
+        let portable = given.zip(message.as_ref()).map(|(given, message)| IdempotencyKey { message, ..given });
+        // An entry from before the upgrade to level 6 has the key as it was given.
+        for once in portable.into_iter().chain(given).filter(|_| !adds_anew) {
+            if let Some(id) = stream.id_of(once, now_ms)? {
+                entry.edit(key, Kind::Stream, &[], |stream| stream.count_repetition(once, id))?;
+                return Ok(Outcome::Stream(StreamOutcome::Added(id)));
+            }
         }
+        let once = portable.or(given);
         let head = stream.head();
         let id = id.after(head.last, now_ms)?;
         let encoded =

@@ -303,3 +303,49 @@ fn idempotency_keys_are_bounded_expire_and_are_journaled_one_by_one() {
     let counts = (1..1000).map(|producer| add(101_001 + 1000 * u64::from(producer), producer, 0).1);
     assert!(counts.last() < Some(200));
 }
+
+#[test]
+fn an_automatic_key_is_recognized_across_the_upgrade_to_the_hash_of_redis() {
+    use crate::{IdempotencyKey, Index, NewId, Outcome, References, Store, StreamOp, StreamOutcome, StreamRef};
+
+    let (mut store, mut now_ms) = (Store::new([7; 32]), 0);
+    let mut add = |level, value: &[u8], adds_anew| {
+        let (id, fields, references) = (NewId::Auto, vec![(&b"f"[..], value)], References::Keep);
+        let once = IdempotencyKey { producer: b"p", message: &IdempotencyKey::automatic_message(&fields) };
+        let op = match adds_anew {
+            true => StreamOp::AddAnew { id, fields, if_present: false, trim: None, references, once },
+            false => StreamOp::AddWith { id, fields, if_present: false, trim: None, references, once: Some(once) },
+        };
+        now_ms += 1;
+        store.set_level(level);
+        match store.apply(Index::new(now_ms), now_ms, &op.on(b"s").encode().unwrap()) {
+            Outcome::Stream(StreamOutcome::Added(id)) => Some(id.ms),
+            _ => None,
+        }
+    };
+    assert_eq!([add(5, b"old", false), add(5, b"old", true)], [Some(1), None]);
+    assert_eq!([add(6, b"old", false), add(6, b"v", false), add(6, b"v", false)], [1, 4, 4].map(Some));
+    assert_eq!([add(6, b"v", true), add(6, b"v", false)], [6, 6].map(Some));
+    let remembered = StreamRef::of(store.get(b"s")).unwrap().remembered();
+    let messages = remembered.map(|(once, _)| u128::from_be_bytes(once.message.try_into().unwrap()));
+    // As release 0.1.3 and Redis 8.8 have stored them.
+    assert_eq!(
+        messages.collect::<Vec<_>>(),
+        [0x6ad0_3273_8090_8891_0f66_ed00_fecc_dc6f, 0x6e95_729e_e727_f081_4aed_ffba_5573_0079]
+    );
+}
+
+#[test]
+fn the_ops_that_import_idempotency_keys_need_level_6() {
+    use crate::{IdempotencyKey, NewId, Op, Origin, References, StreamOp};
+
+    let (once, fields) = (IdempotencyKey { producer: b"p", message: b"m" }, vec![(&b"f"[..], &b"v"[..])]);
+    let references = References::Keep;
+    let add = StreamOp::AddAnew { id: NewId::Auto, fields, if_present: false, trim: None, references, once }.on(b"s");
+    assert!(add.encode().unwrap().ends_with(b"\x0a\x00\x01p\x01m\x00\x00\x00\x01\x01f\x01v"));
+    let ops = vec![StreamOp::Deduplicate { seconds: Some(9), count: None }.on(b"s")];
+    for op in [add, Op::Rebuild { key: b"s", origin: Origin::Restore, if_absent: false, ops }] {
+        let encoded = op.encode().unwrap();
+        assert_eq!((Op::decode(&encoded).unwrap(), Op::level_of(&encoded)), (op, 6));
+    }
+}
