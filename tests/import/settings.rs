@@ -28,6 +28,8 @@ fn users_are_imported_from_a_server_and_from_files() {
     may_only_get("ada first");
 
     let (file, text) = (redis.path("users.acl").display().to_string(), "user bob on >second ~a:* +get +my.get\n");
+    fs::write(&file, "user ada on\nuser\u{a0}bob on >second\n").expect("written");
+    import(&address, &[&file, "--users"], 1, "line 2 has a no-break space");
     fs::write(&file, utf_16(text)).expect("written");
     import(&address, &[&file, "--users"], 1, "\"+my.get\" is for unknown commands");
     assert!(connect(&cluster, 1).ask("AUTH bob second").is_error());

@@ -1,5 +1,6 @@
 //! The command line: one file or folder per subcommand, and a few that they share.
 
+mod acl_text;
 mod addresses;
 mod archive;
 mod archive_log;

@@ -10,7 +10,7 @@ use super::target::Target;
 use super::{ImportArgs, shown};
 use crate::auth::users::{DEFAULT_USER, User, merge_selectors};
 use crate::cli::restore::users::fetch;
-use crate::cli::{print_error, print_line};
+use crate::cli::{acl_text, print_error, print_line};
 use crate::command::catalog;
 
 /// A user as `ACL SETUSER` takes it.
@@ -52,7 +52,21 @@ pub(super) fn run(
 fn read_file(path: &Path) -> Result<Vec<u8>, Error> {
     let in_file = |error: &dyn std::fmt::Display| Error::Fatal(format!("{}: {error}", path.display()));
     let bytes = if path == Path::new("-") { std::fs::read("/dev/stdin") } else { std::fs::read(path) };
-    kv_wal::text::decode(&bytes.map_err(|error| in_file(&error))?).map_err(|error| in_file(&error))
+    let text = kv_wal::text::decode(&bytes.map_err(|error| in_file(&error))?).map_err(|error| in_file(&error))?;
+    check_characters(&text).map_err(|error| in_file(&format_args!("{error}; nothing was written")))?;
+    Ok(text)
+}
+
+/// Refuses characters that could hide a user, or join two of its words. Only the user can tell
+/// whether such a space is meant as a part of a password or pattern.
+fn check_characters(text: &[u8]) -> Result<(), String> {
+    for (line, number) in text.split(|byte| *byte == b'\n').zip(1..) {
+        // The line may be another directive of a `redis.conf`, or a comment.
+        if acl_text::may_have_user(line) {
+            acl_text::require_plain_spaces(line, number)?;
+        }
+    }
+    Ok(())
 }
 
 fn read_server(source: &Source) -> Result<Vec<u8>, Error> {
@@ -132,6 +146,23 @@ fn unquoted(word: &[u8]) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unusual_space_is_named_wherever_it_could_change_a_user() {
+        for space in ['\u{a0}', '\u{202f}', '\u{3000}', '\u{200b}', '\u{feff}', '\u{2028}', '\u{b}'] {
+            for line in ["user_b on", "_user b on", "user b_on", "user b on >secret_+get", "user b on_"] {
+                let text = format!("user a on\n{}\n", line.replace('_', &space.to_string()));
+                let error = check_characters(text.as_bytes()).unwrap_err();
+                let is_named = error.starts_with("line 2 ") && error.contains(&format!("U+{:04X}", u32::from(space)));
+                assert!(is_named && !error.contains("secret"), "{error}");
+            }
+        }
+        for hiding in [&b"user\xa0b on"[..], "# first\u{2028}user b on".as_bytes(), "us\u{ad}er b on".as_bytes()] {
+            assert!(check_characters(hiding).is_err(), "{}", hiding.escape_ascii());
+        }
+        let harmless = "#\u{a0}user b\n\u{a0}\ndir /a\u{a0}b\nuser\tzo\u{eb} on >voil\u{e0}\n";
+        assert_eq!(check_characters(harmless.as_bytes()), Ok(()));
+    }
 
     #[test]
     fn rules_for_unknown_commands_are_left_out() {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kv_store::Index;
 
 use crate::auth::users::{DEFAULT_USER, User, Users, merge_selectors};
+use crate::cli::acl_text::require_plain_spaces;
 use crate::cli::remote::client::{Client, ClientError};
 use crate::command::catalog;
 use crate::resp::Frame;
@@ -33,6 +34,10 @@ fn parse(file: &[u8]) -> Result<Users, String> {
     for (line, number) in file.split(|byte| *byte == b'\n').zip(1..) {
         let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         let words: Vec<Bytes> = words.map(Bytes::copy_from_slice).collect();
+        // A backup's own lines have this form. Their names and patterns may have any character.
+        if !words.get(2).is_some_and(|state| state == "on" || state == "off") || words[0] != "user" {
+            require_plain_spaces(line, number)?;
+        }
         let (name, rules) = match &words[..] {
             [] => continue,
             [first, name, rules @ ..] if first == "user" => (name, rules),
@@ -40,7 +45,10 @@ fn parse(file: &[u8]) -> Result<Users, String> {
         };
         let mut user = User::new();
         for rule in merge_selectors(rules).map_err(|_| format!("line {number} has an unmatched parenthesis"))? {
-            user.apply(catalog(), &rule).map_err(|error| format!("line {number}: {error}"))?;
+            if let Err(error) = user.apply(catalog(), &rule) {
+                require_plain_spaces(line, number)?;
+                return Err(format!("line {number}: {error}"));
+            }
         }
         (*users.entry(name), has_any) = (user, true);
     }
@@ -73,6 +81,8 @@ mod tests {
         for (file, expected) in [
             ("\n", "the file has no users"),
             ("user a on\nKVBACKUP", "line 2 does not begin"),
+            ("user a\u{a0}on >b", "line 1 has a no-break space"),
+            ("user a on +get\u{a0}+set", "line 1 has a no-break space"),
             ("user a (+get", "line 1 has an unmatched"),
             ("user a +nonsense", "line 1: "),
         ] {
