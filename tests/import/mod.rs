@@ -6,6 +6,7 @@ mod cutover;
 mod data;
 mod files;
 mod forms;
+mod idempotency;
 mod importer;
 mod live;
 mod manual;

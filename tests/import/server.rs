@@ -22,12 +22,16 @@ pub(super) fn other_program() -> Option<String> {
 impl Redis {
     /// `options` are separated by blanks.
     pub(super) fn start(options: &str) -> Redis {
+        Redis::start_program(&other_program().unwrap_or_else(|| redis_server().to_owned()), options)
+    }
+
+    pub(super) fn start_program(program: &str, options: &str) -> Redis {
         let (port, dir) = (free_port(), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
         let options = format!(
             "--port {port} --bind 127.0.0.1 --hz 500 --repl-diskless-sync-delay 0 --repl-backlog-size 64mb \
              --proto-max-bulk-len 1mb --appendfsync no --auto-aof-rewrite-percentage 0 {options}"
         );
-        let mut command = Command::new(other_program().unwrap_or_else(|| redis_server().to_owned()));
+        let mut command = Command::new(program);
         command.args(options.split_whitespace()).args(["--save", ""]).arg("--dir").arg(dir.path());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("redis-server starts");
         let redis = Redis { port, child, dir };

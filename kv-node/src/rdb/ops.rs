@@ -3,8 +3,9 @@
 use std::ops::Range;
 
 use kv_store::{
-    Condition, End, Expiry, ExpiryCondition, GroupOp, HashOp, KEY_OVERHEAD_BYTES, ListOp, NewId, Op, OpError, Score,
-    ScoreCondition, SetOp, SortedSetOp, Space, StreamId, StreamOp, Trim, TrimBy, VALUE_BYTES_MAX,
+    Condition, Deduplication, End, Expiry, ExpiryCondition, GroupOp, HashOp, IdempotencyKey, KEY_OVERHEAD_BYTES,
+    ListOp, NewId, Op, OpError, Score, ScoreCondition, SetOp, SortedSetOp, Space, StreamId, StreamOp, Trim, TrimBy,
+    VALUE_BYTES_MAX,
 };
 use thiserror::Error;
 
@@ -15,7 +16,7 @@ use crate::resp::BULK_BYTES_MAX;
 /// Elements are gathered into one op up to these limits.
 const GATHERED_BYTES_MAX: usize = 64 << 10;
 const GATHERED_COUNT_MAX: usize = 1000;
-/// The store's limit for the name of a consumer group or a consumer.
+/// The store's limit for the name of a consumer group, consumer, producer or message.
 const NAME_BYTES_MAX: usize = 1024;
 /// One batch of an import may have so many [`pending_bytes`].
 pub(crate) const PENDING_BYTES_MAX: usize = 256 << 20;
@@ -190,6 +191,17 @@ impl Builder {
                 let (consumer, pending) = (checked_name(name)?, pending.collect());
                 StreamOp::Group { name: group, op: GroupOp::Restore { consumer, seen_ms, active_ms, pending } }
             }
+            Part::Deduplication { seconds, count } => {
+                let default = Deduplication::default();
+                if (seconds, count) == (default.seconds, default.count) {
+                    return Ok(());
+                }
+                StreamOp::Deduplicate { seconds: Some(seconds), count: Some(count) }
+            }
+            Part::Remembered { producer, message, .. } if !can_be_repeated(producer, message) => return Ok(()),
+            Part::Remembered { producer, message, id } => {
+                StreamOp::Remember { once: IdempotencyKey { producer, message }, id: stream_id(id), if_present: false }
+            }
             _ => unreachable!("not a part of a stream"),
         };
         self.ops.push(self.encode(op.on(&self.key))?);
@@ -208,6 +220,11 @@ impl Builder {
 /// times the size of its op, because each entry is stored twice, with the names.
 pub(crate) fn pending_bytes(group: &[u8], consumer: &[u8], pending_count: usize) -> usize {
     (1 + pending_count) * 2 * (group.len() + consumer.len() + KEY_OVERHEAD_BYTES as usize)
+}
+
+/// Whether `XADD` takes this idempotency key. If it does not, there is no need to remember it.
+pub(crate) fn can_be_repeated(producer: &[u8], message: &[u8]) -> bool {
+    [producer, message].iter().all(|name| (1..=NAME_BYTES_MAX).contains(&name.len()))
 }
 
 fn stream_id((ms, sequence): Id) -> StreamId {

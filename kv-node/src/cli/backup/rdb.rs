@@ -18,6 +18,8 @@ const HEAD_BYTES: usize = 9;
 pub(super) enum RdbFormat {
     /// RDB for Redis. Valkey loads it too, unless a hash has field TTLs
     Rdb,
+    /// RDB for Redis 8.6 and later, with the ids that streams remember for XADD IDMP
+    Redis8Rdb,
     /// RDB for Valkey 9
     ValkeyRdb,
 }
@@ -62,7 +64,19 @@ struct Check<W> {
 impl RdbFormat {
     /// The option of `KV.BACKUP`.
     pub(super) fn option(self) -> &'static str {
-        if self == RdbFormat::Rdb { "RDB" } else { "VALKEYRDB" }
+        match self {
+            RdbFormat::Rdb => "RDB",
+            RdbFormat::Redis8Rdb => "REDIS8RDB",
+            RdbFormat::ValkeyRdb => "VALKEYRDB",
+        }
+    }
+
+    fn dialect(self) -> Dialect {
+        match self {
+            RdbFormat::Rdb => Dialect::Redis,
+            RdbFormat::Redis8Rdb => Dialect::Redis8,
+            RdbFormat::ValkeyRdb => Dialect::Valkey,
+        }
     }
 }
 
@@ -88,7 +102,7 @@ pub(super) fn convert(args: &ConvertArgs) -> Result<Saved, SaveError> {
     write_to(&args.to, args.force, |out| {
         let read = super::open(&args.file).map_err(Into::into).and_then(|mut file| backup::read(&mut *file, [0; 32]));
         let (store, summary) = read.map_err(|source| SaveError::Read { path: args.file.clone(), source })?;
-        let dialect = if args.format == RdbFormat::Rdb { Dialect::Redis } else { Dialect::Valkey };
+        let dialect = args.format.dialect();
         let mut check = Check { out, head: Vec::new(), sum: 0, bytes: 0 };
         let mut buffered = BufWriter::with_capacity(1 << 20, &mut check);
         let written = Snapshot::of(store.view(), dialect).write(&mut buffered).and_then(|()| buffered.flush());

@@ -85,7 +85,9 @@ pub(super) enum SaveError {
     Client(#[from] ClientError),
     #[error("{address} runs a release that does not support backups: upgrade it, or use the address of another node")]
     Older { address: String },
-    #[error("{address} runs a release that cannot write RDB: take a backup, and use 'kv-node backup convert'")]
+    #[error(
+        "{address} runs a release that cannot write this RDB format: take a backup, and use 'kv-node backup convert'"
+    )]
     NoRdb { address: String },
     #[error("{0}. To back up this node's local state, add --stale")]
     NoLeader(ClientError),

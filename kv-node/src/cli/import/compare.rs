@@ -208,11 +208,13 @@ impl<'a> Comparer<'a> {
             let mut ours = BTreeMap::new();
             for lane in host.target().lanes() {
                 let own: Vec<Bytes> = names.iter().filter(|name| lane.has(name)).cloned().collect();
-                let digests = lane.retry(|client| digests(client, Knows::ALL, (database, &own), depth, horizon_ms))?;
+                let digests =
+                    lane.retry(|client| digests(client, Knows::of_cluster(), (database, &own), depth, horizon_ms))?;
                 ours.extend(own.into_iter().zip(digests));
             }
             let tolerance_ms =
                 if self.primaries.iter().all(|(_, knows)| knows.deadlines) { 0 } else { EXPIRY_MARGIN_MS };
+            let keeps_ids = host.target().keeps_ids()?;
             let mut has_corrected = false;
             for key in chunk {
                 let ours = ours.remove(&key.1).flatten();
@@ -228,7 +230,7 @@ impl<'a> Comparer<'a> {
                 };
                 let earlier_ms =
                     theirs.as_ref().filter(is_late).filter(|_| tolerance_ms > 0).map(|theirs| theirs.deadline_ms);
-                let Some(how) = how_different(theirs, ours, tolerance_ms) else { continue };
+                let Some(how) = how_different(theirs, ours, tolerance_ms, keeps_ids) else { continue };
                 match earlier_ms {
                     Some(deadline_ms) if host.correct_expiry(key, deadline_ms)? => has_corrected = true,
                     _ => found.push(Difference { key: key.clone(), how }),
@@ -253,15 +255,22 @@ impl<'a> Comparer<'a> {
     }
 }
 
-fn how_different(theirs: Option<Digest>, ours: Option<Digest>, tolerance_ms: u64) -> Option<&'static str> {
+fn how_different(
+    theirs: Option<Digest>,
+    ours: Option<Digest>,
+    tolerance_ms: u64,
+    keeps_ids: bool,
+) -> Option<&'static str> {
     match (theirs, ours) {
         (None, None) => None,
         (Some(_), None) => Some("is only in Redis"),
         (None, Some(_)) => Some("is only in the cluster"),
         (Some(theirs), Some(ours)) if theirs.value != ours.value => Some("has another value"),
-        (Some(theirs), Some(ours)) => {
-            (theirs.deadline_ms.abs_diff(ours.deadline_ms) > tolerance_ms).then_some("has another TTL")
+        (Some(theirs), Some(ours)) if theirs.deadline_ms.abs_diff(ours.deadline_ms) > tolerance_ms => {
+            Some("has another TTL")
         }
+        (Some(theirs), Some(ours)) if keeps_ids => theirs.producers.how_different(&ours.producers),
+        (Some(_), Some(_)) => None,
     }
 }
 

@@ -9,9 +9,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 
-use super::error::Error;
+use super::error::{Error, code_of};
 use super::now_ms;
-use super::source::number_of;
+use super::producers::{Producers, Settings};
+use super::source::{call_if_offered, number_of};
 use crate::cli::client::Client;
 use crate::rdb::held::release;
 use crate::resp::{Frame, encode_request};
@@ -23,6 +24,10 @@ const CACHED_COUNT: std::ops::Range<usize> = 8..16;
 /// What a [`Depth::Bounded`] comparison reads of a key at most.
 const BOUNDED_COUNT_MAX: u64 = 2000;
 const BOUNDED_BYTES_MAX: u64 = 1 << 20;
+/// Only a dump has the idempotency keys of a stream. It blocks Redis, so its size is limited.
+const DUMPED_BYTES_MAX: usize = 16 << 20;
+/// About what an entry takes in a dump, beside its fields.
+const ENTRY_BYTES: usize = 16;
 
 /// Which of the newer commands a server has.
 #[derive(Clone, Copy)]
@@ -30,6 +35,9 @@ pub(super) struct Knows {
     /// `PEXPIRETIME`. Otherwise expiry times are estimated from TTLs.
     pub(super) deadlines: bool,
     field_expiries: bool,
+    /// The command whose payload has the idempotency keys of a stream, if any has.
+    pub(super) dump_command: &'static str,
+    stream_settings: Settings,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,6 +53,7 @@ pub(super) struct Digest {
     pub(super) deadline_ms: u64,
     /// Whether it covers the length in place of the elements.
     pub(super) is_measured: bool,
+    pub(super) producers: Producers,
 }
 
 /// A request about a key.
@@ -75,6 +84,7 @@ enum Ask {
         from: Bytes,
     },
     Stream,
+    Dump,
     Groups,
     Pending {
         group: Bytes,
@@ -90,12 +100,19 @@ struct Reading {
     /// Hashes, because a scan may return an element twice.
     elements: BTreeSet<u64>,
     is_measured: bool,
+    producers: Producers,
+    /// The size of a stream's entries.
+    entries_bytes: usize,
 }
 
 impl Knows {
-    pub(super) const ALL: Knows = Knows { deadlines: true, field_expiries: true };
+    pub(super) fn of_cluster() -> Knows {
+        Knows { deadlines: true, field_expiries: true, dump_command: "KV.DUMP", stream_settings: Settings::default() }
+    }
 
     pub(super) fn of(client: &mut Client) -> Result<Knows, Error> {
+        let dump_command = if call_if_offered(client, &["KV.DUMP", ""])?.is_some() { "KV.DUMP" } else { "DUMP" };
+        let stream_settings = Settings::of_server(client)?;
         let mut knows = |request: &[&str]| {
             let mut encoded = Vec::new();
             encode_request(request, &mut encoded);
@@ -105,6 +122,8 @@ impl Knows {
         Ok(Knows {
             deadlines: knows(&["PEXPIRETIME", ""])?,
             field_expiries: knows(&["HPEXPIRETIME", "", "FIELDS", "1", ""])?,
+            dump_command,
+            stream_settings,
         })
     }
 
@@ -159,15 +178,16 @@ pub(super) fn digests(
                 // The key has just been replaced or removed. Then it differs, and is read again.
                 Frame::Error(text)
                     if ["WRONGTYPE", "NOGROUP", "ERR no such"].iter().any(|code| text.starts_with(code)) => {}
+                Frame::Error(text) if matches!(ask, Ask::Dump) && ["ERR", "NOPERM"].contains(&code_of(&text)) => {}
                 Frame::Error(text) => return Err(client.refusal(&text).into()),
                 reply => asks
                     .extend(readings[at].take(ask, &reply, knows, depth, horizon_ms).into_iter().map(|ask| (at, ask))),
             }
         }
     }
-    let digest = |Reading { kind, deadline_ms, elements, is_measured }| {
+    let digest = |Reading { kind, deadline_ms, elements, is_measured, producers, .. }| {
         let is_present = deadline_ms > horizon_ms && !elements.is_empty();
-        is_present.then(|| Digest { value: hash((kind, elements)), deadline_ms, is_measured })
+        is_present.then(|| Digest { value: hash((kind, elements)), deadline_ms, is_measured, producers })
     };
     Ok(readings.into_iter().map(digest).collect())
 }
@@ -192,6 +212,7 @@ impl Ask {
             }
             Ask::Entries { from } => ("XRANGE", page(from)),
             Ask::Stream => ("XINFO STREAM", vec![]),
+            Ask::Dump => (knows.dump_command, vec![]),
             Ask::Groups => ("XINFO GROUPS", vec![]),
             Ask::Pending { group, from } => {
                 ("XPENDING", vec![group.clone(), from.clone(), "+".into(), text(PAGE_COUNT)])
@@ -238,13 +259,15 @@ impl Reading {
                 self.elements.extend(fields.filter(|(_, deadline_ms)| *deadline_ms > horizon_ms).map(hash));
                 None
             }
-            Ask::Entries { .. } => {
-                let entry =
-                    |entry| hash((bytes(item(entry, 0)), items(item(entry, 1)).iter().map(bytes).collect::<Vec<_>>()));
-                self.elements.extend(all.iter().map(entry));
-                next_page(all).map(|from| Ask::Entries { from })
+            Ask::Entries { .. } => self.take_entries(all),
+            Ask::Stream => {
+                self.producers = Producers::of(reply, knows.stream_settings);
+                self.add(field(reply, "last-generated-id"))
             }
-            Ask::Stream => self.add(field(reply, "last-generated-id")),
+            Ask::Dump => {
+                self.producers.take_dump(bytes(reply), horizon_ms);
+                None
+            }
             Ask::Groups => {
                 self.elements
                     .extend(all.iter().map(|group| hash((field(group, "name"), field(group, "last-delivered-id")))));
@@ -294,8 +317,20 @@ impl Reading {
             "zset" => vec![Ask::SortedSet { first: 0 }],
             "set" => vec![Ask::Set { cursor: "0".into() }],
             "hash" => vec![Ask::Hash { cursor: "0".into() }],
-            "stream" => vec![Ask::Entries { from: "-".into() }, Ask::Stream, Ask::Groups],
+            "stream" => vec![Ask::Stream, Ask::Entries { from: "-".into() }, Ask::Groups],
             _ => self.add("of a module").into_iter().collect(),
+        }
+    }
+
+    fn take_entries(&mut self, page: &[Frame]) -> Option<Ask> {
+        for entry in page {
+            let fields: Vec<&[u8]> = items(item(entry, 1)).iter().map(bytes).collect();
+            self.entries_bytes += ENTRY_BYTES + fields.iter().map(|text| text.len()).sum::<usize>();
+            self.elements.insert(hash((bytes(item(entry, 0)), fields)));
+        }
+        match next_page(page) {
+            Some(from) => Some(Ask::Entries { from }),
+            None => (self.producers.needs_dump() && self.entries_bytes <= DUMPED_BYTES_MAX).then_some(Ask::Dump),
         }
     }
 
@@ -317,7 +352,7 @@ impl Reading {
     }
 }
 
-fn hash(value: impl Hash) -> u64 {
+pub(super) fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
@@ -346,7 +381,11 @@ fn bytes(frame: &Frame) -> &[u8] {
 }
 
 fn field<'a>(map: &'a Frame, name: &str) -> &'a [u8] {
-    items(map).chunks_exact(2).find(|pair| bytes(&pair[0]) == name.as_bytes()).map_or(b"", |pair| bytes(&pair[1]))
+    value_of(map, name).map_or(b"", bytes)
+}
+
+pub(super) fn value_of<'a>(map: &'a Frame, name: &str) -> Option<&'a Frame> {
+    items(map).chunks_exact(2).find(|pair| bytes(&pair[0]) == name.as_bytes()).map(|pair| &pair[1])
 }
 
 fn next_cursor(reply: &Frame) -> Option<Bytes> {

@@ -67,6 +67,9 @@ impl From<ReadError> for Error {
         match error.cause {
             Cause::Io(_) | Cause::Truncated => Error::Temporary(error.to_string()),
             Cause::Corrupt(_) | Cause::Unsupported(_) | Cause::TooLarge => Error::fatal(error),
+            Cause::UnknownVersion(_) => Error::Fatal(format!(
+                "{error}. Use a later release of kv-node, or copy the keys from a running server with --from URL --scan"
+            )),
         }
     }
 }

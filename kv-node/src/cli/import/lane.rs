@@ -10,6 +10,7 @@ use kv_store::{Slots, slot_of};
 use super::batch::{Batch, Gathered};
 use super::error::Error;
 use super::rewrite::is;
+use super::source::BULK_BYTES_MAX;
 use crate::cli::client::Client;
 use crate::cli::remote::access::Access;
 use crate::cli::remote::nodes::discover;
@@ -99,10 +100,11 @@ impl Lane {
     }
 
     pub(super) fn client(&mut self) -> Result<&mut Client, Error> {
-        let client = match self.client.take() {
+        let mut client = match self.client.take() {
             Some(client) => client,
             None => Client::connect_with(&self.addresses[0], ANSWER_TIME_MAX, &self.access)?,
         };
+        client.replies.bulk_bytes_max = BULK_BYTES_MAX;
         Ok(self.client.insert(client))
     }
 }

@@ -20,6 +20,7 @@ use super::load::{Loader, progress_bar};
 use super::source::SILENCE_TIME_MAX;
 use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::Stream;
+use crate::node::export::IDEMPOTENCY_CAPABILITY;
 use crate::resp::{Recorded, RecordedDecoder, encode_request};
 
 const LINE_BYTES_MAX: u64 = 1024;
@@ -49,7 +50,8 @@ impl Link {
     /// Asks for the stream after an offset, or for a snapshot.
     pub(super) fn open(mut client: Client, psync: &str, after: Option<(&str, u64)>) -> Result<(Link, Start), Error> {
         // Older releases refuse these. Valkey needs the second one to send expiry times of fields.
-        for request in [&["REPLCONF", "capa", "eof", "capa", "psync2"][..], &["REPLCONF", "version", "9.0.0"]] {
+        let capabilities = ["REPLCONF", "capa", "eof", "capa", "psync2", "capa", IDEMPOTENCY_CAPABILITY];
+        for request in [&capabilities[..], &["REPLCONF", "version", "9.0.0"]] {
             match client.call(request) {
                 Ok(_) | Err(ClientError::Refused { .. }) => {}
                 Err(error) => return Err(error.into()),

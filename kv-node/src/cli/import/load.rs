@@ -13,7 +13,7 @@ use super::rewrite::{Rewritten, is, rewrite};
 use super::sorter::Sorter;
 use super::target::Target;
 use super::{now_ms, shown};
-use crate::cli::print_line;
+use crate::cli::{print_error, print_line};
 use crate::command::catalog;
 use crate::rdb::held::Hold;
 use crate::rdb::ops::{Builder, Unfit, pending_bytes};
@@ -101,6 +101,8 @@ pub(super) struct Loader {
     pub(super) changed: Option<Keys>,
     /// The keys whose dumps do not fit.
     pub(super) skipped: Keys,
+    /// Whether it has said that idempotency keys are left out.
+    has_dropped_ids: bool,
 }
 
 impl Loader {
@@ -164,6 +166,11 @@ impl Loader {
             }
             _ if self.database >= self.options.limits.databases_count => self.unfit_database(self.database)?,
             Rewritten::Commands(commands) => commands.into_iter().try_for_each(|command| self.run(command))?,
+            Rewritten::AddOnce { with_key, plain } => {
+                let command = if self.keeps_ids()? { with_key } else { plain };
+                self.run(command)?;
+            }
+            Rewritten::Idempotency(command) => self.run_for_idempotency(command)?,
             Rewritten::Restore { key, deadline_ms, payload } => self.replace(&key, deadline_ms, Some(&payload))?,
             Rewritten::Unfit(what) => self.unfit(what)?,
         }
@@ -269,6 +276,9 @@ impl Loader {
     }
 
     fn part(&mut self, part: Part<'_>) -> Result<(), Error> {
+        if part.is_for_idempotency() {
+            return self.part_for_idempotency(part);
+        }
         let part_bytes = match part {
             Part::String(bytes) | Part::ListElement(bytes) | Part::SetMember(bytes) | Part::Scored(bytes, _) => {
                 bytes.len()
@@ -287,6 +297,38 @@ impl Loader {
             target.count_pending(stored_bytes);
         }
         Ok(())
+    }
+
+    fn part_for_idempotency(&mut self, part: Part<'_>) -> Result<(), Error> {
+        let mut op = None;
+        self.build(|key| key.add(part).map(|()| op = key.take_ops().next()))?;
+        let Some(op) = op else { return Ok(()) };
+        match (self.keeps_ids()?, &mut self.target) {
+            (true, Some(target)) => target.add_uncounted(|target| target.add_op(op)),
+            _ => Ok(()),
+        }
+    }
+
+    fn run_for_idempotency(&mut self, command: Vec<Bytes>) -> Result<(), Error> {
+        if !self.keeps_ids()? {
+            return Ok(());
+        }
+        match (self.admit(&command)?, &mut self.target) {
+            (Some(database), Some(target)) => target.add_uncounted(|target| target.add_command(database, command)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the cluster takes the idempotency keys of streams. If not, it says so once.
+    fn keeps_ids(&mut self) -> Result<bool, Error> {
+        let keeps_ids = self.target.as_mut().map_or(Ok(true), Target::keeps_ids)?;
+        if !keeps_ids && !std::mem::replace(&mut self.has_dropped_ids, true) {
+            print_error(
+                "warning: the ids of XADD IDMP and the settings of XCFGSET are left out, so a producer's retry can add \
+                 an entry again. To keep them, upgrade all nodes to 0.1.4 first",
+            );
+        }
+        Ok(keeps_ids)
     }
 
     fn end_snapshot_key(&mut self) -> Result<(), Error> {
@@ -314,17 +356,24 @@ impl Loader {
     }
 
     fn run(&mut self, command: Vec<Bytes>) -> Result<(), Error> {
+        match (self.admit(&command)?, &mut self.target) {
+            (Some(database), Some(target)) => target.add_command(database, command),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks a command, and notes its keys. Returns its database, unless it does not fit.
+    fn admit(&mut self, command: &[Bytes]) -> Result<Option<u64>, Error> {
         let parser = self.parser.get_or_insert_with(|| Parser::new(self.options.limits.databases_count));
-        if let Some(what) = parser.why_unfit(self.database, &command) {
-            return self.unfit(what);
+        if let Some(what) = parser.why_unfit(self.database, command) {
+            return self.unfit(what).map(|()| None);
         }
         if let Some(changed) = &mut self.changed {
-            let keys = catalog().resolve(&command).keys().unwrap_or_default();
+            let keys = catalog().resolve(command).keys().unwrap_or_default();
             changed.extend(keys.iter().map(|key| (self.database, Bytes::copy_from_slice(key))));
         }
         // Libraries and scripts come while any database is selected.
-        let database = if self.database < self.options.limits.databases_count { self.database } else { 0 };
-        self.target.as_mut().map_or(Ok(()), |target| target.add_command(database, command))
+        Ok(Some(if self.database < self.options.limits.databases_count { self.database } else { 0 }))
     }
 
     fn unfit_database(&mut self, database: u64) -> Result<(), Error> {

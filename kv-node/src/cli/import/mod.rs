@@ -22,6 +22,7 @@ mod load;
 mod notices;
 mod parser;
 mod pause;
+mod producers;
 mod rewrite;
 mod scan;
 mod shards;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::shown;
 use crate::rdb::held::Hold;
+use crate::rdb::ops::can_be_repeated;
 use crate::resp::parse_integer;
 
 /// `HSETEX KEEPTTL`, which is also how Redis 8 replicates `HINCRBYFLOAT`.
@@ -23,6 +24,13 @@ pub(super) enum Rewritten {
     Select(u64),
     /// If there are several, running the first ones twice does no harm: a batch may end among them.
     Commands(Vec<Vec<Bytes>>),
+    /// An `XADD` that has added an entry, with and without its idempotency key.
+    AddOnce {
+        with_key: Vec<Bytes>,
+        plain: Vec<Bytes>,
+    },
+    /// It changes only how a stream recognizes repeated entries.
+    Idempotency(Vec<Bytes>),
     /// It is loaded like a key of a snapshot, because its fields may have expiry times.
     Restore {
         key: Bytes,
@@ -43,8 +51,13 @@ fn try_rewrite(name: &[u8], mut command: Vec<Bytes>, clock: Clock) -> Option<Rew
     let command = match (name, &command[1..]) {
         // Batches are transactions of their own. Messages are not data.
         (b"MULTI" | b"EXEC" | b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH", _) => return Some(Rewritten::Nothing),
-        // These change only a cache, or what Redis remembers of the producers of a stream.
-        (b"PFCOUNT" | b"XIDMPRECORD" | b"XCFGSET", _) => return Some(Rewritten::Nothing),
+        // This changes only a cache.
+        (b"PFCOUNT", _) => return Some(Rewritten::Nothing),
+        (b"XCFGSET", _) => return Some(Rewritten::Idempotency(command)),
+        (b"XIDMPRECORD", [_, producer, message, _]) if !can_be_repeated(producer, message) => {
+            return Some(Rewritten::Nothing);
+        }
+        (b"XIDMPRECORD", rest) => return Some(Rewritten::Idempotency([&["KV.XIDMPRECORD".into()], rest].concat())),
         (b"SELECT", [number]) => return Some(Rewritten::Select(parse_integer(number)?.try_into().ok()?)),
         (b"SET", [key, value, options @ ..]) if !options.is_empty() => {
             [vec!["SET".into(), key.clone(), value.clone()], clock.expiry_option(options)?].concat()
@@ -85,7 +98,8 @@ fn try_rewrite(name: &[u8], mut command: Vec<Bytes>, clock: Clock) -> Option<Rew
         {
             vec!["FUNCTION".into(), "RESTORE".into(), payload.clone(), "REPLACE".into()]
         }
-        (b"XADD" | b"XTRIM", _) => {
+        (b"XADD", _) => return add_entry(command),
+        (b"XTRIM", _) => {
             remove_stream_options(&mut command)?;
             command
         }
@@ -160,10 +174,28 @@ fn set_fields(key: &Bytes, rest: &[Bytes], clock: Clock) -> Option<Vec<Vec<Bytes
     })
 }
 
+fn add_entry(mut plain: Vec<Bytes>) -> Option<Rewritten> {
+    let (once, id_at) = remove_stream_options(&mut plain)?;
+    let is_repeatable = match &once[..] {
+        [] => false,
+        // Redis logs a repetition too, which has added nothing and so has got no id.
+        _ if plain.get(id_at)? == "*" => return Some(Rewritten::Nothing),
+        [_, producer, message] => can_be_repeated(producer, message),
+        // The message of `IDMPAUTO` is a short hash.
+        [.., producer] => can_be_repeated(producer, b"hash"),
+    };
+    if !is_repeatable {
+        return Some(Rewritten::Commands(vec![plain]));
+    }
+    let with_key = [&["KV.XADD".into(), plain[1].clone()], &once[..], &plain[2..]].concat();
+    Some(Rewritten::AddOnce { with_key, plain })
+}
+
 /// Redis makes a trim exact before it passes it on, but leaves its `LIMIT`, which a client may not
-/// send then. `KEEPREF` is the default.
-fn remove_stream_options(command: &mut Vec<Bytes>) -> Option<()> {
-    let mut at = 2;
+/// send then. `KEEPREF` is the default. Returns the words of `IDMP` or `IDMPAUTO`, which it removes
+/// too, and the place after the options.
+fn remove_stream_options(command: &mut Vec<Bytes>) -> Option<(Vec<Bytes>, usize)> {
+    let (mut once, mut at) = (Vec::new(), 2);
     while let Some(option) = command.get(at) {
         let (kept, removed) = match &option.to_ascii_uppercase()[..] {
             b"MAXLEN" | b"MINID" => (if matches!(&command.get(at + 1)?[..], b"=" | b"~") { 3 } else { 2 }, 0),
@@ -173,10 +205,14 @@ fn remove_stream_options(command: &mut Vec<Bytes>) -> Option<()> {
             b"IDMP" => (0, 3),
             _ => break,
         };
-        command.drain(at..command.len().min(at + removed));
+        let is_once = is(option, "IDMP") || is(option, "IDMPAUTO");
+        let words: Vec<Bytes> = command.drain(at..command.len().min(at + removed)).collect();
+        if is_once {
+            once = words;
+        }
         at += kept;
     }
-    Some(())
+    Some((once, at))
 }
 
 #[cfg(test)]
@@ -210,6 +246,23 @@ mod tests {
                 expected.replace('@', &Hold::Shift.stored(3000).to_string()).split("; ").map(words).collect();
             assert_eq!(rewrite(words(command), 1000, Hold::Shift), Rewritten::Commands(expected), "{command}");
         }
+    }
+
+    #[test]
+    fn an_idempotent_entry_is_added_only_where_redis_has_given_it_an_id() {
+        let rewritten = |command: &str| rewrite(words(command), 0, Hold::None);
+        for once in ["IDMP p *", "idmpauto p"] {
+            let with_key = words(&format!("KV.XADD k {once} MAXLEN = 5 1-1 f *"));
+            let expected = Rewritten::AddOnce { with_key, plain: words("XADD k MAXLEN = 5 1-1 f *") };
+            assert_eq!(rewritten(&format!("XADD k MAXLEN = 5 LIMIT 9 {once} 1-1 f *")), expected);
+            assert_eq!(rewritten(&format!("XADD k {once} MAXLEN ~ 0 * f v")), Rewritten::Nothing);
+        }
+        let long = "p".repeat(1025);
+        assert_eq!(
+            rewritten(&format!("XADD k IDMP {long} m 1-1 f v")),
+            Rewritten::Commands(vec![words("XADD k 1-1 f v")])
+        );
+        assert_eq!(rewritten(&format!("XIDMPRECORD k {long} m 1-1")), Rewritten::Nothing);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::resp::Frame;
 use crate::util::hex::parse_byte;
 
 /// The longest string that Redis sends by default.
-const BULK_BYTES_MAX: usize = 512 << 20;
+pub(super) const BULK_BYTES_MAX: usize = 512 << 20;
 const USE_BACKUP: &str = "use kv-node backup and restore";
 /// As Redis' `repl-timeout`.
 pub(super) const SILENCE_TIME_MAX: Duration = Duration::from_secs(60);

@@ -62,6 +62,8 @@ pub(super) struct Target {
     gathered_bytes: usize,
     batch_bytes_max: usize,
     skips_failures: bool,
+    /// Whether all shards take the idempotency keys of streams, once that has been asked.
+    keeps_ids: Option<bool>,
 }
 
 impl Target {
@@ -77,6 +79,7 @@ impl Target {
             gathered_bytes: 0,
             batch_bytes_max: *BATCH_BYTES.start(),
             skips_failures,
+            keeps_ids: None,
         };
         target.learn_position(&["KV.IMPORTPOSITION"]).map(|()| target)
     }
@@ -162,11 +165,7 @@ impl Target {
     /// Stops the clock of the cluster until the import ends, and returns its time. `None` if the
     /// cluster has a node that cannot do that.
     pub(super) fn hold_clock(&mut self) -> Result<Option<u64>, Error> {
-        let level = self.retry(|client| {
-            let Frame::Bulk(status) = client.call(&["KV.STATUS"])? else { return Ok(None) };
-            Ok(serde_json::from_slice::<NodeStatus>(&status).ok().and_then(|status| status.store_level))
-        })?;
-        if !level.is_some_and(|level| Feature::HeldClock.exists_at(level)) {
+        if !self.retry(|client| has(client, Feature::HeldClock))? {
             return Ok(None);
         }
         self.add_op(hold_clock().encode().expect("it is short"))?;
@@ -179,6 +178,28 @@ impl Target {
             }
         };
         self.lanes.iter_mut().try_fold(None, |latest, lane| Ok(latest.max(Some(lane.retry(time)?))))
+    }
+
+    /// Whether the cluster takes the idempotency keys of streams.
+    pub(super) fn keeps_ids(&mut self) -> Result<bool, Error> {
+        if let Some(known) = self.keeps_ids {
+            return Ok(known);
+        }
+        let mut keeps_ids = true;
+        for lane in &mut self.lanes {
+            keeps_ids &= lane.retry(|client| has(client, Feature::PortableIdempotency))?;
+        }
+        Ok(*self.keeps_ids.insert(keeps_ids))
+    }
+
+    /// Adds one op or command that does no harm if a resumed import repeats it. The position does
+    /// not count it, so it means the same to an importer that leaves such items out.
+    pub(super) fn add_uncounted(&mut self, add: impl FnOnce(&mut Target) -> Result<(), Error>) -> Result<(), Error> {
+        if self.skipped_count == 0 {
+            add(self)?;
+            self.stage.items_count().into_iter().for_each(|count| *count -= 1);
+        }
+        Ok(())
     }
 
     pub(super) fn add_op(&mut self, op: Vec<u8>) -> Result<(), Error> {
@@ -431,6 +452,12 @@ impl Target {
              keys, run kv-node import --finish first and add --merge",
         ))
     }
+}
+
+fn has(client: &mut Client, feature: Feature) -> Result<bool, Error> {
+    let Frame::Bulk(status) = client.call(&["KV.STATUS"])? else { return Ok(false) };
+    let level = serde_json::from_slice::<NodeStatus>(&status).ok().and_then(|status| status.store_level);
+    Ok(level.is_some_and(|level| feature.exists_at(level)))
 }
 
 /// The key of an op, unless it concerns all shards.

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::backend::wall_clock_ms;
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
+use crate::node::replication::levels::TOO_NEW;
 use crate::resp::Frame;
 
 /// Connections that write at once, so that their writes share syncs.
@@ -233,6 +234,22 @@ impl Builder<'_> {
                 words.extend([text("TIME"), text(pending.delivered_ms), text("FORCE"), text("JUSTID")]);
                 words.extend([text("RETRYCOUNT"), text(pending.deliveries_count)]);
                 self.call("XCLAIM", words)?;
+            }
+        }
+        self.idempotency_keys(stream)
+    }
+
+    fn idempotency_keys(&mut self, stream: StreamRef<'_>) -> Result<(), ClientError> {
+        let Some(settings) = stream.deduplication() else { return Ok(()) };
+        let options = vec![text("IDMP-DURATION"), text(settings.seconds), text("IDMP-MAXSIZE"), text(settings.count)];
+        self.call("XCFGSET", options)?;
+        for (once, id) in stream.remembered().filter(|(_, id)| !settings.has_expired(*id, wall_clock_ms())) {
+            let command = if stream.get(id).is_some() { "XIDMPRECORD" } else { "KV.XIDMPRECORD" };
+            match self.call(command, vec![once.producer.to_vec(), once.message.to_vec(), text(id)]) {
+                // A cluster with nodes of release 0.1.3 cannot be given the key of a deleted entry.
+                Err(ClientError::Refused { text, .. })
+                    if text.starts_with("ERR unknown command") || text == TOO_NEW => {}
+                other => other?,
             }
         }
         Ok(())

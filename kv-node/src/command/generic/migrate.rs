@@ -3,6 +3,7 @@
 //! Redis blocks all clients meanwhile. Here they go on, so a key is deleted only if it still has
 //! the version that was sent.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use crate::node::access::rules::Rules;
 use crate::node::client::Client;
 use crate::node::clients::watched::unchanged;
 use crate::node::replication::errors::reply_to_write;
+use crate::rdb::write::{Dialect, has_deduplication};
 use crate::resp::{Frame, LINE_BYTES_MAX, Protocol, ReplyReader, parse_integer};
 use crate::spec::flags::REMOVE;
 use crate::spec::keys::{self, Keys};
@@ -105,6 +107,7 @@ struct Migration {
 /// A key as it was sent.
 struct Sent {
     key: Bytes,
+    dialect: Dialect,
     version: Version,
     deadline_ms: Option<u64>,
 }
@@ -149,17 +152,19 @@ impl Migration {
     async fn run(&self) -> Result<Frame, Frame> {
         // The TTLs that are sent count from now, and the state has the users that are in force.
         self.node.replication.advance_clock(self.rules.version).await?;
-        let mut left: Vec<&Bytes> =
-            self.read(|view| Ok(self.keys.iter().filter(|key| view.get(key).is_some()).collect()))?;
+        let mut left: Vec<Bytes> =
+            self.read(|view| Ok(self.keys.iter().filter(|key| view.get(key).is_some()).cloned().collect()))?;
         left.sort_unstable();
         left.dedup();
         if left.is_empty() {
             return Ok(no_key());
         }
-        let (mut target, mut left, mut outcome) = (self.connect().await?, &left[..], Ok(()));
+        let (mut target, mut left, mut outcome) = (self.connect().await?, VecDeque::from(left), Ok(()));
         let mut has_sent = false;
+        // Whether the target may know the format that holds the idempotency keys of streams.
+        let mut may_be_new = true;
         while !left.is_empty() {
-            let (requests, sent) = match self.read(|view| self.next_batch(view, &mut left)) {
+            let (requests, sent) = match self.read(|view| self.next_batch(view, &mut left, may_be_new)) {
                 Ok(batch) => batch,
                 Err(error) => return outcome.and(Err(error)),
             };
@@ -168,6 +173,11 @@ impl Migration {
             let mut restored = Vec::new();
             for key in sent {
                 let reply = target.reply().await?;
+                if key.dialect == Dialect::Redis8 && reply.as_ref().is_err_and(is_about_format) {
+                    may_be_new = false;
+                    left.push_back(key.key);
+                    continue;
+                }
                 restored.extend(Some(key).filter(|_| reply.is_ok() && !self.keeps));
                 outcome = outcome.and(reply);
             }
@@ -206,19 +216,25 @@ impl Migration {
     }
 
     /// Takes some keys. Returns the requests for those that are still present.
-    fn next_batch(&self, view: &ReadView, left: &mut &[&Bytes]) -> Result<(BytesMut, Vec<Sent>), CommandError> {
+    fn next_batch(
+        &self,
+        view: &ReadView,
+        left: &mut VecDeque<Bytes>,
+        may_be_new: bool,
+    ) -> Result<(BytesMut, Vec<Sent>), CommandError> {
         let (mut requests, mut sent) = (BytesMut::new(), Vec::new());
         while requests.len() < BATCH_BYTES_MAX
             && sent.len() < BATCH_KEYS_MAX
-            && let Some(&key) = left.split_off_first()
+            && let Some(key) = left.pop_front()
         {
-            let Some(stored) = view.get(key) else { continue };
+            let Some(stored) = view.get(&key) else { continue };
+            let dialect = if may_be_new && has_deduplication(stored) { Dialect::Redis8 } else { Dialect::Redis };
             let ttl_ms =
                 stored.deadline_ms.map_or(0, |at_ms| at_ms.saturating_sub(self.node.backend.clock_ms()).max(1));
-            let mut words = vec!["RESTORE".into(), key.clone(), ttl_ms.to_string().into(), serialize(stored)?];
+            let mut words = vec!["RESTORE".into(), key.clone(), ttl_ms.to_string().into(), serialize(stored, dialect)?];
             words.extend(self.replaces.then(|| "REPLACE".into()));
             as_request(words).encode(Protocol::Resp2, &mut requests);
-            sent.push(Sent { key: key.clone(), version: stored.version, deadline_ms: stored.deadline_ms });
+            sent.push(Sent { key, dialect, version: stored.version, deadline_ms: stored.deadline_ms });
         }
         Ok((requests, sent))
     }
@@ -256,6 +272,11 @@ impl Migration {
             }
         })
     }
+}
+
+/// Whether the target has refused a payload because it cannot read it.
+fn is_about_format(refusal: &Frame) -> bool {
+    matches!(refusal, Frame::Error(text) if text.contains("payload version") || text.contains("Bad data format"))
 }
 
 fn no_key() -> Frame {

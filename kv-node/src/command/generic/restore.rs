@@ -13,6 +13,7 @@ use crate::command::table::Command;
 use crate::command::{Action, integer};
 use crate::node::client::Client;
 use crate::node::replication::errors::reply_to_write;
+use crate::node::replication::levels::Feature;
 use crate::rdb::ops::{Builder, Unfit};
 use crate::rdb::read::{Cause, Part, Payload, ReadError};
 use crate::resp::Frame;
@@ -77,6 +78,7 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         }
     }
     let (key, payload) = (request[1].clone(), request[3].clone());
+    let keeps_ids = client.node.replication.has(Feature::Redis8Commands);
     let parsed = deadline(&request[2], is_absolute).and_then(|deadline| {
         let checked = Payload::new(&payload).ok_or(CommandError::other(BAD_CHECKSUM))?;
         Ok((deadline, checked.is_string().then(|| string(checked)).transpose()?))
@@ -89,12 +91,14 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
         }
         Ok((deadline, None)) => {
             let bytes_max = (EXPANSION_MAX * payload.len() + SMALL_BYTES_MAX).min(VALUE_BYTES_MAX);
-            let parse = || collection(&key, deadline, &payload, bytes_max);
+            let parse = || collection(&key, deadline, &payload, keeps_ids, bytes_max);
             match if payload.len() > SMALL_BYTES_MAX { block(parse) } else { parse() } {
-                Err(limit) if limit.is_limit() => Ok(derive(client.database, key, deadline, payload, replaces)),
+                Err(limit) if limit.is_limit() => {
+                    Ok(derive(client.database, key, deadline, payload, keeps_ids, replaces))
+                }
                 Err(error) => refuse(key, error, replaces),
                 Ok(ops) => rebuild(&key, decode_all(&ops)?, replaces)
-                    .or_else(|_| Ok(derive(client.database, key.clone(), deadline, payload, replaces))),
+                    .or_else(|_| Ok(derive(client.database, key.clone(), deadline, payload, keeps_ids, replaces))),
             }
         }
         Err(error) => refuse(key, error, replaces),
@@ -114,12 +118,12 @@ fn refuse(key: Bytes, error: CommandError, replaces: bool) -> Result<Action, Com
     Ok(Action::read(1, move |view| view.get(&key).map_or_else(|| error.into_frame(), |_| busy())))
 }
 
-fn derive(space: Space, key: Bytes, deadline: Expiry, payload: Bytes, replaces: bool) -> Action {
+fn derive(space: Space, key: Bytes, deadline: Expiry, payload: Bytes, keeps_ids: bool, replaces: bool) -> Action {
     Action::derive(space, move |view| {
         if !replaces && view.get(&key).is_some() {
             return Ok((Vec::new(), busy()));
         }
-        let ops = collection(&key, deadline, &payload, COMMAND_BYTES_MAX)?;
+        let ops = collection(&key, deadline, &payload, keeps_ids, COMMAND_BYTES_MAX)?;
         Ok((Action::encode_rebuild(space, &key, Origin::Restore, decode_all(&ops)?)?, Frame::OK))
     })
 }
@@ -154,8 +158,15 @@ fn string(payload: Payload<'_>) -> Result<Vec<u8>, CommandError> {
     read.map(|()| value).map_err(|_| CommandError::other(BAD_FORMAT))
 }
 
-/// The ops that build the collection in a payload under an absent key.
-fn collection(key: &[u8], deadline: Expiry, payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, CommandError> {
+/// The ops that build the collection in a payload under an absent key. Unless it `keeps_ids`, a
+/// stream has no idempotency keys.
+fn collection(
+    key: &[u8],
+    deadline: Expiry,
+    payload: &[u8],
+    keeps_ids: bool,
+    bytes_max: usize,
+) -> Result<Vec<Bytes>, CommandError> {
     let mut builder = Builder::new(Space::ZERO, key, deadline);
     let (mut ops, mut bytes, mut is_empty) = (Vec::new(), 0, true);
     let mut take_ops = |builder: &mut Builder| {
@@ -167,7 +178,9 @@ fn collection(key: &[u8], deadline: Expiry, payload: &[u8], bytes_max: usize) ->
         PACKED_FACTOR_MAX * bytes_max as u64,
         &mut |part| {
             is_empty = false;
-            builder.add(part)?;
+            if keeps_ids || !part.is_for_idempotency() {
+                builder.add(part)?;
+            }
             take_ops(&mut builder)
         },
     )?;
@@ -181,7 +194,9 @@ impl From<ReadError> for CommandError {
         match error.cause {
             Cause::Unsupported(what) => Unfit::Unsupported(what).into(),
             Cause::TooLarge => CommandError::ValueLimit(TOO_LARGE),
-            Cause::Io(_) | Cause::Truncated | Cause::Corrupt(_) => CommandError::other(BAD_FORMAT),
+            Cause::Io(_) | Cause::Truncated | Cause::Corrupt(_) | Cause::UnknownVersion(_) => {
+                CommandError::other(BAD_FORMAT)
+            }
         }
     }
 }

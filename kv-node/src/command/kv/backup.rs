@@ -31,8 +31,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Starts a backup of all acknowledged writes or, with STALE, of this node's local state.",
         arguments: &[
             Argument::word("stale", "STALE").optional(),
-            Argument::one_of("format", &[Argument::word("rdb", "RDB"), Argument::word("valkeyrdb", "VALKEYRDB")])
-                .optional(),
+            Argument::one_of(
+                "format",
+                &[
+                    Argument::word("rdb", "RDB"),
+                    Argument::word("redis8rdb", "REDIS8RDB"),
+                    Argument::word("valkeyrdb", "VALKEYRDB"),
+                ],
+            )
+            .optional(),
         ],
         run: begin,
         ..OWN
@@ -51,7 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 fn begin(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     let mut options = Arguments::new(&request[1..]);
     let may_be_stale = options.accept("STALE");
-    let formats = [("RDB", Dialect::Redis), ("VALKEYRDB", Dialect::Valkey)];
+    let formats = [("RDB", Dialect::Redis), ("REDIS8RDB", Dialect::Redis8), ("VALKEYRDB", Dialect::Valkey)];
     let rdb = formats.into_iter().find(|(name, _)| options.accept(name)).map(|(_, dialect)| dialect);
     options.end()?;
     let (node, open) = (Arc::clone(&client.node), Arc::new(OpenBackup::default()));

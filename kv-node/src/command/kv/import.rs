@@ -208,6 +208,8 @@ fn builds_a_key(op: &Op<'_>) -> bool {
                 | CollectionOp::Stream {
                     op: StreamOp::Add { .. }
                         | StreamOp::SetLast { .. }
+                        | StreamOp::Deduplicate { .. }
+                        | StreamOp::Remember { .. }
                         | StreamOp::Group { op: GroupOp::Create { .. } | GroupOp::Restore { .. }, .. },
                     ..
                 }

@@ -7,6 +7,7 @@ use crate::command::action::SessionAction;
 use crate::command::table::Command;
 use crate::command::{Action, integer, not_allowed};
 use crate::node::client::Client;
+use crate::node::export::IDEMPOTENCY_CAPABILITY;
 use crate::rdb::write::Dialect;
 use crate::resp::Frame;
 use crate::spec::flags::ADMIN_OUTSIDE;
@@ -69,12 +70,15 @@ fn configure(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandEr
             b"listening-port" => {
                 handshake.listening_port = integer(value)?.try_into().map_err(|_| CommandError::NotAnInteger)?;
             }
+            b"capa" if value.eq_ignore_ascii_case(IDEMPOTENCY_CAPABILITY.as_bytes()) => {
+                handshake.dialect = Dialect::Redis8
+            }
             b"capa" => handshake.knows_end_mark |= value.eq_ignore_ascii_case(b"eof"),
             b"rdb-only" => handshake.is_rdb_only = integer(value)? != 0,
             b"rdb-filter-only" if value.eq_ignore_ascii_case(b"functions") => handshake.is_functions_only = true,
             // Only Valkey tells its version.
-            b"version" => handshake.dialect = Dialect::Valkey,
-            b"ip-address" | b"rdb-no-compress" | b"rdb-no-checksum" => {}
+            b"version" if handshake.dialect == Dialect::Redis => handshake.dialect = Dialect::Valkey,
+            b"version" | b"ip-address" | b"rdb-no-compress" | b"rdb-no-checksum" => {}
             // They never get a reply, but each request of a transaction must have one.
             b"ack" | b"getack" if !client.in_transaction_or_script => {
                 return Ok(Action::Reply(Frame::Several(Vec::new())));

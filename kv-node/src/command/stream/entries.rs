@@ -1,9 +1,11 @@
 //! Adds and removes the entries of streams.
 
 use bytes::Bytes;
-use kv_store::{IdempotencyKey, NewId, References, StreamError, StreamId, StreamOp, StreamRef, Trim, TrimBy};
+use kv_store::{
+    IdempotencyKey, NewId, Outcome, References, StreamError, StreamId, StreamOp, StreamOutcome, StreamRef, Trim, TrimBy,
+};
 
-use super::idempotency::{ONCE, Once};
+use super::idempotency::{ONCE, Once, require_as};
 use super::{ID, REFERENCES, STREAM, id, number, references, reply};
 use crate::command::Action;
 use crate::command::args::{Arguments, Keyword};
@@ -14,7 +16,7 @@ use crate::node::replication::errors::reply_to_write;
 use crate::resp::Frame;
 use crate::spec::flags::{READ_FAST, REMOVE, REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Handling};
 
 /// Most entries that a trim with `~` removes unless it has a `LIMIT`, as in Redis.
 const DEFAULT_LIMIT: u64 = 10_000;
@@ -36,26 +38,38 @@ const DELETED: Argument = Argument::string("max-deleted-id").after("MAXDELETEDID
 const EXACT: &str = "`~` trims exactly, up to its `LIMIT`. Redis may keep more, depending on its blocks in memory, \
                      which are no part of the replicated state.";
 
+const ADD: Command = Command {
+    name: "xadd",
+    arity: -5,
+    flags: WRITE_FAST,
+    keys: Keys::one(keys::CHANGE),
+    tips: RANDOM,
+    summary: "Adds an entry, and returns its id.",
+    arguments: &[
+        KEY,
+        Argument::word("nomkstream", "NOMKSTREAM").optional(),
+        REFERENCES,
+        ONCE,
+        TRIM.optional(),
+        NEW_ID,
+        DATA,
+    ],
+    differs: EXACT,
+    run: add,
+    ..STREAM
+};
+
 pub(crate) const COMMANDS: &[Command] = &[
+    ADD,
     Command {
-        name: "xadd",
-        arity: -5,
-        flags: WRITE_FAST,
-        keys: Keys::one(keys::CHANGE),
-        tips: RANDOM,
-        summary: "Adds an entry, and returns its id.",
-        arguments: &[
-            KEY,
-            Argument::word("nomkstream", "NOMKSTREAM").optional(),
-            REFERENCES,
-            ONCE,
-            TRIM.optional(),
-            NEW_ID,
-            DATA,
-        ],
-        differs: EXACT,
-        run: add,
-        ..STREAM
+        name: "kv.xadd",
+        categories: Some(&[]),
+        handling: Handling::NOT_IN_SCRIPTS.union(Handling::AWAITS_LEVEL),
+        since: "0.1.4",
+        summary: "Repeats an XADD with IDMP or IDMPAUTO as Redis logs it, with the id that it has got there.",
+        differs: "",
+        run: replay,
+        ..ADD
     },
     Command {
         name: "xtrim",
@@ -155,7 +169,18 @@ impl TrimOptions {
     }
 }
 
-fn add(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+/// The arguments of `XADD`.
+struct Addition<'a> {
+    id: NewId,
+    fields: Vec<(&'a [u8], &'a [u8])>,
+    if_present: bool,
+    trim: Option<Trim>,
+    references: References,
+    once: Option<Once<'a>>,
+}
+
+/// A client cannot give an id along with an idempotency key, but the log of Redis does.
+fn read_addition(request: &[Bytes], is_logged: bool) -> Result<Addition<'_>, CommandError> {
     let (mut arguments, mut trim, mut if_present) = (Arguments::new(&request[2..]), TrimOptions::default(), false);
     let mut once = None;
     let new = loop {
@@ -173,7 +198,7 @@ fn add(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
             _ => break Some(NewId::Exact(id(option.written)?)),
         }
     };
-    if once.is_some() && new.is_some_and(|id| id != NewId::Auto) {
+    if !is_logged && once.is_some() && new.is_some_and(|id| id != NewId::Auto) {
         return Err(CommandError::other("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
     }
     let (references, trim) = (trim.references.unwrap_or_default(), trim.finish(false)?);
@@ -184,18 +209,41 @@ fn add(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
         return Err(CommandError::other("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let fields = pairs.iter().map(|[field, value]| (&field[..], &value[..])).collect();
-    let names = once.map(|once| (once.producer, once.message(pairs)));
+    Ok(Addition { id, fields, if_present, trim, references, once })
+}
+
+fn add(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    let Addition { id, fields, if_present, trim, references, once } = read_addition(request, false)?;
+    let names = once.map(|once| (once.producer, once.message(&fields)));
     let op = match (names.as_ref().map(|(producer, message)| IdempotencyKey { producer, message }), references) {
         (None, References::Keep) => StreamOp::Add { id, fields, if_present, trim },
         (once, references) => StreamOp::AddWith { id, fields, if_present, trim, references, once },
     };
-    Action::write(&op.on(&request[1]), |outcome| {
-        reply(outcome, |error| match error {
-            StreamError::NoIdLeft => {
-                "ERR The stream has exhausted the last possible ID, unable to add more items".into()
-            }
-            _ => "ERR The ID specified in XADD is equal or smaller than the target stream top item".into(),
-        })
+    Action::write(&op.on(&request[1]), reply_to_addition)
+}
+
+/// Redis has added the entry, so it had forgotten the key, even if this stream still remembers it.
+fn replay(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+    require_as(client, "xadd", request)?;
+    let Addition { id: id @ NewId::Exact(_), fields, if_present, trim, references, once: Some(once) } =
+        read_addition(request, true)?
+    else {
+        return Err(CommandError::other("ERR KV.XADD needs IDMP or IDMPAUTO, and a complete ID"));
+    };
+    let message = once.message(&fields);
+    let once = IdempotencyKey { producer: once.producer, message: &message };
+    let op = StreamOp::AddAnew { id, fields, if_present, trim, references, once };
+    Action::write(&op.on(&request[1]), |outcome| match outcome {
+        // A repetition may be logged with the id of the first entry.
+        Outcome::Stream(StreamOutcome::Refused { error: StreamError::IdTooSmall, .. }) => Frame::Null,
+        other => reply_to_addition(other),
+    })
+}
+
+fn reply_to_addition(outcome: Outcome) -> Frame {
+    reply(outcome, |error| match error {
+        StreamError::NoIdLeft => "ERR The stream has exhausted the last possible ID, unable to add more items".into(),
+        _ => "ERR The ID specified in XADD is equal or smaller than the target stream top item".into(),
     })
 }
 

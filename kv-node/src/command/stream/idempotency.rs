@@ -2,18 +2,18 @@
 
 use bytes::Bytes;
 use kv_store::{IdempotencyKey, StreamError, StreamOp, StreamRef};
-use sha2::{Digest, Sha256};
 
 use super::{STREAM, id, reply};
-use crate::command::Action;
 use crate::command::args::Arguments;
 use crate::command::collection::KEY;
 use crate::command::table::Command;
+use crate::command::{Action, catalog, check_permissions};
 use crate::node::client::Client;
+use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 use crate::spec::flags::{REMOVE_FAST, WRITE_FAST};
 use crate::spec::keys::{self, Keys};
-use crate::spec::{Argument, CommandError};
+use crate::spec::{Argument, CommandError, Handling};
 
 /// As in the records of the store.
 const NAME_BYTES_MAX: usize = 1024;
@@ -42,18 +42,41 @@ pub(crate) const COMMANDS: &[Command] = &[
         run: configure,
         ..STREAM
     },
+    RECORD,
     Command {
-        name: "xidmprecord",
-        arity: 5,
-        flags: WRITE_FAST,
-        keys: Keys::one(keys::CHANGE),
-        since: "8.6.2",
-        summary: "Gives an existing entry an idempotent id.",
-        arguments: &[KEY, PRODUCER, MESSAGE, Argument::string("stream-id")],
-        run: record,
-        ..STREAM
+        name: "kv.xidmprecord",
+        categories: Some(&[]),
+        handling: Handling::NOT_IN_SCRIPTS.union(Handling::AWAITS_LEVEL),
+        since: "0.1.4",
+        summary: "Like XIDMPRECORD, even if the entry is deleted or another one has the idempotent id.",
+        run: |client, request| require_as(client, "xidmprecord", request).and_then(|()| record(request, false)),
+        ..RECORD
     },
 ];
+
+const RECORD: Command = Command {
+    name: "xidmprecord",
+    arity: 5,
+    flags: WRITE_FAST,
+    keys: Keys::one(keys::CHANGE),
+    since: "8.6.2",
+    summary: "Gives an existing entry an idempotent id.",
+    arguments: &[KEY, PRODUCER, MESSAGE, Argument::string("stream-id")],
+    run: |_, request| record(request, true),
+    ..STREAM
+};
+
+/// For the `KV.` form of a command, which copies idempotency keys: all nodes must know it, and the
+/// user needs the permission for the command of Redis too.
+pub(in crate::command) fn require_as(
+    client: &Client,
+    name: &'static str,
+    request: &[Bytes],
+) -> Result<(), CommandError> {
+    client.node.replication.require(Feature::PortableIdempotency)?;
+    let plain = [&[name.into()], &request[1..]].concat();
+    check_permissions(client, catalog().resolve(&plain))
+}
 
 /// The option `IDMP` or `IDMPAUTO`.
 pub(super) struct Once<'a> {
@@ -71,14 +94,8 @@ impl<'a> Once<'a> {
     }
 
     /// Unless it was given, it is a hash of the fields, whatever their order.
-    pub(super) fn message(&self, pairs: &[[Bytes; 2]]) -> Bytes {
-        self.message.cloned().unwrap_or_else(|| {
-            let mut sorted: Vec<_> = pairs.iter().collect();
-            sorted.sort_unstable();
-            let add =
-                |hash: Sha256, item: &Bytes| hash.chain_update((item.len() as u64).to_le_bytes()).chain_update(item);
-            Bytes::copy_from_slice(&sorted.into_iter().flatten().fold(Sha256::new(), add).finalize()[..16])
-        })
+    pub(super) fn message(&self, fields: &[(&[u8], &[u8])]) -> Bytes {
+        self.message.cloned().unwrap_or_else(|| Bytes::copy_from_slice(&IdempotencyKey::automatic_message(fields)))
     }
 }
 
@@ -111,10 +128,10 @@ fn configure(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     Action::write(&StreamOp::Deduplicate { seconds, count }.on(&request[1]), |outcome| reply(outcome, refusal))
 }
 
-fn record(_: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
+fn record(request: &[Bytes], if_present: bool) -> Result<Action, CommandError> {
     let producer = name(&request[2], || "producer ID must be non-empty".into())?;
     let once = IdempotencyKey { producer, message: name(&request[3], || "idempotent ID must be non-empty".into())? };
-    let op = StreamOp::Remember { once, id: id(&request[4])?, if_present: true };
+    let op = StreamOp::Remember { once, id: id(&request[4])?, if_present };
     Action::write(&op.on(&request[1]), |outcome| reply(outcome, refusal))
 }
 

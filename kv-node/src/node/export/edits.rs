@@ -1,7 +1,7 @@
 //! The commands of Redis for each [`Edit`] of a key.
 
 use bytes::Bytes;
-use kv_store::{Edit, End, GroupEdit, Kind, ListEdit, Space, StoredValue, StreamEdit, StreamId};
+use kv_store::{Edit, End, GroupEdit, IdempotencyKey, Kind, ListEdit, Space, StoredValue, StreamEdit, StreamId};
 
 use crate::node::export::BACKLOG_BYTES_MAX;
 use crate::node::export::commands::{Commands, text};
@@ -40,12 +40,12 @@ impl KeyCommands<'_> {
             Edit::NamesRemoved(_, names) => self.add_list("ZREM", &[], names),
             Edit::RanksRemoved(ranks) => self.add("ZREMRANGEBYRANK", &[&text(ranks.start), &text(ranks.end - 1)]),
             Edit::List(edit) => self.list(edit),
-            Edit::Stream(edit) => self.stream(edit),
+            Edit::Stream(edit) => self.stream(edit, dialect),
         }
         Ok(())
     }
 
-    fn add(&mut self, command: &str, arguments: &[&[u8]]) {
+    pub(super) fn add(&mut self, command: &str, arguments: &[&[u8]]) {
         self.out.add_with(self.space, &[command.as_bytes(), self.key], arguments);
     }
 
@@ -66,6 +66,7 @@ impl KeyCommands<'_> {
                 &[&time(at_ms.unwrap_or(0)), &payload(stored.as_ref(), dialect)?, b"REPLACE", b"ABSTTL"],
             ),
         }
+        self.complete(stored.as_ref(), dialect);
         Ok(())
     }
 
@@ -99,7 +100,7 @@ impl KeyCommands<'_> {
         }
     }
 
-    fn stream(&mut self, edit: &StreamEdit) {
+    fn stream(&mut self, edit: &StreamEdit, dialect: Dialect) {
         match edit {
             StreamEdit::Added(id, fields) => self.add_list("XADD", &[&text(id)], &flat(fields)),
             StreamEdit::Trimmed(len) => self.add("XTRIM", &[b"MAXLEN", &text(len)]),
@@ -109,8 +110,10 @@ impl KeyCommands<'_> {
                 let arguments = [text(last), text("ENTRIESADDED"), text(added_count)].into_iter().chain(removed);
                 self.add_list("XSETID", &[], &arguments.collect::<Vec<_>>());
             }
-            // As in `DUMP`, because Redis before 8.6 has no such thing.
-            StreamEdit::Remembered(..) | StreamEdit::Deduplicated(..) => {}
+            StreamEdit::Remembered(id, producer, message) => {
+                self.remember(IdempotencyKey { producer, message }, *id, dialect)
+            }
+            StreamEdit::Deduplicated(seconds, count) => self.configure(*seconds, *count, dialect),
             StreamEdit::Group(name, edit) => self.group(name, edit),
         }
     }

@@ -10,6 +10,7 @@
 pub(crate) mod backups;
 mod commands;
 mod edits;
+mod idempotency;
 pub(crate) mod large;
 pub(crate) mod pieces;
 pub(crate) mod translator;
@@ -28,6 +29,8 @@ use crate::rdb::write::Dialect;
 pub(crate) const REPLICAS_COUNT_MAX: usize = 4;
 /// Most bytes of log entries that wait for a replica, and of the commands for one entry.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 256 << 20;
+/// With this `REPLCONF capa`, `kv-node import` asks for the idempotency keys of streams.
+pub(crate) const IDEMPOTENCY_CAPABILITY: &str = "kv-idmp";
 /// Most positions that wait for an acknowledgement. Beyond that, the newest one moves on.
 const MARKS_COUNT_MAX: usize = 1 << 16;
 

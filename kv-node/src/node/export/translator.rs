@@ -9,7 +9,7 @@ use std::io;
 
 use bytes::Bytes;
 use kv_repl::Applied;
-use kv_store::{Edit, Index, Mutation, Space};
+use kv_store::{Edit, Index, Mutation, ReadView, Space};
 use thiserror::Error;
 
 use crate::node::export::BACKLOG_BYTES_MAX;
@@ -24,6 +24,8 @@ pub(crate) struct Translator {
     /// The last entry that it has translated.
     index: Index,
     dialect: Dialect,
+    /// Whether the first part was taken, which has what the snapshot could not hold.
+    has_begun: bool,
     waiting: VecDeque<Applied>,
     commands: Commands,
 }
@@ -40,14 +42,20 @@ pub(crate) enum TranslationError {
 }
 
 impl Translator {
-    /// For a replica that has loaded the state after the entry `index`.
-    pub(crate) fn new(index: Index, dialect: Dialect) -> Translator {
-        Translator { index, dialect, waiting: VecDeque::new(), commands: Commands::default() }
+    /// For a replica that has loaded `view`, the state after the entry `index`. May take long.
+    pub(crate) fn new(view: &ReadView, index: Index, dialect: Dialect) -> Translator {
+        let mut commands = Commands::default();
+        for (space, _) in view.spaces().filter(|(space, _)| *space != Space::SYSTEM) {
+            for (key, stored) in &view.space(space) {
+                KeyCommands { out: &mut commands, space, key }.complete(stored, dialect);
+            }
+        }
+        Translator { index, dialect, has_begun: false, waiting: VecDeque::new(), commands }
     }
 
     /// Whether all entries are translated.
     pub(crate) fn is_idle(&self) -> bool {
-        self.waiting.is_empty()
+        self.has_begun && self.waiting.is_empty()
     }
 
     pub(crate) fn feed(&mut self, entries: Vec<Applied>) {
@@ -56,6 +64,7 @@ impl Translator {
 
     /// The commands for some of the entries, and the last of these. May take long.
     pub(crate) fn next_part(&mut self) -> Result<(Bytes, Index), TranslationError> {
+        self.has_begun = true;
         while self.commands.bytes() < PART_BYTES
             && let Some(entry) = self.waiting.pop_front()
         {
@@ -110,7 +119,8 @@ mod tests {
         let mut store = Store::new([7; 32]);
         store.set_level(Store::LEVEL_MAX);
         store.record_mutations(true);
-        (store, Translator::new(Index::ZERO, Dialect::Redis))
+        let translator = Translator::new(&store.view(), Index::ZERO, Dialect::Redis);
+        (store, translator)
     }
 
     /// The words of the commands for an op.

@@ -56,6 +56,8 @@ pub(crate) enum Feature {
     Redis8Commands,
     /// A store that knows which slots it owns.
     Shards,
+    /// The idempotency keys of streams in imports, and the commands for them.
+    PortableIdempotency,
 }
 
 impl Feature {
@@ -66,6 +68,7 @@ impl Feature {
             Feature::Databases | Feature::NewerCommands | Feature::Eviction | Feature::WholeTransactions => 4,
             Feature::Parts | Feature::LoggedElements | Feature::TracedJobs | Feature::Shards => 5,
             Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
+            Feature::PortableIdempotency => 6,
         }
     }
 

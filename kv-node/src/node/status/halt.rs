@@ -116,7 +116,9 @@ fn name_on_collection(op: &CollectionOp<'_>) -> &'static str {
             by_operator(all.operator, ["ZUNIONSTORE", "ZINTERSTORE", "ZDIFFSTORE"])
         }
         CollectionOp::SortedSet(SortedSetOp::Select { .. }) => "ZRANGESTORE",
-        CollectionOp::Stream { op: StreamOp::Add { .. } | StreamOp::AddWith { .. }, .. } => "XADD",
+        CollectionOp::Stream {
+            op: StreamOp::Add { .. } | StreamOp::AddWith { .. } | StreamOp::AddAnew { .. }, ..
+        } => "XADD",
         CollectionOp::Stream { op: StreamOp::Trim(_) | StreamOp::TrimWith(..), .. } => "XTRIM",
         CollectionOp::Stream { op: StreamOp::Remove { .. } | StreamOp::Discard { .. }, .. } => "XDEL",
         CollectionOp::Stream { op: StreamOp::Group { op, .. }, .. } => match op {

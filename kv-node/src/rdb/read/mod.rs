@@ -16,6 +16,7 @@ mod input;
 mod module;
 mod packed;
 mod stream;
+mod template;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -25,13 +26,17 @@ use std::io::{self, Read};
 use std::ops::RangeInclusive;
 
 use self::input::Input;
+use self::template::Templates;
 use super::checksum::crc64;
 
-const REDIS_VERSIONS: RangeInclusive<u16> = 1..=14;
+const REDIS_VERSIONS: RangeInclusive<u16> = 1..=15;
 /// Valkey 9 has its own numbers for what it has added. Earlier releases write Redis' version 11.
 const VALKEY_VERSION: u16 = 80;
 const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
+/// From this version on, Redis leaves out the checksum of the payloads that it logs and replicates.
+const FIRST_VERSION_WITH_RAW_PAYLOADS: u16 = 15;
 
+const HASH_TEMPLATE: u8 = 0xf2;
 /// In Redis, data that modules attach to a key. In Valkey, the state of a slot migration.
 const KEY_METADATA: u8 = 0xf3;
 const SLOT_SIZES: u8 = 0xf4;
@@ -106,8 +111,27 @@ pub(crate) enum Part<'a> {
         active_ms: Option<u64>,
         pending: &'a [Pending],
     },
+    /// Follows the groups of a stream: for how long, and for how many entries of each producer, it
+    /// recognizes a repeated `XADD IDMP`.
+    Deduplication {
+        seconds: u64,
+        count: u64,
+    },
+    /// An idempotency key of a stream. Its entry may have been removed.
+    Remembered {
+        producer: &'a [u8],
+        message: &'a [u8],
+        id: Id,
+    },
     /// The reader has skipped what this describes. The other parts of the value mean nothing.
     Unsupported(&'a str),
+}
+
+impl Part<'_> {
+    /// Whether it serves to recognize a repeated `XADD IDMP`.
+    pub(crate) fn is_for_idempotency(&self) -> bool {
+        matches!(self, Part::Deduplication { .. } | Part::Remembered { .. })
+    }
 }
 
 /// The id of a stream entry: milliseconds and sequence number.
@@ -136,6 +160,8 @@ pub(crate) enum Cause {
     Corrupt(&'static str),
     /// What this describes may be valid, but cannot even be skipped.
     Unsupported(String),
+    /// A later release of Redis or Valkey has written the file.
+    UnknownVersion(u16),
     /// A payload expands to more than its reader allows.
     TooLarge,
 }
@@ -148,6 +174,7 @@ impl fmt::Display for ReadError {
             Cause::Truncated => write!(f, "truncated at offset {offset}"),
             Cause::Corrupt(what) => write!(f, "corrupt at offset {offset}: invalid {what}"),
             Cause::Unsupported(what) => write!(f, "at offset {offset}: {what} is not supported"),
+            Cause::UnknownVersion(version) => write!(f, "at offset {offset}: RDB version {version} is not supported"),
             Cause::TooLarge => write!(f, "at offset {offset}: the value expands to too many bytes"),
         }
     }
@@ -165,7 +192,7 @@ pub(crate) fn read_file<E: From<ReadError>>(
 ) -> Result<u64, E> {
     let mut input = Input::new(source);
     let version = read_version(&mut input)?;
-    let mut reader = Reader { input, is_valkey: version == VALKEY_VERSION, visit };
+    let mut reader = Reader { input, is_valkey: version == VALKEY_VERSION, templates: Templates::new(), visit };
     reader.records()?;
     let Reader { mut input, .. } = reader;
     if version >= FIRST_VERSION_WITH_CHECKSUM {
@@ -178,7 +205,7 @@ pub(crate) fn read_file<E: From<ReadError>>(
     Ok(input.offset())
 }
 
-/// A `DUMP` payload whose checksum is right.
+/// A `DUMP` payload whose checksum is right, if it has one.
 #[derive(Clone, Copy)]
 pub(crate) struct Payload<'a> {
     typed_value: &'a [u8],
@@ -189,8 +216,9 @@ impl<'a> Payload<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Option<Payload<'a>> {
         let (content, sum) = bytes.split_last_chunk()?;
         let (typed_value, version) = content.split_last_chunk()?;
-        (crc64(content) == u64::from_le_bytes(*sum))
-            .then_some(Payload { typed_value, version: u16::from_le_bytes(*version) })
+        let (sum, version) = (u64::from_le_bytes(*sum), u16::from_le_bytes(*version));
+        let is_raw = sum == 0 && (FIRST_VERSION_WITH_RAW_PAYLOADS..VALKEY_VERSION).contains(&version);
+        (is_raw || crc64(content) == sum).then_some(Payload { typed_value, version })
     }
 
     /// Calls `visit` with the sources in a payload of `FUNCTION DUMP`, which says whether they
@@ -226,8 +254,13 @@ impl<'a> Payload<'a> {
         let mut source = self.typed_value;
         let visit = &mut |item: Item<'_>| if let Item::Part(part) = item { visit(part) } else { Ok(()) };
         let input = Input::with_budget(&mut source, budget_bytes);
-        let mut reader = Reader { input, is_valkey: self.version >= VALKEY_VERSION, visit };
+        let mut reader =
+            Reader { input, is_valkey: self.version >= VALKEY_VERSION, templates: Templates::new(), visit };
         let kind = reader.input.byte()?;
+        let is_newer = self.version > *REDIS_VERSIONS.end() && self.version != VALKEY_VERSION;
+        if is_newer && !value::is_known(kind, reader.is_valkey) {
+            return reader.part(Part::Unsupported(&format!("a value of type {kind} in RDB version {}", self.version)));
+        }
         reader.value(kind)?;
         Ok(reader.input.require(reader.input.offset() == self.typed_value.len() as u64, "end of the value")?)
     }
@@ -240,7 +273,9 @@ fn read_version(input: &mut Input<'_>) -> Result<u16, ReadError> {
     match (redis.and_then(number), valkey.and_then(number)) {
         (Some(version), _) if REDIS_VERSIONS.contains(&version) => Ok(version),
         (_, Some(VALKEY_VERSION)) => Ok(VALKEY_VERSION),
-        (Some(version), _) | (_, Some(version)) => Err(input.unsupported(format!("RDB version {version}"))),
+        (Some(version), _) | (_, Some(version)) => {
+            Err(ReadError { offset: input.offset(), cause: Cause::UnknownVersion(version) })
+        }
         (None, None) => Err(ReadError { offset: 0, cause: Cause::Corrupt("header") }),
     }
 }
@@ -248,6 +283,7 @@ fn read_version(input: &mut Input<'_>) -> Result<u16, ReadError> {
 struct Reader<'a, E> {
     input: Input<'a>,
     is_valkey: bool,
+    templates: Templates,
     visit: &'a mut dyn FnMut(Item<'_>) -> Result<(), E>,
 }
 
@@ -272,6 +308,7 @@ impl<E: From<ReadError>> Reader<'_, E> {
                 }
                 FUNCTION => (self.visit)(Item::Library(&self.input.string()?))?,
                 MODULE_STATE => (self.visit)(Item::Unsupported(&module::skip_state(&mut self.input)?))?,
+                HASH_TEMPLATE if !self.is_valkey => self.template()?,
                 KEY_METADATA if self.is_valkey => {
                     self.input.skip_string()?;
                     let ranges_count = self.input.length()?;

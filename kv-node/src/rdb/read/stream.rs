@@ -8,6 +8,7 @@
 //! group    := name  last id  [2]read  many(raw id  time  deliveries)  many(consumer)
 //!             [5]many(raw id)
 //! consumer := name  seen time  [3]active time  many(raw id)
+//! producers := seconds  count  many(name  many(message  id))  added  repeated
 //! ```
 
 use std::borrow::Cow;
@@ -21,6 +22,9 @@ const HAS_SHARED_FIELDS: i64 = 2;
 const FIELDS_COUNT_MAX: usize = 1 << 19;
 /// Most pending entries in one part.
 const PENDING_COUNT_MAX: usize = 1000;
+/// The limits of `XCFGSET`.
+const REMEMBERED_SECONDS_MAX: u64 = 86_400;
+const REMEMBERED_COUNT_MAX: u64 = 10_000;
 
 /// The entries of a stream so far.
 #[derive(Default)]
@@ -61,7 +65,7 @@ impl<E: From<ReadError>> Reader<'_, E> {
             .require(entries.count <= length && entries.newest.max(greatest_removed) <= last, "end of a stream")?;
         self.part(Part::StreamEnd { last, added_count: added_count.max(length), greatest_removed })?;
         self.repeat(|reader| reader.group(version, |position| entries.count_until(position, last)))?;
-        if version >= 4 { self.skip_producers() } else { Ok(()) }
+        if version >= 4 { self.producers() } else { Ok(()) }
     }
 
     fn stream_node(&mut self, entries: &mut Entries) -> Result<(), E> {
@@ -128,12 +132,20 @@ impl<E: From<ReadError>> Reader<'_, E> {
     }
 
     /// What Redis 8.6 remembers for some minutes, to recognize an `XADD IDMP` that is sent again.
-    fn skip_producers(&mut self) -> Result<(), E> {
-        self.input.skip_lengths(2)?;
+    fn producers(&mut self) -> Result<(), E> {
+        let (seconds, count) = (self.input.length()?, self.input.length()?);
+        let is_valid = (1..=REMEMBERED_SECONDS_MAX).contains(&seconds) && (1..=REMEMBERED_COUNT_MAX).contains(&count);
+        self.input.require(is_valid, "IDMP settings of a stream")?;
+        self.part(Part::Deduplication { seconds, count })?;
         self.repeat(|reader| {
-            reader.input.skip_string()?;
-            reader.repeat(|reader| Ok(reader.input.skip_string().and_then(|()| reader.input.skip_lengths(2))?))
+            let producer = reader.input.string_or_length()?;
+            reader.repeat(|reader| match (&producer, reader.input.string_or_length()?, reader.id()?) {
+                (Ok(producer), Ok(message), id) => reader.part(Part::Remembered { producer, message: &message, id }),
+                // No request can repeat a name that is too long to be read.
+                _ => Ok(()),
+            })
         })?;
+        // Two counters for `XINFO`.
         Ok(self.input.skip_lengths(2)?)
     }
 

@@ -20,6 +20,9 @@ const SAMPLES: &[(&[u8], &str)] = &[
     (b"\x16\x01\x09\x01a\x01b", "a=b@9"),
     (b"\x18\x05\0\0\0\0\0\0\0\x02\x02\x01a\x01b\x00\x01c\x01d", "a=b@6 c=d"),
     (b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x00\x02\x01\x05\x01a\x00", "a value of the module type ReJSON-RL"),
+    (b"\x1d\x00\x0d\x0d\0\0\0\x02\0\x81a\x02\x81b\x02\xff\x0e\x0e\0\0\0\x03\0\x09\x01\x07\x01\x81x\x02\xff", "a=7 b=x"),
+    (b"\x1f\x01\x02\x01a\x01b\xc0\x07\x01x", "a=7 b=x"),
+    (b"\x1a\0\0\x05\0\0\0\0\0\x01\0\x09\x02\x01\x01p\x01\x01m\x05\0\x01\0", "end 9s*2 p/m=(5, 0)"),
     (b"\x1c\x01\x01\x00\x00\x03\x01x", "a value of the type array"),
     (
         b"\x0f\x01\x10\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01\x1d\x1d\0\0\0\x0a\0\x01\x01\x00\x01\x01\x01\x81a\x02\x00\x01\
@@ -49,6 +52,8 @@ fn read(mut file: &[u8]) -> Result<String, ReadError> {
             Part::StreamEnd { .. } => "end".to_owned(),
             Part::Group { name, .. } => text(name),
             Part::Consumer { name, pending, .. } => format!("{}:{}", text(name), pending.len()),
+            Part::Deduplication { seconds, count } => format!("{seconds}s*{count}"),
+            Part::Remembered { producer, message, id } => format!("{}/{}={id:?}", text(producer), text(message)),
             Part::Unsupported(what) => what.to_owned(),
         });
         Ok(())
@@ -65,6 +70,34 @@ fn old_and_foreign_encodings_are_read() {
     assert_eq!(read(&file("VALKEY080", of_valkey)).unwrap(), "a=b@9 c=d");
     let newer = read(&file("REDIS0099", of_valkey)).unwrap_err();
     assert_eq!(newer.to_string(), "at offset 9: RDB version 99 is not supported");
+}
+
+#[test]
+fn hashes_get_their_names_from_the_templates_of_their_file() {
+    let with_templates = |value: &[u8]| {
+        let templates = b"REDIS0015\xf2\x09\x02\x01a\x01b\xf2\x03\x01\x01c";
+        read(&[&templates[..], &value[..1], b"\x01k", &value[1..], &[END], &[0; 8]].concat())
+    };
+    let packed = |id| [&b"\x1e\x0e\x0e\0\0\0\x03\0"[..], &[id], b"\x01\x07\x01\x81x\x02\xff"].concat();
+    assert_eq!(with_templates(&packed(9)).unwrap(), "a=7 b=x");
+    assert_eq!(with_templates(b"\x20\x03\x01x").unwrap(), "c=x");
+    assert!(with_templates(&packed(3)).unwrap_err().to_string().ends_with("number of values of a hash"));
+    assert!(with_templates(&packed(4)).unwrap_err().to_string().ends_with("id of a hash template"));
+}
+
+#[test]
+fn only_newer_payloads_may_lack_a_checksum_or_have_an_unknown_type() {
+    let raw = |kind: u8, version: u8| [&[kind, 1, b'v', version, 0][..], &[0; 8]].concat();
+    let is_unsupported = |payload: &[u8]| {
+        let mut is_unsupported = false;
+        let read = Payload::new(payload)?.read::<ReadError>(&mut |part| {
+            is_unsupported = matches!(part, Part::Unsupported(_));
+            Ok(())
+        });
+        read.ok().map(|()| is_unsupported)
+    };
+    let results = [raw(0, 14), raw(0, 15), raw(0, 16), raw(40, 15), raw(40, 16)].map(|one| is_unsupported(&one));
+    assert_eq!(results, [None, Some(false), Some(false), None, Some(true)]);
 }
 
 #[test]

@@ -35,6 +35,15 @@ const HASH_LISTPACK_WITH_EARLIEST: u8 = 25;
 const STREAM_4: u8 = 26;
 const STREAM_5: u8 = 27;
 const ARRAY: u8 = 28;
+/// These four are hashes with a [template](super::template).
+const HASH_LISTPACK_WITH_TEMPLATE: u8 = 29;
+const HASH_LISTPACK_OF_TEMPLATE: u8 = 30;
+const HASH_WITH_TEMPLATE: u8 = 31;
+const HASH_OF_TEMPLATE: u8 = 32;
+
+pub(super) fn is_known(kind: u8, is_valkey: bool) -> bool {
+    kind <= if is_valkey { HASH_WITH_TTLS } else { HASH_OF_TEMPLATE }
+}
 
 /// What the elements of a packed string are.
 #[derive(Clone, Copy)]
@@ -103,6 +112,10 @@ impl<E: From<ReadError>> Reader<'_, E> {
             STREAM_4 => self.stream(4),
             STREAM_5 => self.stream(5),
             ARRAY => self.skip_array(),
+            HASH_LISTPACK_WITH_TEMPLATE => self.packed_hash_with_template(),
+            HASH_LISTPACK_OF_TEMPLATE => self.packed_hash_of_template(),
+            HASH_WITH_TEMPLATE => self.hash_with_template(),
+            HASH_OF_TEMPLATE => self.hash_of_template(),
             _ => Err(self.input.corrupt("type of a value").into()),
         }
     }

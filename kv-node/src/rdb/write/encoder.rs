@@ -51,6 +51,14 @@ impl<'a> Encoder<'a> {
         self.raw(&i64::try_from(time_ms).unwrap_or(i64::MAX).to_le_bytes())
     }
 
+    /// -1 stands for none.
+    pub(super) fn optional_time(&mut self, time_ms: Option<u64>) -> io::Result<()> {
+        match time_ms {
+            Some(time_ms) => self.time(time_ms),
+            None => self.raw(&(-1i64).to_le_bytes()),
+        }
+    }
+
     pub(super) fn checksum(&mut self) -> io::Result<()> {
         self.out.write_all(&self.sum.to_le_bytes())
     }

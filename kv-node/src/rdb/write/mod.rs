@@ -17,7 +17,7 @@ mod value;
 
 use std::io::{self, Write};
 
-use kv_store::{ReadView, Space, StoredValueRef};
+use kv_store::{ReadView, Space, StoredValueRef, StreamRef};
 
 use self::encoder::Encoder;
 use self::value::Encoding;
@@ -37,11 +37,15 @@ const VERSION_OF_FUNCTIONS: u16 = 10;
 /// Valkey's own versions begin here, and their files have another magic.
 const VERSION_OF_VALKEY: u16 = 80;
 
-/// The server that will load the data. They differ in field TTLs, and in a detail of listpacks.
+/// The server that will load the data. They differ in field TTLs, in the idempotency keys of
+/// streams, and in a detail of listpacks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Dialect {
+    /// Any release of Redis, so streams have no idempotency keys.
     #[default]
     Redis,
+    /// Redis 8.6 and later, or this server.
+    Redis8,
     Valkey,
 }
 
@@ -139,6 +143,11 @@ pub(crate) fn payload(stored: StoredValueRef<'_>, dialect: Dialect) -> io::Resul
     Ok(bytes)
 }
 
+/// Whether a value has idempotency keys or settings for them, which only [`Dialect::Redis8`] holds.
+pub(crate) fn has_deduplication(stored: StoredValueRef<'_>) -> bool {
+    StreamRef::of(Some(stored)).is_ok_and(|stream| stream.deduplication().is_some())
+}
+
 /// The version of a file that begins with these bytes.
 pub(crate) fn version_of(file: &[u8]) -> Option<u16> {
     let magic = std::str::from_utf8(file.get(..9)?).ok()?;
@@ -150,7 +159,8 @@ pub(crate) fn readers_of(version: u16) -> &'static str {
     match version {
         ..=9 => "Redis 4.0 and later, and Valkey",
         10..=11 => "Redis 7.0 and later, and Valkey",
-        12..VERSION_OF_VALKEY => "Redis 7.4 and later",
+        12 => "Redis 7.4 and later",
+        13..VERSION_OF_VALKEY => "Redis 8.6 and later",
         _ => "Valkey 9 and later",
     }
 }

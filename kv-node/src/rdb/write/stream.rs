@@ -1,21 +1,22 @@
-//! Streams, as Redis 7.0 has them.
+//! Streams, as Redis 7.0 has them, or with their producers as Redis 8.6 does.
 //!
 //! ```text
 //! stream   := count  (string(first id)  string(listpack))*  length  last id  first id
-//!             greatest removed id  entries added  count  group*
+//!             greatest removed id  entries added  count  group*  producers?
 //! listpack := count  0  count  field*  0  entry*
 //! entry    := flags  id minus the first  (value* | count  (field  value)*)  its number of items
 //! group    := name  last delivered id  entries read  count  (id  time  deliveries)*
-//!             count  (name  time seen  count  id*)*
+//!             count  (name  time seen  time active?  count  id*)*
+//! producers := seconds  most messages  count  (name  count  (message  id)*)*  added  repeated
 //! ```
 //!
-//! Redis 7.2 has added the time at which a consumer was last active. It is left out, so that Redis
-//! 7.0 can load streams.
+//! Redis 7.2 has added the time at which a consumer was last active. Only the form with producers
+//! has it, so that Redis 7.0 can load the other one.
 
 use std::io;
 use std::ops::RangeInclusive;
 
-use kv_store::{Group, StreamEntry, StreamId, StreamRef};
+use kv_store::{Group, IdempotencyKey, StreamEntry, StreamId, StreamRef};
 
 use super::Dialect;
 use super::encoder::Encoder;
@@ -31,6 +32,37 @@ const UNKNOWN: u64 = u64::MAX;
 const ALL: RangeInclusive<StreamId> = StreamId::ZERO..=StreamId::MAX;
 
 pub(super) fn write(out: &mut Encoder<'_>, stream: StreamRef<'_>, dialect: Dialect) -> io::Result<()> {
+    write_entries(out, stream, dialect)?;
+    stream.groups().try_for_each(|group| write_group(out, stream, group, false))
+}
+
+pub(super) fn write_with_producers(out: &mut Encoder<'_>, stream: StreamRef<'_>) -> io::Result<()> {
+    write_entries(out, stream, Dialect::Redis8)?;
+    stream.groups().try_for_each(|group| write_group(out, stream, group, true))?;
+    let settings = stream.deduplication().unwrap_or_default();
+    out.lengths([settings.seconds, settings.count, producers(stream).count() as u64])?;
+    for keys in producers(stream) {
+        out.string(keys[0].0.producer)?;
+        out.length(keys.len() as u64)?;
+        for (once, id) in keys {
+            out.string(once.message)?;
+            out.lengths([id.ms, id.sequence])?;
+        }
+    }
+    out.lengths([settings.added_count, settings.repeated_count])
+}
+
+/// The idempotency keys of each producer, the oldest first.
+fn producers(stream: StreamRef<'_>) -> impl Iterator<Item = Vec<(IdempotencyKey<'_>, StreamId)>> {
+    let mut left = stream.remembered().peekable();
+    std::iter::from_fn(move || {
+        let producer = left.peek()?.0.producer;
+        Some(std::iter::from_fn(|| left.next_if(|(once, _)| once.producer == producer)).collect())
+    })
+}
+
+/// Writes all that comes before the first group.
+fn write_entries(out: &mut Encoder<'_>, stream: StreamRef<'_>, dialect: Dialect) -> io::Result<()> {
     out.length(nodes(stream).count() as u64)?;
     for entries in nodes(stream) {
         out.string(&id_bytes(entries[0].id))?;
@@ -40,8 +72,7 @@ pub(super) fn write(out: &mut Encoder<'_>, stream: StreamRef<'_>, dialect: Diale
     for id in [stream.last_id(), stream.first_id(), stream.greatest_removed()] {
         out.lengths([id.ms, id.sequence])?;
     }
-    out.lengths([stream.added_count(), stream.groups().count() as u64])?;
-    stream.groups().try_for_each(|group| write_group(out, stream, group))
+    out.lengths([stream.added_count(), stream.groups().count() as u64])
 }
 
 /// The entries of each listpack.
@@ -86,7 +117,12 @@ fn listpack(entries: &[StreamEntry<'_>], dialect: Dialect) -> Vec<u8> {
     pack.finish()
 }
 
-fn write_group(out: &mut Encoder<'_>, stream: StreamRef<'_>, group: Group<'_>) -> io::Result<()> {
+fn write_group(
+    out: &mut Encoder<'_>,
+    stream: StreamRef<'_>,
+    group: Group<'_>,
+    has_active_times: bool,
+) -> io::Result<()> {
     out.string(group.name)?;
     out.lengths([group.last_delivered.ms, group.last_delivered.sequence, group.read_count.unwrap_or(UNKNOWN)])?;
     out.length(stream.pending_count(group.name, None))?;
@@ -99,6 +135,9 @@ fn write_group(out: &mut Encoder<'_>, stream: StreamRef<'_>, group: Group<'_>) -
     for consumer in stream.consumers(group.name) {
         out.string(consumer.name)?;
         out.time(consumer.seen_ms)?;
+        if has_active_times {
+            out.optional_time(consumer.active_ms)?;
+        }
         out.length(stream.pending_count(group.name, Some(consumer.name)))?;
         stream.pending_of(group.name, consumer.name, ALL).try_for_each(|pending| out.raw(&id_bytes(pending.id)))?;
     }

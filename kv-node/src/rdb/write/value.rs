@@ -6,7 +6,7 @@ use std::io;
 use kv_store::{HashRef, Kind, ListRef, SetRef, SortedSetRef, StoredValueRef, StreamRef};
 
 use super::encoder::Encoder;
-use super::{Dialect, VERSION_OF_VALKEY, stream};
+use super::{Dialect, VERSION_OF_VALKEY, has_deduplication, stream};
 
 const CHECKED: &str = "the encoding was chosen by the type";
 
@@ -21,6 +21,7 @@ pub(super) enum Encoding {
     Stream = 19,
     ValkeyHashWithTtls = 22,
     RedisHashWithTtls = 24,
+    StreamWithProducers = 26,
 }
 
 impl Encoding {
@@ -30,9 +31,10 @@ impl Encoding {
             (Kind::List, _) => Encoding::List,
             (Kind::Set, _) => Encoding::Set,
             (Kind::SortedSet, _) => Encoding::SortedSet,
+            (Kind::Stream, Dialect::Redis8) if has_deduplication(stored) => Encoding::StreamWithProducers,
             (Kind::Stream, _) => Encoding::Stream,
             (Kind::Hash, _) if first_field_expiry_ms(stored).is_none() => Encoding::Hash,
-            (Kind::Hash, Dialect::Redis) => Encoding::RedisHashWithTtls,
+            (Kind::Hash, Dialect::Redis | Dialect::Redis8) => Encoding::RedisHashWithTtls,
             (Kind::Hash, Dialect::Valkey) => Encoding::ValkeyHashWithTtls,
             (other, _) => return Err(io::Error::other(format!("RDB has no encoding for the type {other:?}"))),
         })
@@ -45,6 +47,7 @@ impl Encoding {
             Encoding::SortedSet => 8,
             Encoding::Stream => 10,
             Encoding::RedisHashWithTtls => 12,
+            Encoding::StreamWithProducers => 13,
             Encoding::ValkeyHashWithTtls => VERSION_OF_VALKEY,
         }
     }
@@ -67,6 +70,7 @@ impl Encoding {
             Encoding::RedisHashWithTtls => redis_hash_with_ttls(out, stored),
             Encoding::ValkeyHashWithTtls => valkey_hash_with_ttls(out, stored),
             Encoding::Stream => stream::write(out, StreamRef::of(present).expect(CHECKED), dialect),
+            Encoding::StreamWithProducers => stream::write_with_producers(out, StreamRef::of(present).expect(CHECKED)),
         }
     }
 }
@@ -110,9 +114,6 @@ fn valkey_hash_with_ttls(out: &mut Encoder<'_>, stored: StoredValueRef<'_>) -> i
     let hash = HashRef::of(Some(stored)).expect(CHECKED);
     counted(out, hash.iter(), |out, (name, value)| {
         field(out, (name, value))?;
-        match expiry_ms_of(hash, name) {
-            Some(deadline_ms) => out.time(deadline_ms),
-            None => out.raw(&(-1i64).to_le_bytes()),
-        }
+        out.optional_time(expiry_ms_of(hash, name))
     })
 }

@@ -17,7 +17,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use kv_repl::{Tail, TailError};
-use kv_store::Index;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
@@ -155,8 +154,8 @@ impl<'a> Link<'a> {
     async fn send(&self, output: &mut (impl AsyncWrite + Unpin)) -> Result<(), Lost> {
         let Handshake { dialect, is_functions_only, is_rdb_only, knows_end_mark, .. } = self.handshake;
         let (view, index) = self.tail.take_with_state().map(|(_, state, index)| (state.view(), index))?;
-        let snapshot = Snapshot { view, dialect, has_keys: !is_functions_only };
-        self.attached.expect(0, index);
+        let view = Large::new(view);
+        let snapshot = Snapshot { view: view.clone(), dialect, has_keys: !is_functions_only };
         if self.acknowledges {
             self.write(output, format!("+FULLRESYNC {} 0\r\n", random_id()).as_bytes()).await?;
         }
@@ -164,11 +163,12 @@ impl<'a> Link<'a> {
         if is_rdb_only {
             return Ok(output.shutdown().await?);
         }
+        let translator = Large::new(spawn_blocking(move || Translator::new(&view, index, dialect)).await?);
         // A replica finds the mark only at the end of what it has read, so nothing may follow yet.
         if knows_end_mark {
             self.loaded.notified().await;
         }
-        self.send_changes(output, index).await
+        self.send_changes(output, translator).await
     }
 
     async fn send_file(&self, output: &mut (impl AsyncWrite + Unpin), snapshot: Snapshot) -> Result<(), Lost> {
@@ -189,8 +189,11 @@ impl<'a> Link<'a> {
         Ok(())
     }
 
-    async fn send_changes(&self, output: &mut (impl AsyncWrite + Unpin), index: Index) -> Result<(), Lost> {
-        let mut translator = Large::new(Translator::new(index, self.handshake.dialect));
+    async fn send_changes(
+        &self,
+        output: &mut (impl AsyncWrite + Unpin),
+        mut translator: Large<Translator>,
+    ) -> Result<(), Lost> {
         let (mut offset, mut ask) = (0, interval(ASK_INTERVAL));
         ask.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
