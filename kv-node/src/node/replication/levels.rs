@@ -62,6 +62,8 @@ pub(crate) enum Feature {
     Redis8Notifications,
     /// Forms of commands that release 0.1.3 takes for syntax errors, although it has their ops.
     NewerForms,
+    /// The idempotency keys of streams in imports, and the commands for them.
+    PortableIdempotency,
 }
 
 impl Feature {
@@ -74,6 +76,7 @@ impl Feature {
             Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
             Feature::DatabaseRules => 6,
             Feature::Redis8Notifications | Feature::NewerForms => 6,
+            Feature::PortableIdempotency => 6,
         }
     }
 
