@@ -5,6 +5,7 @@ mod encrypted;
 mod habits;
 mod libraries;
 mod password;
+mod primary;
 mod protected;
 mod renewal;
 mod rights;

@@ -5,8 +5,8 @@ use super::import;
 use super::importer::Importer;
 use super::server::Redis;
 use super::{connect, one_node};
-use crate::cluster::eventually;
 use crate::cluster::resp::several;
+use crate::cluster::{Cluster, Setup, eventually};
 use crate::shards::Sharded;
 
 /// Waits until `b` and `a`, which are in the first and the second shard, have this value.
@@ -40,6 +40,21 @@ fn the_keys_of_one_redis_are_divided_among_the_shards() {
     importer.await_text("following");
     source.ask("RENAME a b");
     importer.await_text("its keys are in several slots");
+}
+
+#[test]
+fn an_import_follows_the_leader_of_nodes_that_all_report_as_primary() {
+    let source = Cluster::start_with(Setup { arguments: vec!["--report-as-primary".into()], ..Setup::default() });
+    let cluster = Sharded::start(&[1, 1]);
+    source.await_databases(&[1, 2, 3]);
+    let leader = source.leader();
+    let [of_follower, of_leader] = [leader % 3 + 1, leader].map(|id| format!("redis://{}", source.address(id)));
+    let mut importer = Importer::start(&cluster.address(0, 0), &["--from", &of_follower, "--from", &of_leader]);
+    importer.await_text("following");
+    let info = connect(&source, leader).ask("INFO replication").text().expect("a text");
+    assert!(info.contains("redis_replicas:1"), "{info}");
+    connect(&source, leader).ask("MSET a kv b kv");
+    await_value(&cluster, "kv");
 }
 
 #[test]

@@ -75,6 +75,10 @@ tls:
 # Behave as programs written for Redis expect: kv-node serve --drop-in.
 dropIn: true
 
+# Every node reports itself as a primary, for clients of the Service that refuse a replica, such as Valkey GLIDE:
+# kv-node serve --report-as-primary. Not with `shards`.
+reportAsPrimary: false
+
 # A port for clients that are configured for Redis Sentinel. Not with `shards`.
 sentinel:
   enabled: false

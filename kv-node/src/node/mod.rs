@@ -290,6 +290,12 @@ impl Node {
         }
     }
 
+    /// Whether `INFO`, `ROLE` and `HELLO` describe a primary without replicas. The leader lists no
+    /// followers then, because each of them would deny being its replica.
+    pub(crate) fn reports_as_primary(&self) -> bool {
+        self.options.reports_as_primary && self.mode() == "standalone"
+    }
+
     /// This node's Raft cluster, as if it had all slots.
     pub(crate) fn whole_shard(&self) -> Shard {
         Shard::whole(&self.backend.status(), self.client_address(), &self.about.peer_address)

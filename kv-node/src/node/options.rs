@@ -68,6 +68,9 @@ pub struct NodeOptions {
     pub disconnects_when_unavailable: bool,
     /// Whether `CLUSTER` fails as on a standalone Redis, unless followers redirect clients.
     pub hides_cluster: bool,
+    /// Whether `INFO`, `ROLE` and `HELLO` describe the node as a primary without replicas, whatever
+    /// its role. Ignored with [`FollowerMode::Redirect`]: cluster clients need the true roles.
+    pub reports_as_primary: bool,
     /// Set if the node belongs to one shard of several.
     pub(crate) shard: Option<ShardOptions>,
     /// Whether commands that change data, settings or members are refused.
@@ -133,6 +136,7 @@ impl Default for NodeOptions {
             announces_redis: false,
             disconnects_when_unavailable: false,
             hides_cluster: false,
+            reports_as_primary: false,
             shard: None,
             is_read_only: false,
             has_fixed_users: false,

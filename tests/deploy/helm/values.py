@@ -35,6 +35,7 @@ DETAILS = {
     "replicas": [3, 1, 7],
     "shards": [0, 2],
     "dropIn": [True, False],
+    "reportAsPrimary": [False, True],
     "memory": ["2Gi", "512Mi"],
     "maxmemory": ["", 0, "100mb"],
     "maxmemoryPolicy": ["noeviction", "allkeys-lru"],
@@ -65,6 +66,8 @@ REFUSED = [
     ("replica=3", "replica"),
     ("shards=17", "shards"),
     ("shards=2,sentinel.enabled=true", "only one of"),
+    ("shards=2,reportAsPrimary=true", "true roles"),
+    ("settings.follower-mode=redirect,reportAsPrimary=true", "true roles"),
     ("memory=2G", "memory"),
     ("memory=256Mi", "at least 512Mi"),
     ("sentinel.port=7001", "sentinel"),
@@ -108,7 +111,7 @@ def install_custom_resources(api):
 
 
 def is_allowed(values):
-    return not (values.get("shards") and values.get("sentinel"))
+    return not (values.get("shards") and (values.get("sentinel") or values.get("reportAsPrimary")))
 
 
 def pairwise():
@@ -198,6 +201,7 @@ def check_combinations(release, combinations):
             variables = variables_of(nodes["spec"]["template"]["spec"]["containers"][0], last, lambda _, name: data[name])
             done = subprocess.run([BINARY, "config", "print"], env=variables, capture_output=True, text=True)
             assert done.returncode == 0, f"{done.stderr}\nvalues: {json.dumps(values)}"
+            assert ("report-as-primary = true" in done.stdout) == values["reportAsPrimary"], done.stdout
             unknown = [name for name in variables if name.startswith("KV_") and name not in done.stdout]
             assert set(unknown) <= {"KV_ADDR", "KV_LOG", "KV_TLS_AUTHORITY", "KV_TLS_CERT", "KV_TLS_KEY"}, unknown
     return f"{count} combinations"

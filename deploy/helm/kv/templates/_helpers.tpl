@@ -239,6 +239,8 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- fail "restore.from: /archive needs archive.existingClaim" -}}
 {{- else if and $v.shards $v.sentinel.enabled -}}
 {{- fail "set only one of shards and sentinel.enabled: a sharded cluster needs Redis Cluster clients" -}}
+{{- else if and $v.reportAsPrimary (or $v.shards (eq (get $v.settings "follower-mode" | toString) "redirect")) -}}
+{{- fail "reportAsPrimary cannot be used with shards or follower-mode redirect: Redis Cluster clients need the true roles" -}}
 {{- else if and $v.shards $unsharded -}}
 {{- fail "shards: an unsharded release cannot become sharded. Install another release, and copy the keys" -}}
 {{- else if and (not $v.shards) $sharded -}}

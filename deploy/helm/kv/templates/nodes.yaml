@@ -98,6 +98,9 @@ spec:
             - {name: KV_MAX_MEMORY, value: {{ toString .Values.maxmemory | default (printf "%dmb" (div (include "kv.memoryMi" .) 2)) | quote }}}
             - {name: KV_MAXMEMORY_POLICY, value: {{ .Values.maxmemoryPolicy }}}
             - {name: KV_DROP_IN, value: {{ quote .Values.dropIn }}}
+            {{- if .Values.reportAsPrimary }}
+            - {name: KV_REPORT_AS_PRIMARY, value: "true"}
+            {{- end }}
             {{- if .Values.tls.enabled }}
             {{- range list "PEER" "CLIENT" }}
             - {name: KV_{{ . }}_CERT, value: /run/secrets/kv-tls/tls.crt}

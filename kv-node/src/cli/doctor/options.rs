@@ -17,6 +17,9 @@ pub(super) fn check(args: &ServeArgs) -> Vec<Finding> {
     if let Err(found) = crate::cli::serve::shard::options(args.shard.as_ref(), &args.peers, &args.dir) {
         findings.push(Finding::problem(CHECK, found, "correct --shard and --shard-peers: see docs/sharding.md"));
     }
+    if let Err(found) = args.check_reported_role() {
+        findings.push(Finding::problem(CHECK, found, "remove --report-as-primary"));
+    }
     let unknown = unknown_variables();
     if !unknown.is_empty() {
         let found = format!("unknown environment variables are ignored: {}", unknown.join(" "));

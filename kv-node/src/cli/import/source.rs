@@ -101,7 +101,7 @@ impl Source {
     pub(super) fn find(&self) -> Result<(&Server, Client), Error> {
         let mut best = Err(Error::fatal("no --from"));
         for server in &self.servers {
-            let found = self.connect(server).and_then(|mut client| Ok((is_primary(&mut client)?, client)));
+            let found = self.connect(server).and_then(|mut client| Ok((self.leads(&mut client)?, client)));
             match found {
                 Ok((true, client)) => return Ok((server, client)),
                 found if best.is_err() => best = found.map(|(_, client)| (server, client)),
@@ -109,6 +109,16 @@ impl Source {
             }
         }
         best
+    }
+
+    /// Whether a server is the primary. A follower of kv may report itself as one.
+    fn leads(&self, client: &mut Client) -> Result<bool, Error> {
+        if self.refuses_kv.is_none()
+            && let Some(role) = field(client, "raft", "raft_role")?
+        {
+            return Ok(role == "leader");
+        }
+        is_primary(client)
     }
 
     pub(super) fn connect(&self, server: &Server) -> Result<Client, Error> {

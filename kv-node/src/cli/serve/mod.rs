@@ -152,6 +152,11 @@ pub(super) struct ServeArgs {
     /// quorum. For load balancers that check with PING
     #[arg(long)]
     strict_ping: bool,
+    /// Report this node as a primary in INFO, ROLE and HELLO, also while it is a follower. For
+    /// clients behind a load balancer that refuse a replica, such as Valkey GLIDE. Set it on all
+    /// nodes, and give clients one address. Not with --shard or --follower-mode redirect
+    #[arg(long)]
+    report_as_primary: bool,
     /// Maximum number of client connections; fewer if the open file limit is too low
     #[arg(long, value_name = "COUNT", default_value_t = CLIENTS_COUNT_MAX as u32, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) max_clients: u32,
@@ -240,6 +245,8 @@ enum ServeError {
     UnixSocket(String),
     #[error("{0}")]
     Shard(String),
+    #[error("{0}; remove --report-as-primary")]
+    ReportAsPrimary(String),
     #[error("cannot create the directory {}: {source}; choose another with --dir", path.display())]
     Directory { path: PathBuf, source: std::io::Error },
     #[error("cannot listen on {address}: {source}; stop the process that uses the address, or set another {option}")]
@@ -527,7 +534,20 @@ impl ServeArgs {
         self.checkpoint_log_bytes.max(bytes).saturating_mul(3)
     }
 
+    /// Fails if the node would hide its role from Redis Cluster clients. clap cannot check this: it
+    /// also sees a conflict in `KV_REPORT_AS_PRIMARY=false`.
+    pub(super) fn check_reported_role(&self) -> Result<(), String> {
+        let other = match self.follower_mode {
+            _ if !self.report_as_primary => return Ok(()),
+            _ if self.shard.is_some() => "--shard",
+            FollowerMode::Redirect => "--follower-mode redirect",
+            FollowerMode::Forward => return Ok(()),
+        };
+        Err(format!("--report-as-primary cannot be used with {other}: Redis Cluster clients need the true roles"))
+    }
+
     fn node_options(&self) -> Result<NodeOptions, ServeError> {
+        self.check_reported_role().map_err(ServeError::ReportAsPrimary)?;
         let [parks_pops, announces_redis, lists_all_clients, disconnects_when_unavailable, hides_cluster] =
             self.drop_in.parts();
         let shard = shard::options(self.shard.as_ref(), &self.peers, &self.dir).map_err(ServeError::Shard)?;
@@ -548,6 +568,7 @@ impl ServeArgs {
             lists_all_clients,
             disconnects_when_unavailable,
             hides_cluster,
+            reports_as_primary: self.report_as_primary,
             is_read_only: false,
             has_fixed_users: false,
             sentinel_port: None,

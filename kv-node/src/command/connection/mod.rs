@@ -212,7 +212,9 @@ fn hello(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError>
 
 /// The reply to `HELLO`. Some clients read it by position, so fields may only be added at the end.
 fn greeting(client: &Client) -> Frame {
-    let role = if client.node.backend.status().role == Role::Leader { "master" } else { "replica" };
+    let reports_as_primary = client.node.reports_as_primary() && !client.connection.is_sentinel();
+    let is_primary = reports_as_primary || client.node.backend.status().role == Role::Leader;
+    let role = if is_primary { "master" } else { "replica" };
     Frame::map([
         ("server", Frame::text(if client.node.options.announces_redis { "redis" } else { SERVER_NAME })),
         ("version", Frame::text(REDIS_VERSION)),

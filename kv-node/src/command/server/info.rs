@@ -248,7 +248,10 @@ fn stats(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
 /// lag in seconds is 0.
 fn replication(text: &mut Vec<u8>, Facts { node, status, .. }: &Facts<'_>) {
     let followers: Vec<_> = status.peers.iter().filter(|peer| peer.connected).collect();
-    if status.role == Role::Leader {
+    if node.reports_as_primary() {
+        field(text, "role", "master");
+        field(text, "connected_slaves", 0);
+    } else if status.role == Role::Leader {
         field(text, "role", "master");
         field(text, "connected_slaves", followers.len());
         for (number, peer) in followers.iter().enumerate() {

@@ -194,13 +194,18 @@ fn describe(node: &Node) -> Frame {
         let peer = status.peers.iter().find(|peer| peer.id == id);
         split_address(peer.and_then(|peer| peer.client_address.as_deref()).unwrap_or_default())
     };
+    let primary = |replicas| {
+        Frame::Array(vec![Frame::text("master"), Frame::count(status.committed.get()), Frame::Array(replicas)])
+    };
+    if node.reports_as_primary() {
+        return primary(Vec::new());
+    }
     if status.role == Role::Leader {
         let followers = status.peers.iter().filter_map(|peer| Some((peer.id, peer.durable?))).map(|(id, durable)| {
             let (host, port) = address(id);
             Frame::Array(vec![Frame::text(host), Frame::text(port.to_string()), Frame::text(durable.to_string())])
         });
-        let followers = Frame::Array(followers.collect());
-        return Frame::Array(vec![Frame::text("master"), Frame::count(status.committed.get()), followers]);
+        return primary(followers.collect());
     }
     let (host, port) = status.leader.map(address).unwrap_or_default();
     let link = match status.leader {
