@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, PATIENCE, Setup, eventually, free_port, require, run_kv_node};
+use crate::cluster::resp::Connection;
+use crate::cluster::{Cluster, Setup, eventually, free_port, require, run_kv_node};
 
 struct Haproxy(Child, u16);
 
@@ -14,7 +16,6 @@ impl Haproxy {
     fn start(cluster: &Cluster) -> Haproxy {
         let (port, path) = (free_port(), cluster.dir(0).with_file_name("haproxy.cfg"));
         let mut config = super::read("haproxy/haproxy.cfg").replace(":6379", &format!(":{port}"));
-        config = config.replace("inter 1s", "inter 100ms");
         for id in 1..=3 {
             config = config.replace(&format!("10.0.0.{id}:7001"), &cluster.address(id));
         }
@@ -27,12 +28,26 @@ impl Haproxy {
         )
     }
 
+    /// A new connection and the status of the node that it reaches, if any.
+    fn connect(&self) -> Option<(Connection, Value)> {
+        let mut connection = Connection::open(&format!("127.0.0.1:{}", self.1)).ok()?;
+        connection.try_ask("AUTH secret").ok()?;
+        let status = connection.try_ask("KV.STATUS").ok()?.text()?;
+        Some((connection, serde_json::from_str(&status).ok()?))
+    }
+
     /// The node that a new connection reaches, if any.
     fn reached(&self) -> Option<u64> {
-        let client = redis::Client::open(format!("redis://:secret@127.0.0.1:{}/", self.1)).expect("an address");
-        let status: String =
-            redis::cmd("KV.STATUS").query(&mut client.get_connection_with_timeout(PATIENCE).ok()?).ok()?;
-        serde_json::from_str::<Value>(&status).expect("JSON")["id"].as_u64()
+        self.connect()?.1["id"].as_u64()
+    }
+
+    /// A new connection to a node with this value in a field of its status, and that node's id.
+    fn connect_where(&self, field: &str, value: impl Into<Value>) -> (Connection, usize) {
+        let value = value.into();
+        let (connection, status) = eventually(&format!("a node whose {field} is {value}"), || {
+            self.connect().filter(|(_, status)| status[field] == value).ok_or("it is another node")
+        });
+        (connection, status["id"].as_u64().expect("an id") as usize)
     }
 
     /// Waits until new connections go to exactly these nodes. `None` is a refused connection.
@@ -50,13 +65,79 @@ impl Drop for Haproxy {
     }
 }
 
+/// Writes the password of [`Haproxy`] to a file, and returns the option that names it.
+fn password_option(cluster: &Cluster) -> String {
+    let path = cluster.dir(0).with_file_name("password");
+    fs::write(&path, "secret").expect("written");
+    format!("--password-file={}", path.display())
+}
+
+/// The word that follows the name of a setting in the configuration.
+fn setting(name: &str) -> String {
+    let config = super::read("haproxy/haproxy.cfg");
+    let mut lines = config.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let (_, rest) = lines.find_map(|line| line.split_once(&format!(" {name} "))).expect("it is set");
+    rest.split(' ').next().expect("a value").to_owned()
+}
+
+fn duration(name: &str) -> Duration {
+    let value = setting(name);
+    match value.strip_suffix("ms") {
+        Some(count) => Duration::from_millis(count.parse().expect("milliseconds")),
+        None => Duration::from_secs(value.trim_end_matches('s').parse().expect("seconds")),
+    }
+}
+
+/// HAProxy waits for one interval after each check, and gives up a node after `fall` failures.
+#[test]
+fn the_checks_outlast_an_election_and_find_a_frozen_node_within_four_seconds() {
+    let interval = duration("inter");
+    let failures_count: u32 = setting("fall").parse().expect("a number");
+    let frozen_max = failures_count * (interval + duration("timeout check"));
+    assert!(frozen_max < Duration::from_secs(4), "clients stay on a frozen node for {frozen_max:?}");
+    let tolerated = (failures_count - 1) * interval;
+    assert!(tolerated >= Duration::from_secs(1), "an election of {tolerated:?} closes connections");
+    let refusing_max = failures_count * interval;
+    assert!(refusing_max < Duration::from_secs(2), "a node disconnects its clients before HAProxy avoids it");
+}
+
+#[test]
+fn a_failover_closes_only_the_connections_to_the_old_leader() {
+    require(&["haproxy"]);
+    let mut cluster = Cluster::prepare(Setup { fast_failover: true, ..Setup::default() });
+    let password = password_option(&cluster);
+    let options = [&password, "--drop-in", "--strict-ping", "--report-as-primary"];
+    (1..=3).for_each(|id| cluster.run_with(id, &options));
+    let proxy = Haproxy::start(&cluster);
+    for fault in ["freeze", "kill", "stop"] {
+        // A busy machine can stall the other nodes too, so one clean failover is enough.
+        eventually(&format!("a failover after a {fault}"), || {
+            proxy.expect_routes(&[Some(1), Some(2), Some(3)]);
+            let (to_leader, leader) = proxy.connect_where("role", "leader");
+            let others: Vec<u64> = (1..=3).filter(|id| *id != leader as u64).collect();
+            let mut kept: Vec<Connection> = others.iter().map(|id| proxy.connect_where("id", *id).0).collect();
+            match fault {
+                "freeze" => cluster.pause(leader),
+                "kill" => cluster.kill(leader),
+                _ => cluster.stop(leader),
+            }
+            assert_eq!(to_leader.await_end(), 0);
+            proxy.expect_routes(&[Some(others[0]), Some(others[1])]);
+            let has_kept_all = kept.iter_mut().all(|one| one.try_ask("INCR n").is_ok_and(|reply| !reply.is_error()));
+            match fault {
+                "freeze" => cluster.resume(leader),
+                _ => cluster.run_with(leader, &options),
+            }
+            if has_kept_all { Ok(()) } else { Err("a connection to another node has failed") }
+        });
+    }
+}
+
 #[test]
 fn haproxy_avoids_removed_nodes_and_those_without_a_quorum() {
     require(&["haproxy"]);
     let mut cluster = Cluster::prepare(Setup::default());
-    let password = cluster.dir(0).with_file_name("password");
-    fs::write(&password, "secret").expect("written");
-    let password = format!("--password-file={}", password.display());
+    let password = password_option(&cluster);
     cluster.run_with(1, &[&password, "--strict-ping"]);
     cluster.run_with(2, &[&password, "--strict-ping"]);
     // A removed node needs no setting.
