@@ -53,6 +53,7 @@ BACKLOG = {
     "sidekiq": (["LLEN queue:default"], ["ZCARD retry"]),
     "celery": (["LLEN celery"], ["HLEN unacked"]),
     "rq": (["LLEN rq:queue:default"], ["LLEN rq:queue:default:intermediate", "ZCARD rq:wip:default"]),
+    "arq": (["ZCARD arq:queue"], []),
 }
 
 
@@ -76,6 +77,7 @@ class Clients:
             "role": role, "ports": ports if self.target.master_name else [ports[number % len(ports)]],
             "master_name": self.target.master_name, "tally": str(self.place),
             "jobs": self.arguments.jobs, "concurrency": self.arguments.concurrency, "pause": self.arguments.pause,
+            "defaults": self.arguments.defaults,
         }
         environment = dict(os.environ, LOAD=json.dumps(settings), PYTHONDONTWRITEBYTECODE="1")
         return targets.start(self.stack, self.place, f"{role}{number}", self.command, env=environment)
@@ -105,6 +107,8 @@ def command_of(framework):
         return ["node", shutil.copy(LOAD / "bullmq_load.mjs", run.install_node())]
     if framework in ("celery", "rq"):
         return [run.install_python(run.HERE / "python" / "requirements.txt"), LOAD / f"{framework}_load.py"]
+    if framework == "arq":
+        return [run.install_python(run.HERE / "python" / "arq_jobs.txt"), LOAD / "arq_load.py"]
     return ["ruby", LOAD / "sidekiq_load.rb"]
 
 
@@ -181,6 +185,7 @@ def parse_arguments():
     add("--down-after-ms", type=int, default=2000, help="sentinel: the failure timeout (default: %(default)s)")
     add("--dir", help="where to put data and logs (default: the temporary directory)")
     add("--keep", action="store_true", help="keep the tally and the clients' logs")
+    parser.set_defaults(defaults=False)
     arguments = parser.parse_args()
     if arguments.target == "single" and arguments.kill_every:
         parser.error("a single server cannot fail over")

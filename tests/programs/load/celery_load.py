@@ -15,15 +15,17 @@ TALLY = {name: open(f"{LOAD['tally']}/{name}", "ab", buffering=0) for name in ["
 
 scheme = "sentinel" if LOAD["master_name"] else "redis"
 app = Celery("load", broker=";".join(f"{scheme}://127.0.0.1:{port}" for port in LOAD["ports"]))
-app.conf.update(
-    task_acks_late=True,
-    broker_pool_limit=LOAD["concurrency"],
-    # One child process runs the tasks, and the rest of the concurrency is prefetched.
-    worker_concurrency=1,
-    worker_prefetch_multiplier=LOAD["concurrency"],
+app.conf.broker_transport_options = {"master_name": LOAD["master_name"]}
+if not LOAD["defaults"]:
+    app.conf.update(
+        task_acks_late=True,
+        broker_pool_limit=LOAD["concurrency"],
+        # One child process runs the tasks, and the rest of the concurrency is prefetched.
+        worker_concurrency=1,
+        worker_prefetch_multiplier=LOAD["concurrency"],
+    )
     # By default an unacknowledged task is redelivered after an hour.
-    broker_transport_options={"visibility_timeout": 30, "master_name": LOAD["master_name"]},
-)
+    app.conf.broker_transport_options["visibility_timeout"] = 30
 
 
 def tally(name, id):
@@ -54,7 +56,8 @@ def enqueue(_number):
 
 
 if LOAD["role"] == "worker":
-    app.worker_main(["worker", "--hostname", f"{os.getpid()}@%h", "--without-mingle", "--without-gossip", "--without-heartbeat"])
+    options = [] if LOAD["defaults"] else ["--without-mingle", "--without-gossip", "--without-heartbeat"]
+    app.worker_main(["worker", "--hostname", f"{os.getpid()}@%h", *options])
 else:
     with ThreadPoolExecutor(LOAD["concurrency"]) as threads:
         list(threads.map(enqueue, range(LOAD["jobs"])))

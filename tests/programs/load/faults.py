@@ -2,11 +2,12 @@
 
 import os
 import pathlib
+import signal
 import subprocess
 import time
 
 from cluster import Cluster, free_port
-from load.targets import ask, kill, start_redis, wait_until
+from load.targets import ask, kill, start, start_redis, wait_until
 from relay import Relay
 
 
@@ -39,6 +40,17 @@ class FaultyCluster(Cluster):
         self.restart()
         return began
 
+    def freeze(self, node):
+        """Its connections stay open, and the kernel accepts new ones."""
+        began = time.time()
+        self.processes[node].send_signal(signal.SIGSTOP)
+        time.sleep(self.seconds)
+        self.processes[node].send_signal(signal.SIGCONT)
+        return began
+
+    def disconnect(self):
+        return disconnect_clients(self.ports.values(), self.seconds)
+
     def cut(self, *nodes):
         began, links = time.time(), [link for ends, link in self.links.items() if set(ends) & set(nodes)]
         for link in links:
@@ -68,15 +80,38 @@ class FaultyCluster(Cluster):
 
 
 class RestartedRedis:
-    """One Redis that syncs each write, to tell what a library does by itself. Its only fault is a restart."""
+    """One Redis that syncs each write, to tell what a library does by itself. It is down in place of a quorum."""
 
     def __init__(self, stack, place, seconds):
         self.seconds, self.port = seconds, free_port()
         self.start = lambda: start_redis(stack, "redis-server", place, self.port, ["--appendfsync", "always"])
         self.process = self.start()
 
+    def start_sentinel(self, stack, place):
+        """Returns the port of a Sentinel that monitors it as `mymaster`."""
+        port, config = free_port(), pathlib.Path(place, "sentinel.conf")
+        config.write_text(
+            f"bind 127.0.0.1\nport {port}\nsentinel monitor mymaster 127.0.0.1 {self.port} 1\n"
+            "sentinel down-after-milliseconds mymaster 2000\n"
+        )
+        start(stack, place, "sentinel", ["redis-server", config, "--sentinel"])
+        wait_until(lambda: ask(port, "PING") == "PONG", "the Sentinel does not answer")
+        return port
+
+    def disconnect(self):
+        return disconnect_clients([self.port], self.seconds)
+
     def cut(self, *_nodes):
         kill(self.process)
         time.sleep(self.seconds)
         self.process = self.start()
         return time.time()
+
+
+def disconnect_clients(ports, seconds):
+    """Closes the connections ten times a second. Libraries replace an idle one, so it must hit a command."""
+    for _ in range(10 * seconds):
+        for port in ports:
+            ask(port, "CLIENT KILL TYPE normal")
+        time.sleep(0.1)
+    return time.time()

@@ -10,7 +10,7 @@ from redis import Redis, RedisError, Sentinel
 from redis import retry as retry_of_redis
 from redis.backoff import ConstantBackoff
 from redis.sentinel import SentinelManagedConnection
-from rq import Queue, Retry, SimpleWorker
+from rq import Queue, Retry, SimpleWorker, Worker
 
 LOAD = json.loads(os.environ["LOAD"])
 TALLY = {name: open(f"{LOAD['tally']}/{name}", "ab", buffering=0) for name in ["ready", "confirmed", "ran"]}
@@ -32,6 +32,12 @@ class Rediscovering(SentinelManagedConnection):
         super().send_packed_command(*arguments, **options)
 
 
+def connect_with_defaults():
+    if LOAD["master_name"]:
+        return Sentinel([("127.0.0.1", port) for port in LOAD["ports"]]).master_for(LOAD["master_name"])
+    return Redis.from_url(f"redis://127.0.0.1:{LOAD['ports'][0]}")
+
+
 def connect():
     # A worker exits on a connection error, unless it is waiting for a job. So the library retries.
     retry = retry_of_redis.Retry(ConstantBackoff(0.2), 150)
@@ -46,7 +52,7 @@ def enqueue(queue):
     id = secrets.token_hex(8)
     try:
         # RQ counts a job that was fetched and never started as failed.
-        queue.enqueue("rq_load.job", id, retry=Retry(max=3), result_ttl=0)
+        queue.enqueue("rq_load.job", id, **{} if LOAD["defaults"] else {"retry": Retry(max=3), "result_ttl": 0})
         tally("confirmed", id)
         return True
     except RedisError as error:
@@ -54,10 +60,13 @@ def enqueue(queue):
 
 
 if __name__ == "__main__":
-    queue = Queue(connection=connect())
+    queue = Queue(connection=connect_with_defaults() if LOAD["defaults"] else connect())
     if LOAD["role"] == "worker":
-        # By default it looks for such jobs every ten minutes.
-        worker = SimpleWorker([queue], connection=queue.connection, maintenance_interval=10, worker_ttl=30)
+        if LOAD["defaults"]:
+            worker = Worker([queue], connection=queue.connection)
+        else:
+            # By default it looks for such jobs every ten minutes.
+            worker = SimpleWorker([queue], connection=queue.connection, maintenance_interval=10, worker_ttl=30)
         tally("ready", os.getpid())
         worker.work(logging_level="WARNING")
     else:
