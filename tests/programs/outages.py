@@ -3,7 +3,7 @@
 
     tests/programs/outages.py
     tests/programs/outages.py --route sentinel --framework celery --fault 'cut-off leader'
-    tests/programs/outages.py --defaults --route haproxy --route redis --fault 'no quorum'
+    tests/programs/outages.py --defaults --pause 0.2 --route haproxy --route redis --fault 'no quorum'
 
 All frameworks share one cluster, each with a producer and two workers. They reach it through the
 HAProxy configuration in deploy/, or by asking the nodes' Sentinel ports. It needs what run.py
@@ -121,6 +121,13 @@ def longest_pause(clients, since, until):
     return max(later - earlier for earlier, later in zip(times, times[1:]))
 
 
+def usual_faults(route, arguments):
+    if route.startswith("redis"):
+        return FAULTS_OF_REDIS
+    # Closed connections are no outage of the cluster. They show what a library does by itself.
+    return [fault for fault in FAULTS if arguments.defaults or fault != "closed connections"]
+
+
 def measure(route, place, arguments):
     """Returns the pause, the exits, and the lost and the repeated jobs, by fault and framework."""
     with contextlib.ExitStack() as stack:
@@ -134,7 +141,7 @@ def measure(route, place, arguments):
             frameworks[name] = Clients(stack, place / name, target, load)
         rounds, since = {}, 0
         with supervised(frameworks):
-            for fault in arguments.fault or (FAULTS_OF_REDIS if route.startswith("redis") else FAULTS):
+            for fault in arguments.fault or usual_faults(route, arguments):
                 exits = {name: clients.exits_count for name, clients in frameworks.items()}
                 quorum_at = FAULTS[fault](cluster)
                 time.sleep(RECOVERY_SECONDS)
@@ -184,7 +191,8 @@ def main():
                         help="default: the first two; the others lead to one Redis that is down as long as the quorum")
     parser.add_argument("--framework", action="append", choices=BACKLOG, help=f"default: {', '.join(TUNED)}")
     parser.add_argument("--defaults", action="store_true", help=f"run {', '.join(UNTUNED)} with their default settings")
-    parser.add_argument("--fault", action="append", choices=FAULTS, help="default: all")
+    parser.add_argument("--fault", action="append", choices=FAULTS,
+                        help="default: all, but closed connections only with --defaults or Redis")
     parser.add_argument("--pause", type=float, default=0.05, metavar="SECONDS",
                         help="the pause after each enqueue (default: %(default)s)")
     parser.add_argument("--server-options", default="--drop-in --strict-ping", help="default: %(default)s")
