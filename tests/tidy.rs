@@ -481,3 +481,13 @@ fn the_messages_in_the_manual_exist() {
         quoted.into_iter().filter(|quoted| !lines.iter().any(|line| has_message(line, quoted))).collect();
     assert!(unknown.is_empty(), "docs/troubleshooting.md quotes messages that no code has: {unknown:#?}");
 }
+
+/// Programs that use the crates do not inherit these settings, so tests must not depend on them.
+#[test]
+fn tests_have_the_assertions_of_a_default_debug_build() {
+    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).expect("the manifest");
+    let is_for_tests = |table: &&str| table.starts_with("profile.dev") || table.starts_with("profile.test");
+    for table in manifest.split("\n[").filter(is_for_tests) {
+        assert!(!table.contains("debug-assertions") && !table.contains("overflow-checks"), "[{table}");
+    }
+}

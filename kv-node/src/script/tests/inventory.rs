@@ -152,6 +152,25 @@ fn every_function_is_classified() {
     assert_eq!(reachable.symmetric_difference(&classified).collect::<Vec<_>>(), [] as [&&str; 0]);
 }
 
+/// A debug build of Lua checks each use of its stack, and aborts if there is no room.
+#[test]
+fn every_function_takes_more_arguments_than_a_frame_has_slots() {
+    let counted = COUNTED.iter().map(|(name, ..)| *name);
+    let names: BTreeSet<&str> =
+        [CONSTANT, ONE_PASS].into_iter().flat_map(str::split_whitespace).chain(counted).collect();
+    let mut echo = Echo::new(PATIENT);
+    for name in names {
+        let script = format!(
+            "{SETUP}
+             for _, first in ipairs {{ 1, 'b', many(1, 300), function() return unpack(many(true, 300)) end }} do
+                 for _, count in ipairs {{ 0, 19, 20, 21, 300 }} do pcall({name}, first, unpack(many(1, count))) end
+             end
+             return 1"
+        );
+        echo.check(&script, Frame::Integer(1));
+    }
+}
+
 #[test]
 fn heavy_no_call_of_a_function_exceeds_a_limit() {
     for (_, script, error) in COUNTED {

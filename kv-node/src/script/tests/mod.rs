@@ -220,6 +220,31 @@ fn every_byte_of_a_string_is_hashed() {
     }
 }
 
+/// A native function has 20 free slots, and a debug build of Lua aborts if it uses more.
+#[test]
+fn any_number_of_values_passes_through_a_protected_call() {
+    let calls = [
+        "pcall(unpack, all)",
+        "pcall(select, 1, unpack(all))",
+        "select(2, pcall(pcall, unpack, all))",
+        "xpcall(function() return unpack(all) end, error)",
+        "pcall(string.byte, ('a'):rep(#all), 1, -1)",
+        "pcall(cmsgpack.unpack, cmsgpack.pack(unpack(all)))",
+        "coroutine.resume(coroutine.create(function(...) return ... end), unpack(all))",
+        "coroutine.resume(coroutine.create(function() coroutine.yield(unpack(all)) end))",
+        "coroutine.wrap(function() return pcall(unpack, all) end)()",
+    ];
+    for count in (1..100).chain([1000, 7000]) {
+        // A new interpreter has a small stack, so some of these counts fill it exactly.
+        let mut echo = Echo::new(PATIENT);
+        let setup = format!("local all = {{}} for i = 1, {count} do all[i] = i end");
+        for call in calls {
+            echo.check(&format!("{setup} return #{{{call}}}"), Frame::Integer(count + 1));
+        }
+        echo.check(&format!("{setup} return unpack(all)"), Frame::Integer(1));
+    }
+}
+
 #[test]
 fn unpack_has_the_limits_of_redis() {
     let mut echo = Echo::new(PATIENT);
