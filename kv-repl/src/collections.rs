@@ -22,7 +22,9 @@
 //! while let Some(job) = orders.take(Duration::from_millis(10)).await? {
 //!     // `plan` makes writes into steps. The transaction is refused if the job was delivered again.
 //!     let (ack, ship) = (orders.plan().ack(&job)?, shipped.plan().insert(&job.value()?)?);
-//!     store.transact(&Transaction::new().step(&ack).step(&ship)).await?;
+//!     if !store.transact(&Transaction::new().step(&ack).step(&ship)).await?.is_done() {
+//!         println!("another worker has taken over job {:?}", job.id());
+//!     }
 //! }
 //! assert_eq!(shipped.all().await?, [7]);
 #![doc = include_str!("doc/store_end.md")]

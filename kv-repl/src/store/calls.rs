@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::{
-    Condition, Expiry, Kind, Op, Outcome, Page, ReadView, Store, StoredValue, Transaction, TransactionOutcome, Version,
-    end_of_prefix,
+    Condition, Expiry, Kind, Op, Outcome, Page, ReadView, Store, StoreId, StoredValue, Transaction, TransactionOutcome,
+    Version, end_of_prefix,
 };
 
 use super::{ReplicatedStore, StoreError};
@@ -38,6 +38,13 @@ impl ReplicatedStore {
             }
         }
         Ok(self.replica.write(command).await?)
+    }
+
+    /// The id of this store. A node that has not joined its cluster yet may have another one, so an
+    /// id that `is_unexpected` is confirmed by a linearizable read.
+    pub(super) async fn store_id(&self, is_unexpected: impl FnOnce(StoreId) -> bool) -> Result<StoreId, StoreError> {
+        let local = self.replica.local(|store, _| store.store_id());
+        if is_unexpected(local) { Ok(self.view().await?.store_id()) } else { Ok(local) }
     }
 
     /// Whether this node's state is below the level of an op. A level never falls.
@@ -222,6 +229,12 @@ impl ReplicatedStore {
     /// As for [`ReplicatedStore::put`]. Also if an op failed, or if the transaction exceeds a
     /// limit; nothing has changed then.
     pub async fn transact(&self, transaction: &Transaction<'_>) -> Result<TransactionOutcome, StoreError> {
+        let is_refused = |store| transaction.refusal_by(store).is_some();
+        if transaction.is_bound_to_store()
+            && let Some(refusal) = transaction.refusal_by(self.store_id(is_refused).await?)
+        {
+            return Ok(refusal);
+        }
         let mut op = transaction.to_op();
         if self.is_below(op.level()) {
             // A node that has just started knows neither the level nor the time.

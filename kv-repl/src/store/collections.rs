@@ -57,6 +57,11 @@ impl ReplicatedStore {
     }
 
     async fn execute<R>(&self, step: Step<R>) -> Result<R, StoreError> {
+        if let Some(required) = step.store()
+            && self.store_id(|store| store != required).await? != required
+        {
+            return Ok(step.refusal()?);
+        }
         let (command, level) = step.command()?;
         Ok(step.result(self.apply_encoded(command, level).await?)?)
     }

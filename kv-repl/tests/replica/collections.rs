@@ -43,7 +43,8 @@ async fn each_job_of_a_queue_takes_effect_once() -> Result {
                 let number = job.value()?.number;
                 if number % 3 != 0 || job.deliveries_count() > 1 {
                     let (ack, ship) = (orders.plan().ack(&job)?, shipped.plan().push_back(&number)?);
-                    store.transact(&Transaction::new().step(&ack).step(&ship)).await?;
+                    // If it is refused, another worker has the job.
+                    let _ = store.transact(&Transaction::new().step(&ack).step(&ship)).await?;
                 }
             }
             Ok(())
@@ -62,6 +63,25 @@ async fn each_job_of_a_queue_takes_effect_once() -> Result {
     }
     assert!(queue(store).is_empty().await? && shipped.is_empty().await?);
     assert!(workers.try_join_next().is_none(), "a worker has failed");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_is_settled_through_any_node_of_its_cluster_and_of_no_other() -> Result {
+    let ((_cluster, [store, peer, _]), (_other_cluster, [other, ..])) = tokio::join!(start(), start());
+    let queue = |store: &ReplicatedStore| store.queue("q", Duration::MAX);
+    queue(&store).push("job").await.and(queue(&other).push("job").await)?;
+    let job = queue(&store).take(Duration::ZERO).await?.expect("it is ready");
+    let twin = queue(&other).take(Duration::ZERO).await?.expect("it is ready");
+
+    let ack = queue(&other).plan().ack(&job)?;
+    let typed = TypedStore::<u8, u8>::new(&other, "typed:");
+    assert!(!queue(&other).ack(&job).await? && !typed.transact(TypedTransaction::new().step(&ack)).await?.is_done());
+    assert!(queue(&other).ack(&twin).await?);
+
+    assert!(queue(&peer).release(&job).await?);
+    let again = queue(&peer).take(Duration::ZERO).await?.expect("it was released");
+    assert!(store.transact(&Transaction::new().step(&queue(&store).plan().ack(&again)?)).await?.is_done());
     Ok(())
 }
 
@@ -122,8 +142,8 @@ async fn a_subscriber_gets_the_messages_of_its_channel_through_a_change_of_leade
     sender.channel("other").publish("{}").await.and(sender.channel("orders").publish("no order").await)?;
     let (refused, last) =
         (channel.plan().publish(&Order { number: 2 })?, channel.plan().publish(&Order { number: 3 })?);
-    sender.transact(&Transaction::new().if_present(b"absent").step(&refused)).await?;
-    sender.transact(&Transaction::new().step(&last)).await?;
+    assert!(!sender.transact(&Transaction::new().if_present(b"absent").step(&refused)).await?.is_done());
+    assert!(sender.transact(&Transaction::new().step(&last)).await?.is_done());
 
     assert_eq!(orders.next().await, Some(Ok(Order { number: 1 })));
     assert!(matches!(orders.next().await, Some(Err(MessageError::Element(_)))));
@@ -143,7 +163,7 @@ async fn a_watch_names_the_elements_that_have_changed() -> Result {
 
     unrelated.insert("x", "").await?;
     let (set, remove) = (hash.plan().insert("a", "1")?, hash.plan().remove("before")?);
-    store.transact(&Transaction::new().step(&set).step(&remove)).await?;
+    assert!(store.transact(&Transaction::new().step(&set).step(&remove)).await?.is_done());
     let rename = |from, to| Op::Copy { from, to, if_absent: false, remove_source: true };
     for op in [rename(b"h", b"moved"), rename(b"h2", b"h"), Op::Clear] {
         store.apply(&op).await?;

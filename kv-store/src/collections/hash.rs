@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{AsElement, Check, Collection, Reader, Runner, Step, StepError, any, is_done, kind, number};
 use crate::base::expiry::Expiry;
 use crate::base::kind::Kind;
-use crate::op::builder::whole_ms;
+use crate::op::builder::ttl_ms;
 use crate::outcome::Outcome;
 use crate::types::hash::HashRef;
 use crate::types::hash::op::HashOp;
@@ -44,7 +44,7 @@ impl<S: Runner, T: Send + 'static> Hash<S, T> {
         ttl: Duration,
     ) -> S::Output<()> {
         self.write(|| {
-            let (value, deadline) = (self.codec.encode(value)?, Expiry::In(whole_ms(ttl)));
+            let (value, deadline) = (self.codec.encode(value)?, Expiry::In(ttl_ms(ttl)));
             let (fields, condition) = (vec![(field.as_ref(), &value[..])], PutManyCondition::Always);
             let op = HashOp::SetUntil { fields, deadline, condition, if_key_present: None };
             Step::new(&op.on(&self.key), |outcome| is_done(outcome).map(drop))

@@ -59,7 +59,7 @@ use bytes::Bytes;
 use crate::base::expiry::ExpiryCondition;
 use crate::keyspace::read_view::ReadView;
 use crate::op::Op;
-use crate::op::builder::whole_ms;
+use crate::op::builder::ttl_ms;
 use crate::outcome::Outcome;
 use crate::storage::value::StoredValueRef;
 
@@ -144,7 +144,7 @@ impl<S: Runner, T: Send + 'static, K> Collection<S, T, K> {
 
     /// Lets the whole collection expire after this time. Returns `false` if it is absent.
     pub fn expire_in(&self, ttl: Duration) -> S::Output<bool> {
-        let (key, after_ms) = (&self.key, i64::try_from(whole_ms(ttl)).unwrap_or(i64::MAX));
+        let (key, after_ms) = (&self.key, ttl_ms(ttl).cast_signed());
         let op = Op::ExpireIn { key, after_ms, condition: ExpiryCondition::Always, want_value: false };
         self.write(|| Step::new(&op, is_done))
     }

@@ -9,6 +9,8 @@
 //! Each delivery raises the job's count. A [`Delivery`] has the count of its own delivery, and
 //! every later call requires that count. So a worker cannot settle a job that another one has taken
 //! since.
+//!
+//! Other queues can have a job with the same id and count, so a delivery names its store and key.
 
 use std::time::Duration;
 
@@ -19,6 +21,7 @@ use super::stream::{VALUE, add};
 use super::{AsElement, Attempt, Check, Codec, Collection, ElementError, Entry, Reader, Runner, Step, StepError};
 use super::{Wait, kind};
 use crate::base::stream_id::StreamId;
+use crate::keyspace::store_id::StoreId;
 use crate::op::Op;
 use crate::op::builder::whole_ms;
 use crate::op::condition::Failure;
@@ -35,6 +38,10 @@ const CONSUMER: &[u8] = b"embedded";
 ///
 /// For effects that happen exactly once, put them into one transaction with `plan().ack(&job)`.
 ///
+/// With a visibility timeout of `Duration::MAX`, a job returns only if it is released. With zero,
+/// every `take` gets the oldest job that is not acknowledged, even while another worker has it. So
+/// choose more time than a job takes.
+///
 /// It is a stream with the consumer group `workers`, and each job is an entry with the field
 /// `value`. So `XADD key * value ...` adds a job, and after the first `take`, `XPENDING key
 /// workers` shows the taken ones. Timeouts are checked for the oldest 4,096 taken jobs.
@@ -46,7 +53,15 @@ pub type Queue<S, T = Bytes> = Collection<S, T, kind::Queue>;
 pub struct Delivery<T = Bytes> {
     entry: Entry<T>,
     deliveries_count: u64,
-    /// The creation index of the queue's key.
+    origin: Origin,
+}
+
+/// The queue that has delivered a job.
+#[derive(Clone, Debug)]
+struct Origin {
+    store: StoreId,
+    key: Bytes,
+    /// The creation index of the key.
     created: Index,
 }
 
@@ -77,8 +92,8 @@ impl<S: Runner, T: Send + 'static> Queue<S, T> {
         self.write(|| add(&self.key, [(VALUE, job)], self.codec))
     }
 
-    /// Removes a job that is done. Returns `false` if it was delivered again meanwhile, or has been
-    /// acknowledged or released already.
+    /// Removes a job that is done. Returns `false` if it was delivered again meanwhile, has been
+    /// acknowledged or released already, or is from another queue or store. Nothing changes then.
     pub fn ack(&self, job: &Delivery<T>) -> S::Output<bool> {
         let op = StreamOp::Discard { ids: vec![job.id()], group: Some(GROUP), references: References::Remove };
         self.settle(job, &op.on(&self.key))
@@ -105,9 +120,10 @@ impl<S: Runner, T: Send + 'static> Queue<S, T> {
     }
 
     fn settle(&self, job: &Delivery<T>, op: &Op<'_>) -> S::Output<bool> {
-        let is_latest =
-            Requirement::Deliveries { group: GROUP, id: job.id(), count: job.deliveries_count, created: job.created };
-        self.write(|| Step::checked(Check::element(&self.key, is_latest)?, op))
+        // No entry has the index zero, so the condition fails for the job of another key.
+        let created = if job.origin.key == self.key { job.origin.created } else { Index::ZERO };
+        let is_latest = Requirement::Deliveries { group: GROUP, id: job.id(), count: job.deliveries_count, created };
+        self.write(|| Step::checked(Check::element_in(job.origin.store, &self.key, is_latest)?, op))
     }
 }
 
@@ -142,7 +158,13 @@ impl<S: Reader, T: Send + 'static> Queue<S, T> {
                     _ => 0,
                 };
                 match due_ms.saturating_sub(now_ms) {
-                    0 => deliver(&key, created, idle_ms, codec).map(Attempt::Run),
+                    0 => {
+                        // A released job counts as delivered at time zero, so it has been idle for
+                        // as long as the clock says. No job that a worker has is that old.
+                        let idle_ms = idle_ms.min(view.clock_ms());
+                        let origin = Origin { store: view.store_id(), key: key.clone(), created };
+                        deliver(origin, idle_ms, codec).map(Attempt::Run)
+                    }
                     left_ms => Ok(Attempt::Sleep(Duration::from_millis(left_ms))),
                 }
             }),
@@ -168,15 +190,11 @@ fn create_group<R>(key: &[u8]) -> Result<Attempt<R>, StepError> {
     Step::new(&op, read).map(Attempt::Prepare)
 }
 
-fn deliver<T: 'static>(
-    key: &[u8],
-    created: Index,
-    idle_ms: u64,
-    codec: Codec<T>,
-) -> Result<Step<Option<Delivery<T>>>, StepError> {
+fn deliver<T: 'static>(origin: Origin, idle_ms: u64, codec: Codec<T>) -> Result<Step<Option<Delivery<T>>>, StepError> {
     let (others, after) = (Vec::new(), vec![None]);
     let op = GroupOp::ReadOrClaim { idle_ms, consumer: CONSUMER, count: 1, is_acknowledged: false, others, after };
-    Step::new(&op.on(key, GROUP), move |outcome| {
+    let key = origin.key.clone();
+    Step::new(&op.on(&key, GROUP), move |outcome| {
         let (streams, earlier_count) = match outcome {
             Outcome::Stream(StreamOutcome::Delivered { streams, .. }) => (streams, 0),
             Outcome::Stream(StreamOutcome::Reclaimed { streams, claimed }) => {
@@ -190,7 +208,7 @@ fn deliver<T: 'static>(
         Ok(entry.map(|entry| Delivery {
             entry: Entry::new(entry, codec),
             deliveries_count: earlier_count.saturating_add(1),
-            created,
+            origin: origin.clone(),
         }))
     })
 }

@@ -12,6 +12,7 @@ use super::ElementError;
 use crate::base::kind::WrongType;
 use crate::base::limits::OpError;
 use crate::keyspace::read_view::ReadView;
+use crate::keyspace::store_id::StoreId;
 use crate::op::Op;
 use crate::op::builder::{Transaction, TransactionOutcome};
 use crate::op::collection::CollectionOp;
@@ -47,13 +48,14 @@ impl From<WrongType> for StepError {
 /// A condition for [`Transaction::only_if`] that owns its bytes. The `if_` methods of the handles
 /// make one.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "a check does nothing until `only_if` adds it to a transaction"]
 pub struct Check(Checked);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Checked {
     KeyPresent(Bytes),
-    /// An encoded [`Requirement`].
-    Element(Bytes),
+    /// An encoded [`Requirement`], and the only store in which it can hold.
+    Element(Bytes, Option<StoreId>),
 }
 
 impl Check {
@@ -63,7 +65,11 @@ impl Check {
     }
 
     pub(super) fn element(key: &[u8], requirement: Requirement<'_>) -> Result<Check, StepError> {
-        Ok(Check(Checked::Element(requirement.on(key).encode()?.into())))
+        Ok(Check(Checked::Element(requirement.on(key).encode()?.into(), None)))
+    }
+
+    pub(super) fn element_in(store: StoreId, key: &[u8], requirement: Requirement<'_>) -> Result<Check, StepError> {
+        Ok(Check(Checked::Element(requirement.on(key).encode()?.into(), Some(store))))
     }
 }
 
@@ -113,6 +119,24 @@ impl<R> Step<R> {
         (self.read)(outcome)
     }
 
+    /// The only store that may execute it, if it settles a [`Delivery`](super::Delivery). Any other
+    /// one returns [`Step::refusal`].
+    pub fn store(&self) -> Option<StoreId> {
+        match self.check {
+            Some(Check(Checked::Element(_, store))) => store,
+            _ => None,
+        }
+    }
+
+    /// The result if its condition does not hold.
+    ///
+    /// # Errors
+    ///
+    /// The step has no result that says so.
+    pub fn refusal(&self) -> Result<R, StepError> {
+        self.result(Outcome::Failed { op: 0, outcome: Box::new(Outcome::NoSource) })
+    }
+
     /// The same write, without its result.
     pub fn untyped(&self) -> Step<()> {
         let read = |outcome: Outcome| if outcome.is_failure() { Err(outcome.into()) } else { Ok(()) };
@@ -148,16 +172,21 @@ impl<'a> Transaction<'a> {
     pub fn only_if(self, check: &'a Check) -> Self {
         match &check.0 {
             Checked::KeyPresent(key) => self.if_present(key),
-            Checked::Element(command) => match decoded(command) {
-                Op::Collection { key, op: CollectionOp::Require(requirement) } => self.if_element(key, requirement),
-                _ => unreachable!("a check has a requirement"),
-            },
+            Checked::Element(command, store) => {
+                let Op::Collection { key, op: CollectionOp::Require(requirement) } = decoded(command) else {
+                    unreachable!("a check has a requirement")
+                };
+                match store {
+                    Some(store) => self.if_element_in(*store, key, requirement),
+                    None => self.if_element(key, requirement),
+                }
+            }
         }
     }
 
     /// Adds a write on a collection as the next op. A step that settles a
-    /// [`Delivery`](super::Delivery) also adds the condition that the job has not been delivered
-    /// again.
+    /// [`Delivery`](super::Delivery) also adds the condition that the job is from this queue and
+    /// this store, and has not been delivered again.
     #[must_use]
     pub fn step<R>(self, step: &'a Step<R>) -> Self {
         step.check.iter().fold(self, Transaction::only_if).op(decoded(&step.command))

@@ -193,3 +193,80 @@ fn waiting_callers_get_each_element_once_and_wake_when_the_store_closes() -> Res
         Ok(())
     })
 }
+
+#[test]
+fn a_delivery_settles_no_job_of_another_queue_or_store() -> Result {
+    let ((_dir, store), (_other_dir, other)) = (open(), open());
+    // All these jobs have the same id, count and creation index.
+    let add = |key| {
+        let (id, fields) = (crate::NewId::At(5), vec![(stream::VALUE, &b""[..])]);
+        crate::StreamOp::Add { id, fields, if_present: false, trim: None }.on(key)
+    };
+    for store in [&store, &other] {
+        assert!(store.transact(&Transaction::new().op(add(b"a")).op(add(b"b")))?.is_done());
+    }
+    let own = store.queue("a", PATIENCE);
+    let job = own.take(NOW)?.expect("it was added");
+    for (store, key) in [(&store, "b"), (&other, "a")] {
+        let queue = store.queue(key, PATIENCE);
+        let twin = queue.take(NOW)?.expect("it was added");
+        assert_eq!((queue.renew(&job)?, queue.release(&job)?, queue.ack(&job)?), (false, false, false));
+        let ack = queue.plan().ack(&job)?;
+        let outcome = store.transact(&Transaction::new().if_absent(b"done").step(&ack).put(b"done", b""))?;
+        assert!(matches!(outcome, TransactionOutcome::Refused { condition: 1, .. }), "{outcome:?}");
+        assert_eq!((store.get(b"done"), queue.ack(&twin)?), (None, true));
+    }
+    assert!(own.ack(&job)?);
+    Ok(())
+}
+
+#[test]
+fn with_the_longest_visibility_timeout_a_job_returns_only_if_it_is_released() -> Result {
+    let (_dir, store) = open();
+    for timeout in [Duration::MAX, Duration::from_secs(100 * 365 * 24 * 3600)] {
+        let queue = store.queue("q", timeout).with(numbers());
+        queue.push(&1).and(queue.push(&2))?;
+        let (first, second) = (queue.take(NOW)?.expect("ready"), queue.take(NOW)?.expect("ready"));
+        assert_eq!((second.value()?, queue.release(&second)?), (2, true));
+        let again = queue.take(NOW)?.expect("it was released");
+        assert_eq!((again.value()?, again.deliveries_count()), (2, 2));
+
+        let version = || store.get_stored(b"q").map(|stored| stored.version);
+        let before = version();
+        assert!(queue.take(Duration::from_millis(20))?.is_none());
+        assert_eq!(version(), before, "a waiting worker writes nothing");
+        assert!(queue.ack(&first)? && queue.ack(&again)?);
+    }
+    Ok(())
+}
+
+#[test]
+fn without_a_visibility_timeout_a_job_is_delivered_until_it_is_acknowledged() -> Result {
+    let (_dir, store) = open();
+    let queue = store.queue("q", Duration::ZERO);
+    let id = queue.push("job")?;
+    let (first, second) = (queue.take(NOW)?.expect("ready"), queue.take(PATIENCE)?.expect("its time is up"));
+    assert_eq!((second.id(), queue.ack(&first)?, queue.ack(&second)?), (id, false, true));
+    assert!(queue.take(NOW)?.is_none());
+    Ok(())
+}
+
+#[test]
+fn a_ttl_of_zero_removes_and_the_longest_one_is_valid_in_redis() -> Result {
+    let (_dir, store) = open();
+    let (hash, list) = (store.hash("h"), store.list("l"));
+    let set_all = |ttl| {
+        store.put_with_ttl(b"k", b"", ttl).and(hash.insert_with_ttl("f", "", ttl))?;
+        list.push_back("").and(list.expire_in(ttl))
+    };
+    set_all(Duration::MAX)?;
+    let view = store.view();
+    let of_field = HashRef::of(view.get(b"h"))?.get_with_expiry(b"f").and_then(|(_, expiry)| expiry);
+    let of_keys = [b"k", b"l"].map(|key| view.get(key).and_then(|stored| stored.deadline_ms));
+    for expiry_ms in of_keys.into_iter().chain([of_field]) {
+        assert!(expiry_ms.is_some_and(|ms| (1 << 44..1 << 46).contains(&ms)), "{expiry_ms:?}");
+    }
+    set_all(Duration::ZERO)?;
+    assert_eq!((store.get(b"k"), hash.len()?, list.len()?), (None, 0, 0));
+    Ok(())
+}

@@ -4,8 +4,9 @@
 //! [candidates](Store::eviction_candidates), ranks them, and logs its choice as
 //! [`Op::Evict`](crate::Op::Evict). Until then, writes may exceed the limit up to a
 //! [ceiling](Store::memory_ceiling_bytes). Above it, a write [evicts](Store::writes_evict) random
-//! keys by itself.
+//! keys by itself. Neither removes the [keys of leases and locks](Store::is_pinned).
 
+use super::leases::PINNED_SINCE;
 use super::store::Store;
 use crate::base::ranks::split_mix;
 use crate::base::space::Space;
@@ -106,7 +107,7 @@ impl EvictionPolicy {
         matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl)
     }
 
-    pub(crate) fn may_evict(self, stored: &StoredValueRef<'_>) -> bool {
+    fn may_evict(self, stored: &StoredValueRef<'_>) -> bool {
         self != Self::NoEviction && (!self.is_volatile() || stored.deadline_ms.is_some())
     }
 }
@@ -148,11 +149,22 @@ impl Store {
         let counts = |space| space != Space::SYSTEM || self.level() < BUDGET_SINCE;
         match self.eviction_policy() {
             EvictionPolicy::NoEviction => false,
-            policy if policy.is_volatile() => {
-                self.expiries().any(|(space, expiry)| counts(space) && expiry.count() > 0)
-            }
+            policy if policy.is_volatile() => self.expiries().any(|(space, expiry)| {
+                counts(space) && expiry.count() > 0 && !self.expire_only_with_leases(space, expiry)
+            }),
             _ => true,
         }
+    }
+
+    /// Whether `policy` may evict this pair at the store's level.
+    pub(crate) fn may_evict(
+        &self,
+        policy: EvictionPolicy,
+        space: Space,
+        key: &[u8],
+        stored: &StoredValueRef<'_>,
+    ) -> bool {
+        policy.may_evict(stored) && (self.level() < PINNED_SINCE || !self.is_pinned(space, key, stored.deadline_ms))
     }
 
     /// By how much the state exceeds the memory limit.
@@ -161,7 +173,8 @@ impl Store {
     }
 
     /// Draws `count` keys at random from all spaces, and returns those that the policy may evict. A
-    /// key can come more than once. The same state and `seed` give the same keys in every release.
+    /// key can come more than once. The same state, level and `seed` give the same keys in every
+    /// release.
     pub fn eviction_candidates(
         &self,
         count: usize,
@@ -187,7 +200,7 @@ impl Store {
                 false => tree.nth(rank)?,
             };
             let stored = stored.seen_at(self.clock_ms())?;
-            (policy.may_evict(&stored) && self.owns(key)).then_some((space, key, stored))
+            (self.may_evict(policy, space, key, &stored) && self.owns(key)).then_some((space, key, stored))
         })
     }
 

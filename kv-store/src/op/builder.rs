@@ -11,11 +11,15 @@ use super::apply::transaction::holds;
 use super::condition::{Compare, Failure, Relation, Target};
 use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::version::Version;
+use crate::keyspace::store_id::StoreId;
 use crate::outcome::Outcome;
 use crate::storage::digest::RangeDigest;
 use crate::storage::value::StoredValue;
 use crate::types::requirement::Requirement;
 use crate::types::string::put::Condition;
+
+/// A thousand years. Redis refuses the expiry times of much longer TTLs in commands and RDB files.
+const TTL_MS_MAX: u64 = 1000 * 365 * 24 * 3600 * 1000;
 
 /// A transaction: if all conditions hold, its ops run in order, with no other op in between. If an
 /// op fails, none of them has changed anything. [`Op::Transaction`] can do more.
@@ -39,6 +43,8 @@ pub struct Transaction<'a> {
     conditions: Vec<Compare<'a>>,
     /// The conditions on elements, each with its position among all conditions.
     requirements: Vec<(usize, Op<'a>)>,
+    /// The conditions that hold in one store only, each with its position among all conditions.
+    stores: Vec<(usize, StoreId)>,
     ops: Vec<Op<'a>>,
 }
 
@@ -56,6 +62,7 @@ pub struct Transaction<'a> {
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[must_use = "the transaction may have been refused; check `is_done`"]
 pub enum TransactionOutcome {
     /// All conditions held, and all ops were executed.
     Done {
@@ -76,12 +83,14 @@ pub enum TransactionOutcome {
 
 impl TransactionOutcome {
     /// Whether the ops were executed.
+    #[must_use]
     pub fn is_done(&self) -> bool {
         matches!(self, TransactionOutcome::Done { .. })
     }
 
     /// The version that the last op read: see [`Transaction::version_of`]. It is 0.0 if the key was
     /// absent. `None` if a condition did not hold, or if the last op was another one.
+    #[must_use]
     pub fn last_version(&self) -> Option<Version> {
         match self {
             TransactionOutcome::Done { outcomes } => match outcomes.last() {
@@ -143,6 +152,26 @@ impl<'a> Transaction<'a> {
         self
     }
 
+    /// Like [`Transaction::if_element`], for an element that was read from this store.
+    pub(crate) fn if_element_in(mut self, store: StoreId, key: &'a [u8], requirement: Requirement<'a>) -> Self {
+        self.stores.push((self.conditions.len() + self.requirements.len(), store));
+        self.if_element(key, requirement)
+    }
+
+    /// Whether it settles a [`Delivery`](crate::collections::Delivery), which only the store of
+    /// that job may do. Then ask [`Transaction::refusal_by`] before you execute its op yourself.
+    pub fn is_bound_to_store(&self) -> bool {
+        !self.stores.is_empty()
+    }
+
+    /// The outcome in `store`, if the transaction settles a job of another store. Its op cannot
+    /// detect that, and must not be executed then.
+    #[must_use]
+    pub fn refusal_by(&self, store: StoreId) -> Option<TransactionOutcome> {
+        let (condition, _) = *self.stores.iter().find(|(_, required)| *required != store)?;
+        Some(TransactionOutcome::Refused { condition, version: Version::default() })
+    }
+
     fn compare(mut self, key: &'a [u8], target: Target<'a>, relation: Relation) -> Self {
         self.conditions.push(Compare { key, target, relation });
         self
@@ -175,10 +204,11 @@ impl<'a> Transaction<'a> {
         self.put_with(key, value, Expiry::Keep)
     }
 
-    /// Sets a key that is absent again after this time, which is rounded up to milliseconds.
+    /// Sets a key that is absent again after this time, which is rounded up to milliseconds. Here
+    /// and in all other calls, a TTL of more than a thousand years counts as a thousand years.
     #[must_use]
     pub fn put_with_ttl(self, key: &'a [u8], value: &'a [u8], ttl: Duration) -> Self {
-        self.put_with(key, value, Expiry::In(whole_ms(ttl)))
+        self.put_with(key, value, Expiry::In(ttl_ms(ttl)))
     }
 
     /// Sets a key with the expiry time of another one, as [`StoredValue::deadline_ms`] tells it: so
@@ -192,7 +222,7 @@ impl<'a> Transaction<'a> {
     /// it had. An absent key stays absent.
     #[must_use]
     pub fn expire_in(self, key: &'a [u8], ttl: Duration) -> Self {
-        let after_ms = i64::try_from(whole_ms(ttl)).unwrap_or(i64::MAX);
+        let after_ms = ttl_ms(ttl).cast_signed();
         self.op(Op::ExpireIn { key, after_ms, condition: ExpiryCondition::Always, want_value: false })
     }
 
@@ -283,6 +313,11 @@ pub(crate) fn whole_ms(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
+/// A TTL as ops have it.
+pub(crate) fn ttl_ms(ttl: Duration) -> u64 {
+    whole_ms(ttl).min(TTL_MS_MAX)
+}
+
 /// Reads the pair of a key without its value.
 fn without_value(key: &[u8]) -> Op<'_> {
     Op::GetRange { key, first: 1, last: 0 }
@@ -332,6 +367,15 @@ mod tests {
         }
         let first = run(&mut store, 3, &all).expect("no op fails");
         assert!(matches!(first, TransactionOutcome::Refused { condition: 0, .. }), "{first:?}");
+    }
+
+    #[test]
+    #[deny(unfulfilled_lint_expectations)]
+    #[expect(unused_must_use, reason = "this test does not compile without the warning")]
+    fn the_compiler_warns_of_an_ignored_refusal() {
+        let mut store = Store::new([7; 32]);
+        run(&mut store, 1, &Transaction::new().if_present(b"lock").put(b"k", b"v")).expect("no op fails");
+        assert!(store.is_empty());
     }
 
     #[test]

@@ -48,6 +48,7 @@ use crate::types::string::put::{Condition, PutManyCondition};
 ///
 /// Level 5 corrects the ops with a [range of members](crate::SortedRange::Members), gives entries a
 /// [budget](crate::Store::entry_budget_bytes), and lets [writes evict](crate::Store::writes_evict).
+/// Level 6 evicts no [keys of leases](crate::Store::is_pinned).
 /// So replay each entry of a log at the level at which it was first applied.
 ///
 /// ```

@@ -96,6 +96,22 @@ impl ExpiryIndex {
         due.entries(key).all(|entry| self.deadlines.get(&entry).is_some())
     }
 
+    /// Whether a pair whose key begins with `prefix` expires at exactly this time.
+    pub(crate) fn has_prefix_at(&self, deadline_ms: u64, prefix: &[u8]) -> bool {
+        let from = [&deadline_ms.to_be_bytes()[..], &[Subject::Pair as u8], prefix].concat();
+        self.deadlines.nth(self.deadlines.rank(&from)).is_some_and(|(entry, _)| entry.starts_with(&from))
+    }
+
+    /// The distinct expiry times, from the latest to the earliest. Each takes O(log n).
+    pub(crate) fn times_from_last(&self) -> impl Iterator<Item = u64> {
+        let mut last_ms = None;
+        std::iter::from_fn(move || {
+            let end = last_ms.map_or(self.len(), |ms: u64| self.deadlines.rank(&ms.to_be_bytes()));
+            last_ms = Some(split(self.deadlines.nth(end.checked_sub(1)?)?.0).0);
+            last_ms
+        })
+    }
+
     pub(crate) fn compact(&mut self, window: &mut Window) {
         self.deadlines.compact(window);
     }

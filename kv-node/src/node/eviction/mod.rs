@@ -202,7 +202,10 @@ fn eviction_ops(store: &Store, usage: Option<&Usage>, count: usize) -> Vec<Bytes
     let is_by_expiry = store.eviction_policy() == EvictionPolicy::VolatileTtl;
     let is_ranked = usage.is_some() || is_by_expiry;
     let samples_count = (count * if is_ranked { SAMPLES_PER_KEY } else { 1 }).max(SAMPLES_MIN);
-    let ranked = store.eviction_candidates(samples_count, fastrand::u64(..)).map(|(space, key, stored)| {
+    // Below level 6, the candidates include the keys of leases and locks.
+    let candidates = store.eviction_candidates(samples_count, fastrand::u64(..));
+    let candidates = candidates.filter(|(space, key, stored)| !store.is_pinned(*space, key, stored.deadline_ms));
+    let ranked = candidates.map(|(space, key, stored)| {
         let worth = match usage {
             Some(usage) => usage.of(hash_of(space, key)).into(),
             None if is_by_expiry => stored.deadline_ms.unwrap_or(u64::MAX),
@@ -226,4 +229,26 @@ fn eviction_ops(store: &Store, usage: Option<&Usage>, count: usize) -> Vec<Bytes
     }
     let encode = |(space, keys)| Op::Evict { keys }.in_space(space).encode().expect("it is within all limits").into();
     by_space.into_iter().map(encode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_store::{EVICTION_SETTING, Index, Transaction};
+
+    use super::*;
+
+    #[test]
+    fn the_leader_chooses_no_lock_during_an_upgrade() {
+        let mut store = Store::new([7; 32]);
+        store.set_level(5);
+        let keys = Transaction::new().put(b"__kv/mutex/1/m/01-1", b"").put(b"cached", b"").to_op();
+        let policy = Op::SetSetting { name: EVICTION_SETTING, value: Some(b"allkeys-random"), is_rule: false };
+        for (index, op) in (1..).zip([keys, policy, Op::SetMemoryLimit { bytes: Some(1) }]) {
+            store.apply(Index::new(index), 0, &op.encode().unwrap());
+        }
+        for op in eviction_ops(&store, None, 100) {
+            store.apply(Index::new(4), 0, &op);
+        }
+        assert!(store.iter().map(|(key, _)| key).eq([b"__kv/mutex/1/m/01-1"]));
+    }
 }

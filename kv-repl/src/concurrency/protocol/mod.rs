@@ -3,7 +3,8 @@
 //!
 //! A lease is a key with a TTL, its *record*. Attached keys have the same expiry time, and one
 //! transaction renews all of them. A lock is a queue of attached keys with a common prefix, ordered
-//! by the entries that created them. The first key holds the lock.
+//! by the entries that created them. The first key holds the lock. Eviction leaves all these keys:
+//! it [recognizes](kv_store::Store::is_pinned) them by their prefix or by that expiry time.
 //!
 //! Two holders never overlap:
 //!

@@ -1,7 +1,7 @@
 //! The keys that hold or wait for one lock, in the order in which they were created.
 
 use bytes::Bytes;
-use kv_store::{ReadView, StoredValueRef};
+use kv_store::{RESERVED_PREFIX, ReadView, StoredValueRef};
 
 /// The queue of a mutex or an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Queue {
 
     /// Because of the length, the prefix of one name never covers the keys of another.
     fn new(kind: &str, name: &[u8]) -> Queue {
-        Queue { prefix: [format!("__kv/{kind}/{}/", name.len()).as_bytes(), name, b"/"].concat().into() }
+        Queue { prefix: [RESERVED_PREFIX, format!("{kind}/{}/", name.len()).as_bytes(), name, b"/"].concat().into() }
     }
 
     pub(crate) fn prefix(&self) -> &[u8] {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::{KEY_BYTES_MAX, OpError, Outcome, StoredValue};
+use kv_store::{KEY_BYTES_MAX, LEASE_PREFIX, OpError, Outcome, StoredValue};
 
 use super::step::{self, KeyEdit, LockWrite, Record, Request};
 use super::{LEASE_BYTES_MAX, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, Queue};
@@ -50,7 +50,7 @@ impl Grant {
     }
 
     fn key(&self) -> Bytes {
-        format!("__kv/lease/{:016x}", self.id).into()
+        [LEASE_PREFIX, format!("{:016x}", self.id).as_bytes()].concat().into()
     }
 
     /// The session of the lease. After [`LeaseError::Expired`], a request with a new id may work:

@@ -26,7 +26,8 @@ impl Applying<'_> {
             if self.store.excess_bytes() == 0 || self.store.selected == Space::SYSTEM {
                 break;
             }
-            if self.live(key).is_some_and(|stored| stored.version == *version && policy.may_evict(&stored)) {
+            let chosen = self.live(key).filter(|stored| stored.version == *version);
+            if chosen.is_some_and(|stored| self.store.may_evict(policy, self.store.selected, key, &stored)) {
                 self.remove(key, &["evicted"]);
                 count += 1;
             }

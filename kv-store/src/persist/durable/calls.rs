@@ -11,6 +11,7 @@ use crate::base::kind::Kind;
 use crate::base::version::Version;
 use crate::keyspace::page::Page;
 use crate::keyspace::read_view::end_of_prefix;
+use crate::keyspace::store_id::StoreId;
 use crate::op::Op;
 use crate::op::builder::{Transaction, TransactionOutcome};
 use crate::outcome::Outcome;
@@ -164,6 +165,15 @@ impl DurableStore {
     /// As for [`DurableStore::put`]. Also [`DurableError::Refused`] if an op failed, or if the
     /// transaction exceeds a limit; nothing has changed then.
     pub fn transact(&self, transaction: &Transaction<'_>) -> Result<TransactionOutcome, DurableError> {
+        if transaction.is_bound_to_store()
+            && let Some(refusal) = transaction.refusal_by(self.store_id())
+        {
+            return Ok(refusal);
+        }
         Ok(transaction.outcome(self.apply(&transaction.to_op())?)?)
+    }
+
+    pub(super) fn store_id(&self) -> StoreId {
+        read(&self.inner.shared.applied).store.store_id()
     }
 }

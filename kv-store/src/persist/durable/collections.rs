@@ -67,6 +67,9 @@ impl Runner for DurableStore {
 
     fn run_step<R: Send + 'static>(&self, step: Result<Step<R>, StepError>) -> Self::Output<R> {
         let step = step?;
+        if step.store().is_some_and(|store| store != self.store_id()) {
+            return Ok(step.refusal()?);
+        }
         let (command, _) = step.command()?;
         Ok(step.result(self.apply(&crate::Op::decode(&command)?)?)?)
     }

@@ -31,6 +31,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use kv_wal::Index;
 use kv_wal::fs::{Fs, RealFs};
 
+use crate::keyspace::eviction::BUDGET_SINCE;
+use crate::keyspace::leases::{PINNED_SINCE, RESERVED_PREFIX};
 use crate::keyspace::read_view::ReadView;
 use crate::op::Op;
 use crate::outcome::Outcome;
@@ -215,10 +217,13 @@ impl DurableStore {
 
     /// The lowest level at which the ops have the effect that they have at the newest one.
     fn level_for(&self, ops: &[Op<'_>]) -> u16 {
-        let has_limit = read(&self.inner.shared.applied).store.memory_limit_bytes().is_some();
-        ops.iter()
-            .map(Op::newest_effect_level)
-            .fold(if has_limit { crate::keyspace::eviction::BUDGET_SINCE } else { 1 }, u16::max)
+        let store = &read(&self.inner.shared.applied).store;
+        let of_state = match store.memory_limit_bytes() {
+            Some(_) if store.prefix(RESERVED_PREFIX).next().is_some() => PINNED_SINCE,
+            Some(_) => BUDGET_SINCE,
+            None => 1,
+        };
+        ops.iter().map(Op::newest_effect_level).fold(of_state, u16::max)
     }
 
     /// The current state, in O(1). Later writes do not change the view.

@@ -95,6 +95,67 @@ fn candidates_come_from_all_spaces_but_that_of_the_system() {
     }
 }
 
+/// A lease as every release writes it: its own key, a lock, a candidate, and a key of the program.
+const LEASED: [&str; 4] = ["__kv/election/1/e/01-2", "__kv/lease/01", "__kv/mutex/1/m/01-1", "workers/7"];
+
+impl Replica {
+    fn leasing(level: u16, policy: EvictionPolicy) -> Replica {
+        let mut replica = Replica::new();
+        replica.store.set_level(level);
+        LEASED.iter().for_each(|key| drop(replica.put_until(key.as_bytes(), b"", Expiry::In(50))));
+        replica.set_policy(policy);
+        replica
+    }
+
+    fn leased_count(&self) -> usize {
+        LEASED.iter().filter(|key| self.store.get(key.as_bytes()).is_some()).count()
+    }
+}
+
+#[test]
+fn since_level_6_no_policy_chooses_or_evicts_the_keys_of_a_lease() {
+    for policy in EvictionPolicy::ALL.iter().filter(|policy| **policy != EvictionPolicy::NoEviction) {
+        for (level, left_count) in [(5, 0), (6, LEASED.len())] {
+            let mut replica = Replica::leasing(level, *policy);
+            replica.put_until(b"earlier", b"", Expiry::In(49));
+            replica.put_until(b"later", b"", Expiry::In(51));
+            replica.run(Op::SetMemoryLimit { bytes: Some(1) });
+            let drawn: BTreeSet<_> = replica.store.eviction_candidates(200, 1).map(|(_, key, _)| key).collect();
+            assert_eq!(drawn.len(), 2 + LEASED.len() - left_count, "{policy:?}, level {level}");
+            replica.run_bytes(&replica.eviction_of(&[&LEASED[..], &["earlier", "later"]].concat()));
+            assert_eq!((replica.leased_count(), replica.store.len()), (left_count, left_count as u64), "{policy:?}");
+        }
+    }
+}
+
+#[test]
+fn since_level_6_writes_above_the_ceiling_leave_the_keys_of_a_lease() {
+    let value = vec![0; 4 << 20];
+    for (level, keeps_all) in [(5, false), (6, true)] {
+        let mut replica = Replica::leasing(level, EvictionPolicy::AllKeysRandom);
+        replica.set(b"big", &value);
+        replica.run(Op::SetMemoryLimit { bytes: Some(1) });
+        let keys: Vec<_> = (0..12u8).map(|key| [key]).collect();
+        let copy = |to| Op::Copy { from: b"big", to, if_absent: false, remove_source: false };
+        // It evicts older keys first, and all of them do not suffice.
+        let copies = keys.iter().fold(crate::Transaction::new(), |all, key| all.op(copy(key)));
+        assert!(!replica.run(copies.to_op()).is_failure());
+        assert!(Some(replica.store.memory_bytes()) <= replica.store.memory_ceiling_bytes());
+        assert_eq!(replica.leased_count() == LEASED.len(), keeps_all, "level {level}");
+    }
+}
+
+#[test]
+fn a_lease_is_no_reason_to_exceed_the_limit() {
+    let mut replica = Replica::leasing(6, EvictionPolicy::VolatileLru);
+    replica.put_until(b"cached", b"", Expiry::In(9));
+    replica.run(Op::SetMemoryLimit { bytes: Some(1) });
+    replica.set(b"accepted", b"");
+    replica.run_bytes(&replica.eviction_of(&["cached"]));
+    assert_eq!(replica.put(b"refused", b"", Condition::Always), Outcome::OutOfMemory);
+    assert_eq!(replica.put_until(b"__kv/lease/01", b"", Expiry::In(99)), Outcome::Done, "a renewal goes on");
+}
+
 /// If this fails, replicas of different releases apply different histories.
 #[test]
 fn bytes_of_an_eviction() {

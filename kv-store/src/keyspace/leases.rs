@@ -1,0 +1,41 @@
+//! The keys of kv-repl's leases, locks and elections, which eviction must leave.
+//!
+//! They are ordinary keys, so that all releases exclude each other with the same ones. A lease
+//! also has keys whose names the program chooses. Nothing marks them, but they always have the
+//! expiry time of the lease's own key.
+
+use super::store::Store;
+use crate::base::space::Space;
+use crate::storage::expiry::ExpiryIndex;
+
+/// Keys of space 0 with this prefix are never evicted, since [level 6](crate::Op#levels).
+pub const RESERVED_PREFIX: &[u8] = b"__kv/";
+/// The prefix of the key that represents a lease. Keys of space 0 that expire in the same
+/// millisecond are not evicted either.
+pub const LEASE_PREFIX: &[u8] = b"__kv/lease/";
+
+/// Since this level apply evicts no pinned key.
+pub(crate) const PINNED_SINCE: u16 = 6;
+/// [`Store::expire_only_with_leases`] looks at so many expiry times. It is part of the state
+/// machine.
+const LOOKS_MAX: usize = 32;
+
+impl Store {
+    /// Whether a key with this expiry time belongs to a lease, a lock or an election: see
+    /// [`RESERVED_PREFIX`] and [`LEASE_PREFIX`]. Since [level 6](crate::Op#levels), no op evicts
+    /// such a key. Below it, leave them out of the [candidates](Store::eviction_candidates).
+    pub fn is_pinned(&self, space: Space, key: &[u8], deadline_ms: Option<u64>) -> bool {
+        let is_leased = |ms| self.expiry_of(Space::ZERO).is_some_and(|expiry| expiry.has_prefix_at(ms, LEASE_PREFIX));
+        space == Space::ZERO && (key.starts_with(RESERVED_PREFIX) || deadline_ms.is_some_and(is_leased))
+    }
+
+    /// Whether all these expiry times of a space are those of leases. Each entry asks this, so the
+    /// answer is `false` if there are many leases.
+    pub(super) fn expire_only_with_leases(&self, space: Space, expiry: &ExpiryIndex) -> bool {
+        if space != Space::ZERO || self.level() < PINNED_SINCE {
+            return false;
+        }
+        let mut times = expiry.times_from_last();
+        times.by_ref().take(LOOKS_MAX).all(|ms| expiry.has_prefix_at(ms, LEASE_PREFIX)) && times.next().is_none()
+    }
+}
