@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kv_node::embedded::{Options, Server, serve};
 use kv_node::testing::TestCluster;
+use kv_repl::concurrency::{Election, Lease, Mutex};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{BackupInfo, NodeId, Replica, ReplicaConfig, ReplicatedStore, Role, Store};
 use redis::{Commands, Connection, RedisResult};
@@ -122,6 +123,52 @@ fn clients_write_beside_the_program_and_cannot_lock_it_out() {
         assert_eq!(store.list("jobs").pop_back().await, Ok(Some("second".into())));
     });
     assert!(std::net::TcpStream::connect(address).is_err() || client.llen::<_, u64>("jobs").is_err());
+}
+
+#[test]
+fn a_script_without_a_time_limit_runs_through_a_follower() {
+    let mut options = Options::new("127.0.0.1:0");
+    options.node_mut().script_time_max = Duration::MAX;
+    let program = Program::start(&options);
+    let mut client = connect(&format!("redis://{}", program.follower()));
+    assert_eq!(call(&mut client, &["EVAL", "return redis.call('RPUSH', 'jobs', 'second')", "0"]), Ok(2));
+}
+
+#[test]
+fn eviction_leaves_the_leases_and_locks_of_the_program() -> Result<(), Box<dyn std::error::Error>> {
+    let program = Program::start(&Options::new("127.0.0.1:0"));
+    let (store, runtime) = (&program.stores[0], &program.runtime);
+    let lease = runtime.block_on(Lease::grant(store, Duration::from_secs(3600)))?;
+    let mutex = Mutex::new(&lease, b"invoices");
+    let guard = runtime.block_on(mutex.lock())?;
+    let leadership = runtime.block_on(Election::new(store, b"scheduler").campaign(&lease, b"one"))?;
+    runtime.block_on(lease.put(b"workers/7", b"here"))?;
+    let waiter = runtime.spawn(async move { mutex.lock().await });
+    let mut client = connect(&format!("redis://{}", program.follower()));
+    client.del::<_, ()>("jobs")?;
+    let wait_for_keys = |client: &mut Connection| {
+        crate::cluster::eventually("only the keys of the lease", || match call::<u64>(client, &["DBSIZE"]) {
+            Ok(5) => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+    };
+    wait_for_keys(&mut client);
+
+    for policy in kv_store::EvictionPolicy::ALL.iter().map(|policy| policy.name()).filter(|name| *name != "noeviction")
+    {
+        call::<()>(&mut client, &["CONFIG", "SET", "maxmemory", "0", "maxmemory-policy", policy])?;
+        client.set_ex::<_, _, ()>("cached", "", 7200)?;
+        call::<()>(&mut client, &["CONFIG", "SET", "maxmemory", "1"])?;
+        wait_for_keys(&mut client);
+        assert_eq!((client.exists("cached"), client.exists("workers/7")), (Ok(false), Ok(true)), "{policy}");
+    }
+    call::<()>(&mut client, &["CONFIG", "SET", "maxmemory", "0"])?;
+    let fence = leadership.fence();
+    assert!(runtime.block_on(store.transact(&guard.transaction().only_if(&fence)))?.is_done() && !waiter.is_finished());
+    let token = guard.token();
+    runtime.block_on(guard.unlock())?;
+    assert!(runtime.block_on(waiter)??.token() > token);
+    Ok(())
 }
 
 #[test]

@@ -158,6 +158,10 @@ impl TestCluster {
     ///
     /// To the holder of a lease, a jump past its TTL is like a pause of its process: the lock
     /// passes on before it notices, and only its fence protects its writes.
+    ///
+    /// # Panics
+    ///
+    /// If `by` exceeds 500 million years, which is the range of the clock.
     pub fn advance(&self, by: Duration) {
         self.clock.advance(u64::try_from(by.as_millis()).expect("less than 500 million years"));
         let started = Instant::now();

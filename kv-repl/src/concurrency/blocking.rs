@@ -61,6 +61,7 @@ impl Lease {
     }
 
     /// See [`super::Lease::is_held`].
+    #[must_use]
     pub fn is_held(&self) -> bool {
         self.lease.is_held()
     }
@@ -71,6 +72,7 @@ impl Lease {
     }
 
     /// Like [`Lease::lost`], but returns `None` after this time.
+    #[must_use]
     pub fn lost_within(&self, within: Duration) -> Option<LeaseError> {
         wait_within(&self.store, within, self.lease.lost())
     }
@@ -99,8 +101,12 @@ impl Mutex {
         self.store.wait(self.mutex.lock()).map(|guard| self.wrap(guard))
     }
 
-    /// Like [`Mutex::lock`], but leaves the queue and returns `None` after this time.
+    /// Like [`Mutex::lock`], but leaves the queue and returns `None` after this time. With zero,
+    /// it is [`Mutex::try_lock`].
     pub fn lock_within(&self, within: Duration) -> Result<Option<MutexGuard>, LeaseError> {
+        if within.is_zero() {
+            return self.try_lock();
+        }
         Ok(wait_within(&self.store, within, self.mutex.lock()).transpose()?.map(|guard| self.wrap(guard)))
     }
 
@@ -144,6 +150,7 @@ impl MutexGuard {
     }
 
     /// See [`super::MutexGuard::is_held`].
+    #[must_use]
     pub fn is_held(&self) -> bool {
         self.guard.is_held()
     }
@@ -154,6 +161,7 @@ impl MutexGuard {
     }
 
     /// Like [`MutexGuard::lost`], but returns `None` after this time.
+    #[must_use]
     pub fn lost_within(&self, within: Duration) -> Option<LeaseError> {
         wait_within(&self.store, within, self.guard.lost())
     }
@@ -183,14 +191,18 @@ impl Election {
     }
 
     /// Like [`Election::campaign`], but withdraws the candidate and returns `None` after this time.
+    /// With zero, it wins unless there is another candidate.
     pub fn campaign_within(
         &self,
         lease: &Lease,
         value: &[u8],
         within: Duration,
     ) -> Result<Option<Leadership>, LeaseError> {
-        let won = wait_within(&self.store, within, self.election.campaign(&lease.lease, value));
-        Ok(won.transpose()?.map(|leadership| self.wrap(leadership)))
+        let won = match within {
+            Duration::ZERO => self.store.wait(self.election.try_campaign(&lease.lease, value))?,
+            _ => wait_within(&self.store, within, self.election.campaign(&lease.lease, value)).transpose()?,
+        };
+        Ok(won.map(|leadership| self.wrap(leadership)))
     }
 
     /// See [`super::Election::leader`].
@@ -234,6 +246,7 @@ impl Leadership {
     }
 
     /// See [`super::Leadership::is_held`].
+    #[must_use]
     pub fn is_held(&self) -> bool {
         self.leadership.is_held()
     }
@@ -244,6 +257,7 @@ impl Leadership {
     }
 
     /// Like [`Leadership::lost`], but returns `None` after this time.
+    #[must_use]
     pub fn lost_within(&self, within: Duration) -> Option<LeaseError> {
         wait_within(&self.store, within, self.leadership.lost())
     }

@@ -62,10 +62,18 @@ impl Election {
     ///
     /// As for [`Mutex::lock`](super::Mutex::lock). Also if the lease is from another node.
     pub async fn campaign(&self, lease: &Lease, value: &[u8]) -> Result<Leadership, LeaseError> {
-        if !Arc::ptr_eq(&lease.store().inner, &self.store.inner) {
-            return Err(LeaseError::OtherNode);
-        }
+        self.check_node(lease)?;
         MutexGuard::acquire(lease, &self.queue, Bytes::copy_from_slice(value)).await.map(Leadership)
+    }
+
+    /// Leads unless there is another candidate.
+    pub(super) async fn try_campaign(&self, lease: &Lease, value: &[u8]) -> Result<Option<Leadership>, LeaseError> {
+        self.check_node(lease)?;
+        Ok(MutexGuard::try_acquire(lease, &self.queue, Bytes::copy_from_slice(value)).await?.map(Leadership))
+    }
+
+    fn check_node(&self, lease: &Lease) -> Result<(), LeaseError> {
+        if Arc::ptr_eq(&lease.store().inner, &self.store.inner) { Ok(()) } else { Err(LeaseError::OtherNode) }
     }
 
     /// The current leader, by a linearizable read. A dead leader is shown until its lease expires.
@@ -149,6 +157,7 @@ impl Leadership {
     }
 
     /// Whether this certainly is the leader now.
+    #[must_use]
     pub fn is_held(&self) -> bool {
         self.0.is_held()
     }

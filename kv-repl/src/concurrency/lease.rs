@@ -119,6 +119,7 @@ impl Lease {
     }
 
     /// Whether the lease certainly exists now.
+    #[must_use]
     pub fn is_held(&self) -> bool {
         self.certain_until(None).is_ok()
     }

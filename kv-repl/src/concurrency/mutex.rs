@@ -40,16 +40,7 @@ impl Mutex {
     ///
     /// As for [`Mutex::lock`]. Also if no leader confirmed a read in time.
     pub async fn try_lock(&self) -> Result<Option<MutexGuard>, LeaseError> {
-        self.lease.certain_until(None)?;
-        if self.queue.first(&self.lease.store().view().await?).is_some() {
-            return Ok(None);
-        }
-        let place = QueueKey::enqueue(&self.lease, &self.queue, Bytes::new()).await?;
-        match place.turn(&self.queue)? {
-            Turn::First { token } => Ok(Some(MutexGuard { place, token })),
-            Turn::After(_) => place.leave().await.map(|()| None),
-            Turn::Absent => Err(LeaseError::KeyRemoved),
-        }
+        MutexGuard::try_acquire(&self.lease, &self.queue, Bytes::new()).await
     }
 }
 
@@ -70,6 +61,23 @@ impl MutexGuard {
                 Turn::After(predecessor) => place.wait_for_removal(&predecessor).await?,
                 Turn::Absent => return Err(LeaseError::KeyRemoved),
             }
+        }
+    }
+
+    pub(super) async fn try_acquire(
+        lease: &Lease,
+        queue: &Queue,
+        value: Bytes,
+    ) -> Result<Option<MutexGuard>, LeaseError> {
+        lease.certain_until(None)?;
+        if queue.first(&lease.store().view().await?).is_some() {
+            return Ok(None);
+        }
+        let place = QueueKey::enqueue(lease, queue, value).await?;
+        match place.turn(queue)? {
+            Turn::First { token } => Ok(Some(MutexGuard { place, token })),
+            Turn::After(_) => place.leave().await.map(|()| None),
+            Turn::Absent => Err(LeaseError::KeyRemoved),
         }
     }
 
@@ -98,6 +106,7 @@ impl MutexGuard {
     }
 
     /// Whether this guard certainly has the lock now.
+    #[must_use]
     pub fn is_held(&self) -> bool {
         self.place.lease.certain_until(Some(self.key())).is_ok()
     }

@@ -31,6 +31,8 @@ pub(crate) const VOTERS_MAX: usize = 7;
 /// | `raises_level`, `balances_leaders` | `true` |
 /// | `own_runtime`, `trusts_older_copy`, `ignores_other_clusters` | `false` |
 ///
+/// Any timeout may be `Duration::MAX`, which means decades.
+///
 /// ```
 /// use std::time::Duration;
 /// use kv_repl::ReplicaConfig;
@@ -97,6 +99,7 @@ pub struct ReplicaConfig {
     /// How often the replicas compare their states, if anything has been written: each notes its
     /// state hash at the same entry. A replica whose hash differs from the majority's refuses all
     /// requests and logs an error. The first comparison can follow the first write at once.
+    /// Values below 10 ms act like 10 ms.
     pub compare_interval: Duration,
     /// The number of the group, if the node shares its process with other groups.
     pub(crate) group: Option<u64>,

@@ -29,6 +29,7 @@ impl DerivedCommand {
 
 /// What became of a [`DerivedCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "the command may have been dropped"]
 pub enum Derived<O> {
     /// It was executed, on the state that it was computed from.
     Executed(O),

@@ -196,6 +196,7 @@ impl Raft {
     /// If `options` are not valid or the parts of `boot` contradict each other.
     pub fn new(me: Member, options: Options, boot: Boot, now: Duration) -> Raft {
         options.validate().expect("the caller has validated the options");
+        let options = options.bounded();
         assert!(boot.base.index <= boot.applied, "the checkpoint reaches the log");
         assert!(boot.applied <= boot.last, "a log that ends before the checkpoint is reset first");
         let is_in_log = |(at, _): &(Index, _)| *at > boot.applied && *at <= boot.last;

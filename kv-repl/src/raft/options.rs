@@ -5,6 +5,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 use crate::message::PROPOSAL_BYTES_MAX;
+use crate::types::WAIT_MAX;
 
 /// How long a follower helps to elect no other leader after a message of one with a short lease. It
 /// is part of the protocol.
@@ -184,11 +185,22 @@ impl Options {
             ("inflight_messages_max", self.inflight_messages_max),
             ("message_bytes_max", self.message_bytes_max),
             ("uncommitted_bytes_max", self.uncommitted_bytes_max),
-            ("write_stall_max", self.write_stall_max.as_nanos() as usize),
+            ("write_stall_max", usize::from(!self.write_stall_max.is_zero())),
         ];
         match limits.iter().find(|(_, limit)| *limit == 0) {
             Some((name, _)) => Err(OptionsError::Zero { name }),
             None => Ok(()),
+        }
+    }
+
+    /// The same settings with times that can be added to a clock. Valid ones stay valid.
+    pub(crate) fn bounded(&self) -> Options {
+        Options {
+            election_timeout_max: self.election_timeout_max.min(WAIT_MAX),
+            election_timeout_min: self.election_timeout_min.min(WAIT_MAX / 2),
+            heartbeat_interval: self.heartbeat_interval.min(WAIT_MAX / 4),
+            lease: self.lease.map(|lease| lease.min(WAIT_MAX / 4)),
+            ..self.clone()
         }
     }
 

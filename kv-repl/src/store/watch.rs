@@ -54,7 +54,8 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// let mut flags: BTreeMap<_, _> = view.prefix(b"flag:").map(|(key, pair)| (key.to_vec(), pair.value_bytes())).collect();
 /// watch = watch.after(applied);
 ///
-/// store.transact(&Transaction::new().delete(b"flag:dark").put(b"flag:beta", b"on")).await?;
+/// let switch = Transaction::new().delete(b"flag:dark").put(b"flag:beta", b"on");
+/// assert!(store.transact(&switch).await?.is_done());
 /// match watch.next().await.expect("the node runs") {
 ///     Ok(update) => {
 ///         for change in update.changes {
@@ -195,7 +196,7 @@ async fn leader_lost(check: &mut Option<LeaderCheck>, node: &Weak<Inner<Store>>)
         check.due_at = now + LEADER_CHECK_INTERVAL;
         match obstacle.filter(|obstacle| *obstacle != Obstacle::CatchingUp) {
             None => check.missing_since = None,
-            Some(obstacle) if now >= *check.missing_since.get_or_insert(now) + check.patience => {
+            Some(obstacle) if now - *check.missing_since.get_or_insert(now) >= check.patience => {
                 return ChangesError::Unavailable(obstacle);
             }
             Some(_) => {}

@@ -6,6 +6,7 @@ pub(crate) mod levels;
 mod quorum;
 
 use std::fmt;
+use std::time::Duration;
 
 pub use kv_wal::record::{Entry, EntryId, Index, Kind, Term};
 
@@ -18,6 +19,9 @@ pub const MEMBERS_MAX: usize = 64;
 
 /// Longest address of a node, in bytes.
 pub(crate) const ADDRESS_BYTES_MAX: usize = 1024;
+
+/// A hundred years. Longer times from a program count as this, which can be added to any clock.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The number of a node, at least 1. Operators choose it.
 ///

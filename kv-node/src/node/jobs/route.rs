@@ -168,7 +168,7 @@ impl Jobs {
     async fn call_with_receipts(&self, replica: &Replica<Store>, mut receipts: Receipts, jobs: &[Job]) -> Option<Done> {
         let (leader, id) = (receipts.leader(), receipts.id());
         // A script may wait for another one, and run twice.
-        let patience = replica.write_timeout() + 3 * self.replication.script_time_max();
+        let patience = replica.write_timeout().saturating_add(self.replication.script_time_max().saturating_mul(3));
         let (mut logged, wrap) = (Vec::new(), |request| self.replication.backend.wrap_call(request));
         // A leader that hangs answers nothing, and its connection stays.
         let term_ended = async {

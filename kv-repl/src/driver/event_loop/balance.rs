@@ -41,7 +41,7 @@ impl Balance {
         // section 6.4).
         let place = group.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         // The groups of a node do not all move at the same moment.
-        let pause = options.election_timeout_max.mul_f64(2.0 + f64::from((place >> 32) as u8) / 128.0);
+        let pause = options.bounded().election_timeout_max.mul_f64(2.0 + f64::from((place >> 32) as u8) / 128.0);
         let (transferred_at, due_at) = (Duration::ZERO, Duration::ZERO);
         Balance { place, pause_min: pause, pause, transferred_at, due_at, pinned_among: None }
     }

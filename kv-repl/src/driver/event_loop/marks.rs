@@ -6,7 +6,7 @@ use std::time::Duration;
 use tracing::error;
 
 use crate::driver::peers::problems::ProblemLog;
-use crate::types::Index;
+use crate::types::{Index, WAIT_MAX};
 
 /// When the leader appends the next mark.
 pub(crate) struct Marks {
@@ -25,9 +25,12 @@ pub(crate) struct Marks {
 const OWN_ENTRIES: u64 = 2;
 /// Most marks that follow each other for a full disk: they take room themselves.
 const IDLE_MAX: u32 = 3;
+/// Without a pause, a replica that waits for a mark would fill the log with them.
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 impl Marks {
     pub(crate) fn new(interval: Duration) -> Marks {
+        let interval = interval.clamp(INTERVAL_MIN, WAIT_MAX);
         Marks {
             interval,
             last: Index::ZERO,
@@ -92,6 +95,15 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn with_any_interval_there_is_a_pause_between_marks() {
+        for interval in [Duration::ZERO, Duration::MAX] {
+            let mut marks = Marks::new(interval);
+            marks.made(SECOND, Index::new(10));
+            assert!(!marks.is_due(SECOND, Index::new(10), true), "{interval:?}");
+        }
+    }
 
     #[test]
     fn an_idle_cluster_gets_no_marks() {

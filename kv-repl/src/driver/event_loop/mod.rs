@@ -79,7 +79,7 @@ use crate::driver::workers::log_writer::LogQueue;
 use crate::message::{Forward, Message, Proposal};
 use crate::planted::{self, Mistake};
 use crate::raft::{Raft, Role};
-use crate::types::{EntryId, Index, kind};
+use crate::types::{EntryId, Index, WAIT_MAX, kind};
 
 pub(crate) use self::inboxes::Inboxes;
 
@@ -224,7 +224,7 @@ impl<S: StateMachine, R: LogReader> Task<S, R> {
             self.finish_turn(now);
             let deadline = self.deadline().unwrap_or(now + IDLE);
             if sleeps_until != deadline || sleep.is_elapsed() {
-                sleep.as_mut().reset(Instant::now() + deadline.saturating_sub(monotonic()));
+                sleep.as_mut().reset(Instant::now() + deadline.saturating_sub(monotonic()).min(WAIT_MAX));
                 sleeps_until = deadline;
             }
             tokio::select! {

@@ -17,7 +17,7 @@ use crate::driver::event_loop::calls::room_for;
 use crate::driver::events::{NodeEvent, ProgramCall};
 use crate::driver::traits::StateMachine;
 use crate::message::CALL_BYTES_MAX;
-use crate::types::NodeId;
+use crate::types::{NodeId, WAIT_MAX};
 
 impl<S: StateMachine> Replica<S> {
     /// Sets the function that answers calls from other members, in place of an earlier one. It gets
@@ -97,7 +97,7 @@ impl<S: StateMachine> Replica<S> {
         if request.len() > CALL_BYTES_MAX {
             return Err(CallError::TooLarge);
         }
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + within.min(WAIT_MAX);
         let room = self.inner.calling.acquire_many(room_for(&request));
         let _room = timeout_at(deadline, room).await.map_err(|_| CallError::Busy)?.expect("it is never closed");
         if self.inner.shared.stopped.borrow().is_some() {

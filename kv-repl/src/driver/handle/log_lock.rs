@@ -91,7 +91,8 @@ impl<S: StateMachine> Replica<S> {
     /// let hold_max = std::time::Duration::from_secs(5);
     /// let (first, outcomes) = node.lock_log(hold_max).await?.begin_append(vec![DerivedCommand::new("alice 5")]);
     /// if let Some(lock) = node.lock_log_behind(first, hold_max).await {
-    ///     lock.append(vec![DerivedCommand::new("alice 1")]).await;
+    ///     let second = lock.append(vec![DerivedCommand::new("alice 1")]).await;
+    ///     println!("{second:?}");
     /// }
     /// assert!(matches!(outcomes.await[..], [Derived::Executed(_)]));
     #[doc = include_str!("../../doc/end.md")]
@@ -157,6 +158,7 @@ impl<S: StateMachine> LogLock<S> {
     /// All are [dropped](Derived::Dropped) if another entry was appended since the lock was
     /// granted, if this node no longer leads or has a full disk, if a command or note is too long,
     /// or if a receipt is of another term.
+    #[must_use = "the commands may have been dropped"]
     pub async fn append(self, commands: Vec<DerivedCommand>) -> Vec<Derived<S::Outcome>> {
         if commands.is_empty() { Vec::new() } else { self.begin_append(commands).1.await }
     }

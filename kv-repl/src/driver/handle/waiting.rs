@@ -41,7 +41,8 @@ impl<S: StateMachine> Replica<S> {
     /// # Errors
     ///
     /// [`NotReady`] says why the node is not ready within this time. If the node has stopped or was
-    /// removed, the call returns at once.
+    /// removed, the call returns at once. Readiness takes a read, for which a time of zero is too
+    /// short: [`Replica::obstacle`] answers without waiting.
     pub async fn wait_ready(&self, within: Duration) -> Result<(), NotReady> {
         let started = Instant::now();
         let ready = timeout(within, async {

@@ -64,7 +64,7 @@ pub(crate) fn connect<S: StateMachine>(
         gate,
         presence: Presence::default(),
         problems: PeerProblems::default(),
-        patience: config.raft.election_timeout_max * 2,
+        patience: config.raft.bounded().election_timeout_max * 2,
         connections: AtomicU64::new(0),
         tasks: Arc::new(tasks),
     });

@@ -71,7 +71,7 @@ use crate::driver::workers::scrub::{self, Scrub};
 use crate::raft::{self, Lost, Raft};
 use crate::transport::Transport;
 use crate::transport::any::AnyTransport;
-use crate::types::{Configuration, EntryId, Index};
+use crate::types::{Configuration, EntryId, Index, WAIT_MAX};
 
 const PEER_EVENTS: usize = 4096;
 const SUBMISSIONS: usize = 1024;
@@ -198,8 +198,8 @@ impl<S: StateMachine> Replica<S> {
             core: core.clone(),
             log: Box::new(booted.log.reader()),
             calling: calling_room(),
-            write_timeout: config.write_timeout,
-            read_timeout: config.read_timeout,
+            write_timeout: config.write_timeout.min(WAIT_MAX),
+            read_timeout: config.read_timeout.min(WAIT_MAX),
             hopeless_timeout: config.hopeless_timeout,
             levels_known: config.levels::<S>(),
             own_runtime: config.own_runtime,
