@@ -20,8 +20,7 @@ pub(super) const OF_REDIS: &str = "SET a|b #|text; SET a|b|h # IFEQ|IFNE # -|GET
     DELEX a|b IFDEQ|IFDNE dedb980100c87e72|short; INCREX a|b|h -|BYINT+#|BYINT+-# -|LBOUND+# -|UBOUND+# -|SATURATE -|EX+900|PERSIST|EXAT+1; \
     INCREX f BYFLOAT #.5|-#.25 -|LBOUND+-# -|UBOUND+#.5 -|SATURATE -|EX+900+ENX; BITOP DIFF|DIFF1|ANDOR|ONE c a|b|f|none a|b|c -|a|f; GET c; \
     HSETEX h|a -|FNX|FXX -|EX+900|KEEPTTL|PXAT+1|EXAT+4000000000 FIELDS 1+#+v#|2+#+v#+#+w; HGETEX h|a -|EX+900|PERSIST|PX+0 FIELDS 2 # #; \
-    HEXPIREAT h 400000000# -|-|NX|GT FIELDS 2 # # -|NX|XX|GT|LT; HPERSIST h FIELDS 2 # #; \
-    HGETDEL h FIELDS 2 # #; HLEN h; ZADD y|z # m#; ZUNION|ZINTER 2 y z -|WEIGHTS+#+# AGGREGATE COUNT WITHSCORES; \
+    HPERSIST h FIELDS 2 # #; HGETDEL h FIELDS 2 # #; HLEN h; ZADD y|z # m#; ZUNION|ZINTER 2 y z -|WEIGHTS+#+# AGGREGATE COUNT WITHSCORES; \
     ZUNIONSTORE|ZINTERSTORE x 2 y z AGGREGATE COUNT; ZRANGE x 0 -1 WITHSCORES";
 pub(super) const ON_STREAMS: &str = "XADD s @ f v; XADD s @ f v; XADD s DELREF|ACKED|KEEPREF MAXLEN # @ f v; XGROUP CREATE s g|h 0 MKSTREAM; \
     XREADGROUP GROUP g|h c|d COUNT # STREAMS s >; XREADGROUP GROUP g|h c|d COUNT # STREAMS s >; XACK s g|h ~ ~; \
@@ -139,7 +138,9 @@ fn the_commands_of_redis_8() {
          HSETEX none EX 1 PX 1 FIELDS 1 a 1; HGETEX none FIELDS 2 a; INCREX i ENX; BITOP DIFF a b",
     ));
     pair.compare(&several(
-        "HPEXPIRE h 900000 FIELDS 1 a XX XX; HPEXPIREAT h 1 LT FIELDS 1 a GT; HEXPIRE h 900 FIELDS 2 a NX; \
+        "HSET e a 1 b 2; HPEXPIRE e 900000 FIELDS 1 a XX XX; HPEXPIREAT e 1 LT FIELDS 1 a GT; HEXPIRE e 900 FIELDS 2 a NX; \
+         HEXPIRE e 800 FIELDS 2 a b NX; MULTI; HEXPIREAT e 4000000000 FIELDS 1 a GT; EXEC; HEXPIRETIME e FIELDS 1 a; \
+         EVAL return(redis.call('hexpire','e',850,'fields',2,'a','b','lt')) 0; \
          CONFIG SET notify-keyspace-events q; CONFIG SET notify-keyspace-events VITSmEKconatg; \
          CONFIG GET notify-keyspace-events; CONFIG SET notify-keyspace-events aAK; CONFIG GET notify-keyspace-events",
     ));
