@@ -16,6 +16,7 @@ mod ports;
 mod relay;
 mod release;
 pub mod resp;
+pub mod shards;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};

@@ -13,6 +13,7 @@ pub enum Release {
     Of31b17bd,
     Of18e0686,
     Of70b3a89b,
+    Of6d95db43,
     Today,
 }
 
@@ -33,6 +34,7 @@ impl Release {
             Release::Of31b17bd => (1, 1),
             Release::Of18e0686 => (4, 3),
             Release::Of70b3a89b => (5, 4),
+            Release::Of6d95db43 => (6, 5),
             Release::Today => (Levels::REPLICATION_MAX, <Store as StateMachine>::LEVEL_MAX),
         }
     }

@@ -8,9 +8,9 @@ use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Consistency, Groups, ReplicaConfig, Store};
 use kv_store::SortedSetRef;
 
-use super::{Node, file_of, report, restore, unpack};
-use crate::cluster::resp::{Connection, Reply};
-use crate::cluster::{PATIENCE, eventually};
+use super::{Node, expect_replies, file_of, report, restore, unpack};
+use crate::cluster::PATIENCE;
+use crate::cluster::resp::Connection;
 
 const COMMIT: &str = "70b3a89b";
 
@@ -84,20 +84,6 @@ async fn groups_of_70b3a89b_are_read_completely() {
     }
 }
 
-/// Expects the replies of that release after a round. Each line has a request, a tab and the reply.
 fn expect_round(node: &Node, round: usize) -> Connection {
-    let mut client = node.client();
-    eventually("an answer", || redis::cmd("DBSIZE").exec(&mut client));
-    let mut client = Connection::open(&format!("127.0.0.1:{}", node.port)).expect("it listens");
-    let transcript = std::fs::read_to_string(file_of(COMMIT, &format!("round-{round}.txt"))).expect("it is there");
-    assert!(transcript.lines().count() > 60 * round, "the transcript is whole");
-    for line in transcript.lines() {
-        let (request, expected) = line.split_once('\t').expect("a tab");
-        let mut reply = client.ask(request);
-        if let (true, Reply::Many(_, items)) = (request.starts_with("HGETALL "), &mut reply) {
-            items.as_chunks_mut::<2>().0.sort();
-        }
-        assert_eq!(format!("{reply:?}"), expected, "{request} after round {round}");
-    }
-    client
+    expect_replies(&node.address(), COMMIT, &format!("round-{round}.txt"))
 }

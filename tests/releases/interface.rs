@@ -3,7 +3,7 @@
 //!
 //! `interface.txt` of each release lists them. If the test names a line, add the old name again
 //! beside the new one, and document what to use instead. The test leaves today's list in
-//! `target/tmp/interface.txt`, for a new release.
+//! `target/tmp/interface.txt`, for a new release. `interface-shards.txt` is the same for shards.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,6 +12,7 @@ use redis::Value;
 use serde_json::Value as Json;
 
 use super::file_of;
+use crate::cluster::shards::{await_all_slots, ownership, shard_arguments};
 use crate::cluster::{Cluster, Setup, eventually, free_port, http, run_kv_node};
 
 #[test]
@@ -46,8 +47,8 @@ fn every_name_in_the_interface_of_earlier_releases_still_exists() {
         offered.add_report(&format!("restore {kind}"), &["restore", source, "--dir", &path(&format!("from-{kind}"))]);
     }
     // Some metrics appear only on the leader, or after a while.
-    let wanted =
-        ["31b17bd", "18e0686", "70b3a89b"].map(|commit| std::fs::read_to_string(file_of(commit, "interface.txt")));
+    let wanted = ["31b17bd", "18e0686", "70b3a89b", "6d95db43"]
+        .map(|commit| std::fs::read_to_string(file_of(commit, "interface.txt")));
     let wanted = wanted.map(|list| list.expect("it is there")).concat();
     let is_of_stopped_node = |line: &&str| line.starts_with("recover ") || line.starts_with("doctor ");
     eventually("all names of a running cluster", || {
@@ -63,10 +64,44 @@ fn every_name_in_the_interface_of_earlier_releases_still_exists() {
     let survivor = cluster.dir(1).display().to_string();
     offered.add_report("recover plan", &["recover", "plan", "--dir", &survivor]);
     offered.add_report("recover apply", &["recover", "apply", "--dir", &survivor]);
-    let today: String = offered.0.iter().map(|name| format!("{name}\n")).collect();
-    std::fs::write(Path::new(env!("CARGO_TARGET_TMPDIR")).join("interface.txt"), today).expect("writable");
+    offered.save("interface.txt");
     assert!(wanted.lines().count() > 1000, "the lists are whole");
     offered.expect(wanted.lines()).unwrap_or_else(|gone| panic!("{gone}"));
+}
+
+#[test]
+fn every_name_in_the_interface_of_earlier_shards_still_exists() {
+    let mut shards = [(); 2].map(|()| Cluster::prepare_one());
+    let http_ports = [0, 1].map(|shard| {
+        let ([number, peers], port) = (shard_arguments(&shards, shard), free_port());
+        shards[shard].run_with(1, &[&number, &peers, &format!("--http=127.0.0.1:{port}")]);
+        port
+    });
+    await_all_slots(&shards);
+    let (address, backups) = (shards[0].address(1), shards[0].dir(1).with_file_name("backups"));
+    let mut offered = Names::default();
+    offered.add_report("verify", &["verify", "--addr", &address]);
+    offered.add_report("backup", &["backup", "--all-shards", "--addr", &address, "--to", &backups.to_string_lossy()]);
+
+    // Some fields appear only during a move. At this rate, it outlasts the test.
+    let mut source = shards[0].client(1);
+    for number in 0..10 {
+        redis::cmd("SET").arg(format!("{{b}}{number}")).arg("x".repeat(10_000)).exec(&mut source).expect("confirmed");
+    }
+    redis::cmd("KV.SHARD").arg(("MOVE", 3300, 2, 100)).exec(&mut source).expect("it begins");
+    eventually("a copy", || if ownership(&shards[1])["incoming"].is_null() { Err("none") } else { Ok(()) });
+    let wanted = std::fs::read_to_string(file_of("6d95db43", "interface-shards.txt")).expect("it is there");
+    eventually("all names of shards", || {
+        offered.add_report("status", &["status", "--addr", &address]);
+        offered.add_report("shard status", &["shard", "status", "--addr", &address]);
+        for (shard, port) in shards.iter().zip(http_ports) {
+            offered.add_shard_replies(&mut shard.client(1));
+            offered.add_pages(port);
+        }
+        offered.expect(wanted.lines())
+    });
+    offered.save("interface-shards.txt");
+    assert!(wanted.lines().count() > 100, "the list is whole");
 }
 
 /// Names as `interface.txt` lists them: where each is found, and the name.
@@ -77,6 +112,11 @@ impl Names {
     fn expect<'a>(&self, wanted: impl Iterator<Item = &'a str>) -> Result<(), String> {
         let gone: Vec<&str> = wanted.filter(|line| !self.0.contains(*line)).collect();
         if gone.is_empty() { Ok(()) } else { Err(format!("gone since an earlier release: {gone:#?}")) }
+    }
+
+    fn save(&self, file: &str) {
+        let lines: String = self.0.iter().map(|name| format!("{name}\n")).collect();
+        std::fs::write(Path::new(env!("CARGO_TARGET_TMPDIR")).join(file), lines).expect("writable");
     }
 
     fn add<'a>(&mut self, place: &str, names: impl IntoIterator<Item = &'a str>) {
@@ -129,6 +169,14 @@ impl Names {
         self.add("config", settings.iter().step_by(2).map(String::as_str));
         let status: String = redis::cmd("KV.STATUS").query(client).expect("answered");
         self.add_fields("kv.status", &serde_json::from_str(&status).expect("JSON"));
+    }
+
+    /// Fields of `CLUSTER INFO` and of `KV.SHARD STATUS`.
+    fn add_shard_replies(&mut self, client: &mut redis::Connection) {
+        let info: String = redis::cmd("CLUSTER").arg("INFO").query(client).expect("answered");
+        self.add("cluster info", info.lines().filter_map(|line| Some(line.split_once(':')?.0)));
+        let status: String = redis::cmd("KV.SHARD").arg("STATUS").query(client).expect("answered");
+        self.add_fields("kv.shard status", &serde_json::from_str(&status).expect("JSON"));
     }
 
     /// The name of a command, and those of its subcommands.

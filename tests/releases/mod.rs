@@ -4,17 +4,21 @@
 
 mod api;
 mod api_18e0686;
+mod api_6d95db43;
 mod api_70b3a89b;
 mod data_18e0686;
+mod data_6d95db43;
 mod data_70b3a89b;
 mod interface;
 mod log;
+mod shards_6d95db43;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
+use crate::cluster::resp::{Connection, Reply};
 use crate::cluster::{eventually, free_port, kv_node, run_kv_node};
 
 /// The data is of a node that was killed with -9. It has small log segments, a checkpoint, removed
@@ -79,6 +83,42 @@ fn restore(source: &[&str], index: u64) -> TempDir {
     dir
 }
 
+/// Waits until a node serves, and expects the replies in a transcript of a release.
+fn expect_replies(address: &str, commit: &str, name: &str) -> Connection {
+    let mut client = eventually("an answer", || {
+        let mut client = Connection::open(address).map_err(|error| error.to_string())?;
+        match client.try_ask("DBSIZE") {
+            Ok(reply) if !reply.is_error() => Ok(client),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    let transcript = std::fs::read_to_string(file_of(commit, name)).expect("it is there");
+    assert!(transcript.lines().count() > 20, "{name} is whole");
+    expect_transcript(&mut client, transcript.lines());
+    client
+}
+
+/// Each line has a request, a tab and the reply.
+fn expect_transcript<'a>(client: &mut Connection, lines: impl Iterator<Item = &'a str>) {
+    for line in lines {
+        let (request, expected) = line.split_once('\t').expect("a tab");
+        let mut reply = client.ask(request);
+        if let (true, Reply::Many(_, items)) = (request.starts_with("HGETALL "), &mut reply) {
+            items.as_chunks_mut::<2>().0.sort();
+        }
+        assert_eq!(format!("{reply:?}"), expected, "{request}");
+    }
+}
+
+/// Repeats the idempotent writes to a small stream of 6d95db43, which must add nothing. Its ids are
+/// in the year 2100, so it remembers them until then.
+fn expect_remembered_ids(client: &mut Connection, key: &str) {
+    for (option, sequence) in [("IDMP producer m3", 5), ("IDMPAUTO auto", 6)] {
+        let reply = client.ask(&format!("XADD {key} {option} * n auto"));
+        assert_eq!(reply.text(), Some(format!("4102444800000-{sequence}")), "{option} in {key}: {reply:?}");
+    }
+}
+
 fn text(bytes: Vec<u8>) -> String {
     bytes.into_iter().map(char::from).collect()
 }
@@ -98,8 +138,12 @@ impl Node {
         Node { port, child: command.spawn().expect("kv-node starts") }
     }
 
+    fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+
     fn client(&self) -> redis::Connection {
-        let client = redis::Client::open(format!("redis://127.0.0.1:{}/", self.port)).expect("an address");
+        let client = redis::Client::open(format!("redis://{}/", self.address())).expect("an address");
         eventually("a connection", || client.get_connection())
     }
 }

@@ -3,8 +3,10 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use kv_store::{DurableOptions, DurableStore, Index, ReadView, SortedSetRef};
+use kv_store::collections::Codec;
+use kv_store::{DurableOptions, DurableStore, Index, Op, Outcome, ReadView, SortedSetRef, StreamRef};
 use tempfile::TempDir;
 
 /// No threads, so that only this test changes the directory.
@@ -86,6 +88,39 @@ fn a_durable_store_of_70b3a89b_opens_completely() {
         store.checkpoint().expect("the disk works");
         store.close().expect("the disk works");
     }
+}
+
+/// The checkpoint and the log after it have the same: the ops of level 5, and the work of a queue.
+/// Each ends with a held clock, and between the two parts of a sequence.
+#[test]
+fn a_durable_store_of_6d95db43_opens_completely() {
+    let dir = unpack("6d95db43");
+    let open = || DurableStore::open(&dir.path().join("store"), options()).expect("it opens");
+    for checkpoint in [132, 265] {
+        let (store, recovered) = open();
+        assert!(!recovered.log.is_damaged() && recovered.damaged_checkpoints.is_empty(), "{recovered:?}");
+        assert_eq!((recovered.last, recovered.checkpoint), (Index::new(265), Some(Index::new(checkpoint))));
+        let view = store.view();
+        let hash = crate::hex(&view.digest_with(&view.audit()));
+        assert_eq!(hash, "e4e04db926c176e9c15d976746dd38d7a71c0223eeb954ed975bd9b074490e14", "as 6d95db43 computed");
+        assert_eq!(StreamRef::of(view.get(b"stream:large:2")).expect("a stream").remembered().count(), 51);
+        store.checkpoint().expect("the disk works");
+        store.close().expect("the disk works");
+    }
+
+    let (store, _) = open();
+    assert_eq!(store.get(b"brief").as_deref(), Some(&b"held"[..]), "its TTL of a minute stands still");
+    let ops = vec![Op::Increment { key: b"other part", by: 1 }];
+    assert_eq!(store.apply(&Op::Part { number: 1, is_last: true, ops }).expect("it takes a write"), Outcome::Done);
+    assert_eq!(store.get(b"first part").as_deref(), Some(&b"2"[..]));
+    // Job 1 was acknowledged, job 2 is taken, and job 3 was released.
+    let queue = store.queue("queue:2", Duration::from_secs(3600)).with(Codec::<u64>::text());
+    for expected in [(3, 2), (4, 1)] {
+        let job = queue.take(Duration::ZERO).expect("it takes a write").expect("a job");
+        assert_eq!((job.value().expect("a number"), job.deliveries_count()), expected);
+        assert!(queue.ack(&job).expect("it takes a write"));
+    }
+    assert_eq!(queue.len().expect("a queue"), 1);
 }
 
 /// A temporary directory that has the store of a release in `store`.

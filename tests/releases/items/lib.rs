@@ -28,3 +28,6 @@ pub mod release_18e0686 {}
 
 #[doc = include_str!("../70b3a89b/items.md")]
 pub mod release_70b3a89b {}
+
+#[doc = include_str!("../6d95db43/items.md")]
+pub mod release_6d95db43 {}

@@ -1,0 +1,131 @@
+//! The data directory, backup, archive and groups that release 6d95db43 wrote.
+//!
+//! The first three are of one node. It ran two rounds, each of which used the ops of store level 5
+//! on small and large values. The checkpoint and the backup are from after round 1.
+//! `round-1.txt` and `round-2.txt` have what that release replied to reads of all keys.
+
+use std::time::Duration;
+
+use kv_repl::collections::Codec;
+use kv_repl::concurrency::{Lease, Mutex};
+use kv_repl::transport::memory::MemoryNetwork;
+use kv_repl::{Consistency, Groups, Op, Outcome, ReplicaConfig, ReplicatedStore, Store};
+
+use super::{Node, expect_remembered_ids, expect_replies, file_of, report, restore, unpack};
+use crate::cluster::resp::Connection;
+use crate::cluster::{PATIENCE, eventually};
+
+const COMMIT: &str = "6d95db43";
+
+#[test]
+fn data_of_a_node_of_6d95db43_is_read_completely() {
+    let dir = unpack(COMMIT, "node");
+    // The second start reads a checkpoint that today's build has written.
+    for is_last in [false, true] {
+        let node = Node::start(&dir.path().join("node"));
+        let mut client = expect_round(&node, 2);
+        let mark = client.ask("KV.MARK").integer().expect("a mark passes");
+        let sum = "04b52ba9da9853d6fee760813d8a22455f3d461fdbd3b0c96e779ee6cfc30392";
+        let digest = format!("{:?}", client.ask(&format!("KV.DIGEST {mark} ")));
+        assert_eq!(digest, format!("*[:68, :214840, $\"{sum}\"]"), "count, bytes and sum as that release answered");
+        expect_pops_settled(&mut node.client());
+        assert!(!client.ask("SAVE").is_error());
+        if is_last {
+            expect_deduplication(&mut client, 2);
+        }
+        // One user is in the checkpoint, the other in the log.
+        for login in ["AUTH user1 secret1", "AUTH user2 secret2"] {
+            let requests = [login, "HLEN hash:small:1", "HGETDEL hash:absent FIELDS 1 f", "HLEN totals", "LLEN hash:0"];
+            assert_eq!(requests.map(|request| client.ask(request).is_error()), [false, false, false, true, true]);
+        }
+    }
+}
+
+#[test]
+fn a_backup_of_6d95db43_is_restored() {
+    let backup = file_of(COMMIT, "backup.kvb").display().to_string();
+    let summary = report(&["backup", "verify", &backup]);
+    assert_eq!(summary["hash"], "0759465033e33ba454eb7258b2395c39fbee62051e1935a4bb4ee801b53db3c4");
+    let restored = restore(&[&backup], 210);
+    let node = Node::start(restored.path());
+    expect_deduplication(&mut expect_round(&node, 1), 1);
+}
+
+#[test]
+fn an_archive_of_6d95db43_is_restored_to_its_end_and_to_an_index() {
+    let dir = unpack(COMMIT, "archive");
+    let archive = dir.path().join("archive").display().to_string();
+    let found = report(&["backup", "verify", &archive]);
+    assert_eq!(found["histories"][0]["hash_matches_at"], 447, "{found:#}");
+    for (source, index, round) in [(&[&*archive][..], 449, 2), (&[&archive, "--to-index=210"], 210, 1)] {
+        let restored = restore(source, index);
+        let node = Node::start(restored.path());
+        expect_deduplication(&mut expect_round(&node, round), round);
+    }
+}
+
+/// Group 1 has a checkpoint and a tail, group 2 has all its entries in the shared log, and group 7
+/// was destroyed. Their clocks are held, so nothing has expired since.
+#[tokio::test]
+async fn groups_of_6d95db43_are_read_completely() {
+    let dir = unpack(COMMIT, "groups");
+    let mut config = ReplicaConfig::new(1, dir.path().join("groups"), [(1, "one")]);
+    config.log_segment_bytes = 64 << 10;
+    let sums = [
+        (1, "1ca44ccbbda92410bc969f2b70bcad53350443f755992ed932434c3baa83426e"),
+        (2, "10762de77972e0f1e12a337ddf52fa085264489b5bf06469a700dbebbc900137"),
+    ];
+    for is_last in [false, true] {
+        let groups = Groups::open(&config, MemoryNetwork::new().transport("one")).await.expect("they open");
+        assert_eq!(groups.list().await.expect("the disk works"), [1, 2]);
+        for (number, sum) in sums {
+            let group = groups.start::<Store>(number, config.clone()).await.expect("it starts");
+            group.wait_ready(PATIENCE).await.expect("it elects itself");
+            let pairs = group.read(Consistency::Linearizable, Store::view).await.expect("readable").audit();
+            assert_eq!((pairs.count, pairs.sum.to_string().as_str()), (47, sum), "as that release computed");
+            group.checkpoint().await.expect("the disk works");
+            if is_last {
+                continue_work(&ReplicatedStore::from(group)).await;
+            }
+        }
+        groups.shutdown().await;
+    }
+}
+
+/// That release has left a part of a sequence, a held lock, and a queue whose job 2 is taken and
+/// whose job 3 was released.
+async fn continue_work(store: &ReplicatedStore) {
+    let ops = vec![Op::Increment { key: b"other part", by: 1 }];
+    assert_eq!(store.apply(&Op::Part { number: 1, is_last: true, ops }).await, Ok(Outcome::Done));
+    assert_eq!(store.get(b"first part").await.expect("readable").as_deref(), Some(&b"2"[..]));
+
+    let lease = Lease::grant(store, PATIENCE).await.expect("it is granted");
+    assert!(Mutex::new(&lease, b"lock").try_lock().await.expect("it is answered").is_none());
+
+    let queue = store.queue("queue:2", Duration::from_secs(3600)).with(Codec::<u64>::text());
+    for expected in [(3, 2), (4, 1)] {
+        let job = queue.take(Duration::ZERO).await.expect("it is answered").expect("a job");
+        assert_eq!((job.value().expect("a number"), job.deliveries_count()), expected);
+        assert_eq!(queue.ack(&job).await, Ok(true));
+    }
+    assert_eq!(queue.len().await, Ok(1));
+}
+
+fn expect_round(node: &Node, round: usize) -> Connection {
+    expect_replies(&node.address(), COMMIT, &format!("round-{round}.txt"))
+}
+
+fn expect_deduplication(client: &mut Connection, rounds: usize) {
+    (1..=rounds).for_each(|round| expect_remembered_ids(client, &format!("stream:small:{round}")));
+}
+
+/// Each round ended with a blocking pop, whose copy was still parked at the kill.
+fn expect_pops_settled(client: &mut redis::Connection) {
+    redis::cmd("SELECT").arg(9).exec(client).expect("the node has databases");
+    for (key, expected) in [("at-least-once", &["first", "second"][..]), ("at-most-once", &["second"])] {
+        eventually(key, || match redis::cmd("LRANGE").arg(key).arg(0).arg(-1).query::<Vec<String>>(client) {
+            Ok(elements) if elements == expected => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    }
+}
