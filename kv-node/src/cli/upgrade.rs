@@ -7,7 +7,7 @@ use clap::Args;
 use super::member::{LeaderError, ask_the_leader};
 use super::remote::access::Access;
 use super::remote::client::ClientError;
-use super::remote::nodes;
+use super::remote::nodes::{self, NodeReport};
 use super::{addresses, print_error, print_line};
 
 #[derive(Debug, Args)]
@@ -27,6 +27,12 @@ pub(super) fn run(args: &UpgradeArgs) -> ExitCode {
     let through = if shard.is_some() { chosen } else { &args.addr };
     match ask_the_leader(through, &args.access, &["KV.UPGRADE".to_owned()]) {
         Ok(_) => {
+            // A leader knows only its own levels, so an older one finds nothing left to raise.
+            let all = nodes::discover(chosen, &args.access).unwrap_or_default();
+            if let Some(leader) = older_leader(&all) {
+                print_error(format_args!("the leader, {}, runs an older release: upgrade it first", leader.name()));
+                return ExitCode::FAILURE;
+            }
             let enabled = "all features that the nodes support are enabled";
             match shard {
                 None => print_line(format_args!("the upgrade is finished: {enabled}")),
@@ -45,4 +51,13 @@ pub(super) fn run(args: &UpgradeArgs) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// The leader, if another member supports a higher level.
+fn older_leader(nodes: &[NodeReport]) -> Option<&NodeReport> {
+    let leader = nodes.iter().filter(|node| node.role.as_deref() == Some("leader")).max_by_key(|node| node.term)?;
+    let is_newer = |node: &NodeReport| {
+        node.feature_level_known > leader.feature_level_known || node.store_level_known > leader.store_level_known
+    };
+    nodes.iter().filter(|node| node.member.is_some()).any(is_newer).then_some(leader)
 }
