@@ -35,4 +35,4 @@ finish() {
 }
 
 # The release that a rolling upgrade to this one starts from.
-previous_release=70b3a89b
+previous_release=6d95db43

@@ -2,7 +2,6 @@
 
 use rustix::process::Signal;
 
-use super::writer::Writer;
 use super::{KEYS, Sharded};
 use crate::cluster::eventually;
 
@@ -10,7 +9,7 @@ use crate::cluster::eventually;
 #[test]
 fn no_acknowledged_write_is_lost_when_leaders_are_killed() {
     let mut cluster = Sharded::start(&[3, 3]);
-    let writer = Writer::start(&cluster);
+    let writer = cluster.start_writer();
     for shard in [0, 1] {
         let leader = cluster.leader(shard);
         writer.expect_more();

@@ -19,6 +19,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use self::writer::Writer;
 use crate::cluster::resp::{Connection, Reply, words};
 use crate::cluster::{ELECTION_TIMEOUT_MS, eventually, free_port, kv_node, run_kv_node};
 
@@ -144,6 +145,10 @@ impl Sharded {
 
     pub(crate) fn address(&self, shard: usize, node: usize) -> String {
         format!("127.0.0.1:{}", self.nodes[shard][node].port)
+    }
+
+    fn start_writer(&self) -> Writer {
+        Writer::start(self.all().into_iter().map(|(shard, node)| self.address(shard, node)), KEYS)
     }
 
     fn connect(&self, shard: usize, node: usize) -> Connection {

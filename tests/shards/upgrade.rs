@@ -1,11 +1,10 @@
-//! The steps of a rolling upgrade on a sharded cluster. No earlier release has shards, so each node
-//! restarts with the same program.
+//! The steps of a rolling upgrade on a sharded cluster. Each node restarts with the same program;
+//! `tests/upgrade/moves.rs` starts from an earlier release.
 
 use serde_json::Value;
 
 use super::Sharded;
 use super::moves::SLOT;
-use super::writer::Writer;
 use crate::cluster::eventually;
 
 const ADVICE: &str = "run kv-node upgrade";
@@ -33,10 +32,10 @@ impl Sharded {
 }
 
 #[test]
-fn every_node_is_restarted_while_clients_write_and_a_slot_moves() {
+fn heavy_every_node_is_restarted_while_clients_write_and_a_slot_moves() {
     let mut cluster = Sharded::start(&[3, 3, 3]);
     cluster.add_ballast(0, "b");
-    let writer = Writer::start(&cluster);
+    let writer = cluster.start_writer();
     // The slot goes back and forth between the first two shards, so that it moves at each restart.
     let mut source = 1;
     for shard in 0..3 {

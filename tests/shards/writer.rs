@@ -7,11 +7,11 @@ use std::thread::JoinHandle;
 
 use redis::cluster::ClusterClient;
 
-use super::{KEYS, Sharded};
 use crate::cluster::eventually;
 
 pub(super) struct Writer {
     client: ClusterClient,
+    keys: [&'static str; 3],
     progress: Arc<Progress>,
     /// Returns the acknowledged numbers.
     thread: Option<JoinHandle<Vec<usize>>>,
@@ -25,14 +25,14 @@ struct Progress {
 }
 
 impl Writer {
-    pub(super) fn start(cluster: &Sharded) -> Writer {
-        let urls = cluster.all().into_iter().map(|(shard, node)| format!("redis://{}", cluster.address(shard, node)));
+    pub(super) fn start(addresses: impl Iterator<Item = String>, keys: [&'static str; 3]) -> Writer {
+        let urls = addresses.map(|address| format!("redis://{address}"));
         // By default, it sleeps for minutes if a node is still loading at one of its last retries.
         let client = ClusterClient::builder(urls.collect::<Vec<_>>()).min_retry_wait(10).max_retry_wait(100).build();
         let (client, progress) = (client.expect("valid addresses"), Arc::new(Progress::default()));
         let shared = (client.clone(), Arc::clone(&progress));
-        let thread = std::thread::spawn(move || write(&shared.0, &shared.1));
-        Writer { client, progress, thread: Some(thread) }
+        let thread = std::thread::spawn(move || write(&shared.0, keys, &shared.1));
+        Writer { client, keys, progress, thread: Some(thread) }
     }
 
     /// Waits until ten more writes of each key are acknowledged.
@@ -50,8 +50,9 @@ impl Writer {
         self.progress.ends.store(true, Relaxed);
         let acknowledged = self.thread.take().expect("it runs").join().expect("it does not panic");
         let mut connection = self.client.get_connection().expect("it connects");
-        let members =
-            KEYS.map(|key| redis::cmd("SMEMBERS").arg(key).query::<HashSet<usize>>(&mut connection).expect("read"));
+        let members = self
+            .keys
+            .map(|key| redis::cmd("SMEMBERS").arg(key).query::<HashSet<usize>>(&mut connection).expect("read"));
         acknowledged.iter().for_each(|number| assert!(members[number % 3].contains(number), "{number} is lost"));
     }
 }
@@ -63,10 +64,10 @@ impl Drop for Writer {
     }
 }
 
-fn write(client: &ClusterClient, progress: &Progress) -> Vec<usize> {
+fn write(client: &ClusterClient, keys: [&str; 3], progress: &Progress) -> Vec<usize> {
     let (mut connection, mut acknowledged) = (client.get_connection().expect("it connects"), Vec::new());
     for number in (0..).take_while(|_| !progress.ends.load(Relaxed)) {
-        if redis::cmd("SADD").arg(KEYS[number % 3]).arg(number).exec(&mut connection).is_ok() {
+        if redis::cmd("SADD").arg(keys[number % 3]).arg(number).exec(&mut connection).is_ok() {
             acknowledged.push(number);
             progress.counts[number % 3].fetch_add(1, Relaxed);
         } else if let Ok(new) = client.get_connection() {

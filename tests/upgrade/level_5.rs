@@ -1,4 +1,5 @@
-//! What level 5 of the store changes, before and after a cluster of 70b3a89b has reached it.
+//! What level 5 of the store changes, before and after a cluster of 70b3a89b has reached it. A
+//! cluster of 6d95db43 has it from the start.
 
 use crate::cluster::Release;
 use crate::nodes::{Nodes, ask};
@@ -55,12 +56,41 @@ fn commands_with_new_ops_work_beside_70b3a89b() {
     }
 }
 
+/// Commands that are refused or wrong below level 5, and their last reply.
+const ONLY_AT_LEVEL_5: [(&str, &str); 7] = [
+    (REMOVAL, "[a d e]"),
+    (
+        "DEL h; HSETEX h EX 9000 FIELDS 2 f 1 g 2; HGETEX h PERSIST FIELDS 1 g; HGETDEL h FIELDS 1 f; HTTL h FIELDS 2 f g",
+        "[-2 -1]",
+    ),
+    ("DEL s; XADD s 1-1 f 0; XCFGSET s IDMP-DURATION 9000; XADD s IDMP p m * f 1; XADD s IDMP p m * f 1; XLEN s", "2"),
+    ("XGROUP CREATE s g 0; XREADGROUP GROUP g c STREAMS s >; XNACK s g FAIL IDS 1 1-1; XACKDEL s g IDS 1 1-1", "[1]"),
+    ("SET a c; SET b b; BITOP DIFF d a b; BITCOUNT d", "1"),
+    ("DEL n; INCREX n BYINT 5 UBOUND 3 SATURATE; DELEX a IFEQ c; MGET n a", "[3 nil]"),
+    ("DEL l; RPUSH l x y; BLPOP l 0; LRANGE l 0 -1", "[y]"),
+];
+
 #[test]
-fn an_upgraded_cluster_keeps_its_formula_until_the_operator_switches() {
+fn all_commands_of_6d95db43_work_during_its_upgrade() {
+    let mut nodes = Nodes::start_all_patient(Release::Of6d95db43);
+    nodes.replace(1, Release::Today);
+    nodes.replace(2, Release::Today);
+    for (leader, through) in [(3, 1), (1, 3), (1, 2)] {
+        nodes.lead(leader);
+        let client = &mut nodes.client(through, 1);
+        for (requests, reply) in WITH_NEW_OPS.into_iter().chain(ONLY_AT_LEVEL_5) {
+            assert_eq!(ask(client, requests), reply, "{requests}: through {through}, leader {leader}");
+        }
+        nodes.expect_equal();
+    }
+}
+
+#[test]
+fn an_upgraded_cluster_of_70b3a89b_keeps_its_formula_until_the_operator_switches() {
     const FORMULA: &str = "CONFIG GET maxmemory-formula";
     let mut nodes = Nodes::start_all_patient(Release::Of70b3a89b);
     // The key takes 66 bytes by the first formula, and 83 by the second.
-    assert_eq!(ask(&mut nodes.client(1, 0), "CONFIG SET maxmemory 140; SET a 1 EX 1000"), "OK");
+    assert_eq!(ask(&mut nodes.client(1, 0), "CONFIG SET maxmemory 140; SET a 1 EX 1000"), "ok");
     nodes.replace(1, Release::Today);
     assert!(ask(&mut nodes.client(1, 0), "CONFIG SET maxmemory-formula 2").contains("rolling upgrade"));
     nodes.replace(2, Release::Today);
@@ -68,7 +98,7 @@ fn an_upgraded_cluster_keeps_its_formula_until_the_operator_switches() {
     nodes.upgrade();
     assert_eq!(ask(&mut nodes.client(2, 0), &format!("SET b 1; DEL b; {FORMULA}")), "[maxmemory-formula 1]");
 
-    assert_eq!(ask(&mut nodes.client(2, 0), "CONFIG SET maxmemory-formula 2"), "OK");
+    assert_eq!(ask(&mut nodes.client(2, 0), "CONFIG SET maxmemory-formula 2"), "ok");
     nodes.replace(3, Release::Today);
     assert!(ask(&mut nodes.client(3, 0), "SET b 1").contains("OOM"));
     nodes.expect_equal();

@@ -13,11 +13,12 @@ mod groups_node;
 mod importer;
 mod level_4;
 mod level_5;
+mod moves;
 mod nodes;
 mod shards;
 mod writer;
 
-use cluster::Release;
+use cluster::{Release, run_kv_node};
 use nodes::Nodes;
 use writer::Writer;
 
@@ -37,6 +38,11 @@ fn a_cluster_of_70b3a89b_is_upgraded_node_by_node_and_a_node_can_go_back() {
 }
 
 #[test]
+fn a_cluster_of_6d95db43_is_upgraded_node_by_node_and_a_node_can_go_back() {
+    upgrade_node_by_node(Release::Of6d95db43);
+}
+
+#[test]
 fn a_cluster_of_31b17bd_is_upgraded_by_replacing_its_machines() {
     replace_machines(Release::Of31b17bd);
 }
@@ -49,6 +55,25 @@ fn a_cluster_of_18e0686_is_upgraded_by_replacing_its_machines() {
 #[test]
 fn a_cluster_of_70b3a89b_is_upgraded_by_replacing_its_machines() {
     replace_machines(Release::Of70b3a89b);
+}
+
+#[test]
+fn a_cluster_of_6d95db43_is_upgraded_by_replacing_its_machines() {
+    replace_machines(Release::Of6d95db43);
+}
+
+#[test]
+fn an_upgrade_is_not_finished_while_a_node_of_6d95db43_leads_or_follows() {
+    let mut nodes = Nodes::start_all_patient(Release::Of6d95db43);
+    nodes.replace(1, Release::Today);
+    nodes.replace(2, Release::Today);
+    for leader in [3, 1] {
+        nodes.lead(leader);
+        let output = run_kv_node(&["upgrade", "--addr", &nodes.addresses()[1]]);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains("older"), "leader {leader}: {output:?}");
+        assert_eq!(nodes.are_at_levels_of(Release::Of6d95db43), Ok(()));
+    }
 }
 
 /// A node can go back to the old release until the cluster is at a feature level that it lacks.

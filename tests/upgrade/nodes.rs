@@ -79,7 +79,7 @@ impl Nodes {
         let (replication, store) = release.levels();
         (1..=3).try_for_each(|id| {
             let status = eventually("an answer", || self.cluster.ask(id).ok_or("none"));
-            // 31b17bd reports no level, and no earlier release reports that of the store.
+            // 31b17bd reports no level, and no release before 6d95db43 reports that of the store.
             let level = |name: &str, unreported: u16| status[name].as_u64().map_or(unreported, |level| level as u16);
             let levels = (level("feature_level", 1), level("store_level", store));
             if levels == (replication, store) { Ok(()) } else { Err(format!("node {id} is at {levels:?}")) }

@@ -1,6 +1,7 @@
-//! No earlier release has shards, so its cluster gets them by an import.
+//! An unsharded cluster of an earlier release gets shards by an import.
 
-use crate::cluster::{Cluster, Release, eventually, run_kv_node};
+use crate::cluster::shards::run_shards;
+use crate::cluster::{Cluster, Release, run_kv_node};
 use crate::importer::Importer;
 use crate::nodes::{Nodes, ask};
 use crate::writer::Writer;
@@ -15,7 +16,18 @@ const READS: [&str; 5] =
 
 #[test]
 fn a_cluster_of_70b3a89b_is_imported_into_shards_while_clients_write() {
-    let (old, shards) = (Nodes::start_all_patient(Release::Of70b3a89b), start_shards());
+    import_into_shards(Release::Of70b3a89b);
+}
+
+#[test]
+fn a_cluster_of_6d95db43_is_imported_into_shards_while_clients_write() {
+    import_into_shards(Release::Of6d95db43);
+}
+
+fn import_into_shards(release: Release) {
+    let old = Nodes::start_all_patient(release);
+    let mut shards = [(); 2].map(|()| Cluster::prepare_one());
+    run_shards(&mut shards);
     let (address, url) = (shards[0].address(1), format!("redis://{}", old.addresses()[old.leader() - 1]));
     let import = |arguments: &[&str]| {
         let output = run_kv_node(&[&["import", "--addr", &address], arguments].concat());
@@ -26,7 +38,7 @@ fn a_cluster_of_70b3a89b_is_imported_into_shards_while_clients_write() {
     import(&["--from", &url, "--users"]);
 
     // Some keys of each kind come with the snapshot, and some with the stream of commands.
-    let mut writer = Writer::start(old.addresses(), Release::Of70b3a89b);
+    let mut writer = Writer::start(old.addresses(), release);
     writer.expect_more();
     ask(&mut source, &WRITES.replace('#', TAGS[0]));
     let mut importer = Importer::start(&address, &["--from", &url]);
@@ -51,23 +63,4 @@ fn a_cluster_of_70b3a89b_is_imported_into_shards_while_clients_write() {
         let replies = clients.each_mut().map(|client| ask(client, &format!("GET {key}")));
         assert_eq!(replies.iter().filter(|reply| **reply == number.to_string()).count(), 1, "{key}: {replies:?}");
     }
-}
-
-/// Two shards of one node each.
-fn start_shards() -> [Cluster; 2] {
-    let mut shards = [(); 2].map(|()| Cluster::prepare_one());
-    let [first, second] = shards.each_ref().map(|shard| {
-        let mut arguments = shard.arguments(1).iter().skip_while(|argument| *argument != "--peer-listen");
-        arguments.nth(1).expect("it has a peer address").clone()
-    });
-    for (number, shard) in (1..).zip(&mut shards) {
-        shard.run_with(1, &[&format!("--shard={number}"), &format!("--shard-peers=1={first},2={second}")]);
-    }
-    for shard in &shards {
-        eventually("all slots", || match ask(&mut shard.client(1), "CLUSTER INFO") {
-            info if info.contains("cluster_slots_ok:16384") => Ok(()),
-            info => Err(info),
-        });
-    }
-    shards
 }
