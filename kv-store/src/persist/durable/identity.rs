@@ -96,6 +96,7 @@ mod tests {
             (3, b"KVDS\x03\x07"),
             (4, b"KVDS\x04\x07"),
             (5, b"KVDS\x05\x07"),
+            (6, b"KVDS\x06\x07"),
         ] {
             let identity = identity.with_ops_of(level);
             let bytes = identity.encode();
