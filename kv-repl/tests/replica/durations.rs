@@ -39,7 +39,7 @@ async fn a_node_works_with_the_longest_times() -> Result {
     let mut config = config(&dir, 1, &PEERS[..1], MAX);
     never_campaign(&mut config);
     config.raft.heartbeat_interval = MAX - Duration::from_secs(2);
-    config.raft.lease = Some(config.raft.heartbeat_interval);
+    config.raft.campaigns_at_start = true;
     let store = ReplicatedStore::open(config, MemoryNetwork::new().transport("a")).await?;
     let work = async {
         store.wait_ready(MAX).await?;
