@@ -65,7 +65,7 @@ impl Producers {
         self.remembered.is_none()
     }
 
-    /// Takes the keys that are still remembered at `horizon_ms`, if the dump has any format for them.
+    /// Takes the keys that are still remembered at `horizon_ms`, if the dump can hold them.
     pub(super) fn take_dump(&mut self, dump: &[u8], horizon_ms: u64) {
         let Some(payload) = Payload::new(dump) else { return };
         let (mut duration_ms, mut remembered) = (None, BTreeSet::new());
