@@ -6,6 +6,7 @@ use crate::nodes::{Nodes, ask};
 /// Each with its reply.
 const FORMS: [(&str, &str); 2] = [("BITCOUNT s 1", "4"), ("HEXPIRE h 900 FIELDS 1 f XX", "[0]")];
 const NOTIFY: &str = "CONFIG SET notify-keyspace-events KoS";
+const CLASSES: &str = "CONFIG GET notify-keyspace-events";
 const TOO_NEW: &str = "until the rolling upgrade is complete";
 
 /// A transaction that the leader runs, and a script. Each writes `other` before the form.
@@ -35,7 +36,7 @@ fn newer_forms_are_never_half_applied_beside_6d95db43() {
             }
         }
         assert!(ask(client, NOTIFY).contains(TOO_NEW));
-        assert_eq!(ask(client, "CONFIG SET notify-keyspace-events KEA"), "OK");
+        assert!(ask(client, &format!("CONFIG SET notify-keyspace-events KEA; {CLASSES}")).ends_with(" AKE]"));
     }
 
     nodes.replace(3, Release::Today);
@@ -46,6 +47,6 @@ fn newer_forms_are_never_half_applied_beside_6d95db43() {
             assert!(ask(client, &job).ends_with(&format!("{reply}]")), "{job}");
         }
     }
-    assert_eq!(ask(client, NOTIFY), "OK");
+    assert!(ask(client, &format!("{NOTIFY}; {CLASSES}")).ends_with(" oKS]"));
     nodes.expect_equal();
 }
