@@ -6,6 +6,7 @@ use std::time::Duration;
 use kv_repl::collections::{Codec, Edit, MessageError};
 use kv_repl::concurrency::{Lease, Mutex};
 use kv_repl::json::{self, TypedStore, TypedTransaction};
+use kv_repl::testing::{ManualClock, use_clock};
 use kv_repl::transport::memory::MemoryNetwork;
 use kv_repl::{Op, Outcome, ReadError, ReplicaConfig, ReplicatedStore, StoreError, Transaction, TransactionOutcome};
 use kv_store::Kind;
@@ -215,5 +216,25 @@ async fn an_element_wakes_one_of_the_callers_that_wait_on_a_node() -> Result {
     // marks.
     let entries_count = store.summary().applied.since(before);
     assert!(entries_count < 120, "{entries_count}");
+    Ok(())
+}
+
+/// The visibility timeout is longer than the clock has run.
+#[tokio::test]
+async fn a_taken_job_stays_with_its_worker_on_a_young_clock() -> std::result::Result<(), Box<dyn std::error::Error>> {
+    let (dir, clock) = (tempfile::tempdir()?, ManualClock::at(5_000));
+    let mut config = ReplicaConfig::new(1, dir.path(), [(1, "a")]);
+    use_clock(&mut config, &clock);
+    let store = ReplicatedStore::open(config, MemoryNetwork::new().transport("a")).await?;
+    store.wait_ready(PATIENCE).await?;
+    let queue = store.queue("q", Duration::from_secs(60));
+    for job in ["a", "b"] {
+        queue.push(job).await?;
+    }
+    let first = queue.take(PATIENCE).await?.expect("it is ready");
+    clock.advance(10_000);
+    assert_eq!(queue.take(PATIENCE).await?.expect("it is ready").value()?, "b");
+    assert!(queue.ack(&first).await?);
+    store.shutdown().await;
     Ok(())
 }

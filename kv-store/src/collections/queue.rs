@@ -161,7 +161,9 @@ impl<S: Reader, T: Send + 'static> Queue<S, T> {
                     0 => {
                         // A released job counts as delivered at time zero, so it has been idle for
                         // as long as the clock says. No job that a worker has is that old.
-                        let idle_ms = idle_ms.min(view.clock_ms());
+                        let has_released = || oldest().is_some_and(|job| job.consumer.is_empty());
+                        let clock_ms = view.clock_ms();
+                        let idle_ms = if idle_ms > clock_ms && has_released() { clock_ms } else { idle_ms };
                         let origin = Origin { store: view.store_id(), key: key.clone(), created };
                         deliver(origin, idle_ms, codec).map(Attempt::Run)
                     }
