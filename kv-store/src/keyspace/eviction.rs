@@ -112,6 +112,11 @@ impl EvictionPolicy {
     }
 }
 
+pub(super) fn ceiling_above(limit_bytes: u64, can_evict: bool) -> u64 {
+    let headroom_bytes = if can_evict { (limit_bytes / HEADROOM_DIVISOR).max(HEADROOM_BYTES_MIN) } else { 0 };
+    limit_bytes.saturating_add(headroom_bytes)
+}
+
 impl Store {
     /// The policy in force. Below feature level 4 the setting has no effect.
     pub fn eviction_policy(&self) -> EvictionPolicy {
@@ -123,10 +128,7 @@ impl Store {
     /// [evict](Store::writes_evict). It is the memory limit. If the policy has keys to evict, it is
     /// an eighth more, and at least 32 MiB more.
     pub fn memory_ceiling_bytes(&self) -> Option<u64> {
-        let limit_bytes = self.memory_limit_bytes()?;
-        let headroom_bytes =
-            if self.can_evict() { (limit_bytes / HEADROOM_DIVISOR).max(HEADROOM_BYTES_MIN) } else { 0 };
-        Some(limit_bytes.saturating_add(headroom_bytes))
+        Some(ceiling_above(self.memory_limit_bytes()?, self.can_evict()))
     }
 
     /// The size that the state may reach while the next entry is applied: the
@@ -134,8 +136,12 @@ impl Store {
     /// limit, and at least 64 MiB. Since [level 5](crate::Op#levels), an entry that needs more is
     /// undone, and its outcome is [`OutOfMemory`](crate::Outcome::OutOfMemory).
     pub fn entry_budget_bytes(&self) -> Option<u64> {
-        let slack_bytes = (self.memory_limit_bytes()? / SLACK_DIVISOR).max(SLACK_BYTES_MIN);
-        Some(self.memory_ceiling_bytes()?.max(self.memory_bytes()).saturating_add(slack_bytes))
+        Some(self.budget_above(self.memory_limit_bytes()?, self.memory_ceiling_bytes()?))
+    }
+
+    pub(super) fn budget_above(&self, limit_bytes: u64, ceiling_bytes: u64) -> u64 {
+        let slack_bytes = (limit_bytes / SLACK_DIVISOR).max(SLACK_BYTES_MIN);
+        ceiling_bytes.max(self.memory_bytes()).saturating_add(slack_bytes)
     }
 
     /// Whether a write that leaves the state above the [ceiling](Store::memory_ceiling_bytes)
@@ -145,7 +151,7 @@ impl Store {
         self.level() >= BUDGET_SINCE && self.memory_limit_bytes().is_some() && self.can_evict()
     }
 
-    fn can_evict(&self) -> bool {
+    pub(super) fn can_evict(&self) -> bool {
         let counts = |space| space != Space::SYSTEM || self.level() < BUDGET_SINCE;
         match self.eviction_policy() {
             EvictionPolicy::NoEviction => false,

@@ -18,7 +18,7 @@
 //! | `Part`, and a transaction without a memory limit | the sum of their ops | none: their author has tried them |
 
 use super::Applying;
-use crate::keyspace::eviction::BUDGET_SINCE;
+use crate::keyspace::eviction::{BUDGET_SINCE, ceiling_above};
 use crate::keyspace::store::Store;
 use crate::storage::value::KEY_OVERHEAD_BYTES;
 
@@ -38,13 +38,19 @@ impl Limits {
         if let limit @ Some(_) = store.trial_limit_bytes {
             return Limits { op_bytes: limit, budget_bytes: limit, evicts_above_bytes: None };
         }
-        let ceiling_bytes = store.memory_ceiling_bytes();
-        if ceiling_bytes.is_none() || store.level() < BUDGET_SINCE {
-            return Limits { op_bytes: ceiling_bytes, ..Limits::default() };
+        let Some(limit_bytes) = store.memory_limit_bytes() else { return Limits::default() };
+        // Once for each entry, because it searches the expiry times.
+        let can_evict = store.can_evict();
+        let ceiling_bytes = ceiling_above(limit_bytes, can_evict);
+        if store.level() < BUDGET_SINCE {
+            return Limits { op_bytes: Some(ceiling_bytes), ..Limits::default() };
         }
-        let (budget_bytes, evicts_above_bytes) =
-            (store.entry_budget_bytes(), ceiling_bytes.filter(|_| store.writes_evict()));
-        Limits { op_bytes: evicts_above_bytes.and(budget_bytes).or(ceiling_bytes), budget_bytes, evicts_above_bytes }
+        let budget_bytes = store.budget_above(limit_bytes, ceiling_bytes);
+        Limits {
+            op_bytes: Some(if can_evict { budget_bytes } else { ceiling_bytes }),
+            budget_bytes: Some(budget_bytes),
+            evicts_above_bytes: can_evict.then_some(ceiling_bytes),
+        }
     }
 }
 
