@@ -7,14 +7,18 @@ use crate::base::space::Space;
 use crate::keyspace::store::Store;
 
 /// While a [setting](crate::Op::SetSetting) of this name exists, apply sends a [`Message::Notice`]
-/// for each change. Its value is up to the program, except that these letters of Redis ask for
-/// messages that cost more:
+/// for each change. Its value is up to the program. Since [level 6](crate::Op#levels), if it is a
+/// value of Redis that selects a kind of channel, these letters ask for messages that cost more:
 ///
 /// | letter | message |
 /// |---|---|
 /// | `o`, `c` | the notices `overwritten` and `type_changed`, if a new value replaces a key |
 /// | `S`, `T`, `I`, `V` | a [`Message::FieldNotice`] after each notice about fields of a hash |
 pub const NOTICES_SETTING: &[u8] = b"notify-keyspace-events";
+
+const LETTERS_SINCE: u16 = 6;
+const CHANNEL_LETTERS: &[u8] = b"KESTIV";
+const CLASS_LETTERS: &[u8] = b"Ag$lshzxetmdnoca";
 
 /// Something that an entry has sent.
 ///
@@ -99,7 +103,12 @@ impl Store {
 
     #[inline]
     fn has_notice_letter(&self, letters: &[u8]) -> bool {
-        self.notices_setting().is_some_and(|setting| setting.iter().any(|letter| letters.contains(letter)))
+        let Some(setting) = self.notices_setting() else { return false };
+        let has_any = |letters: &[u8]| setting.iter().any(|letter| letters.contains(letter));
+        has_any(letters)
+            && self.level() >= LETTERS_SINCE
+            && has_any(CHANNEL_LETTERS)
+            && setting.iter().all(|letter| CHANNEL_LETTERS.contains(letter) || CLASS_LETTERS.contains(letter))
     }
 
     /// Sends a notice about a key of the selected space, and one about its `fields` if any are

@@ -235,7 +235,9 @@ fn replacements_and_fields_are_reported_only_if_the_setting_asks() {
         };
         replica.store.take_messages().into_iter().map(text).collect()
     };
-    assert_eq!(notices(b"AKEn"), ["hdel", "set", "set"]);
+    for setting in ["AKEn", "on", "YES"] {
+        assert_eq!(notices(setting.as_bytes()), ["hdel", "set", "set"], "{setting}");
+    }
     assert_eq!(notices(b"I"), ["hdel", r#"[b"1", b"0"]"#, "set", "set"]);
-    assert_eq!(notices(b"c"), ["hdel", "overwritten", "type_changed", "set", "overwritten", "set"]);
+    assert_eq!(notices(b"Ec"), ["hdel", "overwritten", "type_changed", "set", "overwritten", "set"]);
 }
