@@ -148,7 +148,7 @@ impl<'a> Input<'a> {
         Ok(())
     }
 
-    fn error(&self, cause: Cause) -> ReadError {
+    pub(super) fn error(&self, cause: Cause) -> ReadError {
         ReadError { offset: self.offset, cause }
     }
 }

@@ -192,7 +192,7 @@ pub(crate) fn read_file<E: From<ReadError>>(
 ) -> Result<u64, E> {
     let mut input = Input::new(source);
     let version = read_version(&mut input)?;
-    let mut reader = Reader { input, is_valkey: version == VALKEY_VERSION, templates: Templates::new(), visit };
+    let mut reader = Reader { input, is_valkey: version == VALKEY_VERSION, templates: Templates::default(), visit };
     reader.records()?;
     let Reader { mut input, .. } = reader;
     if version >= FIRST_VERSION_WITH_CHECKSUM {
@@ -255,7 +255,7 @@ impl<'a> Payload<'a> {
         let visit = &mut |item: Item<'_>| if let Item::Part(part) = item { visit(part) } else { Ok(()) };
         let input = Input::with_budget(&mut source, budget_bytes);
         let mut reader =
-            Reader { input, is_valkey: self.version >= VALKEY_VERSION, templates: Templates::new(), visit };
+            Reader { input, is_valkey: self.version >= VALKEY_VERSION, templates: Templates::default(), visit };
         let kind = reader.input.byte()?;
         let is_newer = self.version > *REDIS_VERSIONS.end() && self.version != VALKEY_VERSION;
         if is_newer && !value::is_known(kind, reader.is_valkey) {

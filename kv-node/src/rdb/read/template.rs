@@ -14,17 +14,50 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use super::packed::{Encoding, Packed};
-use super::{Part, ReadError, Reader};
+use super::{Cause, Part, ReadError, Reader};
 
 type Names = Rc<[Vec<u8>]>;
-/// The templates of a file, by their ids.
-pub(super) type Templates = HashMap<u64, Names>;
+
+/// Most memory of the names of one template, and of all those of a file. Compressed names can be
+/// hundreds of times as large as their input.
+const NAMES_BYTES_MAX: usize = 64 << 20;
+const TEMPLATES_BYTES_MAX: usize = 1 << 30;
+
+/// The templates of a file.
+#[derive(Default)]
+pub(super) struct Templates {
+    by_id: HashMap<u64, Names>,
+    bytes: usize,
+}
+
+/// The memory that a name takes.
+fn bytes_of(name: &[u8]) -> usize {
+    name.len() + 64
+}
+
+/// `None` if the names take too much memory.
+fn collect(names: impl Iterator<Item = Result<Vec<u8>, ReadError>>) -> Result<Option<Names>, ReadError> {
+    let (mut kept, mut bytes) = (Vec::new(), 0);
+    for name in names {
+        let name = name?;
+        bytes += bytes_of(&name);
+        if bytes > NAMES_BYTES_MAX {
+            return Ok(None);
+        }
+        kept.push(name);
+    }
+    Ok(Some(kept.into()))
+}
 
 impl<E: From<ReadError>> Reader<'_, E> {
     pub(super) fn template(&mut self) -> Result<(), ReadError> {
         let id = self.input.length()?;
         let names = self.listed_names()?;
-        self.templates.insert(id, names);
+        self.templates.bytes += bytes_of(b"") + names.iter().map(|name| bytes_of(name)).sum::<usize>();
+        if self.templates.bytes > TEMPLATES_BYTES_MAX {
+            return Err(self.input.error(Cause::TooLarge));
+        }
+        self.templates.by_id.insert(id, names);
         Ok(())
     }
 
@@ -54,7 +87,7 @@ impl<E: From<ReadError>> Reader<'_, E> {
     }
 
     fn names_of(&self, id: u64) -> Result<Names, ReadError> {
-        self.templates.get(&id).cloned().ok_or_else(|| self.input.corrupt("id of a hash template"))
+        self.templates.by_id.get(&id).cloned().ok_or_else(|| self.input.corrupt("id of a hash template"))
     }
 
     fn own_names(&mut self) -> Result<Names, ReadError> {
@@ -62,7 +95,8 @@ impl<E: From<ReadError>> Reader<'_, E> {
             0 => {
                 let bytes = self.input.string()?;
                 let names = Packed::new(Encoding::Listpack, &bytes).ok_or_else(|| self.input.corrupt("listpack"))?;
-                Ok(names.map(|name| name.bytes().into_owned()).collect())
+                let names = collect(names.map(|name| Ok(name.bytes().into_owned())))?;
+                names.ok_or_else(|| self.input.error(Cause::TooLarge))
             }
             1 => self.listed_names(),
             _ => Err(self.input.corrupt("format of a hash template")),
@@ -70,11 +104,9 @@ impl<E: From<ReadError>> Reader<'_, E> {
     }
 
     fn listed_names(&mut self) -> Result<Names, ReadError> {
-        let mut names = Vec::new();
-        for _ in 0..self.input.length()? {
-            names.push(self.input.string()?);
-        }
-        Ok(names.into())
+        let count = self.input.length()?;
+        let names = collect((0..count).map(|_| self.input.string()))?;
+        names.ok_or_else(|| self.input.error(Cause::TooLarge))
     }
 
     /// The id of the template, and the values.

@@ -73,6 +73,12 @@ fn old_and_foreign_encodings_are_read() {
 }
 
 #[test]
+fn a_template_with_too_many_names_is_refused() {
+    let empty_names = [&b"REDIS0015\xf2\x01\x80\x00\x11\x00\x00"[..], &[0; 0x11_0000]].concat();
+    assert!(read(&empty_names).unwrap_err().to_string().ends_with("expands to too many bytes"));
+}
+
+#[test]
 fn hashes_get_their_names_from_the_templates_of_their_file() {
     let with_templates = |value: &[u8]| {
         let templates = b"REDIS0015\xf2\x09\x02\x01a\x01b\xf2\x03\x01\x01c";
