@@ -132,11 +132,13 @@ impl Parking {
     /// Returns whether it has deleted the copies that were delivered `until` then. If not, those
     /// that may be delivered again are left to return.
     async fn release(&self, until: Instant) -> bool {
-        let names = self.leases().delivered_until(until);
-        let outcomes = loop {
-            let outcomes = self.replication.submit(deletions(&names), self.access.reload_rules().version).await;
+        let (names, outcomes) = loop {
+            // First, because other rules may end connections, and so interrupt deliveries.
+            let rules = self.access.reload_rules().version;
+            let names = self.leases().delivered_until(until);
+            let outcomes = self.replication.submit(deletions(&names), rules).await;
             if !outcomes.iter().any(|outcome| matches!(outcome, Ok(Outcome::OtherRules))) {
-                break outcomes;
+                break (names, outcomes);
             }
         };
         let is_done = outcomes.iter().all(|outcome| matches!(outcome, Ok(Outcome::Count(_))));

@@ -474,3 +474,13 @@ async fn a_fetched_job_returns_if_a_request_has_found_no_quorum_since() {
     node.replication.availability.note_failure();
     assert!(has_job_returned(&node).await);
 }
+
+#[tokio::test]
+async fn a_fetched_job_returns_if_the_node_closes_instead_of_refusing_a_write() {
+    let (node, _worker) = fetch_job(NodeOptions { disconnects_when_unavailable: true, ..NodeOptions::default() }).await;
+    let mut recorder = Talk::of(2, Arc::clone(&node));
+    // No request has missed a quorum, as when a shard does not serve a slot.
+    recorder.send(b"EVAL \"return {err='CLUSTERDOWN not served; nothing was written'}\" 0\r\n").await;
+    assert_eq!(recorder.rest().await, "");
+    assert!(has_job_returned(&node).await);
+}

@@ -31,7 +31,7 @@ const FROZEN_TIME_MAX: Duration = Duration::from_millis(70);
 /// And for one call meanwhile.
 const FROZEN_CALL_TIME_MAX: Duration = Duration::from_millis(250);
 /// A pop that is parked for this long is not about to be delivered.
-const PARKED_LONG: Duration = Duration::from_millis(100);
+const PARKED_LONG: Duration = Duration::from_millis(250);
 /// After this time, the move is rolled back: only the node of an at-most-once pop knows its fate.
 const PARKED_TIME_MAX: Duration = Duration::from_secs(60);
 

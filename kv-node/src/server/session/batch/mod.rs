@@ -199,6 +199,9 @@ impl<'a> Batch<'a> {
         }
         let end = self.fence.closes_at.unwrap_or(end);
         if self.fence.closes_at.is_some() && next != Next::Abort {
+            if !client.connection.has_hung_up() {
+                client.node.connections.interrupt(&client.connection);
+            }
             self.replies.truncate(end);
             next = Next::Close;
         }
