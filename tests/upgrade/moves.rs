@@ -35,6 +35,9 @@ const READS: [(&str, &str); 10] = [
     ("CLUSTER COUNTKEYSINSLOT 3300", "38"),
 ];
 
+/// The other shard must understand these too.
+const NEWER_CHANGES: [&str; 2] = ["ACL SETUSER restricted db=0", "CONFIG SET notify-keyspace-events Eo"];
+
 #[test]
 fn shards_of_6d95db43_are_upgraded_one_after_the_other_while_a_slot_moves() {
     let old = Release::Of6d95db43;
@@ -59,9 +62,14 @@ fn shards_of_6d95db43_are_upgraded_one_after_the_other_while_a_slot_moves() {
     }
     shards.finish_move();
     (0..2).for_each(|from| shards.expect_changes_to_spread(from));
+    for request in NEWER_CHANGES {
+        let reply = ask(&mut shards.all[0].client(1), request);
+        assert!(reply.contains("until the rolling upgrade is complete"), "{request}: {reply}");
+    }
 
     shards.upgrade_nodes(1, &writer);
     shards.finalize(1);
+    NEWER_CHANGES.into_iter().for_each(|request| shards.expect_soon(0, request, "OK"));
     shards.finish_move();
     writer.expect_more();
     writer.finish();

@@ -302,11 +302,9 @@ impl Node {
         Shard::whole(&self.backend.status(), self.client_address(), &self.about.peer_address)
     }
 
-    /// Whether the cluster has a feature, on all shards: users and settings spread to each. An
-    /// error is the refusal of a write.
-    pub(crate) async fn has_everywhere(&self, feature: Feature) -> Result<bool, Frame> {
-        let is_here = self.replication.has_for_certain(feature).await?;
-        Ok(is_here && self.shards.as_ref().is_none_or(|shards| shards.do_others_have(feature)))
+    /// Whether all other shards have a feature. Users and settings that need it spread to each.
+    pub(crate) fn other_shards_have(&self, feature: Feature) -> bool {
+        self.shards.as_ref().is_none_or(|shards| shards.do_others_have(feature))
     }
 
     /// The shards that this node knows. An unsharded cluster is one.

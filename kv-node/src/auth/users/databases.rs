@@ -60,6 +60,15 @@ impl Databases {
     }
 }
 
+/// Whether a rule, or one within a selector, allows only some databases.
+pub(crate) fn restricts_databases(rule: &[u8]) -> bool {
+    let restricts = |word: &[u8]| matches!(&word.to_ascii_lowercase()[..], [b'd', b'b', b'=', ..] | b"resetdbs");
+    match rule {
+        [b'(', rules @ .., b')'] => rules.split(|byte| *byte == b' ').any(restricts),
+        _ => restricts(rule),
+    }
+}
+
 /// Shard channels are described like keys, but belong to no database.
 fn is_on_keys(command: &Spec) -> bool {
     command.flags.intersects(Flags::WRITE | Flags::READONLY)

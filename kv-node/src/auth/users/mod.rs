@@ -33,6 +33,7 @@ use kv_store::Index;
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
+pub(crate) use databases::restricts_databases;
 pub(crate) use log::{Context, Refusals, Refused};
 pub(crate) use rights::Denied;
 pub(crate) use selector::Selector;
@@ -102,6 +103,11 @@ impl Users {
         self.all == other.all
     }
 
+    /// Whether one of them is restricted to some databases.
+    pub(crate) fn have_database_rules(&self) -> bool {
+        self.all.values().flat_map(|user| &user.selectors).any(|selector| selector.describe_databases().is_some())
+    }
+
     /// All users, in the order of their names.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bytes, &User)> {
         self.all.iter().map(|(name, user)| (name, &**user))
@@ -129,11 +135,6 @@ impl User {
             passwords: Vec::new(),
             selectors: vec![Selector::none()],
         }
-    }
-
-    /// Whether one of its selectors is restricted to some databases.
-    pub(crate) fn has_database_rules(&self) -> bool {
-        self.selectors.iter().any(|selector| selector.describe_databases().is_some())
     }
 
     /// Whether this is the hash of a valid password. The time it takes does not depend on how much

@@ -8,7 +8,7 @@ use super::error::Error;
 use super::source::{Source, field};
 use super::target::Target;
 use super::{ImportArgs, shown};
-use crate::auth::users::{DEFAULT_USER, User, merge_selectors};
+use crate::auth::users::{DEFAULT_USER, User, merge_selectors, restricts_databases};
 use crate::cli::restore::users::fetch;
 use crate::cli::{acl_text, print_error, print_line};
 use crate::command::catalog;
@@ -91,16 +91,14 @@ fn parse(text: &[u8], unfit: &mut Vec<String>) -> Result<Vec<Imported>, String> 
             continue;
         }
         has_any = true;
-        // Without that restriction of Valkey, the user could do more than before.
-        if rules.iter().any(|rule| matches!(bare(rule).1, [b'd', b'b', b'=', ..] | b"resetdbs")) {
-            unfit.push(format!("user {}: users cannot be restricted to some databases", shown(name)));
-            continue;
-        }
+        // Valkey lists `alldbs` for every other user, which earlier releases do not accept.
+        let has_databases = rules.iter().any(|rule| restricts_databases(bare(rule).1));
         let is_unknown = |rule: &[u8]| User::new().apply(catalog(), rule).is_err();
         let mut kept = Vec::new();
         for rule in rules {
             let (opening, inner, closing) = bare(rule);
-            if inner != b"alldbs" && (!matches!(inner.first(), Some(b'+' | b'-')) || !is_unknown(inner)) {
+            let is_redundant = inner == b"alldbs" && !has_databases;
+            if !is_redundant && (!matches!(inner.first(), Some(b'+' | b'-')) || !is_unknown(inner)) {
                 kept.push(rule.clone());
                 continue;
             }
@@ -172,7 +170,8 @@ mod tests {
         assert_eq!(ada.rules, ["on", ">pw", "+get", "(~a +set )"]);
         assert!(unfit.len() == 2 && unfit[0].contains("+my.get") && unfit[1].contains("+@mine"), "{unfit:?}");
         assert_eq!(parse(b"user a on secret", &mut unfit).unwrap_err().find("secret"), None);
-        assert_eq!(parse(b"user a on db=1 +get\nuser b alldbs", &mut unfit).unwrap().len(), 1);
+        let users = parse(b"user a db=1 (alldbs +get)\nuser b on alldbs", &mut unfit).unwrap();
+        assert_eq!([&users[0].rules[..], &users[1].rules].concat(), ["db=1", "(alldbs +get)", "on"]);
         assert!(parse(b"REDIS0011", &mut unfit).is_err());
     }
 }

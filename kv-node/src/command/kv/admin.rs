@@ -20,6 +20,7 @@ use crate::node::replication::errors;
 use crate::node::status::NodeStatus;
 use crate::resp::Frame;
 use crate::spec::flags::ADMIN;
+use crate::spec::keys::Reach;
 use crate::spec::{Argument, CommandError, Flags, Group, Handling};
 use crate::util::hex::hex;
 
@@ -73,6 +74,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(log n)",
         summary: "Returns the key count, size and checksum of a key range at a mark.",
         arguments: RANGE,
+        reach: Reach::AllDatabases,
         run: |client, request| in_range(client, request, digest),
         ..OWN
     },
@@ -82,6 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(log n)",
         summary: "Returns the middle key of a key range at a mark.",
         arguments: RANGE,
+        reach: Reach::AllDatabases,
         run: |client, request| in_range(client, request, split),
         ..OWN
     },
@@ -91,6 +94,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(log n)",
         summary: "Returns the first keys of a key range at a mark, each with its version and digest.",
         arguments: RANGE,
+        reach: Reach::AllDatabases,
         run: |client, request| in_range(client, request, pairs),
         ..OWN
     },

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kv_store::Space;
 
-use crate::auth::users::{DEFAULT_USER, Refused, Selector, User, Users, has_spaces, merge_selectors};
+use crate::auth::users::{
+    DEFAULT_USER, Refused, Selector, User, Users, has_spaces, merge_selectors, restricts_databases,
+};
 use crate::backend::wall_clock_ms;
 use crate::command::table::{Command, help};
 use crate::command::{Action, catalog, earlier, integer};
@@ -222,9 +224,9 @@ fn change(
     let (node, login, request) = (Arc::clone(&client.node), client.login.clone(), request.to_vec());
     Action::wait(async move {
         if let Some((rule, feature)) = new_rule {
-            match node.has_everywhere(feature).await {
-                Ok(true) => {}
-                Ok(false) => {
+            match node.replication.has_for_certain(feature).await {
+                Ok(true) if node.other_shards_have(feature) => {}
+                Ok(_) => {
                     return Err(CommandError::other(format!(
                         "ERR the rule '{rule}' is not available until the rolling upgrade is complete; nothing was changed"
                     )));
@@ -260,8 +262,7 @@ fn set_user(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
 
 /// What the cluster needs to store a rule, if not every release accepts it.
 fn feature_of(rule: &[u8]) -> Option<Feature> {
-    let mut user = User::new();
-    if user.apply(catalog(), rule).is_ok() && user.has_database_rules() {
+    if restricts_databases(rule) {
         return Some(Feature::DatabaseRules);
     }
     earlier::lacks_rule(rule).then_some(Feature::NewerCommands)

@@ -323,6 +323,9 @@ fn change(node: &Node, name: &[u8], value: &[u8]) -> Result<NewSetting, CommandE
         let classes = Classes::parse(value).ok_or_else(invalid)?;
         if let Some(feature) = classes.feature() {
             node.replication.require(feature)?;
+            if !node.other_shards_have(feature) {
+                return Err(node.replication.too_new());
+            }
         }
         return Ok(NewSetting::Notifications(classes.text()));
     }

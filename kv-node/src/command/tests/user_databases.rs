@@ -38,19 +38,20 @@ async fn a_request_needs_every_database_that_it_uses() {
         ("SELECT 2; FLUSHALL", DENIED),
         ("SELECT 2; MONITOR", DENIED),
         ("SELECT 2; KV.BACKUP", DENIED),
+        ("SELECT 2; KV.PAIRS 1/0 a", DENIED),
         ("SELECT 2; FLUSHDB", "+OK"),
         ("SELECT 1; RPUSH jobs a; BLPOP jobs 0", "a"),
         ("SELECT 1; RESET; AUTH ada any; GET a", DENIED),
         ("MULTI; SELECT 1; INCR n; EXEC", ":1"),
-        ("MULTI; SELECT 1; EVAL return(redis.call('incr','n')) 0; EXEC", ":2"),
+        ("MULTI; SELECT 1; EVAL \"return(redis.call('incr','n'))\" 0; EXEC", ":2"),
         ("MULTI; SELECT 1; DISCARD; GET a", DENIED),
         ("SELECT 1; MULTI; SELECT 0; INCR n; EXEC", aborted),
-        ("SELECT 1; EVAL redis.call('select',2)return(redis.call('incr','n')) 0", ":1"),
+        ("SELECT 1; EVAL \"redis.call('select',2)return(redis.call('incr','n'))\" 0", ":1"),
         (
-            "SELECT 1; EVAL return(redis.pcall('select',0)) 0",
+            "SELECT 1; EVAL \"return(redis.pcall('select',0))\" 0",
             "-ERR ACL failure in script: No permissions to access database",
         ),
-        ("SELECT 1; EVAL return(redis.acl_check_cmd('get','a')) 0", ":1"),
+        ("SELECT 1; EVAL \"return(redis.acl_check_cmd('get','a'))\" 0", ":1"),
     ] {
         let lines: Vec<&str> = ["AUTH ada any"].into_iter().chain(requests.split("; ")).collect();
         assert_eq!(last(&node, &lines).await, expected, "{requests}");

@@ -156,10 +156,11 @@ impl Shards {
         all.into_iter().filter(|shard| *shard != self.options.shard).collect()
     }
 
-    /// Whether all other shards have reported the level of a feature.
+    /// Whether all other shards have a feature. One that came after shards needs their reports.
     pub(crate) fn do_others_have(&self, feature: Feature) -> bool {
         let level_of = |number| self.others.read().get(&number).map_or(0, |shard| shard.store_level);
-        self.registered_others().into_iter().all(|number| feature.exists_at(level_of(number)))
+        feature.level() <= Feature::Shards.level()
+            || self.registered_others().into_iter().all(|number| feature.exists_at(level_of(number)))
     }
 
     /// The other shards in the options or the directory, unless they were removed. Each has its

@@ -20,6 +20,7 @@ use super::Shards;
 use super::moves::calls::{Answer, Failure, Message, Reply, Request};
 use super::moves::host::{CALL_TIME_MAX, Host};
 use crate::auth::users::{SETTING, Users};
+use crate::node::replication::levels::Feature;
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -38,7 +39,10 @@ impl Shards {
             let mut ops = items::announcing_ops(&own, &unstamped, &taken);
             if let Some(text) = items::users_with(&state, &own, &taken)? {
                 // No node would let anyone in whose users it cannot read.
-                Users::decode(self.access.catalog, state.rules(), &text).ok_or_else(Failure::malformed)?;
+                let users = Users::decode(self.access.catalog, state.rules(), &text).ok_or_else(Failure::malformed)?;
+                if users.have_database_rules() && !self.replication.has(Feature::DatabaseRules) {
+                    return Err(Failure::Busy("the users have rules that need an upgrade of this shard".to_owned()));
+                }
                 let op = Op::SetSetting { name: SETTING, value: Some(&text), is_rule: true };
                 ops.push(op.encode().map_err(Failure::interrupted)?.into());
             }
