@@ -1,18 +1,21 @@
 //! A client that records when it called, when the call returned, and what it knows of the outcome.
+//!
+//! On shards it follows `MOVED` and `ASK`, and repeats no other request. It learns the owner of a
+//! slot only from these errors, so it often asks a shard that has given the slot away.
 
 use std::collections::HashMap;
-use std::fs::File;
-use std::io::{LineWriter, Write};
+use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use parking_lot::Mutex;
 
-use crate::servers::Entrance;
+use crate::cluster::PATIENCE;
+use crate::slots::slot_in;
+use crate::stage::Stage;
 use crate::wire::{Reply, Wire, words};
 
 /// The errors that promise that nothing was applied. The last two are those of Redis.
@@ -21,45 +24,8 @@ const REFUSALS: [&str; 7] = ["CLUSTERDOWN", "LOADING", "TRYAGAIN", "MISCONF", "E
 const DOUBTS: [&str; 2] = ["UNKNOWN", "UNBLOCKED"];
 /// A client waits up to this long between two operations.
 const PAUSE_MS_MAX: u64 = 120;
-
-/// What all threads of a run share.
-pub(crate) struct Stage {
-    started: Instant,
-    history: Mutex<LineWriter<File>>,
-    last_id: AtomicU64,
-    failures: Mutex<HashMap<SocketAddr, u64>>,
-    pub(crate) entrance: Mutex<Entrance>,
-    pub(crate) is_over: AtomicBool,
-}
-
-impl Stage {
-    pub(crate) fn new(history: &Path) -> Stage {
-        Stage {
-            started: Instant::now(),
-            history: Mutex::new(LineWriter::new(File::create(history).expect("a file for the history"))),
-            last_id: AtomicU64::new(0),
-            failures: Mutex::default(),
-            entrance: Mutex::new(Entrance::Nodes(Vec::new())),
-            is_over: AtomicBool::new(false),
-        }
-    }
-
-    /// Microseconds since the start of the run.
-    pub(crate) fn now(&self) -> u64 {
-        self.started.elapsed().as_micros() as u64
-    }
-
-    /// Adds a line to the history.
-    pub(crate) fn note(&self, line: &str) {
-        let line = format!("{:>10} {line}\n", self.now());
-        self.history.lock().write_all(line.as_bytes()).expect("the history is written");
-    }
-
-    /// How many requests to this server have failed.
-    pub(crate) fn failures_at(&self, server: SocketAddr) -> u64 {
-        self.failures.lock().get(&server).copied().unwrap_or(0)
-    }
-}
+/// A request that is redirected more often counts as refused.
+const REDIRECTIONS_MAX: usize = 4;
 
 /// What the clients of one workload count.
 #[derive(Default)]
@@ -115,11 +81,40 @@ pub(crate) struct Client<'a> {
     tally: &'a Tally,
     name: String,
     wire: Option<Wire>,
+    /// The server that the last `MOVED` has named for each slot.
+    owners: HashMap<u16, SocketAddr>,
+    /// The slot of the last request with a key.
+    slot: Option<u16>,
+    /// The redirection among the last replies.
+    redirection: Option<Redirection>,
+}
+
+#[derive(Clone, Copy)]
+enum Redirection {
+    Moved {
+        slot: u16,
+        to: SocketAddr,
+    },
+    /// Redis Cluster sends it for a key that has left during a move.
+    Ask {
+        to: SocketAddr,
+    },
+}
+
+impl Redirection {
+    fn of(reply: &Reply) -> Option<Redirection> {
+        match words(reply.error()?)[..] {
+            ["MOVED", slot, to] => Some(Redirection::Moved { slot: slot.parse().ok()?, to: to.parse().ok()? }),
+            ["ASK", _, to] => Some(Redirection::Ask { to: to.parse().ok()? }),
+            _ => None,
+        }
+    }
 }
 
 impl<'a> Client<'a> {
     pub(crate) fn new(stage: &'a Stage, tally: &'a Tally, name: String, seed: u64) -> Client<'a> {
-        Client { stage, random: Rng::with_seed(seed), tally, name, wire: None }
+        let random = Rng::with_seed(seed);
+        Client { stage, random, tally, name, wire: None, owners: HashMap::new(), slot: None, redirection: None }
     }
 
     /// A client of the same workload, with another connection.
@@ -130,7 +125,7 @@ impl<'a> Client<'a> {
     /// Waits before the next operation, and sometimes moves to another server. Returns false when
     /// the run is over.
     pub(crate) fn rest(&mut self) -> bool {
-        sleep(Duration::from_millis(self.random.u64(..PAUSE_MS_MAX)));
+        sleep(Duration::from_millis(self.random.u64(..PAUSE_MS_MAX + self.stage.backoff_ms.load(Relaxed))));
         if self.random.u8(..50) == 0 {
             self.disconnect();
         }
@@ -148,7 +143,7 @@ impl<'a> Client<'a> {
 
     /// A number that is used only once in the run, and is not 0.
     pub(crate) fn new_id(&self) -> u64 {
-        self.stage.last_id.fetch_add(1, Relaxed) + 1
+        self.stage.new_id()
     }
 
     pub(crate) fn count_progress(&self) {
@@ -157,23 +152,48 @@ impl<'a> Client<'a> {
 
     /// Sends a request whose words are separated by blanks.
     pub(crate) fn call(&mut self, request: &str) -> Call<Reply> {
-        self.pipeline(&[words(request)])
+        let requests = [words(request)];
+        self.at_owner(&requests, |client| client.pipeline(&requests, Wire::exchange))
     }
 
     /// `arguments` begins with the number of keys.
     pub(crate) fn eval(&mut self, script: &str, arguments: &str) -> Call<Reply> {
-        self.pipeline(&[[vec!["EVAL", script], words(arguments)].concat()])
+        let requests = [[vec!["EVAL", script], words(arguments)].concat()];
+        self.at_owner(&requests, |client| client.pipeline(&requests, Wire::exchange))
     }
 
     /// Runs the requests in a transaction. Returns the reply of `EXEC`.
     pub(crate) fn transaction(&mut self, requests: &[impl AsRef<str>]) -> Call<Reply> {
-        // If `MULTI` were refused in a pipeline, the other requests would run one by one.
-        let begun = self.call("MULTI");
-        if begun.result.is_err() {
-            return Call { result: Err(Failure::Refused), ..begun };
+        let requests: Vec<_> = requests.iter().map(AsRef::as_ref).chain(["EXEC"]).map(words).collect();
+        self.at_owner(&requests, |client| {
+            // If `MULTI` were refused in a pipeline, the other requests would run one by one.
+            let begun = client.pipeline(&[vec!["MULTI"]], Wire::exchange);
+            if begun.result.is_err() {
+                return Call { result: Err(Failure::Refused), ..begun };
+            }
+            client.pipeline(&requests, Wire::exchange)
+        })
+    }
+
+    /// Sends a blocking pop, and outwaits every fault, because a client that leaves may lose its
+    /// element. With the reply, it returns a moment shortly before the server has written it.
+    pub(crate) fn fetch(&mut self, request: &str) -> Call<(Reply, Instant)> {
+        let exchange = |wire: &mut Wire, requests: &[Vec<&str>]| {
+            wire.send(requests)?;
+            requests.iter().map(|_| wire.await_input(PATIENCE).and_then(|_| wire.read())).collect()
+        };
+        let requests = [words(request)];
+        let call = self.at_owner(&requests, |client| client.pipeline(&requests, exchange));
+        call.map(|reply| (reply, self.wire.as_ref().expect("only a failure drops it").silent_at))
+    }
+
+    /// Sends nothing for this long. Returns true as soon as the server ends the connection.
+    pub(crate) fn await_hangup(&mut self, timeout: Duration) -> bool {
+        let has_ended = self.wire.as_mut().is_some_and(|wire| wire.await_input(timeout).unwrap_or(true));
+        if let Some(wire) = self.wire.take_if(|_| has_ended) {
+            self.stage.count_failure(wire.address);
         }
-        let requests = requests.iter().map(AsRef::as_ref).chain(["EXEC"]);
-        self.pipeline(&requests.map(words).collect::<Vec<_>>())
+        has_ended
     }
 
     /// Whether a message has arrived together with the last reply.
@@ -189,18 +209,63 @@ impl<'a> Client<'a> {
         message.map_err(|_| Failure::Unknown).inspect_err(|_| self.disconnect())
     }
 
+    /// Makes an attempt at the owner of the requests' slot, and another after each redirection. A
+    /// connection with a state stays where it is, and gets only one.
+    fn at_owner(&mut self, requests: &[Vec<&str>], attempt: impl Fn(&mut Self) -> Call<Reply>) -> Call<Reply> {
+        self.slot = slot_in(requests).or(self.slot);
+        self.redirection = None;
+        if self.wire.as_ref().is_some_and(|wire| wire.has_state) {
+            return attempt(self);
+        }
+        if let (Some(owner), Some(server)) = (self.owner(), self.server())
+            && !self.stage.entrance.lock().equals_of(owner).contains(&server)
+        {
+            self.disconnect();
+        }
+        let mut call = attempt(self);
+        for _ in 0..REDIRECTIONS_MAX {
+            if self.redirection.is_none() || !call.is_refused() {
+                break;
+            }
+            call = attempt(self);
+        }
+        call
+    }
+
+    fn owner(&self) -> Option<SocketAddr> {
+        self.owners.get(&self.slot?).copied()
+    }
+
     /// The outcome is that of the last request.
-    fn pipeline(&mut self, requests: &[Vec<&str>]) -> Call<Reply> {
+    fn pipeline(
+        &mut self,
+        requests: &[Vec<&str>],
+        exchange: impl Fn(&mut Wire, &[Vec<&str>]) -> io::Result<Vec<Reply>>,
+    ) -> Call<Reply> {
         let wire = self.wire.take().or_else(|| self.connect());
         let called = self.stage.now();
         let Some(mut wire) = wire else { return Call::new(called, called, Err(Failure::Refused)) };
-        let reply = wire.exchange(requests).map(|mut replies| replies.pop().expect("one for each request"));
+        let replies = exchange(&mut wire, requests);
         let returned = self.stage.now();
+        self.redirection = replies.iter().flatten().find_map(Redirection::of);
+        let reply = replies.map(|mut replies| replies.pop().expect("one for each request"));
         let shown = |word: &&str| format!("{:.48}", word.lines().next().unwrap_or(""));
         let shown = requests.iter().map(|words| words.iter().map(shown).collect::<Vec<_>>().join(" "));
         let shown = shown.collect::<Vec<_>>().join("; ");
         self.stage.note(&format!("{} at {} called {called}: {shown} -> {reply:?}", self.name, wire.address));
         let result = reply.map_err(|_| Failure::Unknown).and_then(|reply| self.classify(reply, &shown));
+        if let Some(Redirection::Moved { slot, to }) = self.redirection {
+            self.slot = Some(slot);
+            self.owners.insert(slot, to);
+        }
+        if self.redirection.is_some() && result == Err(Failure::Refused) {
+            return Call::new(called, returned, result);
+        }
+        match requests.last().expect("at least one")[0] {
+            "WATCH" | "MULTI" | "HELLO" => wire.has_state = true,
+            "EXEC" => wire.has_state = false,
+            _ => {}
+        }
         let counter = match result {
             Ok(_) => &self.tally.confirmed,
             Err(Failure::Refused) => &self.tally.refused,
@@ -219,7 +284,7 @@ impl<'a> Client<'a> {
             return Ok(reply);
         };
         let code = error.split(' ').next().unwrap_or("");
-        if REFUSALS.contains(&code) {
+        if REFUSALS.contains(&code) || Redirection::of(&reply).is_some() {
             // Within the reply of `EXEC`, it says nothing of the other commands.
             return Err(if reply.error().is_some() { Failure::Refused } else { Failure::Unknown });
         }
@@ -230,12 +295,21 @@ impl<'a> Client<'a> {
     }
 
     fn connect(&mut self) -> Option<Wire> {
+        if let Some(Redirection::Ask { to }) = self.redirection.take() {
+            let mut wire = Wire::open(to).ok()?;
+            return wire.exchange(&[vec!["ASKING"]]).ok().map(|_| wire);
+        }
         let entrance = self.stage.entrance.lock().clone();
-        let server = entrance.choose(&mut self.random)?;
+        let server = entrance.choose(self.owner(), &mut self.random)?;
         Wire::open(server).inspect_err(|_| self.count_failure(server)).ok()
     }
 
-    fn count_failure(&self, server: SocketAddr) {
-        *self.stage.failures.lock().entry(server).or_default() += 1;
+    /// The owner may be gone for good, so the next request goes to any server.
+    fn count_failure(&mut self, server: SocketAddr) {
+        self.stage.count_failure(server);
+        self.owners.retain(|_, owner| *owner != server);
+        if let Some(slot) = self.slot {
+            self.owners.remove(&slot);
+        }
     }
 }

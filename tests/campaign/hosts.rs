@@ -18,13 +18,12 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::cluster::find_clock_library;
 
-/// Three members, and a spare host for the node that replaces one.
-pub(crate) const HOSTS: usize = 4;
 const DISK_BYTES: u64 = 64 << 20;
 const NO_NAMESPACES: &str = "`unshare` cannot create namespaces; it may need root";
 
 /// Each `Err` tells why that part cannot fail on this machine.
 pub(crate) struct Hosts {
+    pub(crate) count: usize,
     dir: PathBuf,
     network: Result<(), String>,
     pub(crate) filters: Result<(), String>,
@@ -33,7 +32,7 @@ pub(crate) struct Hosts {
 }
 
 impl Hosts {
-    pub(crate) fn new(dir: &Path, is_isolated: bool, wants_clocks: bool) -> Hosts {
+    pub(crate) fn new(dir: &Path, count: usize, is_isolated: bool, wants_clocks: bool) -> Hosts {
         let isolation = if is_isolated { Ok(()) } else { Err(NO_NAMESPACES.to_owned()) };
         if is_isolated {
             // libfaketime names its shared memory after process ids, which repeat in other runs.
@@ -41,18 +40,19 @@ impl Hosts {
         }
         let library = find_clock_library().filter(|_| wants_clocks);
         let mut hosts = Hosts {
+            count,
             dir: dir.to_owned(),
-            network: isolation.clone().and_then(|()| connect()),
+            network: isolation.clone().and_then(|()| connect(count)),
             filters: Ok(()),
             disks: Ok(()),
             clocks: library.ok_or("libfaketime is not installed".to_owned()),
         };
-        for host in 0..HOSTS {
+        for host in 0..count {
             fs::create_dir(hosts.disk(host)).expect("a directory");
             hosts.set_clock(host, 0);
         }
         hosts.filters = hosts.network.clone().and_then(|()| hosts.nft(0, "list ruleset")).map(drop);
-        hosts.disks = isolation.and_then(|()| (0..HOSTS).try_for_each(|host| hosts.format(host)));
+        hosts.disks = isolation.and_then(|()| (0..count).try_for_each(|host| hosts.format(host)));
         hosts
     }
 
@@ -158,9 +158,9 @@ fn image(host: usize) -> String {
     format!("/run/disk{host}.img")
 }
 
-fn connect() -> Result<(), String> {
+fn connect(count: usize) -> Result<(), String> {
     script("ip link add name hub type bridge; ip address add 10.0.0.100/24 dev hub; ip link set hub up")?;
-    (0..HOSTS).try_for_each(|host| {
+    (0..count).try_for_each(|host| {
         script(&format!(
             "ip netns add host{host}
              ip link add name port{host} type veth peer name eth0 netns host{host}
@@ -184,6 +184,7 @@ pub(crate) fn execute(command: &mut Command) -> Result<String, String> {
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
-        Err(format!("{} ({})", String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "), output.status))
+        let complaint = if output.stderr.is_empty() { &output.stdout } else { &output.stderr };
+        Err(format!("{} ({})", String::from_utf8_lossy(complaint).trim().replace('\n', " "), output.status))
     }
 }

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{Parser, ValueEnum};
+use clap::builder::BoolishValueParser;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, ValueEnum};
 
 use crate::faults::Fault;
 use crate::workloads::Kind;
@@ -16,9 +18,16 @@ pub(crate) struct Options {
     /// The system under test
     #[arg(long, value_enum, default_value = "this")]
     pub(crate) system: System,
-    /// Its server binary. By default, kv-node is built, and redis-server is taken from PATH
+    /// Its server binary. By default, kv-node is built, and Redis is that of .ci/setup or PATH
     #[arg(long, value_name = "FILE")]
     pub(crate) program: Option<PathBuf>,
+    /// Number of shards, each of three servers. Slots then move all the time. By default, unsharded
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=16))]
+    pub(crate) shards: Option<u64>,
+    /// Start the nodes with --drop-in. It is the default for this source tree
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    drop_in: Option<bool>,
     /// The workloads, which all run together. By default, all that the system supports
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(crate) workloads: Vec<Kind>,
@@ -45,14 +54,44 @@ pub(crate) struct Options {
     pub(crate) keep: bool,
 }
 
+impl Options {
+    /// Exits with a message if the options are wrong, or do not go together.
+    pub(crate) fn read<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Options {
+        let options = Options::parse_from(arguments);
+        let refuse = |message| Options::command().error(ErrorKind::ArgumentConflict, message).exit();
+        if options.is_drop_in() && options.system != System::This {
+            refuse("only --system this has --drop-in");
+        }
+        if options.is_sharded() && options.system == System::Release {
+            refuse("release 0.1.1 has no shards");
+        }
+        options
+    }
+
+    pub(crate) fn is_drop_in(&self) -> bool {
+        self.drop_in.unwrap_or(self.system == System::This)
+    }
+
+    pub(crate) fn is_sharded(&self) -> bool {
+        self.shards.is_some()
+    }
+
+    /// The chosen faults, or all that a cluster with or without shards can have.
+    pub(crate) fn chosen_faults(&self) -> Vec<Fault> {
+        let mut faults = or_all(&self.faults);
+        faults.retain(|fault| !self.faults.is_empty() || self.is_sharded() || !fault.needs_shards());
+        faults
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub(crate) enum System {
-    /// Three nodes of this source tree
+    /// This source tree
     This,
-    /// Three nodes of release 0.1.1
+    /// Release 0.1.1
     #[value(name = "18e0686")]
     Release,
-    /// A Redis master, two replicas and three Sentinels, with `appendfsync always`
+    /// Redis with `appendfsync always`: under three Sentinels, or with --shards a Redis Cluster
     Redis,
 }
 

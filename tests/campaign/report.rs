@@ -19,9 +19,13 @@ pub(crate) enum Verdict {
 pub(crate) struct Report {
     pub(crate) checks: Vec<Check>,
     pub(crate) faults: BTreeMap<String, Bites>,
+    /// How often other things have happened, such as moves of slots.
+    pub(crate) events: BTreeMap<String, u64>,
+    /// The events without which the run proves nothing.
+    pub(crate) required_events: Vec<String>,
     /// The faults that could not be made, with the reason.
     pub(crate) unavailable: BTreeMap<String, String>,
-    /// The workloads that the system does not support.
+    /// The workloads that do not apply to this system and its options.
     pub(crate) unsupported: Vec<String>,
     /// Why the run did not reach its checks.
     pub(crate) aborted: Option<String>,
@@ -31,7 +35,7 @@ pub(crate) struct Report {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Check {
     pub(crate) name: String,
-    /// Requests by their outcome. For the archive, the keys that were compared.
+    /// Requests by their outcome. For an inspection, the keys that it has seen.
     pub(crate) confirmed: u64,
     pub(crate) refused: u64,
     pub(crate) unknown: u64,
@@ -47,6 +51,12 @@ pub(crate) struct Bites {
 impl Report {
     pub(crate) fn aborted(reason: String) -> Report {
         Report { aborted: Some(reason), ..Report::default() }
+    }
+
+    /// Adds a check of the servers, with the number of keys that it has seen.
+    pub(crate) fn add_inspection(&mut self, name: &str, result: Result<u64, String>) {
+        let confirmed = *result.as_ref().unwrap_or(&0);
+        self.checks.push(Check { name: name.to_owned(), confirmed, violation: result.err(), ..Check::default() });
     }
 
     pub(crate) fn save(&self, dir: &Path) {
@@ -74,6 +84,8 @@ impl Report {
         }
         let harmless = self.faults.iter().filter(|(_, bites)| bites.bitten == 0);
         let mut doubts: Vec<String> = harmless.map(|(fault, _)| format!("{fault} did not bite")).collect();
+        let missing = self.required_events.iter().filter(|event| self.events.get(*event).is_none_or(|n| *n == 0));
+        doubts.extend(missing.map(|event| format!("there were no {event}")));
         doubts.extend(self.faults.is_empty().then(|| "no fault could be made".to_owned()));
         doubts
             .extend(self.checks.iter().all(|check| check.confirmed == 0).then(|| "no workload was checked".to_owned()));
@@ -118,10 +130,15 @@ pub(crate) fn print_tables(reports: &[Report]) {
     }
     totals.iter().for_each(|(fault, total)| print(&format!("| {fault:12} | {:6} | {:6} |", total.made, total.bitten)));
     print("");
+    let mut events: BTreeMap<&String, u64> = BTreeMap::new();
+    for (event, count) in reports.iter().flat_map(|report| &report.events) {
+        *events.entry(event).or_default() += count;
+    }
+    events.iter().for_each(|(event, count)| print(&format!("{event}: {count}")));
     let unavailable: BTreeMap<_, _> = reports.iter().flat_map(|report| &report.unavailable).collect();
     unavailable.iter().for_each(|(fault, reason)| print(&format!("fault not made: {fault}: {reason}")));
     if let Some(report) = reports.iter().find(|report| !report.unsupported.is_empty()) {
-        print(&format!("workloads that this system does not support: {}", report.unsupported.join(", ")));
+        print(&format!("workloads that do not apply: {}", report.unsupported.join(", ")));
     }
 }
 

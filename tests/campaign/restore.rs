@@ -1,38 +1,43 @@
-//! The last check of a run: a node that is restored from the archive has the data of the cluster.
+//! The last check of a run: nodes that are restored from the archives have the data of the cluster.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Command;
+use std::net::SocketAddr;
 
-use crate::cluster::free_port;
-use crate::faults::await_that;
-use crate::hosts::execute;
-use crate::servers::{Process, Servers};
+use crate::servers::Servers;
 use crate::wire::{Reply, Wire, words};
 use crate::workloads::Cases;
+
+/// Keys that can change between the two reads: locks expire, and jobs return to their queue.
+const UNSTABLE: [&str; 2] = ["}lock:", "}jobs:waiting"];
 
 /// The expiry time and the contents of each key.
 type Data = BTreeMap<String, Vec<Reply>>;
 
-/// Returns the number of keys that were compared.
+/// Replaces each shard by one restored node. Returns the number of keys that were compared.
 pub(crate) fn compare(servers: &mut Servers) -> Result<u64, String> {
-    let member = servers.members[0];
-    let original = await_that(servers, "the cluster is read", |servers| read(servers.address(member)))?;
-    let index = await_that(servers, "a status", |servers| servers.status(member)["applied"].as_u64())?;
-    await_that(servers, "the archive has every write", |servers| {
-        let mut archives = servers.members.iter().map(|host| servers.status(*host)["archive"].take());
-        archives.find(|archive| archive["writes"] == true && archive["last"].as_u64() >= Some(index))
-    })?;
-
-    let dir = servers.dir.join("restored");
-    execute(Command::new(&servers.program).arg("restore").arg(servers.archive()).arg("--dir").arg(&dir))?;
-    let [address, peer] = [(); 2].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())));
-    let settings = format!("--id 1 --listen {address} --peer-listen {peer} --peers 1={peer} --log-segment-bytes 65536");
-    let mut command = Command::new(&servers.program);
-    command.arg("serve").args(words(&settings)).arg("--dir").arg(&dir);
-    let _node = Process::start(&mut command, &dir.with_extension("log"));
-    let restored = await_that(servers, "the restored node is read", |_| read(address))?;
+    let original = servers.await_that("the cluster is read", read_all)?;
+    for members in servers.shards.clone().values() {
+        let index = servers.await_that("a status", |servers| servers.status(members[0])["applied"].as_u64())?;
+        servers.await_that("the archive has every write", |servers| {
+            let mut archives = members.iter().map(|host| servers.status(*host)["archive"].take());
+            archives.find(|archive| archive["writes"] == true && archive["last"].as_u64() >= Some(index))
+        })?;
+    }
+    let _nodes = servers.start_restored()?;
+    let restored = servers.await_that("the restored nodes are read", read_all)?;
     check(&original, &restored).map(|()| original.len() as u64)
+}
+
+/// Reads the first member of each shard, whose place the restored node takes.
+fn read_all(servers: &Servers) -> Option<Data> {
+    let mut data = Data::new();
+    for members in servers.shards.values() {
+        if !servers.is_serving(members[0]) {
+            return None;
+        }
+        data.extend(read(servers.address(members[0]))?);
+    }
+    Some(data)
 }
 
 fn read(address: SocketAddr) -> Option<Data> {
@@ -42,8 +47,8 @@ fn read(address: SocketAddr) -> Option<Data> {
         replies.iter().all(|reply| reply.error().is_none()).then_some(replies)
     };
     let keys = ask(vec!["KEYS *".into()])?.remove(0);
-    // Locks expire between the two reads.
-    let keys: Vec<&str> = keys.items().iter().map(Reply::text).filter(|key| !key.starts_with("lock:")).collect();
+    let is_stable = |key: &&str| !UNSTABLE.iter().any(|part| key.contains(part));
+    let keys: Vec<&str> = keys.items().iter().map(Reply::text).filter(is_stable).collect();
     let mut data = Data::new();
     for keys in keys.chunks(100) {
         let types = ask(keys.iter().map(|key| format!("TYPE {key}")).collect())?;

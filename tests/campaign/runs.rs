@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
-use clap::Parser;
 use parking_lot::Mutex;
 use rustix::process::{Signal, geteuid, kill_current_process_group};
 
@@ -25,15 +24,18 @@ use crate::report::{Report, Verdict, print};
 pub(crate) const ONE_RUN: &str = "one-run";
 /// A run is stopped if it takes this much longer than its faults should.
 const OVERTIME: Duration = Duration::from_secs(900);
+/// Where `.ci/setup` installs Redis.
+const REDIS: &str = "/usr/local/lib/redis-7.4/bin/redis-server";
 
 pub(crate) fn run_all(options: &Options) -> Vec<Report> {
     let program = options.program.clone().unwrap_or_else(|| match options.system {
         System::This => kv_node().to_owned(),
         System::Release => Release::Of18e0686.kv_node(),
-        System::Redis => PathBuf::from("redis-server"),
+        System::Redis => PathBuf::from(if Path::new(REDIS).exists() { REDIS } else { "redis-server" }),
     });
     let version = execute(Command::new(&program).arg("--version")).unwrap_or_else(|error| panic!("{error}"));
-    print(&format!("testing {}", version.trim()));
+    let shards = options.shards.map_or(String::new(), |count| format!(", {count} shards"));
+    print(&format!("testing {}{shards}{}", version.trim(), if options.is_drop_in() { ", --drop-in" } else { "" }));
     let is_isolated = execute(unshare().arg("true")).is_ok();
     let (next, reports) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let work = || {
@@ -67,7 +69,9 @@ fn run_one(options: &Options, program: &Path, seed: u64, is_isolated: bool) -> R
     command.args(["--seed", &seed.to_string(), "--seconds", &options.seconds.to_string()]);
     command.arg("--program").arg(program).arg("--dir").arg(dir.path());
     command.args(or_all(&options.workloads).iter().map(|kind| format!("--workloads={}", name(kind))));
-    command.args(or_all(&options.faults).iter().map(|fault| format!("--faults={}", name(fault))));
+    command.arg(format!("--drop-in={}", options.is_drop_in()));
+    command.args(options.shards.map(|count| format!("--shards={count}")));
+    command.args(options.chosen_faults().iter().map(|fault| format!("--faults={}", name(fault))));
     // Settings of the user's own cluster must not reach these nodes.
     for (variable, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"KV_")) {
         command.env_remove(variable);
@@ -91,7 +95,7 @@ fn network_namespace() -> String {
 
 /// The main function of the process of a run.
 pub(crate) fn be_one_run(arguments: &[String]) -> ExitCode {
-    let options = Options::parse_from(arguments);
+    let options = Options::read(arguments.iter().map(String::as_str));
     let is_isolated = std::process::id() == 1 && arguments[0] != network_namespace();
     // The group has only this run and its servers. Its input ends when the campaign does.
     let end = || {

@@ -4,12 +4,16 @@
 use std::fmt;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
 
 use crate::cluster::resp;
 
 /// Longer than the write timeout of the nodes, and shorter than some pauses.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(2500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A reply without the differences between RESP2 and RESP3.
 #[derive(Clone, PartialEq)]
@@ -23,6 +27,10 @@ pub(crate) enum Reply {
 
 pub(crate) struct Wire {
     pub(crate) address: SocketAddr,
+    /// Whether the server remembers something that the next request needs, such as a `WATCH`.
+    pub(crate) has_state: bool,
+    /// The server has written the last reply after this moment.
+    pub(crate) silent_at: Instant,
     stream: BufReader<TcpStream>,
 }
 
@@ -32,20 +40,18 @@ impl Wire {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
         stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
-        Ok(Wire { address, stream: BufReader::new(stream) })
-    }
-
-    /// Asks on a new connection. `None` if there is no reply within this time, or an error.
-    pub(crate) fn probe(address: SocketAddr, request: &str, timeout: Duration) -> Option<Reply> {
-        let mut wire = Wire::open(address).ok()?;
-        wire.stream.get_ref().set_read_timeout(Some(timeout)).ok()?;
-        wire.exchange(&[words(request)]).ok()?.pop().filter(|reply| reply.error().is_none())
+        Ok(Wire { address, has_state: false, silent_at: Instant::now(), stream: BufReader::new(stream) })
     }
 
     /// Sends requests at once, and reads a reply for each.
     pub(crate) fn exchange(&mut self, requests: &[Vec<&str>]) -> io::Result<Vec<Reply>> {
-        self.stream.get_mut().write_all(&resp::encode_all(requests))?;
+        self.send(requests)?;
         requests.iter().map(|_| self.read()).collect()
+    }
+
+    pub(crate) fn send(&mut self, requests: &[Vec<&str>]) -> io::Result<()> {
+        self.silent_at = Instant::now();
+        self.stream.get_mut().write_all(&resp::encode_all(requests))
     }
 
     /// The next message that the server pushes, or `None` after a quiet while.
@@ -61,7 +67,27 @@ impl Wire {
         !self.stream.buffer().is_empty()
     }
 
-    fn read(&mut self) -> io::Result<Reply> {
+    /// Returns whether data or the end of the connection arrives within this time. It looks every
+    /// millisecond, which keeps `silent_at` close to the arrival.
+    pub(crate) fn await_input(&mut self, timeout: Duration) -> io::Result<bool> {
+        let started = Instant::now();
+        self.stream.get_ref().set_nonblocking(true)?;
+        let has_input = loop {
+            let now = Instant::now();
+            if !self.stream.fill_buf().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+                break true;
+            }
+            self.silent_at = now;
+            if started.elapsed() >= timeout {
+                break false;
+            }
+            sleep(Duration::from_millis(1));
+        };
+        self.stream.get_ref().set_nonblocking(false)?;
+        Ok(has_input)
+    }
+
+    pub(crate) fn read(&mut self) -> io::Result<Reply> {
         resp::read_reply(&mut self.stream).map(Reply::from)
     }
 }
@@ -78,6 +104,18 @@ impl From<resp::Reply> for Reply {
             },
         }
     }
+}
+
+/// Asks on a new connection. `None` if there is no prompt reply, or an error.
+pub(crate) fn probe(address: SocketAddr, request: &str) -> Option<Reply> {
+    let mut wire = Wire::open(address).ok()?;
+    wire.stream.get_ref().set_read_timeout(Some(PROBE_TIMEOUT)).ok()?;
+    wire.exchange(&[words(request)]).ok()?.pop().filter(|reply| reply.error().is_none())
+}
+
+/// A probe whose reply is JSON. Null if it fails.
+pub(crate) fn probe_json(address: SocketAddr, request: &str) -> Value {
+    probe(address, request).and_then(|reply| serde_json::from_str(reply.text()).ok()).unwrap_or_default()
 }
 
 pub(crate) fn words(request: &str) -> Vec<&str> {

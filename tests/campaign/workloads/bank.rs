@@ -8,8 +8,9 @@ use parking_lot::Mutex;
 use super::writes::read_counters;
 use super::{Cases, Sent, Workload, check_losses, check_origin, ensure, example_writes};
 use crate::client::{Client, Failure};
+use crate::slots::Tag;
 
-const ACCOUNTS: &str = "account:0 account:1 account:2 account:3";
+const TAG: Tag = Tag::of(0);
 const OPENING: [i64; 4] = [100; 4];
 /// It computes the balances in Lua, so a script that is not isolated loses an update.
 const TRANSFER: &str = "local from = tonumber(redis.call('get', KEYS[1])) - ARGV[1]
@@ -33,11 +34,16 @@ struct History {
     receipts: Vec<u64>,
 }
 
+fn account(number: usize) -> String {
+    format!("{TAG}account:{number}")
+}
+
 impl Bank {
     fn read(&self, client: &mut Client) -> Result<(), Failure> {
+        let accounts = (0..OPENING.len()).map(account).collect::<Vec<_>>().join(" ");
         let call = match client.random.bool() {
-            true => client.call(&format!("MGET {ACCOUNTS}")),
-            false => client.eval(AUDIT, &format!("{} {ACCOUNTS}", OPENING.len())),
+            true => client.call(&format!("MGET {accounts}")),
+            false => client.eval(AUDIT, &format!("{} {accounts}", OPENING.len())),
         };
         let balances = call.result?.items().iter().map(|balance| balance.text().parse().unwrap_or(-1)).collect();
         self.0.lock().reads.push(balances);
@@ -48,7 +54,7 @@ impl Bank {
 impl Workload for Bank {
     fn prepare(&self, client: &mut Client) -> Result<(), Failure> {
         // `NX`, because an attempt with an unknown outcome may take effect later.
-        let pairs: Vec<String> = ACCOUNTS.split(' ').zip(OPENING).map(|(key, sum)| format!("{key} {sum}")).collect();
+        let pairs: Vec<String> = (0..).map(account).zip(OPENING).map(|(key, sum)| format!("{key} {sum}")).collect();
         client.call(&format!("MSETNX {}", pairs.join(" "))).result.map(drop)
     }
 
@@ -59,7 +65,8 @@ impl Workload for Bank {
         }
         let [from, to] = [(); 2].map(|()| client.random.usize(..OPENING.len()));
         let (id, amount) = (client.new_id(), client.random.i64(1..50));
-        let mut call = client.eval(TRANSFER, &format!("3 account:{from} account:{to} receipt:{id} {amount}"));
+        let arguments = format!("3 {} {} {TAG}receipt:{id} {amount}", account(from), account(to));
+        let mut call = client.eval(TRANSFER, &arguments);
         match &call.result {
             Ok(reply) if reply.number() == 0 => call.result = Err(Failure::Refused),
             Ok(_) => client.count_progress(),
@@ -72,10 +79,11 @@ impl Workload for Bank {
 
     fn finish(&self, client: &mut Client) -> Result<(), Failure> {
         let ids: Vec<u64> = self.0.lock().sent.keys().copied().collect();
-        let receipts = read_counters(client, "receipt", &ids)?;
+        let prefix = format!("{TAG}receipt");
+        let receipts = read_counters(client, &prefix, &ids)?;
         self.read(client)?;
         // A transfer with an unknown outcome may have happened between these reads.
-        if read_counters(client, "receipt", &ids)? != receipts {
+        if read_counters(client, &prefix, &ids)? != receipts {
             return Err(Failure::Unknown);
         }
         self.0.lock().receipts = receipts;

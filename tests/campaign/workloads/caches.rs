@@ -1,5 +1,6 @@
 //! Client-side caching. A client that has read a key hears of its change, or is disconnected. If it
-//! makes the change itself, it hears of it with the reply.
+//! makes the change itself, it hears of it with the reply. When slots leave its shard, it is
+//! told to empty its cache.
 
 use std::time::Instant;
 
@@ -8,6 +9,8 @@ use parking_lot::Mutex;
 use super::{Cases, Workload, ensure};
 use crate::client::{Client, Failure};
 use crate::cluster::PATIENCE;
+use crate::slots::Tag;
+use crate::wire::Reply;
 
 #[derive(Default)]
 pub(super) struct Caches(Mutex<Vec<Change>>);
@@ -27,23 +30,31 @@ enum Invalidation {
     Never,
 }
 
+/// Fails at the message that invalidates all keys. It can come in the place of any reply.
+fn unless_flushed(reply: Reply) -> Result<Reply, Failure> {
+    if reply.at(0).text() == "invalidate" && *reply.at(1) == Reply::Nil { Err(Failure::Unknown) } else { Ok(reply) }
+}
+
 /// Fails if the connection ends first: a client then empties its cache.
 fn cache_and_change(client: &mut Client) -> Result<Change, Failure> {
     let (key, is_own) = (client.new_id(), client.random.bool());
-    for request in ["HELLO 3", "CLIENT TRACKING ON", &format!("GET cached:{key}")] {
-        client.call(request).result?;
+    let name = format!("{}cached:{key}", Tag::of(key));
+    let read = format!("GET {name}");
+    // The first read finds the key's shard.
+    for request in [&read, "HELLO 3", "CLIENT TRACKING ON", &read] {
+        unless_flushed(client.call(request).result?)?;
     }
     let (mut other, is_script) = (client.another(), client.random.bool());
     let writer = if is_own { &mut *client } else { &mut other };
     let written = match is_script {
-        true => writer.eval("return redis.call('incr', KEYS[1])", &format!("1 cached:{key}")),
-        false => writer.call(&format!("INCR cached:{key}")),
+        true => writer.eval("return redis.call('incr', KEYS[1])", &format!("1 {name}")),
+        false => writer.call(&format!("INCR {name}")),
     };
-    written.result?;
+    unless_flushed(written.result?)?;
     let (is_there, since) = (client.has_message(), Instant::now());
     let invalidation = loop {
-        match client.listen()? {
-            Some(message) if message.at(1).at(0).text() == format!("cached:{key}") => {
+        match client.listen()?.map(unless_flushed).transpose()? {
+            Some(message) if message.at(1).at(0).text() == name => {
                 break if is_there { Invalidation::WithReply } else { Invalidation::Later };
             }
             _ if since.elapsed() > PATIENCE => break Invalidation::Never,

@@ -5,8 +5,10 @@ use parking_lot::Mutex;
 
 use super::{Cases, Sent, Workload, check_losses, check_origin, ensure, example_writes};
 use crate::client::{Call, Client, Failure};
+use crate::slots::Tag;
 use crate::wire::Reply;
 
+const TAG: Tag = Tag::of(1);
 const SCRIPT: &str = "redis.call('hincrby', KEYS[1], ARGV[1], 1) redis.call('sadd', KEYS[2], ARGV[1])
     return redis.call('zincrby', KEYS[3], 1, ARGV[1])";
 
@@ -27,17 +29,17 @@ impl Workload for Collections {
         if number % 2 == 1 {
             let newest = self.0.lock().sent.iter().rev().find(|(_, call)| call.result.is_ok()).map(|(id, _)| *id);
             let Some(id) = newest else { return };
-            let request = ["HGET hash", "SISMEMBER set", "ZSCORE zset"][client.random.usize(..3)];
-            let read = client.call(&format!("{request} {id}")).map(|reply| reply.number());
+            let (command, key) = [("HGET", "hash"), ("SISMEMBER", "set"), ("ZSCORE", "zset")][client.random.usize(..3)];
+            let read = client.call(&format!("{command} {TAG}{key} {id}")).map(|reply| reply.number());
             return self.0.lock().reads.push((id, read));
         }
         let id = client.new_id();
         let call = match client.random.bool() {
-            true => client.eval(SCRIPT, &format!("3 hash set zset {id}")),
+            true => client.eval(SCRIPT, &format!("3 {TAG}hash {TAG}set {TAG}zset {id}")),
             false => client.transaction(&[
-                format!("HINCRBY hash {id} 1"),
-                format!("SADD set {id}"),
-                format!("ZINCRBY zset 1 {id}"),
+                format!("HINCRBY {TAG}hash {id} 1"),
+                format!("SADD {TAG}set {id}"),
+                format!("ZINCRBY {TAG}zset 1 {id}"),
             ]),
         };
         call.result.iter().for_each(|_| client.count_progress());
@@ -45,7 +47,9 @@ impl Workload for Collections {
     }
 
     fn finish(&self, client: &mut Client) -> Result<(), Failure> {
-        let all = client.transaction(&["HGETALL hash", "SMEMBERS set", "ZRANGE zset 0 -1 WITHSCORES"]).result?;
+        let reads =
+            [format!("HGETALL {TAG}hash"), format!("SMEMBERS {TAG}set"), format!("ZRANGE {TAG}zset 0 -1 WITHSCORES")];
+        let all = client.transaction(&reads).result?;
         let counted = |pairs: &Reply| -> Vec<u64> {
             pairs.numbers().chunks(2).flat_map(|pair| vec![pair[0]; pair[1].min(2) as usize]).collect()
         };

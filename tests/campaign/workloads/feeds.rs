@@ -13,8 +13,10 @@ use parking_lot::Mutex;
 use super::{Cases, Sent, Workload, check_order, check_origin, ensure, example_writes};
 use crate::client::{Client, Failure};
 use crate::cluster::PATIENCE;
+use crate::slots::Tag;
 use crate::wire::Reply;
 
+const TAG: Tag = Tag::of(5);
 const SENDERS: usize = 2;
 /// A watcher starts over after so many attempts to resume that brought no message.
 const RESUMES_MAX: usize = 4;
@@ -22,6 +24,8 @@ const RESUMES_MAX: usize = 4;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Style {
     Channel,
+    /// Its subscriptions end when its slot moves. Between shards, `PUBLISH` may lose messages.
+    ShardChannel,
     Watch,
 }
 
@@ -55,12 +59,14 @@ impl Feed {
         let id = client.new_id();
         let request = match self.style {
             Style::Channel => format!("PUBLISH news {id}"),
+            Style::ShardChannel => format!("SPUBLISH {TAG}news {id}"),
             // A key for each message, because a log entry reports only the last value of a key.
             Style::Watch => format!("SET watched:{id} {id}"),
         };
+        let keys = if self.style == Style::ShardChannel { format!("1 {TAG}news") } else { "0".to_owned() };
         let call = match client.random.u8(..6) {
             0 => client.transaction(&[request]),
-            1 => client.eval("return redis.call(unpack(ARGV))", &format!("0 {request}")),
+            1 => client.eval("return redis.call(unpack(ARGV))", &format!("{keys} {request}")),
             _ => client.call(&request),
         };
         self.sent.lock().insert(id, call.clone().map(drop));
@@ -68,7 +74,10 @@ impl Feed {
     }
 
     fn subscribe(&self, client: &mut Client) -> Result<Hearing, Failure> {
-        let call = client.call("SUBSCRIBE news");
+        let call = match self.style {
+            Style::ShardChannel => client.call(&format!("SSUBSCRIBE {TAG}news")),
+            _ => client.call("SUBSCRIBE news"),
+        };
         call.result.clone()?;
         let mut hearing = Hearing { since: call.returned, ..Hearing::default() };
         let node = client.server();
@@ -107,7 +116,7 @@ impl Feed {
             let Ok(message) = client.listen() else { break };
             let Some(message) = message else { continue };
             match message.at(0).text() {
-                "message" => hearing.ids.push(message.at(2).number()),
+                "message" | "smessage" => hearing.ids.push(message.at(2).number()),
                 "kv.watch" => {
                     hearing.position = message.at(1).number();
                     hearing.ids.extend(message.at(2).items().iter().map(|change| change.at(2)).map(Reply::number));
@@ -134,7 +143,7 @@ impl Workload for Feed {
             return;
         }
         let hearing = match self.style {
-            Style::Channel => self.subscribe(client),
+            Style::Channel | Style::ShardChannel => self.subscribe(client),
             Style::Watch => self.watch(client),
         };
         self.hearings.lock().extend(hearing);

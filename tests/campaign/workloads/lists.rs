@@ -1,5 +1,7 @@
 //! Lists as queues. No job is delivered twice. `BLMOVE` loses none and keeps their order. For
 //! each `BLPOP` whose outcome its client did not learn, one job may be lost, or return late.
+//!
+//! With `--drop-in`, such a pop has another promise, which [`jobs`](super::jobs) checks.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +9,17 @@ use parking_lot::Mutex;
 
 use super::{Cases, Sent, Workload, check_losses, check_order, check_origin, ensure, example_writes};
 use crate::client::{Call, Client, Failure};
+use crate::slots::Tag;
 
+const TAG: Tag = Tag::of(3);
 /// The queue that is served by `BLMOVE`. The other one is served by `BLPOP`.
 const MOVING: usize = 1;
 
-#[derive(Default)]
-pub(super) struct Lists([Mutex<Queue>; 2]);
+pub(super) struct Lists {
+    queues: [Mutex<Queue>; 2],
+    /// Whether the queue with `BLPOP` is used.
+    pops_at_most_once: bool,
+}
 
 #[derive(Clone, Default)]
 struct Queue {
@@ -25,44 +32,53 @@ struct Queue {
     moved: Option<Vec<u64>>,
 }
 
+impl Lists {
+    pub(super) fn new(pops_at_most_once: bool) -> Lists {
+        Lists { queues: Default::default(), pops_at_most_once }
+    }
+}
+
 impl Workload for Lists {
     /// Each queue has two producers and two workers.
     fn clients(&self) -> usize {
-        8
+        if self.pops_at_most_once { 8 } else { 4 }
     }
 
     fn step(&self, number: usize, client: &mut Client) {
-        let queue = number % 2;
-        if number < 4 {
+        let queue = if number < 4 { MOVING } else { 0 };
+        if number % 4 < 2 {
             // The workers are a little faster, so that they often block.
             if client.random.u8(..4) > 0 {
                 let id = client.new_id();
-                let call = client.call(&format!("RPUSH queue:{queue} {id}")).map(drop);
-                self.0[queue].lock().pushes.insert(id, call);
+                let call = client.call(&format!("RPUSH {TAG}queue:{queue} {id}")).map(drop);
+                self.queues[queue].lock().pushes.insert(id, call);
             }
             return;
         }
         let pop = match queue {
-            MOVING => client.call("BLMOVE queue:1 queue:moved LEFT RIGHT 0.5").map(|reply| reply.number()),
-            _ => client.call("BLPOP queue:0 0.5").map(|reply| reply.at(1).number()),
+            MOVING => {
+                client.call(&format!("BLMOVE {TAG}queue:1 {TAG}queue:moved LEFT RIGHT 0.5")).map(|reply| reply.number())
+            }
+            _ => client.call(&format!("BLPOP {TAG}queue:0 0.5")).map(|reply| reply.at(1).number()),
         };
         match pop.result {
             Ok(0) | Err(Failure::Refused) => return,
             Ok(_) => client.count_progress(),
             Err(Failure::Unknown) => {}
         }
-        self.0[queue].lock().pops.push(pop);
+        self.queues[queue].lock().pops.push(pop);
     }
 
     fn finish(&self, client: &mut Client) -> Result<(), Failure> {
-        let lists = client.transaction(&["0", "1", "moved"].map(|name| format!("LRANGE queue:{name} 0 -1"))).result?;
-        (0..2).for_each(|queue| self.0[queue].lock().waiting = lists.at(queue).numbers());
-        self.0[MOVING].lock().moved = Some(lists.at(2).numbers());
+        let lists =
+            client.transaction(&["0", "1", "moved"].map(|name| format!("LRANGE {TAG}queue:{name} 0 -1"))).result?;
+        (0..2).for_each(|queue| self.queues[queue].lock().waiting = lists.at(queue).numbers());
+        self.queues[MOVING].lock().moved = Some(lists.at(2).numbers());
         Ok(())
     }
 
     fn check(&self) -> Result<(), String> {
-        self.0.iter().try_for_each(|queue| check(&queue.lock()))
+        self.queues.iter().try_for_each(|queue| check(&queue.lock()))
     }
 }
 

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::{Cases, Workload, ensure};
 use crate::client::{Call, Client};
+use crate::slots::Tag;
 use crate::wire::Reply;
 
 /// The manual allows a key to expire this much too early.
@@ -38,7 +39,8 @@ impl Workload for Locks {
 
     /// Three clients compete for each of two locks. The second has TTLs that outlast a failover.
     fn step(&self, number: usize, client: &mut Client) {
-        let key = format!("lock:{}:{}", client.stage.now() / GENERATION_MICROS, number % 2);
+        let lock = 2 * (client.stage.now() / GENERATION_MICROS) + number as u64 % 2;
+        let key = format!("{}lock:{lock}", Tag::of(lock));
         let (token, ttl_ms) = (client.new_id(), client.random.u64([50..400, 1000..5000][number % 2].clone()));
         let end_of = |call: &Call<Reply>| call.called + 1000 * ttl_ms - TOLERANCE_MICROS;
         let taken = client.call(&format!("SET {key} {token} NX PX {ttl_ms}"));

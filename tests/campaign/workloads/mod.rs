@@ -3,10 +3,12 @@
 //! A checker demands what `docs/consistency.md` promises. A confirmed write has happened once, a
 //! refused one never, and one with an unknown outcome at most once.
 
+mod ballast;
 mod bank;
 mod caches;
 mod collections;
 mod feeds;
+mod jobs;
 mod lists;
 mod locks;
 mod objects;
@@ -18,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::ValueEnum;
 
 use crate::client::{Call, Client, Failure};
-use crate::options::System;
+use crate::options::{Options, System};
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub(crate) enum Kind {
@@ -34,31 +36,41 @@ pub(crate) enum Kind {
     Locks,
     /// A hash, a set and a sorted set that are written together
     Collections,
-    /// Queues with BLPOP and BLMOVE
+    /// Queues with BLMOVE, and without --drop-in with BLPOP
     Lists,
+    /// With --drop-in, a queue whose workers fetch as Celery does
+    Jobs,
     /// A queue with a consumer group
     Streams,
-    /// Subscribers of a channel
+    /// Subscribers of a channel, or on shards of a shard channel
     Pubsub,
     /// Clients that cache what they read
     Caches,
-    /// KV.WATCH, resumed on other nodes
+    /// KV.WATCH, resumed on other nodes. Not on shards, where it also sees the moves
     Watches,
+    /// On shards, keys that never change, so that every move has something to copy
+    Ballast,
     /// A restore of what the other workloads have written
     Archive,
 }
 
 impl Kind {
-    pub(crate) fn runs_on(self, system: System) -> bool {
+    pub(crate) fn applies_to(self, options: &Options) -> bool {
+        let system = options.system;
         match self {
             Kind::Writes | Kind::Registers | Kind::Transactions | Kind::Bank | Kind::Locks => true,
-            Kind::Collections | Kind::Lists | Kind::Streams | Kind::Pubsub | Kind::Caches => system != System::Release,
-            Kind::Watches | Kind::Archive => system != System::Redis,
+            Kind::Collections | Kind::Lists | Kind::Streams | Kind::Pubsub => system != System::Release,
+            // Redis Cluster does not tell a client that the slot of an absent key has left.
+            Kind::Caches => system == System::This || (system == System::Redis && !options.is_sharded()),
+            Kind::Jobs => options.is_drop_in(),
+            Kind::Watches => system != System::Redis && !options.is_sharded(),
+            Kind::Ballast => options.is_sharded(),
+            Kind::Archive => system != System::Redis,
         }
     }
 
     /// `None` for the archive, which has no clients.
-    pub(crate) fn workload(self) -> Option<Box<dyn Workload>> {
+    pub(crate) fn workload(self, options: &Options) -> Option<Box<dyn Workload>> {
         Some(match self {
             Kind::Writes => Box::new(writes::Writes::default()),
             Kind::Registers => Box::new(objects::Objects::new(objects::Style::Registers)),
@@ -67,10 +79,13 @@ impl Kind {
             Kind::Locks => Box::new(locks::Locks::default()),
             Kind::Collections => Box::new(collections::Collections::default()),
             Kind::Caches => Box::new(caches::Caches::default()),
-            Kind::Lists => Box::new(lists::Lists::default()),
+            Kind::Lists => Box::new(lists::Lists::new(!options.is_drop_in())),
+            Kind::Jobs => Box::new(jobs::Jobs::default()),
             Kind::Streams => Box::new(streams::Streams::default()),
+            Kind::Pubsub if options.is_sharded() => Box::new(feeds::Feed::new(feeds::Style::ShardChannel)),
             Kind::Pubsub => Box::new(feeds::Feed::new(feeds::Style::Channel)),
             Kind::Watches => Box::new(feeds::Feed::new(feeds::Style::Watch)),
+            Kind::Ballast => Box::new(ballast::Ballast::default()),
             Kind::Archive => return None,
         })
     }
@@ -161,8 +176,11 @@ pub(crate) fn test_checkers() -> usize {
     collections::test_checker(&mut cases);
     caches::test_checker(&mut cases);
     lists::test_checker(&mut cases);
+    jobs::test_checker(&mut cases);
+    ballast::test_checker(&mut cases);
     streams::test_checker(&mut cases);
     feeds::test_checker(&mut cases);
+    crate::inspection::test_checker(&mut cases);
     crate::restore::test_checker(&mut cases);
     cases.0
 }

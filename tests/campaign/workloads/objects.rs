@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::{Cases, Workload};
 use crate::client::{Call, Client, Failure};
+use crate::slots::Tag;
 use crate::wire::Reply;
 
 const KEYS: usize = 4;
@@ -87,7 +88,7 @@ impl Objects {
     }
 
     fn key(&self, object: u64, key: usize) -> String {
-        format!("{:?}:{object}:{key}", self.style).to_lowercase()
+        format!("{}{:?}:{object}:{key}", Tag::of(object), self.style).to_lowercase()
     }
 
     fn record(&self, object: u64, condition: Option<(usize, u64)>, steps: Vec<Step>, call: Call<Output>) {

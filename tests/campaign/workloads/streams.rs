@@ -7,7 +7,10 @@ use parking_lot::Mutex;
 
 use super::{Cases, Sent, Workload, check_losses, check_order, check_origin, ensure, example_writes};
 use crate::client::{Call, Client, Failure};
+use crate::slots::Tag;
 use crate::wire::Reply;
+
+const TAG: Tag = Tag::of(2);
 
 /// The id that the server gave an entry, and the id of its job.
 type Entry = (String, u64);
@@ -37,7 +40,7 @@ fn entries(reply: &Reply) -> Vec<Entry> {
 impl Streams {
     fn produce(&self, client: &mut Client) {
         let id = client.new_id();
-        let call = client.call(&format!("XADD stream * job {id}"));
+        let call = client.call(&format!("XADD {TAG}stream * job {id}"));
         let mut history = self.0.lock();
         history.added.extend(call.result.as_ref().ok().map(|reply| (reply.text().to_owned(), id)));
         history.sent.insert(id, call.map(drop));
@@ -46,18 +49,18 @@ impl Streams {
     fn consume(&self, number: usize, client: &mut Client) -> Result<(), Failure> {
         let jobs;
         if client.random.u8(..5) == 0 {
-            let call = client.call(&format!("XAUTOCLAIM stream workers worker{number} 300 0 COUNT 3"));
+            let call = client.call(&format!("XAUTOCLAIM {TAG}stream workers worker{number} 300 0 COUNT 3"));
             jobs = entries(call.result?.at(1));
             self.0.lock().claimed.extend(jobs.iter().map(|entry| (entry.clone(), call.called)));
         } else {
-            let request = format!("XREADGROUP GROUP workers worker{number} COUNT 3 BLOCK 500 STREAMS stream >");
+            let request = format!("XREADGROUP GROUP workers worker{number} COUNT 3 BLOCK 500 STREAMS {TAG}stream >");
             jobs = entries(client.call(&request).result?.at(0).at(1));
             self.0.lock().delivered.extend(jobs.clone());
         }
         // Some jobs are left for another worker to claim.
         for (id, _) in jobs {
             if client.random.u8(..10) > 0 {
-                let call = client.call(&format!("XACK stream workers {id}")).map(drop);
+                let call = client.call(&format!("XACK {TAG}stream workers {id}")).map(drop);
                 self.0.lock().acknowledged.entry(id).or_default().push(call.clone());
                 call.result?;
                 client.count_progress();
@@ -71,7 +74,7 @@ impl Workload for Streams {
     fn prepare(&self, client: &mut Client) -> Result<(), Failure> {
         let script = "redis.pcall('xgroup', 'create', KEYS[1], 'workers', '0', 'mkstream')
             return redis.call('xpending', KEYS[1], 'workers')";
-        client.eval(script, "1 stream").result.map(drop)
+        client.eval(script, &format!("1 {TAG}stream")).result.map(drop)
     }
 
     fn step(&self, number: usize, client: &mut Client) {
@@ -79,9 +82,12 @@ impl Workload for Streams {
     }
 
     fn finish(&self, client: &mut Client) -> Result<(), Failure> {
-        let deliver = "XREADGROUP GROUP workers last STREAMS stream >";
-        let replies =
-            client.transaction(&["XRANGE stream - +", deliver, "XPENDING stream workers - + 10000000"]).result?;
+        let requests = [
+            format!("XRANGE {TAG}stream - +"),
+            format!("XREADGROUP GROUP workers last STREAMS {TAG}stream >"),
+            format!("XPENDING {TAG}stream workers - + 10000000"),
+        ];
+        let replies = client.transaction(&requests).result?;
         let mut history = self.0.lock();
         history.stream = entries(replies.at(0));
         history.delivered.extend(entries(replies.at(1).at(0).at(1)));

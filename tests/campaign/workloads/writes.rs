@@ -1,9 +1,12 @@
 //! Each write makes a key of its own, so the final state shows exactly which writes were lost.
 
+use std::collections::BTreeMap;
+
 use parking_lot::Mutex;
 
 use super::{Cases, Sent, Workload, check_losses, check_origin, example_writes};
 use crate::client::{Client, Failure};
+use crate::slots::Tag;
 
 /// `DBSIZE` makes the write depend on the whole state, also when an archive is replayed.
 const SCRIPT: &str = "redis.call('dbsize') return redis.call('incr', KEYS[1])";
@@ -22,11 +25,12 @@ impl Workload for Writes {
 
     fn step(&self, _: usize, client: &mut Client) {
         let id = client.new_id();
-        let increment = format!("INCR write:{id}");
+        let key = format!("{}write:{id}", Tag::of(id));
+        let increment = format!("INCR {key}");
         let call = match client.random.u8(..8) {
             0 => client.transaction(&["DBSIZE", &increment]),
-            1 => client.transaction(&[increment, format!("EXPIRE write:{id} 1000000")]),
-            2 => client.eval(SCRIPT, &format!("1 write:{id}")),
+            1 => client.transaction(&[increment, format!("EXPIRE {key} 1000000")]),
+            2 => client.eval(SCRIPT, &format!("1 {key}")),
             _ => client.call(&increment),
         };
         if call.result.is_ok() {
@@ -36,8 +40,15 @@ impl Workload for Writes {
     }
 
     fn finish(&self, client: &mut Client) -> Result<(), Failure> {
-        let ids: Vec<u64> = self.sent.lock().keys().copied().collect();
-        *self.applied.lock() = read_counters(client, "write", &ids)?;
+        let mut ids_by_tag: BTreeMap<Tag, Vec<u64>> = BTreeMap::new();
+        for id in self.sent.lock().keys() {
+            ids_by_tag.entry(Tag::of(*id)).or_default().push(*id);
+        }
+        let mut applied = Vec::new();
+        for (tag, ids) in ids_by_tag {
+            applied.extend(read_counters(client, &format!("{tag}write"), &ids)?);
+        }
+        *self.applied.lock() = applied;
         Ok(())
     }
 

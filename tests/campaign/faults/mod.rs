@@ -1,0 +1,233 @@
+//! Makes the faults, and observes whether they bite.
+//!
+//! Faults come in rounds, each with every kind, in a random order. A fault lasts a random time, and
+//! longer if it has not bitten yet. The next one comes as soon as all workloads make progress
+//! again, so it often meets a node that is still catching up.
+//!
+//! A new kind is a variant of [`Fault`], and a method in `nodes` or `shards` that makes and heals
+//! it. `aim` chooses its victims and its moment.
+
+mod aim;
+mod nodes;
+mod shards;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use fastrand::Rng;
+
+use self::aim::Aim;
+use crate::client::Tally;
+use crate::options::name;
+use crate::report::Bites;
+use crate::resharding::{MOVES, Operator};
+use crate::servers::{POLL_INTERVAL, SHARD_SIZE, Servers};
+use crate::stage::Stage;
+use crate::workloads::Kind;
+
+pub(crate) const DURING_MOVES: &str = "faults during a move";
+/// A fault that has not bitten after this time ends.
+const BITE_TIMEOUT: Duration = Duration::from_secs(8);
+/// On shards, the next fault waits up to this long for a move to end.
+const CALM_TIME_MAX: Duration = Duration::from_millis(2500);
+/// A kind of fault that has not bitten so many times makes the run inconclusive.
+const ATTEMPTS_MAX: u64 = 5;
+/// How much each workload must achieve between two faults.
+const PROGRESS_MIN: u64 = 3;
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+pub(crate) enum Fault {
+    /// SIGKILL for one server, or all of a shard
+    Kill,
+    /// SIGTERM for one server, or all of a shard
+    Stop,
+    /// SIGSTOP for one server
+    Pause,
+    /// One server is cut off from one or all others, in one or both directions
+    Partition,
+    /// 5 to 40 % of the packets between servers are dropped
+    Loss,
+    /// The clock of one server jumps by seconds or hours, and back
+    Clock,
+    /// One server, or all of a shard, lose what they have not synced
+    Power,
+    /// The disk of one server, or of all of a shard, is full
+    Disk,
+    /// A new node joins, and another is removed
+    Members,
+    /// The source of a move is cut off from its target
+    Split,
+    /// The command that moves slots is killed
+    Interrupt,
+    /// A move is rolled back with `kv-node shard cancel`
+    Cancel,
+    /// A shard is added and one is removed, each during another fault
+    Shards,
+}
+
+impl Fault {
+    pub(crate) fn needs_shards(self) -> bool {
+        matches!(self, Fault::Split | Fault::Interrupt | Fault::Cancel | Fault::Shards)
+    }
+
+    /// How many hosts it needs besides those of the members.
+    pub(crate) fn spare_hosts(self) -> usize {
+        match self {
+            Fault::Members => 1,
+            Fault::Shards => SHARD_SIZE,
+            _ => 0,
+        }
+    }
+
+    /// Why this fault cannot be made here.
+    pub(crate) fn obstacle(self, servers: &Servers) -> Option<String> {
+        if self.needs_shards() && !servers.is_sharded {
+            return Some("it needs --shards".to_owned());
+        }
+        match self {
+            Fault::Kill | Fault::Stop | Fault::Pause | Fault::Interrupt => None,
+            Fault::Partition | Fault::Loss | Fault::Split => servers.hosts.filters.clone().err(),
+            Fault::Clock => servers.hosts.clocks.clone().err(),
+            Fault::Power | Fault::Disk => servers.hosts.disks.clone().err(),
+            Fault::Members | Fault::Cancel | Fault::Shards => {
+                servers.is_redis.then(|| "it is implemented only for kv-node".to_owned())
+            }
+        }
+    }
+}
+
+/// Its methods fail if the cluster does not recover.
+pub(crate) struct Faults<'a, 'h> {
+    pub(crate) servers: &'a mut Servers<'h>,
+    pub(crate) stage: &'a Stage,
+    /// Only a sharded cluster has one.
+    pub(crate) operator: Option<&'a Operator<'a>>,
+    pub(crate) tallies: Vec<(Kind, &'a Tally)>,
+    pub(crate) kinds: Vec<Fault>,
+    pub(crate) random: Rng,
+    pub(crate) bites: BTreeMap<String, Bites>,
+}
+
+impl<'a> Faults<'a, '_> {
+    /// Makes faults for this long, and then those that have not bitten yet. Leaves a whole cluster.
+    pub(crate) fn make_for(&mut self, duration: Duration) -> Result<(), String> {
+        self.bites = self.kinds.iter().map(|fault| (name(fault), Bites::default())).collect();
+        self.await_progress()?;
+        if self.operator.is_some() {
+            self.servers.await_that("the first move", |_| (self.stage.count_of(MOVES) > 0).then_some(()))?;
+        }
+        let started = Instant::now();
+        let is_due = |faults: &Self, fault: &Fault| started.elapsed() < duration || faults.is_unproven(*fault);
+        let mut round: Vec<Fault> = self.kinds.iter().flat_map(|fault| vec![*fault; self.per_round(*fault)]).collect();
+        while round.iter().any(|fault| is_due(self, fault)) {
+            self.random.shuffle(&mut round);
+            for fault in &round {
+                if is_due(self, fault) {
+                    self.make(*fault)?;
+                    self.let_a_move_end();
+                    self.await_progress()?;
+                }
+            }
+        }
+        self.servers.await_that("every member catches up", |servers| servers.is_whole().then_some(()))
+    }
+
+    /// Without this pause, a fault would come before the operator has repaired the last one's harm.
+    fn let_a_move_end(&self) {
+        let started = Instant::now();
+        let before = self.stage.count_of(MOVES);
+        while self.operator.is_some() && self.stage.count_of(MOVES) == before && started.elapsed() < CALM_TIME_MAX {
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// On shards, a kill has three [aims](Faults::aim).
+    fn per_round(&self, fault: Fault) -> usize {
+        if fault == Fault::Kill && self.servers.is_sharded { 3 } else { 1 }
+    }
+
+    /// Whether the run must go on for this fault, although its time is over.
+    fn is_unproven(&self, fault: Fault) -> bool {
+        let Bites { made, bitten } = self.bites_of(fault);
+        let has_missed_moves = self.servers.is_sharded && self.stage.count_of(DURING_MOVES) == 0;
+        made < self.per_round(fault) as u64 || ((bitten == 0 || has_missed_moves) && made < ATTEMPTS_MAX)
+    }
+
+    fn bites_of(&self, fault: Fault) -> Bites {
+        self.bites[&name(&fault)]
+    }
+
+    fn make(&mut self, fault: Fault) -> Result<(), String> {
+        let Aim { leader, victim, victims, source, target } = self.aim(fault)?;
+        self.stage.note(&format!("FAULT {} begins; the leader is {}", name(&fault), self.servers.address(leader)));
+        let has_bitten = match fault {
+            Fault::Kill => self.kill(&victims, leader)?,
+            Fault::Stop => self.stop(&victims, leader)?,
+            Fault::Pause => self.pause(victim, leader)?,
+            Fault::Partition => self.partition(victim, leader)?,
+            Fault::Loss => self.lose_packets()?,
+            Fault::Clock => self.shift_clock(victim)?,
+            Fault::Power => self.cut_power(&victims)?,
+            Fault::Disk => self.fill_disks(&victims, leader)?,
+            Fault::Members => self.replace(victim)?,
+            Fault::Split => self.split(source, target)?,
+            Fault::Interrupt => self.interrupt()?,
+            Fault::Cancel => self.cancel()?,
+            Fault::Shards => self.replace_shard()?,
+        };
+        self.stage.note(&format!("FAULT {} ends; it has bitten: {has_bitten}", name(&fault)));
+        let bites = self.bites.entry(name(&fault)).or_default();
+        bites.made += 1;
+        bites.bitten += u64::from(has_bitten);
+        Ok(())
+    }
+
+    /// Makes a fault during another one, if the run has any of these kinds.
+    fn make_one_of(&mut self, fitting: &[Fault]) -> Result<(), String> {
+        let chosen: Vec<Fault> = fitting.iter().copied().filter(|fault| self.kinds.contains(fault)).collect();
+        match self.random.choice(chosen) {
+            // Under heavy packet loss there may be no leader to aim at.
+            Some(fault) if self.servers.leaders().is_some() => self.make(fault),
+            _ => Ok(()),
+        }
+    }
+
+    /// A test of whether, from now on, the leader has changed or a request to a victim has failed.
+    fn disturbance(&self, victims: &[usize], leader: usize) -> impl Fn(&Servers) -> bool + use<'a> {
+        let (stage, addresses): (_, Vec<_>) = (self.stage, victims.iter().map(|v| self.servers.address(*v)).collect());
+        let failures = move || addresses.iter().map(|address| stage.failures_at(*address)).sum::<u64>();
+        let before = failures();
+        move |servers| failures() > before || servers.leader(servers.shard_of(leader)).is_some_and(|now| now != leader)
+    }
+
+    /// Lets a fault last for up to this long, and then until it bites. Returns whether it has.
+    fn hold(&mut self, ms_max: u64, bites: impl Fn(&Servers) -> bool) -> Result<bool, String> {
+        let (started, duration) = (Instant::now(), Duration::from_millis(self.random.u64(..ms_max)));
+        let mut has_bitten = false;
+        loop {
+            has_bitten |= bites(self.servers);
+            if started.elapsed() > if has_bitten { duration } else { BITE_TIMEOUT } {
+                return Ok(has_bitten);
+            }
+            sleep(POLL_INTERVAL);
+            self.servers.supervise()?;
+        }
+    }
+
+    fn await_progress(&mut self) -> Result<(), String> {
+        let goal = |(kind, tally): &(Kind, &'a Tally)| (name(kind), *tally, tally.progress.load(Relaxed));
+        for (name, tally, before) in self.tallies.iter().map(goal).collect::<Vec<_>>() {
+            let has_progressed = |_: &Servers| (tally.progress.load(Relaxed) >= before + PROGRESS_MIN).then_some(());
+            self.servers.await_that(&format!("the workload {name} makes progress"), has_progressed)?;
+        }
+        Ok(())
+    }
+
+    fn note(&self, what: &str, hosts: &[usize]) {
+        let addresses: Vec<_> = hosts.iter().map(|host| self.servers.address(*host)).collect();
+        self.stage.note(&format!("FAULT {what} {addresses:?}"));
+    }
+}

@@ -1,0 +1,115 @@
+//! The command lines and the status of kv-node.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::{Process, Server, Servers};
+use crate::cluster::free_port;
+use crate::hosts::execute;
+use crate::wire::{probe, probe_json};
+
+/// With small segments and early checkpoints, a few seconds of paced clients fill a disk, and leave
+/// a node so far behind that it needs a checkpoint.
+const NODE_SETTINGS: &str = "--protected-mode no --write-timeout-ms 1500 --threads 1 \
+    --log-segment-bytes 65536 --checkpoint-log-bytes 262144";
+
+impl Servers<'_> {
+    /// A node that is no member yet joins its shard.
+    pub(super) fn node_command(&self, host: usize) -> Command {
+        let shard = self.shard_of(host);
+        let is_new = !self.shards[&shard].contains(&host);
+        let peers: Vec<usize> = self.shards[&shard].iter().copied().chain(is_new.then_some(host)).collect();
+        let mut command = self.hosts.command_with_clock(host, &self.program);
+        self.add_serve(&mut command, host, &self.data(host), &peers, &self.members());
+        command.arg("--archive").arg(self.archive(shard)).args(["--archive-interval", "500ms"]);
+        command.args(is_new.then_some("--join"));
+        command
+    }
+
+    /// `peers` are the hosts of the node's own shard, and `everyone` those of all shards.
+    fn add_serve(&self, command: &mut Command, host: usize, dir: &Path, peers: &[usize], everyone: &[usize]) {
+        let Server { id, shard, address, second_address, .. } = self.servers[&host];
+        let peers: Vec<String> = peers.iter().map(|peer| self.as_peer(*peer)).collect();
+        command.args(["serve", "--id", &id.to_string(), "--peers", &peers.join(",")]);
+        command.args(["--listen", &address.to_string(), "--peer-listen", &second_address.to_string()]);
+        command.arg("--dir").arg(dir).args(NODE_SETTINGS.split(' '));
+        command.args(self.is_drop_in.then_some("--drop-in"));
+        if self.is_sharded {
+            command.args(["--shard", &shard.to_string(), "--shard-peers", &self.as_shard_peers(everyone)]);
+        }
+    }
+
+    fn as_peer(&self, host: usize) -> String {
+        format!("{}={}", self.servers[&host].id, self.servers[&host].second_address)
+    }
+
+    /// These hosts, as `--shard-peers` and `kv-node shard add` take them.
+    pub(crate) fn as_shard_peers(&self, hosts: &[usize]) -> String {
+        let peer = |host| format!("{}={}", self.servers[host].shard, self.servers[host].second_address);
+        hosts.iter().map(peer).collect::<Vec<_>>().join(",")
+    }
+
+    fn archive(&self, shard: u64) -> PathBuf {
+        self.dir.join(format!("archive{shard}"))
+    }
+
+    /// Replaces the first member of each shard by a single node that is restored from the shard's
+    /// archive. It listens on loopback, because a restored cluster is in protected mode.
+    pub(crate) fn start_restored(&mut self) -> Result<Vec<Process>, String> {
+        self.kill(&self.members());
+        let hosts: Vec<usize> = self.shards.values().map(|members| members[0]).collect();
+        for (_, server) in self.servers.iter_mut().filter(|(host, _)| hosts.contains(host)) {
+            server.address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+            server.second_address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        }
+        let start = |host: &usize| {
+            let Server { id, shard, .. } = self.servers[host];
+            let dir = self.dir.join(format!("restored{shard}"));
+            let mut restore = Command::new(&self.program);
+            execute(restore.arg("restore").arg(self.archive(shard)).arg(format!("--id={id}")).arg("--dir").arg(&dir))?;
+            let mut command = Command::new(&self.program);
+            self.add_serve(&mut command, *host, &dir, &[*host], &hosts);
+            Ok(Process::start(&mut command, &dir.with_extension("log")))
+        };
+        hosts.iter().map(start).collect()
+    }
+
+    /// `KV.STATUS` of a node, or null.
+    pub(crate) fn status(&self, host: usize) -> Value {
+        probe_json(self.address(host), "KV.STATUS")
+    }
+
+    pub(super) fn node_with_highest_term(&self, shard: u64) -> Option<usize> {
+        let statuses = self.shards[&shard].iter().map(|host| (*host, self.status(*host)));
+        let leaders = statuses.filter(|(_, status)| status["role"] == "leader");
+        leaders.max_by_key(|(_, status)| status["term"].as_u64()).map(|(host, _)| host)
+    }
+
+    /// Whether a node has caught up with its leader, and knows its slots.
+    pub(crate) fn is_serving(&self, host: usize) -> bool {
+        if !self.is_sharded {
+            return probe(self.address(host), "GET absent").is_some();
+        }
+        let status = probe_json(self.address(host), "KV.SHARD STATUS");
+        status["is_current"] == true && !status["ownership"].is_null()
+    }
+
+    pub(super) fn verify(&self) -> Result<(), String> {
+        self.run_tool(&["verify"], self.members()[0])
+    }
+
+    pub(crate) fn add_member(&self, host: usize, through: usize) -> Result<(), String> {
+        self.run_tool(&["member", "add", &self.as_peer(host)], through)
+    }
+
+    pub(crate) fn remove_member(&self, host: usize, through: usize) -> Result<(), String> {
+        self.run_tool(&["member", "remove", &self.servers[&host].id.to_string()], through)
+    }
+
+    fn run_tool(&self, words: &[&str], through: usize) -> Result<(), String> {
+        execute(Command::new(&self.program).args(words).args(["--addr", &self.address(through).to_string()])).map(drop)
+    }
+}
