@@ -1,6 +1,7 @@
+# shellcheck shell=bash
 # What .ci/run and .ci/nightly share: `step` runs a command, and `finish` prints the times and the result.
 set -uo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 # Everything is built once here: what helps with a second build only costs time.
 export RUST_BACKTRACE=0 CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
 logs=$(mktemp -d)
@@ -34,5 +35,6 @@ finish() {
   exit
 }
 
+# shellcheck disable=SC2034 # The scripts that source this file use it.
 # The release that a rolling upgrade to this one starts from.
 previous_release=70b3a89b

@@ -13,7 +13,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 CHART = ROOT / "deploy/helm/kv"
-# Where .ci/setup installs them. HELM names another release of Helm.
+# Where `.ci/setup control-plane` installs them. HELM names another release of Helm.
 TOOLS = "/usr/local/lib/kubernetes/bin"
 # The address of the test in its network namespace.
 HOST = "10.0.0.1"
@@ -24,7 +24,7 @@ CONTROLLERS = "statefulset,job,garbagecollector,pvc-protection,serviceaccount"
 def tool(name):
     found = os.environ.get("HELM") if name == "helm" else None
     found = found or shutil.which(name, path=f"{TOOLS}:{os.environ['PATH']}:/usr/sbin")
-    assert found, f"{name} is missing: run .ci/setup"
+    assert found, f"{name} is missing: run .ci/setup control-plane"
     return found
 
 
