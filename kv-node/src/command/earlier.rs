@@ -40,19 +40,25 @@ pub(super) fn allow_newer_form(client: &Client) -> Result<(), CommandError> {
 
 /// Whether an ACL rule or selector names a command or category that only later releases accept.
 pub(super) fn lacks_rule(rule: &[u8]) -> bool {
-    match rule {
-        [b'(', rules @ .., b')'] => rules.split(|byte| *byte == b' ').any(lacks_command_rule),
-        _ => lacks_command_rule(rule),
-    }
+    names_in(rule).any(|name| !has_command(&name))
 }
 
-fn lacks_command_rule(rule: &[u8]) -> bool {
-    let [b'+' | b'-', name @ ..] = rule else { return false };
+/// The commands, and the categories of absent ones, that an ACL rule or selector names.
+pub(super) fn names_in(rule: &[u8]) -> impl Iterator<Item = String> {
+    let rules = match rule {
+        [b'(', rules @ .., b')'] => rules.split(|byte| *byte == b' ').collect(),
+        _ => vec![rule],
+    };
+    rules.into_iter().filter_map(name_in)
+}
+
+fn name_in(rule: &[u8]) -> Option<String> {
+    let [b'+' | b'-', name @ ..] = rule else { return None };
     let name = String::from_utf8_lossy(name).to_ascii_lowercase();
     // What follows the bar is a subcommand, or else a first argument, as in `+select|0`.
     let names = [Some(name.as_str()), name.split_once('|').map(|(command, _)| command)];
     let is_accepted = |name: &&str| catalog().find_any(name.as_bytes()).is_some() || is_absent(name);
-    names.into_iter().flatten().find(is_accepted).is_some_and(|name| !has_command(name))
+    names.into_iter().flatten().find(is_accepted).map(str::to_owned)
 }
 
 #[cfg(test)]

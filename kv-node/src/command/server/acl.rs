@@ -265,6 +265,10 @@ fn feature_of(rule: &[u8]) -> Option<Feature> {
     if restricts_databases(rule) {
         return Some(Feature::DatabaseRules);
     }
+    let is_new = |name: String| catalog().find_any(name.as_bytes()).is_some_and(|command| command.since == "0.1.4");
+    if earlier::names_in(rule).any(is_new) {
+        return Some(Feature::PortableIdempotency);
+    }
     earlier::lacks_rule(rule).then_some(Feature::NewerCommands)
 }
 

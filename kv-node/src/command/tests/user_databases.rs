@@ -104,11 +104,12 @@ async fn a_watch_ends_when_its_own_database_is_revoked() {
     ada.expect(">2\r\n$12\r\nkv.watch-end\r\n").await;
 }
 
-/// Release 0.1.3 would refuse all clients if it found such a rule.
+/// Release 0.1.3 would refuse all clients if it found a rule on databases, and erase one on a
+/// command that it lacks.
 #[tokio::test]
 async fn the_rules_wait_for_the_end_of_an_upgrade() {
     let node = node(Arc::new(TestBackend::at_level(5)), NodeOptions::default());
-    for rule in ["db=1", "resetdbs", "(db=1)"] {
+    for rule in ["db=1", "resetdbs", "(db=1)", "-kv.dump"] {
         let refusal = format!(
             "-ERR the rule '{rule}' is not available until the rolling upgrade is complete; nothing was changed"
         );
