@@ -211,13 +211,13 @@ impl Twin {
                 self.rewrite(key, number.to_string().as_bytes(), Outcome::Integer(number))
             }
             Op::IncrementDecimal { key, by } => {
-                let number = match Decimal::parse(&self.value(key).unwrap_or(Bytes::from_static(b"0"))) {
+                let number = match Decimal::parse_rounded(&self.value(key).unwrap_or(Bytes::from_static(b"0"))) {
                     Ok(number) => number,
                     Err(DecimalError::NotANumber) => return Outcome::NotANumber,
                     Err(DecimalError::OutOfRange) => return Outcome::Overflow,
                     Err(unknown) => panic!("the twin does not know {unknown:?}"),
                 };
-                let Some(number) = number.checked_add(by) else { return Outcome::Overflow };
+                let Some(number) = number.rounded_add(by) else { return Outcome::Overflow };
                 self.rewrite(key, number.to_string().as_bytes(), Outcome::Decimal(number))
             }
             Op::Append { key, value } => {
