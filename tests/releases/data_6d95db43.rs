@@ -102,7 +102,7 @@ async fn continue_work(store: &ReplicatedStore) {
     let lease = Lease::grant(store, PATIENCE).await.expect("it is granted");
     assert!(Mutex::new(&lease, b"lock").try_lock().await.expect("it is answered").is_none());
 
-    let queue = store.queue("queue:2", Duration::from_secs(3600)).with(Codec::<u64>::text());
+    let queue = store.queue("queue:2", Duration::MAX).with(Codec::<u64>::text());
     for expected in [(3, 2), (4, 1)] {
         let job = queue.take(Duration::ZERO).await.expect("it is answered").expect("a job");
         assert_eq!((job.value().expect("a number"), job.deliveries_count()), expected);

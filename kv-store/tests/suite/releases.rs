@@ -114,7 +114,7 @@ fn a_durable_store_of_6d95db43_opens_completely() {
     assert_eq!(store.apply(&Op::Part { number: 1, is_last: true, ops }).expect("it takes a write"), Outcome::Done);
     assert_eq!(store.get(b"first part").as_deref(), Some(&b"2"[..]));
     // Job 1 was acknowledged, job 2 is taken, and job 3 was released.
-    let queue = store.queue("queue:2", Duration::from_secs(3600)).with(Codec::<u64>::text());
+    let queue = store.queue("queue:2", Duration::MAX).with(Codec::<u64>::text());
     for expected in [(3, 2), (4, 1)] {
         let job = queue.take(Duration::ZERO).expect("it takes a write").expect("a job");
         assert_eq!((job.value().expect("a number"), job.deliveries_count()), expected);
