@@ -1,8 +1,8 @@
 //! Accepts clients, and runs a session for each.
 //!
-//! On shutdown no more clients are accepted, and workers get a moment to record the jobs that they
-//! have fetched. Then every session finishes its current batch and sends the replies. Sessions that
-//! take too long are cut off.
+//! On shutdown no more clients are accepted, and slow workers get a moment to record the jobs that
+//! they have fetched. Then every session finishes its current batch and sends the replies. Sessions
+//! that take too long are cut off.
 //!
 //! A panic in a session ends the server, and with it the node: an assumption about its data was
 //! wrong.

@@ -15,22 +15,23 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_repl::Role;
 use kv_store::{OP_KEYS_MAX, Op, Outcome, ParkOp, Parked, Space};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::node::access::Access;
-use crate::node::clients::connections::Connections;
+use crate::node::clients::connections::{Connection, Connections};
 use crate::node::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE, PopLease, PopLeases, REACTION_TIME};
 use crate::node::replication::Replication;
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a node that stops keeps its connections after an at-least-once delivery.
-const DRAIN_TIME: Duration = Duration::from_millis(500);
+/// How long after an at-least-once delivery a node that stops waits for the worker.
+pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(500);
 /// The leader takes another node for dead if a copy of it stays for this long.
 const PARKED_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -90,13 +91,18 @@ impl Parking {
         tokio::join!(release, sweep);
     }
 
-    /// Prepares for a stop. The jobs that a crash would return now will return. No more are
-    /// delivered, and the connections stay open for workers that are slow to record theirs.
+    /// Prepares for a stop. The jobs that a crash would return now will return. The copies of older
+    /// ones may be gone, so it waits a moment for their workers, and delivers no more meanwhile.
     pub(crate) async fn begin_stop(&self) {
         self.leases().begin_stop();
-        let Some(last) = self.leases().last_delivery().filter(|last| last.elapsed() < DRAIN_TIME) else { return };
-        self.connections.all().iter().for_each(|connection| connection.end_waits());
-        sleep_until(last + DRAIN_TIME).await;
+        let all = self.connections.all();
+        let slow: Vec<_> = all.iter().filter(|one| may_be_recording(one) && one.idle() >= REACTION_TIME).collect();
+        if !slow.is_empty() {
+            all.iter().for_each(|connection| connection.end_waits());
+        }
+        while slow.iter().any(|one| may_be_recording(one)) {
+            sleep(REACTION_TIME).await;
+        }
     }
 
     /// Settles all copies, after the last connection has ended.
@@ -192,6 +198,11 @@ impl Parking {
             (_, false) => Fate::Stay,
         }
     }
+}
+
+/// Whether a worker has fetched a job lately, and has not gone on to its next request.
+fn may_be_recording(connection: &Connection) -> bool {
+    connection.activity.has_fetched.load(Relaxed) && connection.idle() < DRAIN_TIME
 }
 
 enum Fate {

@@ -221,6 +221,8 @@ pub(crate) struct Activity {
     pub(crate) is_paused: AtomicBool,
     /// Whether it waits for requests, and for nothing else.
     pub(crate) is_idle: AtomicBool,
+    /// Whether it has sent nothing since an at-least-once pop gave it a job.
+    pub(crate) has_fetched: AtomicBool,
 }
 
 /// The reply after `CLIENT UNBLOCK ... ERROR`.
@@ -282,6 +284,7 @@ impl Connection {
                 follows_redirects: AtomicBool::new(false),
                 is_paused: AtomicBool::new(false),
                 is_idle: AtomicBool::new(false),
+                has_fetched: AtomicBool::new(false),
             },
         }
     }

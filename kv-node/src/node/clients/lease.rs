@@ -47,8 +47,6 @@ struct Book {
     interruptions: HashMap<Bytes, Instant>,
     /// The number of listeners that are stopping. Meanwhile all users count as interrupted.
     stopping_count: usize,
-    /// The time of the last at-least-once delivery.
-    last_delivery: Option<Instant>,
     /// Whether a lease was abandoned whose pop may have been executed.
     has_abandoned: bool,
 }
@@ -68,11 +66,6 @@ impl PopLeases {
 
     pub(crate) fn has_abandoned(&self) -> bool {
         self.book.lock().has_abandoned
-    }
-
-    /// The time of the last at-least-once delivery.
-    pub(crate) fn last_delivery(&self) -> Option<Instant> {
-        self.book.lock().last_delivery
     }
 
     /// The names of the leases that were delivered up to this time.
@@ -150,12 +143,10 @@ impl PopLease {
         let (name, user) = (mem::take(&mut self.name), mem::take(&mut self.user));
         let (mut book, now) = (self.leases.book.lock(), Instant::now());
         book.held.remove(&name);
-        if is_at_least_once(&name) {
-            book.last_delivery = Some(now);
-            if book.stopping_count > 0 || book.interruptions.get(&user).is_some_and(|at| now < *at + REACTION_TIME) {
-                book.has_abandoned = true;
-                return;
-            }
+        let is_interrupted = book.interruptions.get(&user).is_some_and(|at| now < *at + REACTION_TIME);
+        if is_at_least_once(&name) && (is_interrupted || book.stopping_count > 0) {
+            book.has_abandoned = true;
+            return;
         }
         book.delivered.insert(name, Delivery { user, at: now });
         drop(book);

@@ -188,6 +188,7 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
                 let held_bytes = received.held_bytes();
                 self.waiting_bytes -= held_bytes;
                 self.connection.activity.is_idle.store(false, Relaxed);
+                self.connection.activity.has_fetched.store(false, Relaxed);
                 if let Some(end) = self.answer(received, stopped.as_mut()).await {
                     return end;
                 }
@@ -258,7 +259,10 @@ impl<S: AsyncRead + AsyncWrite> Session<S> {
         // A client whose input has ended may be gone, although writing to it succeeds.
         let lease = self.connection.lease.lock().take();
         match lease.filter(|lease| !(self.input_ended && lease.is_at_least_once())) {
-            Some(lease) => self.outbox.put_popped(replies, lease)?,
+            Some(lease) => {
+                self.connection.activity.has_fetched.store(lease.is_at_least_once(), Relaxed);
+                self.outbox.put_popped(replies, lease)?;
+            }
             None => self.outbox.put(replies)?,
         }
         if let Some(tracking) = &mut self.client.tracking {

@@ -16,7 +16,9 @@ use tokio_util::sync::CancellationToken;
 use crate::backend::testing::{PATIENCE, TestBackend};
 use crate::command::tests::node;
 use crate::node::Node;
+use crate::node::blocking::parking::DRAIN_TIME;
 use crate::node::client::Client;
+use crate::node::clients::lease::REACTION_TIME;
 use crate::node::options::{About, NodeOptions};
 
 /// Size of the connection's buffer in each direction.
@@ -483,4 +485,23 @@ async fn a_fetched_job_returns_if_the_node_closes_instead_of_refusing_a_write() 
     recorder.send(b"EVAL \"return {err='CLUSTERDOWN not served; nothing was written'}\" 0\r\n").await;
     assert_eq!(recorder.rest().await, "");
     assert!(has_job_returned(&node).await);
+}
+
+#[tokio::test]
+async fn a_stop_waits_only_for_a_slow_worker_that_has_not_gone_on() {
+    for has_gone_on in [false, true] {
+        let (node, mut worker) = fetch_job(NodeOptions::default()).await;
+        if has_gone_on {
+            worker.send(b"PING\r\n").await;
+            worker.expect("+PONG\r\n").await;
+        }
+        let connection = node.connections.get(1).expect("it is open");
+        until(|| connection.idle() >= REACTION_TIME).await;
+        if has_gone_on {
+            assert!(node.parking.begin_stop().now_or_never().is_some());
+        } else {
+            node.parking.begin_stop().await;
+            assert!(connection.idle() >= DRAIN_TIME);
+        }
+    }
 }
