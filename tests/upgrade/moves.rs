@@ -69,7 +69,7 @@ fn shards_of_6d95db43_are_upgraded_one_after_the_other_while_a_slot_moves() {
 
     shards.upgrade_nodes(1, &writer);
     shards.finalize(1);
-    NEWER_CHANGES.into_iter().for_each(|request| shards.expect_soon(0, request, "OK"));
+    NEWER_CHANGES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
     shards.finish_move();
     writer.expect_more();
     writer.finish();
