@@ -14,7 +14,10 @@ fn a_shard_waits_for_all_others_and_a_later_one_gets_no_slots() {
 
     // All list three now, and the first two do not know their slots until they have a leader.
     (0..3).for_each(|shard| cluster.run(shard, 0));
-    cluster.expect_in_log(2, 0, "this shard has confirmed its slots");
+    cluster.expect_in_log(2, 0, "this shard is not in the cluster");
+    assert!(cluster.ask(2, 0, "SET a 2").starts_with("-CLUSTERDOWN"));
+    assert!(cluster.ask(2, 0, "ACL SETUSER early on").contains("nothing was changed"));
+    cluster.add(2);
     cluster.expect_soon(2, 0, "SET a 2", &cluster.address(1, 0));
     assert_eq!(cluster.ask(1, 0, "GET a"), "1");
 }

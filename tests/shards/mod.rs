@@ -6,6 +6,7 @@ mod commands;
 mod common;
 mod failures;
 mod founding;
+mod mistakes;
 mod moves;
 mod operations;
 mod requests;
@@ -212,6 +213,11 @@ impl Sharded {
 
     fn command(&self, words: &str) -> String {
         self.try_command(words).unwrap_or_else(|output| panic!("kv-node {words}: {output}"))
+    }
+
+    /// Adds a shard that runs, through the first one.
+    fn add(&self, shard: usize) -> String {
+        self.command(&format!("shard add {}=127.0.0.1:{}", shard + 1, self.nodes[shard][0].peer_port))
     }
 
     fn leader(&self, shard: usize) -> usize {

@@ -10,7 +10,7 @@ use crate::cluster::{eventually, run_kv_node};
 
 impl Sharded {
     /// Replaces a shard of one node by a backup or an archive, and starts it.
-    fn restore(&mut self, shard: usize, source: &Path, options: &[&str]) {
+    pub(super) fn restore(&mut self, shard: usize, source: &Path, options: &[&str]) {
         let dir = self.dir.path().join(format!("{shard}-0"));
         self.kill(shard, 0);
         std::fs::remove_dir_all(&dir).expect("removed");

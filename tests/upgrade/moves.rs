@@ -67,8 +67,16 @@ fn shards_of_6d95db43_are_upgraded_one_after_the_other_while_a_slot_moves() {
         assert!(reply.contains("until the rolling upgrade is complete"), "{request}: {reply}");
     }
 
+    assert!(shards.all.iter().all(|shard| ownership(shard)["roster"].is_null()));
+
     shards.upgrade_nodes(1, &writer);
     shards.finalize(1);
+    eventually("one id on both shards", || {
+        match shards.all.each_ref().map(|shard| ownership(shard)["roster"].clone()) {
+            [first, second] if first["id"].is_string() && first == second => Ok(()),
+            rosters => Err(format!("{rosters:?}")),
+        }
+    });
     NEWER_CHANGES.into_iter().for_each(|request| shards.expect_soon(0, request, "ok"));
     shards.finish_move();
     writer.expect_more();

@@ -28,6 +28,7 @@ use super::remote::access::Access;
 use super::remote::client::{Client, ClientError};
 use super::remote::nodes::{NodeReport, discover};
 use super::remote::shards::Fleet;
+use super::shard::report::Report;
 use super::{print_error, print_line};
 use crate::resp::Frame;
 use crate::util::hex::hex;
@@ -86,7 +87,7 @@ struct Verdict {
 pub(super) fn run(args: &VerifyArgs) -> ExitCode {
     let address = super::addresses::choose(&args.addr, &args.access);
     let (matches, json) = match Fleet::of_sharded(address, &args.access) {
-        Ok(Some(fleet)) if !args.this_shard => verify_shards(&fleet, args),
+        Ok(Some(mut fleet)) if !args.this_shard => verify_shards(&mut fleet, args),
         Err(error) if error.is_unreachable() => show(Err(error), args, ""),
         _ => show(verify(address, &args.access), args, ""),
     };
@@ -116,7 +117,8 @@ fn show(verdict: Result<Verdict, ClientError>, args: &VerifyArgs, prefix: &str) 
     }
 }
 
-fn verify_shards(fleet: &Fleet<'_>, args: &VerifyArgs) -> (Option<bool>, Value) {
+fn verify_shards(fleet: &mut Fleet<'_>, args: &VerifyArgs) -> (Option<bool>, Value) {
+    let faults = Report::of(fleet).faults();
     let verify_one = |shard: &u64| {
         let verdict = verify(super::addresses::choose(&fleet.address_list(*shard), &args.access), &args.access);
         let (matches, mut json) = show(verdict, args, &format!("shard {shard}: "));
@@ -125,7 +127,11 @@ fn verify_shards(fleet: &Fleet<'_>, args: &VerifyArgs) -> (Option<bool>, Value) 
     };
     let (results, shards): (Vec<Option<bool>>, Vec<Value>) = fleet.registered.iter().map(verify_one).unzip();
     let matches = [Some(false), None].into_iter().find(|worst| results.contains(worst)).unwrap_or(Some(true));
-    (matches, json!({ "match": matches, "shards": shards }))
+    let matches = if faults.is_empty() { matches } else { Some(false) };
+    if !args.json {
+        faults.iter().for_each(print_line);
+    }
+    (matches, json!({ "match": matches, "shards": shards, "faults": faults }))
 }
 
 fn verify(address: &str, access: &Access) -> Result<Verdict, ClientError> {

@@ -9,6 +9,7 @@ mod args;
 mod blocked;
 mod cluster;
 mod collection;
+pub(crate) mod common;
 mod connection;
 mod earlier;
 mod function;
@@ -96,6 +97,10 @@ pub(crate) fn is_refused(client: &Client, request: Request<'_>) -> bool {
 /// asks how the node is, or is about the connection alone.
 pub(crate) fn is_for_anyone(request: Request<'_>) -> bool {
     request.command.is_some_and(is_about_node)
+}
+
+pub(crate) fn is_login(request: Request<'_>) -> bool {
+    connection::login_of(request.args).is_some()
 }
 
 fn is_about_node(command: &Spec) -> bool {

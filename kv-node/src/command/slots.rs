@@ -7,36 +7,39 @@
 use bytes::Bytes;
 use kv_store::{Outcome, hash_tag, slot_of};
 
+use super::common;
 use crate::node::Node;
 use crate::node::access::rules::Rules;
 use crate::node::client::Client;
 use crate::node::clients::transaction::{Transaction, UsedSlots};
 use crate::node::clients::watched::Watches;
 use crate::node::jobs::{Item, Work};
-use crate::node::ownership::SlotState;
+use crate::node::ownership::{SlotState, Stage};
+use crate::node::replication::errors;
+use crate::node::replication::staleness::Staleness;
 use crate::node::shards::map::Owner;
 use crate::resp::{Frame, Protocol};
 use crate::spec::keys::KeyFlags;
-use crate::spec::{CommandError, Handling, Request, Spec};
+use crate::spec::{CommandError, Flags, Handling, Request, Spec};
 
 const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// The reply if a hand-over takes too long. The executor also has it for a job that meets one.
 pub(crate) const MOVING: &str = "TRYAGAIN the slot is being moved; nothing was written";
-/// The commands that change what all shards have in common.
-const COMMON: [&str; 7] = [
-    "acl|setuser",
-    "acl|deluser",
-    "config|set",
-    "function|load",
-    "function|delete",
-    "function|flush",
-    "function|restore",
-];
+/// The commands that read or delete all keys, and so would pass lost ones off as absent.
+const OF_ALL_KEYS: [&str; 9] =
+    ["dbsize", "keys", "scan", "randomkey", "flushall", "flushdb", "sync", "psync", "kv.watch"];
 
 /// Refuses a request that this node must not run. It does nothing in an unsharded cluster.
 pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> Result<(), CommandError> {
     if client.node.shards.is_none() {
         return Ok(());
+    }
+    if client.awaits_check_in && needs_check_in(client, command) {
+        let refusal = CommandError::Other(errors::obstacle(&client.node.replication));
+        if command.handling.contains(Handling::RUNS_QUEUED) {
+            (client.transaction, client.watched) = Default::default();
+        }
+        return Err(refusal);
     }
     if command.handling.contains(Handling::RUNS_QUEUED) {
         return check_transaction(client).inspect_err(|_| (client.transaction, client.watched) = Default::default());
@@ -63,6 +66,19 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
     if matches!(command.name, "sort" | "sort_ro") { check_patterns(&request[2..], slot) } else { Ok(()) }
 }
 
+/// Whether a request must not run before its node has checked in: it uses data, and not as a read
+/// that may be stale.
+pub(crate) fn needs_check_in(client: &Client, command: &Spec) -> bool {
+    match &client.transaction {
+        Some(open) if command.handling.contains(Handling::RUNS_QUEUED) => {
+            open.writes || client.staleness() == Staleness::None
+        }
+        Some(_) => false,
+        None if command.may_write() => true,
+        None => command.flags.contains(Flags::READONLY) && client.staleness() == Staleness::None,
+    }
+}
+
 fn check_transaction(client: &mut Client) -> Result<(), CommandError> {
     match client.transaction.as_ref().filter(|open| !open.is_refused).map(|open| open.slots) {
         None => return Ok(()),
@@ -86,13 +102,33 @@ fn check_keyless(client: &Client, command: &Spec) -> Result<(), CommandError> {
     // A flush would destroy a copy that was compared already, or miss keys that have one elsewhere.
     let is_moving =
         || client.rules.ownership.as_ref().is_none_or(|own| own.incoming.is_some() || own.paused().is_some());
+    let keeps_keys = || client.rules.ownership.as_ref().is_some_and(|own| !own.withheld.is_empty());
+    let outside = || client.rules.ownership.as_ref().and_then(|own| own.confirmed_stage().advice());
     match command.name {
+        // The change would spread if the shard is added later.
+        name if common::COMMANDS.contains(&name)
+            && let Some(advice) = outside() =>
+        {
+            Err(CommandError::other(format!("ERR this shard {advice}; nothing was changed")))
+        }
+        name if !client.rules.has_served && OF_ALL_KEYS.contains(&name) && !is_not_added(&client.rules) => {
+            Err(CommandError::other(
+                "CLUSTERDOWN this shard is empty, and may have lost its keys: see kv-node shard status",
+            ))
+        }
+        "flushall" | "flushdb" if keeps_keys() => Err(CommandError::other(
+            "ERR this shard keeps keys of slots that it does not serve: see kv-node shard status; nothing was deleted",
+        )),
         "flushall" | "flushdb" if is_moving() => Err(CommandError::other(MOVING)),
         "kv.import" if is_moving() || client.rules.ownership.as_ref().is_some_and(|own| own.outgoing.is_some()) => {
             Err(CommandError::other(MOVING))
         }
         _ => Ok(()),
     }
+}
+
+fn is_not_added(rules: &Rules) -> bool {
+    rules.ownership.as_ref().is_some_and(|own| own.confirmed_stage() == Stage::NotAdded)
 }
 
 /// An error unless a node of a sharded cluster serves a slot under these rules.
@@ -186,21 +222,6 @@ pub(super) async fn submit(
 pub(crate) fn is_moving(reply: &Frame) -> bool {
     reply.error_code() == Some(b"TRYAGAIN")
         && reply.to_bytes(Protocol::Resp2)[1..].trim_ascii_end() == MOVING.as_bytes()
-}
-
-/// Whether a request changes what all shards have in common.
-pub(crate) fn changes_common(node: &Node, request: Request<'_>) -> bool {
-    node.shards.is_some() && request.command.is_some_and(|command| COMMON.contains(&command.name))
-}
-
-/// Makes the reply to such a request wait until all shards have the change.
-pub(crate) async fn spread(node: &Node, reply: &mut Frame) {
-    if let Some(shards) = node.shards.as_ref().filter(|_| reply.error_code().is_none())
-        && let Err(missing) = shards.spread().await
-    {
-        *reply =
-            Frame::error(format!("ERR the change is made, but has not reached {missing} yet: that happens by itself"));
-    }
 }
 
 /// The slot of a valid request, if it has exactly one.

@@ -222,7 +222,7 @@ impl Node {
             self.presence.run(&self.replication),
             self.pubsub.run(),
             self.parking.run(),
-            self.access.prove_logins(),
+            self.access.prove_logins(|| self.shards.as_ref().is_none_or(|shards| shards.has_checked_in())),
             self.pubsub.timeline.record(),
             self.replication.watch_availability(on_down),
             self.sentinel.run()

@@ -105,6 +105,10 @@ impl ShardOptions {
     pub(crate) fn numbers(&self) -> Vec<u64> {
         self.peers.keys().copied().collect()
     }
+
+    pub(crate) fn own_addresses(&self) -> &[String] {
+        self.peers.get(&self.shard).map_or(&[], Vec::as_slice)
+    }
 }
 
 /// How a follower serves requests that need the leader. The same for all nodes of a cluster.

@@ -132,6 +132,21 @@ impl Frame {
         }
     }
 
+    /// The items of an array, also if it is encoded already.
+    pub(crate) fn items(&self) -> Option<Vec<Frame>> {
+        let encoded = match self {
+            Frame::Array(items) => return Some(items.clone()),
+            Frame::Encoded(encoded) if self.is_array() => encoded,
+            _ => return None,
+        };
+        let mut rest = encoded.slice(encoded.iter().position(|byte| *byte == b'\n')? + 1..);
+        let mut items = Vec::new();
+        while !rest.is_empty() {
+            items.push(Frame::Encoded(rest.split_to(first_frame_bytes(&rest)?)));
+        }
+        Some(items)
+    }
+
     /// The first word of an error; `None` for other replies.
     pub(crate) fn error_code(&self) -> Option<&[u8]> {
         let text = match self {
@@ -235,6 +250,24 @@ impl Encoder<(Frame, Protocol)> for ReplyEncoder {
         frame.encode(protocol, out);
         Ok(())
     }
+}
+
+/// The length of the first of some encoded frames; `None` if it is incomplete.
+fn first_frame_bytes(encoded: &[u8]) -> Option<usize> {
+    let (mut end, mut frames_left) = (0, 1);
+    while frames_left > 0 {
+        let line = encoded.get(end..)?.split_inclusive(|byte| *byte == b'\n').next()?;
+        let count = super::parse_integer(line[1..].trim_ascii_end()).and_then(|count| usize::try_from(count).ok());
+        end += line.len();
+        frames_left -= 1;
+        match (line[0], count) {
+            (b'$' | b'=', Some(length)) => end += length + 2,
+            (b'*' | b'~' | b'>', Some(count)) => frames_left += count,
+            (b'%', Some(count)) => frames_left += 2 * count,
+            _ => {}
+        }
+    }
+    (end <= encoded.len()).then_some(end)
 }
 
 /// Writes a text as one line. Line breaks, which may be in text quoted from a client, become

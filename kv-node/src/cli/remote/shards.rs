@@ -9,6 +9,7 @@ use thiserror::Error;
 use super::access::Access;
 use super::client::{Client, ClientError};
 use crate::node::options::join_address;
+use crate::node::ownership::{Claims, Roster, Stage};
 use crate::node::status::shard::ShardStatus;
 use crate::resp::Frame;
 
@@ -17,6 +18,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);
 const STATUS_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long a shard may be busy, or without a leader.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a shard may take to hear that it has got a seat.
+const ADMISSION_TIME_MAX: Duration = Duration::from_secs(10);
 pub(crate) const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Error)]
@@ -35,6 +38,15 @@ pub(crate) struct Fleet<'a> {
     addresses: BTreeMap<u64, Vec<String>>,
     /// The shards that may have slots.
     pub(crate) registered: BTreeSet<u64>,
+    /// That of the first node, if its cluster has one.
+    pub(crate) roster: Option<Roster>,
+    /// The latest claims that the answers have shown.
+    pub(crate) claims: Claims,
+    /// The stage of each shard that has answered from outside of the cluster, when it was last
+    /// asked.
+    pub(crate) outsiders: BTreeMap<u64, Stage>,
+    /// What the answers have said about strangers.
+    pub(crate) strangers: BTreeSet<String>,
 }
 
 fn ask(address: &str, access: &Access) -> Result<ShardStatus, ClientError> {
@@ -47,11 +59,14 @@ impl<'a> Fleet<'a> {
     /// The shards that the node at `address` knows.
     pub(crate) fn discover(address: &str, access: &'a Access) -> Result<Fleet<'a>, ClientError> {
         let status = ask(address, access)?;
-        let mut fleet = Fleet { access, addresses: BTreeMap::new(), registered: BTreeSet::new() };
+        let roster = status.ownership.as_ref().and_then(|own| own.roster.clone());
+        let (addresses, registered, claims, outsiders, strangers) = Default::default();
+        let mut fleet = Fleet { access, addresses, registered, roster, claims, outsiders, strangers };
         fleet.learn(&status, address);
+        fleet.outsiders.extend(status.stage.filter(|stage| stage.is_outside()).map(|stage| (status.shard, stage)));
         fleet.registered = match status.ownership {
-            Some(_) => status.registered.into_iter().collect(),
-            None => fleet.addresses.keys().copied().collect(),
+            Some(own) if own.waiting.is_none() => status.registered.into_iter().collect(),
+            _ => fleet.addresses.keys().copied().collect(),
         };
         Ok(fleet)
     }
@@ -63,6 +78,10 @@ impl<'a> Fleet<'a> {
     }
 
     fn learn(&mut self, status: &ShardStatus, address: &str) {
+        if let Some(own) = &status.ownership {
+            self.claims = self.claims.merged(&own.claims);
+        }
+        self.strangers.extend(status.strangers.iter().cloned());
         for shard in &status.map {
             let members = shard.members.iter().filter(|member| member.port > 0);
             let addresses = members.map(|member| join_address(&member.host, member.port));
@@ -89,22 +108,58 @@ impl<'a> Fleet<'a> {
         let mut found = None;
         for address in self.addresses.get(&shard).cloned().unwrap_or_default() {
             let Ok(status) = ask(&address, self.access) else { continue };
-            if status.shard == shard && status.is_current && status.ownership.is_some() {
-                self.learn(&status, &address);
-                if found.insert(status).is_leader {
-                    break;
-                }
+            if status.shard != shard || !status.is_current || !self.is_of_this_cluster(&status) {
+                continue;
+            }
+            // A removed shard answers until its nodes are stopped.
+            if let Some(stage) = status.stage.filter(|stage| stage.is_outside() && *stage != Stage::Removed) {
+                self.outsiders.insert(shard, stage);
+                continue;
+            }
+            self.outsiders.remove(&shard);
+            self.learn(&status, &address);
+            if found.insert(status).is_leader {
+                break;
             }
         }
         found
     }
 
+    /// Whether a shard has confirmed its slots, and is not one of another cluster at a reused
+    /// address.
+    fn is_of_this_cluster(&self, status: &ShardStatus) -> bool {
+        let Some(own) = &status.ownership else { return false };
+        match (&self.roster, &own.roster, &own.waiting) {
+            (None, ..) => true,
+            (Some(ours), Some(theirs), _) => ours.id == theirs.id,
+            (Some(ours), None, Some(waiting)) => waiting.clusters.contains(&ours.id),
+            (Some(ours), None, None) => own.confirmed_by.as_ref().is_some_and(|raft| ours.is_held_by(own.shard, raft)),
+        }
+    }
+
+    /// An available shard other than `except`, to which an order for the whole cluster can go.
+    pub(crate) fn any_available(&mut self, except: Option<u64>) -> Result<u64, ShardError> {
+        let shards = self.registered.clone();
+        let found = shards.iter().copied().find(|shard| Some(*shard) != except && self.status(*shard).is_some());
+        found.ok_or_else(|| {
+            self.outside_error(shards.first().copied().unwrap_or_default())
+                .unwrap_or_else(|| ShardError::Other("no shard of the cluster is available".to_owned()))
+        })
+    }
+
+    fn outside_error(&self, shard: u64) -> Option<ShardError> {
+        Some(ShardError::Other(format!("shard {shard} {}", self.outsiders.get(&shard)?.advice()?)))
+    }
+
     /// The same, but it waits for an election or a start.
     pub(crate) fn await_status(&mut self, shard: u64) -> Result<ShardStatus, ShardError> {
-        let deadline = Instant::now() + PATIENCE;
-        while Instant::now() < deadline {
+        let started = Instant::now();
+        while started.elapsed() < PATIENCE {
             if let Some(status) = self.status(shard) {
                 return Ok(status);
+            }
+            if let Some(error) = self.outside_error(shard).filter(|_| started.elapsed() > ADMISSION_TIME_MAX) {
+                return Err(error);
             }
             sleep(4 * ASK_AGAIN_AFTER);
             // Another shard may know newer addresses.

@@ -4,9 +4,10 @@
 //! the running move is finished, and the same command goes on with the rest.
 
 mod plan;
+mod repair;
 pub(super) mod report;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ use super::remote::shards::{ASK_AGAIN_AFTER, Fleet, ShardError};
 use super::serve::parse_peer;
 use super::settings::units::some_bytes;
 use super::{addresses, print_error, print_line};
-use crate::node::ownership::Ownership;
+use crate::node::ownership::{Ownership, Seat};
 use crate::node::shards::moves::progress::Progress;
 use crate::resp::Frame;
 
@@ -43,7 +44,7 @@ enum ShardCommand {
         /// Print JSON
         #[arg(long)]
         json: bool,
-        /// Exit with 1 if a shard is unavailable, or a slot has no owner
+        /// Exit with 1 if a shard is unavailable or halted, or a slot has no owner or two
         #[arg(long)]
         check: bool,
         #[command(flatten)]
@@ -61,6 +62,10 @@ enum ShardCommand {
     Remove {
         /// The shard's number
         shard: u64,
+        /// Remove a shard that is lost for good. Its slots go to the others without keys. Stop its
+        /// machines first
+        #[arg(long)]
+        give_up_keys: bool,
         #[command(flatten)]
         moving: Moving,
     },
@@ -78,13 +83,21 @@ enum ShardCommand {
     Rebalance(Moving),
     /// Roll back the moves that are under way
     Cancel(Cluster),
-    /// Give a shard slots that no shard has, after a disaster. They begin without keys
+    /// Give a shard slots that no shard has, after a disaster. They begin without keys, unless
+    /// that shard has kept them
     Assign {
         /// The slots, such as 0-99,200
         slots: Slots,
         /// The number of the shard that gets them
         #[arg(long, value_name = "SHARD")]
         to: u64,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
+    /// Delete the keys that a shard keeps of slots that it has stopped serving
+    Discard {
+        /// The shard's number
+        shard: u64,
         #[command(flatten)]
         cluster: Cluster,
     },
@@ -117,20 +130,16 @@ pub(super) fn run(args: &ShardArgs) -> ExitCode {
     let result = match &args.command {
         ShardCommand::Status { json, check, cluster } => status(cluster, *json, *check),
         ShardCommand::Add { peers, cluster } => add(cluster, peers),
-        ShardCommand::Remove { shard, moving } => remove(moving, *shard),
-        ShardCommand::Move { slots, to, moving } => moving.cluster.discover().and_then(|mut fleet| {
-            let owned = moving.owned(&mut fleet)?;
-            let unowned = owned.values().fold(slots.clone(), |left, own| &left - own);
-            check(owned.contains_key(to), || format!("shard {to} is not in the cluster: use kv-node shard add"))?;
-            check(unowned.is_empty(), || format!("no shard has the slots {unowned}: see kv-node shard status"))?;
-            moving.carry_out(&mut fleet, &plan::gather(&owned, slots, *to))
-        }),
+        ShardCommand::Remove { shard, give_up_keys: true, moving } => repair::give_up(moving, *shard),
+        ShardCommand::Remove { shard, moving, .. } => remove(moving, *shard),
+        ShardCommand::Move { slots, to, moving } => gather(moving, slots, *to),
         ShardCommand::Rebalance(moving) => moving.cluster.discover().and_then(|mut fleet| {
             let plan = plan::balance(&moving.owned(&mut fleet)?, None);
             moving.carry_out(&mut fleet, &plan)
         }),
         ShardCommand::Cancel(cluster) => cancel(cluster),
-        ShardCommand::Assign { slots, to, cluster } => assign(cluster, slots, *to),
+        ShardCommand::Assign { slots, to, cluster } => repair::assign(cluster, slots, *to),
+        ShardCommand::Discard { shard, cluster } => repair::discard(cluster, *shard),
     };
     result.map_err(print_error).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
@@ -157,23 +166,72 @@ fn status(cluster: &Cluster, as_json: bool, checks: bool) -> Result<(), ShardErr
 fn add(cluster: &Cluster, peers: &[(u64, String)]) -> Result<(), ShardError> {
     let (mut fleet, shard) = (cluster.discover()?, peers[0].0);
     check(peers.iter().all(|(one, _)| *one == shard), || "add one shard at a time".to_owned())?;
-    let through = fleet.registered.clone().into_iter().find(|one| fleet.status(*one).is_some());
-    let through = through.ok_or_else(|| ShardError::Other("no shard of the cluster is available".to_owned()))?;
+    let through = fleet.any_available(None)?;
     let number = shard.to_string();
     let arguments: Vec<&str> =
         ["ADD", &number].into_iter().chain(peers.iter().map(|(_, address)| &address[..])).collect();
-    fleet.order(through, &arguments)?;
+    if let Err(error) = fleet.order(through, &arguments) {
+        let is_reserved =
+            fleet.status(through).and_then(|status| status.ownership).is_some_and(|own| is_reserved(&own, shard));
+        let advice = format!("start it, add it again with the right addresses, or use kv-node shard remove {shard}");
+        return Err(if is_reserved {
+            ShardError::Other(format!("shard {shard} has not answered: {advice}"))
+        } else {
+            error
+        });
+    }
     let count = fleet.await_status(shard)?.ownership.map_or(0, |own| own.slots.len());
     let advice = if count == 0 { ": give it some with kv-node shard rebalance" } else { "" };
     print_line(format_args!("shard {shard} is in the cluster, and has {count} slots{advice}"));
     Ok(())
 }
 
+fn is_reserved(own: &Ownership, shard: u64) -> bool {
+    own.seat(shard).is_some_and(Seat::is_reserved)
+}
+
+/// Moves slots to a shard. It needs only the shards that have them.
+fn gather(moving: &Moving, slots: &Slots, to: u64) -> Result<(), ShardError> {
+    let mut fleet = moving.cluster.discover()?;
+    check(fleet.registered.contains(&to), || format!("shard {to} is not in the cluster: use kv-node shard add"))?;
+    let mut involved = BTreeSet::new();
+    let mut unfound = slots.clone();
+    for shard in fleet.registered.clone() {
+        let Some(own) = fleet.status(shard).and_then(|status| status.ownership) else { continue };
+        if !(slots & &own.claim()).is_empty() {
+            involved.insert(shard);
+            involved.extend(
+                own.outgoing.iter().filter(|moving| !(slots & &moving.slots).is_empty()).map(|moving| moving.to),
+            );
+        }
+        unfound = &unfound - &own.claim();
+    }
+    fleet.await_status(to)?;
+    let shards = if unfound.is_empty() { involved } else { fleet.registered.clone() };
+    let owned = moving.owned_by(&mut fleet, shards)?;
+    let unowned = owned.values().fold(slots.clone(), |left, own| &left - own);
+    check(unowned.is_empty(), || format!("no shard has the slots {unowned}: see kv-node shard status"))?;
+    moving.carry_out(&mut fleet, &plan::gather(&owned, slots, to))
+}
+
 fn remove(moving: &Moving, shard: u64) -> Result<(), ShardError> {
     let mut fleet = moving.cluster.discover()?;
-    if fleet.registered.contains(&shard) {
+    if fleet.roster.as_ref().and_then(|roster| roster.seats.get(&shard)).is_some_and(Seat::is_reserved) {
+        // It has never answered, so it has no keys.
+        if moving.dry_run {
+            return moving.carry_out(&mut fleet, &[]);
+        }
+        let through = fleet.any_available(Some(shard))?;
+        fleet.order(through, &["FORGET", &shard.to_string()])?;
+    } else if fleet.registered.contains(&shard) {
         check(fleet.registered.len() > 1, || "the last shard cannot be removed".to_owned())?;
-        let plan = plan::balance(&moving.owned(&mut fleet)?, Some(shard));
+        let owned = moving.owned(&mut fleet).map_err(|error| match error {
+            ShardError::Unavailable(down) if down == shard => {
+                ShardError::Other(format!("{error}: start it or, if it is lost for good, use --give-up-keys"))
+            }
+            error => error,
+        })?;
+        let plan = plan::balance(&owned, Some(shard));
         moving.carry_out(&mut fleet, &plan)?;
         if moving.dry_run {
             return Ok(());
@@ -197,16 +255,6 @@ fn cancel(cluster: &Cluster) -> Result<(), ShardError> {
     Ok(())
 }
 
-fn assign(cluster: &Cluster, slots: &Slots, to: u64) -> Result<(), ShardError> {
-    let mut fleet = cluster.discover()?;
-    check(fleet.registered.contains(&to), || format!("shard {to} is not in the cluster: use kv-node shard add"))?;
-    fleet.order(to, &["ASSIGN", &slots.to_string()])?;
-    let (own, _) = await_idle(&mut fleet, to)?;
-    check((slots - &own.slots).is_empty(), || format!("nothing was assigned: {}", own.failure.unwrap_or_default()))?;
-    print_line(format_args!("shard {to} has the slots {slots}"));
-    Ok(())
-}
-
 /// Waits until a shard has carried out its order, and shows its progress meanwhile.
 fn await_idle(fleet: &mut Fleet<'_>, shard: u64) -> Result<(Ownership, Progress), ShardError> {
     let mut reported_at = Instant::now();
@@ -227,7 +275,10 @@ fn await_idle(fleet: &mut Fleet<'_>, shard: u64) -> Result<(Ownership, Progress)
 impl Moving {
     /// The slots of each shard, once the moves that are under way have ended.
     fn owned(&self, fleet: &mut Fleet<'_>) -> Result<Owned, ShardError> {
-        let shards = fleet.registered.clone();
+        self.owned_by(fleet, fleet.registered.clone())
+    }
+
+    fn owned_by(&self, fleet: &mut Fleet<'_>, shards: BTreeSet<u64>) -> Result<Owned, ShardError> {
         for shard in shards.iter().filter(|_| !self.dry_run) {
             await_idle(fleet, *shard)?;
         }

@@ -55,6 +55,18 @@ pub(super) fn balance(owned: &BTreeMap<u64, Slots>, leaving: Option<u64>) -> Vec
     moves
 }
 
+/// Which shard gets which of the slots that none has, so that all have about equally many.
+pub(super) fn share_out(owned: &BTreeMap<u64, Slots>, unowned: &Slots) -> BTreeMap<u64, Slots> {
+    let mut counts: BTreeMap<u64, usize> = owned.iter().map(|(shard, own)| (*shard, own.len())).collect();
+    for _ in unowned.iter() {
+        counts.values_mut().min().into_iter().for_each(|least| *least += 1);
+    }
+    let mut left = unowned.iter();
+    let shares =
+        counts.into_iter().map(|(shard, count)| (shard, left.by_ref().take(count - owned[&shard].len()).collect()));
+    shares.filter(|(_, share): &(u64, Slots)| !share.is_empty()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

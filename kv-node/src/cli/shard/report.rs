@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::cli::remote::shards::Fleet;
 use crate::cli::status::table;
-use crate::node::ownership::{Outgoing, Ownership, as_text};
+use crate::node::ownership::{CONTESTED, Outgoing, Ownership, Stage, as_text};
 use crate::node::shards::moves::progress::Progress;
 
 #[derive(Serialize)]
@@ -17,6 +17,15 @@ pub(in crate::cli) struct Report {
     /// The slots that no available shard has.
     #[serde(with = "as_text")]
     unserved: Slots,
+    /// The slots that two shards serve.
+    #[serde(with = "as_text")]
+    overlapping: Slots,
+    /// The slots that no shard serves, because two have equal claims.
+    #[serde(with = "as_text")]
+    contested: Slots,
+    /// The id of the sharded cluster, once it has one.
+    cluster: Option<String>,
+    strangers: Vec<String>,
 }
 
 /// Most fields are empty for a shard that is not available.
@@ -33,58 +42,129 @@ pub(in crate::cli) struct ShardReport {
     moving: Option<Outgoing>,
     progress: Option<Progress>,
     failure: Option<String>,
+    stage: Option<Stage>,
+    #[serde(with = "as_text")]
+    withheld: Slots,
 }
 
 impl Report {
     pub(in crate::cli) fn of(fleet: &mut Fleet<'_>) -> Report {
         let first = Report::of_one_pass(fleet);
-        if first.unserved.is_empty() || first.shards.iter().any(|shard| !shard.available) {
+        if first.overlapping.is_empty() && (first.unserved.is_empty() || !first.is_complete()) {
             return first;
         }
-        // Slots can move from a shard that is asked later to one that was asked earlier.
+        // Slots can move between a shard that is asked earlier and one that is asked later.
         let second = Report::of_one_pass(fleet);
-        Report { unserved: &first.unserved & &second.unserved, ..second }
+        let unserved = if second.is_complete() { &first.unserved & &second.unserved } else { second.unserved.clone() };
+        Report { unserved, overlapping: &first.overlapping & &second.overlapping, ..second }
     }
 
     fn of_one_pass(fleet: &mut Fleet<'_>) -> Report {
-        let (mut shards, mut unserved) = (Vec::new(), Slots::all());
-        for shard in fleet.known().chain(fleet.registered.clone()).collect::<BTreeSet<u64>>() {
-            let (status, registered) = (fleet.status(shard), fleet.registered.contains(&shard));
-            let mut report =
-                ShardReport { shard, addr: fleet.address_list(shard), registered, ..ShardReport::default() };
-            if let Some((status, own)) = status.and_then(|mut status| status.ownership.take().map(|own| (status, own)))
-            {
-                unserved = &unserved - &own.claim();
-                let Ownership { slots, outgoing: moving, failure, .. } = own;
-                let (progress, keys, memory_bytes) =
-                    (moving.is_some().then_some(status.progress), status.keys, status.memory_bytes);
-                report =
-                    ShardReport { available: true, slots, keys, memory_bytes, moving, progress, failure, ..report };
-            }
-            shards.push(report);
+        let shards = fleet.known().chain(fleet.registered.clone()).collect::<BTreeSet<u64>>();
+        let shards: Vec<ShardReport> = shards.into_iter().map(|shard| ShardReport::of(fleet, shard)).collect();
+        let mut served = Slots::default();
+        let mut overlapping = Slots::default();
+        for shard in &shards {
+            overlapping = &overlapping | &(&served & &shard.slots);
+            served = &served | &shard.slots;
         }
-        Report { shards, unserved }
+        let moving = shards.iter().filter_map(|shard| shard.moving.as_ref());
+        let unserved = moving.fold(&Slots::all() - &served, |left, moving| &left - &moving.slots);
+        Report {
+            shards,
+            contested: &unserved & &fleet.claims.held_by(CONTESTED),
+            unserved,
+            overlapping,
+            cluster: fleet.roster.as_ref().map(|roster| roster.id.clone()),
+            strangers: fleet.strangers.iter().cloned().collect(),
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.shards.iter().all(|shard| shard.available || !shard.registered)
     }
 
     pub(super) fn is_well(&self) -> bool {
-        self.unserved.is_empty() && self.shards.iter().all(|shard| shard.available || !shard.registered)
+        self.is_complete() && self.faults().is_empty()
+    }
+
+    /// What does not end without an operator, one sentence each. A shard that is down is not among
+    /// it.
+    pub(in crate::cli) fn faults(&self) -> Vec<String> {
+        let mut faults: Vec<String> = self.shards.iter().filter_map(|shard| shard.fault(&self.unserved)).collect();
+        if !self.overlapping.is_empty() {
+            faults.push(format!("two shards serve the slots {}: they cannot reach each other", self.overlapping));
+        }
+        if !self.contested.is_empty() {
+            faults.push(format!(
+                "two shards, or a restored cluster and its original, have claimed the slots {}, so none serves them \
+                 here: stop the original, or choose their owner, and then use kv-node shard assign",
+                self.contested
+            ));
+        }
+        let unowned = &self.unserved - &self.contested;
+        if !unowned.is_empty() && self.is_complete() {
+            faults.push(format!(
+                "no available shard has the slots {unowned}: restore later backups, or give up their keys with kv-node \
+                 shard assign"
+            ));
+        }
+        faults
     }
 
     pub(in crate::cli) fn lines(&self) -> Vec<String> {
         let rows: Vec<_> = self.shards.iter().map(ShardReport::row).collect();
         let mut lines = table(["shard", "leader", "keys", "memory", "slots", "ranges"], &rows);
         lines.extend(self.shards.iter().filter_map(ShardReport::remark));
-        if !self.unserved.is_empty() {
-            let is_lost = self.shards.iter().all(|shard| shard.available);
-            let advice =
-                if is_lost { ": restore later backups, or give up their keys with kv-node shard assign" } else { "" };
-            lines.push(format!("no available shard has the slots {}{advice}", self.unserved));
+        lines.extend(self.strangers.iter().cloned());
+        lines.extend(self.faults());
+        if !self.unserved.is_empty() && !self.is_complete() {
+            lines.push(format!("no available shard has the slots {}", self.unserved));
         }
         lines
     }
 }
 
 impl ShardReport {
+    fn of(fleet: &mut Fleet<'_>, shard: u64) -> ShardReport {
+        let status = fleet.status(shard);
+        let registered = fleet.registered.contains(&shard);
+        let stage = fleet.outsiders.get(&shard).copied();
+        let report =
+            ShardReport { shard, addr: fleet.address_list(shard), registered, stage, ..ShardReport::default() };
+        let Some(status) = status else { return report };
+        let Ownership { slots, outgoing: moving, failure, withheld, .. } = status.ownership.unwrap_or_default();
+        ShardReport {
+            available: true,
+            slots,
+            keys: status.keys,
+            memory_bytes: status.memory_bytes,
+            progress: moving.is_some().then_some(status.progress),
+            moving,
+            failure,
+            stage: status.stage,
+            withheld,
+            ..report
+        }
+    }
+
+    fn fault(&self, unserved: &Slots) -> Option<String> {
+        let ShardReport { shard, withheld, .. } = self;
+        match self.stage.and_then(Stage::advice) {
+            Some(advice) if !self.available || !withheld.is_empty() => Some(format!("shard {shard} {advice}")),
+            _ if !(withheld & unserved).is_empty() => Some(format!(
+                "shard {shard} keeps keys of the slots {0}, which no available shard serves: to serve these keys \
+                 again, use kv-node shard assign {0} --to {shard}",
+                withheld & unserved
+            )),
+            _ if !withheld.is_empty() => Some(format!(
+                "shard {shard} keeps keys of the slots {withheld}, which another shard serves: save what you need with \
+                 kv-node backup, and delete them with kv-node shard discard {shard}"
+            )),
+            _ => None,
+        }
+    }
+
     fn row(&self) -> [String; 6] {
         let leader = self.addr.split(',').next().unwrap_or_default();
         let cell = |text: String| if self.available && !text.is_empty() { text } else { "-".to_owned() };

@@ -133,8 +133,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Returns a random key.",
         run: |client, _| {
             // It passes over the keys of other shards' slots.
-            let has_others =
-                |own: &Ownership| own.incoming.is_some() || own.paused().is_some() || !own.leftovers.is_empty();
+            let has_others = |own: &Ownership| {
+                own.incoming.is_some() || own.paused().is_some() || !(&own.leftovers | &own.withheld).is_empty()
+            };
             let cost = if client.rules.ownership.as_ref().is_some_and(has_others) { LONG } else { 1 };
             Ok(Action::read(cost, |view| random_key(&view.database())))
         },
@@ -365,9 +366,15 @@ mod tests {
     fn a_random_key_is_a_long_read_while_the_shard_has_keys_of_other_slots() {
         let (own, slots) = (Ownership::founding(1, vec![1, 2]), || "9000".parse().unwrap());
         let phase = Phase::Released { not_before_ms: 0 };
-        let released = Outgoing { to: 2, slots: slots(), bytes_per_second: None, attempt: 1, phase };
+        let released = Outgoing { to: 2, slots: slots(), bytes_per_second: None, attempt: 1, phase, is_sealed: false };
         let table = [
-            (Ownership { incoming: Some(Incoming { from: 2, attempt: 1, slots: slots() }), ..own.clone() }, LONG),
+            (
+                Ownership {
+                    incoming: Some(Incoming { from: 2, attempt: 1, slots: slots(), seal: None }),
+                    ..own.clone()
+                },
+                LONG,
+            ),
             (Ownership { outgoing: Some(released), ..own.clone() }, LONG),
             (Ownership { leftovers: slots(), ..own.clone() }, LONG),
             (own, 1),

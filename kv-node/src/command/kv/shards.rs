@@ -4,17 +4,17 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{ReadView, Slots};
+use kv_store::Slots;
 
 use super::admin::OWN;
 use crate::command::Action;
 use crate::command::table::{Command, help};
 use crate::node::client::Client;
 use crate::node::options::{SHARDS_COUNT_MAX, split_address};
-use crate::node::ownership::Ownership;
-use crate::node::shards::moves::calls::Failure;
+use crate::node::shards::Shards;
+use crate::node::shards::calls::Failure;
+use crate::node::shards::membership::seats;
 use crate::node::shards::moves::orders;
-use crate::node::shards::{Shards, directory};
 use crate::node::status::shard::ShardStatus;
 use crate::resp::Frame;
 use crate::spec::{Argument, CommandError, Handling};
@@ -60,7 +60,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "kv.shard|assign",
         arity: 3,
-        summary: "Makes this shard take slots, without keys, unless another shard has any of them.",
+        summary: "Makes this shard take slots unless another shard has any of them. Only withheld ones have keys.",
         arguments: &[SLOTS],
         run: |client, request| {
             let slots: Slots = parse(&request[2], "slots")?;
@@ -79,7 +79,39 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "kv.shard|leave",
         summary: "Removes this shard from the cluster. It must have no slots.",
-        run: |client, _| order(client, async |shards| set_entry(&shards, shards.options.shard, &[]).await),
+        run: |client, _| order(client, async |shards| seats::leave(shards.host()).await.map(|()| Frame::OK)),
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|forget",
+        arity: 3,
+        summary: "Removes another shard that does not answer, and gives up its keys.",
+        arguments: &[NUMBER],
+        run: |client, request| {
+            let shard = parse(&request[2], "shard")?;
+            order(client, async move |shards| seats::forget(shards.host(), shard).await.map(|()| Frame::OK))
+        },
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|replace",
+        arity: 3,
+        summary: "Admits another shard that has come back empty, and gives up its keys. Returns 1 if it was such a shard.",
+        arguments: &[NUMBER],
+        run: |client, request| {
+            let shard = parse(&request[2], "shard")?;
+            order(client, async move |shards| {
+                Ok(Frame::count(u8::from(seats::replace_lost(shards.host(), shard).await?)))
+            })
+        },
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|discard",
+        summary: "Deletes the keys of the slots that this shard withholds, and returns those slots.",
+        run: |client, _| {
+            order(client, async |shards| Ok(Frame::text(orders::discard(shards.host()).await?.to_string())))
+        },
         ..SHARD
     },
     Command { name: "kv.shard|help", summary: "Returns this help text.", run: help, ..SHARD },
@@ -140,18 +172,5 @@ fn add(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
     {
         return Err(CommandError::other("ERR expected the shard's peer addresses, each as HOST:PORT"));
     }
-    order(client, async move |shards| set_entry(&shards, shard, &addresses).await)
-}
-
-/// Stores the directory's entry of a shard, and tells the others.
-async fn set_entry(shards: &Shards, shard: u64, addresses: &[String]) -> Result<Frame, Failure> {
-    let check = |own: &Ownership, _: &ReadView| {
-        let is_empty = own.claim().is_empty() && own.wanted.is_empty() && own.incoming.is_none();
-        let refusal = || Failure::Refused(format!("shard {shard} still has slots, or is receiving some"));
-        (is_empty || !addresses.is_empty()).then_some(()).ok_or_else(refusal)
-    };
-    shards.host().current().await?;
-    shards.host().submit_while(&[directory::entry_op(shard, addresses)], check).await?;
-    shards.spread().await.map_err(|missing| Failure::Busy(format!("the change has not reached {missing} yet")))?;
-    Ok(Frame::OK)
+    order(client, async move |shards| seats::add(shards.host(), shard, &addresses).await.map(|()| Frame::OK))
 }

@@ -36,14 +36,15 @@ impl LoginChecks {
 }
 
 impl Access {
-    /// Runs the rounds that logins request. It never returns.
-    pub(crate) async fn prove_logins(&self) {
+    /// Runs the rounds that logins request. It never returns. A shard does not `know_users` until
+    /// it has asked the others for their changes.
+    pub(crate) async fn prove_logins(&self, knows_users: impl Fn() -> bool) {
         loop {
             self.login_checks.wanted.notified().await;
             let round = std::mem::take(&mut *self.login_checks.next.lock());
             // Until no login waits for it any more.
             while Arc::strong_count(&round) > 1 {
-                if self.replication.backend.barrier().await.is_ok() {
+                if self.replication.backend.barrier().await.is_ok() && knows_users() {
                     round.get_or_init(|| self.reload_rules());
                     break;
                 }

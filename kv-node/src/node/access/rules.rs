@@ -34,6 +34,9 @@ pub(crate) struct Rules {
     pub(crate) has_acl: bool,
     /// Absent unless this is a shard that has confirmed its slots.
     pub(crate) ownership: Option<Ownership>,
+    /// Whether this is the data of a shard that has served, even if it is restored and does not
+    /// yet.
+    pub(crate) has_served: bool,
 }
 
 impl Deref for Rules {
@@ -127,8 +130,10 @@ impl Access {
             );
             Users::none(version)
         });
-        let ownership = Ownership::of(view).filter(|ownership| ownership.is_confirmed_by(cluster));
-        Rules { users, has_acl: setting.is_some(), ownership }
+        let stored = Ownership::of(view);
+        let has_served = stored.as_ref().is_some_and(Ownership::has_served);
+        let ownership = stored.filter(|ownership| ownership.is_confirmed_by(cluster));
+        Rules { users, has_acl: setting.is_some(), ownership, has_served }
     }
 
     /// Reads the rules that are in force now, anywhere, if that is known within a moment. A refusal

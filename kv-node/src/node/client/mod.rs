@@ -36,6 +36,9 @@ pub(crate) struct Client {
     /// Whether it runs on another machine, and the node does not know yet whether it may serve it:
     /// see [`protection`](crate::node::access::protection).
     pub(crate) admission_pending: bool,
+    /// Whether its node has yet to [check in](crate::node::shards::membership::check_in) with the
+    /// other shards.
+    pub(crate) awaits_check_in: bool,
     /// The user of the connection.
     pub(crate) login: Login,
     /// The users and slots that its requests are checked against.
@@ -121,6 +124,7 @@ impl Client {
             connection: Arc::new(Connection::new(id, endpoints)),
             needs_auth: !node.access.accepts_anyone(&rules),
             admission_pending: false,
+            awaits_check_in: false,
             login: Login::anonymous(),
             rules,
             protocol: Protocol::default(),

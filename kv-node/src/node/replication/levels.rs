@@ -64,6 +64,8 @@ pub(crate) enum Feature {
     NewerForms,
     /// The idempotency keys of streams in imports, and the commands for them.
     PortableIdempotency,
+    /// The id and the roster of a sharded cluster, and an epoch for each slot.
+    ShardRoster,
 }
 
 impl Feature {
@@ -76,7 +78,7 @@ impl Feature {
             Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
             Feature::DatabaseRules => 6,
             Feature::Redis8Notifications | Feature::NewerForms => 6,
-            Feature::PortableIdempotency => 6,
+            Feature::PortableIdempotency | Feature::ShardRoster => 6,
         }
     }
 

@@ -5,9 +5,10 @@
 //! follower --> Hello
 //!          <-- 0 Report      at once, on every change, and once a second
 //!          <-- 1 messages    see `recent`
+//!          <-- 2 Card        instead of those, if one of the two is not in the other's roster
 //!
 //! caller   --> Hello         with `calls`
-//!          --> request       see `moves::calls`
+//!          --> request       see `calls`
 //!          <-- answer        and so on
 //! ```
 //!
@@ -34,12 +35,18 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tracing::{debug, info, warn};
 
 use super::Shards;
+use super::answer::check_caller;
+use super::host::Host;
 use super::link::{Frames, IDLE_MAX, Stream};
 use super::map::Shard;
 use super::recent::{self, Recent};
+use super::reports::Noted;
+use super::{directory, stored_members};
+use crate::node::ownership::{Card, Ownership};
 
 const REPORT: u8 = 0;
 const MESSAGES: u8 = 1;
+const REFUSAL: u8 = 2;
 const HELLO_BYTES_MAX: usize = 4 << 10;
 /// More than the messages of one script.
 const FRAME_BYTES_MAX: usize = 256 << 20;
@@ -63,6 +70,9 @@ struct Hello {
     after: u64,
     /// Whether the connection is for calls instead.
     calls: bool,
+    /// Who connects. Release 0.1.3 does not say.
+    #[serde(default)]
+    card: Option<Card>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -95,7 +105,9 @@ impl<T: Transport> Bus<T> {
         let shard = watch::Sender::new(self.shards.own((self.describe)()));
         let source = Source { shard, recent: watch::Sender::default() };
         let transport = Arc::clone(&self.transport);
-        self.shards.dial.get_or_init(|| Box::new(move |address| Box::pin(dial(Arc::clone(&transport), address))));
+        self.shards
+            .dial
+            .get_or_init(|| Box::new(move |address, card| Box::pin(dial(Arc::clone(&transport), address, card))));
         tokio::join!(self.record(&source), self.accept(&source), self.follow_all());
     }
 
@@ -107,8 +119,8 @@ impl<T: Transport> Bus<T> {
             tokio::select! {
                 _ = look.tick() => {
                     let listed = self.shards.listed();
-                    self.shards.others.write().retain(|number, _| listed.contains_key(number));
-                    running.extend(listed.into_keys().filter(|number| followed.insert(*number)).map(|number| self.follow(number)));
+                    self.shards.tidy_reports(&listed);
+                    running.extend(listed.into_iter().filter(|number| followed.insert(*number)).map(|number| self.follow(number)));
                 }
                 Some(number) = running.next() => drop(followed.remove(&number)),
             }
@@ -157,12 +169,13 @@ impl<T: Transport> Bus<T> {
         frames.codec_mut().set_max_frame_length(FRAME_BYTES_MAX);
         if hello.calls {
             // On a task of its own, because an answer can block its thread.
-            return JoinSet::from_iter([answer_calls(Arc::clone(&self.shards), frames)]).join_all().await.remove(0);
+            let answering = answer_calls(Arc::clone(&self.shards), hello.card, frames);
+            return JoinSet::from_iter([answering]).join_all().await.remove(0);
         }
         let (mut shard, mut recent) = (source.shard.subscribe(), source.recent.subscribe());
         let mut after = (hello.cluster == shard.borrow().cluster).then_some(Index::new(hello.after));
         let gaps_count = recent.borrow().gaps_count;
-        let mut others: Vec<Shard> = self.shards.others.read().values().cloned().collect();
+        let mut others: Vec<Shard> = self.shards.reports.all();
         let mut heartbeat = interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         shard.mark_changed();
@@ -176,6 +189,10 @@ impl<T: Transport> Bus<T> {
             };
             if recent.borrow().gaps_count != gaps_count {
                 return Err(io::Error::other("this node has missed entries, which another one may have"));
+            }
+            if !has_messages && !self.shards.may_follow(hello.card.as_ref()) {
+                let card = serde_json::to_vec(&self.shards.host().card())?;
+                return within(frames.send(Bytes::from([&[REFUSAL], &card[..]].concat()))).await;
             }
             let mut bodies = Vec::new();
             if !has_messages {
@@ -211,15 +228,15 @@ impl<T: Transport> Bus<T> {
         let (mut position, mut is_lost) = (Hello::default(), false);
         while self.shards.is_listed(number) {
             let mut was_heard = false;
-            for address in self.shards.addresses_of(number, false) {
+            for address in self.shards.addresses_to_follow(number) {
                 let Err(error) = self.follow_at(number, &address, &mut position, &mut was_heard).await else {
                     continue;
                 };
                 debug!(%error, shard = number, address, "cannot follow a node of another shard");
-                self.shards.note_unreachable(number, &address);
+                self.shards.reports.note_unreachable(number, &address);
             }
             // At the start, the others may not run yet.
-            let is_known = self.shards.others.read().contains_key(&number);
+            let is_known = self.shards.reports.read().get(&number).is_some_and(|shard| shard.term > 0);
             match (std::mem::replace(&mut is_lost, !was_heard && is_known), is_lost) {
                 (false, true) => warn!(shard = number, "no node of another shard can be reached"),
                 (true, false) => info!(shard = number, "another shard can be reached again"),
@@ -240,6 +257,7 @@ impl<T: Transport> Bus<T> {
     ) -> io::Result<()> {
         let invalid = |what: String| io::Error::new(ErrorKind::InvalidData, what);
         let mut frames = framed(within(self.transport.connect(address)).await?, FRAME_BYTES_MAX);
+        position.card = self.shards.host().card();
         within(frames.send(Bytes::from(serde_json::to_vec(position)?))).await?;
         let mut led_at = Instant::now();
         loop {
@@ -247,19 +265,33 @@ impl<T: Transport> Bus<T> {
             match frame.try_get_u8() {
                 Ok(REPORT) => {
                     let Report { shard, after, others } = serde_json::from_slice(&frame)?;
-                    if shard.number != number {
-                        return Err(invalid(format!("the node belongs to shard {}", shard.number)));
+                    if shard.number != number || !self.shards.belongs(&shard) {
+                        return Err(invalid(format!(
+                            "the node belongs to shard {} of {}",
+                            shard.number, shard.cluster
+                        )));
                     }
                     *was_heard = true;
                     led_at = if shard.has_leader { Instant::now() } else { led_at };
+                    let heard = others.into_iter().filter(|other| other.is_live && self.shards.belongs(other));
+                    heard.for_each(|other| self.shards.reports.fill_in(other));
                     let cluster = shard.cluster.clone();
-                    let is_new = self.shards.note(shard, others);
-                    if !is_new || led_at.elapsed() > LEADERLESS_MAX {
+                    let noted = self.shards.reports.note(shard);
+                    if noted == Noted::PutBack {
+                        *position = Hello::default();
+                    }
+                    if noted != Noted::Newest || led_at.elapsed() > LEADERLESS_MAX {
                         return Ok(());
                     }
                     if let Some(after) = after {
-                        *position = Hello { cluster, after, calls: false };
+                        *position = Hello { cluster, after, ..Hello::default() };
                     }
+                }
+                Ok(REFUSAL) => {
+                    if let Some(card) = serde_json::from_slice::<Option<Card>>(&frame)? {
+                        self.shards.host().note_stranger(&card);
+                    }
+                    return Err(invalid("the node does not report to this shard".to_owned()));
                 }
                 Ok(MESSAGES) => {
                     let (index, messages) =
@@ -276,86 +308,86 @@ impl<T: Transport> Bus<T> {
 }
 
 impl Shards {
-    /// The peer addresses of a shard: its members, and the listed ones. Calls try the leader first.
-    /// A follower of the shard tries it last, because the other nodes report at once when it fails.
-    pub(super) fn addresses_of(&self, number: u64, is_leader_first: bool) -> Vec<String> {
-        let listed = self.listed().remove(&number).unwrap_or_default();
-        let others = self.others.read();
-        let mut members: Vec<_> = others.get(&number).into_iter().flat_map(|shard| &shard.members).collect();
-        fastrand::shuffle(&mut members);
-        members.sort_by_key(|member| member.is_master != is_leader_first);
-        let mut seen = BTreeSet::new();
-        let all = members.iter().map(|member| member.peer_address.clone()).chain(listed);
-        all.filter(|address| seen.insert(address.clone())).collect()
+    /// The ownership of this shard, if it exchanges reports and messages with others.
+    fn live_ownership(&self) -> Option<Arc<Ownership>> {
+        self.host().ownership().filter(|own| self.host().stage_of(own).is_live())
     }
 
-    fn led_term_of(&self, number: u64) -> Option<u64> {
-        self.others.read().get(&number).filter(|shard| shard.has_leader).map(|shard| shard.term)
+    fn may_follow(&self, follower: Option<&Card>) -> bool {
+        self.live_ownership().is_some_and(|own| check_caller(self, &own, follower).is_ok())
     }
 
-    pub(super) fn knows_leader_of(&self, number: u64) -> bool {
-        self.led_term_of(number).is_some()
+    /// The other shards that this node follows. Without a roster, those are the shards in the
+    /// options or the directory, unless they were removed.
+    fn listed(&self) -> BTreeSet<u64> {
+        let Some(own) = self.live_ownership() else { return BTreeSet::new() };
+        let known = self.options.numbers().into_iter().chain(directory::registered(&self.local(), &own));
+        known.filter(|number| self.is_listed_in(&own, *number)).collect()
     }
 
-    /// Returns when a shard reports a leader of a later term than now.
-    pub(super) async fn next_term_of(&self, number: u64) {
-        let now = self.others.read().get(&number).map_or(u64::MAX, |shard| shard.term);
-        loop {
-            sleep(LOOK_INTERVAL).await;
-            if self.led_term_of(number).is_some_and(|term| term > now) {
-                return;
+    fn is_listed(&self, number: u64) -> bool {
+        self.live_ownership().is_some_and(|own| self.is_listed_in(&own, number))
+    }
+
+    fn is_listed_in(&self, own: &Ownership, number: u64) -> bool {
+        let is_in_directory = || match directory::entry(&self.local(), number) {
+            Some(addresses) => !addresses.is_empty(),
+            None => self.options.peers.contains_key(&number),
+        };
+        number != own.shard
+            && if own.roster.is_some() {
+                own.seat(number).is_some_and(|seat| seat.is_held())
+            } else {
+                is_in_directory()
+            }
+    }
+
+    /// Whether a report is that of another shard of this cluster.
+    fn belongs(&self, shard: &Shard) -> bool {
+        self.live_ownership().is_some_and(|own| {
+            let holds_seat = own.roster.as_ref().is_none_or(|roster| roster.is_held_by(shard.number, &shard.cluster));
+            holds_seat && self.is_listed_in(&own, shard.number)
+        })
+    }
+
+    /// Drops the reports of shards that have left, and fills in what is stored about those that
+    /// have not reported. A shard that has left keeps its reports, and sends its last clients on.
+    fn tidy_reports(&self, listed: &BTreeSet<u64>) {
+        let Some(own) = self.live_ownership() else { return };
+        let holds_seat =
+            |shard: &Shard| own.roster.as_ref().is_none_or(|all| all.is_held_by(shard.number, &shard.cluster));
+        self.reports.retain(|shard| listed.contains(&shard.number) && holds_seat(shard));
+        let state = self.local();
+        for number in listed {
+            let has_reported = self.reports.read().get(number).is_some_and(|shard| shard.is_live && shard.term > 0);
+            if !has_reported && let Some(stored) = stored_members::report_of(&state, &own, *number) {
+                self.reports.fill_in(stored);
             }
         }
     }
 
-    /// Notes the report of a shard, and what its node has heard of others. Returns `false` if the
-    /// report is older than what is known, or its shard was removed.
-    fn note(&self, shard: Shard, mut heard: Vec<Shard>) -> bool {
-        let is_listed = self.is_listed(shard.number);
-        heard.retain(|other| other.is_live && self.is_listed(other.number));
-        let mut others = self.others.write();
-        for other in heard {
-            if others.get(&other.number).is_none_or(|known| !known.is_live) {
-                others.insert(other.number, other);
-            }
+    /// The leader comes last, because the other nodes report at once when it fails.
+    fn addresses_to_follow(&self, number: u64) -> Vec<String> {
+        let Some(own) = self.live_ownership() else { return Vec::new() };
+        let mut addresses = self.host().route(&own, number).addresses;
+        let members_count = self.reports.read().get(&number).map_or(0, |shard| shard.members.len());
+        if let Some(members) = addresses.get_mut(..members_count).filter(|members| !members.is_empty()) {
+            members.rotate_left(1);
         }
-        // A node that is starting, or has lost its disk, does not know its slots yet.
-        let is_older = !is_listed
-            || others.get(&shard.number).is_some_and(|known| {
-                known.is_live && !shard.is_live
-                    || known.cluster == shard.cluster && (known.term > shard.term || known.epoch > shard.epoch)
-            });
-        if !is_older {
-            if others.get(&shard.number).is_some_and(|known| known.is_live && known.cluster != shard.cluster) {
-                warn!(
-                    shard = shard.number,
-                    "another cluster runs as this shard now: make sure that the former one is stopped"
-                );
-            }
-            others.insert(shard.number, shard);
-        }
-        !is_older
-    }
-
-    fn note_unreachable(&self, number: u64, address: &str) {
-        let mut others = self.others.write();
-        let Some(shard) = others.get_mut(&number) else { return };
-        for member in shard.members.iter_mut().filter(|member| member.peer_address == address) {
-            member.is_connected = false;
-            shard.has_leader &= !member.is_master;
-        }
+        addresses
     }
 }
 
-async fn dial<T: Transport>(transport: Arc<T>, address: String) -> io::Result<Frames> {
+async fn dial<T: Transport>(transport: Arc<T>, address: String, card: Card) -> io::Result<Frames> {
     let mut frames = framed(Box::new(within(transport.connect(&address)).await?) as Box<dyn Stream>, FRAME_BYTES_MAX);
-    within(frames.send(Bytes::from(serde_json::to_vec(&Hello { calls: true, ..Hello::default() })?))).await?;
+    let hello = Hello { calls: true, card: Some(card), ..Hello::default() };
+    within(frames.send(Bytes::from(serde_json::to_vec(&hello)?))).await?;
     Ok(frames)
 }
 
-async fn answer_calls(shards: Arc<Shards>, mut frames: Frames) -> io::Result<()> {
+async fn answer_calls(shards: Arc<Shards>, caller: Option<Card>, mut frames: Frames) -> io::Result<()> {
     while let Some(request) = timeout(IDLE_MAX, frames.next()).await? {
-        timeout(IDLE_MAX, frames.send(shards.answer(request?.freeze()).await)).await??;
+        timeout(IDLE_MAX, frames.send(shards.answer(caller.as_ref(), request?.freeze()).await)).await??;
     }
     Ok(())
 }

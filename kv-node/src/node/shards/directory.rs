@@ -1,5 +1,5 @@
-//! The shards that were added or removed after the founding. These are keys of the system space,
-//! which all shards have in [common](super::common).
+//! The shards that were added to or removed from a cluster without a roster, as in release 0.1.3.
+//! These are keys of the system space, which all shards have in [common](super::common).
 //!
 //! ```text
 //! shard:NUMBER := peer addresses with commas between them; nothing if it was removed
@@ -37,8 +37,13 @@ pub(super) fn entries(state: &ReadView) -> BTreeMap<u64, Vec<String>> {
     entries.collect()
 }
 
-/// The shards that may have slots, in ascending order.
+/// The shards that may have slots, in ascending order: from the roster, if there is one.
 pub(crate) fn registered(state: &ReadView, own: &Ownership) -> Vec<u64> {
+    if let Some(roster) = &own.roster {
+        return roster.registered().collect();
+    } else if own.waiting.is_some() {
+        return Vec::new();
+    }
     let mut all: BTreeSet<u64> = own.founders.iter().copied().collect();
     for (shard, addresses) in entries(state) {
         if addresses.is_empty() {
@@ -51,7 +56,7 @@ pub(crate) fn registered(state: &ReadView, own: &Ownership) -> Vec<u64> {
 }
 
 /// The op that adds a shard, or removes it if it has no addresses.
-pub(crate) fn entry_op(shard: u64, addresses: &[String]) -> Bytes {
+pub(super) fn entry_op(shard: u64, addresses: &[String]) -> Bytes {
     // These ops ignore the memory limit: a full cluster must be able to grow.
     let mut ops = writing_ops(&[(key_of(shard).into(), Some(addresses.join(",").into()))].into());
     ops.pop().expect("within all limits")

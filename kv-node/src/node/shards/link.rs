@@ -1,4 +1,4 @@
-//! This node as the [`Host`] of moves: its store, and its calls to the leaders of other shards.
+//! This node as the [`Host`] of its shard: its store, and its calls to the leaders of other shards.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,16 +8,19 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{SinkExt, StreamExt};
 use kv_repl::Role;
-use kv_store::{Corruption, Index, Outcome, ReadView};
+use kv_store::{Corruption, Index, Outcome, ReadView, Store};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use super::Shards;
-use super::moves::calls::{Answer, Failure, Message, Reply, Request};
-use super::moves::host::{Changes, Host};
-use super::moves::target;
+use super::answer::answer;
+use super::calls::{Answer, Failure, Greeting, Message, Reply, Request};
+use super::host::{CALL_TIME_MAX, Changes, Host, Memory, Route, starting};
+use crate::auth::users::Users;
+use crate::node::options::ShardOptions;
+use crate::node::ownership::Card;
 use crate::node::replication::levels::Feature;
 use crate::resp::Frame;
 
@@ -26,6 +29,8 @@ const CHANGES_BYTES_MAX: usize = 256 << 20;
 /// A node closes a connection for calls after this time without one. The caller uses it for half
 /// as long.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(120);
+/// How often a caller looks whether the other shard has another leader.
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -33,12 +38,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 pub(super) type Frames = Framed<Box<dyn Stream>, LengthDelimitedCodec>;
 
-/// Opens a connection for calls to a peer address.
-pub(super) type Dial = Box<dyn Fn(String) -> BoxFuture<'static, io::Result<Frames>> + Send + Sync>;
+/// Opens a connection for calls to a peer address, for the caller with this card.
+pub(super) type Dial = Box<dyn Fn(String, Card) -> BoxFuture<'static, io::Result<Frames>> + Send + Sync>;
 
-/// The unused connection to each shard, with its address and the time of its last call.
+/// A connection for calls, whose ends have introduced themselves.
+struct Line {
+    frames: Frames,
+    address: String,
+    caller: Card,
+    /// Absent for a node of release 0.1.3.
+    callee: Option<Greeting>,
+    used_at: Instant,
+}
+
+impl Line {
+    fn leads_to(&self, route: &Route<'_>) -> bool {
+        route.accepts(self.callee.as_ref().map(|greeting| &greeting.card))
+    }
+}
+
+/// The unused connection to each shard.
 #[derive(Default)]
-pub(super) struct Idle(Mutex<BTreeMap<u64, (Frames, String, Instant)>>);
+pub(super) struct Idle(Mutex<BTreeMap<u64, Line>>);
 
 impl Shards {
     pub(crate) fn host(&self) -> &dyn Host {
@@ -46,11 +67,9 @@ impl Shards {
     }
 
     /// Answers the call of another shard.
-    pub(super) async fn answer(&self, request: Bytes) -> Bytes {
+    pub(super) async fn answer(&self, caller: Option<&Card>, request: Bytes) -> Bytes {
         let reply = match Message::decode(request) {
-            _ if !self.is_leader() => Err(Failure::NotLeader),
-            Ok(Message { head: Request::Exchange { digest }, items }) => self.answer_exchange(digest, &items).await,
-            Ok(request) => target::answer(self, request).await,
+            Ok(request) => answer(self, caller, request).await,
             Err(failure) => Err(failure),
         };
         match reply {
@@ -59,43 +78,73 @@ impl Shards {
         }
     }
 
-    /// Tries the nodes of a shard until one leads. A `Write` that may have arrived is not repeated.
-    async fn call_leader(&self, shard: u64, request: &Message<Request>) -> Reply {
-        let (addresses, bytes) = (self.addresses_of(shard, true), request.encode());
-        let is_usable = |(_, address, used_at): &(Frames, String, Instant)| {
-            used_at.elapsed() < IDLE_MAX / 2 && (addresses.first() == Some(address) || !self.knows_leader_of(shard))
+    async fn connect(&self, address: &str) -> Result<Line, Failure> {
+        let (dial, caller) = self.dial.get().zip(self.host().card()).ok_or_else(starting)?;
+        let failed = |error| Failure::Interrupted(format!("{address}: {error}"));
+        let mut frames = dial(address.to_owned(), caller.clone()).await.map_err(failed)?;
+        let callee = match exchange(&mut frames, Message::from(Request::Greet).encode()).await.map_err(failed)? {
+            Ok(Message { head: Answer::Greeting(greeting), .. }) => Some(*greeting),
+            Err(Failure::Busy(reason)) => return Err(Failure::Interrupted(format!("{address}: {reason}"))),
+            // Release 0.1.3 does not know the call.
+            _ => None,
         };
-        let idle = self.idle.0.lock().remove(&shard).filter(is_usable);
-        let idle = idle.map(|(frames, address, _)| (Some(frames), address));
+        Ok(Line { frames, address: address.to_owned(), caller, callee, used_at: Instant::now() })
+    }
+
+    /// Tries the nodes of a shard until one leads. A `Write` that may have arrived is not repeated.
+    async fn call_leader(&self, route: &Route<'_>, request: &Message<Request>) -> Reply {
+        let bytes = request.encode();
+        let is_usable = |line: &Line| {
+            let is_leader = route.addresses.first() == Some(&line.address) || !self.hears_from(route.shard);
+            let is_fresh = line.used_at.elapsed() < IDLE_MAX / 2 && self.host().card().as_ref() == Some(&line.caller);
+            is_fresh && is_leader && route.addresses.contains(&line.address) && line.leads_to(route)
+        };
+        let idle = self.idle.0.lock().remove(&route.shard);
+        let mut idle = idle.filter(is_usable);
+        let mut addresses = route.addresses.iter();
         let mut failure = Failure::interrupted("its address is unknown: list it in --shard-peers");
-        for (frames, address) in idle.into_iter().chain(addresses.into_iter().map(|address| (None, address))) {
-            let dialed = match (frames, self.dial.get()) {
-                (Some(frames), _) => Ok(frames),
-                (None, Some(dial)) => dial(address.clone()).await,
-                (None, None) => Err(io::Error::other("this node is still starting")),
+        loop {
+            let connected = match idle.take() {
+                Some(line) => Ok(line),
+                None if let Some(address) = addresses.next() => self.connect(address).await,
+                None => return Err(failure),
             };
-            let mut frames = match dialed {
-                Ok(frames) => frames,
+            let mut line = match connected {
+                Ok(line) if line.leads_to(route) => line,
+                Ok(line) => {
+                    failure = Failure::Interrupted(format!("another cluster answers at {}", line.address));
+                    continue;
+                }
                 Err(error) => {
-                    failure = Failure::Interrupted(format!("{address}: {error}"));
+                    failure = error;
                     continue;
                 }
             };
-            match exchange(&mut frames, bytes.clone()).await {
+            match exchange(&mut line.frames, bytes.clone()).await {
                 Ok(Err(Failure::NotLeader)) => failure = Failure::interrupted("it has no leader"),
                 Ok(reply) => {
-                    self.idle.0.lock().insert(shard, (frames, address, Instant::now()));
+                    self.idle.0.lock().insert(route.shard, Line { used_at: Instant::now(), ..line });
                     return reply;
                 }
                 Err(error) => {
-                    failure = Failure::Interrupted(format!("{address}: {error}"));
+                    failure = Failure::Interrupted(format!("{}: {error}", line.address));
                     if matches!(request.head, Request::Write { .. }) {
-                        break;
+                        return Err(failure);
                     }
                 }
             }
         }
-        Err(failure)
+    }
+
+    /// Returns when a shard reports a leader of a later term than now.
+    async fn next_term_of(&self, number: u64) {
+        let now = self.reports.read().get(&number).map(|shard| shard.term).filter(|term| *term > 0);
+        loop {
+            sleep(LOOK_INTERVAL).await;
+            if self.reports.led_term_of(number).zip(now).is_some_and(|(term, now)| term > now) {
+                return;
+            }
+        }
     }
 }
 
@@ -107,8 +156,26 @@ async fn exchange(frames: &mut Frames, request: Bytes) -> io::Result<Reply> {
 }
 
 impl Host for Shards {
+    fn options(&self) -> &ShardOptions {
+        &self.options
+    }
+
+    fn memory(&self) -> &Memory {
+        &self.memory
+    }
+
+    fn store_level(&self) -> u16 {
+        self.replication.with_store(Store::level).unwrap_or(0)
+    }
+
+    fn knows_leader(&self) -> bool {
+        self.replication.backend.replica().is_some_and(|replica| replica.summary().leader.is_some())
+    }
+
     fn cluster(&self) -> Option<String> {
-        self.replication.cluster_id()
+        // That is cheaper than the status of the replica.
+        let confirmed_by = self.access.rules.current().ownership.as_ref().and_then(|own| own.confirmed_by.clone());
+        confirmed_by.or_else(|| self.replication.cluster_id())
     }
 
     fn is_leader(&self) -> bool {
@@ -168,9 +235,33 @@ impl Host for Shards {
         })
     }
 
-    fn call(&self, shard: u64, request: Message<Request>, time_max: Duration) -> BoxFuture<'_, Reply> {
+    fn check_users(&self, text: &[u8]) -> Result<(), Failure> {
+        let unreadable = || Failure::Refused("the users were written by a newer release".to_owned());
+        let users = Users::decode(self.access.catalog, Index::ZERO, text).ok_or_else(unreadable)?;
+        if users.have_database_rules() && !self.replication.has(Feature::DatabaseRules) {
+            return Err(Failure::Busy("the users have rules that need an upgrade of this shard".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn reported_addresses(&self, shard: u64) -> Vec<String> {
+        self.reports.addresses_of(shard)
+    }
+
+    fn hears_from(&self, shard: u64) -> bool {
+        self.reports.led_term_of(shard).is_some()
+    }
+
+    fn greet<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
         Box::pin(async move {
-            let reply = timeout(time_max, self.call_leader(shard, &request));
+            Ok(timeout(CALL_TIME_MAX, self.connect(address)).await.map_err(Failure::interrupted)??.callee)
+        })
+    }
+
+    fn send<'a>(&'a self, route: Route<'a>, request: Message<Request>, time_max: Duration) -> BoxFuture<'a, Reply> {
+        Box::pin(async move {
+            let shard = route.shard;
+            let reply = timeout(time_max, self.call_leader(&route, &request));
             // A leader that hangs keeps its connections, so only the report of its successor shows
             // it.
             tokio::select! {
@@ -179,9 +270,5 @@ impl Host for Shards {
                 () = self.next_term_of(shard) => Err(Failure::Interrupted(format!("shard {shard} has another leader"))),
             }
         })
-    }
-
-    fn inherit(&self, shard: u64) -> BoxFuture<'_, Result<(), Failure>> {
-        Box::pin(self.take_items_of(shard))
     }
 }

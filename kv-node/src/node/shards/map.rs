@@ -130,14 +130,14 @@ impl Shards {
     /// All live shards and this node's own, in the order of their numbers. No slot is in two.
     pub(crate) fn all(&self, whole: Shard) -> Vec<Shard> {
         let own = self.own(whole);
-        let others: Vec<Shard> = self.others.read().values().filter(|shard| shard.is_live).cloned().collect();
+        let others: Vec<Shard> = self.reports.read().values().filter(|shard| shard.is_live).cloned().collect();
         resolve(others.into_iter().chain([own]).collect())
     }
 
     /// The other shard that has a slot, with the host and port of its master. `own` is this
     /// shard's state, which does not have it.
     pub(crate) fn owner(&self, slot: u16, own: Option<&Ownership>) -> Owner {
-        let others = self.others.read();
+        let others = self.reports.read();
         let claiming = others.values().filter(|shard| shard.slots.contains(slot)).max_by_key(|shard| shard.epoch);
         let released = own.into_iter().flat_map(|own| self.released_lately(own));
         let released = released.chain(others.values().flat_map(|shard| &shard.released));

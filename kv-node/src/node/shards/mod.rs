@@ -1,35 +1,44 @@
 //! Shards: several Raft clusters that divide the slots of Redis Cluster among them.
 //!
 //! A shard's slots are a [rule](crate::node::ownership) of its replicated state, and change only by
-//! [`moves`]. So a request takes effect only where its slot is owned. What a node knows of other
-//! shards comes over the [`bus`], and may be stale: that costs a client a redirect, never a write.
+//! [`moves`], or when [`membership`] finds that another shard has them. So a request takes effect
+//! only where its slot is owned. Where a node sends clients for other slots comes over the [`bus`],
+//! and may be stale: that costs a client a redirect, never a write.
 
+mod answer;
 pub(crate) mod bus;
+pub(crate) mod calls;
 pub(crate) mod common;
 pub(crate) mod directory;
+pub(crate) mod host;
 mod link;
 pub(crate) mod map;
+pub(crate) mod membership;
 pub(crate) mod moves;
+mod planted;
 mod recent;
+mod reports;
+pub(crate) mod steward;
+mod stored_members;
+#[cfg(test)]
+mod tests;
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::Slots;
-use parking_lot::RwLock;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use self::calls::Failure;
+use self::host::{Host, Memory};
 use self::link::{Dial, Idle};
-use self::map::{Owner, Shard};
-use self::moves::calls::Failure;
-use self::moves::host::Host;
-use self::moves::steward::Steward;
+use self::map::Owner;
+use self::reports::Reports;
+use self::steward::Steward;
 use crate::node::access::Access;
 use crate::node::access::rules::Rules;
-use crate::node::calls;
 use crate::node::options::ShardOptions;
 use crate::node::ownership::{Ownership, SlotState};
 use crate::node::pubsub::PubSub;
@@ -40,6 +49,10 @@ use crate::node::replication::levels::Feature;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How often a node looks at its state meanwhile.
 const PAUSE_INTERVAL: Duration = Duration::from_millis(1);
+/// How long a request waits for the node to check in. That takes less, even if no shard answers.
+const CHECK_IN_TIME_MAX: Duration = Duration::from_secs(8);
+/// For this long after its start, a node without a leader expects to get one.
+const START_TIME: Duration = Duration::from_secs(3);
 
 /// What a node of a sharded cluster knows of all shards.
 pub(crate) struct Shards {
@@ -48,11 +61,12 @@ pub(crate) struct Shards {
     access: Arc<Access>,
     pubsub: Arc<PubSub>,
     pub(crate) steward: Steward,
-    /// The last report of each other shard.
-    others: RwLock<BTreeMap<u64, Shard>>,
+    memory: Memory,
+    reports: Reports,
     dial: OnceLock<Dial>,
     idle: Idle,
-    merging: tokio::sync::Mutex<()>,
+    /// When the replica had loaded its data.
+    started_at: OnceLock<Instant>,
     /// The requests that wait take turns to look at the state.
     looking: tokio::sync::Mutex<()>,
 }
@@ -64,17 +78,42 @@ impl Shards {
         access: Arc<Access>,
         pubsub: Arc<PubSub>,
     ) -> Shards {
-        let (steward, others, dial, idle, merging, looking) = Default::default();
-        Shards { options, replication, access, pubsub, steward, others, dial, idle, merging, looking }
+        let (steward, memory, reports, dial, idle, started_at, looking) = Default::default();
+        Shards { options, replication, access, pubsub, steward, memory, reports, dial, idle, started_at, looking }
     }
 
     /// Does the work of this node for its shard. Returns only if the node must stop, and says why.
     pub(crate) async fn run(&self) -> String {
+        self.started_at.get_or_init(Instant::now);
         tokio::select! {
-            reason = self.steward.run(self, &self.options) => reason,
-            never = self.keep_in_common() => match never {},
+            reason = self.steward.run(self) => reason,
+            never = self.store_members() => match never {},
             never = self.tell_listeners() => match never {},
         }
+    }
+
+    /// Whether this node has [asked the other shards](membership::check_in) what it has missed.
+    pub(crate) fn has_checked_in(&self) -> bool {
+        self.memory.gate.is_open()
+    }
+
+    /// Waits until this node has checked in, which needs a leader. A request that does not
+    /// `need_leader` itself waits for one only right after the node's start.
+    pub(crate) async fn await_check_in(&self, needs_leader: bool) {
+        if self.replication.backend.is_loading() || needs_leader && self.replication.backend.barrier().await.is_err() {
+            return;
+        }
+        let is_starting = || self.started_at.get().is_none_or(|at| at.elapsed() < START_TIME);
+        let checked_in = async {
+            while !self.has_checked_in() && (needs_leader || is_starting() || self.knows_leader()) {
+                let _turn = self.looking.lock().await;
+                if !self.has_checked_in() {
+                    sleep(PAUSE_INTERVAL).await;
+                }
+            }
+        };
+        let _ = timeout(CHECK_IN_TIME_MAX, checked_in).await;
+        self.access.reload_rules();
     }
 
     /// Waits until this node knows rules under which requests need not pause. Returns `false` if
@@ -86,7 +125,8 @@ impl Shards {
     /// Whether the options of this node give the cluster its first settings. A shard that comes
     /// later takes those of the others. It waits until this shard is live.
     pub(crate) async fn is_first(&self) -> bool {
-        let rules = self.access.rules.wait_for(|rules| rules.ownership.is_some()).await;
+        let is_live = |own: &Ownership| own.confirmed_stage().is_live();
+        let rules = self.access.rules.wait_for(|rules| rules.ownership.as_ref().is_some_and(is_live)).await;
         let is_founder = rules.ownership.as_ref().is_some_and(|own| own.founders.contains(&own.shard));
         is_founder && !common::items::has_settings(&self.local())
     }
@@ -128,60 +168,34 @@ impl Shards {
         }
     }
 
-    /// Sends this shard's changes of users, functions and settings to the others. An error says
-    /// which do not have them yet.
-    pub(crate) async fn spread(&self) -> Result<(), String> {
-        let answer = match self.is_leader() {
-            true => Ok(self.answer_spread().await),
-            false => self.replication.backend.call_leader(Box::new(|| vec![calls::SPREAD].into())).await,
-        };
-        match answer {
-            Ok(missing) if missing.is_empty() => Ok(()),
-            Ok(missing) => Err(String::from_utf8_lossy(&missing).into_owned()),
-            Err(_) => Err("the other shards".to_owned()),
-        }
-    }
-
-    /// Names the shards that have not confirmed; empty if all have.
+    /// Spreads a change for a follower of release 0.1.3. Names the shards that have not confirmed;
+    /// empty if all have.
     pub(crate) async fn answer_spread(&self) -> Bytes {
-        let names = |missing: Vec<u64>| missing.iter().map(|shard| format!("shard {shard}")).collect::<Vec<_>>();
-        let missing = self.spread_as_leader().await;
-        missing.map_or_else(|_: Failure| "the other shards".to_owned(), |missing| names(missing).join(", ")).into()
-    }
-
-    /// The other shards that may have slots, in ascending order.
-    fn registered_others(&self) -> Vec<u64> {
-        let state = self.local();
-        let all = Ownership::of(&state).map(|own| directory::registered(&state, &own)).unwrap_or_default();
-        all.into_iter().filter(|shard| *shard != self.options.shard).collect()
+        unreached(Ok(Vec::new()), common::spread(self).await).unwrap_or_default().into()
     }
 
     /// Whether all other shards have a feature. One that came after shards needs their reports.
     pub(crate) fn do_others_have(&self, feature: Feature) -> bool {
-        let level_of = |number| self.others.read().get(&number).map_or(0, |shard| shard.store_level);
-        feature.level() <= Feature::Shards.level()
-            || self.registered_others().into_iter().all(|number| feature.exists_at(level_of(number)))
+        let Some(own) = self.host().ownership() else { return true };
+        let known = if own.roster.is_some() { Feature::ShardRoster } else { Feature::Shards };
+        let level_of = |number| self.reports.read().get(&number).map_or(0, |shard| shard.store_level);
+        let mut others = directory::registered(&self.local(), &own).into_iter().filter(|shard| *shard != own.shard);
+        feature.level() <= known.level() || others.all(|number| feature.exists_at(level_of(number)))
     }
+}
 
-    /// The other shards in the options or the directory, unless they were removed. Each has its
-    /// peer addresses from both.
-    fn listed(&self) -> BTreeMap<u64, Vec<String>> {
-        let mut all = self.options.peers.clone();
-        for (shard, stored) in directory::entries(&self.local()) {
-            if stored.is_empty() {
-                all.remove(&shard);
-            } else {
-                all.entry(shard).or_default().extend(stored);
-            }
-        }
-        all.remove(&self.options.shard);
-        all
-    }
+/// Names these shards in a message.
+fn names(shards: &[u64]) -> String {
+    shards.iter().map(|shard| format!("shard {shard}")).collect::<Vec<_>>().join(", ")
+}
 
-    /// Whether [`Shards::listed`] has this shard. It does not read the others.
-    fn is_listed(&self, shard: u64) -> bool {
-        let stored = directory::entry(&self.local(), shard);
-        shard != self.options.shard
-            && stored.map_or_else(|| self.options.peers.contains_key(&shard), |stored| !stored.is_empty())
-    }
+/// Names the shards that may not have a change, from the results of [`common::catch_up`] before it
+/// and [`common::spread`] after it. One that has not answered before may have a change that beats
+/// it.
+pub(crate) fn unreached(before: Result<Vec<u64>, Failure>, after: Result<Vec<u64>, Failure>) -> Option<String> {
+    let (Ok(mut shards), Ok(after)) = (before, after) else { return Some("the other shards".to_owned()) };
+    shards.extend(after);
+    shards.sort_unstable();
+    shards.dedup();
+    (!shards.is_empty()).then(|| names(&shards))
 }

@@ -18,6 +18,7 @@ use crate::archive::ArchiveStatus;
 use crate::monitor::certificates::{self, Port};
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
+use crate::node::ownership::{CONTESTED, Ownership, Stage};
 use crate::node::shards::map::unavailable_slots;
 use crate::node::status::halt;
 use crate::node::status::health::is_disk_full;
@@ -65,6 +66,10 @@ const ALL: &[Rule] = &[
     Rule("archive_behind", WARNING, archive_behind),
     Rule("archive_problem", WARNING, archive_problem),
     Rule("slots_unavailable", CRITICAL, slots_unavailable),
+    Rule("slots_contested", CRITICAL, slots_contested),
+    Rule("shard_halted", CRITICAL, shard_halted),
+    Rule("shard_stranger", WARNING, shard_stranger),
+    Rule("shard_isolated", WARNING, shard_isolated),
     Rule("move_failing", WARNING, move_failing),
     Rule("import_running", WARNING, |facts| import(facts, false)),
     Rule("import_abandoned", CRITICAL, |facts| import(facts, true)),
@@ -113,6 +118,11 @@ struct Facts {
     certificates: BTreeMap<Port, CertificateInfo>,
     /// The slots of other shards that are not available, if this node's own has a leader.
     unavailable_slots: Slots,
+    /// The ownership of this node's shard, if it has confirmed that.
+    ownership: Option<Ownership>,
+    strangers: Vec<String>,
+    /// Whether no other shard has answered since this node started.
+    is_isolated: bool,
     /// Why the move that this node leads does not go on.
     move_obstacle: Option<String>,
     clients_count: u64,
@@ -132,13 +142,17 @@ impl Facts {
         let refusals = node.counters.errors().get(&b"OOM"[..]).copied().unwrap_or(0);
         let (seen, flaws) = (&node.incidents, stats.scrub_flaws + stats.entries_repaired + stats.checkpoints_skipped);
         let rules = node.access.rules.current();
-        let own = rules.ownership.as_ref().filter(|_| status.leader.is_some());
+        let own = rules.ownership.as_ref().filter(|own| status.leader.is_some() && own.confirmed_stage().is_live());
+        let host = node.shards.as_ref().map(|shards| shards.host());
         let moving = node
             .shards
             .as_ref()
             .filter(|_| status.leader == Some(status.me.id) && own.is_some_and(|own| own.outgoing.is_some()));
         Facts {
             unavailable_slots: own.map(|_| unavailable_slots(&node.shard_map())).unwrap_or_default(),
+            ownership: rules.ownership.clone(),
+            strangers: host.map(|host| host.strangers()).unwrap_or_default(),
+            is_isolated: host.is_some_and(|host| host.memory().gate.is_isolated()),
             move_obstacle: moving.and_then(|shards| shards.steward.progress.lock().obstacle.clone()),
             id: status.me.id,
             high_memory: memory.filter(|(used, limit)| is_near(*used, *limit)),
@@ -169,6 +183,36 @@ fn is_near(used: u64, limit: u64) -> bool {
 
 fn slots_unavailable(Facts { unavailable_slots: slots, .. }: &Facts) -> Option<String> {
     (!slots.is_empty()).then(|| format!("the slots {slots} have no shard with a leader: see kv-node shard status"))
+}
+
+fn slots_contested(facts: &Facts) -> Option<String> {
+    let own = facts.ownership.as_ref().filter(|own| own.confirmed_stage().is_live())?;
+    let slots = &own.withheld | &own.claims.held_by(CONTESTED);
+    (!slots.is_empty()).then(|| format!("two shards have claimed the slots {slots}: see kv-node shard status"))
+}
+
+/// A shard that was never added, or was emptied and removed, affects no client.
+fn is_harmless(own: &Ownership) -> bool {
+    matches!(own.confirmed_stage(), Stage::NotAdded | Stage::Removed) && own.withheld.is_empty()
+}
+
+fn outside_text(own: &Ownership) -> Option<String> {
+    own.confirmed_stage().advice().map(|advice| format!("shard {} {advice}", own.shard))
+}
+
+fn shard_halted(facts: &Facts) -> Option<String> {
+    facts.ownership.as_ref().filter(|own| !is_harmless(own)).and_then(outside_text)
+}
+
+fn shard_stranger(facts: &Facts) -> Option<String> {
+    let own = facts.ownership.as_ref().filter(|own| is_harmless(own)).and_then(outside_text);
+    joined(own.into_iter().chain(facts.strangers.iter().cloned()))
+}
+
+fn shard_isolated(Facts { id, is_isolated, .. }: &Facts) -> Option<String> {
+    is_isolated.then(|| {
+        format!("node {id} has reached no other shard, so its slots, users and settings may be out of date: start the others")
+    })
 }
 
 fn move_failing(facts: &Facts) -> Option<String> {

@@ -31,9 +31,14 @@ pub(crate) fn checks(node: &Node) -> Vec<Check> {
         let data = checks.iter_mut().find(|check| check.name == "data").expect("it is among them");
         data.problem = Some("requests on this node time out".to_owned());
     }
-    if node.shards.is_some() {
-        let is_live = node.access.reload_rules().ownership.is_some();
-        let problem = (!is_live).then(|| "this node's shard has not confirmed its slots yet".to_owned());
+    if let Some(shards) = &node.shards {
+        let problem = if node.access.reload_rules().ownership.is_none() {
+            Some("this node's shard has not confirmed its slots yet".to_owned())
+        } else if !shards.host().memory().gate.has_been_open() {
+            Some("this node is still asking the other shards what it has missed".to_owned())
+        } else {
+            None
+        };
         checks.push(Check { name: "slots", problem });
     }
     checks

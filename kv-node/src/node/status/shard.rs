@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::node::Node;
-use crate::node::ownership::Ownership;
+use crate::node::ownership::{Ownership, Stage};
 use crate::node::shards::Shards;
 use crate::node::shards::directory::registered;
 use crate::node::shards::map::Shard;
@@ -31,6 +31,12 @@ pub(crate) struct ShardStatus {
     pub(crate) keys: u64,
     pub(crate) memory_bytes: u64,
     pub(crate) map: Vec<Shard>,
+    /// Release 0.1.3 does not report it.
+    #[serde(default)]
+    pub(crate) stage: Option<Stage>,
+    /// A sentence about each shard outside of the cluster that this node has met lately.
+    #[serde(default)]
+    pub(crate) strangers: Vec<String>,
 }
 
 impl ShardStatus {
@@ -49,6 +55,8 @@ impl ShardStatus {
             keys: state.len(),
             memory_bytes: state.memory_bytes(),
             map: node.shard_map(),
+            stage: Some(host.stage()),
+            strangers: host.strangers(),
         }
     }
 }

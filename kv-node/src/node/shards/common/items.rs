@@ -2,8 +2,11 @@
 //!
 //! ```text
 //! stamp:ITEM := stamp [announced stamp]                    a key of the system space
-//! stamp      := changed:u64  created:u64  hash:u64         times in ms; the hash is 0 without a value
+//! stamp      := changed:u64  created:u64  hash:u64         the hash is 0 without a value
 //! ```
+//!
+//! `changed` is a logical time: it is above that of the value that was replaced. A clock can only
+//! raise it further.
 //!
 //! No op stores a setting together with a key. So the stamp of another shard's value is *announced*
 //! before that is stored. Otherwise a crash could make it look like a new change of this shard.
@@ -17,8 +20,8 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use crate::auth::users::{self, DEFAULT_USER, Lines, Users};
 use crate::node::access::protection;
 use crate::node::replication::settings::KEPT;
+use crate::node::shards::calls::Failure;
 use crate::node::shards::directory;
-use crate::node::shards::moves::calls::Failure;
 use crate::resp::parse_integer;
 
 const STAMP: &[u8] = b"stamp:";
@@ -31,9 +34,9 @@ const KEY_PREFIXES: [&[u8]; 3] = [b"function:", b"function-name/", directory::PR
 /// The greater one wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Stamp {
-    changed_ms: u64,
+    changed: u64,
     /// Tells a user from an earlier one of the same name.
-    created_ms: u64,
+    created: u64,
     hash: u64,
 }
 
@@ -47,13 +50,13 @@ pub(super) type Items = BTreeMap<Bytes, Item>;
 
 impl Stamp {
     fn to_bytes(self) -> Vec<u8> {
-        [self.changed_ms, self.created_ms, self.hash].map(u64::to_be_bytes).concat()
+        [self.changed, self.created, self.hash].map(u64::to_be_bytes).concat()
     }
 
     fn all_of(bytes: &[u8]) -> impl DoubleEndedIterator<Item = Stamp> {
         bytes.as_chunks::<8>().0.as_chunks::<3>().0.iter().map(|numbers| {
-            let [changed_ms, created_ms, hash] = numbers.map(u64::from_be_bytes);
-            Stamp { changed_ms, created_ms, hash }
+            let [changed, created, hash] = numbers.map(u64::from_be_bytes);
+            Stamp { changed, created, hash }
         })
     }
 }
@@ -88,8 +91,9 @@ fn values_of(state: &ReadView) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
 }
 
 /// The items of a state, and those among them whose stamps are not stored like that. A value that
-/// has changed gets a stamp with `now_ms`.
-pub(super) fn of(state: &ReadView, now_ms: u64) -> Result<(Items, Items), Failure> {
+/// has changed gets a stamp with `now_ms`. Without that, the change may be old, and gets the least
+/// stamp that beats the value before it.
+pub(super) fn of(state: &ReadView, now_ms: Option<u64>) -> Result<(Items, Items), Failure> {
     let (system, mut values) = (state.space(Space::SYSTEM), values_of(state)?);
     let mut stamps: BTreeMap<Bytes, &[u8]> = values.keys().map(|name| (name.clone(), &[][..])).collect();
     stamps
@@ -98,10 +102,10 @@ pub(super) fn of(state: &ReadView, now_ms: u64) -> Result<(Items, Items), Failur
     for (name, stored) in stamps {
         let value = values.remove(&name);
         let hash = value.as_ref().map_or(0, |value| xxh3_64(value).max(1));
-        let stamp = Stamp::all_of(stored).find(|stamp| stamp.hash == hash).unwrap_or_else(|| {
+        let stamp = Stamp::all_of(stored).rfind(|stamp| stamp.hash == hash).unwrap_or_else(|| {
             let last = Stamp::all_of(stored).max().unwrap_or_default();
-            let changed_ms = now_ms.max(last.changed_ms + 1);
-            Stamp { changed_ms, created_ms: if last.hash == 0 { changed_ms } else { last.created_ms }, hash }
+            let changed = now_ms.map_or(last.changed + 1, |now_ms| now_ms.max(last.changed + 2));
+            Stamp { changed, created: if last.hash == 0 { changed } else { last.created }, hash }
         });
         if stamp.to_bytes() != stored {
             unstamped.insert(name.clone(), Item { stamp, value: value.clone() });
@@ -109,6 +113,14 @@ pub(super) fn of(state: &ReadView, now_ms: u64) -> Result<(Items, Items), Failur
         all.insert(name, Item { stamp, value });
     }
     Ok((all, unstamped))
+}
+
+pub(super) fn keep_newer(items: &mut Items, others: Items) {
+    for (name, other) in others {
+        if items.get(&name).is_none_or(|item| item.stamp < other.stamp) {
+            items.insert(name, other);
+        }
+    }
 }
 
 pub(super) fn digest(items: &Items) -> u64 {
@@ -149,7 +161,7 @@ pub(super) fn users_with(state: &ReadView, own: &Items, taken: &Items) -> Result
     for (item_name, item) in taken.iter().filter(|(name, _)| name.starts_with(USER)) {
         let name = item_name.slice(USER.len()..);
         let is_same =
-            name == DEFAULT_USER || own.get(item_name).is_some_and(|own| own.stamp.created_ms == item.stamp.created_ms);
+            name == DEFAULT_USER || own.get(item_name).is_some_and(|own| own.stamp.created == item.stamp.created);
         // Another `since` ends the connections of the earlier user.
         let since = all.0.remove(&name).filter(|_| is_same).map_or(state.rules(), |(since, _)| since);
         let rules = item.value.clone().or_else(|| (name == DEFAULT_USER).then(initial_rules));
@@ -168,10 +180,11 @@ pub(super) fn announcing_ops(own: &Items, names: &Items, taken: &Items) -> Vec<B
     writing_ops(&names.keys().chain(taken.keys()).map(stamps).collect())
 }
 
-/// The ops that store the values of these items, except users, and then their stamps.
+/// The ops that store the values of these items, and then their stamps. Users are left out: their
+/// stamps stay announced until the next merge.
 pub(super) fn storing_ops(own: &Items, taken: &Items) -> Vec<Bytes> {
     let (mut settings, mut keys) = (Vec::new(), BTreeMap::new());
-    for (name, Item { value, stamp }) in taken {
+    for (name, Item { value, stamp }) in taken.iter().filter(|(name, _)| !name.starts_with(USER)) {
         keys.insert(joined(STAMP, name), Some(stamp.to_bytes().into()));
         if own.get(name).and_then(|own| own.value.as_ref()) == value.as_ref() {
             continue;
@@ -243,25 +256,35 @@ mod tests {
     #[test]
     fn a_crash_at_any_op_leaves_a_taken_value_with_its_own_stamp() {
         let limit = Op::SetMemoryLimit { bytes: Some(1 << 30) }.encode().unwrap().into();
-        let (taken, _) = of(&store_with([users_op(b"1\nuser ada 0 on +@all -newer.command"), limit]), 5).unwrap();
+        let (taken, _) = of(&store_with([users_op(b"1\nuser ada 0 on +@all -newer.command"), limit]), Some(5)).unwrap();
         let (own, text) = (Items::new(), users_with(&store_with([]), &Items::new(), &taken).unwrap().unwrap());
-        let ops = [announcing_ops(&own, &own, &taken), vec![users_op(&text)], storing_ops(&own, &taken)].concat();
+        let ops = [announcing_ops(&own, &own, &taken), storing_ops(&own, &taken), vec![users_op(&text)]].concat();
         for count in 0..=ops.len() {
-            let (items, unstamped) = of(&store_with(ops[..count].to_vec()), 99).unwrap();
-            assert!(items.values().all(|item| item.stamp.changed_ms <= 5), "after {count} ops: {items:?}");
-            assert!(count < ops.len() || items == taken && unstamped.is_empty());
+            let (items, _) = of(&store_with(ops[..count].to_vec()), Some(99)).unwrap();
+            assert!(items.values().all(|item| item.stamp.changed <= 5), "after {count} ops: {items:?}");
+            assert!(count < ops.len() || items == taken);
         }
     }
 
     #[test]
+    fn a_stamp_is_taken_although_the_value_stays() {
+        let ada = users_op(b"1\nuser ada 0 on");
+        let (own, _) = of(&store_with([ada.clone()]), Some(5)).unwrap();
+        let (mut taken, _) = of(&store_with([ada.clone()]), Some(9)).unwrap();
+        taken.insert("user:deleted".into(), Item { stamp: Stamp { changed: 7, created: 6, hash: 0 }, value: None });
+        let ops = [vec![ada], announcing_ops(&own, &own, &taken), storing_ops(&own, &taken)].concat();
+        assert_eq!(of(&store_with(ops), None).unwrap().0, taken);
+    }
+
+    #[test]
     fn users_that_cannot_be_read_do_not_count_as_removed() {
-        assert!(of(&store_with([users_op(b"2\nsomething new")]), 5).is_err());
+        assert!(of(&store_with([users_op(b"2\nsomething new")]), None).is_err());
     }
 
     #[test]
     fn a_user_that_was_created_again_is_another_one() {
         let state = store_with([users_op(b"1\nuser ada 0 on")]);
-        let ((own, _), (again, _)) = (of(&state, 5).unwrap(), of(&state, 9).unwrap());
+        let ((own, _), (again, _)) = (of(&state, Some(5)).unwrap(), of(&state, Some(9)).unwrap());
         assert_eq!(users_with(&state, &own, &own), Ok(None));
         assert_eq!(users_with(&state, &own, &again), Ok(Some(b"1\nuser ada 1 on".to_vec())));
     }

@@ -2,10 +2,11 @@
 
 use kv_store::{ReadView, Slots, Space};
 
-use super::calls::Failure;
-use super::host::Host;
-use crate::node::ownership::{Outgoing, Ownership, Phase};
+use crate::node::ownership::{CONTESTED, Outgoing, Ownership, Phase};
+use crate::node::shards::calls::Failure;
 use crate::node::shards::directory::registered;
+use crate::node::shards::host::Host;
+use crate::node::shards::membership::seats::check_member;
 use crate::rdb::position::POSITION_KEY;
 
 pub(super) const IMPORTING: &str = "slots cannot move until the import has ended";
@@ -35,8 +36,14 @@ pub(crate) async fn begin_move(host: &dyn Host, slots: &Slots, to: u64, rate: Op
             refuse(format!("shard {to} is not in the cluster: use kv-node shard add"))
         }
         _ => {
-            let outgoing =
-                Outgoing { to, slots: slots.clone(), bytes_per_second: rate, attempt: 0, phase: Phase::Copying };
+            let outgoing = Outgoing {
+                to,
+                slots: slots.clone(),
+                bytes_per_second: rate,
+                attempt: 0,
+                phase: Phase::Copying,
+                is_sealed: false,
+            };
             (own.outgoing, own.failure) = (Some(outgoing), None);
             Ok(())
         }
@@ -57,9 +64,10 @@ pub(crate) async fn cancel_move(host: &dyn Host, reason: &str) -> Result<bool, F
     host.update(cancel).await
 }
 
-/// Asks for slots that no shard has. They begin without keys.
+/// Asks for slots that no shard has. They begin without keys, unless this shard has withheld them.
 pub(crate) async fn want(host: &dyn Host, slots: &Slots) -> Result<(), Failure> {
     let want = |own: &mut Ownership, state: &ReadView| {
+        check_member(host, own)?;
         let wanted = slots - &own.slots;
         let arriving = own.incoming.as_ref().map(|incoming| incoming.slots.clone()).unwrap_or_default();
         if !registered(state, own).contains(&own.shard) {
@@ -72,4 +80,21 @@ pub(crate) async fn want(host: &dyn Host, slots: &Slots) -> Result<(), Failure> 
         Ok(())
     };
     host.update(want).await
+}
+
+/// Deletes the keys of the withheld slots, and returns these.
+pub(crate) async fn discard(host: &dyn Host) -> Result<Slots, Failure> {
+    let discard = |own: &mut Ownership, _: &ReadView| {
+        let contested = &own.withheld & &own.claims.held_by(CONTESTED);
+        if !contested.is_empty() {
+            let advice = "first choose their owner with kv-node shard assign";
+            return Err(Failure::Refused(format!("no shard serves the slots {contested}: {advice}")));
+        }
+        if !own.wanted.is_empty() {
+            return Err(Failure::Busy(format!("shard {} is still taking assigned slots", own.shard)));
+        }
+        own.leftovers = &own.leftovers | &own.withheld;
+        Ok(std::mem::take(&mut own.withheld))
+    };
+    host.update(discard).await
 }

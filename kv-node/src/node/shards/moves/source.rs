@@ -9,14 +9,15 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use super::calls::{Attempt, Failure, Request};
-use super::claim;
-use super::host::{CALL_TIME_MAX, Host};
-use super::planted::{self, Mistake};
 use super::progress::{Progress, Step};
 use super::transfer::{Transfer, WORK_TIME_MAX};
 use crate::node::clients::lease::{AT_LEAST_ONCE, AT_MOST_ONCE};
-use crate::node::ownership::{Incoming, Outgoing, Ownership, Phase};
+use crate::node::ownership::{Claims, Incoming, Outgoing, Ownership, Phase};
+use crate::node::shards::calls::{Attempt, Failure, Request};
+use crate::node::shards::directory::registered;
+use crate::node::shards::host::{CALL_TIME_MAX, Host};
+use crate::node::shards::membership::survey::Survey;
+use crate::node::shards::planted::{self, Mistake};
 
 const PAGE_BYTES_MAX: u64 = 256 << 10;
 /// The pause while it waits for the target, for the rate limit, or for a parked pop.
@@ -43,7 +44,7 @@ pub(super) struct Source<'a> {
 }
 
 /// Tries a move up to the release of its slots. Returns when they were frozen for that.
-pub(super) async fn try_move(host: &dyn Host, progress: &Mutex<Progress>) -> Result<Instant, Failure> {
+pub(in crate::node::shards) async fn try_move(host: &dyn Host, progress: &Mutex<Progress>) -> Result<Instant, Failure> {
     let begun = host.update(|own, _| {
         let unreleased = own.outgoing.as_mut().filter(|outgoing| !matches!(outgoing.phase, Phase::Released { .. }));
         let outgoing = unreleased.ok_or_else(replaced)?;
@@ -78,7 +79,8 @@ fn replaced() -> Failure {
 impl Source<'_> {
     async fn run(&self) -> Result<Instant, Failure> {
         let Outgoing { to, slots, .. } = self.outgoing;
-        let incoming = Incoming { from: self.attempt.from, attempt: self.attempt.number, slots: slots.clone() };
+        let incoming =
+            Incoming { from: self.attempt.from, attempt: self.attempt.number, slots: slots.clone(), seal: None };
         let asked_at = Instant::now();
         loop {
             match self.host.call(*to, Request::Begin(incoming.clone()).into(), CALL_TIME_MAX).await {
@@ -173,8 +175,12 @@ impl Source<'_> {
             let frozen_at = Instant::now();
             self.set_phase(Phase::Frozen).await?;
             let is_complete = planted::is(Mistake::NoRoundAfterFreeze) || self.last_rounds(transfer, patience).await?;
-            if is_complete && self.is_confirmed(FROZEN_CALL_TIME_MAX * patience).await? {
-                return self.release(transfer.shift_ms).await.map(|()| frozen_at);
+            if is_complete {
+                let time_max = FROZEN_CALL_TIME_MAX * patience;
+                let own = self.host.live_in(&self.host.local())?;
+                if tokio::try_join!(self.is_confirmed(time_max), self.seal(&own, time_max))? == (true, true) {
+                    return self.release(transfer.shift_ms, own.has_epochs()).await.map(|()| frozen_at);
+                }
             }
             self.set_phase(Phase::Copying).await?;
             sleep(10 * WAIT_PAUSE).await;
@@ -216,6 +222,19 @@ impl Source<'_> {
         timeout(time_max, self.host.confirm_state()).await.map_or(Ok(false), |confirmed| confirmed.map(|()| true))
     }
 
+    /// Whether the target has sealed its copy in time. A cluster without epochs has no seals.
+    async fn seal(&self, own: &Ownership, time_max: Duration) -> Result<bool, Failure> {
+        if !own.has_epochs() {
+            return Ok(true);
+        }
+        let Outgoing { to, slots, .. } = self.outgoing;
+        let request = Request::Seal { attempt: self.attempt, claim: own.claims.next(slots, *to) };
+        match self.host.call(*to, request.into(), time_max).await {
+            Err(refusal @ Failure::Refused(_)) => Err(refusal),
+            answer => Ok(answer.is_ok()),
+        }
+    }
+
     /// Whether a freeze would wait in vain for parked pops. `seen` has since when each is known.
     fn has_stuck_pops(&self, state: &ReadView, seen: &mut BTreeMap<Bytes, Instant>) -> Result<bool, Failure> {
         let since = |name: Bytes| {
@@ -235,13 +254,18 @@ impl Source<'_> {
         self.host.update(|own, _| self.own_in(own).map(|outgoing| outgoing.phase = phase)).await
     }
 
-    async fn release(&self, shift_ms: i64) -> Result<(), Failure> {
+    async fn release(&self, shift_ms: i64, is_sealed: bool) -> Result<(), Failure> {
         let release = |own: &mut Ownership, state: &ReadView| {
             let Outgoing { to, slots, .. } = self.outgoing;
+            if own.has_epochs() && !is_sealed {
+                return Err(Failure::interrupted("the cluster has just got its id"));
+            }
             // No read has seen these slots at a later time than that of the frozen state.
             let not_before_ms = state.clock_ms().saturating_add_signed(shift_ms);
             own.note_release(slots, *to, self.host.clock_ms());
-            self.own_in(own)?.phase = Phase::Released { not_before_ms };
+            let outgoing = self.own_in(own)?;
+            outgoing.phase = Phase::Released { not_before_ms };
+            outgoing.is_sealed = is_sealed;
             (own.slots, own.epoch) = (&own.slots - slots, own.epoch + 1);
             Ok(())
         };
@@ -262,31 +286,53 @@ fn parked_in(state: &ReadView, slots: &Slots) -> Vec<Bytes> {
 }
 
 /// Tells the target that the slots of `own` are released. They come back only if the target has
-/// lost its copy, and no other shard has them.
-pub(super) async fn finish(host: &dyn Host, own: &Ownership, time_max: Duration) -> Result<(), Failure> {
+/// lost its copy or was removed, and no other shard has them.
+pub(in crate::node::shards) async fn finish(
+    host: &dyn Host,
+    own: &Ownership,
+    time_max: Duration,
+) -> Result<(), Failure> {
     let Some(outgoing @ Outgoing { to, slots, phase: Phase::Released { not_before_ms }, .. }) = &own.outgoing else {
         return Ok(());
     };
     let attempt = Attempt { from: own.shard, number: outgoing.attempt };
-    let request = Request::Own { attempt, epoch: own.epoch, not_before_ms: *not_before_ms };
-    let (unowned, epoch) = match host.call(*to, request.into(), time_max).await {
-        Err(_) if planted::is(Mistake::SilenceTakenForRefusal) => (slots.clone(), 0),
-        answer => match slots - &answer?.into_standing()?.ownership.claim() {
-            none if none.is_empty() => (none, 0),
-            missing => claim::without_owner(host, own, missing).await?,
-        },
+    let request =
+        Request::Own { attempt, epoch: own.epoch, not_before_ms: *not_before_ms, is_sealed: outgoing.is_sealed };
+    let mut target = Ownership::default();
+    if registered(&host.local(), own).contains(to) {
+        match host.call(*to, request.into(), time_max).await {
+            Err(_) if planted::is(Mistake::SilenceTakenForRefusal) => {}
+            answer => target = answer?.into_standing()?.ownership,
+        }
+    }
+    // A target that was put back may show the slots from an earlier time.
+    let received = &target.claim() - &own.claims.later_than(&target.claims);
+    // A claim of a third shard shows that the target has had the slots, and has passed them on.
+    let not_passed_on = |claims: &Claims| {
+        let others = &claims.slots() - &(&claims.held_by(own.shard) | &claims.held_by(*to));
+        &(slots - &others) - &received
+    };
+    let is_missing = !not_passed_on(&own.claims.merged(&target.claims)).is_empty();
+    let survey = match is_missing && !planted::is(Mistake::SilenceTakenForRefusal) {
+        true => Survey::take(host, own).await?,
+        false => Survey::default(),
     };
     let end = |own: &mut Ownership, _: &ReadView| {
         own.outgoing.take_if(|stored| stored == outgoing).ok_or_else(replaced)?;
+        if own.has_epochs() {
+            own.hear_claims(&target.claims);
+        }
+        let missing = if is_missing { not_passed_on(&own.claims) } else { Slots::default() };
+        let unowned = survey.without_owner(&missing, &own.claims);
         own.leftovers = &own.leftovers | &(slots - &unowned);
         own.note_release(slots, *to, host.clock_ms());
         if !unowned.is_empty() {
-            own.gain(&unowned, epoch);
+            own.gain_unowned(&unowned, survey.newest_epoch());
             own.failure = Some("the target has lost its copy".to_owned());
         }
-        Ok(())
+        Ok(unowned)
     };
-    host.update(end).await?;
+    let unowned = host.update(end).await?;
     match unowned.is_empty() {
         true => info!(%slots, to, "this shard has handed over slots"),
         false => warn!(slots = %unowned, to, "the target of a move has lost its copy, so this shard keeps the slots"),

@@ -1,19 +1,21 @@
-//! Answers the calls of other shards, above all those of a move to this one.
+//! Answers the calls of a move to this shard.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::{Op, Outcome, ReadView, slot_of};
+use kv_store::{Op, Outcome, ReadView, Slots, slot_of};
 use tokio::time::sleep;
-use tracing::info;
+use tracing::{info, warn};
 
-use super::calls::{Answer, Attempt, Failure, Message, Reply, Request, Standing};
 use super::digest::{self, Depth};
-use super::host::{CALL_TIME_MAX, Host};
 use super::orders::{IMPORTING, is_importing};
-use super::planted::{self, Mistake};
-use crate::node::ownership::{Incoming, Ownership};
+use crate::node::ownership::{Claims, Incoming, Ownership};
+use crate::node::shards::calls::{Answer, Attempt, Failure, Message, Reply, Request, Standing};
 use crate::node::shards::directory::registered;
+use crate::node::shards::host::{CALL_TIME_MAX, Host, starting};
+use crate::node::shards::membership::seats::check_member;
+use crate::node::shards::membership::survey::Survey;
+use crate::node::shards::planted::{self, Mistake};
 
 /// A page of a comparison ends after so many stored keys, or bytes of those that move.
 const PAGE_KEYS_MAX: usize = 2048;
@@ -23,8 +25,7 @@ const LAG_IGNORED_MS: u64 = 50;
 /// The hand-over waits for the lag, and TTLs grow by it. With a larger one, the move fails.
 const LAG_MS_MAX: u64 = 1000;
 
-/// `Exchange` is not answered here.
-pub(crate) async fn answer(host: &dyn Host, Message { head, items }: Message<Request>) -> Reply {
+pub(in crate::node::shards) async fn answer(host: &dyn Host, Message { head, items }: Message<Request>) -> Reply {
     match head {
         Request::Describe => describe(host).await,
         Request::Clock => {
@@ -47,8 +48,15 @@ pub(crate) async fn answer(host: &dyn Host, Message { head, items }: Message<Req
             host.current().await?;
             list(host, attempt, at_ms, items.first().ok_or_else(Failure::malformed)?)
         }
-        Request::Own { attempt, epoch, not_before_ms } => own(host, attempt, epoch, not_before_ms).await,
-        Request::Exchange { .. } => Err(Failure::malformed()),
+        Request::Seal { attempt, claim } => set_seal(host, attempt, Some(claim)).await.map(|()| Answer::Done.into()),
+        Request::Own { attempt, epoch, not_before_ms, is_sealed } => {
+            // A shard that has replaced the target has no copy, and another clock.
+            if not_before_ms <= host.clock_ms() || incoming_of(&*host.current_ownership().await?, attempt).is_ok() {
+                await_clock(host, not_before_ms).await?;
+            }
+            own(host, attempt, epoch, is_sealed).await
+        }
+        _ => Err(Failure::malformed()),
     }
 }
 
@@ -64,10 +72,11 @@ fn allowance_ms(lag_ms: Option<u64>) -> Result<u64, Failure> {
     }
 }
 
-async fn describe(host: &dyn Host) -> Reply {
+pub(in crate::node::shards) async fn describe(host: &dyn Host) -> Reply {
     let state = host.current().await?;
-    let ownership = Ownership::of(&state).ok_or_else(|| Failure::Busy("the shard is still starting".to_owned()))?;
-    let (is_live, registered) = (ownership.is_confirmed_by(host.cluster().as_deref()), registered(&state, &ownership));
+    let ownership = Ownership::of(&state).ok_or_else(starting)?;
+    let is_live = host.stage_of(&ownership).is_live();
+    let registered = registered(&state, &ownership);
     Ok(Answer::Standing(Box::new(Standing { ownership, is_live, registered })).into())
 }
 
@@ -79,10 +88,23 @@ async fn begin(host: &dyn Host, new: &Incoming) -> Reply {
         if own.attempts.get(&new.from).is_some_and(|newest| *newest >= new.attempt) {
             return Err(over());
         }
-        if own.incoming.as_ref().is_some_and(|earlier| earlier.from == new.from) {
+        // A source that is down must not hold up the others. Without a seal, it has released
+        // nothing.
+        let is_stalled =
+            |other: &Incoming| own.roster.is_some() && other.seal.is_none() && !host.hears_from(other.from);
+        if own.incoming.as_ref().is_some_and(|earlier| earlier.from == new.from || is_stalled(earlier)) {
             own.abandon_incoming();
         }
+        check_member(host, own)?;
         check_fitness(own, state)?;
+        let withheld = &own.withheld & &new.slots;
+        if !withheld.is_empty() {
+            let shard = own.shard;
+            let advice = format!("use kv-node shard discard {shard}");
+            return Err(Failure::Refused(format!(
+                "shard {shard} keeps earlier keys of the slots {withheld}: {advice}"
+            )));
+        }
         let kept = &(&own.claim() | &own.leftovers) | &own.wanted;
         Ok(match &own.incoming {
             Some(other) => Some(format!("shard {} is receiving slots from shard {}", own.shard, other.from)),
@@ -116,12 +138,23 @@ fn incoming_of(own: &Ownership, attempt: Attempt) -> Result<&Incoming, Failure> 
     own.incoming.as_ref().filter(is_it).ok_or_else(over)
 }
 
+async fn set_seal(host: &dyn Host, attempt: Attempt, seal: Option<Claims>) -> Result<(), Failure> {
+    let set = |own: &mut Ownership, _: &ReadView| {
+        own.incoming = Some(Incoming { seal: seal.clone(), ..incoming_of(own, attempt)?.clone() });
+        Ok(())
+    };
+    host.update(set).await
+}
+
 /// Other outcomes, such as that of an edit whose key has expired here, show in the digests.
 async fn write(host: &dyn Host, attempt: Attempt, ops: &[Bytes]) -> Result<(), Failure> {
     let check = |own: &Ownership, state: &ReadView| match planted::is(Mistake::LateWritesAccepted) {
         true => Ok(()),
         false => incoming_of(own, attempt).and_then(|_| check_fitness(own, state)),
     };
+    if !ops.is_empty() && host.ownership().is_some_and(|own| !own.sealed().is_empty()) {
+        set_seal(host, attempt, None).await?;
+    }
     for outcome in host.submit_while(ops, check).await? {
         match outcome {
             Outcome::OutOfMemory => return Err(Failure::Refused("the target has reached its memory limit".to_owned())),
@@ -159,7 +192,7 @@ fn list(host: &dyn Host, attempt: Attempt, at_ms: u64, from: &[u8]) -> Reply {
     Ok(digests(host, &state, [Bytes::copy_from_slice(end.unwrap_or_default())].into_iter().chain(pairs).collect()))
 }
 
-async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, not_before_ms: u64) -> Reply {
+async fn await_clock(host: &dyn Host, not_before_ms: u64) -> Result<(), Failure> {
     let early = Duration::from_millis(not_before_ms.saturating_sub(host.clock_ms()));
     if !early.is_zero() {
         sleep(early.min(CALL_TIME_MAX)).await;
@@ -176,8 +209,12 @@ async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, not_before_ms: u64) 
     if is_early() {
         return Err(Failure::Busy("the target's clock is behind".to_owned()));
     }
+    Ok(())
+}
+
+async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, is_sealed: bool) -> Reply {
     let taken = host.update(|own, _| {
-        let Ok(Incoming { slots, .. }) = incoming_of(own, attempt).cloned() else {
+        let Ok(Incoming { slots, seal, .. }) = incoming_of(own, attempt).cloned() else {
             // If its `Begin` is still on the way, it must not count.
             own.attempts
                 .entry(attempt.from)
@@ -185,8 +222,13 @@ async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, not_before_ms: u64) 
                 .or_insert(attempt.number);
             return Ok(None);
         };
+        if is_sealed && seal.is_none() {
+            // This shard was put back to a time when its copy was not complete.
+            own.abandon_incoming();
+            return Ok(None);
+        }
         own.incoming = None;
-        own.gain(&slots, epoch);
+        own.gain(&slots, epoch, &seal.unwrap_or_default());
         Ok(Some(slots))
     });
     if let Some(slots) = taken.await? {
@@ -195,20 +237,41 @@ async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, not_before_ms: u64) 
     describe(host).await
 }
 
-/// Gives up a move to this shard if its source has. An attempt that is over never comes back.
-pub(super) async fn check_source(host: &dyn Host, incoming: &Incoming) -> Result<(), Failure> {
-    let source = host.call(incoming.from, Request::Describe.into(), CALL_TIME_MAX).await?.into_standing()?;
-    let goes_on = source.ownership.outgoing.is_some_and(|outgoing| outgoing.attempt == incoming.attempt);
-    if goes_on || !source.is_live {
-        return Ok(());
-    }
-    let abandon = |own: &mut Ownership, _: &ReadView| {
-        if own.incoming.as_ref() == Some(incoming) {
-            own.abandon_incoming();
+/// Ends a move to this shard if its source has. An attempt that is over never comes back.
+pub(in crate::node::shards) async fn check_source(host: &dyn Host, own: &Ownership) -> Result<(), Failure> {
+    let Some(incoming) = &own.incoming else { return Ok(()) };
+    let mut orphaned = own.sealed();
+    if registered(&host.local(), own).contains(&incoming.from) {
+        let source = host.call(incoming.from, Request::Describe.into(), CALL_TIME_MAX).await?.into_standing()?;
+        let goes_on = source.ownership.outgoing.as_ref().is_some_and(|outgoing| outgoing.attempt == incoming.attempt);
+        if goes_on || !source.is_live {
+            return Ok(());
         }
-        Ok(())
+        orphaned = &orphaned - &(&source.ownership.claim() | &source.ownership.withheld);
+    }
+    // The source may have released these before it was removed, or lost its data.
+    let seal = incoming.seal.clone().unwrap_or_default();
+    let unclaimed = |own: &Ownership| &orphaned & &seal.later_than(&own.claims);
+    let survey = if unclaimed(own).is_empty() { Survey::default() } else { Survey::take(host, own).await? };
+    survey.check_settled()?;
+    let end = |own: &mut Ownership, _: &ReadView| {
+        if own.incoming.as_ref() != Some(incoming) {
+            return Ok(Slots::default());
+        }
+        let unowned = survey.without_owner(&unclaimed(own), &own.claims);
+        let taken = survey.live().fold(unowned, |left, other| &left - &other.sealed());
+        own.abandon_incoming();
+        if !taken.is_empty() {
+            own.leftovers = &own.leftovers - &taken;
+            own.gain(&taken, survey.newest_epoch(), &seal);
+        }
+        Ok(taken)
     };
-    host.update(abandon).await
+    let slots = host.update(end).await?;
+    if !slots.is_empty() {
+        warn!(%slots, from = incoming.from, "the source of a move is gone, so this shard takes over its complete copy");
+    }
+    Ok(())
 }
 
 #[cfg(test)]

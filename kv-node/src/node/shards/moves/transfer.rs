@@ -14,10 +14,10 @@ use kv_store::{
 };
 use tokio::sync::mpsc;
 
-use super::calls::{Answer, Attempt, Failure, Message, Request};
 use super::digest::{self, Depth};
-use super::host::{CALL_TIME_MAX, Changes, Host};
-use super::planted::{self, Mistake};
+use crate::node::shards::calls::{Answer, Attempt, Failure, Message, Request};
+use crate::node::shards::host::{CALL_TIME_MAX, Changes, Host};
+use crate::node::shards::planted::{self, Mistake};
 use crate::util::blocking::block;
 
 /// A key of at most this size is sent whole when it changes.

@@ -20,6 +20,7 @@
 mod again;
 mod plan;
 mod reads;
+mod shards;
 mod writes;
 
 use std::collections::VecDeque;
@@ -39,7 +40,8 @@ use super::fence::{self, Fence};
 use super::outbox::Reply;
 use super::waiting::{admit, is_pop, later, watch};
 use super::{HANGUP_TIME, order};
-use crate::command::{self, Read, SessionAction, Write, slots};
+use crate::command::common::CommonChange;
+use crate::command::{self, Read, SessionAction, Write};
 use crate::monitor::slow::Kind;
 use crate::node::Node;
 use crate::node::client::Client;
@@ -130,6 +132,10 @@ pub(super) struct Batch<'a> {
     has_written: bool,
     /// Whether the subscriptions have all messages from before the next request.
     has_messages: bool,
+    /// Present once it has waited for its node to check in: whether it has waited for a leader too.
+    check_in_wait: Option<bool>,
+    /// The change of users, functions or settings that the present request makes on all shards.
+    common_change: Option<Box<CommonChange>>,
 }
 
 impl<'a> Batch<'a> {
@@ -155,6 +161,8 @@ impl<'a> Batch<'a> {
             fence,
             has_written: false,
             has_messages: false,
+            check_in_wait: None,
+            common_change: None,
         }
     }
 
@@ -216,10 +224,14 @@ impl<'a> Batch<'a> {
         if let Some(wait) = self.wait.take() {
             self.end_wait(client, wait).await;
         }
+        client.awaits_check_in = client.node.shards.as_ref().is_some_and(|shards| !shards.has_checked_in());
         while let Some(&request) = self.requests.get(self.replies.len()).filter(|_| self.fence.closes_at.is_none()) {
             if client.has_confirmations && !command::is_confirmed_by_mail(client, request) {
                 // The session sends them first.
                 return Next::Wait;
+            }
+            if client.awaits_check_in {
+                Box::pin(self.await_check_in(client, request)).await;
             }
             if client.admission_pending && !command::is_for_anyone(request) && !admit(client).await {
                 self.finish(client, self.replies.len()).await;
@@ -236,6 +248,9 @@ impl<'a> Batch<'a> {
                 if client.is_removed() {
                     return Next::Close;
                 }
+            }
+            if let Some(change) = CommonChange::of(client, request) {
+                Box::pin(self.begin_common_change(client, change)).await;
             }
             if let Some(next) = self.handle(client, request).await {
                 return next;
@@ -269,9 +284,8 @@ impl<'a> Batch<'a> {
             }
             Planned::Session(action) => return Box::pin(self.serve_session(client, slot, action)).await,
         }
-        if slots::changes_common(&client.node, request) && client.transaction.is_none() {
-            self.finish(client, slot + 1).await;
-            Box::pin(slots::spread(&client.node, &mut self.replies[slot].frame)).await;
+        if self.common_change.is_some() {
+            Box::pin(self.end_common_change(client, slot)).await;
         }
         if let Some(before) = client.subscribed_before.take() {
             // What a transaction has subscribed to counts only if it is executed.
@@ -341,8 +355,8 @@ impl<'a> Batch<'a> {
             Some(refusal) => refusal,
             None => later(client, self.requests[slot], answer).await,
         };
-        if slots::changes_common(&client.node, self.requests[slot]) {
-            Box::pin(slots::spread(&client.node, &mut self.replies[slot].frame)).await;
+        if self.common_change.is_some() {
+            Box::pin(self.end_common_change(client, slot)).await;
         }
         if may_write {
             self.has_written = true;

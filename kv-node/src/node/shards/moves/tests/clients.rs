@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::node::Node;
 use super::world::{SHARDS_COUNT, World};
 use crate::node::ownership::SlotState;
-use crate::node::shards::moves::host::Host;
+use crate::node::shards::host::Host;
 
 /// With so many elements, a queue is sent as its edits.
 const LONG_QUEUE: u64 = 400;
@@ -86,6 +86,7 @@ fn route(world: &Arc<World>, key: &[u8]) -> Option<(Node, Index)> {
 
 fn serves(node: &Node, state: &ReadView, key: &[u8]) -> bool {
     state.owns(key)
+        && node.memory().gate.is_open()
         && (node as &dyn Host).live_in(state).is_ok_and(|own| own.state_of(slot_of(key)) == SlotState::Served)
 }
 

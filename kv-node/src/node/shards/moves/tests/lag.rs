@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::clients::{Answer, write};
 use super::world::{SHARDS_COUNT, World};
 use super::{key, number, settle, simulate};
-use crate::node::shards::moves::host::Host;
+use crate::node::shards::host::Host;
 use crate::node::shards::moves::orders;
 
 const TTL_MS: u64 = 6000;

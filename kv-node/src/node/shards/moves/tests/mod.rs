@@ -27,10 +27,10 @@ use tokio::time::{Instant, sleep};
 
 use self::node::{LATE_MS_MAX, Node};
 use self::world::{Counts, SHARDS_COUNT, World};
-use super::host::Host;
 use super::orders;
-use super::planted::{Mistake, PLANTED};
 use crate::node::ownership::Ownership;
+use crate::node::shards::host::Host;
+use crate::node::shards::planted::{Mistake, PLANTED};
 
 /// Unoptimized, a seed takes ten seconds or more. In this one, calls have mishaps.
 const DEFAULT_SEED: u64 = 5;
@@ -73,6 +73,9 @@ fn disorder(world: &Arc<World>) -> Option<String> {
         let Ok(own) = (&node as &dyn Host).live_in(&state) else {
             return Some(format!("shard {} has not confirmed its slots", node.shard));
         };
+        if !node.memory().gate.is_open() {
+            return Some(format!("a node of shard {} has not checked in", node.shard));
+        }
         if own.outgoing.is_some() || own.incoming.is_some() || !own.leftovers.is_empty() || !own.wanted.is_empty() {
             return Some(format!("unfinished: {own:?}"));
         }

@@ -15,12 +15,13 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::workload::{Counters, under_rules};
-use super::world::{SHARDS_COUNT, World};
+use super::world::{SHARDS_COUNT, Shard, World};
 use crate::node::options::ShardOptions;
-use crate::node::shards::moves::calls::{Failure, Message, Reply, Request};
-use crate::node::shards::moves::host::{Changes, Host};
-use crate::node::shards::moves::steward::Steward;
-use crate::node::shards::moves::target;
+use crate::node::ownership::Card;
+use crate::node::shards::answer::answer;
+use crate::node::shards::calls::{Answer, Failure, Greeting, Message, Reply, Request};
+use crate::node::shards::host::{CALL_TIME_MAX, Changes, Host, Memory, Route};
+use crate::node::shards::steward::Steward;
 
 /// A call arrives within this time, or never.
 pub(super) const LATE_MS_MAX: u64 = 3000;
@@ -34,6 +35,21 @@ pub(super) struct Node {
     pub(super) world: Arc<World>,
     pub(super) shard: u64,
     pub(super) process: Process,
+    pub(super) kept: Arc<Kept>,
+}
+
+/// What a process keeps beside its replica.
+pub(super) struct Kept {
+    options: ShardOptions,
+    memory: Memory,
+}
+
+impl Kept {
+    /// The address of a shard is its number.
+    pub(super) fn new(shard: u64) -> Kept {
+        let peers = (1..=SHARDS_COUNT).map(|shard| (shard, vec![shard.to_string()])).collect();
+        Kept { options: ShardOptions { shard, peers, is_listed: true }, memory: Memory::default() }
+    }
 }
 
 impl Node {
@@ -62,9 +78,8 @@ impl Node {
     }
 
     pub(super) async fn steward(&self) {
-        let peers = (1..=SHARDS_COUNT).map(|shard| (shard, Vec::new())).collect();
-        let (options, steward) = (ShardOptions { shard: self.shard, peers, is_listed: true }, Steward::default());
-        let mut running = pin!(steward.run(self, &options));
+        let steward = Steward::default();
+        let mut running = pin!(steward.run(self));
         let violation = poll_fn(|context| match running.as_mut().poll(context) {
             // The comparison repairs what the rounds have missed, which would hide their mistakes.
             Poll::Pending if steward.progress.lock().keys_repaired > 0 => {
@@ -97,19 +112,38 @@ impl World {
     }
 
     /// The callee goes on if the caller gives up.
-    async fn deliver(self: &Arc<World>, to: u64, request: Message<Request>) -> Reply {
-        let callee = self.leader(to).ok_or_else(|| Failure::interrupted("it has no leader"))?;
+    async fn deliver(self: &Arc<World>, caller: Option<Card>, to: u64, request: Message<Request>) -> Reply {
         let (sender, reply) = oneshot::channel();
+        let world = Arc::clone(self);
         self.spawn(async move {
-            callee.run(async { drop(sender.send(target::answer(&callee, request).await)) }).await;
+            let callee = if request.head == Request::Greet { world.nodes(to).pop() } else { world.leader(to) };
+            if let Some(callee) = callee {
+                callee.run(async { drop(sender.send(answer(&callee, caller.as_ref(), request).await)) }).await;
+            }
         });
-        reply.await.map_err(Failure::interrupted)?
+        reply.await.map_err(|_| Failure::interrupted("it has no leader"))?
     }
 }
 
 impl Host for Node {
+    fn options(&self) -> &ShardOptions {
+        &self.kept.options
+    }
+
+    fn memory(&self) -> &Memory {
+        &self.kept.memory
+    }
+
     fn cluster(&self) -> Option<String> {
-        Some(self.world.with(self.shard, |shard| shard.restores_count.to_string()))
+        Some(self.world.with(self.shard, |shard| shard.raft()))
+    }
+
+    fn store_level(&self) -> u16 {
+        self.with(|cluster, process| cluster.local(process, Store::level))
+    }
+
+    fn knows_leader(&self) -> bool {
+        self.hears_from(self.shard)
     }
 
     fn is_leader(&self) -> bool {
@@ -136,7 +170,7 @@ impl Host for Node {
             if self.with(|cluster, process| cluster.is_diverged(process)) {
                 return Err(Failure::interrupted("its state has diverged"));
             }
-            let has_level = self.with(|cluster, process| cluster.local(process, Store::level)) == Store::LEVEL_MAX;
+            let has_level = self.store_level() == Store::LEVEL_MAX;
             has_level.then(|| self.local()).ok_or_else(|| Failure::Busy("the feature level is too low".to_owned()))
         })
     }
@@ -169,14 +203,39 @@ impl Host for Node {
         })
     }
 
-    fn call(&self, shard: u64, request: Message<Request>, time_max: Duration) -> BoxFuture<'_, Reply> {
-        let world = &self.world;
-        let (node, cluster, copy) = (self.clone(), self.cluster(), request.clone());
+    fn check_users(&self, _: &[u8]) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn reported_addresses(&self, _: u64) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn hears_from(&self, shard: u64) -> bool {
+        self.world.with(shard, |Shard { cluster, .. }| cluster.processes().any(|process| cluster.is_leader(process)))
+    }
+
+    fn greet<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Option<Greeting>, Failure>> {
+        let shard = address.parse().expect("a number");
+        let reply = self.world.deliver((self as &dyn Host).card(), shard, Request::Greet.into());
+        Box::pin(async move {
+            match timeout(CALL_TIME_MAX, reply).await.map_err(Failure::interrupted)??.head {
+                Answer::Greeting(greeting) => Ok(Some(*greeting)),
+                _ => Err(Failure::malformed()),
+            }
+        })
+    }
+
+    /// No other cluster is ever at an address.
+    fn send<'a>(&'a self, route: Route<'a>, request: Message<Request>, time_max: Duration) -> BoxFuture<'a, Reply> {
+        let (world, shard) = (&self.world, route.shard);
+        let card = (self as &dyn Host).card();
+        let (node, cluster, late_card, copy) = (self.clone(), self.cluster(), card.clone(), request.clone());
         let late = async move {
             node.world.pause(LATE_MS_MAX).await;
             // The old nodes of a shard are long stopped when restored ones serve.
             if node.cluster() == cluster {
-                drop(node.world.deliver(shard, copy).await);
+                drop(node.world.deliver(late_card, shard, copy).await);
             }
         };
         let exchange = async move {
@@ -189,14 +248,10 @@ impl Host for Node {
                     return Err(Failure::interrupted("the request is late"));
                 }
             }
-            let reply = world.deliver(shard, Message::decode(request.encode())?).await;
+            let reply = world.deliver(card, shard, Message::decode(request.encode())?).await;
             world.pause(2).await;
             if world.has_mishap(&request.head) { Err(Failure::interrupted("the answer is lost")) } else { reply }
         };
         Box::pin(async move { timeout(time_max, exchange).await.map_err(Failure::interrupted)? })
-    }
-
-    fn inherit(&self, _: u64) -> BoxFuture<'_, Result<(), Failure>> {
-        Box::pin(async { Ok(()) })
     }
 }

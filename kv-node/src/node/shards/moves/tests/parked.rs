@@ -11,7 +11,7 @@ use super::world::World;
 use super::{calm_source, number, order_move, settle, simulate};
 use crate::node::clients::lease::AT_MOST_ONCE;
 use crate::node::ownership::Ownership;
-use crate::node::shards::moves::host::Host;
+use crate::node::shards::host::Host;
 
 async fn move_a_queue(world: &Arc<World>) {
     let (source, key) = calm_source(world).await;

@@ -3,7 +3,7 @@
 //! Each shard is a [`Cluster`] of kv-repl's simulator. The code of moves and the clients are tasks
 //! of a runtime whose clock is paused, and the clusters follow that clock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::node::Node;
+use super::node::{Kept, Node};
 use super::workload::Counters;
 use crate::node::ownership::{Outgoing, Ownership};
 
@@ -53,12 +53,13 @@ pub(super) struct Counts {
 
 pub(super) struct Shard {
     pub(super) cluster: Cluster<Counters>,
-    /// Stands for the id of the cluster.
+    number: u64,
     pub(super) restores_count: u64,
     /// Meanwhile its nodes serve neither clients nor other shards.
     pub(super) is_being_restored: bool,
     /// The processes whose steward was started.
     started: BTreeSet<Process>,
+    kept: BTreeMap<Process, Arc<Kept>>,
     /// The newest ownership that any node has applied, and its entry.
     pub(super) ownership: Ownership,
     rules: Arc<Mutex<Index>>,
@@ -70,7 +71,7 @@ impl World {
         let mut random = fastrand::Rng::with_seed(seed);
         // With drift, TTLs can be checked only roughly.
         let may_drift = seed % 4 == 3;
-        let shards = (0..SHARDS_COUNT).map(|_| Shard::new(&mut random, may_drift)).collect();
+        let shards = (1..=SHARDS_COUNT).map(|number| Shard::new(number, &mut random, may_drift)).collect();
         let mishaps = [0, 5, 20][seed as usize % 3];
         let state = State { random, shards, mishaps, counts: Counts::default(), violations: Vec::new() };
         Arc::new(World { started: Instant::now(), state: Mutex::new(state), tasks: Mutex::default() })
@@ -86,7 +87,7 @@ impl World {
             self.catch_up();
             for shard in 1..=SHARDS_COUNT {
                 for process in self.with(shard, Shard::take_new_processes) {
-                    let node = Node { world: Arc::clone(self), shard, process };
+                    let node = self.node(shard, process);
                     self.spawn(async move { node.run(node.steward()).await.unwrap_or_default() });
                 }
             }
@@ -133,7 +134,13 @@ impl World {
         let mut processes: Vec<Process> =
             self.with(shard, |shard| shard.cluster.processes().filter(|_| !shard.is_being_restored).collect());
         self.state.lock().random.shuffle(&mut processes);
-        processes.into_iter().map(|process| Node { world: Arc::clone(self), shard, process }).collect()
+        processes.into_iter().map(|process| self.node(shard, process)).collect()
+    }
+
+    fn node(self: &Arc<World>, number: u64, process: Process) -> Node {
+        let new = || Arc::new(Kept::new(number));
+        let kept = self.with(number, |shard| Arc::clone(shard.kept.entry(process).or_insert_with(new)));
+        Node { world: Arc::clone(self), shard: number, process, kept }
     }
 
     pub(super) fn any_shard(&self) -> u64 {
@@ -184,7 +191,7 @@ impl State {
 }
 
 impl Shard {
-    fn new(random: &mut fastrand::Rng, may_drift: bool) -> Shard {
+    fn new(number: u64, random: &mut fastrand::Rng, may_drift: bool) -> Shard {
         let seed = u64::from(random.u32(..));
         let mut settings = Settings::for_seed(seed);
         (settings.clients, settings.scrubs, settings.versions) = (1, random.u8(..4) == 0, true);
@@ -192,8 +199,13 @@ impl Shard {
         let rules = Arc::new(Mutex::new(Index::ZERO));
         let mut cluster = Cluster::new(Counters { rules: Arc::clone(&rules) }, seed, &settings);
         cluster.set_clocks(random.u64(0..3) * 400, may_drift);
-        let (restores_count, is_being_restored, started, ownership, served) = Default::default();
-        Shard { cluster, restores_count, is_being_restored, started, ownership, rules, served }
+        let (restores_count, is_being_restored, started, kept, ownership, served) = Default::default();
+        Shard { cluster, number, restores_count, is_being_restored, started, kept, ownership, rules, served }
+    }
+
+    /// The id of its Raft cluster.
+    pub(super) fn raft(&self) -> String {
+        format!("{}.{}", self.number, self.restores_count)
     }
 
     fn take_new_processes(&mut self) -> Vec<Process> {
@@ -210,7 +222,7 @@ impl Shard {
     /// Notes which slots it serves now.
     pub(super) fn note_served(&mut self) {
         let own = &self.ownership;
-        self.served = match own.is_confirmed_by(Some(&self.restores_count.to_string())) {
+        self.served = match own.is_confirmed_by(Some(&self.raft())) {
             true => own.paused().map_or_else(|| own.slots.clone(), |paused| &own.slots - paused),
             false => Slots::default(),
         };

@@ -1,4 +1,5 @@
-//! Which slots a shard owns, and which it is handing over or receiving.
+//! Which slots a shard owns, which it is handing over or receiving, and what it knows of the other
+//! shards: their [`Roster`], and their [`Claims`].
 //!
 //! This is a setting of the shard's store, and one of its rules. So each change is a
 //! compare-and-set, and no op takes effect that was checked against an earlier state.
@@ -6,12 +7,22 @@
 //! ```text
 //! setting := owned slots  "\n"  JSON of `Ownership`
 //! ```
+//!
+//! Release 0.1.3 drops the fields that it does not know. They stay empty, and are left out, until
+//! all shards have the store level that has brought them.
+
+mod claims;
+mod roster;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_store::{Op, ReadView, SLOTS_COUNT, SLOTS_SETTING, Slots};
 use serde::{Deserialize, Serialize};
+
+pub(crate) use self::claims::{CONTESTED, Claims};
+pub(crate) use self::roster::{Card, Roster, Seat, Stage};
 
 /// For this long, released slots are shown with their target even if that has not reported them.
 const RELEASED_SHOWN_MS: u64 = 10_000;
@@ -24,8 +35,8 @@ pub(crate) struct Ownership {
     /// The Raft cluster that has made sure that no other shard owns these slots. A restored one has
     /// another id, and must do so again.
     pub(crate) confirmed_by: Option<String>,
-    /// Rises whenever `slots` change, above that of the shard that they came from. So of two states
-    /// with the same slot, the later one has the higher epoch.
+    /// Rises whenever `slots` change, above that of the shard that they came from. It orders the
+    /// reports of shards, and backups without `claims`.
     pub(crate) epoch: u64,
     #[serde(with = "as_text")]
     pub(crate) slots: Slots,
@@ -43,6 +54,36 @@ pub(crate) struct Ownership {
     pub(crate) released: Vec<Released>,
     /// Why the last move was rolled back, or wanted slots were not taken.
     pub(crate) failure: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) roster: Option<Roster>,
+    /// The latest claims that it knows. It holds those to its own `slots`.
+    #[serde(default, skip_serializing_if = "Claims::is_empty")]
+    pub(crate) claims: Claims,
+    /// Slots that it has stopped serving. It keeps their keys for the operator.
+    #[serde(default, with = "as_text", skip_serializing_if = "Slots::is_empty")]
+    pub(crate) withheld: Slots,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) waiting: Option<Waiting>,
+    /// What live shards of the original have told a restored shard before it could serve.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<Warning>,
+}
+
+/// What an empty shard has found in place of a seat.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Waiting {
+    /// The ids of the clusters that answer at its `--shard-peers`.
+    pub(crate) clusters: Vec<String>,
+    /// Whether another Raft cluster holds the seat of its number.
+    pub(crate) is_lost: bool,
+}
+
+/// Slots that a live cluster serves.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Warning {
+    pub(crate) cluster: String,
+    #[serde(with = "as_text")]
+    pub(crate) slots: Slots,
 }
 
 /// A move, at its source.
@@ -55,6 +96,9 @@ pub(crate) struct Outgoing {
     /// 0 between attempts.
     pub(crate) attempt: u64,
     pub(crate) phase: Phase,
+    /// Whether the target had sealed its copy when the slots were released.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_sealed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +120,9 @@ pub(crate) struct Incoming {
     pub(crate) attempt: u64,
     #[serde(with = "as_text")]
     pub(crate) slots: Slots,
+    /// Present while the copy is complete: the claim that the target has if the slots are released.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) seal: Option<Claims>,
 }
 
 /// Where clients find slots until their new owner has reported them.
@@ -121,6 +168,60 @@ impl Ownership {
 
     pub(crate) fn is_confirmed_by(&self, cluster: Option<&str>) -> bool {
         cluster.is_some() && self.confirmed_by.as_deref() == cluster
+    }
+
+    /// Whether it has the data of a shard that has served, in this Raft cluster or an earlier one.
+    pub(crate) fn has_served(&self) -> bool {
+        self.confirmed_by.is_some() && self.waiting.is_none()
+    }
+
+    /// Its stage in the Raft cluster with this id.
+    pub(crate) fn stage(&self, raft: &str) -> Stage {
+        let seat = self.roster.as_ref().and_then(|roster| roster.seats.get(&self.shard));
+        let has_seat = seat.is_some_and(|seat| seat.is_held_by(raft));
+        match (self.is_confirmed_by(Some(raft)), &self.waiting, seat) {
+            (false, ..) if has_seat => Stage::Joining,
+            (false, ..) if self.has_served() => Stage::Restored,
+            (false, ..) => Stage::New,
+            (true, Some(Waiting { is_lost: true, .. }), _) => Stage::Lost,
+            (true, Some(_), _) => Stage::NotAdded,
+            (true, None, None) => Stage::Unidentified,
+            (true, None, Some(_)) if has_seat => Stage::Member,
+            (true, None, Some(seat)) if seat.holder.as_deref() == Some(raft) => Stage::Removed,
+            (true, None, Some(_)) => Stage::Replaced,
+        }
+    }
+
+    /// The stage of an ownership that is known to be confirmed.
+    pub(crate) fn confirmed_stage(&self) -> Stage {
+        self.stage(self.confirmed_by.as_deref().unwrap_or_default())
+    }
+
+    pub(crate) fn seat(&self, shard: u64) -> Option<&Seat> {
+        self.roster.as_ref()?.seats.get(&shard)
+    }
+
+    /// The other shards that hold a seat, in ascending order.
+    pub(crate) fn other_holders(&self) -> Vec<u64> {
+        let seats = self.roster.iter().flat_map(|roster| &roster.seats);
+        seats.filter(|(shard, seat)| **shard != self.shard && seat.is_held()).map(|(shard, _)| *shard).collect()
+    }
+
+    /// Whether it has no slots, and none are on their way to it.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.claim().is_empty() && self.wanted.is_empty() && self.incoming.is_none() && self.withheld.is_empty()
+    }
+
+    /// The slots of another shard of which it has a complete copy.
+    pub(crate) fn sealed(&self) -> Slots {
+        let sealed = self.incoming.as_ref().filter(|incoming| incoming.seal.is_some());
+        sealed.map(|incoming| incoming.slots.clone()).unwrap_or_default()
+    }
+
+    /// Whether it keeps epochs for its slots. A shard may get some just before it hears of the
+    /// roster.
+    pub(crate) fn has_epochs(&self) -> bool {
+        self.roster.is_some() || !self.claims.is_empty()
     }
 
     pub(crate) fn state_of(&self, slot: u16) -> SlotState {
@@ -171,9 +272,74 @@ impl Ownership {
         }
     }
 
-    /// Takes slots from a state with this epoch.
-    pub(crate) fn gain(&mut self, slots: &Slots, epoch: u64) {
-        (self.slots, self.epoch) = (&self.slots | slots, self.epoch.max(epoch) + 1);
+    /// Ends what the Raft cluster of its backup had begun, and gives up all slots. It deletes the
+    /// keys of the `yielded` ones.
+    pub(crate) fn begin_again(&mut self, yielded: &Slots) {
+        self.abandon_incoming();
+        self.leftovers = &self.leftovers | yielded;
+        self.slots = Slots::default();
+        self.wanted = Slots::default();
+        self.outgoing = None;
+        self.released = Vec::new();
+        self.waiting = None;
+    }
+
+    /// Takes slots from a state with this epoch, under a claim. It withholds those to which it
+    /// knows a later one.
+    pub(crate) fn gain(&mut self, slots: &Slots, epoch: u64, claim: &Claims) {
+        self.slots = &self.slots | slots;
+        self.withheld = &self.withheld - slots;
+        self.epoch = self.epoch.max(epoch) + 1;
+        if self.has_epochs() || !claim.is_empty() {
+            let claim = claim.present(slots, self.shard);
+            let beaten = claim.beaten_by(&self.claims);
+            self.withhold(&beaten);
+            self.claims = self.claims.merged(&claim.only(&(slots - &beaten)));
+        }
+    }
+
+    /// Takes slots that no shard has, under a claim that is later than all that it knows.
+    pub(crate) fn gain_unowned(&mut self, slots: &Slots, epoch: u64) {
+        let claim = if self.has_epochs() { self.claims.next(slots, self.shard) } else { Claims::default() };
+        self.gain(slots, epoch, &claim);
+    }
+
+    /// Notes the claims that another shard knows, and stops serving the slots in which they beat
+    /// its own.
+    pub(crate) fn hear_claims(&mut self, claims: &Claims) {
+        let own = self.claims.present(&self.slots, self.shard);
+        self.withhold(&own.beaten_by(claims));
+        self.claims = self.claims.merged(&own).merged(claims);
+    }
+
+    /// Notes the seats that another shard knows. A member that has lost its own stops serving.
+    pub(crate) fn hear_seats(&mut self, raft: &str, seats: &BTreeMap<u64, Seat>) {
+        let Some(roster) = &mut self.roster else { return };
+        // The next holder of a seat counts its attempts by another clock.
+        for shard in roster.merge(seats).into_iter().filter(|shard| *shard != self.shard) {
+            self.attempts.remove(&shard);
+        }
+        if matches!(self.stage(raft), Stage::Removed | Stage::Replaced) {
+            self.withhold(&self.slots.clone());
+            self.withheld = &self.withheld | &self.claim();
+            self.outgoing = None;
+            self.wanted = Slots::default();
+            self.abandon_incoming();
+        }
+    }
+
+    /// Stops serving those of these slots that it owns, and keeps their keys.
+    pub(crate) fn withhold(&mut self, slots: &Slots) {
+        let stopped = &self.slots & slots;
+        if stopped.is_empty() {
+            return;
+        }
+        self.slots = &self.slots - &stopped;
+        self.withheld = &self.withheld | &stopped;
+        self.epoch += 1;
+        if self.outgoing.take_if(|outgoing| !(&outgoing.slots & &stopped).is_empty()).is_some() {
+            self.failure = Some(format!("the shard has stopped serving the slots {stopped}"));
+        }
     }
 }
 
@@ -181,17 +347,17 @@ impl Ownership {
 #[derive(Default)]
 pub(crate) struct OwnershipCache {
     text: Option<Bytes>,
-    parsed: Option<Ownership>,
+    parsed: Option<Arc<Ownership>>,
 }
 
 impl OwnershipCache {
     /// The same as [`Ownership::of`].
-    pub(crate) fn of(&mut self, state: &ReadView) -> Option<&Ownership> {
+    pub(crate) fn of(&mut self, state: &ReadView) -> Option<Arc<Ownership>> {
         let text = state.setting(SLOTS_SETTING);
         if self.text.as_ref() != text {
-            (self.text, self.parsed) = (text.cloned(), Ownership::of(state));
+            (self.text, self.parsed) = (text.cloned(), Ownership::of(state).map(Arc::new));
         }
-        self.parsed.as_ref()
+        self.parsed.clone()
     }
 }
 
@@ -241,7 +407,8 @@ mod tests {
     fn it_is_stored_as_text() {
         let mut ownership = Ownership::founding(2, vec![1, 2]);
         let (slots, phase) = ("9000".parse().expect("valid"), Phase::Released { not_before_ms: 5 });
-        ownership.outgoing = Some(Outgoing { to: 1, slots, bytes_per_second: None, attempt: 7, phase });
+        ownership.outgoing =
+            Some(Outgoing { to: 1, slots, bytes_per_second: None, attempt: 7, phase, is_sealed: false });
         let mut store = kv_store::Store::new([7; 32]);
         store.set_level(kv_store::Store::LEVEL_MAX);
         store.apply(kv_store::Index::new(1), 0, &ownership.to_op());
@@ -254,5 +421,20 @@ mod tests {
         assert_eq!(store.setting(SLOTS_SETTING), Some(&Bytes::from(text)));
         assert_eq!(Ownership::of(&store), Some(ownership));
         assert!(store.owns(b"a") && !store.owns(b"b"));
+    }
+
+    /// Golden bytes of the fields of store level 6.
+    #[test]
+    fn a_roster_and_claims_are_stored_with_it() {
+        let fields = concat!(
+            r#"{"shard":1,"founders":[1],"confirmed_by":"r","epoch":2,"slots":"0-8","outgoing":null,"incoming":"#,
+            r#"{"from":2,"attempt":3,"slots":"10","seal":[[10,10,2,1]]},"attempts":{},"leftovers":"","wanted":"","#,
+            r#""released":[],"failure":null,"roster":{"id":"c","origins":["o"],"seats":{"1":{"generation":1,"#,
+            r#""is_removed":false,"holder":"r","revision":0,"addresses":["a:1"]}}},"claims":[[0,8,0,1],[9,10,1,2]],"#,
+            r#""withheld":"9"}"#
+        );
+        let ownership: Ownership = serde_json::from_str(fields).expect("valid");
+        assert_eq!(serde_json::to_string(&ownership).expect("valid"), fields);
+        assert_eq!([ownership.stage("r"), ownership.stage("other")], [Stage::Member, Stage::Restored]);
     }
 }

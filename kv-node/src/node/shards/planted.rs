@@ -1,5 +1,5 @@
-//! Mistakes that the simulation switches on one by one, to show that it finds them. In other builds
-//! this code does nothing.
+//! Mistakes that the simulations switch on one by one, to show that they find them. In other
+//! builds this code does nothing.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mistake {
@@ -15,6 +15,20 @@ pub(super) enum Mistake {
     LateWritesAccepted,
     /// The source's leader does not compare its frozen state with the majority's.
     UnconfirmedStateReleased,
+    /// A shard believes whoever answers at an address, and whoever calls it.
+    AddressTakenForIdentity,
+    /// An empty shard takes the seat of its number, and its first slots.
+    EmptyShardServes,
+    /// A shard keeps serving a slot when it hears of a later claim.
+    LaterClaimIgnored,
+    /// A shard serves at its start without asking the others.
+    NoCheckIn,
+    /// A restored shard gets its seat although its predecessor answers.
+    PredecessorIgnored,
+    /// A restored shard dials the addresses in its backup.
+    CopyDialsOriginal,
+    /// A shard changes a setting without asking the others for their stamps.
+    StampedWithoutAsking,
 }
 
 #[cfg(test)]

@@ -5,17 +5,35 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
+use kv_store::Slots;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::node::ownership::{Incoming, Ownership};
+use crate::node::ownership::{Card, Claims, Incoming, Ownership, Roster, Seat, as_text};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
+    /// The first call on a connection. Any node answers it, to anybody: `Greeting`.
+    Greet,
     /// Answer: `Standing`.
     Describe,
+    /// Both shards note what the other knows. Answer: `Standing`, or `Seat` if one of them has lost
+    /// its seat.
+    Meet { roster: Roster, claims: Claims },
+    /// A restored shard asks for the seat of its number, or a removed one for its former seat.
+    /// Answer: `Done`.
+    Admit { addresses: Vec<String> },
+    /// Answer: `Done` if no node of the Raft cluster that holds this seat answers for a while.
+    Probe { shard: u64 },
+    /// Tells a copy that its original is live, and serves these slots. Answer: `Done`.
+    Warn {
+        /// The name by which the copy remembers the original.
+        ancestor: String,
+        #[serde(with = "as_text")]
+        slots: Slots,
+    },
     /// Prepares the target for an attempt. Answer: `Done`.
     Begin(Incoming),
     /// Answer: `Digests` without any. Its `clock_ms` includes how far the time may be behind.
@@ -26,9 +44,17 @@ pub(crate) enum Request {
     /// The item is the first key of a range. Answer: `Digests`, with the end of the range, which is
     /// empty at the end of all keys, and then each key and its digest.
     List { attempt: Attempt, at_ms: u64 },
+    /// The source has frozen the slots, and the copy is complete. Answer: `Done`.
+    Seal { attempt: Attempt, claim: Claims },
     /// The source has released the slots. Answer: `Standing`, which has them unless the target has
     /// lost its copy or passed them on.
-    Own { attempt: Attempt, epoch: u64, not_before_ms: u64 },
+    Own {
+        attempt: Attempt,
+        epoch: u64,
+        not_before_ms: u64,
+        #[serde(default)]
+        is_sealed: bool,
+    },
     /// The items are those of [`common`](crate::node::shards::common), or none if `digest` stands
     /// for them. Answer: `Done`, with the other side's items if they differ.
     Exchange { digest: Option<u64> },
@@ -45,13 +71,39 @@ pub(crate) struct Attempt {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Answer {
     Done,
+    Greeting(Box<Greeting>),
     Standing(Box<Standing>),
+    Seat {
+        shard: u64,
+        seat: Seat,
+    },
     /// They describe the keys at `at_ms`, which is at least the requested time and the target's
     /// replicated clock. `clock_ms` is the time that its next entry would have.
     Digests {
         at_ms: u64,
         clock_ms: u64,
     },
+}
+
+/// What a node tells a caller that it may not know. It is from the node's local state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    pub(crate) card: Card,
+    /// Absent unless the node's shard has a seat.
+    pub(crate) verdict: Option<Verdict>,
+}
+
+/// What a roster says about the number of a caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Verdict {
+    /// The caller holds the seat.
+    Yours {
+        generation: u64,
+    },
+    /// Another Raft cluster holds it.
+    Taken,
+    Free,
 }
 
 /// The current state of a shard.

@@ -11,15 +11,18 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::calls::Failure;
+use super::common;
 use super::host::{CALL_TIME_MAX, Host};
-use super::progress::Progress;
-use super::{claim, orders, source, target};
-use crate::node::options::ShardOptions;
-use crate::node::ownership::{Ownership, OwnershipCache, Phase};
+use super::membership::{check_in, confirm, gossip, joining};
+use super::moves::progress::Progress;
+use super::moves::{claim, orders, source, target};
+use crate::node::ownership::{Ownership, Phase, Stage};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// For each shard, a confirmation waits this long before it is tried again.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(20);
+/// The pause of a shard that waits for an operator.
+const WAITING_PAUSE: Duration = Duration::from_millis(200);
 /// How often a target asks whether its source goes on.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A shard logs why it waits only after this time, and again at this interval.
@@ -44,31 +47,33 @@ pub(crate) struct Steward {
 
 impl Steward {
     /// Returns only if the node must not run as this shard, and says why.
-    pub(crate) async fn run(&self, host: &dyn Host, options: &ShardOptions) -> String {
+    pub(crate) async fn run(&self, host: &dyn Host) -> String {
         tokio::select! {
             biased;
-            reason = self.lead(host, options) => reason,
+            reason = self.lead(host) => reason,
             never = tidy(host) => match never {},
+            never = check_in::run(host) => match never {},
+            never = gossip::run(host) => match never {},
+            never = common::run(host) => match never {},
         }
     }
 
-    async fn lead(&self, host: &dyn Host, options: &ShardOptions) -> String {
+    async fn lead(&self, host: &dyn Host) -> String {
+        let options = host.options();
         let (mut failures_count, mut logged_at) = (0, Instant::now());
-        let mut cache = OwnershipCache::default();
         loop {
-            let stored = cache.of(&host.local());
-            let result = match stored {
+            let result = match host.ownership() {
                 Some(own) if own.shard != options.shard => {
                     return format!(
                         "this node has the data of shard {}, but its --shard is {}",
                         own.shard, options.shard
                     );
                 }
-                None => match found(host, options).await {
+                None => match found(host).await {
                     Err(Failure::Refused(reason)) => return reason,
                     result => result,
                 },
-                Some(own) if host.is_leader() => self.step(host, own.clone(), options, &mut failures_count).await,
+                Some(own) if host.is_leader() => self.step(host, &own, &mut failures_count).await,
                 Some(_) => {
                     failures_count = 0;
                     Ok(())
@@ -82,26 +87,30 @@ impl Steward {
         }
     }
 
-    async fn step(
-        &self,
-        host: &dyn Host,
-        own: Ownership,
-        options: &ShardOptions,
-        failures: &mut u32,
-    ) -> Result<(), Failure> {
-        if !own.is_confirmed_by(host.cluster().as_deref()) {
-            let result = claim::confirm(host, own, &options.numbers()).await;
-            if result.is_err() {
-                // Each try asks all shards, and all of them may be trying.
-                sleep(CONFIRM_PAUSE * options.peers.len() as u32).await;
+    async fn step(&self, host: &dyn Host, own: &Ownership, failures: &mut u32) -> Result<(), Failure> {
+        let stage = host.stage_of(own);
+        if !stage.is_live() {
+            let result = match stage {
+                Stage::Joining => confirm::confirm(host, own).await,
+                _ => joining::look_for_seat(host).await,
+            };
+            // Each try asks all shards, and all of them may be trying.
+            let pause = CONFIRM_PAUSE * host.options().peers.len() as u32;
+            if host.stage().is_outside() || matches!(result, Err(Failure::Refused(_))) {
+                sleep(pause.max(WAITING_PAUSE)).await;
+            } else if result.is_err() {
+                sleep(pause).await;
             }
             return result;
         }
+        if !host.memory().gate.is_open() {
+            return Ok(());
+        }
         let result = match own.outgoing.as_ref().map(|outgoing| outgoing.phase) {
             Some(Phase::Released { .. }) => {
-                source::finish(host, &own, (HANDOVER_TIME * (1 + *failures)).min(CALL_TIME_MAX)).await
+                source::finish(host, own, (HANDOVER_TIME * (1 + *failures)).min(CALL_TIME_MAX)).await
             }
-            _ if !own.wanted.is_empty() && own.paused().is_none() => claim::take_wanted(host, &own).await,
+            _ if !own.wanted.is_empty() && own.paused().is_none() => claim::take_wanted(host, own).await,
             Some(_) => self.try_move(host, *failures).await,
             None => Ok(()),
         };
@@ -134,7 +143,8 @@ impl Steward {
 }
 
 /// Stores the first ownership of a new shard. Every node tries this, and the first one wins.
-async fn found(host: &dyn Host, options: &ShardOptions) -> Result<(), Failure> {
+async fn found(host: &dyn Host) -> Result<(), Failure> {
+    let options = host.options();
     // Two clusters with one number would never hear of each other. The list names one.
     if !options.is_listed {
         return Err(Failure::Busy("--shard-peers has an address for this shard that is not in --peers".to_owned()));
@@ -153,16 +163,16 @@ async fn found(host: &dyn Host, options: &ShardOptions) -> Result<(), Failure> {
 
 /// Deletes the keys of slots that have left, or that will not arrive.
 async fn tidy(host: &dyn Host) -> Infallible {
-    let (mut checked_at, mut cache) = (Instant::now(), OwnershipCache::default());
+    let mut checked_at = Instant::now();
     loop {
         sleep(LOOK_INTERVAL).await;
-        let stored = if host.is_leader() { cache.of(&host.local()) } else { None };
+        let stored = if host.is_leader() { host.ownership() } else { None };
         let Some(own) = stored.filter(|own| own.is_confirmed_by(host.cluster().as_deref())) else { continue };
         let result = match &own.incoming {
-            _ if !own.leftovers.is_empty() => delete_leftovers(host, own).await,
-            Some(incoming) if checked_at.elapsed() >= CHECK_INTERVAL => {
+            _ if !own.leftovers.is_empty() => delete_leftovers(host, &own).await,
+            Some(_) if checked_at.elapsed() >= CHECK_INTERVAL => {
                 checked_at = Instant::now();
-                target::check_source(host, incoming).await
+                target::check_source(host, &own).await
             }
             _ => Ok(()),
         };

@@ -1,0 +1,203 @@
+//! An operator's mistakes and disasters, and the commands that mend them. The simulation of shards
+//! has many more combinations.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::Sharded;
+use super::moves::SLOT;
+use crate::cluster::{eventually, run_kv_node};
+
+impl Sharded {
+    fn data_of(&self, shard: usize) -> PathBuf {
+        self.dir.path().join(format!("{shard}-0"))
+    }
+
+    /// Kills a shard of one node, and moves its directory aside. Returns where that is now.
+    fn take_data(&mut self, shard: usize) -> PathBuf {
+        self.kill(shard, 0);
+        let aside = self.dir.path().join(format!("aside-{}", fastrand::u64(..)));
+        std::fs::rename(self.data_of(shard), &aside).expect("it is moved");
+        aside
+    }
+
+    fn put_back(&mut self, shard: usize, data: &Path) {
+        self.take_data(shard);
+        std::fs::rename(data, self.data_of(shard)).expect("it is moved");
+        self.run(shard, 0);
+    }
+
+    /// Waits until `shard status --check` fails with this text.
+    fn expect_fault(&self, through: usize, text: &str) {
+        eventually(text, || match self.try_command_at(through, "shard status --check") {
+            Err(report) if report.contains(text) => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    }
+
+    fn expect_order(&self) {
+        eventually("a passed check", || self.try_command("shard status --check"));
+    }
+}
+
+#[test]
+fn a_shard_that_comes_back_empty_serves_nothing_until_its_keys_return_or_are_given_up() {
+    let mut cluster = Sharded::start(&[1, 1]);
+    assert_eq!([cluster.ask(1, 0, "SET a kept"), cluster.ask(0, 0, "ACL SETUSER ada on nopass")], ["+OK"; 2]);
+    let data = cluster.take_data(1);
+    cluster.run(1, 0);
+    cluster.expect_fault(0, "shard 2 has come back empty");
+    for request in ["GET a", "SETNX a again", "DBSIZE", "SCAN 0"] {
+        assert!(cluster.ask(1, 0, request).starts_with("-CLUSTERDOWN"), "{request}");
+    }
+    assert!(cluster.ask(1, 0, "AUTH ada any").starts_with("-WRONGPASS"));
+    cluster.expect_soon(1, 0, "KV.STATUS", "shard_halted");
+    assert!(cluster.try_command("verify").is_err_and(|output| output.contains("has come back empty")));
+    assert!(cluster.try_command_at(1, "health").is_ok(), "a probe would restart it for ever");
+
+    cluster.put_back(1, &data);
+    cluster.expect_soon(1, 0, "GET a", "kept");
+    cluster.expect_order();
+
+    cluster.take_data(1);
+    cluster.run(1, 0);
+    cluster.expect_fault(0, "shard 2 has come back empty");
+    assert!(cluster.command("shard assign 8192-16383 --to 2").contains("its keys are given up"));
+    assert_eq!([cluster.ask(1, 0, "EXISTS a"), cluster.ask(1, 0, "AUTH ada any")], [":0", "+OK"]);
+    cluster.expect_order();
+}
+
+#[test]
+fn the_only_founder_comes_back_empty_and_hears_of_that_from_a_later_shard() {
+    let mut cluster = Sharded::prepare(&[1, 1]);
+    cluster.run_with(0, 0, &cluster.shard_options(0, 1));
+    cluster.run(1, 0);
+    cluster.expect_soon(0, 0, "SET b kept", "+OK");
+    cluster.add(1);
+    cluster.take_data(0);
+    cluster.run_with(0, 0, &cluster.shard_options(0, 1));
+    cluster.expect_fault(1, "shard 1 has come back empty");
+    assert!(cluster.ask(0, 0, "GET b").starts_with("-CLUSTERDOWN"));
+}
+
+#[test]
+fn a_shard_that_is_put_back_keeps_the_keys_of_moved_slots_and_serves_none() {
+    let mut cluster = Sharded::start(&[1, 1]);
+    assert_eq!(cluster.ask(0, 0, "SET b old"), "+OK");
+    cluster.stop(0, 0);
+    let copy = cluster.dir.path().join("copy");
+    assert!(Command::new("cp").arg("-a").args([&cluster.data_of(0), &copy]).status().expect("cp runs").success());
+    cluster.run(0, 0);
+    cluster.wait_until_complete();
+    cluster.command(&format!("shard move {SLOT} --to 2"));
+    assert_eq!(cluster.ask(1, 0, "SET b new"), "+OK");
+
+    cluster.put_back(0, &copy);
+    eventually("a redirect", || {
+        let reply = cluster.ask(0, 0, "GET b");
+        assert_ne!(reply, "old");
+        if reply.starts_with("-MOVED") { Ok(()) } else { Err(reply) }
+    });
+    cluster.expect_fault(1, "shard 1 keeps keys of the slots 3300, which another shard serves");
+    cluster.expect_soon(0, 0, "KV.STATUS", "slots_contested");
+    assert!(cluster.ask(0, 0, "FLUSHALL").contains("nothing was deleted"));
+    assert_eq!(cluster.ask(0, 0, "DBSIZE"), ":1");
+    cluster.command("shard discard 1");
+    cluster.expect_soon(0, 0, "DBSIZE", ":0");
+    cluster.expect_order();
+    cluster.wait_until_complete();
+}
+
+/// The third node of the test is the restored second shard, on another machine.
+#[test]
+fn a_restored_shard_waits_for_its_predecessor_which_then_serves_no_more() {
+    let mut cluster = Sharded::prepare(&[1, 1, 1]);
+    let options = [0, 1].map(|shard| cluster.shard_options(shard, 2));
+    (0..2).for_each(|shard| cluster.run_with(shard, 0, &options[shard]));
+    cluster.expect_soon(1, 0, "SET a saved", "+OK");
+    let [file, dir] = [cluster.dir.path().join("backup"), cluster.data_of(2)].map(|path| path.display().to_string());
+    cluster.try_command_at(1, &format!("backup --to {file}")).expect("a backup");
+    assert!(run_kv_node(&["restore", &file, "--dir", &dir]).status.success());
+    let [first, restored] = [0, 2].map(|shard| cluster.nodes[shard][0].peer_port);
+    cluster.run_with(
+        2,
+        0,
+        &["--shard=2".to_owned(), format!("--shard-peers=1=127.0.0.1:{first},2=127.0.0.1:{restored}")],
+    );
+    cluster.expect_in_log(2, 0, "still answers: stop its machines first");
+    assert!(cluster.ask(2, 0, "GET a").starts_with("-CLUSTERDOWN"));
+    assert_eq!(cluster.ask(1, 0, "SET a later"), "+OK");
+
+    cluster.kill(1, 0);
+    cluster.expect_soon(2, 0, "GET a", "saved");
+    cluster.run_with(1, 0, &options[1]);
+    eventually("its retirement", || {
+        assert_ne!(cluster.ask(1, 0, "GET a"), "later");
+        Some(cluster.status(1, 0)).filter(|status| status["stage"] == "replaced").ok_or("it does not know")
+    });
+    assert_eq!(cluster.ask(1, 0, "DBSIZE"), ":1");
+    cluster.expect_fault(1, "shard 2 was replaced");
+    cluster.expect_soon(0, 0, "GET a", &cluster.address(2, 0));
+}
+
+#[test]
+fn shards_that_are_restored_together_stop_serving_the_slots_of_a_live_original() {
+    let mut cluster = Sharded::prepare(&[1, 1]);
+    let alone = cluster.shard_options(0, 1);
+    cluster.run_with(0, 0, &alone);
+    cluster.run(1, 0);
+    cluster.expect_soon(0, 0, "SET b saved", "+OK");
+    let [file, dir] = [cluster.dir.path().join("backup"), cluster.data_of(0)].map(|path| path.display().to_string());
+    cluster.command(&format!("backup --to {file}"));
+    let original = cluster.status(0, 0)["ownership"]["roster"]["id"].clone();
+    cluster.add(1);
+    cluster.command(&format!("shard move {SLOT} --to 2"));
+
+    cluster.take_data(0);
+    assert!(run_kv_node(&["restore", &file, "--dir", &dir]).status.success());
+    cluster.run_with(0, 0, &alone);
+    cluster.expect_soon(0, 0, "SET c 1", "+OK");
+    cluster.expect_fault(0, "have claimed the slots 3300");
+    assert_eq!(cluster.status(0, 0)["ownership"]["roster"]["origins"][0], original);
+    assert!(cluster.ask(0, 0, "GET b").starts_with("-CLUSTERDOWN"));
+    assert!(cluster.try_command("shard discard 1").is_err());
+
+    cluster.kill(1, 0);
+    eventually("the assignment", || cluster.try_command(&format!("shard assign {SLOT} --to 1")));
+    assert_eq!(cluster.ask(0, 0, "GET b"), "saved");
+    cluster.expect_order();
+}
+
+#[test]
+fn a_dead_shard_stays_in_the_map_and_blocks_no_move_until_it_is_removed() {
+    let mut cluster = Sharded::start(&[1, 1, 1]);
+    assert_eq!([cluster.ask(0, 0, "SET b moved"), cluster.ask(2, 0, "SET a lost")], ["+OK"; 2]);
+    let removal = "shard remove 3 --give-up-keys";
+    assert!(cluster.try_command(removal).is_err_and(|refusal| refusal.contains("stop its machines first")));
+    assert!(cluster.ask(0, 0, "KV.SHARD FORGET 3").contains("still answers"));
+    cluster.kill(2, 0);
+    cluster.command(&format!("shard move {SLOT} --to 2"));
+
+    (0..2).for_each(|shard| cluster.kill(shard, 0));
+    cluster.run(0, 0);
+    cluster.expect_soon(0, 0, "KV.STATUS", "shard_isolated");
+    cluster.expect_soon(0, 0, "CLUSTER INFO", "cluster_slots_assigned:16384");
+    assert!(cluster.ask(0, 0, "GET a").ends_with(&cluster.address(2, 0)));
+    cluster.run(1, 0);
+    cluster.expect_soon(1, 0, "GET b", "moved");
+
+    // A shard with a mistyped address needs no flag.
+    assert!(
+        cluster
+            .ask(0, 0, &format!("KV.SHARD ADD 4 127.0.0.1:{}", cluster.nodes[2][0].peer_port))
+            .starts_with("-TRYAGAIN")
+    );
+    cluster.command("shard remove 4");
+    cluster.command(removal);
+    assert_eq!(cluster.command("shard status --check").matches(" 8192 ").count(), 2);
+
+    cluster.run(2, 0);
+    cluster.expect_in_log(2, 0, "this shard was removed from the cluster");
+    assert!(cluster.ask(2, 0, "GET a").starts_with('-'));
+    assert_eq!(cluster.ask(2, 0, "DBSIZE"), ":1");
+}
