@@ -301,6 +301,10 @@ impl<'a> Client<'a> {
         }
         let entrance = self.stage.entrance.lock().clone();
         let server = entrance.choose(self.owner(), &mut self.random)?;
+        if self.stage.avoided.lock().contains(&server) {
+            self.count_failure(server);
+            return None;
+        }
         Wire::open(server).inspect_err(|_| self.count_failure(server)).ok()
     }
 

@@ -60,6 +60,11 @@ impl Hosts {
         if self.network.is_ok() { Ipv4Addr::new(10, 0, 0, host as u8 + 1) } else { Ipv4Addr::LOCALHOST }
     }
 
+    /// The address at which the hosts reach the machine of the clients.
+    pub(crate) fn clients_ip(&self) -> Ipv4Addr {
+        if self.network.is_ok() { Ipv4Addr::new(10, 0, 0, 100) } else { Ipv4Addr::LOCALHOST }
+    }
+
     /// A command that runs a program in the network of a host.
     pub(crate) fn command(&self, host: usize, program: &Path) -> Command {
         if self.network.is_err() {

@@ -31,7 +31,7 @@ pub(crate) struct Options {
     /// The workloads, which all run together. By default, all that the system supports
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(crate) workloads: Vec<Kind>,
-    /// The kinds of faults. By default, all
+    /// The kinds of faults. By default, all but the mistakes of an operator
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(crate) faults: Vec<Fault>,
     /// Number of runs, each with a new cluster
@@ -76,10 +76,12 @@ impl Options {
         self.shards.is_some()
     }
 
-    /// The chosen faults, or all that a cluster with or without shards can have.
+    /// The chosen faults, or all that a cluster with or without shards can have, but no mistakes.
     pub(crate) fn chosen_faults(&self) -> Vec<Fault> {
         let mut faults = or_all(&self.faults);
-        faults.retain(|fault| !self.faults.is_empty() || self.is_sharded() || !fault.needs_shards());
+        if self.faults.is_empty() {
+            faults.retain(|fault| !fault.is_mistake() && (self.is_sharded() || !fault.needs_shards()));
+        }
         faults
     }
 }

@@ -10,6 +10,8 @@ use kv_store::{SLOTS_COUNT, slot_of};
 /// The slots that the operator moves back and forth. They are the lowest ones, because redis-cli
 /// can move only the lowest slots of a shard.
 pub(crate) const BUSY_SLOTS: Range<u16> = 0..48;
+/// A slot in which no workload has a key, so that a fault may give up its keys.
+pub(crate) const QUIET_SLOT: u16 = 100;
 /// Some busy slots, and the last slot of each of three shards, which a rebalance moves first.
 const USED_SLOTS: [u16; 15] = [0, 4, 8, 12, 16, 20, 24, 28, 32, 36, 40, 44, 5460, 10_921, 16_383];
 

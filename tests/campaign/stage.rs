@@ -23,6 +23,8 @@ pub(crate) struct Stage {
     /// How often the things have happened that the report counts, such as moves of slots.
     pub(crate) events: Mutex<BTreeMap<String, u64>>,
     pub(crate) entrance: Mutex<Entrance>,
+    /// The servers to which no client connects, because a fault will roll them back.
+    pub(crate) avoided: Mutex<Vec<SocketAddr>>,
     /// By how much clients may prolong their pauses, because the machine is overloaded.
     pub(crate) backoff_ms: AtomicU64,
     pub(crate) is_over: AtomicBool,
@@ -38,6 +40,7 @@ impl Stage {
             waiting_fault: Mutex::default(),
             events: Mutex::default(),
             entrance: Mutex::new(entrance),
+            avoided: Mutex::default(),
             backoff_ms: AtomicU64::new(0),
             is_over: AtomicBool::new(false),
         }

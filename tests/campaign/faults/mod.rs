@@ -4,10 +4,11 @@
 //! longer if it has not bitten yet. The next one comes as soon as all workloads make progress
 //! again, so it often meets a node that is still catching up.
 //!
-//! A new kind is a variant of [`Fault`], and a method in `nodes` or `shards` that makes and heals
-//! it. `aim` chooses its victims and its moment.
+//! A new kind is a variant of [`Fault`], and a method in `nodes`, `shards` or `mistakes` that
+//! makes and heals it. `aim` chooses its victims and its moment.
 
 mod aim;
+mod mistakes;
 mod nodes;
 mod shards;
 
@@ -66,11 +67,35 @@ pub(crate) enum Fault {
     Cancel,
     /// A shard is added and one is removed, each during another fault
     Shards,
+    /// Mistake: a shard starts with empty directories
+    Wipe,
+    /// Mistake: a shard gets its directories from before some moves
+    PutBack,
+    /// Mistake: a shard is recovered at new addresses, and its old nodes return
+    RestoreOne,
+    /// Mistake: all shards but one are recovered, and the old nodes of one return
+    RestoreSome,
+    /// Mistake: all shards are recovered at new addresses
+    RestoreAll,
+    /// Mistake: a backup is restored beside the running cluster
+    Copy,
+    /// Mistake: a shard of another cluster gets the address of one that is down
+    Address,
+    /// Mistake: a removed shard returns, before and after another gets its number
+    Number,
+    /// Mistake: a dead shard is removed by force, and returns
+    DeadShard,
 }
 
 impl Fault {
     pub(crate) fn needs_shards(self) -> bool {
-        matches!(self, Fault::Split | Fault::Interrupt | Fault::Cancel | Fault::Shards)
+        matches!(self, Fault::Split | Fault::Interrupt | Fault::Cancel | Fault::Shards) || self.is_mistake()
+    }
+
+    /// The mistakes of an operator take long, so a run makes them only if they are named.
+    pub(crate) fn is_mistake(self) -> bool {
+        let is_restore = matches!(self, Fault::RestoreOne | Fault::RestoreSome | Fault::RestoreAll | Fault::Copy);
+        is_restore || matches!(self, Fault::Wipe | Fault::PutBack | Fault::Address | Fault::Number | Fault::DeadShard)
     }
 
     /// How many hosts it needs besides those of the members.
@@ -92,9 +117,8 @@ impl Fault {
             Fault::Partition | Fault::Loss | Fault::Split => servers.hosts.filters.clone().err(),
             Fault::Clock => servers.hosts.clocks.clone().err(),
             Fault::Power | Fault::Disk => servers.hosts.disks.clone().err(),
-            Fault::Members | Fault::Cancel | Fault::Shards => {
-                servers.is_redis.then(|| "it is implemented only for kv-node".to_owned())
-            }
+            Fault::RestoreSome if servers.shards.len() < 3 => Some("it needs three shards".to_owned()),
+            _ => servers.is_redis.then(|| "it is implemented only for kv-node".to_owned()),
         }
     }
 }
@@ -116,6 +140,9 @@ impl<'a> Faults<'a, '_> {
     pub(crate) fn make_for(&mut self, duration: Duration) -> Result<(), String> {
         self.bites = self.kinds.iter().map(|fault| (name(fault), Bites::default())).collect();
         self.await_progress()?;
+        if self.kinds.iter().any(|fault| fault.is_mistake()) {
+            self.prepare_mistakes()?;
+        }
         if self.operator.is_some() {
             self.servers.await_that("the first move", |_| (self.stage.count_of(MOVES) > 0).then_some(()))?;
         }
@@ -163,6 +190,7 @@ impl<'a> Faults<'a, '_> {
     fn make(&mut self, fault: Fault) -> Result<(), String> {
         let Aim { leader, victim, victims, source, target } = self.aim(fault)?;
         self.stage.note(&format!("FAULT {} begins; the leader is {}", name(&fault), self.servers.address(leader)));
+        let shard = self.servers.shard_of(victim);
         let has_bitten = match fault {
             Fault::Kill => self.kill(&victims, leader)?,
             Fault::Stop => self.stop(&victims, leader)?,
@@ -177,6 +205,15 @@ impl<'a> Faults<'a, '_> {
             Fault::Interrupt => self.interrupt()?,
             Fault::Cancel => self.cancel()?,
             Fault::Shards => self.replace_shard()?,
+            Fault::Wipe => self.wipe(shard)?,
+            Fault::PutBack => self.put_back()?,
+            Fault::RestoreOne => self.restore(shard, 1)?,
+            Fault::RestoreSome => self.restore(shard, self.servers.shards.len() - 1)?,
+            Fault::RestoreAll => self.restore(shard, self.servers.shards.len())?,
+            Fault::Copy => self.copy(shard)?,
+            Fault::Address => self.reuse_address(victim)?,
+            Fault::Number => self.reuse_number(victim)?,
+            Fault::DeadShard => self.remove_dead_shard()?,
         };
         self.stage.note(&format!("FAULT {} ends; it has bitten: {has_bitten}", name(&fault)));
         let bites = self.bites.entry(name(&fault)).or_default();

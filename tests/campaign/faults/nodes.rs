@@ -109,14 +109,10 @@ impl Faults<'_, '_> {
 
     pub(super) fn replace(&mut self, victim: usize) -> Result<bool, String> {
         let shard = self.servers.shard_of(victim);
-        let new = self.servers.plan_server(shard);
-        self.servers.run(new);
-        self.note("replaces the first by the second of", &[victim, new]);
+        self.note("replaces", &[victim]);
+        let new = self.add_node_beside(victim)?;
         let stage = self.stage;
         let attempt = |result: Result<(), String>| result.inspect_err(|error| stage.note(error)).ok();
-        self.servers.await_that("a node is added", |servers| attempt(servers.add_member(new, victim)))?;
-        self.servers.shards.entry(shard).or_default().push(new);
-        *stage.entrance.lock() = self.servers.entrance();
         self.servers.await_that("a node is removed", |servers| attempt(servers.remove_member(victim, new)))?;
         self.servers.shards.entry(shard).or_default().retain(|host| *host != victim);
         // The removed node still has clients.
@@ -124,6 +120,20 @@ impl Faults<'_, '_> {
         *stage.entrance.lock() = self.servers.entrance();
         self.servers.kill(&[victim]);
         Ok(true)
+    }
+
+    /// Adds a node to the shard of a member, and returns its host.
+    pub(super) fn add_node_beside(&mut self, member: usize) -> Result<usize, String> {
+        let shard = self.servers.shard_of(member);
+        let new = self.servers.plan_server(shard);
+        self.servers.run(new);
+        self.note("adds", &[new]);
+        let stage = self.stage;
+        let attempt = |servers: &Servers| servers.add_member(new, member).inspect_err(|error| stage.note(error)).ok();
+        self.servers.await_that("a node is added", attempt)?;
+        self.servers.shards.entry(shard).or_default().push(new);
+        *stage.entrance.lock() = self.servers.entrance();
+        Ok(new)
     }
 
     fn perhaps_make_another(&mut self) -> Result<(), String> {

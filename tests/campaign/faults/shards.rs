@@ -23,7 +23,7 @@ const SECOND_FAULTS: [Fault; 8] = [
 ];
 
 impl<'a> Faults<'a, '_> {
-    fn operator(&self) -> &'a Operator<'a> {
+    pub(super) fn operator(&self) -> &'a Operator<'a> {
         self.operator.expect("a sharded cluster has one")
     }
 
@@ -89,6 +89,10 @@ impl<'a> Faults<'a, '_> {
     /// Makes another fault, and waits until the operator's orders have succeeded.
     fn disturb_orders(&mut self) -> Result<(), String> {
         self.make_one_of(&SECOND_FAULTS)?;
+        self.await_orders()
+    }
+
+    pub(super) fn await_orders(&mut self) -> Result<(), String> {
         let operator = self.operator();
         self.servers.await_ok(ORDERS_TIME_MAX, |_| {
             operator.open_order().map_or(Ok(()), |words| Err(format!("kv-node {words}")))

@@ -36,6 +36,15 @@ pub(crate) struct Move {
     pub(crate) is_in_handover: bool,
 }
 
+/// What the operator does while it has no orders.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Freedom {
+    Full,
+    /// It moves slots only between the shards of the layout.
+    NoRebalance,
+    OrdersOnly,
+}
+
 /// A move that the operator wants.
 struct Plan {
     /// The lowest slots of the source.
@@ -74,6 +83,7 @@ pub(crate) struct Operator<'a> {
     dir: PathBuf,
     /// The arguments of `kv-node`. The first order is repeated until it succeeds.
     orders: Mutex<VecDeque<String>>,
+    pub(crate) freedom: Mutex<Freedom>,
     /// Set it to have the running command killed. The operator clears it when it has done that.
     pub(crate) must_interrupt: AtomicBool,
 }
@@ -86,6 +96,7 @@ impl<'a> Operator<'a> {
             program: servers.program.clone(),
             dir: servers.dir.clone(),
             orders: Mutex::default(),
+            freedom: Mutex::new(Freedom::Full),
             must_interrupt: AtomicBool::new(false),
         }
     }
@@ -95,9 +106,11 @@ impl<'a> Operator<'a> {
         let must_end = || self.must_interrupt.swap(false, Relaxed) || self.stage.is_over.load(Relaxed);
         for number in (1..).take_while(|_| !self.stage.is_over.load(Relaxed)) {
             let order = self.orders.lock().front().cloned();
+            let freedom = *self.freedom.lock();
             let command = match &order {
                 Some(words) => Some(self.kv_node(words)),
-                None if number % REBALANCE_EVERY == 0 => self.tools.rebalance_command(self),
+                None if freedom == Freedom::OrdersOnly => None,
+                None if freedom == Freedom::Full && number % REBALANCE_EVERY == 0 => self.tools.rebalance_command(self),
                 None => self.plan(&mut random).and_then(|plan| self.tools.move_command(self, &plan)),
             };
             let Some(Ok(output)) = command.map(|command| self.execute(command, must_end)) else {

@@ -13,7 +13,7 @@ use crate::wire::{probe, probe_json};
 
 /// With small segments and early checkpoints, a few seconds of paced clients fill a disk, and leave
 /// a node so far behind that it needs a checkpoint.
-const NODE_SETTINGS: &str = "--protected-mode no --write-timeout-ms 1500 --threads 1 \
+pub(super) const NODE_SETTINGS: &str = "--protected-mode no --write-timeout-ms 1500 --threads 1 \
     --log-segment-bytes 65536 --checkpoint-log-bytes 262144";
 
 impl Servers<'_> {
@@ -52,7 +52,7 @@ impl Servers<'_> {
         hosts.iter().map(peer).collect::<Vec<_>>().join(",")
     }
 
-    fn archive(&self, shard: u64) -> PathBuf {
+    pub(super) fn archive(&self, shard: u64) -> PathBuf {
         self.dir.join(format!("archive{shard}"))
     }
 

@@ -1,7 +1,9 @@
 //! The processes of the system under test. Each shard has three servers, and an unsharded cluster
-//! is shard 1. What differs between the systems is in `kv` and `redis`.
+//! is shard 1. What differs between the systems is in `kv` and `redis`. `outsiders` has
+//! the nodes and directories that only the mistakes of an operator need.
 
 mod kv;
+pub(crate) mod outsiders;
 pub(crate) mod redis;
 
 use std::collections::BTreeMap;
@@ -97,11 +99,16 @@ impl<'a> Servers<'a> {
 
     /// Gives spare hosts to a shard with a new number, and returns that. It starts nothing.
     pub(crate) fn plan_shard(&mut self) -> u64 {
-        self.last_shard += 1;
+        let shard = self.new_shard_number();
         for _ in 0..SHARD_SIZE {
-            let host = self.plan_server(self.last_shard);
-            self.shards.entry(self.last_shard).or_default().push(host);
+            let host = self.plan_server(shard);
+            self.shards.entry(shard).or_default().push(host);
         }
+        shard
+    }
+
+    pub(crate) fn new_shard_number(&mut self) -> u64 {
+        self.last_shard += 1;
         self.last_shard
     }
 
