@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::process::Signal;
+
 use super::Sharded;
 use super::moves::SLOT;
 use crate::cluster::{eventually, run_kv_node};
@@ -175,6 +177,8 @@ fn a_dead_shard_stays_in_the_map_and_blocks_no_move_until_it_is_removed() {
     let removal = "shard remove 3 --give-up-keys";
     assert!(cluster.try_command(removal).is_err_and(|refusal| refusal.contains("stop its machines first")));
     assert!(cluster.ask(0, 0, "KV.SHARD FORGET 3").contains("still answers"));
+    (2..=3)
+        .for_each(|shard| cluster.expect_in_log(0, 0, &format!("stored the members of another shard shard={shard}")));
     cluster.kill(2, 0);
     cluster.command(&format!("shard move {SLOT} --to 2"));
 
@@ -200,4 +204,41 @@ fn a_dead_shard_stays_in_the_map_and_blocks_no_move_until_it_is_removed() {
     cluster.expect_in_log(2, 0, "this shard was removed from the cluster");
     assert!(cluster.ask(2, 0, "GET a").starts_with('-'));
     assert_eq!(cluster.ask(2, 0, "DBSIZE"), ":1");
+}
+
+#[test]
+fn a_restored_shard_waits_for_a_listed_one_that_its_backup_does_not_know() {
+    let mut cluster = Sharded::prepare(&[1, 1]);
+    cluster.run_with(0, 0, &cluster.shard_options(0, 1));
+    cluster.run(1, 0);
+    cluster.expect_soon(0, 0, "SET b saved", "+OK");
+    let [file, dir] = [cluster.dir.path().join("backup"), cluster.data_of(0)].map(|path| path.display().to_string());
+    cluster.command(&format!("backup --to {file}"));
+    cluster.add(1);
+    cluster.command(&format!("shard move {SLOT} --to 2"));
+    assert_eq!(cluster.ask(1, 0, "SET b later"), "+OK");
+
+    cluster.kill(1, 0);
+    cluster.take_data(0);
+    assert!(run_kv_node(&["restore", &file, "--dir", &dir]).status.success());
+    cluster.run(0, 0);
+    cluster.expect_in_log(0, 0, "shard 2 does not answer");
+    assert!(cluster.ask(0, 0, "GET b").starts_with("-CLUSTERDOWN"));
+    cluster.run(1, 0);
+    cluster.expect_soon(0, 0, "GET b", "-MOVED");
+    cluster.expect_soon(1, 0, "GET b", "later");
+    cluster.expect_order();
+}
+
+#[test]
+fn a_node_that_hangs_does_not_hide_its_shard_from_a_restored_one() {
+    let mut cluster = Sharded::start(&[3, 1]);
+    assert_eq!(cluster.ask(1, 0, "SET a saved"), "+OK");
+    let [file, dir] = [cluster.dir.path().join("backup"), cluster.data_of(1)].map(|path| path.display().to_string());
+    cluster.try_command_at(1, &format!("backup --to {file}")).expect("a backup");
+    cluster.take_data(1);
+    cluster.signal(0, 0, Signal::STOP);
+    assert!(run_kv_node(&["restore", &file, "--dir", &dir]).status.success());
+    cluster.run(1, 0);
+    cluster.expect_soon(1, 0, "GET a", "saved");
 }

@@ -45,6 +45,8 @@ pub(crate) struct Fleet<'a> {
     /// The stage of each shard that has answered from outside of the cluster, when it was last
     /// asked.
     pub(crate) outsiders: BTreeMap<u64, Stage>,
+    /// The shard of the first node, if another Raft cluster has its number now.
+    pub(crate) replaced: Option<u64>,
     /// What the answers have said about strangers.
     pub(crate) strangers: BTreeSet<String>,
 }
@@ -61,7 +63,8 @@ impl<'a> Fleet<'a> {
         let status = ask(address, access)?;
         let roster = status.ownership.as_ref().and_then(|own| own.roster.clone());
         let (addresses, registered, claims, outsiders, strangers) = Default::default();
-        let mut fleet = Fleet { access, addresses, registered, roster, claims, outsiders, strangers };
+        let replaced = (status.stage == Some(Stage::Replaced)).then_some(status.shard);
+        let mut fleet = Fleet { access, addresses, registered, roster, claims, outsiders, replaced, strangers };
         fleet.learn(&status, address);
         fleet.outsiders.extend(status.stage.filter(|stage| stage.is_outside()).map(|stage| (status.shard, stage)));
         fleet.registered = match status.ownership {

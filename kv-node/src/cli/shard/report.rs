@@ -26,6 +26,9 @@ pub(in crate::cli) struct Report {
     /// The id of the sharded cluster, once it has one.
     cluster: Option<String>,
     strangers: Vec<String>,
+    /// The shard that was asked first, if its successor is available.
+    #[serde(skip)]
+    replaced: Option<u64>,
 }
 
 /// Most fields are empty for a shard that is not available.
@@ -77,6 +80,7 @@ impl Report {
             overlapping,
             cluster: fleet.roster.as_ref().map(|roster| roster.id.clone()),
             strangers: fleet.strangers.iter().cloned().collect(),
+            replaced: fleet.replaced.filter(|shard| !fleet.outsiders.contains_key(shard)),
         }
     }
 
@@ -92,6 +96,9 @@ impl Report {
     /// it.
     pub(in crate::cli) fn faults(&self) -> Vec<String> {
         let mut faults: Vec<String> = self.shards.iter().filter_map(|shard| shard.fault(&self.unserved)).collect();
+        faults.extend(
+            self.replaced.zip(Stage::Replaced.advice()).map(|(shard, advice)| format!("shard {shard} {advice}")),
+        );
         if !self.overlapping.is_empty() {
             faults.push(format!("two shards serve the slots {}: they cannot reach each other", self.overlapping));
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use futures::{SinkExt, StreamExt};
 use kv_repl::Role;
 use kv_store::{Corruption, Index, Outcome, ReadView, Store};
@@ -31,6 +32,9 @@ const CHANGES_BYTES_MAX: usize = 256 << 20;
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(120);
 /// How often a caller looks whether the other shard has another leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// After this time without a connection, a caller tries the next address as well. A node that hangs
+/// must not hide the others.
+const HEAD_START: Duration = Duration::from_millis(100);
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -102,12 +106,19 @@ impl Shards {
         let idle = self.idle.0.lock().remove(&route.shard);
         let mut idle = idle.filter(is_usable);
         let mut addresses = route.addresses.iter();
+        let mut connecting = FuturesUnordered::new();
         let mut failure = Failure::interrupted("its address is unknown: list it in --shard-peers");
         loop {
             let connected = match idle.take() {
                 Some(line) => Ok(line),
-                None if let Some(address) = addresses.next() => self.connect(address).await,
-                None => return Err(failure),
+                None => {
+                    connecting.extend(addresses.next().map(|address| self.connect(address)));
+                    match timeout(HEAD_START, connecting.next()).await {
+                        Ok(Some(connected)) => connected,
+                        Ok(None) => return Err(failure),
+                        Err(_) => continue,
+                    }
+                }
             };
             let mut line = match connected {
                 Ok(line) if line.leads_to(route) => line,

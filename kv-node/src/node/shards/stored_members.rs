@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kv_store::{ReadView, Space};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-use tracing::debug;
+use tracing::{debug, info};
 
 use super::Shards;
 use super::common::items::writing_ops;
@@ -69,20 +69,29 @@ impl Shards {
             if !self.is_leader() || self.host().stage() != Stage::Member {
                 continue;
             }
-            let ops = writing_ops(&self.changed_members());
-            if !ops.is_empty()
-                && let Err(failure) = self.host().submit_while(&ops, |_, _| Ok(())).await
-            {
-                debug!(reason = %failure, "cannot store the members of other shards");
+            let changed = self.changed_members();
+            let shards: Vec<u64> = changed.keys().copied().collect();
+            let ops =
+                writing_ops(&changed.into_iter().map(|(shard, text)| (key_of(shard).into(), Some(text))).collect());
+            if ops.is_empty() {
+                continue;
+            }
+            match self.host().submit_while(&ops, |_, _| Ok(())).await {
+                Ok(_) => shards.iter().for_each(|shard| info!(shard, "stored the members of another shard")),
+                Err(failure) => debug!(reason = %failure, "cannot store the members of other shards"),
             }
         }
     }
 
-    fn changed_members(&self) -> BTreeMap<Bytes, Option<Bytes>> {
+    fn changed_members(&self) -> BTreeMap<u64, Bytes> {
         let state = self.local();
         let mut changed = BTreeMap::new();
-        for Shard { number, cluster, members, .. } in self.reports.all().into_iter().filter(|shard| shard.has_leader) {
+        for Shard { number, cluster, members, has_leader, .. } in self.reports.all() {
             let before = stored(&state, number).filter(|before| before.raft == cluster);
+            // A node without a leader may know outdated members, but those are better than none.
+            if !has_leader && before.is_some() {
+                continue;
+            }
             let mut now = Stored { raft: cluster, members };
             now.members.sort_by(|one, other| one.id.cmp(&other.id));
             for member in &mut now.members {
@@ -95,7 +104,7 @@ impl Shards {
             }
             if before.as_ref() != Some(&now) {
                 let text = serde_json::to_vec(&now).expect("it has no maps");
-                changed.insert(key_of(number).into(), Some(text.into()));
+                changed.insert(number, text.into());
             }
         }
         changed

@@ -53,7 +53,7 @@ pub(super) fn other_founders(own: &Ownership, shard: u64, founders: &[u64]) -> F
     ))
 }
 
-/// Founds a new cluster from backups, if every shard that they know is restored or empty.
+/// Founds a new cluster from backups, if every shard that they know or list is restored or empty.
 pub(super) async fn found_again(host: &dyn Host, own: &Ownership, me: &Card, answers: &Answers) -> Result<(), Failure> {
     let is_restored = |found: &&Found| found.card.stage == Stage::Restored && found.card.is_related_to(me);
     let restored: Vec<&Found> = answers.found.iter().filter(is_restored).collect();
@@ -64,14 +64,17 @@ pub(super) async fn found_again(host: &dyn Host, own: &Ownership, me: &Card, ans
             return Err(Failure::Refused(format!("two restored shards have the number {}: stop one", card.shard)));
         }
     }
-    for shard in former_shards(host, own, &standings) {
+    let former = former_shards(host, own, &standings);
+    for shard in former.iter().copied().chain(later_shards(host, own, &standings)) {
         if shard == own.shard || seats.contains_key(&shard) {
             continue;
         }
         let is_empty = |found: &&Found| matches!(found.card.stage, Stage::New | Stage::NotAdded | Stage::Lost);
         let empty = answers.of_shard(shard).find(is_empty).ok_or_else(|| missing(host, answers, shard))?;
         empty.describe(host).await?;
-        seats.insert(shard, Seat::first(NOT_RESTORED.to_owned(), Vec::new()));
+        if former.contains(&shard) {
+            seats.insert(shard, Seat::first(NOT_RESTORED.to_owned(), Vec::new()));
+        }
     }
     check_lowest(own, restored.iter().map(|found| found.card.shard))?;
     sleep(WARNING_TIME).await;
@@ -88,6 +91,16 @@ fn former_shards(host: &dyn Host, own: &Ownership, others: &[Standing]) -> BTree
     let backups = || others.iter().map(|other| &other.ownership).chain([own]);
     all.retain(|shard| backups().filter_map(|backup| backup.seat(*shard)).max().is_none_or(Seat::is_held));
     all
+}
+
+/// The shards in `--shard-peers` that no backup knows. They may have been added since, and be live.
+fn later_shards(host: &dyn Host, own: &Ownership, others: &[Standing]) -> Vec<u64> {
+    let backups = || others.iter().map(|other| &other.ownership).chain([own]);
+    let is_known = |shard: u64| {
+        backups().any(|backup| backup.seat(shard).is_some_and(|seat| !seat.is_reserved()))
+            || directory::entry(&host.local(), shard).is_some()
+    };
+    host.options().numbers().into_iter().filter(|shard| !is_known(*shard)).collect()
 }
 
 /// Gives an id to a cluster of release 0.1.3, if all its shards are upgraded.

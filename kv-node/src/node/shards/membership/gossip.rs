@@ -206,8 +206,13 @@ async fn hear(host: &dyn Host, heard: &[Heard<'_>]) -> Result<(), Failure> {
                         continue;
                     }
                     own.hear_seats(&raft, &roster.seats);
-                    if own.stage(&raft) == Stage::Member && !planted::is(Mistake::LaterClaimIgnored) {
-                        own.hear_claims(claims.unwrap_or(&Claims::default()));
+                    let claims = claims.cloned().unwrap_or_default();
+                    match own.stage(&raft) {
+                        Stage::Member if planted::is(Mistake::LaterClaimIgnored) => {
+                            own.claims = own.claims.merged(&claims)
+                        }
+                        Stage::Member => own.hear_claims(&claims),
+                        _ => {}
                     }
                 }
             }

@@ -41,8 +41,7 @@ impl Answers {
             return self.found.push(Found { addresses: vec![address.to_owned()], card, verdict });
         };
         known.addresses.push(address.to_owned());
-        // A node that is loading or lagging shows an earlier stage.
-        if known.card.stage == Stage::Starting || verdict.is_some() && !known.card.stage.is_live() {
+        if progress(&card, verdict) > progress(&known.card, known.verdict) {
             (known.card, known.verdict) = (card, verdict);
         }
     }
@@ -50,6 +49,15 @@ impl Answers {
     pub(super) fn of_shard(&self, shard: u64) -> impl Iterator<Item = &Found> {
         self.found.iter().filter(move |found| found.card.shard == shard)
     }
+}
+
+/// Orders the greetings of one shard's nodes. One that is loading or lagging shows less.
+fn progress(card: &Card, verdict: Option<Verdict>) -> impl Ord + use<> {
+    let given_generation = match verdict {
+        Some(Verdict::Yours { generation }) => generation,
+        _ => 0,
+    };
+    (given_generation, verdict.is_some(), card.stage.is_live(), card.stage != Stage::Starting, card.store_level)
 }
 
 impl Found {

@@ -13,6 +13,7 @@ use super::gossip::{look_at, stranger, tell_all};
 use super::greeting::{Found, greet};
 use super::joining::ADMISSION_TIME_MAX;
 use crate::node::ownership::{Card, Ownership, Roster, Seat, Stage};
+use crate::node::replication::levels::Feature;
 use crate::node::shards::calls::{Answer, Failure, Reply, Request};
 use crate::node::shards::directory::{self, registered};
 use crate::node::shards::host::{Host, starting, unconfirmed};
@@ -76,7 +77,13 @@ async fn ask_to_return(host: &dyn Host, own: &Ownership, addresses: &[String]) -
 /// Gives a reserved seat to a shard that waits for it at one of its addresses. Returns whether this
 /// is such a shard.
 pub(super) async fn seat_added(host: &dyn Host, roster: &Roster, Found { addresses, card, .. }: &Found) -> bool {
-    let is_waiting = card.stage.is_outside() && card.lineage().any(|id| *id == roster.id);
+    let is_waiting = match card.stage {
+        // It was added while the cluster got its id, so the roster has missed it.
+        Stage::Unidentified => {
+            Feature::ShardRoster.exists_at(card.store_level) && host.card().is_some_and(|me| card.is_related_to(&me))
+        }
+        stage => stage.is_outside() && card.lineage().any(|id| *id == roster.id),
+    };
     let Some(seat) = roster.seats.get(&card.shard).filter(|seat| is_waiting && is_reserved_for(seat, addresses)) else {
         return false;
     };
@@ -157,7 +164,8 @@ pub(crate) async fn replace_lost(host: &dyn Host, shard: u64) -> Result<bool, Fa
 pub(in crate::node::shards) async fn answer_admission(host: &dyn Host, caller: &Card, addresses: Vec<String>) -> Reply {
     let own = host.current_ownership().await?;
     let me = host.card().filter(|me| me.generation.is_some()).ok_or_else(unconfirmed)?;
-    if !caller.is_related_to(&me) || caller.shard == me.shard {
+    let is_related = caller.is_related_to(&me) || planted::is(Mistake::EmptyShardServes);
+    if !is_related || caller.shard == me.shard {
         return Err(stranger(host, Some(caller)));
     }
     let shard = caller.shard;

@@ -87,7 +87,9 @@ fn no_mistake_of_an_operator_gives_a_slot_two_owners() {
 }
 
 #[test]
+#[expect(clippy::print_stdout, reason = "prints the report")]
 fn the_simulation_finds_planted_mistakes() {
+    let mut missed = Vec::new();
     for (mistake, blunder, symptom) in [
         (Mistake::AddressTakenForIdentity, Blunder::ReuseAddress, "of another cluster has answered"),
         (Mistake::EmptyShardServes, Blunder::Wipe, "is absent"),
@@ -99,10 +101,14 @@ fn the_simulation_finds_planted_mistakes() {
     ] {
         PLANTED.set(Some(mistake));
         let mut other_failure = String::new();
-        let is_found = |seed| {
-            other_failure = simulate(seed, &[blunder]).err().unwrap_or_default();
+        let is_found = |seed: &u64| {
+            other_failure = simulate(*seed, &[blunder]).err().unwrap_or_default();
             other_failure.contains(symptom)
         };
-        assert!((0..20).any(is_found), "{mistake:?} was not found\n{other_failure}");
+        match (0..20).find(is_found) {
+            Some(seed) => println!("{mistake:?} is found with seed {seed}"),
+            None => missed.push(format!("{mistake:?} was not found\n{other_failure}")),
+        }
     }
+    assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
