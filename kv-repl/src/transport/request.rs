@@ -82,22 +82,42 @@ pub(super) async fn answer<S>(stream: &mut S, takes_all: bool, has: impl FnOnce(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let answering = async {
-        let mut request = [0; REQUEST_BYTES];
-        stream.read_exact(&mut request).await?;
-        let Some([version, group @ ..]) = request.strip_prefix(MAGIC) else {
-            return Err(io::Error::other("it does not name a group"));
-        };
-        let group = u64::from_le_bytes(group.try_into().expect("eight bytes"));
-        let (answer, result) = match *version {
-            ONE_GROUP if has(group) => (CONNECTED, Ok(Some(group))),
-            ONE_GROUP => (NO_GROUP, Err(format!("group {group} is not on this node"))),
-            ALL_GROUPS if takes_all => (CONNECTED, Ok(None)),
-            _ => (OTHER_VERSION, Err(format!("its request has version {version}"))),
-        };
-        stream.write_u8(answer).await?;
-        stream.flush().await?;
-        result.map_err(io::Error::other)
+    timeout(REQUEST_TIMEOUT, async {
+        let request = read(stream).await?;
+        answer_to(&request, stream, takes_all, has).await
+    })
+    .await?
+}
+
+/// Reads as many bytes as a request has.
+pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<[u8; REQUEST_BYTES]> {
+    let mut request = [0; REQUEST_BYTES];
+    stream.read_exact(&mut request).await?;
+    Ok(request)
+}
+
+pub(super) fn names_group(request: &[u8]) -> bool {
+    request.starts_with(MAGIC)
+}
+
+/// The same as [`answer`] for a request that was read already.
+pub(super) async fn answer_to(
+    request: &[u8; REQUEST_BYTES],
+    stream: &mut (impl AsyncWrite + Unpin),
+    takes_all: bool,
+    has: impl FnOnce(u64) -> bool,
+) -> io::Result<Option<u64>> {
+    let Some([version, group @ ..]) = request.strip_prefix(MAGIC) else {
+        return Err(io::Error::other("it does not name a group"));
     };
-    timeout(REQUEST_TIMEOUT, answering).await?
+    let group = u64::from_le_bytes(group.try_into().expect("eight bytes"));
+    let (answer, result) = match *version {
+        ONE_GROUP if has(group) => (CONNECTED, Ok(Some(group))),
+        ONE_GROUP => (NO_GROUP, Err(format!("group {group} is not on this node"))),
+        ALL_GROUPS if takes_all => (CONNECTED, Ok(None)),
+        _ => (OTHER_VERSION, Err(format!("its request has version {version}"))),
+    };
+    stream.write_u8(answer).await?;
+    stream.flush().await?;
+    result.map_err(io::Error::other)
 }
