@@ -24,7 +24,8 @@ pub(super) enum Depth {
     Outline = 1,
 }
 
-/// The digest of a key, if its expiry times were later by `shift_ms`. Empty if it is absent.
+/// The digest of a key, if its expiry and delivery times were later by `shift_ms`.
+/// Empty if it is absent.
 pub(super) fn of(stored: Option<StoredValueRef<'_>>, depth: Depth, shift_ms: i64) -> Bytes {
     let Some(stored) = stored else { return Bytes::new() };
     let mut sum = Sum { total: 0, shift_ms, count_max: if depth == Depth::Whole { usize::MAX } else { 1 } };
@@ -122,7 +123,12 @@ impl Sum {
             for consumer in stream.consumers(name).take(self.count_max) {
                 self.add(&[], [name, consumer.name]);
                 for one in stream.pending_of(name, consumer.name, IDS).take(self.count_max) {
-                    let numbers = [one.id.ms, one.id.sequence, one.delivered_ms, one.deliveries_count];
+                    let numbers = [
+                        one.id.ms,
+                        one.id.sequence,
+                        one.delivered_ms.saturating_add_signed(self.shift_ms),
+                        one.deliveries_count,
+                    ];
                     self.add(&numbers, [name, consumer.name]);
                 }
             }

@@ -35,6 +35,9 @@ const FROZEN_CALL_TIME_MAX: Duration = Duration::from_millis(250);
 const PARKED_LONG: Duration = Duration::from_millis(250);
 /// After this time, the move is rolled back: only the node of an at-most-once pop knows its fate.
 const PARKED_TIME_MAX: Duration = Duration::from_secs(60);
+/// A switch that takes longer says why, and is rolled back after the second time.
+const DELAY_SHOWN_AFTER: Duration = Duration::from_secs(1);
+const SWITCH_TIME_MAX: Duration = Duration::from_secs(300);
 
 pub(super) struct Source<'a> {
     host: &'a dyn Host,
@@ -168,7 +171,11 @@ impl Source<'_> {
                 first_try = Instant::now();
                 continue;
             }
-            if !are_equal || took > QUICK_ROUND * patience || !self.confirms_within(QUICK_ROUND * patience).await? {
+            if !are_equal || took > QUICK_ROUND * patience {
+                self.note_delay(first_try, "the slots change faster than the target takes the changes")?;
+                continue;
+            } else if !self.confirms_within(QUICK_ROUND * patience).await? {
+                self.note_delay(first_try, "the followers of the source lag")?;
                 continue;
             }
             transfer.check_clock().await?;
@@ -179,12 +186,20 @@ impl Source<'_> {
                 let time_max = FROZEN_CALL_TIME_MAX * patience;
                 let own = self.host.live_in(&self.host.local())?;
                 if tokio::try_join!(self.is_confirmed(time_max), self.seal(&own, time_max))? == (true, true) {
+                    self.progress.lock().obstacle = None;
                     return self.release(transfer.shift_ms, own.has_epochs()).await.map(|()| frozen_at);
                 }
             }
             self.set_phase(Phase::Copying).await?;
+            self.note_delay(first_try, "the hand-over would pause the requests for too long")?;
             sleep(10 * WAIT_PAUSE).await;
         }
+    }
+
+    /// Shows why the switch has not happened since this time, and gives up after too long.
+    fn note_delay(&self, since: Instant, reason: &str) -> Result<(), Failure> {
+        self.progress.lock().obstacle = (since.elapsed() > DELAY_SHOWN_AFTER).then(|| reason.to_owned());
+        if since.elapsed() > SWITCH_TIME_MAX { Err(Failure::Refused(reason.to_owned())) } else { Ok(()) }
     }
 
     /// Returns whether the target has all that the frozen slots will ever have here.
@@ -246,7 +261,9 @@ impl Source<'_> {
             return Err(Failure::Refused("a node with an undelivered pop is down: start it, or remove it".to_owned()));
         }
         let is_stuck = seen.values().any(|since| since.elapsed() > PARKED_LONG);
-        self.progress.lock().obstacle = is_stuck.then(|| "a blocking pop has not reached its client yet".to_owned());
+        if is_stuck {
+            self.progress.lock().obstacle = Some("a blocking pop has not reached its client yet".to_owned());
+        }
         Ok(is_stuck)
     }
 

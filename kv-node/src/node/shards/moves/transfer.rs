@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::{
-    CollectionOp, Edit, Expiry, ExpirySource, HashOp, Mutation, Op, ReadView, Slots, Space, StoredValueRef, slot_of,
+    CollectionOp, Edit, Expiry, ExpirySource, GroupOp, HashOp, HashRef, Mutation, Op, ReadView, Slots, Space,
+    StoredValueRef, StreamOp, slot_of,
 };
 use tokio::sync::mpsc;
 
@@ -29,7 +30,7 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 const PAGE_KEYS_MAX: usize = if cfg!(test) { 3 } else { 4096 };
 /// Most memory of the changes that wait.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
-/// After so many rounds in a row with a difference in a key that was sent whole, it gives up.
+/// After so many rounds in a row with a difference in one key, it gives up.
 const DIFFERING_ROUNDS_MAX: u32 = 5;
 /// The target's clock may gain this much on the source's during a move.
 const DRIFT_MS_MAX: i64 = 50;
@@ -41,7 +42,7 @@ pub(super) struct Transfer<'a> {
     to: u64,
     attempt: Attempt,
     slots: &'a Slots,
-    /// How far the target's clock is ahead. Expiry times are later there by as much.
+    /// How far the target's clock is ahead. Expiry and delivery times are later there by as much.
     pub(super) shift_ms: i64,
     changes: Changes,
     /// The state that the target has after a round.
@@ -57,6 +58,8 @@ pub(super) struct Transfer<'a> {
     /// The keys of this round whose copy differs.
     differing: Vec<(Bytes, Depth)>,
     differing_rounds: u32,
+    /// How often in a row the edits of a large key have not led to an equal copy.
+    failed_edits: BTreeMap<Bytes, u32>,
     pub(super) call_time_max: Duration,
     pub(super) keys_copied: u64,
     pub(super) bytes_sent: u64,
@@ -100,6 +103,7 @@ impl<'a> Transfer<'a> {
             batch: Batch::default(),
             differing: Vec::new(),
             differing_rounds: 0,
+            failed_edits: BTreeMap::new(),
             call_time_max: WORK_TIME_MAX,
             keys_copied: 0,
             bytes_sent: 0,
@@ -168,7 +172,7 @@ impl<'a> Transfer<'a> {
             let stored = state.get(&key);
             let depth = match edits.filter(|_| is_large(stored)) {
                 Some(edits) => {
-                    for edit in edits {
+                    for edit in with_renewed_fields(edits, stored) {
                         self.send(Mutation::Key { space: Space::ZERO, key: key.clone(), edit }).await?;
                     }
                     Depth::Outline
@@ -183,6 +187,10 @@ impl<'a> Transfer<'a> {
         self.differing_rounds = if whole.is_some() { self.differing_rounds + 1 } else { 0 };
         if let Some((key, _)) = whole.filter(|_| self.differing_rounds == DIFFERING_ROUNDS_MAX) {
             return Err(Failure::Refused(format!("the copy of the key {key:?} differs however often it is sent")));
+        }
+        if let Some((key, _)) = self.failed_edits.iter().find(|(_, count)| **count >= DIFFERING_ROUNDS_MAX) {
+            let advice = "give it a TTL that is longer than its copy takes";
+            return Err(Failure::Refused(format!("the key {key:?} keeps expiring at the target: {advice}")));
         }
         let are_equal = differing.is_empty();
         self.backlog.extend(differing.into_iter().map(|(key, _)| (key, None)));
@@ -296,8 +304,14 @@ impl<'a> Transfer<'a> {
         }
         self.bytes_sent += bytes as u64;
         for ((key, depth), theirs) in checked.into_iter().zip(digests) {
-            if digest::of(state.get(&key), depth, self.shift_ms) != theirs && !planted::is(Mistake::UncomparedCopyOwned)
-            {
+            let is_equal = digest::of(state.get(&key), depth, self.shift_ms) == theirs
+                || planted::is(Mistake::UncomparedCopyOwned);
+            match (depth, is_equal) {
+                (Depth::Outline, true) => drop(self.failed_edits.remove(&key)),
+                (Depth::Outline, false) => *self.failed_edits.entry(key.clone()).or_default() += 1,
+                (Depth::Whole, _) => {}
+            }
+            if !is_equal {
                 self.differing.push((key, depth));
             }
         }
@@ -325,6 +339,21 @@ impl<'a> Transfer<'a> {
     }
 }
 
+/// Adds the value of each field whose expiry time changes. The field may have expired at the target
+/// before the change arrives.
+fn with_renewed_fields(mut edits: Vec<Edit>, stored: Option<StoredValueRef<'_>>) -> Vec<Edit> {
+    let Ok(hash) = HashRef::of(stored) else { return edits };
+    let field_of = |edit: &Edit| if let Edit::FieldExpiry(field, ..) = edit { Some(field.clone()) } else { None };
+    let renewed: BTreeSet<Bytes> = edits.iter().filter_map(field_of).collect();
+    for field in renewed {
+        if let Some((value, at_ms)) = hash.get_with_expiry(&field) {
+            edits.push(Edit::Fields(vec![(field.clone(), Bytes::copy_from_slice(value))]));
+            edits.push(Edit::FieldExpiry(field, at_ms, ExpirySource::Fixed));
+        }
+    }
+    edits
+}
+
 fn is_large(stored: Option<StoredValueRef<'_>>) -> bool {
     stored.is_some_and(|stored| stored.size_bytes() > SMALL_BYTES_MAX)
 }
@@ -346,6 +375,19 @@ fn encode(mutation: &Mutation, shift_ms: i64, emit: &mut dyn FnMut(Bytes) -> boo
             Op::Put { deadline, .. }
             | Op::Collection { op: CollectionOp::Hash(HashOp::Expire { deadline, .. }), .. } => {
                 shift(deadline);
+            }
+            Op::Collection {
+                op:
+                    CollectionOp::Stream {
+                        op: StreamOp::Group { op: GroupOp::Restore { seen_ms, active_ms, pending, .. }, .. },
+                        ..
+                    },
+                ..
+            } => {
+                let delivered = pending.iter_mut().map(|(_, delivered_ms, _)| delivered_ms);
+                for at_ms in delivered.chain([seen_ms]).chain(active_ms) {
+                    *at_ms = at_ms.saturating_add_signed(shift_ms);
+                }
             }
             _ => {}
         }
