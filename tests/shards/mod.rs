@@ -1,13 +1,17 @@
 //! Sharded clusters of real processes.
 
+mod answers;
 mod bus;
 mod clients;
 mod commands;
 mod common;
 mod failures;
 mod founding;
+mod growth;
+mod leaving;
 mod mistakes;
 mod moves;
+mod obstacles;
 mod operations;
 mod requests;
 mod upgrade;

@@ -5,7 +5,7 @@
 mod corruption;
 mod extremes;
 mod files;
-mod full_disk;
+pub(crate) mod full_disk;
 mod full_disks;
 mod healing;
 mod loading;

@@ -18,6 +18,7 @@ use crate::node::Node;
 use crate::node::blocking::waiters::{QueuePosition, Wanted};
 use crate::node::client::Client;
 use crate::node::clients::connections::{Connection, UNBLOCKED, Unblocked};
+use crate::node::clients::transaction::UsedSlots;
 use crate::node::ownership::SlotState;
 use crate::node::pubsub::tracking::{Cache, OwnWrites};
 use crate::node::replication::errors::{WAIT_CUT_SHORT, read_error};
@@ -54,6 +55,8 @@ pub(super) struct Blocked {
     cache: Option<Arc<Cache>>,
     /// That of its keys, in a sharded cluster.
     slot: Option<u16>,
+    /// Whether its keys are in several slots of an undivided shard.
+    has_several_slots: bool,
 }
 
 /// Why a wait has ended.
@@ -71,8 +74,10 @@ impl Blocked {
         let database = client.database;
         let mut client = Client::in_name_of(client.login.clone(), Arc::clone(&client.rules), Arc::clone(&client.node));
         client.database = database;
-        let slot = client.node.shards.as_ref().and_then(|_| slots::slot_of_request(catalog().resolve(request)));
-        Blocked { until, request: copies(request), connection, client, cache, slot }
+        let used = client.node.shards.as_ref().map(|_| slots::slots_of_request(catalog().resolve(request)));
+        let slot = if let Some(UsedSlots::One(slot)) = used { Some(slot) } else { None };
+        let has_several_slots = used == Some(UsedSlots::Several);
+        Blocked { until, request: copies(request), connection, client, cache, slot, has_several_slots }
     }
 
     pub(super) fn node(&self) -> Arc<Node> {
@@ -166,8 +171,12 @@ impl Blocked {
             }
         };
         let moved = async {
-            let Some(slot) = self.slot else { return std::future::pending().await };
             let node = &self.client.node;
+            if self.has_several_slots {
+                node.access.rules.wait_for(|rules| !rules.is_undivided()).await;
+                return Frame::error(slots::CROSSSLOT);
+            }
+            let Some(slot) = self.slot else { return std::future::pending().await };
             let rules = node.access.rules.wait_for(|rules| slots::has_left(rules, slot)).await;
             slots::check_slot(node, &rules, slot).expect_err("it has left").into_frame()
         };
@@ -219,6 +228,9 @@ impl Blocked {
             while self.slot.is_some_and(|slot| self.client.rules.state_of(slot) != SlotState::Served) {
                 self.await_slot().await?;
                 self.check_permissions()?;
+            }
+            if self.has_several_slots && !self.client.rules.is_undivided() {
+                return Err(Frame::error(slots::CROSSSLOT));
             }
             let mut own = self.cache.as_ref().map(|cache| OwnWrites::begin(&node.pubsub, cache));
             let entries = own.as_mut().map(|own| &mut own.entries);

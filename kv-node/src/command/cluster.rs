@@ -162,7 +162,7 @@ const SUBCOMMANDS: &[Command] = &[
 
 /// Refuses `CLUSTER` on a node that passes for a standalone Redis.
 pub(super) fn check(node: &Node, command: &Spec) -> Result<(), CommandError> {
-    let is_standalone = node.options.hides_cluster && node.mode() == "standalone";
+    let is_standalone = node.options.hides_cluster && !node.has_cluster_clients();
     if is_standalone && command.group == Group::Cluster && command.name.starts_with("cluster|") {
         return Err(CommandError::other("ERR This instance has cluster support disabled"));
     }

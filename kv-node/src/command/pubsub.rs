@@ -160,7 +160,10 @@ pub(super) const COMMANDS: &[Command] = &[
                 name: "pubsub|numpat",
                 arity: 2,
                 summary: "Returns the number of distinct patterns that have subscribers.",
-                run: |client, _| Ok(Action::Reply(Frame::count(subscribed_names(client, Kind::Pattern).len()))),
+                run: |client, _| {
+                    let count = if reports_counts(client) { subscribed_names(client, Kind::Pattern).len() } else { 0 };
+                    Ok(Action::Reply(Frame::count(count)))
+                },
                 ..PUBSUB
             },
             Command {
@@ -388,7 +391,15 @@ fn channels(client: &Client, request: &[Bytes], kind: Kind) -> Result<Action, Co
     Ok(Action::Reply(Frame::Array(names.map(Frame::Bulk).collect())))
 }
 
+/// Cluster clients add up the counts of all nodes, or of all masters. So that both sums are right,
+/// only the leader of a shard reports those of its nodes.
+fn reports_counts(client: &Client) -> bool {
+    !client.node.is_divided() || client.node.backend.role() == kv_repl::Role::Leader
+}
+
 fn counts(client: &Client, request: &[Bytes], kind: Kind) -> Result<Action, CommandError> {
-    let count = |name: &Bytes| [Frame::Bulk(name.clone()), Frame::count(client.node.presence.count(&kind.topic(name)))];
+    let reports = reports_counts(client);
+    let count_of = |name: &Bytes| if reports { client.node.presence.count(&kind.topic(name)) } else { 0 };
+    let count = |name: &Bytes| [Frame::Bulk(name.clone()), Frame::count(count_of(name))];
     Ok(Action::Reply(Frame::Array(request[2..].iter().flat_map(count).collect())))
 }

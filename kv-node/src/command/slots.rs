@@ -2,10 +2,11 @@
 //! node's shard. The errors are those of Redis Cluster.
 //!
 //! The slots are among the rules that a request is checked against. If others are in force when its
-//! work is done, it is checked again.
+//! work is done, it is checked again. An [undivided](crate::node::shards::growth) shard refuses
+//! nothing.
 
 use bytes::Bytes;
-use kv_store::{Outcome, hash_tag, slot_of};
+use kv_store::{Outcome, Space, hash_tag, slot_of};
 
 use super::common;
 use crate::node::Node;
@@ -22,7 +23,9 @@ use crate::resp::{Frame, Protocol};
 use crate::spec::keys::KeyFlags;
 use crate::spec::{CommandError, Flags, Handling, Request, Spec};
 
-const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+const NEEDS_OPTION: &str = "CLUSTERDOWN this node belongs to a shard, but runs without --shard";
+const READERS_OF_MAP: [&str; 3] = ["cluster|slots", "cluster|shards", "cluster|nodes"];
+pub(super) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// The reply if a hand-over takes too long. The executor also has it for a job that meets one.
 pub(crate) const MOVING: &str = "TRYAGAIN the slot is being moved; nothing was written";
 /// The commands that read or delete all keys, and so would pass lost ones off as absent.
@@ -32,7 +35,9 @@ const OF_ALL_KEYS: [&str; 9] =
 /// Refuses a request that this node must not run. It does nothing in an unsharded cluster.
 pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> Result<(), CommandError> {
     if client.node.shards.is_none() {
-        return Ok(());
+        // The node is about to stop, or is replaying the log of an earlier time.
+        let is_refused = client.rules.is_divided() && uses_data(command);
+        return if is_refused { Err(CommandError::other(NEEDS_OPTION)) } else { Ok(()) };
     }
     if client.awaits_check_in && needs_check_in(client, command) {
         let refusal = CommandError::Other(errors::obstacle(&client.node.replication));
@@ -40,6 +45,13 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
             (client.transaction, client.watched) = Default::default();
         }
         return Err(refusal);
+    }
+    if client.rules.is_undivided() {
+        take_census(client, command, request);
+        return Ok(());
+    }
+    if client.database != Space::ZERO && uses_data(command) {
+        return Err(CommandError::other("ERR a sharded cluster has only database 0: use SELECT 0"));
     }
     if command.handling.contains(Handling::RUNS_QUEUED) {
         return check_transaction(client).inspect_err(|_| (client.transaction, client.watched) = Default::default());
@@ -63,7 +75,48 @@ pub(super) fn check(client: &mut Client, command: &Spec, request: &[Bytes]) -> R
     if let Some(open) = client.transaction.as_mut().filter(|_| !command.handling.contains(Handling::AT_ONCE)) {
         open.slots = open.slots.with(slot);
     }
-    if matches!(command.name, "sort" | "sort_ro") { check_patterns(&request[2..], slot) } else { Ok(()) }
+    if is_sort(command) { check_patterns(&request[2..], slot) } else { Ok(()) }
+}
+
+fn uses_data(command: &Spec) -> bool {
+    command.may_write() || command.flags.contains(Flags::READONLY)
+}
+
+/// Notes what would be refused if the shard were divided.
+fn take_census(client: &mut Client, command: &Spec, request: &[Bytes]) {
+    let Some(census) = client.node.shards.as_ref().map(|shards| &shards.census) else { return };
+    let used = match used_slots(command, request) {
+        UsedSlots::One(slot) if is_sort(command) && check_patterns(&request[2..], slot).is_err() => UsedSlots::Several,
+        used => used,
+    };
+    if client.in_script {
+        let before = client.script_slots;
+        client.script_slots = before.and(used);
+        if client.script_slots == UsedSlots::Several && before != UsedSlots::Several {
+            census.note_script();
+        }
+    }
+    // A client without an id repeats a request that was noted already.
+    let is_new = !client.in_transaction_or_script && client.id() != 0;
+    let used = match &mut client.transaction {
+        Some(open) if command.handling.contains(Handling::RUNS_QUEUED) => open.slots,
+        Some(open) if !command.handling.contains(Handling::AT_ONCE) => return open.slots = open.slots.and(used),
+        _ => used,
+    };
+    match used {
+        _ if !is_new => {}
+        UsedSlots::None if READERS_OF_MAP.contains(&command.name) => census.note_map_reader(&client.connection),
+        UsedSlots::None => {}
+        UsedSlots::One(_) => census.note_key_user(&client.connection),
+        UsedSlots::Several => {
+            census.note_key_user(&client.connection);
+            census.note_several_slots(command.name, &client.connection);
+        }
+    }
+}
+
+fn is_sort(command: &Spec) -> bool {
+    matches!(command.name, "sort" | "sort_ro")
 }
 
 /// Whether a request must not run before its node has checked in: it uses data, and not as a read
@@ -147,13 +200,19 @@ pub(super) fn check_slot(node: &Node, rules: &Rules, slot: u16) -> Result<(), Co
 
 /// The same for the keys that a job declares.
 pub(crate) fn check_work(node: &Node, rules: &Rules, work: &Work) -> Result<(), CommandError> {
-    if node.shards.is_none() {
+    if node.shards.is_none() || rules.is_undivided() {
         return Ok(());
     }
     let requests =
         work.items.iter().filter_map(|item| if let Item::Request(request) = item { Some(request) } else { None });
-    let mut slots = requests.filter_map(|request| slot_of_request(node.catalog.resolve(request)));
-    slots.try_for_each(|slot| check_slot(node, rules, slot))?;
+    for request in requests {
+        match slots_of_request(node.catalog.resolve(request)) {
+            UsedSlots::None => {}
+            UsedSlots::One(slot) => check_slot(node, rules, slot)?,
+            // It was checked before the shard was divided.
+            UsedSlots::Several => return Err(CommandError::other(CROSSSLOT)),
+        }
+    }
     work.watched.iter().try_for_each(|one| check_slot(node, rules, slot_of(&one.key)))
 }
 
@@ -186,7 +245,8 @@ pub(crate) fn unsettled(
             let queued = if let UsedSlots::One(slot) = transaction.slots { Some(slot) } else { None };
             queued.into_iter().chain(watched.iter().map(|one| slot_of(&one.key))).find_map(of_slot)
         }
-        _ => of_slot(slot_of_request(request)?),
+        _ if let UsedSlots::One(slot) = slots_of_request(request) => of_slot(slot),
+        _ => None,
     }
 }
 
@@ -224,10 +284,10 @@ pub(crate) fn is_moving(reply: &Frame) -> bool {
         && reply.to_bytes(Protocol::Resp2)[1..].trim_ascii_end() == MOVING.as_bytes()
 }
 
-/// The slot of a valid request, if it has exactly one.
-pub(super) fn slot_of_request(request: Request<'_>) -> Option<u16> {
-    let command = request.command.filter(|command| command.accepts(request.args.len()))?;
-    if let UsedSlots::One(slot) = used_slots(command, request.args) { Some(slot) } else { None }
+/// The slots of a valid request.
+pub(super) fn slots_of_request(request: Request<'_>) -> UsedSlots {
+    let command = request.command.filter(|command| command.accepts(request.args.len()));
+    command.map_or(UsedSlots::None, |command| used_slots(command, request.args))
 }
 
 /// The slots of the keys or shard channels of a request.

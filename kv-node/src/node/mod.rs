@@ -283,10 +283,25 @@ impl Node {
         self.options.advertised_address.as_ref().unwrap_or(&self.about.client_address)
     }
 
+    /// Whether this is a node of a shard that has to [refuse](shards::growth) some requests that an
+    /// unsharded cluster takes.
+    pub(crate) fn is_divided(&self) -> bool {
+        self.shards.as_ref().is_some_and(|shards| shards.needs_option() || self.access.rules.current().is_divided())
+    }
+
+    pub(crate) fn databases_count(&self) -> u32 {
+        if self.is_divided() { 1 } else { self.options.databases_count }
+    }
+
+    /// Whether it expects clients of a Redis Cluster.
+    pub(crate) fn has_cluster_clients(&self) -> bool {
+        self.shards.is_some() || self.options.follower_mode == FollowerMode::Redirect
+    }
+
     /// What clients are told in `HELLO` and `INFO`.
     pub(crate) fn mode(&self) -> &'static str {
         match self.options.follower_mode {
-            FollowerMode::Forward if self.shards.is_none() => "standalone",
+            FollowerMode::Forward if !self.is_divided() => "standalone",
             FollowerMode::Forward | FollowerMode::Redirect => "cluster",
         }
     }

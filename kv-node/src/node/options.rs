@@ -99,6 +99,8 @@ pub(crate) struct ShardOptions {
     pub(crate) peers: BTreeMap<u64, Vec<String>>,
     /// Whether all of those for this shard are nodes of this Raft cluster.
     pub(crate) is_listed: bool,
+    /// Whether the data directory is new, or marked as that of a divided shard.
+    pub(crate) starts_divided: bool,
 }
 
 impl ShardOptions {

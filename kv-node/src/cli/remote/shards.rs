@@ -14,7 +14,7 @@ use crate::node::status::shard::ShardStatus;
 use crate::resp::Frame;
 
 /// Longer than a node waits for a leader, or for other shards.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);
+pub(crate) const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);
 const STATUS_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long a shard may be busy, or without a leader.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -47,6 +47,8 @@ pub(crate) struct Fleet<'a> {
     pub(crate) outsiders: BTreeMap<u64, Stage>,
     /// The shard of the first node, if another Raft cluster has its number now.
     pub(crate) replaced: Option<u64>,
+    /// The shard that has answered as an undivided one.
+    pub(crate) undivided: Option<u64>,
     /// What the answers have said about strangers.
     pub(crate) strangers: BTreeSet<String>,
 }
@@ -64,7 +66,8 @@ impl<'a> Fleet<'a> {
         let roster = status.ownership.as_ref().and_then(|own| own.roster.clone());
         let (addresses, registered, claims, outsiders, strangers) = Default::default();
         let replaced = (status.stage == Some(Stage::Replaced)).then_some(status.shard);
-        let mut fleet = Fleet { access, addresses, registered, roster, claims, outsiders, replaced, strangers };
+        let mut fleet =
+            Fleet { access, addresses, registered, roster, claims, outsiders, replaced, undivided: None, strangers };
         fleet.learn(&status, address);
         fleet.outsiders.extend(status.stage.filter(|stage| stage.is_outside()).map(|stage| (status.shard, stage)));
         fleet.registered = match status.ownership {
@@ -83,6 +86,7 @@ impl<'a> Fleet<'a> {
     fn learn(&mut self, status: &ShardStatus, address: &str) {
         if let Some(own) = &status.ownership {
             self.claims = self.claims.merged(&own.claims);
+            self.undivided = self.undivided.or(own.is_undivided.then_some(own.shard));
         }
         self.strangers.extend(status.strangers.iter().cloned());
         for shard in &status.map {
@@ -126,6 +130,12 @@ impl<'a> Fleet<'a> {
             }
         }
         found
+    }
+
+    /// The address of each node of a shard, with its answer.
+    pub(crate) fn ask_each_node(&self, shard: u64) -> Vec<(String, Result<ShardStatus, ClientError>)> {
+        let addresses = self.addresses.get(&shard).into_iter().flatten();
+        addresses.map(|address| (address.clone(), ask(address, self.access))).collect()
     }
 
     /// Whether a shard has confirmed its slots, and is not one of another cluster at a reused

@@ -122,11 +122,13 @@ pub(super) fn run(args: &RestoreArgs) -> ExitCode {
 
 fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, RestoreError> {
     let (mut read, mut warning, mut kept, mut shard) = (None, None, Vec::new(), None);
+    let mut is_undivided = false;
     Replica::<Store>::restore_saved(dir, args.id, Some(BOOTSTRAP_MARK), |secret| {
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
         let (mut machine, (summary, findings)) = load(args, secret)?;
         let of_archive = machine.setting(SETTING).filter(|_| args.with_users).map(|users| users.to_vec());
         (kept, shard) = (settings::kept_of(&machine), Ownership::of(&machine).map(|ownership| ownership.shard));
+        is_undivided = Ownership::of(&machine).is_some_and(|ownership| ownership.is_undivided);
         if shard.is_some() {
             machine.set_level(Feature::Shards.level());
             machine.replace_settings(b"");
@@ -151,6 +153,7 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
         Ok(saved)
     })?;
     let (summary, findings) = read.expect("the state was read");
+    let shard = shard.filter(|_| !is_undivided);
     if shard.is_some() {
         let failed = |error: std::io::Error| RestoreError::Directory { path: dir.to_owned(), source: error.into() };
         std::fs::write(dir.join(MARKER), "").map_err(failed)?;

@@ -560,7 +560,7 @@ impl ServeArgs {
             lease_reads: self.lease_reads || self.short_lease_reads,
             has_strict_ping: self.strict_ping,
             advertised_address: Some(self.announced_address()),
-            databases_count: if shard.is_some() { 1 } else { self.databases },
+            databases_count: self.databases,
             shard,
             script_time_max: Duration::from_millis(self.script_timeout_ms),
             parks_pops,

@@ -11,16 +11,16 @@ use kv_repl::transport::Transport;
 use kv_repl::transport::shared::SharedPort;
 use kv_repl::{Replica, ReplicaConfig, StartError};
 use kv_store::Store;
-use tracing::warn;
 
 use super::parse_peer;
 use crate::node::Node;
 use crate::node::options::{SHARDS_COUNT_MAX, ShardOptions};
 use crate::node::shards::bus::Bus;
+use crate::node::shards::growth::await_division;
 
 /// On the peer port, the bus is this group. The Raft cluster has the number of its shard.
 const BUS_GROUP: u64 = 0;
-/// The empty file in the directory of a node that has had slots.
+/// The empty file in the directory of a node that must not start without `--shard`.
 pub(in crate::cli) const MARKER: &str = "sharded";
 
 /// The two options are given together, or neither.
@@ -66,7 +66,8 @@ pub(in crate::cli) fn options(
     }
     let listed = peers.get(&shard).ok_or_else(|| format!("--shard-peers does not list shard {shard}"))?;
     let is_listed = listed.iter().all(|listed| own.iter().any(|(_, address)| address == listed));
-    Ok(Some(ShardOptions { shard, peers, is_listed }))
+    let starts_divided = dir.join(MARKER).is_file() || !dir.join("log").exists();
+    Ok(Some(ShardOptions { shard, peers, is_listed, starts_divided }))
 }
 
 /// Starts the replica of a node. In a sharded cluster, it shares its transport with the bus.
@@ -77,32 +78,38 @@ pub(super) async fn start(
     transport: impl Transport,
 ) -> Result<(Replica<Store>, Duty), StartError> {
     let (Some(shards), Some(options)) = (node.shards.clone(), &node.options.shard) else {
-        return Ok((open(joins, config, transport).await?, std::future::pending().boxed()));
+        let node = Arc::clone(node);
+        let duty = async move { await_division(&node.replication, &node.access).await };
+        return Ok((open(joins, config, transport).await?, duty.boxed()));
     };
     let (port, marker, described) = (SharedPort::new(transport), config.dir.join(MARKER), Arc::clone(node));
-    let replica = open(joins, config, port.group(options.shard)).await?;
+    let weak = Arc::downgrade(&shards);
+    let is_undivided = move || weak.upgrade().is_some_and(|shards| !shards.needs_option());
+    let replica = open(joins, config, port.lenient_group(options.shard, is_undivided)).await?;
     let bus = Bus {
         transport: Arc::new(port.group(BUS_GROUP)),
         shards: Arc::clone(&shards),
         store: replica.clone().into(),
         describe: Box::new(move || described.whole_shard()),
     };
-    let access = Arc::clone(&node.access);
+    let marking = Arc::clone(&shards);
     let duty = async move {
         // Dropping the set ends them.
         let mut running = tokio::task::JoinSet::new();
         running.spawn(bus.run().map(|()| "the connections to other shards have ended".to_owned()));
         running.spawn(async move { shards.run().await });
-        running.spawn(async move {
-            access.rules.wait_for(|rules| rules.ownership.is_some()).await;
-            if let Err(error) = std::fs::write(&marker, "") {
-                warn!(%error, "cannot mark the data directory as that of a shard");
-            }
-            std::future::pending().await
-        });
+        running.spawn(async move { match marking.follow_division(|is_divided| mark(&marker, is_divided)).await {} });
         running.join_next().await.expect("it has tasks").unwrap_or_else(|error| error.to_string())
     };
     Ok((replica, duty.boxed()))
+}
+
+fn mark(marker: &Path, is_divided: bool) -> std::io::Result<()> {
+    match (is_divided, marker.try_exists()?) {
+        (true, false) => std::fs::write(marker, ""),
+        (false, true) => std::fs::remove_file(marker),
+        _ => Ok(()),
+    }
 }
 
 async fn open(joins: bool, config: ReplicaConfig, over: impl Transport) -> Result<Replica<Store>, StartError> {

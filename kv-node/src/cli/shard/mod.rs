@@ -3,6 +3,7 @@
 //! The plan is made here, and each of its moves is carried out by a shard. If this program ends,
 //! the running move is finished, and the same command goes on with the rest.
 
+mod growth;
 mod plan;
 mod repair;
 pub(super) mod report;
@@ -50,6 +51,10 @@ enum ShardCommand {
         #[command(flatten)]
         cluster: Cluster,
     },
+    /// Make an unsharded cluster shard 1, in place. Then restart its nodes one by one with --shard
+    Enable(Cluster),
+    /// Make the last shard unsharded again. Then restart its nodes one by one without --shard
+    Disable(Cluster),
     /// Add a shard that was started with a new --shard number. It has no slots until a rebalance
     Add {
         /// The shard's number, with each of its peer addresses
@@ -120,6 +125,9 @@ struct Moving {
     /// Copy keys at this rate at most, such as 20mb. Unlimited by default
     #[arg(long, value_name = "BYTES", value_parser = some_bytes)]
     bytes_per_second: Option<u64>,
+    /// Do not ask before the first move of a cluster that was unsharded
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     cluster: Cluster,
 }
@@ -129,6 +137,8 @@ type Owned = BTreeMap<u64, Slots>;
 pub(super) fn run(args: &ShardArgs) -> ExitCode {
     let result = match &args.command {
         ShardCommand::Status { json, check, cluster } => status(cluster, *json, *check),
+        ShardCommand::Enable(cluster) => growth::enable(cluster),
+        ShardCommand::Disable(cluster) => growth::disable(cluster),
         ShardCommand::Add { peers, cluster } => add(cluster, peers),
         ShardCommand::Remove { shard, give_up_keys: true, moving } => repair::give_up(moving, *shard),
         ShardCommand::Remove { shard, moving, .. } => remove(moving, *shard),
@@ -155,10 +165,16 @@ impl Cluster {
 }
 
 fn status(cluster: &Cluster, as_json: bool, checks: bool) -> Result<(), ShardError> {
-    let report = Report::of(&mut cluster.discover()?);
-    match as_json {
-        true => print_line(json!(report)),
-        false => report.lines().iter().for_each(print_line),
+    let mut fleet = cluster.discover()?;
+    let report = Report::of(&mut fleet);
+    let undivided = fleet.undivided.and_then(|shard| Some((shard, growth::obstacles(&mut fleet, shard)?)));
+    if as_json {
+        let mut all = json!(report);
+        all["undivided"] = json!(undivided.map(|(shard, obstacles)| json!({ "shard": shard, "obstacles": obstacles })));
+        print_line(all);
+    } else {
+        report.lines().iter().for_each(print_line);
+        undivided.iter().for_each(|(shard, obstacles)| growth::print_obstacles(*shard, obstacles));
     }
     check(!checks || report.is_well(), || "not all shards and slots are available".to_owned())
 }
@@ -291,6 +307,9 @@ impl Moving {
         print_line(format_args!("plan: {count} slots to move"));
         for Move { slots, from, to } in plan {
             print_line(format_args!("  {slots} from shard {from} to shard {to}"));
+        }
+        if let Some(shard) = fleet.undivided.filter(|_| !plan.is_empty()) {
+            growth::divide(self, fleet, shard)?;
         }
         for (number, one) in (1..).zip(plan).filter(|_| !self.dry_run) {
             let Progress { keys_copied, bytes_sent, paused_ms, .. } = self.move_slots(fleet, one)?;

@@ -207,7 +207,7 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     }
     let (source, policy) = (source.clone(), if options.is_empty() { Policy::Append } else { Policy::Replace });
     let name = Library::name_of(&source).map_err(CommandError::other)?;
-    let is_sharded = client.node.shards.is_some();
+    let is_sharded = client.node.is_divided();
     change(client, move |libraries, limits| {
         // A cluster client sends it to every shard, and the first one passes it on.
         if is_sharded && libraries.source(name.as_bytes()) == Some(&source) {
@@ -235,7 +235,7 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
             ));
         }
     };
-    let (payload, is_sharded) = (request[2].clone(), client.node.shards.is_some());
+    let (payload, is_sharded) = (request[2].clone(), client.node.is_divided());
     change(client, move |libraries, limits| {
         let sources = payload::decode(&payload)?;
         let added = Library::load_all(sources.iter().map(Vec::as_slice), limits).map_err(refusal)?;
@@ -254,7 +254,7 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
 }
 
 fn delete(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (name, is_sharded) = (request[2].clone(), client.node.shards.is_some());
+    let (name, is_sharded) = (request[2].clone(), client.node.is_divided());
     change(client, move |libraries, _| match is_sharded || libraries.has(&name) {
         true => Ok((libraries.remove(&HashSet::from([&name[..]]))?, Frame::OK)),
         false => Err(CommandError::other("ERR Library not found")),

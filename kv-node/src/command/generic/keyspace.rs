@@ -325,7 +325,7 @@ pub(crate) fn database(client: &Client, number: &[u8]) -> Result<Space, CommandE
 }
 
 fn check_database(client: &Client, number: i32) -> Result<Space, CommandError> {
-    let number = u32::try_from(number).ok().filter(|number| *number < client.node.options.databases_count);
+    let number = u32::try_from(number).ok().filter(|number| *number < client.node.databases_count());
     number.map(Space::new).ok_or(CommandError::other("ERR DB index is out of range"))
 }
 

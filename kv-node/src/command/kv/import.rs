@@ -172,7 +172,7 @@ fn permitted<'a>(client: &Client, encoded: &'a Bytes) -> Result<Op<'a>, CommandE
     let mut checked = Ok(());
     op.for_each_effect(&mut |effect| {
         let result = match effect {
-            Effect::Key(space, ..) if space.get() >= client.node.options.databases_count => {
+            Effect::Key(space, ..) if space.get() >= client.node.databases_count() => {
                 Err(CommandError::other("ERR DB index is out of range"))
             }
             Effect::Key(_, key, _)

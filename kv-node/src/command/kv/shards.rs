@@ -11,10 +11,10 @@ use crate::command::Action;
 use crate::command::table::{Command, help};
 use crate::node::client::Client;
 use crate::node::options::{SHARDS_COUNT_MAX, split_address};
-use crate::node::shards::Shards;
 use crate::node::shards::calls::Failure;
 use crate::node::shards::membership::seats;
 use crate::node::shards::moves::orders;
+use crate::node::shards::{Shards, growth};
 use crate::node::status::shard::ShardStatus;
 use crate::resp::Frame;
 use crate::spec::{Argument, CommandError, Handling};
@@ -114,6 +114,27 @@ const SUBCOMMANDS: &[Command] = &[
         },
         ..SHARD
     },
+    Command {
+        name: "kv.shard|enable",
+        summary: "Makes an unsharded cluster an undivided shard, whose nodes may run with --shard. Returns its number.",
+        run: |client, _| {
+            let replication = Arc::clone(&client.node.replication);
+            Action::wait(async move { growth::enable(&replication).await.map(Frame::count).map_err(error_of) })
+        },
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|divide",
+        summary: "Lets the slots of an undivided shard move. It then refuses requests with keys of several slots.",
+        run: |client, _| order(client, async |shards| shards.divide().await.map(|()| Frame::OK)),
+        ..SHARD
+    },
+    Command {
+        name: "kv.shard|disable",
+        summary: "Makes the last shard of a cluster undivided, so that its nodes may run without --shard.",
+        run: |client, _| order(client, async |shards| shards.disable().await.map(|()| Frame::OK)),
+        ..SHARD
+    },
     Command { name: "kv.shard|help", summary: "Returns this help text.", run: help, ..SHARD },
 ];
 
@@ -135,11 +156,15 @@ fn order<F: Future<Output = Result<Frame, Failure>> + Send + 'static>(
     Action::wait(async move {
         let reply = stored.await;
         shards.steward.news.notify_one();
-        reply.map_err(|failure| match failure {
-            Failure::Refused(_) => CommandError::other(format!("ERR {failure}")),
-            _ => CommandError::other(format!("TRYAGAIN {failure}")),
-        })
+        reply.map_err(error_of)
     })
+}
+
+fn error_of(failure: Failure) -> CommandError {
+    match failure {
+        Failure::Refused(reason) => CommandError::other(format!("ERR {reason}")),
+        _ => CommandError::other(format!("TRYAGAIN {failure}")),
+    }
 }
 
 fn status(client: &mut Client, _: &[Bytes]) -> Result<Action, CommandError> {

@@ -234,7 +234,11 @@ fn change(
                 Err(refusal) => return Ok(refusal),
             }
         }
-        Ok(change::change(&node.access, &login, &request, change).await)
+        let reply = change::change(&node.access, &login, &request, change).await;
+        if reply.error_code().is_none() {
+            node.access.earlier_users.forget(&request[2]);
+        }
+        Ok(reply)
     })
 }
 
@@ -249,12 +253,18 @@ fn set_user(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErr
     })?;
     let new_rules = rules.iter().filter_map(|rule| Some((shown(rule), feature_of(rule)?)));
     let new_rule = new_rules.min_by_key(|(_, feature)| Reverse(feature.level()));
-    change(client, request, new_rule, move |users| {
-        let user = users.entry(&name);
-        for rule in &rules {
+    let node = Arc::clone(&client.node);
+    let apply = move |user: &mut User| {
+        rules.iter().try_for_each(|rule| {
             user.apply(catalog(), rule).map_err(|error| {
                 CommandError::other(format!("ERR Error in ACL SETUSER modifier '{}': {error}", shown(rule)))
-            })?;
+            })
+        })
+    };
+    change(client, request, new_rule, move |users| {
+        let is_repeated = |now| node.access.earlier_users.is_result_of(&name, now, |user| apply(user).is_ok());
+        if !(node.has_cluster_clients() && users.get(&name).is_some_and(is_repeated)) {
+            apply(users.entry(&name))?;
         }
         Ok(Frame::OK)
     })

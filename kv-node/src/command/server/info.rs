@@ -324,7 +324,7 @@ fn latencies(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
 }
 
 fn cluster(text: &mut Vec<u8>, Facts { node, .. }: &Facts<'_>) {
-    field(text, "cluster_enabled", u8::from(node.mode() == "cluster"));
+    field(text, "cluster_enabled", u8::from(node.has_cluster_clients()));
 }
 
 fn raft(text: &mut Vec<u8>, facts: &Facts<'_>) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod change;
+mod earlier;
 pub(crate) mod login;
 pub(crate) mod login_checks;
 pub(crate) mod protection;
@@ -11,6 +12,7 @@ pub(crate) mod rules;
 use std::sync::Arc;
 
 use self::audit::FailedLogins;
+use self::earlier::EarlierUsers;
 use self::login_checks::LoginChecks;
 use self::protection::Protection;
 use self::rules::CurrentRules;
@@ -31,6 +33,7 @@ pub(crate) struct Access {
     passwords: Option<Passwords>,
     tls: Option<ClientTls>,
     pub(crate) rules: CurrentRules,
+    pub(crate) earlier_users: EarlierUsers,
     /// The entries of `ACL LOG`.
     pub(crate) refusals: Refusals,
     pub(crate) failed_logins: FailedLogins,
@@ -53,6 +56,7 @@ impl Access {
             passwords: options.passwords.clone(),
             tls: options.tls.clone(),
             rules: CurrentRules::default(),
+            earlier_users: EarlierUsers::default(),
             refusals: Refusals::default(),
             failed_logins: FailedLogins::default(),
             protection: Protection::default(),

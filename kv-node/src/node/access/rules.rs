@@ -52,6 +52,16 @@ impl Rules {
     pub(crate) fn state_of(&self, slot: u16) -> SlotState {
         self.ownership.as_ref().map_or(SlotState::Elsewhere, |ownership| ownership.state_of(slot))
     }
+
+    /// Whether this is a shard that takes every request that an unsharded cluster takes.
+    pub(crate) fn is_undivided(&self) -> bool {
+        self.ownership.as_ref().is_some_and(|ownership| ownership.is_undivided)
+    }
+
+    /// Whether this is a shard whose slots can move.
+    pub(crate) fn is_divided(&self) -> bool {
+        self.ownership.as_ref().is_some_and(|ownership| !ownership.is_undivided)
+    }
 }
 
 /// The newest rules that a node knows.
@@ -95,7 +105,9 @@ impl Access {
             if cluster.is_none() && Ownership::of(&view).is_some() {
                 return false;
             }
-            *known = Arc::new(self.read_rules(&view, cluster.as_deref()));
+            let newer = self.read_rules(&view, cluster.as_deref());
+            self.earlier_users.note_change(known, &newer);
+            *known = Arc::new(newer);
             self.rules.version.store(known.version.get(), Release);
             true
         });

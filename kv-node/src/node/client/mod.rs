@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::node::access::login::Login;
 use crate::node::access::rules::Rules;
 use crate::node::clients::connections::{Connection, Endpoints};
-use crate::node::clients::transaction::{Executed, Transaction};
+use crate::node::clients::transaction::{Executed, Transaction, UsedSlots};
 use crate::node::clients::watched::Watches;
 use crate::node::export::Handshake;
 use crate::node::export::backups::OpenBackup;
@@ -75,6 +75,8 @@ pub(crate) struct Client {
     pub(crate) in_script: bool,
     /// Whether a script has used a key whose slot is being handed over.
     pub(crate) has_met_paused_slot: bool,
+    /// The slots that its script has used on an undivided shard.
+    pub(crate) script_slots: UsedSlots,
     /// Its running `KV.WATCH`.
     pub(crate) key_watch: Option<KeyWatch>,
     pub(crate) monitor: Option<crate::node::clients::monitors::Monitor>,
@@ -145,6 +147,7 @@ impl Client {
             in_transaction_or_script: false,
             in_script: false,
             has_met_paused_slot: false,
+            script_slots: UsedSlots::None,
             key_watch: None,
             monitor: None,
             backup: None,

@@ -211,6 +211,8 @@ pub(crate) struct Activity {
     pub(crate) is_read_only: AtomicBool,
     /// Whether it has sent a command that needs a quorum.
     pub(crate) uses_data: AtomicBool,
+    /// Whether it has used a key of an undivided shard.
+    pub(crate) uses_keys: AtomicBool,
     /// Set by `CLIENT NO-EVICT`.
     pub(crate) is_never_evicted: AtomicBool,
     /// Whether its requests do not count as uses of their keys.
@@ -279,6 +281,7 @@ impl Connection {
                 unread_bytes: AtomicUsize::new(0),
                 is_read_only: AtomicBool::new(false),
                 uses_data: AtomicBool::new(false),
+                uses_keys: AtomicBool::new(false),
                 is_never_evicted: AtomicBool::new(false),
                 touches_nothing: AtomicBool::new(false),
                 follows_redirects: AtomicBool::new(false),

@@ -39,6 +39,14 @@ impl UsedSlots {
     pub(crate) fn with(self, slot: u16) -> UsedSlots {
         if [UsedSlots::None, UsedSlots::One(slot)].contains(&self) { UsedSlots::One(slot) } else { UsedSlots::Several }
     }
+
+    pub(crate) fn and(self, other: UsedSlots) -> UsedSlots {
+        match other {
+            UsedSlots::None => self,
+            UsedSlots::One(slot) => self.with(slot),
+            UsedSlots::Several => other,
+        }
+    }
 }
 
 impl Transaction {

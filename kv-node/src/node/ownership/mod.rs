@@ -67,6 +67,9 @@ pub(crate) struct Ownership {
     /// What live shards of the original have told a restored shard before it could serve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) warning: Option<Warning>,
+    /// Whether it has all slots, and takes every request that an unsharded cluster takes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_undivided: bool,
 }
 
 /// What an empty shard has found in place of a seat.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{Corruption, Index, Mutation, Outcome, ReadView};
+use kv_store::{Corruption, Index, Mutation, Outcome, ReadView, SLOTS_COUNT};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -45,6 +45,9 @@ pub(crate) trait Host: Send + Sync {
 
     /// Whether this node is the leader or hears from one.
     fn knows_leader(&self) -> bool;
+
+    /// Whether only writes that remove data may use what is left of the disks.
+    fn is_short_of_disk(&self) -> bool;
 
     /// The time that an entry would have now.
     fn clock_ms(&self) -> u64;
@@ -233,6 +236,7 @@ impl dyn Host + '_ {
             let mut after = Ownership::clone(&before);
             let rules = state.rules();
             let result = change(&mut after, &state)?;
+            after.is_undivided &= after.slots.len() == usize::from(SLOTS_COUNT);
             drop(state);
             if after == *before || self.replace(&after, rules).await? {
                 return Ok(result);

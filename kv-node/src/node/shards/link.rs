@@ -193,6 +193,10 @@ impl Host for Shards {
         self.replication.backend.role() == Role::Leader
     }
 
+    fn is_short_of_disk(&self) -> bool {
+        self.replication.backend.is_short_of_disk()
+    }
+
     fn clock_ms(&self) -> u64 {
         self.replication.backend.clock_ms()
     }

@@ -94,6 +94,17 @@ impl Shard {
         self.members.sort_by(|one, other| other.is_master.cmp(&one.is_master).then_with(|| one.id.cmp(&other.id)));
     }
 
+    /// A node that reaches no quorum names one of those that it cannot reach as the master. These
+    /// may have a leader, to which each of them forwards.
+    fn defer_if_cut_off(&mut self) {
+        let reached_count = self.members.iter().filter(|member| member.is_connected).count();
+        let unreached = self.members.iter().position(|member| !member.is_connected && !member.is_me && member.port > 0);
+        if let Some(master) = unreached.filter(|_| !self.has_leader && 2 * reached_count <= self.members.len()) {
+            self.members.iter_mut().enumerate().for_each(|(at, member)| member.is_master = at == master);
+            self.sort();
+        }
+    }
+
     /// The node to which clients are sent, if its address is known.
     pub(crate) fn master(&self) -> Option<&Member> {
         self.members.first().filter(|first| first.is_master && first.port > 0)
@@ -129,7 +140,8 @@ impl Shards {
 
     /// All live shards and this node's own, in the order of their numbers. No slot is in two.
     pub(crate) fn all(&self, whole: Shard) -> Vec<Shard> {
-        let own = self.own(whole);
+        let mut own = self.own(whole);
+        own.defer_if_cut_off();
         let others: Vec<Shard> = self.reports.read().values().filter(|shard| shard.is_live).cloned().collect();
         resolve(others.into_iter().chain([own]).collect())
     }

@@ -8,8 +8,10 @@
 mod answer;
 pub(crate) mod bus;
 pub(crate) mod calls;
+pub(crate) mod census;
 pub(crate) mod common;
 pub(crate) mod directory;
+pub(crate) mod growth;
 pub(crate) mod host;
 mod link;
 pub(crate) mod map;
@@ -24,6 +26,7 @@ mod stored_members;
 mod tests;
 
 use std::convert::Infallible;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -32,6 +35,7 @@ use kv_store::Slots;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::calls::Failure;
+use self::census::Census;
 use self::host::{Host, Memory};
 use self::link::{Dial, Idle};
 use self::map::Owner;
@@ -61,6 +65,9 @@ pub(crate) struct Shards {
     access: Arc<Access>,
     pubsub: Arc<PubSub>,
     pub(crate) steward: Steward,
+    pub(crate) census: Census,
+    /// Whether all nodes of this shard must run with `--shard`.
+    needs_option: AtomicBool,
     memory: Memory,
     reports: Reports,
     dial: OnceLock<Dial>,
@@ -78,13 +85,29 @@ impl Shards {
         access: Arc<Access>,
         pubsub: Arc<PubSub>,
     ) -> Shards {
-        let (steward, memory, reports, dial, idle, started_at, looking) = Default::default();
-        Shards { options, replication, access, pubsub, steward, memory, reports, dial, idle, started_at, looking }
+        Shards {
+            needs_option: AtomicBool::new(options.starts_divided),
+            options,
+            replication,
+            access,
+            pubsub,
+            steward: Steward::default(),
+            census: Census::default(),
+            memory: Memory::default(),
+            reports: Reports::default(),
+            dial: OnceLock::new(),
+            idle: Idle::default(),
+            started_at: OnceLock::new(),
+            looking: tokio::sync::Mutex::default(),
+        }
     }
 
     /// Does the work of this node for its shard. Returns only if the node must stop, and says why.
     pub(crate) async fn run(&self) -> String {
         self.started_at.get_or_init(Instant::now);
+        if let Err(reason) = self.check_other_nodes().await {
+            return reason;
+        }
         tokio::select! {
             reason = self.steward.run(self) => reason,
             never = self.store_members() => match never {},

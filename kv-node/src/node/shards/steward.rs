@@ -12,6 +12,7 @@ use tracing::{debug, warn};
 
 use super::calls::Failure;
 use super::common;
+use super::growth::NOT_ENABLED;
 use super::host::{CALL_TIME_MAX, Host};
 use super::membership::{check_in, confirm, gossip, joining};
 use super::moves::progress::Progress;
@@ -154,9 +155,7 @@ async fn found(host: &dyn Host) -> Result<(), Failure> {
         return Ok(());
     }
     if state.total_len_and_bytes().0 > 0 {
-        return Err(Failure::Refused(
-            "this node has the keys of an unsharded cluster: start it without --shard".to_owned(),
-        ));
+        return Err(Failure::Refused(format!("this node has the keys of an unsharded cluster: {NOT_ENABLED}")));
     }
     host.replace(&Ownership::founding(options.shard, options.numbers()), state.rules()).await.map(drop)
 }

@@ -8,7 +8,9 @@ use tokio::time::timeout;
 use crate::node::Node;
 use crate::node::ownership::{Ownership, Stage};
 use crate::node::shards::Shards;
+use crate::node::shards::census::Findings;
 use crate::node::shards::directory::registered;
+use crate::node::shards::growth::other_databases;
 use crate::node::shards::map::Shard;
 use crate::node::shards::moves::progress::Progress;
 
@@ -37,6 +39,12 @@ pub(crate) struct ShardStatus {
     /// A sentence about each shard outside of the cluster that this node has met lately.
     #[serde(default)]
     pub(crate) strangers: Vec<String>,
+    /// Whether this node would refuse to start without `--shard`.
+    #[serde(default)]
+    pub(crate) needs_option: bool,
+    /// Present while the shard is undivided.
+    #[serde(default)]
+    pub(crate) census: Option<Findings>,
 }
 
 impl ShardStatus {
@@ -45,6 +53,7 @@ impl ShardStatus {
         let current = timeout(CURRENT_WITHIN, host.current()).await.ok().and_then(Result::ok);
         let (is_current, state) = (current.is_some(), current.unwrap_or_else(|| host.local()));
         let ownership = host.live_in(&state).ok();
+        let is_undivided = ownership.as_ref().is_some_and(|own| own.is_undivided);
         ShardStatus {
             shard: shards.options.shard,
             is_current,
@@ -57,6 +66,8 @@ impl ShardStatus {
             map: node.shard_map(),
             stage: Some(host.stage()),
             strangers: host.strangers(),
+            needs_option: shards.needs_option(),
+            census: is_undivided.then(|| shards.census.findings(&node.connections, other_databases(&state))),
         }
     }
 }

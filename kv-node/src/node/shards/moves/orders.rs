@@ -5,6 +5,7 @@ use kv_store::{ReadView, Slots, Space};
 use crate::node::ownership::{CONTESTED, Outgoing, Ownership, Phase};
 use crate::node::shards::calls::Failure;
 use crate::node::shards::directory::registered;
+use crate::node::shards::growth::check_databases;
 use crate::node::shards::host::Host;
 use crate::node::shards::membership::seats::check_member;
 use crate::rdb::position::POSITION_KEY;
@@ -35,7 +36,9 @@ pub(crate) async fn begin_move(host: &dyn Host, slots: &Slots, to: u64, rate: Op
         _ if !registered(state, own).contains(&to) => {
             refuse(format!("shard {to} is not in the cluster: use kv-node shard add"))
         }
+        _ if own.is_undivided => refuse("the first move must be confirmed: use kv-node shard move".to_owned()),
         _ => {
+            check_databases(state)?;
             let outgoing = Outgoing {
                 to,
                 slots: slots.clone(),

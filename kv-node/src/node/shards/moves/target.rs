@@ -152,6 +152,9 @@ async fn write(host: &dyn Host, attempt: Attempt, ops: &[Bytes]) -> Result<(), F
         true => Ok(()),
         false => incoming_of(own, attempt).and_then(|_| check_fitness(own, state)),
     };
+    if !ops.is_empty() && host.is_short_of_disk() {
+        return Err(Failure::Refused("the target's disk is full".to_owned()));
+    }
     if !ops.is_empty() && host.ownership().is_some_and(|own| !own.sealed().is_empty()) {
         set_seal(host, attempt, None).await?;
     }

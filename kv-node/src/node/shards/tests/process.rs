@@ -252,6 +252,10 @@ impl Host for Process {
         Box::new(move || Ok((take(&mut *tail.lock()), process.local())))
     }
 
+    fn is_short_of_disk(&self) -> bool {
+        false
+    }
+
     fn check_users(&self, _: &[u8]) -> Result<(), Failure> {
         Ok(())
     }

@@ -51,7 +51,7 @@ impl World {
         disk: Disk,
     ) -> Arc<Process> {
         let peers = peers.iter().map(|(shard, address)| (*shard, vec![address.clone()])).collect();
-        self.start_with(ShardOptions { shard, peers, is_listed: true }, purpose, disk)
+        self.start_with(ShardOptions { shard, peers, is_listed: true, starts_divided: true }, purpose, disk)
     }
 
     /// Starts a shard with the options of one that has stopped.

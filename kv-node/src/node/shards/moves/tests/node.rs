@@ -48,7 +48,10 @@ impl Kept {
     /// The address of a shard is its number.
     pub(super) fn new(shard: u64) -> Kept {
         let peers = (1..=SHARDS_COUNT).map(|shard| (shard, vec![shard.to_string()])).collect();
-        Kept { options: ShardOptions { shard, peers, is_listed: true }, memory: Memory::default() }
+        Kept {
+            options: ShardOptions { shard, peers, is_listed: true, starts_divided: true },
+            memory: Memory::default(),
+        }
     }
 }
 
@@ -201,6 +204,10 @@ impl Host for Node {
             let entries = take().map_err(Failure::interrupted)?;
             Ok((entries.into_iter().flat_map(|entry| entry.mutations).collect(), node.local()))
         })
+    }
+
+    fn is_short_of_disk(&self) -> bool {
+        false
     }
 
     fn check_users(&self, _: &[u8]) -> Result<(), Failure> {
