@@ -107,10 +107,12 @@ metadata:
   labels:
     app.kubernetes.io/instance: kv
     app.kubernetes.io/name: kv-node
+  annotations:
+    checksum/pod: "14e1c72acb02f8c4"
 spec:
   serviceName: kv-nodes
   replicas: 3
-  # Bootstrap needs all nodes at once. Rolling upgrades still replace one pod at a time.
+  # Bootstrap needs all nodes at once. A rolling upgrade replaces one pod at a time, but starts even if another is down.
   podManagementPolicy: Parallel
   selector:
     matchLabels:

@@ -23,6 +23,7 @@ sys.path.insert(1, str(Path(__file__).resolve().parents[1] / "site-packages"))
 
 import scenarios
 import shards
+import upgrades
 import values
 from control_plane import ControlPlane, run, tool
 from kubelet import BINARY, Kubelet
@@ -54,7 +55,7 @@ def run_test(api, kubelet, number, test):
 def run_tests(directory, arguments):
     prefix = "heavy_" if "--heavy" in arguments else "test_"
     parts = [word for word in arguments if word != "--heavy"] or [""]
-    tests = [test for module in (scenarios, shards, values) for name, test in vars(module).items()
+    tests = [test for module in (scenarios, shards, upgrades, values) for name, test in vars(module).items()
              if name.startswith(prefix) and any(part in name for part in parts)]
     assert tests, "no test has such a name"
     os.umask(0o022)

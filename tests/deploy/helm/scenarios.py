@@ -194,7 +194,8 @@ def heavy_a_broken_cluster_is_not_scaled_but_can_be_repaired(release):
     expect(release.get("apps/v1", "StatefulSet", "kv")["spec"]["replicas"], 3)
 
     release.delete_pods(1)
-    release.helm("upgrade", "kv", CHART, "--set=auth.existingSecret=second")
+    # This is refused until the last pod has noticed that the quorum is lost.
+    eventually(lambda: release.helm("upgrade", "kv", CHART, "--set=auth.existingSecret=second"))
     # A StatefulSet does not replace the pods that are stuck while another one is not ready.
     release.delete_pods(0, 1)
     release.expect_cluster(3)

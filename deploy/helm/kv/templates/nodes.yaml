@@ -1,6 +1,5 @@
 {{- if not .Values.restore.from }}
 {{- $name := include "kv.name" . -}}
-{{- $archive := .Values.archive -}}
 # The list of nodes is outside the pod template, so that scaling restarts no pod.
 apiVersion: v1
 kind: ConfigMap
@@ -29,147 +28,23 @@ data:
 {{- end }}
 {{- range $shard := include "kv.shards" . | fromJsonArray }}
 {{- with set (omit $) "shard" $shard }}
+{{- include "kv.checkRestart" . }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "kv.setName" . }}
   labels: {{- include "kv.labels" . | nindent 4 }}
+  annotations:
+    checksum/pod: {{ include "kv.nodePodHash" . | quote }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
-  # Bootstrap needs all nodes at once. Rolling upgrades still replace one pod at a time.
+  # Bootstrap needs all nodes at once. A rolling upgrade replaces one pod at a time, but starts even if another is down.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "kv.selector" . | nindent 6 }}
-  template:
-    metadata: {{- include "kv.podMetadata" (list . "kv.selector") | nindent 6 }}
-    spec:
-      {{- include "kv.pod" . | nindent 6 }}
-      {{- with include "kv.serviceAccount" . }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
-      # Long enough for the preStop pause, and for the node to transfer leadership and exit.
-      terminationGracePeriodSeconds: 40
-      {{- $affinity := deepCopy .Values.affinity }}
-      {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "kv.selector" . | fromYaml)) }}
-      {{- if hasKey $affinity "podAntiAffinity" }}
-      {{- else if eq .Values.spread.machines "required" }}
-      {{- $_ := set $affinity "podAntiAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $apart)) }}
-      {{- else if eq .Values.spread.machines "preferred" }}
-      {{- $_ := set $affinity "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $apart))) }}
-      {{- end }}
-      {{- with $affinity }}
-      # One pod per machine, so that a machine failure takes down only one node.
-      affinity: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- if ne .Values.spread.zones "none" }}
-      topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: {{ eq .Values.spread.zones "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
-          labelSelector:
-            matchLabels: {{- include "kv.selector" . | nindent 14 }}
-      {{- end }}
-      containers:
-        - name: kv-node
-          {{- include "kv.container" . | nindent 10 }}
-          args: [serve]
-          {{- with $archive.existingSecret }}
-          envFrom:
-            - secretRef: {name: {{ quote . }}}
-          {{- end }}
-          env:
-            # The pod name matches a host in KV_PEERS, which determines the node id.
-            - name: KV_ID
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: KV_PEERS
-              valueFrom: {configMapKeyRef: {name: {{ $name }}-peers, key: peers{{ with $shard }}-{{ . }}{{ end }}}}
-            {{- if $shard }}
-            - {name: KV_SHARD, value: {{ quote $shard }}}
-            - name: KV_SHARD_PEERS
-              valueFrom: {configMapKeyRef: {name: {{ $name }}-peers, key: shard-peers}}
-            {{- end }}
-            {{- include "kv.items" (list (include "kv.accessEnv" .) 12) }}
-            {{- if not .Values.auth.enabled }}
-            - {name: KV_PROTECTED_MODE, value: "no"}
-            {{- end }}
-            # The memory limit for data, at bootstrap.
-            - {name: KV_MAX_MEMORY, value: {{ toString .Values.maxmemory | default (printf "%dmb" (div (include "kv.memoryMi" .) 2)) | quote }}}
-            - {name: KV_MAXMEMORY_POLICY, value: {{ .Values.maxmemoryPolicy }}}
-            - {name: KV_DROP_IN, value: {{ quote .Values.dropIn }}}
-            {{- if .Values.reportAsPrimary }}
-            - {name: KV_REPORT_AS_PRIMARY, value: "true"}
-            {{- end }}
-            {{- if .Values.tls.enabled }}
-            {{- range list "PEER" "CLIENT" }}
-            - {name: KV_{{ . }}_CERT, value: /run/secrets/kv-tls/tls.crt}
-            - {name: KV_{{ . }}_KEY, value: /run/secrets/kv-tls/tls.key}
-            {{- end }}
-            - {name: KV_PEER_AUTHORITY, value: /run/secrets/kv-tls/ca.crt}
-            {{- if .Values.tls.clientAuth }}
-            - {name: KV_CLIENT_AUTHORITY, value: /run/secrets/kv-tls/ca.crt}
-            {{- end }}
-            # For `kubectl exec`: the certificate does not name 127.0.0.1.
-            - {name: KV_ADDR, value: "$(KV_ID).{{ include "kv.subdomain" . }}:7001"}
-            {{- end }}
-            {{- if .Values.sentinel.enabled }}
-            - {name: KV_SENTINEL_LISTEN, value: {{ quote .Values.sentinel.port }}}
-            - {name: KV_SENTINEL_NAME, value: {{ quote .Values.sentinel.masterName }}}
-            # Sentinel clients are sent to this name, also from other namespaces.
-            - {name: KV_ADVERTISE, value: "$(KV_ID).{{ $name }}-nodes.{{ include "kv.domain" . }}"}
-            {{- end }}
-            {{- if or $archive.url $archive.existingClaim }}
-            - {name: KV_ARCHIVE, value: {{ include "kv.archiveOf" (list ($archive.url | default "/archive/kv") $shard) | quote }}}
-            - {name: KV_ARCHIVE_INTERVAL, value: {{ $archive.interval }}}
-            - {name: KV_ARCHIVE_COPY_INTERVAL, value: {{ $archive.copyInterval }}}
-            {{- with $archive.keep }}
-            - {name: KV_ARCHIVE_KEEP, value: {{ . }}}
-            {{- end }}
-            {{- include "kv.items" (list (include "kv.s3Env" .) 12) }}
-            {{- end }}
-            {{- range $option, $value := mergeOverwrite (dict "log-format" "json") .Values.settings }}
-            - {name: KV_{{ upper $option | replace "-" "_" }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}}
-            {{- end }}
-            {{- with .Values.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-          ports:
-            - {name: clients, containerPort: 7001}
-            - {name: peers, containerPort: 7101}
-            - {name: http, containerPort: 9100}
-            {{- if .Values.sentinel.enabled }}
-            - {name: sentinel, containerPort: {{ .Values.sentinel.port }}}
-            {{- end }}
-          # The node keeps serving until the Service has stopped routing new connections to it.
-          lifecycle:
-            preStop: {sleep: {seconds: 5}}
-          {{- $scheme := .Values.tls.enabled | ternary "HTTPS" "HTTP" }}
-          livenessProbe:
-            httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-          readinessProbe:
-            httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
-            # The Service drops a node within the two seconds after which that disconnects its clients.
-            periodSeconds: 1
-            timeoutSeconds: 3
-            failureThreshold: 1
-          resources: {{- include "kv.resources" . | nindent 12 }}
-          volumeMounts:
-            - {name: data, mountPath: /data}
-            {{- include "kv.items" (list (include "kv.accessMounts" .) 12) }}
-            {{- if $archive.existingClaim }}
-            - {name: archive, mountPath: /archive}
-            {{- end }}
-      # Changes to Secrets reach the nodes within a minute or two, without a restart.
-      volumes:
-        {{- include "kv.items" (list (include "kv.accessVolumes" (list . false)) 8) }}
-        {{- with $archive.existingClaim }}
-        - name: archive
-          persistentVolumeClaim: {claimName: {{ quote . }}}
-        {{- end }}
+  template: {{- include "kv.nodePod" . | nindent 4 }}
   # The claims of removed nodes are kept. A node that is added again catches up from its old data.
   volumeClaimTemplates:
     - metadata:
