@@ -108,7 +108,7 @@ metadata:
     app.kubernetes.io/instance: kv
     app.kubernetes.io/name: kv-node
   annotations:
-    checksum/pod: "14e1c72acb02f8c4"
+    checksum/pod: "ff1c40ed94219074"
 spec:
   serviceName: kv-nodes
   replicas: 3
@@ -191,6 +191,8 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTP}
+            # A new pod has a new address. No other pod may stop until the peers' DNS caches have dropped the old one.
+            initialDelaySeconds: 35
             # The Service drops a node within the two seconds after which that disconnects its clients.
             periodSeconds: 1
             timeoutSeconds: 3

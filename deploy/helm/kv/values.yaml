@@ -24,6 +24,9 @@ image:
 # followed by -kv unless it contains kv.
 fullnameOverride: ""
 clusterDomain: cluster.local
+# A node is not ready until this long after its start. Keep it above the time for which the cluster's DNS caches a pod's
+# address, usually 30 seconds: until then, peers may not reach a new pod. A single node without shards can use 0.
+readinessDelaySeconds: 35
 
 # Memory request and limit of a node, in Mi or Gi; at least 512Mi.
 memory: 2Gi

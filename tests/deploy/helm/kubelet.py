@@ -99,6 +99,7 @@ class Kubelet:
                 threading.Thread(target=self.pods[uid].live, daemon=True).start()
             for uid, pod in self.pods.items():
                 if uid not in listed or "deletionTimestamp" in listed[uid]["metadata"]:
+                    pod.deleted_at = pod.deleted_at or time.monotonic()
                     pod.deleted.set()
             time.sleep(POLL_SECONDS)
 
@@ -137,6 +138,8 @@ class Pod:
         self.log = self.directory / "log"
         self.log.touch()
         self.deleted, self.has_network, self.status, self.process = threading.Event(), False, None, None
+        # When its last container started, and when its deletion was noticed.
+        self.started_at, self.deleted_at = None, None
         # Directories by volume name, and environments by container name.
         self.volumes, self.variables = {}, {}
 
@@ -276,6 +279,8 @@ class Pod:
         self.report("Succeeded")
 
     def supervise(self, container):
+        self.started_at = time.monotonic()
+        probed_at = self.started_at + container.get("readinessProbe", {}).get("initialDelaySeconds", 0)
         for turn in itertools.count(1):
             if self.deleted.wait(POLL_SECONDS):
                 self.process.terminate()
@@ -286,7 +291,7 @@ class Pod:
             is_due = turn % 5 == 0
             if is_due or not self.status or self.status["conditions"][0]["status"] == "False":
                 probes = [container[probe] for probe in ("livenessProbe", "readinessProbe") if probe in container]
-                self.report("Running", all(self.passes(probe["httpGet"]) for probe in probes))
+                self.report("Running", time.monotonic() >= probed_at and all(self.passes(probe["httpGet"]) for probe in probes))
             for volume in self.spec.get("volumes", []) if is_due else []:
                 if "secret" in volume:
                     self.project(volume)

@@ -38,6 +38,8 @@ class Release:
         return self.api.client("kubectl", self.namespace, *arguments, **options)
 
     def install(self, values, waits=True):
+        # No DNS cache runs here.
+        values = {"readinessDelaySeconds": 0} | values
         self.helm("install", "kv", CHART, "--values=-", *(*WAIT, "--wait-for-jobs") * waits, input=json.dumps(values))
 
     def upgrade(self, *settings, **options):

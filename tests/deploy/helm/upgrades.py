@@ -12,6 +12,8 @@ from scenarios import expect
 RELEASED = "6d95db43"
 # The controller stops a pod within milliseconds of a change.
 REACTION_SECONDS = 3
+# The usual setting of CoreDNS.
+DNS_CACHE_SECONDS = 30
 
 
 def install_the_released_chart(release, values):
@@ -41,7 +43,7 @@ def test_an_upgrade_stops_no_pod_while_another_is_down(release):
     release.kubectl("delete", "secret/first")
     release.delete_pods(0)
     others = [release.node(1), release.node(2)]
-    repair = ("upgrade", "kv", CHART, "--reuse-values", "--set=auth.existingSecret=second")
+    repair = ("upgrade", "kv", CHART, "--reuse-values", "--set=auth.existingSecret=second,readinessDelaySeconds=0")
     try:
         assert "kv-0 is not ready" in release.helm(*repair, fails=True)
     finally:
@@ -77,3 +79,17 @@ def heavy_an_upgrade_goes_ahead_if_it_stops_no_second_pod(release):
     release.delete_pods(0)
     release.helm(*upgrade, "--set=commonLabels.team=shop")
     expect_running([release.node(1), release.node(2)])
+
+
+def test_a_released_chart_upgrades_and_each_pod_outlasts_the_dns_cache(release):
+    """With --reuse-values, the templates get the defaults of the earlier chart, which lack all newer values."""
+    install_the_released_chart(release, {"metrics": {"serviceMonitor": {"enabled": True}}})
+    release.password = release.secret("kv-password", "password")
+    release.expect_cluster(3)
+    old = [release.node(ordinal) for ordinal in range(3)]
+    release.upgrade()
+    eventually(lambda: expect(old[0].deleted.is_set(), True))
+    for ordinal in (0, 1):
+        pause = old[ordinal].deleted_at - release.node(ordinal + 1).started_at
+        assert pause > DNS_CACHE_SECONDS, f"kv-{ordinal} was stopped {pause:.0f} s after the start of the previous pod"
+    release.expect_cluster(3)

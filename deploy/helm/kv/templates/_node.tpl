@@ -112,6 +112,8 @@ spec:
         failureThreshold: 6
       readinessProbe:
         httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
+        # A new pod has a new address. No other pod may stop until the peers' DNS caches have dropped the old one.
+        initialDelaySeconds: {{ hasKey .Values "readinessDelaySeconds" | ternary .Values.readinessDelaySeconds 35 | int }}
         # The Service drops a node within the two seconds after which that disconnects its clients.
         periodSeconds: 1
         timeoutSeconds: 3
