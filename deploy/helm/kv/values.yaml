@@ -30,8 +30,8 @@ readinessDelaySeconds: 35
 
 # Memory request and limit of a node, in Mi or Gi; at least 512Mi.
 memory: 2Gi
-# Limit for the data, such as 1gb; "0" for none. Defaults to half of `memory`. This and the policy apply at bootstrap
-# only: later, use CONFIG SET.
+# Limit for the data, such as 1gb; "0" for none. Defaults to half of the memory limit. This and the policy apply at
+# bootstrap only: later, use CONFIG SET.
 maxmemory: ""
 # Which keys are evicted at that limit.
 maxmemoryPolicy: noeviction
@@ -41,7 +41,7 @@ resources:
 
 # Kubernetes does not let these change after the installation. To grow the volumes, edit their claims.
 storage:
-  # Three checkpoints, each as large as the data, and the log.
+  # Five times `maxmemory`, for three checkpoints and the log. Helm's notes warn if it is too small.
   size: 8Gi
   # Defaults to the default StorageClass.
   className: ""

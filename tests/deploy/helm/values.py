@@ -272,3 +272,22 @@ def test_a_shard_without_a_leader_fires_an_alert(release):
     series = [{"series": f'kv_has_leader{{job="{job}"}}', "values": f"{has_leader}x5"}
               for job, has_leader in zip([*jobs, "kv-other"], (1, 0, 0))]
     expect_alerts(release, spec["PrometheusRule"], series, jobs[1], 1)
+
+
+def test_maxmemory_is_half_of_the_memory_limit(release):
+    for limit, request, maxmemory in [(None, "2Gi", "1024mb"), ("8Gi", "2Gi", "4096mb"), ("1.5Gi", "1.5Gi", "768mb"),
+                                      ("1G", "1G", "476mb"), (2**32, "2Gi", "2048mb"), ("4e9", "2Gi", "1907mb")]:
+        values = {"resources": {"limits": {"memory": limit}}} if limit else {}
+        [nodes] = [found for found in render(release.api, release.namespace, values) if found["kind"] == "StatefulSet"]
+        [container] = nodes["spec"]["template"]["spec"]["containers"]
+        assert {"name": "KV_MAX_MEMORY", "value": maxmemory} in container["env"], (limit, container["env"])
+        assert container["resources"]["requests"]["memory"] == request, (limit, container["resources"])
+
+
+def test_the_notes_warn_of_a_small_volume(release):
+    for values, needed in [({}, None), ({"memory": "4Gi"}, "10240"), ({"memory": "4Gi", "storage": {"size": "10Gi"}}, None),
+                           ({"resources": {"limits": {"memory": "4Gi"}}, "maxmemory": 0}, "10240"),
+                           ({"memory": "8Gi", "maxmemory": "1.5 GB"}, None), ({"maxmemory": "2gb", "shards": 2}, "10240"),
+                           ({"maxmemory": "102400kb", "storage": {"size": "1G"}}, "1004")]:
+        notes = release.helm("install", "kv", CHART, "--dry-run=client", "--values=-", input=json.dumps(values))
+        assert re.findall(r"WARNING: the volumes .* (\d+)Mi", notes) == [needed] * bool(needed), values

@@ -109,12 +109,42 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary (include "kv.name" .) "") -}}
 {{- end }}
 
+{{/* A quantity of Kubernetes, such as 1.5Gi or 2e9, in whole MiB. */}}
+{{- define "kv.mi" -}}
+{{- $unit := regexFind "[a-zA-Z]*$" (toString .) -}}
+{{- $bytes := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18 -}}
+{{- $factor := 1 -}}
+{{- range list "Ki" "Mi" "Gi" "Ti" "Pi" "Ei" -}}
+{{- $factor = mul $factor 1024 -}}
+{{- $_ := set $bytes . $factor -}}
+{{- end -}}
+{{- divf (mulf (toString . | trimSuffix $unit) (get $bytes $unit)) 1048576 | int64 -}}
+{{- end }}
+
+{{/* The memory limit of a node, in MiB. */}}
 {{- define "kv.memoryMi" -}}
-{{- mul (regexFind "^[0-9]+" .Values.memory | atoi) (hasSuffix "Gi" .Values.memory | ternary 1024 1) -}}
+{{- include "kv.mi" ((.Values.resources.limits).memory | default .Values.memory) -}}
+{{- end }}
+
+{{- define "kv.maxmemory" -}}
+{{- toString .Values.maxmemory | default (printf "%dmb" (div (include "kv.memoryMi" .) 2)) -}}
+{{- end }}
+
+{{/* The disk space for a node that is full, in MiB: three checkpoints, and the log while a follower catches up. */}}
+{{- define "kv.diskMi" -}}
+{{- $size := include "kv.maxmemory" . | upper | replace " " "" -}}
+{{- $size = regexReplaceAll "I?B$|I$" $size "i" | replace "K" "k" | replace "ki" "Ki" -}}
+{{- $data := include "kv.mi" $size | int64 | default (div (include "kv.memoryMi" .) 2) -}}
+{{- add (mul 3 $data) (max 704 (mul 2 $data)) -}}
 {{- end }}
 
 {{- define "kv.resources" -}}
-{{- $memory := dict "requests" (dict "memory" .Values.memory) "limits" (dict "memory" .Values.memory) -}}
+{{- $request := .Values.memory -}}
+{{- /* Kubernetes refuses a request above the limit. */ -}}
+{{- if lt (include "kv.memoryMi" . | atoi) (include "kv.mi" $request | atoi) -}}
+{{- $request = .Values.resources.limits.memory -}}
+{{- end -}}
+{{- $memory := dict "requests" (dict "memory" $request) "limits" (dict "memory" .Values.memory) -}}
 {{- toYaml (mergeOverwrite $memory .Values.resources) -}}
 {{- end }}
 
@@ -219,7 +249,7 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- $name := include "kv.name" . -}}
 {{- $unsharded := and (or $v.shards $v.restore.from) (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) -}}
 {{- $sharded := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-shard-1" $name) -}}
-{{- if lt (include "kv.memoryMi" . | atoi) 512 -}}
+{{- if lt (include "kv.mi" $v.memory | atoi) 512 -}}
 {{- fail "memory: a node needs at least 512Mi" -}}
 {{- else if and $v.auth.existingSecret $v.auth.password -}}
 {{- fail "set only one of auth.existingSecret and auth.password" -}}

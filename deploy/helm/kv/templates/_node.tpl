@@ -55,7 +55,7 @@ spec:
         - {name: KV_PROTECTED_MODE, value: "no"}
         {{- end }}
         # The memory limit for data, at bootstrap.
-        - {name: KV_MAX_MEMORY, value: {{ toString .Values.maxmemory | default (printf "%dmb" (div (include "kv.memoryMi" .) 2)) | quote }}}
+        - {name: KV_MAX_MEMORY, value: {{ include "kv.maxmemory" . | quote }}}
         - {name: KV_MAXMEMORY_POLICY, value: {{ .Values.maxmemoryPolicy }}}
         - {name: KV_DROP_IN, value: {{ quote .Values.dropIn }}}
         {{- if .Values.reportAsPrimary }}
