@@ -92,6 +92,9 @@ sentinel:
 settings: {}
 # Other environment variables of the nodes, such as [{name: KV_LOG, value: debug}].
 extraEnv: []
+# Other volumes of the nodes and their mounts, as in a pod. The restore gets them too.
+extraVolumes: []
+extraVolumeMounts: []
 
 # Continuous backup for point-in-time recovery. Set `url` or `existingClaim`. Each shard adds /shard-N to the address.
 archive:
@@ -151,6 +154,8 @@ taskResources:
 # The client Service.
 service:
   type: ClusterIP
+  # Such as 6379. The pods keep port 7001, to which Sentinel and cluster clients are sent.
+  port: 7001
   annotations: {}
 
 # Only nodes may reach the peer port. Any pod may reach the monitoring port.

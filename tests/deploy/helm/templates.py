@@ -24,6 +24,8 @@ TESTS = [
     values.test_a_shard_without_a_leader_fires_an_alert,
     values.test_maxmemory_is_half_of_the_memory_limit,
     values.test_the_notes_warn_of_a_small_volume,
+    values.test_only_the_client_service_changes_its_port,
+    values.test_the_nodes_and_the_restore_get_extra_volumes,
 ]
 
 

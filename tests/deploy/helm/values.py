@@ -46,7 +46,7 @@ DETAILS = {
     "settings": [{}, {"max-clients": 2000000, "hide-cluster": False, "log-format": "text"}],
     "extraEnv": [[], [{"name": "KV_LOG", "value": "debug"}]],
     "membership": [{}, {"hook": False}],
-    "service": [{}, {"type": "LoadBalancer", "annotations": {"a": "b"}}],
+    "service": [{}, {"type": "LoadBalancer", "port": 6379, "annotations": {"a": "b"}}],
     "networkPolicy": [{}, {"enabled": False}, {"clients": []}],
     "podDisruptionBudget": [{}, {"enabled": False}],
     "spread": [{}, {"machines": "preferred", "zones": "required"}, {"machines": "none", "zones": "none"}],
@@ -71,6 +71,7 @@ REFUSED = [
     ("memory=2G", "memory"),
     ("memory=256Mi", "at least 512Mi"),
     ("sentinel.port=7001", "sentinel"),
+    ("sentinel.enabled=true,service.port=26379", "must differ"),
     ("settings.peers=x", "peers"),
     ("auth.password=a,auth.existingSecret=b", "only one of"),
     ("auth.previousPassword=a", "needs auth.password"),
@@ -291,3 +292,19 @@ def test_the_notes_warn_of_a_small_volume(release):
                            ({"maxmemory": "102400kb", "storage": {"size": "1G"}}, "1004")]:
         notes = release.helm("install", "kv", CHART, "--dry-run=client", "--values=-", input=json.dumps(values))
         assert re.findall(r"WARNING: the volumes .* (\d+)Mi", notes) == [needed] * bool(needed), values
+
+
+def test_only_the_client_service_changes_its_port(release):
+    objects = render(release.api, release.namespace, {"service": {"port": 6379}})
+    ports = {found["metadata"]["name"]: port["port"] for found in objects if found["kind"] == "Service"
+             for port in found["spec"]["ports"] if port["targetPort"] == "clients"}
+    assert ports == {"kv": 6379, "kv-nodes": 7001}, ports
+
+
+def test_the_nodes_and_the_restore_get_extra_volumes(release):
+    volume, mount = {"name": "ca", "configMap": {"name": "given"}}, {"name": "ca", "mountPath": "/etc/ca"}
+    for source, kind in [("", "StatefulSet"), ("s3://bucket/kv", "Job")]:
+        values = {"extraVolumes": [volume], "extraVolumeMounts": [mount], "restore": {"from": source}}
+        objects = render(release.api, release.namespace, values)
+        [pod] = [found["spec"]["template"]["spec"] for found in objects if found["kind"] == kind]
+        assert volume in pod["volumes"] and mount in pod["containers"][0]["volumeMounts"], pod

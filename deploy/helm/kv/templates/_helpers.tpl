@@ -88,6 +88,10 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- if index . 1 }}{{ index . 0 | trimSuffix "/" }}/shard-{{ index . 1 }}{{ else }}{{ index . 0 }}{{ end -}}
 {{- end }}
 
+{{- define "kv.servicePort" -}}
+{{ .Values.service.port | default 7001 }}
+{{- end }}
+
 {{- define "kv.domain" -}}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
@@ -267,6 +271,8 @@ securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- fail "restore.from: /backup needs backup.existingClaim" -}}
 {{- else if and (hasPrefix "/archive/" $v.restore.from) (not $v.archive.existingClaim) -}}
 {{- fail "restore.from: /archive needs archive.existingClaim" -}}
+{{- else if and $v.sentinel.enabled (eq (include "kv.servicePort" . | atoi) (int $v.sentinel.port)) -}}
+{{- fail "service.port and sentinel.port must differ" -}}
 {{- else if and $v.shards $v.sentinel.enabled -}}
 {{- fail "set only one of shards and sentinel.enabled: a sharded cluster needs Redis Cluster clients" -}}
 {{- else if and $v.reportAsPrimary (or $v.shards (eq (get $v.settings "follower-mode" | toString) "redirect")) -}}

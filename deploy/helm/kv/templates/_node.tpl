@@ -125,12 +125,18 @@ spec:
         {{- if $archive.existingClaim }}
         - {name: archive, mountPath: /archive}
         {{- end }}
+        {{- with .Values.extraVolumeMounts }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
   # Changes to Secrets reach the nodes within a minute or two, without a restart.
   volumes:
     {{- include "kv.items" (list (include "kv.accessVolumes" (list . false)) 4) }}
     {{- with $archive.existingClaim }}
     - name: archive
       persistentVolumeClaim: {claimName: {{ quote . }}}
+    {{- end }}
+    {{- with .Values.extraVolumes }}
+    {{- toYaml . | nindent 4 }}
     {{- end }}
 {{- end }}
 

@@ -44,12 +44,18 @@ containers:
       {{- range $kind, $claim := $claims }}
       - {name: {{ $kind }}, mountPath: /{{ $kind }}, readOnly: true}
       {{- end }}
+      {{- with .Values.extraVolumeMounts }}
+      {{- toYaml . | nindent 6 }}
+      {{- end }}
 volumes:
   - name: data
     persistentVolumeClaim: {claimName: data-{{ include "kv.setName" . }}-0}
   {{- range $kind, $claim := $claims }}
   - name: {{ $kind }}
     persistentVolumeClaim: {claimName: {{ quote $claim }}}
+  {{- end }}
+  {{- with .Values.extraVolumes }}
+  {{- toYaml . | nindent 2 }}
   {{- end }}
 {{- end }}
 

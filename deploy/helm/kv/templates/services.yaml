@@ -12,7 +12,7 @@ spec:
   type: {{ .Values.service.type }}
   selector: {{- include "kv.selector" . | nindent 4 }}
   ports:
-    - {name: clients, port: 7001, targetPort: clients}
+    - {name: clients, port: {{ include "kv.servicePort" . }}, targetPort: clients}
     {{- if .Values.sentinel.enabled }}
     - {name: sentinel, port: {{ .Values.sentinel.port }}, targetPort: sentinel}
     {{- end }}
