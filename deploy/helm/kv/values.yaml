@@ -58,6 +58,11 @@ auth:
   password: ""
   # Also accepted, while the clients move to a new `password`.
   previousPassword: ""
+  # ACL users with their rules, such as {shop: "on #SHA256_OF_THE_PASSWORD ~shop:* +@read +@write"}. After each
+  # installation and upgrade, a Job replaces the rules of these users. It deletes none: set a user to "off" instead.
+  users: {}
+  # A Secret with more users in its key users.acl, one `user NAME RULES` on each line.
+  existingUsersSecret: ""
 
 # TLS on all ports, and mutual TLS between the nodes. Renewed certificates are used without a restart.
 tls:
@@ -172,8 +177,10 @@ metrics:
     interval: 30s
     # The labels by which Prometheus selects the ServiceMonitor and the rules.
     labels: {}
-    # A Secret with the username and password of a user who has +info. Defaults to the password of `auth`; an
-    # `auth.existingSecret` must then have a single line, without a newline.
+    # Prometheus logs in as the user kv-metrics, which the chart creates with only +info. By default, its password is
+    # generated at installation. `helm template` and Argo CD generate another one each time, so give them one.
+    password: ""
+    # Or a Secret with the username and password of your own user who has +info.
     existingSecret: ""
     # Also create a PrometheusRule with the alerts of deploy/prometheus/alerts.yml.
     alerts: true

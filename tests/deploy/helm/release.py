@@ -6,6 +6,7 @@ import socket
 import ssl
 
 from control_plane import CHART, PATIENCE_SECONDS, eventually, path_of, run
+from kubelet import http_get
 
 WAIT = ("--wait", f"--timeout={PATIENCE_SECONDS}s")
 NODES = "--selector=app.kubernetes.io/name=kv-node,app.kubernetes.io/instance=kv"
@@ -58,6 +59,19 @@ class Release:
     def secret(self, name, key):
         return base64.b64decode(self.get("v1", "Secret", name)["data"][key]).decode()
 
+    def expect_metrics(self, pod):
+        """Scrapes the pod as the ServiceMonitor says. Returns the user name and the password."""
+        [endpoint] = self.get("monitoring.coreos.com/v1", "ServiceMonitor", "kv")["spec"]["endpoints"]
+        login = [self.secret(**endpoint["basicAuth"][field]) for field in ("username", "password")]
+        headers = {"Authorization": f"Basic {base64.b64encode(':'.join(login).encode()).decode()}"}
+        context, name = None, None
+        if endpoint.get("scheme") == "https":
+            context = ssl.create_default_context(cadata=self.secret(**endpoint["tlsConfig"]["ca"]["secret"]))
+            name = endpoint["tlsConfig"]["serverName"]
+        status, metrics = http_get(pod.address, pod.port(endpoint["port"]), endpoint["path"], context, name, headers)
+        assert status == 200 and "kv_has_leader" in metrics, metrics
+        return login
+
     def pod(self, name):
         pods = [pod for pod in self.kubelet.pods_in(self.namespace) if pod.name == name and not pod.deleted.is_set()]
         assert pods and pods[-1].process, f"{name} is not running"
@@ -66,13 +80,13 @@ class Release:
     def node(self, ordinal):
         return self.pod(f"kv-{ordinal}")
 
-    def ask(self, ordinal, *command, port="clients", host="kv"):
+    def ask(self, ordinal, *command, port="clients", host="kv", login=None):
         """The reply of a node. With TLS, its certificate must name `host`."""
         pod = self.node(ordinal)
         connection = socket.create_connection((pod.address, pod.port(port)), timeout=30)
         with self.tls.wrap_socket(connection, server_hostname=host) if self.tls else connection as connection:
             stream = connection.makefile("rb")
-            for words in [("AUTH", self.password), command] if self.password else [command]:
+            for words in [("AUTH", *(login or [self.password])), command] if self.password else [command]:
                 request = f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
                 connection.sendall(request.encode())
                 reply = read_reply(stream)

@@ -1,15 +1,12 @@
 """Tests that install the chart, and run its pods."""
 
-import base64
 import http.client
 import json
-import ssl
 import subprocess
 import sys
 from pathlib import Path
 
 from control_plane import CHART, HOST, PATIENCE_SECONDS, ROOT, eventually
-from kubelet import http_get
 from release import NODES, WAIT
 from values import render
 
@@ -91,19 +88,36 @@ def test_one_node_with_tls_grows_and_is_restored_from_its_backup(release):
 
     eventually(ask_the_master)
 
-    [endpoint] = release.get("monitoring.coreos.com/v1", "ServiceMonitor", "kv")["spec"]["endpoints"]
-    login = ":".join(release.secret(**endpoint["basicAuth"][field]) for field in ("username", "password"))
-    context = ssl.create_default_context(cadata=release.secret(**endpoint["tlsConfig"]["ca"]["secret"]))
-    node, headers = release.node(0), {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
-    status, metrics = http_get(node.address, node.port(endpoint["port"]), endpoint["path"], context,
-                               endpoint["tlsConfig"]["serverName"], headers)
-    assert (endpoint["scheme"], status) == ("https", 200) and "kv_has_leader" in metrics
+    eventually(lambda: release.expect_metrics(release.node(0)))
 
     assert "would stop the running cluster" in release.upgrade("restore.from=-", fails=True)
     eventually(lambda: expect(release.ask(0, "ACL", "SETUSER", "shop"), "+OK"))
     back_up(release)
     restore(release, values | {"replicas": 3}, "/backup/weekly.backup", "--users-from=/backup/weekly.users")
-    expect(sorted(release.ask(0, "ACL", "USERS")), ["default", "shop"])
+    expect(sorted(release.ask(0, "ACL", "USERS")), ["default", "kv-metrics", "shop"])
+
+
+def test_the_users_follow_the_values_and_prometheus_reads_no_keys(release):
+    def expect_code(login, command, code):
+        eventually(lambda: expect(release.ask(0, *command.split(), login=login).split()[0], code))
+
+    release.create("Secret", "more", stringData={"users.acl": "user audit on >second ~* +@read\n"})
+    auth = {"users": {"shop": "on >first ~shop:* +@write"}, "existingUsersSecret": "more"}
+    install(release, {"replicas": 1, "auth": auth, "metrics": {"serviceMonitor": {"enabled": True}}})
+    prometheus = release.expect_metrics(release.node(0))
+    assert release.password not in prometheus
+    expect_code(prometheus, "GET 0", "-NOPERM")
+    expect_code(["shop", "first"], "SET shop:1 1", "+OK")
+    expect_code(["shop", "first"], "SET other 1", "-NOPERM")
+    expect_code(["audit", "second"], "GET shop:1", "1")
+
+    # The upgrade reads the Secret again, although no value changes.
+    release.kubectl("patch", "secret/more", "--patch", json.dumps({"stringData": {"users.acl": "user audit off"}}))
+    release.upgrade()
+    expect_code(["audit", "second"], "GET shop:1", "-NOAUTH")
+    release.upgrade("auth.users.shop=on >first ~other +@write")
+    expect_code(["shop", "first"], "SET shop:1 1", "-NOPERM")
+    expect(release.expect_metrics(release.node(0)), prometheus)
 
 
 def apply_the_manifest(release, path):

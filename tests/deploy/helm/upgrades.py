@@ -93,3 +93,4 @@ def test_a_released_chart_upgrades_and_each_pod_outlasts_the_dns_cache(release):
         pause = old[ordinal].deleted_at - release.node(ordinal + 1).started_at
         assert pause > DNS_CACHE_SECONDS, f"kv-{ordinal} was stopped {pause:.0f} s after the start of the previous pod"
     release.expect_cluster(3)
+    assert release.password not in eventually(lambda: release.expect_metrics(release.node(0)))

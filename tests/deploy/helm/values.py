@@ -15,7 +15,8 @@ from kubelet import BINARY, variables_of
 # The choices for each feature. These share templates, so the long run takes every combination of them.
 FEATURES = {
     "auth": [{}, {"enabled": False}, {"password": "new: \"one\"", "previousPassword": "old"},
-             {"existingSecret": "given", "existingSecretKey": "given.key"}],
+             {"existingSecret": "given", "existingSecretKey": "given.key", "users": {"shop": "on >a +@read"},
+              "existingUsersSecret": "given"}],
     "tls": [{}, {"enabled": True, "existingSecret": "given"},
             {"enabled": True, "clientAuth": True, "certManager": {"enabled": True}},
             {"enabled": True, "certManager": {"enabled": True, "issuerRef": {"kind": "ClusterIssuer", "name": "given"},
@@ -75,6 +76,7 @@ REFUSED = [
     ("settings.peers=x", "peers"),
     ("auth.password=a,auth.existingSecret=b", "only one of"),
     ("auth.previousPassword=a", "needs auth.password"),
+    ("auth.users.default=off", "default"),
     ("tls.enabled=true", "exactly one of"),
     ("tls.existingSecret=a", "need tls.enabled"),
     ("archive.url=s3://a,archive.existingClaim=b", "only one of"),
@@ -182,7 +184,7 @@ def check_combinations(release, combinations):
     for count, values in enumerate(combinations, 1):
         objects = render(api, namespace, values)
         check_selectors(objects)
-        data = {"given": dict.fromkeys(["given.key", "username", "password", "ca.crt"], "")}
+        data = {"given": dict.fromkeys(["given.key", "username", "password", "ca.crt", "users.acl"], "")}
         for found in objects:
             kind, path = found["kind"], path_of(found["apiVersion"], found["kind"], namespace)
             if kind in ("Secret", "ConfigMap"):

@@ -5,17 +5,6 @@
 {{- /* The alerts expect one job per Raft cluster, so each shard has its own. */}}
 {{- $job := printf "kv-%s/%s" .Release.Namespace $name }}
 {{- $matcher := printf (empty .Values.shards | ternary `job="%s"` `job=~"%s/shard-[0-9]+"`) $job }}
-{{- if and .Values.auth.enabled (not $monitor.existingSecret) }}
-# A ServiceMonitor takes the user name only from a Secret.
-apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ $name }}-metrics
-  labels: {{- include "kv.labels" . | nindent 4 }}
-data:
-  username: {{ b64enc "default" }}
----
-{{- end }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
@@ -29,14 +18,11 @@ spec:
     - port: http
       path: /metrics
       interval: {{ $monitor.interval }}
-      {{- if $monitor.existingSecret }}
+      {{- if or $monitor.existingSecret .Values.auth.enabled }}
+      {{- $login := $monitor.existingSecret | default (printf "%s-metrics" $name) }}
       basicAuth:
-        username: {name: {{ quote $monitor.existingSecret }}, key: username}
-        password: {name: {{ quote $monitor.existingSecret }}, key: password}
-      {{- else if .Values.auth.enabled }}
-      basicAuth:
-        username: {name: {{ $name }}-metrics, key: username}
-        password: {name: {{ include "kv.passwordSecret" . | quote }}, key: {{ include "kv.passwordKey" . | quote }}}
+        username: {name: {{ quote $login }}, key: username}
+        password: {name: {{ quote $login }}, key: password}
       {{- end }}
       {{- if .Values.tls.enabled }}
       scheme: https
