@@ -151,7 +151,17 @@ membership:
   # Time limit of each Job. Keep it below Helm's --timeout, and raise both to move much data.
   deadlineSeconds: 270
 
-# Resources of the pods that change members, take backups and run `helm test`.
+rollout:
+  # Two Jobs restart one shard after the other, and start with a shard only when that keeps its quorum, also in a rollback
+  # and with Argo CD. They run kubectl, with a Role that may change this release's StatefulSets while they run.
+  # auto (only with `shards`), always or never.
+  hook: auto
+  # An image with kubectl. Defaults to registry.k8s.io/kubectl in the version of the cluster.
+  image: ""
+  # Time limit for all restarts. Helm's --timeout must allow for them too: about a minute for each pod.
+  deadlineSeconds: 3600
+
+# Resources of the pods that change members and users, order restarts, take backups and run `helm test`.
 taskResources:
   requests: {cpu: 50m, memory: 64Mi}
   limits: {memory: 256Mi}
@@ -214,7 +224,7 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
-# For the nodes and the restore, which may need a role for S3. No pod uses the Kubernetes API.
+# For the nodes and the restore, which may need a role for S3. They do not use the Kubernetes API.
 serviceAccount:
   create: false
   # Defaults to NAME if it is created.

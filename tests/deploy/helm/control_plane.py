@@ -59,7 +59,7 @@ class ControlPlane:
         self.kubeconfig, self.certificate = directory / "kubeconfig", directory / "api.crt"
         key, tokens = directory / "api.key", directory / "tokens.csv"
         run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=api",
-            "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", self.certificate)
+            "-addext", f"subjectAltName=IP:127.0.0.1,IP:{HOST}", "-keyout", key, "-out", self.certificate)
         tokens.write_text(f"{self.token},admin,admin,system:masters\n")
         cluster = {"server": "https://127.0.0.1:6443", "certificate-authority": str(self.certificate)}
         self.kubeconfig.touch(0o600)
@@ -72,7 +72,8 @@ class ControlPlane:
         self.environment = {"PATH": f"{Path(tool('helm')).parent}:{os.environ['PATH']}", "HOME": str(directory),
                             "KUBECONFIG": str(self.kubeconfig)}
         self.start("etcd", f"--data-dir={directory}/etcd")
-        self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1",
+        # It listens on all addresses of the test's network namespace, because some pods use it.
+        self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--authorization-mode=RBAC",
                    f"--advertise-address={HOST}", f"--tls-cert-file={self.certificate}", f"--tls-private-key-file={key}",
                    f"--token-auth-file={tokens}", "--service-cluster-ip-range=10.1.0.0/16",
                    "--service-account-issuer=test", f"--service-account-key-file={self.certificate}",

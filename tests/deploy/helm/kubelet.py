@@ -1,7 +1,8 @@
 """Stands in for the scheduler, the kubelet and the cluster's DNS.
 
 A container is a process with the arguments, variables, user and mounts of its pod, unchanged. Each pod has a network
-namespace and a new address. Its root has the binary and the system's libraries, and no shell, like the image.
+namespace and a new address. Its root has the binary and the system's libraries, and no shell, like the image. A
+container with the command kubectl has that program instead.
 
 Resource limits, affinities, the preStop pause, Service addresses and NetworkPolicies have no effect here.
 """
@@ -174,7 +175,7 @@ class Pod:
         return found
 
     def read(self, kind, name):
-        data = self.get(kind, name)["data"]
+        data = self.get(kind, name).get("data", {})
         return {key: base64.b64decode(value).decode() for key, value in data.items()} if kind == "secrets" else data
 
     def prepare(self):
@@ -183,7 +184,8 @@ class Pod:
             try:
                 for volume in self.spec.get("volumes", []):
                     claim = volume.get("persistentVolumeClaim")
-                    self.volumes[volume["name"]] = self.provision(claim["claimName"]) if claim else self.project(volume)
+                    fill = self.issue_token if "projected" in volume else self.project
+                    self.volumes[volume["name"]] = self.provision(claim["claimName"]) if claim else fill(volume)
                 for container in self.spec.get("initContainers", []) + self.spec["containers"]:
                     self.variables[container["name"]] = variables_of(container, self.name, self.read)
                 binding = {"metadata": {"name": self.name, "uid": self.uid}, "target": {"name": "machine"}}
@@ -223,6 +225,17 @@ class Pod:
                 new.rename(file)
         return directory
 
+    def issue_token(self, volume):
+        """Writes the files with which a pod uses the API as its ServiceAccount."""
+        account = self.get("serviceaccounts", self.spec["serviceAccountName"])["metadata"]["name"]
+        reply = self.api.call("POST", f"/api/v1/namespaces/{self.namespace}/serviceaccounts/{account}/token", {"spec": {}})
+        directory = self.directory / f"volume-{volume['name']}"
+        directory.mkdir(exist_ok=True)
+        files = {"token": reply["status"]["token"], "ca.crt": self.api.certificate.read_text(), "namespace": self.namespace}
+        for name, text in files.items():
+            (directory / name).write_text(text)
+        return directory
+
     def connect(self):
         name = self.network
         run("ip", "-batch", "-", input=f"netns add {name}\nlink add name {name} type veth peer name eth0 netns {name}\n"
@@ -234,7 +247,11 @@ class Pod:
 
     def start(self, container, arguments, **options):
         root = self.directory / "root"
-        mounts = [(BINARY, ENTRYPOINT[0], "ro"), (self.hosts, "/etc/hosts", "ro"), ("/proc", "/proc", "rw"),
+        binary, entrypoint, variables = BINARY, ENTRYPOINT, self.variables[container["name"]]
+        if container.get("command") == ["kubectl"]:
+            binary, entrypoint = tool("kubectl"), ["/usr/local/bin/kubectl"]
+            variables = variables | {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": "6443"}
+        mounts = [(binary, entrypoint[0], "ro"), (self.hosts, "/etc/hosts", "ro"), ("/proc", "/proc", "rw"),
                   ("/dev/null", "/dev/null", "rw")]
         mounts += [(path, path, "ro") for path in ("/lib", "/lib64", "/usr/lib", "/etc/ssl/certs") if Path(path).exists()]
         mounts += [(self.volumes[mount["name"]], mount["mountPath"], "ro" if mount.get("readOnly") else "rw")
@@ -247,9 +264,9 @@ class Pod:
             script.append(shlex.join([tool("mount"), "--no-mtab", "--bind", "-o", mode, str(source), str(target)]))
         (root / "etc/nsswitch.conf").write_text("hosts: files\n")
         user = "--userspec={runAsUser}:{runAsGroup}".format(**self.spec["securityContext"])
-        script.append("exec " + shlex.join([tool("chroot"), user, str(root), *ENTRYPOINT, *arguments]))
+        script.append("exec " + shlex.join([tool("chroot"), user, str(root), *entrypoint, *arguments]))
         command = [tool("nsenter"), f"--net=/run/netns/{self.network}", tool("unshare"), "--mount", "/bin/sh", "-ec"]
-        return subprocess.Popen([*command, "\n".join(script)], env=self.variables[container["name"]], **options)
+        return subprocess.Popen([*command, "\n".join(script)], env=variables, **options)
 
     def execute(self, *arguments, fails=False):
         """Like `kubectl exec POD -- kv-node ARGUMENTS`. Returns the standard output, or with `fails` the errors."""

@@ -121,23 +121,24 @@ def heavy_shards_are_restored_from_their_archives(release):
 
 def heavy_shards_are_scaled_without_the_cluster_as_with_argo_cd(release):
     def sync(count, pruned=()):
-        values = {"shards": count, "replicas": 1, "auth": {"password": release.password}}
+        values = {"shards": count, "replicas": 1, "readinessDelaySeconds": 0, "auth": {"password": release.password}}
         objects = render(release.api, release.namespace, values, "--skip-tests")
 
         def apply(phase):
-            phase_of = lambda found: found["metadata"].get("annotations", {}).get("helm.sh/hook", "").split("-")[0]
-            items = [found for found in objects if phase_of(found) == phase]
-            release.kubectl("apply", "--filename=-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+            annotation = lambda found, name: found["metadata"].get("annotations", {}).get(f"helm.sh/{name}", "")
+            items = [found for found in objects if phase in annotation(found, "hook").split(",")]
+            for found in sorted(items, key=lambda found: int(annotation(found, "hook-weight") or 0)):
+                release.kubectl("apply", "--filename=-", input=json.dumps(found))
+                if found["kind"] == "Job":
+                    release.run_job(found["metadata"]["name"])
 
-        apply("pre")
-        release.run_job("kv-members")
+        apply("pre-upgrade")
         apply("")
         for shard in pruned:
             release.kubectl("delete", f"statefulset/kv-shard-{shard}")
         for shard in range(1, count + 1):
             release.kubectl("rollout", "status", f"statefulset/kv-shard-{shard}", f"--timeout={PATIENCE_SECONDS}s")
-        apply("post")
-        release.run_job("kv-slots")
+        apply("post-upgrade")
         expect_shards(release, count, 1)
 
     release.password = "given"

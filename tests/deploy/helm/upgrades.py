@@ -3,10 +3,12 @@
 import json
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from control_plane import CHART, ROOT, eventually
 from release import WAIT
 from scenarios import expect
+from shards import expect_shards
 
 # The commit of release 0.1.3, the first with the chart.
 RELEASED = "6d95db43"
@@ -94,3 +96,53 @@ def test_a_released_chart_upgrades_and_each_pod_outlasts_the_dns_cache(release):
         assert pause > DNS_CACHE_SECONDS, f"kv-{ordinal} was stopped {pause:.0f} s after the start of the previous pod"
     release.expect_cluster(3)
     assert release.password not in eventually(lambda: release.expect_metrics(release.node(0)))
+
+
+def test_the_shards_restart_one_after_the_other(release):
+    def expect_order(change):
+        old = [release.pod(f"kv-shard-{shard}-0") for shard in (1, 2)]
+        change()
+        eventually(lambda: expect([pod.deleted.is_set() for pod in old], [True, True]))
+        expect_shards(release, 2, 1)
+        assert old[1].deleted_at > release.pod("kv-shard-1-0").started_at, "both shards were down at once"
+
+    install_the_released_chart(release, {"shards": 2, "replicas": 1})
+    release.password = release.secret("kv-password", "password")
+    expect_shards(release, 2, 1)
+    expect_order(lambda: release.upgrade("readinessDelaySeconds=0"))
+
+    # A pod cannot start without this Secret. That must not reach the second shard.
+    first, second = release.pod("kv-shard-1-0"), release.pod("kv-shard-2-0")
+    broken = "--set=extraVolumes[0].name=more,extraVolumes[0].secret.secretName=missing,rollout.deadlineSeconds=15"
+    assert "kv-rollout" in release.helm("upgrade", "kv", CHART, "--reuse-values", broken, fails=True)
+    assert first.deleted.is_set()
+    release.helm("rollback", "kv", "2", *WAIT)
+    expect_shards(release, 2, 1)
+    expect_running([second])
+
+    release.upgrade("podAnnotations.round=second")
+    expect_order(lambda: release.helm("rollback", "kv", "2", *WAIT))
+
+
+def heavy_a_rollback_with_the_hook_waits_for_a_pod_that_is_down(release):
+    release.password = "given"
+    create_secret = lambda: release.create("Secret", "first", stringData={"password": release.password})
+    create_secret()
+    release.install({"auth": {"existingSecret": "first"}, "rollout": {"hook": "always"}})
+    release.upgrade("podAnnotations.round=second")
+    release.expect_cluster(3)
+    release.kubectl("delete", "secret/first")
+    release.delete_pods(0)
+    others = [release.node(1), release.node(2)]
+    with ThreadPoolExecutor() as pool:
+        rollback = pool.submit(release.helm, "rollback", "kv", "1")
+        try:
+            template = lambda: release.get("apps/v1", "StatefulSet", "kv")["spec"]["template"]["metadata"]
+            eventually(lambda: expect(template().get("annotations"), None))
+            eventually(lambda: release.get("batch/v1", "Job", "kv-rollout"))
+            expect_running(others)
+        finally:
+            create_secret()
+        rollback.result()
+    assert all(pod.deleted.is_set() for pod in others)
+    release.expect_cluster(3)

@@ -47,6 +47,7 @@ DETAILS = {
     "settings": [{}, {"max-clients": 2000000, "hide-cluster": False, "log-format": "text"}],
     "extraEnv": [[], [{"name": "KV_LOG", "value": "debug"}]],
     "membership": [{}, {"hook": False}],
+    "rollout": [{}, {"hook": "always", "image": "kubectl", "deadlineSeconds": 60}, {"hook": "never"}],
     "service": [{}, {"type": "LoadBalancer", "port": 6379, "annotations": {"a": "b"}}],
     "networkPolicy": [{}, {"enabled": False}, {"clients": []}],
     "podDisruptionBudget": [{}, {"enabled": False}],
@@ -188,7 +189,7 @@ def check_combinations(release, combinations):
         for found in objects:
             kind, path = found["kind"], path_of(found["apiVersion"], found["kind"], namespace)
             if kind in ("Secret", "ConfigMap"):
-                data[found["metadata"]["name"]] = found["data"]
+                data[found["metadata"]["name"]] = found.get("data", {})
             elif kind == "Certificate":
                 data[found["spec"]["secretName"]] = {"ca.crt": ""}
             if is_new(found):
