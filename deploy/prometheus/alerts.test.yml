@@ -172,3 +172,55 @@ tests:
             exp_annotations:
               summary: c has a clock skew of 7.2 s from the majority
               description: Synchronize the clock, for example with NTP. If a majority of clocks are wrong, keys expire at the wrong time.
+
+  - name: a shard is down, and the others report its slots in one alert
+    interval: 1m
+    input_series:
+      - { series: 'up{job="kv/shard-1", instance="a"}', values: 1x20 }
+      - { series: 'kv_has_leader{job="kv/shard-1", instance="a"}', values: 1x20 }
+      - { series: 'kv_shards{job="kv/shard-1", instance="a"}', values: 3x20 }
+      - { series: 'kv_slots_unavailable{job="kv/shard-1", instance="a"}', values: 0x4 5461x15 }
+      - { series: 'kv_condition{job="kv/shard-1", instance="a", name="slots_unavailable", severity="critical"}', values: 0x4 1x15 }
+      - { series: 'up{job="kv/shard-2", instance="b"}', values: 1x20 }
+      - { series: 'kv_has_leader{job="kv/shard-2", instance="b"}', values: 1x20 }
+      - { series: 'kv_slots_unavailable{job="kv/shard-2", instance="b"}', values: 0x4 5461x15 }
+      - { series: 'kv_condition{job="kv/shard-2", instance="b", name="slots_unavailable", severity="critical"}', values: 0x4 1x15 }
+      # This node is cut off.
+      - { series: 'kv_slots_unavailable{job="kv/shard-2", instance="c"}', values: 16384x20 }
+      - { series: 'kv_condition{job="kv/shard-2", instance="c", name="slots_unavailable", severity="critical"}', values: 0x20 }
+      - { series: 'up{job="kv/shard-3", instance="d"}', values: 1x4 0x15 }
+      - { series: 'kv_has_leader{job="kv/shard-3", instance="d"}', values: 1x4 stale }
+    promql_expr_test:
+      - { expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 4m, exp_samples: [] }
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="KvNoLeader", job="kv/shard-3"}', value: 1 }
+          - { labels: '{alertname="KvNodeDown", job="kv/shard-3"}', value: 1 }
+          - { labels: '{alertname="KvSlotsUnavailable", job="kv"}', value: 1 }
+    alert_rule_test:
+      - alertname: KvSlotsUnavailable
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { job: kv, name: slots_unavailable, severity: critical }
+            exp_annotations:
+              summary: "5461 slots of kv are unavailable: requests for their keys fail"
+              description: A shard has no leader, or slots have no owner. kv-node shard status says what to do.
+
+  - name: a shard has no job, or shares one
+    interval: 1m
+    input_series:
+      - { series: 'up{job="kv-missing/shard-1", instance="a"}', values: 1x20 }
+      - { series: 'kv_shards{job="kv-missing/shard-1", instance="a"}', values: 2x20 }
+      - { series: 'up{job="kv-shared", instance="b"}', values: 1x20 }
+      - { series: 'kv_shards{job="kv-shared", instance="b"}', values: 2x20 }
+      - { series: 'up{job="kv-shared", instance="c"}', values: 1x20 }
+      - { series: 'up{job="kv-complete-shard-1", instance="d"}', values: 1x20 }
+      - { series: 'kv_shards{job="kv-complete-shard-1", instance="d"}', values: 2x20 }
+      - { series: 'up{job="kv-complete-shard-2", instance="e"}', values: 1x20 }
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="KvShardNotMonitored", alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{job="kv-missing"}', value: 1 }
+          - { labels: '{job="kv-shared"}', value: 1 }

@@ -54,7 +54,13 @@ fn names(expression: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| word.starts_with("kv_"))
 }
 
-/// Checks that each metric that alerts and dashboard use is in this page of metrics.
+/// Whether an expression uses a metric that only the nodes of a sharded cluster have.
+pub(crate) fn needs_shards(expression: &str) -> bool {
+    names(expression).any(|name| name.starts_with("kv_shard") || name.starts_with("kv_slots_"))
+}
+
+/// Checks that each metric that alerts and dashboard use is in this page of metrics. Those of
+/// shards must be there only if the page is a shard's.
 pub(crate) fn check(metrics: &str) {
     let mut offered = BTreeSet::new();
     for line in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
@@ -66,7 +72,8 @@ pub(crate) fn check(metrics: &str) {
     }
     let (alerts, panels) = (alerts(), panels().into_iter().map(|panel| panel.expression).collect::<Vec<_>>());
     assert!(alerts.len() > 5 && panels.len() > 5, "{alerts:?} {panels:?}");
-    for expression in alerts.iter().chain(&panels) {
+    let is_sharded = offered.contains("kv_shard");
+    for expression in alerts.iter().chain(&panels).filter(|expression| is_sharded || !needs_shards(expression)) {
         let missing: Vec<&str> = names(expression).filter(|name| !offered.contains(*name)).collect();
         assert!(missing.is_empty(), "/metrics has no {missing:?}, used in {expression}");
     }

@@ -11,7 +11,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{deploy, run};
-use crate::cluster::http::{exchange, parse};
+use crate::cluster::http::{exchange, get, parse};
+use crate::cluster::shards::{await_all_slots, shard_arguments};
 use crate::cluster::{Cluster, Setup, eventually, free_port, require};
 
 /// Expects that `promtool` accepts this, without a remark.
@@ -72,16 +73,20 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn start(nodes: &[u16]) -> Prometheus {
+    /// Takes the name of each job, and the HTTP ports of its nodes.
+    fn start(jobs: &[(&str, &[u16])]) -> Prometheus {
         let (files, port) =
             (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("temporary directory"), free_port());
-        let targets: Vec<String> = nodes.iter().map(|port| format!("'127.0.0.1:{port}'")).collect();
+        let job = |(name, ports): &(&str, &[u16])| {
+            let targets: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+            serde_json::json!({ "job_name": name, "static_configs": [{ "targets": targets }] })
+        };
         let config = format!(
             "global: {{ scrape_interval: 200ms, scrape_timeout: 200ms, evaluation_interval: 200ms }}\n\
              rule_files: ['{}/deploy/prometheus/alerts.yml']\n\
-             scrape_configs: [{{ job_name: kv, static_configs: [{{ targets: [{}] }}] }}]\n",
+             scrape_configs: {}\n",
             env!("CARGO_MANIFEST_DIR"),
-            targets.join(", ")
+            jobs.iter().map(job).collect::<Value>()
         );
         let path = files.path().join("prometheus.yml");
         fs::write(&path, config).expect("written");
@@ -119,6 +124,13 @@ fn labels(legend: &str) -> impl Iterator<Item = &str> {
     legend.split("{{").skip(1).filter_map(|rest| Some(rest.split_once("}}")?.0.trim()))
 }
 
+/// A query as Grafana sends it for all shards of the cluster `kv`.
+fn with_variables(expression: &str) -> String {
+    let expression = expression.replace("$job", "kv").replace("$shard", "[0-9]+").replace("$__rate_interval", "1m");
+    assert!(!expression.contains('$'), "this test does not know a variable in {expression}");
+    expression
+}
+
 /// Each query of the dashboard gives numbers, with the labels that its legend shows.
 #[test]
 fn the_dashboard_shows_a_running_cluster() {
@@ -126,10 +138,9 @@ fn the_dashboard_shows_a_running_cluster() {
     let mut cluster = Cluster::prepare(Setup::default());
     let ports = [1, 2, 3].map(|id| run(&mut cluster, id));
     let leader = cluster.leader();
-    let (mut client, server) = (cluster.client(leader), Prometheus::start(&ports));
-    for panel in deploy::panels() {
-        let expression = panel.expression.replace("$job", "kv").replace("$__rate_interval", "1m");
-        assert!(!expression.contains('$'), "this test does not know a variable in {expression}");
+    let (mut client, server) = (cluster.client(leader), Prometheus::start(&[("kv", &ports)]));
+    for panel in deploy::panels().into_iter().filter(|panel| !deploy::needs_shards(&panel.expression)) {
+        let expression = with_variables(&panel.expression);
         eventually(&format!("numbers for {expression}"), || {
             // What several panels show needs requests, errors among them.
             redis::cmd("SET").arg("key").arg("value").exec(&mut client).map_err(|error| error.to_string())?;
@@ -152,6 +163,42 @@ fn the_dashboard_shows_a_running_cluster() {
         let loud: Vec<&Value> = rules.iter().filter(|rule| !is_quiet(rule)).collect();
         if rules.len() == deploy::alert_names().len() && loud.is_empty() { Ok(()) } else { Err(format!("{loud:?}")) }
     });
+}
+
+/// A query with a line for each job has one for each shard, and the loss of a shard shows.
+#[test]
+fn the_dashboard_shows_every_shard() {
+    require(&["prometheus"]);
+    let mut shards = [(); 2].map(|()| Cluster::prepare_one());
+    let ports = [0, 1].map(|shard| {
+        let [number, peers] = shard_arguments(&shards, shard);
+        let port = free_port();
+        shards[shard].run_with(1, &[&number, &peers, "--http", &format!("127.0.0.1:{port}")]);
+        port
+    });
+    await_all_slots(&shards);
+    deploy::check(&get(ports[0], "/metrics").1);
+    let server = Prometheus::start(&[("kv/shard-1", &ports[..1]), ("kv/shard-2", &ports[1..])]);
+    let panels = deploy::panels();
+    for panel in panels.iter().filter(|panel| panel.expression.starts_with("max by (job")) {
+        let expression = with_variables(&panel.expression);
+        eventually(&format!("both shards in {expression}"), || {
+            let series = server.query(&expression)?;
+            let has = |job: &str| series.iter().any(|one| one["metric"]["job"] == job);
+            if has("kv/shard-1") && has("kv/shard-2") { Ok(()) } else { Err(format!("{series:?}")) }
+        });
+    }
+
+    let unavailable = panels.iter().find(|panel| panel.legend == "unavailable").expect("the dashboard has it");
+    let expect_unavailable = |count: &str| {
+        eventually(&format!("{count} unavailable slots"), || {
+            let series = server.query(&with_variables(&unavailable.expression))?;
+            if series.len() == 1 && series[0]["value"][1] == count { Ok(()) } else { Err(format!("{series:?}")) }
+        });
+    };
+    expect_unavailable("0");
+    shards[1].kill(1);
+    expect_unavailable("8192");
 }
 
 /// The exporter for Redis reads a node like any Redis server.

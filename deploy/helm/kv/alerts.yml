@@ -4,7 +4,7 @@ groups:
     rules:
       - alert: KvNoLeader
         # A node that is down counts as having no leader, so this also fires when all nodes are down.
-        expr: max by (job) (kv_has_leader or 0 * up{job=~"kv(-.*)?"}) == 0
+        expr: max by (job) (kv_has_leader or 0 * up{job=~"kv([-/].*)?"}) == 0
         for: 30s
         labels:
           severity: critical
@@ -12,8 +12,36 @@ groups:
           summary: "{{ $labels.job }} has no leader: reads and writes fail"
           description: Start the nodes that are down, and check the network between them. The cluster needs a quorum.
 
+      - alert: KvSlotsUnavailable
+        # One alert for the cluster. A node without a leader knows too little to count, and does not raise the condition.
+        expr: >-
+          max by (job) (label_replace(
+          kv_slots_unavailable and on (job, instance) kv_condition{name="slots_unavailable"} == 1,
+          "job", "$1", "job", "(.*)[-/]shard-[0-9]+"))
+        for: 1m
+        labels:
+          severity: critical
+          name: slots_unavailable
+        annotations:
+          summary: "{{ $value }} slots of {{ $labels.job }} are unavailable: requests for their keys fail"
+          description: A shard has no leader, or slots have no owner. kv-node shard status says what to do.
+
+      - alert: KvShardNotMonitored
+        # The cluster has more shards than jobs. In a shared job, the leader of one shard would hide the loss of another's.
+        expr: >-
+          max by (job) (label_replace(kv_shards, "job", "$1", "job", "(.*)[-/]shard-[0-9]+"))
+          > count by (job) (label_replace(
+          label_replace(count by (job) (up{job=~"kv([-/].*)?"}), "shard", "$1", "job", "(.*)"),
+          "job", "$1", "job", "(.*)[-/]shard-[0-9]+"))
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has {{ $value }} shards, but fewer Prometheus jobs"
+          description: Scrape each shard in a job of its own, named CLUSTER/shard-N. Otherwise alerts can miss its failures.
+
       - alert: KvNodeDown
-        expr: up{job=~"kv(-.*)?"} == 0
+        expr: up{job=~"kv([-/].*)?"} == 0
         for: 2m
         labels:
           severity: warning
@@ -32,7 +60,7 @@ groups:
 
       - alert: KvCondition
         # Every condition that has no rule of its own below, with the severity that the node gives it.
-        expr: kv_condition{name!~"disk_(full|low|corruption)|memory_corruption|clock_skew|client_limit|archive_(behind|problem)"} == 1
+        expr: kv_condition{name!~"disk_(full|low|corruption)|memory_corruption|clock_skew|client_limit|archive_(behind|problem)|slots_unavailable"} == 1
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.name }}"

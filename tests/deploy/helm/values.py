@@ -277,6 +277,11 @@ def test_a_shard_without_a_leader_fires_an_alert(release):
               for job, has_leader in zip([*jobs, "kv-other"], (1, 0, 0))]
     expect_alerts(release, spec["PrometheusRule"], series, jobs[1], 1)
 
+    series = [{"series": f'{name}{{job="{job}",instance="{job}"{more}}}', "values": "1x5"}
+              for job in (*jobs, "kv-other/shard-1")
+              for name, more in [("kv_slots_unavailable", ""), ("kv_condition", ',name="slots_unavailable"')]]
+    expect_alerts(release, spec["PrometheusRule"], series, jobs[0].removesuffix("/shard-1"), 1)
+
 
 def test_maxmemory_is_half_of_the_memory_limit(release):
     for limit, request, maxmemory in [(None, "2Gi", "1024mb"), ("8Gi", "2Gi", "4096mb"), ("1.5Gi", "1.5Gi", "768mb"),

@@ -48,7 +48,7 @@ spec:
 {{- range $rules.groups }}
 {{- range .rules }}
 {{- $expr := regexReplaceAll `\b(kv_\w+)\{?` (regexReplaceAll `\b(kv_\w+)([^\w{]|$)` .expr "${1}{}${2}") (printf `${1}{%s,` $matcher) }}
-{{- $_ := set . "expr" ($expr | replace ",}" "}" | replace `job=~"kv(-.*)?"` $matcher) }}
+{{- $_ := set . "expr" ($expr | replace ",}" "}" | replace `job=~"kv([-/].*)?"` $matcher) }}
 {{- end }}
 {{- end }}
 apiVersion: monitoring.coreos.com/v1
