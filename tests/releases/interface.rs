@@ -46,6 +46,8 @@ fn every_name_in_the_interface_of_earlier_releases_still_exists() {
         offered.add_report(&format!("backup verify {kind}"), &["backup", "verify", source]);
         offered.add_report(&format!("restore {kind}"), &["restore", source, "--dir", &path(&format!("from-{kind}"))]);
     }
+    // Some fields of `INFO` appear only after a checkpoint.
+    redis::cmd("SAVE").exec(&mut client).expect("a checkpoint");
     // Some metrics appear only on the leader, or after a while.
     let wanted = ["31b17bd", "18e0686", "70b3a89b", "6d95db43"]
         .map(|commit| std::fs::read_to_string(file_of(commit, "interface.txt")));
