@@ -95,15 +95,20 @@ impl Connection {
         Ok(timeout(ANSWER_TIME_MAX, sent).await.map_err(|_| Failure::NoAnswer)??)
     }
 
-    /// Waits for the next reply.
+    /// Waits for the next reply, and discards it.
     pub(super) async fn reply(&mut self) -> Result<(), Failure> {
+        self.frame().await.map(drop)
+    }
+
+    /// Waits for the next reply.
+    pub(super) async fn frame(&mut self) -> Result<Frame, Failure> {
         let reply = timeout(ANSWER_TIME_MAX, self.replies.read_async(&mut self.stream)).await;
         match reply.map_err(|_| Failure::NoAnswer)? {
             Ok(Frame::Error(text)) => {
                 let code = text.split(' ').next().unwrap_or_default().to_owned();
                 Err(Failure::Refused { code, text: text.into_owned() })
             }
-            Ok(_) => Ok(()),
+            Ok(frame) => Ok(frame),
             Err(ReplyError::Io(error)) => Err(error.into()),
             Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, error).into()),
         }

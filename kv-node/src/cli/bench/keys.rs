@@ -13,8 +13,8 @@ use crate::cli::remote::access::Access;
 const BATCH_KEYS: u64 = 1000;
 const BATCH_BYTES: usize = 256 << 10;
 /// How often the keys are tried to be deleted: the cluster may just elect a leader.
-const ATTEMPTS: usize = 10;
-const PAUSE: Duration = Duration::from_secs(1);
+pub(super) const ATTEMPTS: usize = 10;
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
@@ -46,7 +46,7 @@ impl Keys {
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
         let mut connection = Connection::open(address, access).await?;
-        let batch = (BATCH_BYTES / (value.len() + 1)).clamp(1, BATCH_KEYS as usize) as u64;
+        let batch = batch_keys(value.len());
         for first in (0..self.count).step_by(batch as usize) {
             let names: Vec<String> = (first..self.count.min(first + batch)).map(|number| self.name(number)).collect();
             let pairs = names.iter().flat_map(|name| [name.as_bytes(), value]);
@@ -89,6 +89,11 @@ impl Keys {
         }
         Ok(())
     }
+}
+
+/// How many keys with values of this size are sent at once.
+pub(super) fn batch_keys(value_bytes: usize) -> u64 {
+    (BATCH_BYTES / (value_bytes + 1)).clamp(1, BATCH_KEYS as usize) as u64
 }
 
 /// A value of this size. It is random, so that nothing on the way can make it shorter.

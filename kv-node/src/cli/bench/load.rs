@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -16,12 +17,15 @@ use super::BenchArgs;
 use super::connection::{Connection, Failure};
 use super::keys::Keys;
 use super::report::{Report, Settings};
+use super::routes::{Address, Routes};
 use crate::cli::remote::access::Access;
 
 /// Results are kept in so many parts, so that clients rarely wait for each other.
 const PARTS: usize = 16;
 /// Pause before a client connects again.
 const PAUSE: Duration = Duration::from_millis(100);
+/// A request that is redirected more often counts as an error.
+const REDIRECTIONS_MAX: u8 = 5;
 
 /// When the clients stop.
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +83,8 @@ pub(super) struct Load {
     pub(super) stop: CancellationToken,
     access: Access,
     keys: Keys,
+    /// `None` unless the cluster is sharded.
+    routes: Option<Arc<Routes>>,
     value: Bytes,
     pipeline: u64,
     reads_percent: u8,
@@ -94,12 +100,13 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub(super) fn new(args: &BenchArgs, goal: Goal, keys: Keys, value: Bytes) -> Load {
+    pub(super) fn new(args: &BenchArgs, goal: Goal, keys: Keys, routes: Option<Arc<Routes>>, value: Bytes) -> Load {
         Load {
             goal,
             stop: CancellationToken::new(),
             access: args.access.clone(),
             keys,
+            routes,
             value,
             pipeline: args.pipeline.into(),
             reads_percent: args.reads,
@@ -145,6 +152,23 @@ impl Load {
         Ok(connection)
     }
 
+    fn random_request(&self) -> Request {
+        let key = self.keys.name(fastrand::u64(..self.keys.count));
+        Request { key, is_write: fastrand::u8(..100) >= self.reads_percent, redirections_count: 0 }
+    }
+
+    /// Divides the requests of a client among the nodes. `own` is its node in an unsharded cluster.
+    fn divide(&self, requests: Vec<Request>, client: usize, own: &Address) -> BTreeMap<Address, Vec<Request>> {
+        let Some(routes) = &self.routes else { return BTreeMap::from([(own.clone(), requests)]) };
+        let mut by_node = BTreeMap::<_, Vec<_>>::new();
+        for request in requests {
+            let may_use_follower = self.is_readonly && !request.is_write && request.redirections_count == 0;
+            let node = routes.node(&request.key, if may_use_follower { client } else { 0 });
+            by_node.entry(node).or_default().push(request);
+        }
+        by_node
+    }
+
     /// How many requests a client sends next, and when; `None` if the goal is reached.
     fn next(&self) -> Option<(u64, Instant)> {
         if self.stop.is_cancelled() {
@@ -163,75 +187,127 @@ impl Load {
     }
 }
 
-/// A client, which runs until the goal is reached. It connects again if its connection is lost.
-pub(super) async fn run(load: Arc<Load>, number: usize, address: String) {
-    let mut connection = None;
+struct Request {
+    key: String,
+    is_write: bool,
+    redirections_count: u8,
+}
+
+/// A client, which runs until the goal is reached. It connects again if a connection is lost.
+pub(super) async fn run(load: Arc<Load>, number: usize, address: Address) {
+    let mut connections = BTreeMap::new();
     let part = &load.parts[number % PARTS];
     while let Some((count, due)) = load.next() {
         // Even a timer that is due waits for the next millisecond.
         if due > Instant::now() && load.stop.run_until_cancelled(sleep_until(due)).await.is_none() {
             return;
         }
-        let mut answered = 0;
-        let attempt = async {
-            let connection = match &mut connection {
-                Some(connection) => connection,
-                none => none.insert(load.connect(&address).await?),
-            };
-            exchange(&load, connection, part, (count, due), &mut answered).await
-        };
-        if let Err(failure) = attempt.await {
-            part.lock().fail(&failure, count - answered);
-            load.done.fetch_add(count - answered, Relaxed);
-            connection = None;
+        let mut requests: Vec<Request> = (0..count).map(|_| load.random_request()).collect();
+        let mut has_lost_connection = false;
+        let mut was_redirected = false;
+        while !requests.is_empty() {
+            let mut pipelines = Vec::new();
+            for (node, of_node) in load.divide(std::mem::take(&mut requests), number, &address) {
+                let pipeline = Pipeline { load: &load, part, due, open_count: 0, redirected: Vec::new() };
+                let connection = connections.remove(&node);
+                pipelines.push(pipeline.run(node, connection, of_node));
+            }
+            for (kept, redirected) in join_all(pipelines).await {
+                has_lost_connection |= kept.is_none();
+                connections.extend(kept);
+                requests.extend(redirected);
+            }
+            was_redirected |= !requests.is_empty();
+        }
+        if has_lost_connection {
             load.stop.run_until_cancelled(sleep(PAUSE)).await;
+        }
+        if let Some(routes) = load.routes.as_ref().filter(|_| has_lost_connection || was_redirected) {
+            load.stop.run_until_cancelled(routes.refresh()).await;
         }
     }
 }
 
-/// Sends some requests at once, and waits for their replies. Counts those that were `answered`. An
-/// error ends the connection.
-async fn exchange(
-    load: &Load,
-    connection: &mut Connection,
-    part: &Mutex<Results>,
-    (count, due): (u64, Instant),
-    answered: &mut u64,
-) -> Result<(), Failure> {
-    let mut are_writes = Vec::with_capacity(count as usize);
-    for _ in 0..count {
-        let key = load.keys.name(fastrand::u64(..load.keys.count));
-        let is_write = fastrand::u8(..100) >= load.reads_percent;
-        match is_write {
-            true => connection.add(&[b"SET", key.as_bytes(), &load.value]),
-            false => connection.add(&[b"GET", key.as_bytes()]),
+/// The requests that a client sends to one node at once.
+struct Pipeline<'a> {
+    load: &'a Load,
+    part: &'a Mutex<Results>,
+    due: Instant,
+    /// The requests that are neither counted nor redirected yet.
+    open_count: u64,
+    redirected: Vec<Request>,
+}
+
+impl Pipeline<'_> {
+    /// Returns the connection unless it is lost, and the requests that belong to another node.
+    async fn run(
+        mut self,
+        node: Address,
+        connection: Option<Connection>,
+        requests: Vec<Request>,
+    ) -> (Option<(Address, Connection)>, Vec<Request>) {
+        self.open_count = requests.len() as u64;
+        match self.exchange(&node, connection, requests).await {
+            Ok(connection) => (Some((node, connection)), self.redirected),
+            Err(failure) => {
+                self.part.lock().fail(&failure, self.open_count);
+                self.load.done.fetch_add(self.open_count, Relaxed);
+                (None, self.redirected)
+            }
         }
-        are_writes.push(is_write);
     }
-    let wait_aof = load.wait_aof.as_ref().filter(|_| are_writes.contains(&true));
-    if let Some(replicas) = wait_aof {
-        connection.add(&[b"WAITAOF", b"1", replicas.as_bytes(), b"0"]);
+
+    /// Sends the requests, and waits for their replies. An error ends the connection.
+    async fn exchange(
+        &mut self,
+        node: &str,
+        connection: Option<Connection>,
+        requests: Vec<Request>,
+    ) -> Result<Connection, Failure> {
+        let load = self.load;
+        let mut connection = match connection {
+            Some(connection) => connection,
+            // Boxed, because a TLS handshake would make every pipeline's future large.
+            None => Box::pin(load.connect(node)).await?,
+        };
+        for Request { key, is_write, .. } in &requests {
+            match is_write {
+                true => connection.add(&[b"SET", key.as_bytes(), &load.value]),
+                false => connection.add(&[b"GET", key.as_bytes()]),
+            }
+        }
+        let wait_aof = load.wait_aof.as_ref().filter(|_| requests.iter().any(|request| request.is_write));
+        if let Some(replicas) = wait_aof {
+            connection.add(&[b"WAITAOF", b"1", replicas.as_bytes(), b"0"]);
+        }
+        connection.send().await?;
+        let mut unsynced_count = 0;
+        for request in requests {
+            let routes = load.routes.as_ref().filter(|_| request.redirections_count < REDIRECTIONS_MAX);
+            match connection.reply().await {
+                Ok(()) if request.is_write && wait_aof.is_some() => unsynced_count += 1,
+                Err(failure) if routes.is_some_and(|routes| routes.follow(&failure)) => {
+                    self.open_count -= 1;
+                    self.redirected.push(Request { redirections_count: request.redirections_count + 1, ..request });
+                }
+                reply => self.record(reply, request.is_write, 1)?,
+            }
+        }
+        if wait_aof.is_some() {
+            self.record(connection.reply().await, true, unsynced_count)?;
+        }
+        Ok(connection)
     }
-    connection.send().await?;
-    let mut record = |reply, is_write, count| {
+
+    /// Counts so many requests with this reply. Returns an error if the connection is lost.
+    fn record(&mut self, reply: Result<(), Failure>, is_write: bool, count: u64) -> Result<(), Failure> {
         match reply {
-            Ok(()) => (0..count).for_each(|_| part.lock().add(is_write, due.elapsed())),
-            Err(refused @ Failure::Refused { .. }) => part.lock().fail(&refused, count),
+            Ok(()) => (0..count).for_each(|_| self.part.lock().add(is_write, self.due.elapsed())),
+            Err(refused @ Failure::Refused { .. }) => self.part.lock().fail(&refused, count),
             Err(lost) => return Err(lost),
         }
-        *answered += count;
-        load.done.fetch_add(count, Relaxed);
+        self.open_count -= count;
+        self.load.done.fetch_add(count, Relaxed);
         Ok(())
-    };
-    let mut unsynced_count = 0;
-    for is_write in are_writes {
-        match connection.reply().await {
-            Ok(()) if is_write && wait_aof.is_some() => unsynced_count += 1,
-            reply => record(reply, is_write, 1)?,
-        }
     }
-    if wait_aof.is_some() {
-        record(connection.reply().await, true, unsynced_count)?;
-    }
-    Ok(())
 }

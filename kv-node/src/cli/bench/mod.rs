@@ -3,11 +3,15 @@
 //! 1. If there are reads, all keys are written first, so that the reads find them.
 //! 2. Each client sends some requests, waits for their replies, and sends the next ones.
 //! 3. All keys are deleted, also after Ctrl-C.
+//!
+//! On a sharded cluster, each client sends a request to the shard that has its key.
 
 mod connection;
 mod keys;
 mod load;
 mod report;
+mod routes;
+mod sharded_keys;
 
 use std::pin::pin;
 use std::process::ExitCode;
@@ -25,6 +29,8 @@ use self::connection::{Connection, Failure};
 use self::keys::Keys;
 use self::load::{Goal, Load};
 use self::report::Report;
+use self::routes::Routes;
+use self::sharded_keys::Sweep;
 use super::remote::access::Access;
 use super::settings::units::{bytes, some_milliseconds};
 use super::{print_error, print_line};
@@ -34,10 +40,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(super) struct BenchArgs {
-    /// Client addresses of one or more nodes. Connections are spread over them
+    /// Client addresses of one or more nodes. Connections are spread over them. Of a sharded
+    /// cluster, any node is enough
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',', required = true)]
     addr: Vec<String>,
-    /// Number of connections
+    /// Number of clients. Each has one connection, or one to each shard
     #[arg(long, value_name = "COUNT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     clients: u32,
     /// Pipeline depth: requests that a client sends before it waits for the replies
@@ -118,20 +125,27 @@ async fn bench(args: &BenchArgs) -> Result<Report, Failure> {
     }
     let keys = Keys::new(args.keys);
     let value = keys::value(args.value_size);
-    let written = if args.reads > 0 { write(args, &keys, &value).await } else { Ok(()) };
+    let routes = Routes::discover(&args.addr, &args.access, keys.prefix()).await?.map(Arc::new);
+    let written = if args.reads > 0 { write(args, &keys, routes.as_deref(), &value).await } else { Ok(()) };
     let report = match written {
-        Ok(()) => Ok(measure(args, &keys, value).await),
+        Ok(()) => Ok(measure(args, &keys, routes.clone(), value).await),
         Err(error) => Err(error),
     };
-    remove(args, &keys).await;
+    remove(args, &keys, routes.as_deref()).await;
     report
 }
 
 /// Writes all keys.
-async fn write(args: &BenchArgs, keys: &Keys, value: &Bytes) -> Result<(), Failure> {
+async fn write(args: &BenchArgs, keys: &Keys, routes: Option<&Routes>, value: &Bytes) -> Result<(), Failure> {
     let bar = bar("writing keys", args.keys);
+    let writing = async {
+        match routes {
+            Some(routes) => Sweep::new(routes, &args.access, Some(&value[..])).run(keys, &bar).await,
+            None => keys.write(&args.addr[0], &args.access, value, &bar).await,
+        }
+    };
     let written = tokio::select! {
-        written = keys.write(&args.addr[0], &args.access, value, &bar) => written,
+        written = writing => written,
         _ = ctrl_c() => Err(Failure::Interrupted),
     };
     bar.finish_and_clear();
@@ -139,12 +153,12 @@ async fn write(args: &BenchArgs, keys: &Keys, value: &Bytes) -> Result<(), Failu
 }
 
 /// Runs all clients until their goal is reached, or until Ctrl-C.
-async fn measure(args: &BenchArgs, keys: &Keys, value: Bytes) -> Report {
+async fn measure(args: &BenchArgs, keys: &Keys, routes: Option<Arc<Routes>>, value: Bytes) -> Report {
     let goal = args.requests.map_or(Goal::Time(Duration::from_millis(args.duration)), Goal::Requests);
-    let load = Arc::new(Load::new(args, goal, keys.clone(), value));
+    let load = Arc::new(Load::new(args, goal, keys.clone(), routes, value));
     let mut clients = JoinSet::new();
     for number in 0..args.clients as usize {
-        clients.spawn(load::run(load.clone(), number, args.addr[number % args.addr.len()].clone()));
+        clients.spawn(load::run(load.clone(), number, args.addr[number % args.addr.len()].as_str().into()));
     }
     let bar = bar("", load.goal.steps());
     let mut interrupted = pin!(ctrl_c());
@@ -166,10 +180,16 @@ async fn measure(args: &BenchArgs, keys: &Keys, value: Bytes) -> Report {
 }
 
 /// Deletes all keys, or says which ones are left.
-async fn remove(args: &BenchArgs, keys: &Keys) {
+async fn remove(args: &BenchArgs, keys: &Keys, routes: Option<&Routes>) {
     let bar = bar("deleting keys", args.keys);
+    let removing = async {
+        match routes {
+            Some(routes) => Sweep::new(routes, &args.access, None).run(keys, &bar).await,
+            None => keys.remove(&args.addr, &args.access, &bar).await,
+        }
+    };
     let removed = tokio::select! {
-        removed = keys.remove(&args.addr, &args.access, &bar) => removed,
+        removed = removing => removed,
         _ = ctrl_c() => Err(Failure::Interrupted),
     };
     bar.finish_and_clear();

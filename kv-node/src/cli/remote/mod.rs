@@ -3,4 +3,5 @@
 pub(super) mod access;
 pub mod client;
 pub(super) mod nodes;
+pub(super) mod redirect;
 pub(super) mod shards;
