@@ -24,6 +24,8 @@ pub(crate) struct History {
     pub(crate) parts: Vec<(CopyName, Object)>,
     /// Recorded state hashes, in the order of their entries.
     pub(crate) hashes: Vec<HashName>,
+    /// The entries after which the slots of a shard were recorded, in order.
+    pub(crate) slots: Vec<Index>,
     /// For each piece, the one that leads furthest among it and those before it.
     furthest: Vec<usize>,
 }
@@ -61,6 +63,7 @@ impl History {
             match object {
                 Object::Piece(piece) => history.pieces.push(piece),
                 Object::Hash(hash) => history.hashes.push(hash),
+                Object::Slots(index) => history.slots.push(index),
                 Object::Part(copy, _) => history.parts.push((copy, object)),
                 Object::Whole(copy) => {
                     history.copies.push(copy);
@@ -72,6 +75,7 @@ impl History {
             history.copies.sort();
             history.pieces.sort();
             history.hashes.sort();
+            history.slots.sort();
             history.compare_pieces();
         }
         histories

@@ -1,4 +1,4 @@
-//! The bytes of the two kinds of objects in an archive. Only this file knows them.
+//! The bytes of the objects in an archive. Only this file knows them.
 //!
 //! ```text
 //! object  := magic:8  version:u32  sha256:32  body
@@ -7,6 +7,7 @@
 //! copy    := KVCOPIED  cluster:32  term:u64  index:u64  clock:u64
 //!            count:u32  (bytes:u64  sha256:32)*  length:u32  state
 //!            length:u32  settings
+//! slots   := KVSLOTOF  setting
 //! ```
 //!
 //! All numbers are little-endian. The SHA-256 of an object covers everything else in it. `term` and
@@ -19,11 +20,12 @@ use kv_store::{Index, Term};
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
-/// The version of both formats that this release writes, and the only one that it reads.
+/// The version of these formats that this release writes, and the only one that it reads.
 pub(crate) const FORMAT_VERSION: u32 = 1;
 
 const ENTRIES: &[u8; 8] = b"KVENTRYS";
 const COPY: &[u8; 8] = b"KVCOPIED";
+const SLOTS: &[u8; 8] = b"KVSLOTOF";
 const HEADER_BYTES: usize = 8 + 4 + 32;
 
 /// Consecutive entries of the log.
@@ -62,6 +64,23 @@ pub(crate) struct Part {
 impl Part {
     pub(crate) fn of(bytes: &[u8]) -> Part {
         Part { bytes: bytes.len() as u64, sha256: Sha256::digest(bytes).into() }
+    }
+}
+
+/// The value of [`kv_store::SLOTS_SETTING`]; empty if the cluster is no longer sharded.
+pub(crate) struct SlotsRecord {
+    pub(crate) setting: Bytes,
+}
+
+impl SlotsRecord {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = begin(SLOTS, self.setting.len());
+        out.put_slice(&self.setting);
+        seal(out)
+    }
+
+    pub(crate) fn decode(object: Bytes) -> Result<SlotsRecord, FormatError> {
+        Ok(SlotsRecord { setting: open(SLOTS, object)? })
     }
 }
 

@@ -32,6 +32,7 @@ mod reader;
 mod replay;
 mod retention;
 mod shutdown;
+mod slots;
 mod survey;
 mod target;
 mod turns;

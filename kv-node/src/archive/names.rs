@@ -6,6 +6,7 @@
 //! CLUSTER/HISTORY/copies/INDEX-TERM-TIME-RUN/000000 ...   the parts of a backup
 //! CLUSTER/HISTORY/copies/INDEX-TERM-TIME-RUN/whole        written last
 //! CLUSTER/HISTORY/hashes/INDEX-TERM-STATE                 empty: the name has the state hash
+//! CLUSTER/HISTORY/slots/INDEX                             the slots of a shard after that entry
 //! ```
 //!
 //! Numbers have leading zeros, so that names sort as numbers do. TIME is the replicated clock in
@@ -25,6 +26,7 @@ const WHOLE: &str = "whole";
 pub(super) const ENTRIES: &str = "entries";
 pub(super) const COPIES: &str = "copies";
 const HASHES: &str = "hashes";
+const SLOTS: &str = "slots";
 
 /// A sequence of entries without a contradiction. A cluster begins another one when its data was
 /// set back to an older copy.
@@ -68,6 +70,7 @@ pub(crate) enum Object {
     Part(CopyName, u32),
     Whole(CopyName),
     Hash(HashName),
+    Slots(Index),
 }
 
 impl HistoryId {
@@ -113,6 +116,7 @@ impl Object {
                 let hash = parse_hash(name.rsplit('-').next()?.as_bytes())?;
                 Object::Hash(HashName { last: EntryId::new(term, index), hash })
             }
+            (SLOTS, None) => Object::Slots(Index::new(number(10)?)),
             _ => return None,
         };
         // Another spelling of the same numbers would be another object.
@@ -142,6 +146,7 @@ impl fmt::Display for Object {
             }
             Object::Part(copy, number) => write!(f, "{copy}/{number:06}"),
             Object::Whole(copy) => write!(f, "{copy}/{WHOLE}"),
+            Object::Slots(index) => write!(f, "{SLOTS}/{:020}", index.get()),
             Object::Hash(HashName { last: EntryId { index, term }, hash }) => {
                 write!(f, "{HASHES}/{:020}-{:010}-{}", index.get(), term.get(), hex(hash))
             }

@@ -12,11 +12,11 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use kv_repl::types::EntryId;
 use kv_repl::{Replay, ReplayError};
-use kv_store::{Backup, BackupError, BackupSummary, Index, ReadView, Store, backup};
+use kv_store::{Backup, BackupError, BackupSummary, Index, ReadView, SLOTS_SETTING, Store, backup};
 use thiserror::Error;
 use tokio::runtime::Runtime;
 
-use super::format::{Copy, FormatError, Part, Piece};
+use super::format::{Copy, FormatError, Part, Piece, SlotsRecord};
 use super::names::{CopyName, Object, PieceName};
 use super::place::{Address, Location, PlaceError, reason};
 use super::ranges::{Hints, Machine, Undecided};
@@ -109,6 +109,29 @@ impl Reader {
     pub(crate) fn histories(&self) -> Result<BTreeMap<HistoryId, History>, ReadError> {
         let names = self.runtime.block_on(self.place.list("")).map_err(PlaceError::from)?;
         Ok(History::of_names(names.iter().map(String::as_str)))
+    }
+
+    /// The latest known value of [`SLOTS_SETTING`], which is empty for an unsharded cluster. It
+    /// reads one small object.
+    pub(crate) fn slots_setting(&self, id: HistoryId, history: &History) -> Result<Bytes, ReadError> {
+        let copy = history.copies.last();
+        if let Some(index) = history.slots.last().filter(|index| copy.is_none_or(|copy| copy.last.index < **index)) {
+            return self.read_slots(id, *index);
+        }
+        let Some(whole) = copy.copied().map(Object::Whole) else { return Ok(Bytes::new()) };
+        let object = self.runtime.block_on(self.get(id, whole))?;
+        let copy = Copy::decode(object).map_err(|error| self.unusable(id, whole, error))?;
+        let mut store = Store::new([0; 32]);
+        if !store.replace_settings(&copy.settings) {
+            return Err(self.damaged(id, whole, "malformed settings"));
+        }
+        Ok(store.setting(SLOTS_SETTING).cloned().unwrap_or_default())
+    }
+
+    fn read_slots(&self, id: HistoryId, index: Index) -> Result<Bytes, ReadError> {
+        let name = Object::Slots(index);
+        let record = SlotsRecord::decode(self.runtime.block_on(self.get(id, name))?);
+        record.map(|record| record.setting).map_err(|error| self.unusable(id, name, error))
     }
 
     /// Computes a state. The secret is that of the new cluster. `seen` gets each corrupt object
@@ -231,6 +254,9 @@ impl Reader {
         let mut rest = self.pieces(id, rest);
         while let Some((_, piece)) = self.runtime.block_on(rest.next()) {
             seen.note(piece)?;
+        }
+        for index in &history.slots {
+            seen.note(self.read_slots(id, *index))?;
         }
         verified.problems.append(&mut seen.problems);
         Ok(verified)

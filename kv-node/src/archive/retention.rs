@@ -53,6 +53,8 @@ fn unneeded(histories: &BTreeMap<HistoryId, History>, current: HistoryId, base: 
         let objects = parts.map(|(_, object)| *object).chain(pieces.map(|piece| Object::Piece(*piece)));
         let hashes = history.hashes.iter().filter(|hash| is_past || hash.last.index <= base.last.index);
         let objects = objects.chain(hashes.map(|hash| Object::Hash(*hash)));
+        let slots = history.slots.iter().filter(|index| is_past || **index <= base.last.index);
+        let objects = objects.chain(slots.map(|index| Object::Slots(*index)));
         unneeded.extend(objects.map(|object| (*id, object)));
     }
     unneeded

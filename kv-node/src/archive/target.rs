@@ -61,6 +61,11 @@ impl Target {
         }
     }
 
+    /// Whether the state can be restored from this history.
+    pub(crate) fn is_in(self, history: &History) -> bool {
+        self.copies(history).is_ok()
+    }
+
     /// The copies from which the state can be computed, the best one first. There is at least one.
     pub(super) fn copies(self, history: &History) -> Result<Vec<CopyName>, TargetError> {
         let spans = history.spans();

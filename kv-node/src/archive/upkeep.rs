@@ -11,6 +11,7 @@ use tracing::{info, warn};
 use super::hashes::Hashes;
 use super::names::HistoryId;
 use super::place::Location;
+use super::slots::SlotsRecorder;
 use super::survey::Survey;
 use super::turns::Position;
 use super::writer::WriteError;
@@ -27,6 +28,7 @@ const RETENTION_PAUSE_MAX: Duration = Duration::from_secs(3600);
 #[derive(Default)]
 pub(super) struct Upkeep {
     pub(super) hashes: Hashes,
+    pub(super) slots: SlotsRecorder,
     /// The running check. It returns the entry that the archive had to have, and what it found.
     checking: JoinSet<Result<(Index, Survey), WriteError>>,
     check_at: Option<Instant>,

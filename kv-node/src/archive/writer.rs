@@ -147,6 +147,7 @@ async fn write_in_turn(
             writer.freeze_if_due();
             has_more = writer.write_entries().await?;
             writer.send_copy_if_reached();
+            upkeep.slots.upload(replica, &writer.place, writer.history, writer.last.index).await?;
             upkeep.hashes.upload(&writer.place, writer.history, writer.last.index).await?;
             upkeep.hashes.begin_if_due(replica, archive.options.interval);
         } else if writer.copying.sending.is_empty() {

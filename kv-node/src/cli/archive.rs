@@ -10,7 +10,7 @@ use kv_repl::{BoxError, Replica};
 use kv_store::{Index, Store};
 use serde_json::{Value, json};
 
-use super::backup::Utc;
+use super::backup::{SavedShard, Utc};
 use super::settings::units::time;
 use super::{print_error, print_line};
 use crate::archive::{Address, ArchiveOptions, Hints, History, HistoryId, Point, Reader, Span, Undecided, Verified};
@@ -65,13 +65,18 @@ pub(super) fn address_of(path: &Path) -> Result<Option<Address>, String> {
     }
 }
 
-/// Chooses a history by the beginning of its name. Without a name there must be one only.
+/// Chooses a history by the beginning of its name. If that leaves several, it takes the only one
+/// that `covers` what the user has asked for.
 pub(super) fn choose(
     histories: BTreeMap<HistoryId, History>,
     name: Option<&str>,
+    covers: impl Fn(&History) -> bool,
 ) -> Result<(HistoryId, History), String> {
     let is_chosen = |id: &HistoryId| name.is_none_or(|name| id.to_string().starts_with(&name.to_ascii_lowercase()));
     let mut chosen: Vec<(HistoryId, History)> = histories.into_iter().filter(|(id, _)| is_chosen(id)).collect();
+    if chosen.len() > 1 && chosen.iter().any(|(_, history)| covers(history)) {
+        chosen.retain(|(_, history)| covers(history));
+    }
     match (chosen.len(), name) {
         (1, _) => Ok(chosen.remove(0)),
         (0, None) => Err("no archive found".to_owned()),
@@ -130,10 +135,15 @@ pub(super) fn show(address: &Address, depth: Depth<'_>, as_json: bool) -> Result
         };
         let spans = history.spans();
         is_well &= is_whole(history) && verified.as_ref().is_none_or(Verified::is_well);
+        let shard = read_shard(&reader, *id, history);
         if as_json {
-            shown.push(to_json(*id, history, &spans, &verified.unwrap_or_default()));
+            let mut json = to_json(*id, history, &spans, &verified.unwrap_or_default());
+            if let Some(shard) = shard {
+                shard.add_to(&mut json);
+            }
+            shown.push(json);
         } else {
-            print(*id, history, &spans);
+            print(*id, history, &spans, shard.as_ref());
             verified.iter().for_each(print_verified);
         }
     }
@@ -145,8 +155,22 @@ pub(super) fn show(address: &Address, depth: Depth<'_>, as_json: bool) -> Result
     Ok(is_well && !histories.is_empty())
 }
 
-fn print(id: HistoryId, history: &History, spans: &[Span]) {
+/// The shard whose history this is. An unreadable object must not hide the list of states.
+fn read_shard(reader: &Reader, id: HistoryId, history: &History) -> Option<SavedShard> {
+    match reader.slots_setting(id, history) {
+        Ok(setting) => SavedShard::of_setting(&setting),
+        Err(error) => {
+            print_error(format_args!("warning: cannot tell whether this is the archive of one shard: {error}"));
+            None
+        }
+    }
+}
+
+fn print(id: HistoryId, history: &History, spans: &[Span], shard: Option<&SavedShard>) {
     print_line(format_args!("history  {id}"));
+    if let Some(shard) = shard {
+        print_line(shard.line());
+    }
     if spans.is_empty() {
         print_line("states   none yet: no complete full copy");
     }

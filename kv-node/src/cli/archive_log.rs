@@ -11,7 +11,7 @@ use serde_json::json;
 use super::archive::{choose, parse_moment};
 use super::backup::Utc;
 use super::print_error;
-use crate::archive::{Address, Reader, Write, WriteKind};
+use crate::archive::{Address, History, Reader, Span, Write, WriteKind};
 use crate::util::glob;
 
 #[derive(Debug, Args)]
@@ -32,7 +32,7 @@ pub(super) struct LogArgs {
     /// Only these kinds of writes
     #[arg(long, value_name = "KIND,...", value_enum, value_delimiter = ',')]
     kind: Vec<WriteKind>,
-    /// History to read, if the archive holds several
+    /// History to read, if the archive holds several for these times
     #[arg(long, value_name = "NAME")]
     history: Option<String>,
     /// Print one JSON object per line
@@ -52,9 +52,12 @@ pub(super) fn run(args: &LogArgs) -> ExitCode {
 
 fn list(args: &LogArgs) -> Result<(), BoxError> {
     let reader = Reader::open(&args.archive)?;
-    let (id, history) = choose(reader.histories()?, args.history.as_deref())?;
-    let (mut out, mut printed) = (BufWriter::new(io::stdout().lock()), Ok(()));
     let times = args.from_time.unwrap_or(0)..=args.to_time.unwrap_or(u64::MAX);
+    let overlaps = |span: &Span| span.from.clock_ms <= *times.end() && span.to.clock_ms >= *times.start();
+    let has_times = args.from_time.is_some() || args.to_time.is_some();
+    let covers = |history: &History| has_times && history.spans().iter().any(overlaps);
+    let (id, history) = choose(reader.histories()?, args.history.as_deref(), covers)?;
+    let (mut out, mut printed) = (BufWriter::new(io::stdout().lock()), Ok(()));
     reader.writes(id, &history, times, &mut |write| {
         if printed.is_ok() && args.wants(write) {
             printed = writeln!(out, "{}", if args.json { to_json(write) } else { line(write) });

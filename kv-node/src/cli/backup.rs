@@ -1,8 +1,12 @@
 //! `kv-node backup`: writes the data of a running cluster to a file, and reads such files.
 
+mod contents;
+mod directory;
+mod directory_report;
 mod part_file;
 mod rdb;
 mod save;
+mod saved_shard;
 mod shards;
 mod summary;
 
@@ -12,13 +16,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use kv_store::{BackupError, BackupSummary, backup};
+use kv_store::BackupError;
 
 use super::archive::{self, Depth};
-use super::print_error;
+use super::{print_error, print_line};
+pub(super) use contents::Contents;
+pub(super) use directory::ShardFiles;
 use rdb::ConvertArgs;
 use save::SaveArgs;
-pub(super) use summary::{Utc, print_summary, to_json as summary_to_json};
+pub(super) use saved_shard::SavedShard;
+pub(super) use summary::Utc;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -38,7 +45,8 @@ enum Action {
     Inspect(FileArgs),
     /// List the writes in an archive by time, key and kind
     Log(super::archive_log::LogArgs),
-    /// Convert a backup to an RDB file for Redis or Valkey. Loads all of it into memory
+    /// Convert a backup to an RDB file for Redis or Valkey. Loads the backup, or one shard at a
+    /// time, into memory
     Convert(ConvertArgs),
 }
 
@@ -54,9 +62,9 @@ struct VerifyArgs {
 
 #[derive(Debug, Args)]
 struct FileArgs {
-    /// Backup file written by `kv-node backup`, - for standard input, or an archive address as
-    /// given to `kv-node serve --archive`
-    #[arg(value_name = "FILE|ARCHIVE")]
+    /// Backup file written by `kv-node backup`, - for standard input, the directory of
+    /// --all-shards, or an archive address as given to `kv-node serve --archive`
+    #[arg(value_name = "FILE|DIR|ARCHIVE")]
     file: PathBuf,
     /// Print JSON
     #[arg(long)]
@@ -71,49 +79,29 @@ pub(super) fn run(args: &BackupArgs) -> ExitCode {
             let owned = args.clone();
             return save::report(&args.to, args.json, move || rdb::convert(&owned));
         }
-        Some(Action::Verify(args)) => (&args.file, verify, Depth::Objects { secret_from: args.secret_from.as_deref() }),
-        Some(Action::Inspect(file)) => (file, inspect, Depth::Names),
+        Some(Action::Verify(args)) => {
+            (&args.file, Contents::verify, Depth::Objects { secret_from: args.secret_from.as_deref() })
+        }
+        Some(Action::Inspect(file)) => (file, Contents::inspect, Depth::Names),
     };
-    let shown = match archive::address_of(&file.file) {
-        Ok(None) => None,
-        Ok(Some(address)) => {
-            Some(archive::show(&address, depth, file.json).map_err(|error| format!("{address}: {error}")))
-        }
-        Err(error) => Some(Err(error)),
-    };
-    if let Some(shown) = shown {
-        let is_well = shown.unwrap_or_else(|error| {
-            print_error(error);
-            false
-        });
-        return if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE };
-    }
-    match read(&file.file) {
-        Ok(summary) => {
-            print_summary(&summary, file.json);
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            print_error(format_args!("{}: {error}", file.file.display()));
-            ExitCode::FAILURE
-        }
-    }
+    let is_well = show(file, read, depth).unwrap_or_else(|error| {
+        print_error(error);
+        false
+    });
+    if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn verify(path: &Path) -> Result<BackupSummary, BackupError> {
-    backup::verify(&mut *open(path)?)
-}
-
-fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
-    // Standard input cannot be read from its end.
-    if is_standard(path) {
-        return verify(path);
+/// Shows a file, a directory of shards or an archive. Returns whether all is well.
+fn show(args: &FileArgs, read: fn(&Path) -> Result<Contents, BackupError>, depth: Depth<'_>) -> Result<bool, String> {
+    if let Some(all) = ShardFiles::open(&args.file)? {
+        return Ok(directory_report::show(&all, read, args.json));
     }
-    match backup::inspect(&mut File::open(path)?) {
-        // A file of `Replica::backup_to` has no summary.
-        Err(BackupError::NotABackup) => verify(path),
-        inspected => inspected,
+    if let Some(address) = archive::address_of(&args.file)? {
+        return archive::show(&address, depth, args.json).map_err(|error| format!("{address}: {error}"));
     }
+    let contents = read(&args.file).map_err(|error| format!("{}: {error}", args.file.display()))?;
+    print_line(contents.text(args.json));
+    Ok(true)
 }
 
 /// Opens a backup for reading: one of kv-node, or of a program that embeds the store.

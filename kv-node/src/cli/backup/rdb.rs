@@ -4,11 +4,14 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use kv_store::backup;
+use kv_store::{ReadView, backup};
 use serde_json::json;
 
+use super::directory::ShardFiles;
 use super::save::{SaveError, Saved, write_to};
+use super::saved_shard::SavedShard;
 use crate::rdb::crc64_after;
+use crate::rdb::write::joined::Plan;
 use crate::rdb::write::{Dialect, Snapshot, readers_of, version_of};
 
 /// The magic and the version.
@@ -26,8 +29,9 @@ pub(super) enum RdbFormat {
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct ConvertArgs {
-    /// Backup file written by `kv-node backup`, or - for standard input
-    #[arg(value_name = "FILE")]
+    /// Backup file written by `kv-node backup`, - for standard input, or the directory of
+    /// --all-shards, whose shards become one file
+    #[arg(value_name = "FILE|DIR")]
     file: PathBuf,
     /// Output file, or - for standard output. The file appears only once it is complete
     #[arg(long, value_name = "FILE")]
@@ -46,10 +50,22 @@ pub(super) struct ConvertArgs {
 /// What is known of an RDB file.
 #[derive(Debug)]
 pub(super) struct RdbSummary {
-    /// The last entry that it includes.
-    index: u64,
+    origin: Origin,
     version: u16,
     bytes: u64,
+}
+
+/// Where the keys of an RDB file come from.
+#[derive(Debug)]
+enum Origin {
+    /// The state after the entry with this index.
+    State {
+        index: u64,
+        shard: Option<SavedShard>,
+    },
+    AllShards {
+        count: usize,
+    },
 }
 
 /// Sees the bytes of a file on their way.
@@ -82,41 +98,102 @@ impl RdbFormat {
 
 impl RdbSummary {
     pub(super) fn text(&self, as_json: bool) -> String {
-        let RdbSummary { index, version, bytes } = *self;
-        if as_json {
-            return json!({ "index": index, "rdb_version": version, "file_bytes": bytes }).to_string();
+        let RdbSummary { origin, version, bytes } = self;
+        let (mut json, state) = match origin {
+            Origin::State { index, .. } => (json!({ "index": index }), format!("index {index}")),
+            Origin::AllShards { count } => (json!({ "shards_count": count }), format!("all {count} shards")),
+        };
+        json["rdb_version"] = (*version).into();
+        json["file_bytes"] = (*bytes).into();
+        let readers = readers_of(*version);
+        let mut text = format!("state    {state}\nfile     {bytes} bytes\nformat   RDB {version}, for {readers}");
+        if let Some(shard) = self.shard() {
+            shard.add_to(&mut json);
+            text = format!("{text}\n{}", shard.line());
         }
-        format!("state    index {index}\nfile     {bytes} bytes\nformat   RDB {version}, for {}", readers_of(version))
+        if as_json { json.to_string() } else { text }
+    }
+
+    /// The shard, if the file has the keys of one.
+    pub(super) fn shard(&self) -> Option<&SavedShard> {
+        match &self.origin {
+            Origin::State { shard, .. } => shard.as_ref(),
+            Origin::AllShards { .. } => None,
+        }
     }
 }
 
 /// Reads a file of the state at `index` to its end, and verifies its checksum.
-pub(super) fn verify(input: &mut dyn Read, index: u64) -> Result<RdbSummary, SaveError> {
+pub(super) fn verify(input: &mut dyn Read, index: u64, shard: Option<SavedShard>) -> Result<RdbSummary, SaveError> {
     let mut check = Check::<io::Sink>::default();
     io::copy(input, &mut check).map_err(|_| SaveError::InvalidRdb)?;
-    check.finish(index)
+    check.finish(Origin::State { index, shard })
 }
 
 /// Needs as much memory as the data has in a node.
 pub(super) fn convert(args: &ConvertArgs) -> Result<Saved, SaveError> {
     write_to(&args.to, args.force, |out| {
-        let read = super::open(&args.file).map_err(Into::into).and_then(|mut file| backup::read(&mut *file, [0; 32]));
-        let (store, summary) = read.map_err(|source| SaveError::Read { path: args.file.clone(), source })?;
-        let dialect = args.format.dialect();
         let mut check = Check { out, head: Vec::new(), sum: 0, bytes: 0 };
         let mut buffered = BufWriter::with_capacity(1 << 20, &mut check);
-        let written = Snapshot::of(store.view(), dialect).write(&mut buffered).and_then(|()| buffered.flush());
+        let origin = match ShardFiles::open(&args.file).map_err(SaveError::Shards)? {
+            Some(all) => convert_directory(args, &all, &mut buffered)?,
+            None => convert_file(args, &mut buffered)?,
+        };
+        buffered.flush().map_err(|source| args.write_error(source))?;
         drop(buffered);
-        written.map_err(|source| SaveError::Write { path: args.to.clone(), source })?;
-        check.finish(summary.last.index.get()).map(Saved::Rdb)
+        check.finish(origin).map(Saved::Rdb)
     })
+}
+
+fn convert_file(args: &ConvertArgs, out: &mut dyn Write) -> Result<Origin, SaveError> {
+    let read = super::open(&args.file).map_err(Into::into).and_then(|mut file| backup::read(&mut *file, [0; 32]));
+    let (store, summary) = read.map_err(|source| SaveError::Read { path: args.file.clone(), source })?;
+    let shard = SavedShard::of(&store);
+    let written = match &shard {
+        Some(shard) => write_shard(&store, shard, args.format.dialect(), out),
+        None => Snapshot::of(store.view(), args.format.dialect()).write(out),
+    };
+    written.map_err(|source| args.write_error(source))?;
+    Ok(Origin::State { index: summary.last.index.get(), shard })
+}
+
+fn write_shard(state: &ReadView, shard: &SavedShard, dialect: Dialect, out: &mut dyn Write) -> io::Result<()> {
+    let slots = shard.complete_slots();
+    let mut plan = Plan::new(dialect);
+    plan.add(state, &slots)?;
+    let mut joined = plan.begin(out)?;
+    joined.add(state, &slots)?;
+    joined.finish()
+}
+
+fn convert_directory(args: &ConvertArgs, all: &ShardFiles, out: &mut dyn Write) -> Result<Origin, SaveError> {
+    all.require_whole().map_err(SaveError::Shards)?;
+    let failed = |source| args.write_error(source);
+    let mut plan = Plan::new(args.format.dialect());
+    for (file, slots) in all.with_slots() {
+        let state = file.load().map_err(SaveError::Shards)?;
+        plan.add(&state, &slots).map_err(failed)?;
+    }
+    let mut joined = plan.begin(out).map_err(failed)?;
+    for (file, slots) in all.with_slots() {
+        let state = file.load().map_err(SaveError::Shards)?;
+        joined.add(&state, &slots).map_err(failed)?;
+    }
+    joined.finish().map_err(failed)?;
+    Ok(Origin::AllShards { count: all.files.len() })
+}
+
+impl ConvertArgs {
+    fn write_error(&self, source: io::Error) -> SaveError {
+        SaveError::Write { path: self.to.clone(), source }
+    }
 }
 
 impl<W> Check<W> {
     /// The checksum of bytes that end with their own checksum is zero.
-    fn finish(self, index: u64) -> Result<RdbSummary, SaveError> {
+    fn finish(self, origin: Origin) -> Result<RdbSummary, SaveError> {
         let version = version_of(&self.head).filter(|_| self.sum == 0).ok_or(SaveError::InvalidRdb)?;
-        Ok(RdbSummary { index, version, bytes: self.bytes })
+        Ok(RdbSummary { origin, version, bytes: self.bytes })
     }
 }
 

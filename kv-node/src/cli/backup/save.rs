@@ -11,19 +11,21 @@ use std::{fs, thread};
 
 use bytes::{Buf, Bytes};
 use clap::Args;
-use kv_store::{BackupError, BackupSummary, backup};
+use kv_store::BackupError;
 use rustix::process::nice;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::contents::{Contents, read_shard};
 use super::is_standard;
 use super::part_file::{PartFile, part_path};
 use super::rdb::{self, RdbFormat, RdbSummary};
-use super::summary::{Shown, to_json};
+use super::saved_shard::SavedShard;
 use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
 use crate::cli::settings::units::some_bytes;
 use crate::cli::{print_error, print_line};
+use crate::node::status::shard::ShardStatus;
 use crate::resp::Frame;
 
 /// How long a reply may take. It is longer than a node looks for a leader.
@@ -38,6 +40,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 const PAIR_BYTES: u64 = 36;
 /// Refusals of nodes that have a state, and cannot know whether it is the latest.
 const OLD_STATE_LEFT: [&str; 3] = ["CLUSTERDOWN no leader", "LOADING this node is still catching up", "MISCONF "];
+const CONVERT_ALL_SHARDS: &str =
+    "For the whole cluster, run kv-node backup --all-shards, and kv-node backup convert on its directory";
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct SaveArgs {
@@ -47,7 +51,8 @@ pub(super) struct SaveArgs {
     /// Output file, or - for standard output. The file appears only once it is complete
     #[arg(long, value_name = "FILE", required = true)]
     to: Option<PathBuf>,
-    /// Back up every shard of a sharded cluster. --to is then a directory, with a file for each
+    /// Back up every shard of a sharded cluster. --to is then a directory, with a file for each.
+    /// Without it, only the shard of --addr is saved
     #[arg(long, conflicts_with_all = ["stale", "format"])]
     all_shards: bool,
     /// Also save the users, with their password hashes, to this file
@@ -75,7 +80,7 @@ pub(super) struct SaveArgs {
 
 /// What was written.
 pub(super) enum Saved {
-    Backup(BackupSummary),
+    Backup(Contents),
     Rdb(RdbSummary),
 }
 
@@ -99,6 +104,8 @@ pub(super) enum SaveError {
     InvalidRdb,
     #[error("{path}: {source}", path = path.display())]
     Read { path: PathBuf, source: BackupError },
+    #[error("{0}")]
+    Shards(String),
 }
 
 type Outcome = Result<Saved, SaveError>;
@@ -147,26 +154,26 @@ pub(super) fn report(to: &Path, as_json: bool, save: impl FnOnce() -> Outcome + 
             return ExitCode::FAILURE;
         }
     };
-    let text = saved.map(|saved| match saved {
-        Saved::Backup(summary) if as_json => to_json(&summary).to_string(),
-        Saved::Backup(summary) => Shown(&summary).to_string(),
-        Saved::Rdb(summary) => summary.text(as_json),
-    });
-    match text {
-        // Standard output has the backup itself.
-        Ok(text) if is_standard(to) => {
-            let _ = writeln!(io::stderr().lock(), "{text}");
-            ExitCode::SUCCESS
-        }
-        Ok(text) => {
-            print_line(text);
-            ExitCode::SUCCESS
-        }
+    let (text, shard) = match &saved {
+        Ok(Saved::Backup(contents)) => (contents.text(as_json), contents.shard.as_ref()),
+        Ok(Saved::Rdb(summary)) => (summary.text(as_json), summary.shard()),
         Err(error) => {
             print_error(format_args!("no backup was written: {error}"));
-            ExitCode::FAILURE
+            return ExitCode::FAILURE;
         }
+    };
+    if is_standard(to) {
+        // Standard output has the backup itself.
+        let _ = writeln!(io::stderr().lock(), "{text}");
+    } else {
+        print_line(text);
     }
+    // With `--to - --json`, standard error must stay valid JSON, which names the shard too.
+    if let Some(shard) = shard.filter(|_| !(as_json && is_standard(to))) {
+        let is_rdb = matches!(saved, Ok(Saved::Rdb(_)));
+        shard.warn_if_partial(if is_rdb { CONVERT_ALL_SHARDS } else { "To save the whole cluster, add --all-shards" });
+    }
+    ExitCode::SUCCESS
 }
 
 /// Makes the backup on a thread. Returns `None` if a signal comes before it is done.
@@ -219,8 +226,30 @@ pub(super) fn save_users(
 /// Copies a backup from the node to `out`, which is the file `to`, and verifies it.
 pub(super) fn receive(addr: &str, args: &SaveArgs, out: &mut dyn Write, to: &Path) -> Outcome {
     let mut client = Client::connect_with(addr, ANSWER_TIME_MAX, &args.access)?;
-    let request = [Some("KV.BACKUP"), args.stale.then_some("STALE"), args.format.map(RdbFormat::option)];
-    let fields = client.call(&request.into_iter().flatten().collect::<Vec<_>>()).map_err(|error| match error {
+    // An RDB file does not say which shard it comes from.
+    let shard = if args.format.is_some() { ask_for_shard(&mut client, args)? } else { None };
+    let fields = begin(&mut client, args, args.format)?;
+    let expected_bytes = field(&fields, "bytes") + field(&fields, "keys") * PAIR_BYTES;
+    let progress =
+        Progress { expected_bytes, bytes: 0, reported: Instant::now(), is_shown: io::stderr().is_terminal() };
+    let rate = Rate { started: Instant::now(), bytes_per_second: args.bytes_per_second };
+    let mut transfer = Transfer { client, piece: Bytes::new(), has_ended: false, out, failure: None, progress, rate };
+    let verified = match args.format {
+        None => Contents::verify_stream(&mut transfer).map(Saved::Backup).map_err(SaveError::from),
+        Some(_) => rdb::verify(&mut transfer, field(&fields, "index"), shard).map(Saved::Rdb),
+    };
+    transfer.progress.end();
+    match (verified, transfer.failure) {
+        (_, Some(Failure::Node(error))) => Err(error.into()),
+        (_, Some(Failure::Out(source))) => Err(SaveError::Write { path: to.to_owned(), source }),
+        (verified, None) => verified,
+    }
+}
+
+/// Begins a backup, which ends any earlier one of this connection.
+fn begin(client: &mut Client, args: &SaveArgs, format: Option<RdbFormat>) -> Result<Frame, SaveError> {
+    let request = [Some("KV.BACKUP"), args.stale.then_some("STALE"), format.map(RdbFormat::option)];
+    client.call(&request.into_iter().flatten().collect::<Vec<_>>()).map_err(|error| match error {
         ClientError::Refused { address, text } if text.starts_with("ERR unknown command") => {
             SaveError::Older { address }
         }
@@ -229,21 +258,25 @@ pub(super) fn receive(addr: &str, args: &SaveArgs, out: &mut dyn Write, to: &Pat
             SaveError::NoLeader(error)
         }
         error => error.into(),
-    })?;
-    let expected_bytes = field(&fields, "bytes") + field(&fields, "keys") * PAIR_BYTES;
-    let progress =
-        Progress { expected_bytes, bytes: 0, reported: Instant::now(), is_shown: io::stderr().is_terminal() };
-    let rate = Rate { started: Instant::now(), bytes_per_second: args.bytes_per_second };
-    let mut transfer = Transfer { client, piece: Bytes::new(), has_ended: false, out, failure: None, progress, rate };
-    let verified = match args.format {
-        None => backup::verify(&mut transfer).map(Saved::Backup).map_err(SaveError::from),
-        Some(_) => rdb::verify(&mut transfer, field(&fields, "index")).map(Saved::Rdb),
+    })
+}
+
+/// The shard of a node; `None` if its cluster is not sharded.
+fn ask_for_shard(client: &mut Client, args: &SaveArgs) -> Result<Option<SavedShard>, SaveError> {
+    let status = match client.call(&["KV.SHARD", "STATUS"]) {
+        Ok(Frame::Bulk(json)) => serde_json::from_slice::<ShardStatus>(&json).ok(),
+        Err(ClientError::Refused { text, .. }) if text.starts_with("ERR ") => return Ok(None),
+        Ok(_) | Err(ClientError::Refused { .. }) => None,
+        Err(error) => return Err(error.into()),
     };
-    transfer.progress.end();
-    match (verified, transfer.failure) {
-        (_, Some(Failure::Node(error))) => Err(error.into()),
-        (_, Some(Failure::Out(source))) => Err(SaveError::Write { path: to.to_owned(), source }),
-        (verified, None) => verified,
+    if let Some(ownership) = status.and_then(|status| status.ownership) {
+        return Ok(Some(SavedShard::new(ownership)));
+    }
+    // The user may have permission only for backups. The first chunk of one has the answer too.
+    begin(client, args, None)?;
+    match client.call(&["KV.BACKUPNEXT"])? {
+        Frame::Bulk(chunk) => Ok(read_shard(&mut &chunk[..])?),
+        _ => Err(client.nonsense("not a backup chunk").into()),
     }
 }
 

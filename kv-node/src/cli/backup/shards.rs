@@ -5,12 +5,11 @@ use std::path::Path;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::process::nice;
-use serde_json::json;
 
-use super::is_standard;
+use super::directory::{ShardFiles, file_name};
 use super::save::{BACKGROUND_NICE, SaveArgs, Saved, receive, resolved, save_users, write_to};
-use super::summary::{Shown, to_json};
-use crate::cli::print_line;
+use super::{directory_report, is_standard};
+use crate::cli::print_error;
 use crate::cli::remote::shards::{Fleet, ShardError};
 
 /// The shards are saved one after the other. Each slot is in some file if none moves meanwhile.
@@ -30,15 +29,16 @@ pub(super) fn save(args: &SaveArgs, addr: &str, to: &Path) -> Result<(), Box<dyn
     let publish_users = args.users_to.as_deref().map(|path| save_users(args, addr, path)).transpose()?;
     let _ = nice(BACKGROUND_NICE);
     for shard in &shards {
-        let (file, addresses) = (part.path().join(format!("shard-{shard}.backup")), fleet.address_list(*shard));
+        let (file, addresses) = (part.path().join(file_name(*shard)), fleet.address_list(*shard));
         let addr = crate::cli::addresses::choose(&addresses, &args.access);
         if let Saved::Backup(summary) = write_to(&file, false, |out| receive(addr, args, out, &file))? {
-            summaries.push((shard, summary));
+            summaries.push((*shard, summary));
         }
     }
     if epochs(&mut fleet)? != before {
         return Err("slots have moved meanwhile: run it again when the resharding is done".into());
     }
+    let problems = ShardFiles::open(part.path())?.ok_or("the cluster has no shards")?.problems();
     // An earlier backup goes with `part`. Some file systems cannot exchange directories.
     if renameat_with(CWD, part.path(), CWD, to, RenameFlags::EXCHANGE).is_err() {
         let earlier = tempfile::Builder::new().suffix(".old").tempdir_in(resolved(to).parent().unwrap_or(to))?;
@@ -49,12 +49,9 @@ pub(super) fn save(args: &SaveArgs, addr: &str, to: &Path) -> Result<(), Box<dyn
     }
     fs::File::open(resolved(to).parent().unwrap_or(to))?.sync_all()?;
     publish_users.map_or(Ok(()), |publish| publish())?;
-    if args.json {
-        let shards: Vec<_> =
-            summaries.iter().map(|(shard, summary)| json!({ "shard": shard, "backup": to_json(summary) })).collect();
-        print_line(json!({ "shards": shards }));
-    } else {
-        summaries.iter().for_each(|(shard, summary)| print_line(format_args!("shard {shard}:\n{}", Shown(summary))));
+    directory_report::print(&summaries, &problems, args.json);
+    if !problems.is_empty() {
+        print_error("warning: the backup is not a whole cluster: see kv-node shard status");
     }
     Ok(())
 }

@@ -5,36 +5,40 @@ use std::fmt;
 use kv_store::BackupSummary;
 use serde_json::{Value, json};
 
-use crate::cli::print_line;
+use super::contents::Contents;
 use crate::util::hex::hex;
 
-/// Prints what is in a backup.
-pub(in crate::cli) fn print_summary(summary: &BackupSummary, as_json: bool) {
-    if as_json { print_line(to_json(summary)) } else { print_line(Shown(summary)) }
+impl Contents {
+    pub(super) fn text(&self, as_json: bool) -> String {
+        if as_json { self.to_json().to_string() } else { self.to_string() }
+    }
+
+    pub(in crate::cli) fn to_json(&self) -> Value {
+        let summary = &self.summary;
+        let mut json = json!({
+            "index": summary.last.index.get(),
+            "term": summary.last.term.get(),
+            "clock_ms": summary.clock_ms,
+            "pairs": summary.pairs_count,
+            "bytes": summary.bytes,
+            "hash": hex(&summary.hash),
+            "cluster_id": hex(&summary.cluster),
+        });
+        if let Some(shard) = &self.shard {
+            shard.add_to(&mut json);
+        }
+        json
+    }
 }
 
-pub(in crate::cli) fn to_json(summary: &BackupSummary) -> Value {
-    json!({
-        "index": summary.last.index.get(),
-        "term": summary.last.term.get(),
-        "clock_ms": summary.clock_ms,
-        "pairs": summary.pairs_count,
-        "bytes": summary.bytes,
-        "hash": hex(&summary.hash),
-        "cluster_id": hex(&summary.cluster),
-    })
-}
-
-/// A summary as text.
-pub(super) struct Shown<'a>(pub(super) &'a BackupSummary);
-
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for Contents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Shown(BackupSummary { last, clock_ms, pairs_count, bytes, hash, cluster, .. }) = self;
+        let BackupSummary { last, clock_ms, pairs_count, bytes, hash, cluster, .. } = &self.summary;
         writeln!(f, "state    index {}, term {}, {}", last.index, last.term, Utc(*clock_ms))?;
         writeln!(f, "keys     {pairs_count}, with {bytes} bytes of keys and values")?;
         writeln!(f, "hash     {}", hex(hash))?;
-        write!(f, "cluster  {}", hex(cluster))
+        write!(f, "cluster  {}", hex(cluster))?;
+        self.shard.iter().try_for_each(|shard| write!(f, "\n{}", shard.line()))
     }
 }
 

@@ -4,20 +4,21 @@
 //! that keep requests small, and then renamed.
 
 use std::thread;
-use std::time::Duration;
 
-use kv_store::{HashRef, Kind, ListRef, ReadView, SetRef, SortedSetRef, Space, StoredValueRef, StreamId, StreamRef};
+use kv_store::{
+    HashRef, Kind, ListRef, ReadView, SetRef, Slots, SortedSetRef, Space, StoredValueRef, StreamId, StreamRef, slot_of,
+};
 use parking_lot::Mutex;
 
+use super::router::{Route, Router};
+use super::temporary;
 use crate::backend::wall_clock_ms;
-use crate::cli::remote::access::Access;
 use crate::cli::remote::client::{Client, ClientError};
 use crate::node::replication::levels::TOO_NEW;
 use crate::resp::Frame;
 
-/// Connections that write at once, so that their writes share syncs.
-const CONNECTIONS_COUNT: usize = 16;
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
+/// Threads that write at once, so that their writes share syncs.
+const THREADS_COUNT: usize = 16;
 /// A request ends after about so many bytes, or arguments.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECE_WORDS_COUNT: usize = 4096;
@@ -30,8 +31,7 @@ type Words = Vec<Vec<u8>>;
 
 /// Which keys go where.
 pub(super) struct Transfer<'a> {
-    pub(super) address: &'a str,
-    pub(super) access: &'a Access,
+    pub(super) router: Router<'a>,
     pub(super) prefix: &'a [u8],
     pub(super) replaces: bool,
 }
@@ -54,17 +54,18 @@ enum Fate {
 }
 
 impl Transfer<'_> {
-    pub(super) fn run(&self, state: &ReadView) -> Copied {
+    /// Copies the keys in these slots, and adds their fates to `copied`.
+    pub(super) fn run(&self, state: &ReadView, slots: &Slots, copied: &mut Copied) {
         let spaces = state.spaces().map(|(space, _)| space).filter(|space| *space != Space::SYSTEM);
         let databases: Vec<(Space, ReadView)> = spaces.map(|space| (space, state.space(space))).collect();
         let pairs =
             databases.iter().flat_map(|(space, view)| view.prefix(self.prefix).map(move |stored| (*space, stored)));
-        let (pairs, copied) = (Mutex::new(pairs), Mutex::new(Copied::default()));
+        let pairs = Mutex::new(pairs.filter(|(_, (key, _))| slots.contains(slot_of(key))));
+        let copied = Mutex::new(copied);
         let next = || if copied.lock().failure.is_some() { None } else { pairs.lock().next() };
         let work = || {
-            let mut connection = None;
             while let Some((space, (key, stored))) = next() {
-                let fate = self.connect(&mut connection, space).and_then(|client| self.copy(client, key, stored));
+                let fate = self.copy(self.router.route(space, slot_of(key)), key, stored);
                 let mut copied = copied.lock();
                 match fate {
                     Ok(Fate::Restored) => copied.restored += 1,
@@ -74,23 +75,10 @@ impl Transfer<'_> {
                 }
             }
         };
-        thread::scope(|scope| (0..CONNECTIONS_COUNT).for_each(|_| drop(scope.spawn(work))));
-        std::mem::take(&mut *copied.lock())
+        thread::scope(|scope| (0..THREADS_COUNT).for_each(|_| drop(scope.spawn(work))));
     }
 
-    /// A client that has selected this database.
-    fn connect<'c>(&self, open: &'c mut Option<(Client, Space)>, space: Space) -> Result<&'c mut Client, ClientError> {
-        let (mut client, selected) = match open.take() {
-            Some(open) => open,
-            None => (Client::connect_with(self.address, ANSWER_TIME_MAX, self.access)?, Space::ZERO),
-        };
-        if selected != space {
-            client.call(&["SELECT", &space.to_string()])?;
-        }
-        Ok(&mut open.insert((client, space)).0)
-    }
-
-    fn copy(&self, client: &mut Client, key: &[u8], stored: StoredValueRef<'_>) -> Result<Fate, ClientError> {
+    fn copy(&self, route: Route<'_>, key: &[u8], stored: StoredValueRef<'_>) -> Result<Fate, ClientError> {
         if stored.is_expired(wall_clock_ms()) {
             return Ok(Fate::Expired);
         }
@@ -99,18 +87,18 @@ impl Transfer<'_> {
             let mut request = vec![b"SET", key, stored.value];
             request.extend(deadline.iter().flat_map(|deadline| [&b"PXAT"[..], deadline]));
             request.extend((!self.replaces).then_some(&b"NX"[..]));
-            return Ok(if client.call(&request)? == Frame::Null { Fate::Kept } else { Fate::Restored });
+            return Ok(if route.call(&request)? == Frame::Null { Fate::Kept } else { Fate::Restored });
         }
-        if !self.replaces && client.call(&[b"EXISTS", key])? != Frame::Integer(0) {
+        if !self.replaces && route.call(&[b"EXISTS", key])? != Frame::Integer(0) {
             return Ok(Fate::Kept);
         }
-        // With the prefix, so that a user who may write only those keys can do it.
-        let temporary = [self.prefix, format!(":kv-restore:{:032x}", fastrand::u128(..)).as_bytes()].concat();
-        let mut builder = Builder { client, key: &temporary, expires: false };
-        let fate = builder.build(stored).and_then(|()| self.publish(builder.client, &temporary, key, stored));
+        let temporary = temporary::name(self.prefix, key);
+        let mut builder = Builder { route, key: &temporary, expires: false };
+        let fate =
+            builder.build(stored).and_then(|()| route.run(|client| self.publish(client, &temporary, key, stored)));
         if !matches!(fate, Ok(Fate::Restored)) {
             // If this fails too, the key expires.
-            let _ = client.call(&[&b"DEL"[..], &temporary]);
+            let _ = route.call(&[&b"DEL"[..], &temporary]);
         }
         fate
     }
@@ -171,7 +159,7 @@ fn text(value: impl ToString) -> Vec<u8> {
 
 /// Builds a collection under a temporary key.
 struct Builder<'a> {
-    client: &'a mut Client,
+    route: Route<'a>,
     key: &'a [u8],
     /// Whether that key has its TTL.
     expires: bool,
@@ -272,9 +260,9 @@ impl Builder<'_> {
 
     fn call(&mut self, command: &str, arguments: Words) -> Result<(), ClientError> {
         let request: Words = command.split(' ').map(text).chain([self.key.to_vec()]).chain(arguments).collect();
-        self.client.call(&request)?;
+        self.route.call(&request)?;
         if !std::mem::replace(&mut self.expires, true) {
-            self.client.call(&[b"PEXPIRE", self.key, &text(TEMPORARY_MS)])?;
+            self.route.call(&[b"PEXPIRE", self.key, &text(TEMPORARY_MS)])?;
         }
         Ok(())
     }

@@ -5,7 +5,9 @@
 //! data would otherwise be open to all who reach the port.
 
 mod keys;
+mod router;
 mod settings;
+mod temporary;
 pub(super) mod users;
 
 use std::ffi::OsString;
@@ -15,22 +17,22 @@ use std::process::ExitCode;
 
 use clap::Args;
 use kv_repl::{BoxError, Replica, RestoreError, SavedState};
-use kv_store::{BackupSummary, Index, Store};
+use kv_store::{Index, Slots, Store};
 use serde_json::json;
 
 use self::keys::{Copied, Transfer};
+use self::router::Router;
 use super::archive::{
     ABOUT_UNDECIDED, address_of, choose, hash_line, parse_moment, read_secret, undecided_lines, undecided_to_json,
 };
-use super::backup::{open, print_summary, summary_to_json};
+use super::backup::{Contents, SavedShard, ShardFiles, open};
 use super::remote::access::Access;
 use super::serve::shard::MARKER;
 use super::shell::{program, quote};
 use super::{addresses, print_error, print_line};
-use crate::archive::{Address, Findings, Hints, ReadError, Reader, Restored, Seen, Target};
+use crate::archive::{Address, Findings, Hints, History, ReadError, Reader, Restored, Seen, Target};
 use crate::auth::users::SETTING;
 use crate::node::access::protection::BOOTSTRAP_MARK;
-use crate::node::ownership::Ownership;
 use crate::node::replication::levels::Feature;
 use crate::node::shards::common::items::forgetting_ops;
 
@@ -38,15 +40,21 @@ use crate::node::shards::common::items::forgetting_ops;
 const UNVERIFIED: u8 = 3;
 const OPEN_USERS: &str = "the restored user default needs no password: start every node with --password-file, or \
      anyone who reaches the port is let in";
+const USE_ALL_SHARDS: &str = "For the whole cluster, use the directory that kv-node backup --all-shards writes";
+const USE_ALL_ARCHIVES: &str = "For the whole cluster, run the command with the archive of each shard";
 const NO_USERS: &str = "the archive has no users at this point, so none were restored. If the old nodes had \
      --password-file, give it to the new ones";
 
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
-    /// Backup file written by `kv-node backup`, - for standard input, or an archive address as
-    /// given to `kv-node serve --archive`
-    #[arg(value_name = "FILE|ARCHIVE")]
+    /// Backup file written by `kv-node backup`, - for standard input, the directory of
+    /// --all-shards, or an archive address as given to `kv-node serve --archive`
+    #[arg(value_name = "FILE|DIR|ARCHIVE")]
     file: PathBuf,
+    /// The shard to take from the directory of --all-shards. A file or an archive is refused unless
+    /// it is of this shard
+    #[arg(long, value_name = "NUMBER")]
+    shard: Option<u64>,
     /// Data directory of the new node; must be empty or not exist
     #[arg(long, required_unless_present = "into")]
     dir: Option<PathBuf>,
@@ -61,7 +69,8 @@ pub(super) struct RestoreArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     to_time: Option<u64>,
     /// History to restore, if the archive holds several clusters or one that was rolled back: a
-    /// prefix of a name that `kv-node backup inspect ARCHIVE` shows
+    /// prefix of a name that `kv-node backup inspect ARCHIVE` shows. Not needed if only one of them
+    /// covers --to-time or --to-index
     #[arg(long, value_name = "NAME")]
     history: Option<String>,
     /// For an archive with undecided entries: a data directory of the archived cluster, of any age.
@@ -99,7 +108,7 @@ pub(super) struct RestoreArgs {
 }
 
 /// What is known of a state that was read. Only an archive has findings.
-type Read = (BackupSummary, Option<Findings>);
+type Read = (Contents, Option<Findings>);
 
 pub(super) fn run(args: &RestoreArgs) -> ExitCode {
     let restored = match (&args.dir, &args.into, &args.prefix) {
@@ -121,15 +130,14 @@ pub(super) fn run(args: &RestoreArgs) -> ExitCode {
 }
 
 fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, RestoreError> {
-    let (mut read, mut warning, mut kept, mut shard) = (None, None, Vec::new(), None);
-    let mut is_undivided = false;
+    let (mut read, mut warning, mut kept) = (None, None, Vec::new());
     Replica::<Store>::restore_saved(dir, args.id, Some(BOOTSTRAP_MARK), |secret| {
         let of_file = args.users_from.as_deref().map(users::read).transpose()?;
-        let (mut machine, (summary, findings)) = load(args, secret)?;
+        let (mut machine, (contents, findings)) = load(args, secret)?;
+        let summary = contents.summary;
         let of_archive = machine.setting(SETTING).filter(|_| args.with_users).map(|users| users.to_vec());
-        (kept, shard) = (settings::kept_of(&machine), Ownership::of(&machine).map(|ownership| ownership.shard));
-        is_undivided = Ownership::of(&machine).is_some_and(|ownership| ownership.is_undivided);
-        if shard.is_some() {
+        kept = settings::kept_of(&machine);
+        if contents.shard.is_some() {
             machine.set_level(Feature::Shards.level());
             machine.replace_settings(b"");
             for op in forgetting_ops() {
@@ -149,17 +157,17 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
         } else if args.with_users {
             warning = Some(NO_USERS);
         }
-        read = Some((summary, findings));
+        read = Some((contents, findings));
         Ok(saved)
     })?;
-    let (summary, findings) = read.expect("the state was read");
-    let shard = shard.filter(|_| !is_undivided);
+    let (contents, findings) = read.expect("the state was read");
+    let shard = contents.shard.as_ref().filter(|shard| shard.is_divided()).map(SavedShard::number);
     if shard.is_some() {
         let failed = |error: std::io::Error| RestoreError::Directory { path: dir.to_owned(), source: error.into() };
         std::fs::write(dir.join(MARKER), "").map_err(failed)?;
     }
     kept.retain(|(name, _)| name.as_bytes() != kv_store::SLOTS_SETTING);
-    print_restored(&summary, findings.as_ref(), &kept, args.json);
+    print_restored(&contents, findings.as_ref(), &kept, args.json);
     if let Some(warning) = warning {
         print_error(format_args!("warning: {warning}"));
     }
@@ -175,10 +183,11 @@ fn to_directory(args: &RestoreArgs, dir: &Path) -> Result<Option<Findings>, Rest
 }
 
 fn to_cluster(args: &RestoreArgs, nodes: &str, prefix: &[u8]) -> Result<Option<Findings>, String> {
-    let (state, (_, findings)) = load(args, [0; 32]).map_err(|error| format!("nothing was restored: {error}"))?;
-    let (address, access) = (addresses::choose(nodes, &args.access), &args.access);
-    let Copied { restored, kept, expired, failure } =
-        Transfer { address, access, prefix, replaces: args.replace }.run(&state);
+    let router = Router::new(addresses::choose(nodes, &args.access), &args.access);
+    let transfer = Transfer { router, prefix, replaces: args.replace };
+    let mut copied = Copied::default();
+    let findings = copy(args, &transfer, &mut copied).map_err(|error| format!("nothing was restored: {error}"))?;
+    let Copied { restored, kept, expired, failure } = copied;
     if args.json {
         print_line(json!({ "restored": restored, "kept": kept, "expired": expired }));
     } else {
@@ -187,10 +196,36 @@ fn to_cluster(args: &RestoreArgs, nodes: &str, prefix: &[u8]) -> Result<Option<F
     failure.map_or(Ok(findings), |failure| Err(format!("stopped at {failure}. It is safe to run the command again")))
 }
 
+/// Returns an error only before the first key is copied. Later failures are in `copied`.
+fn copy(args: &RestoreArgs, transfer: &Transfer<'_>, copied: &mut Copied) -> Result<Option<Findings>, BoxError> {
+    if args.shard.is_none()
+        && let Some(all) = ShardFiles::open(&args.file)?
+    {
+        refuse_options_of_archives(args)?;
+        all.require_whole()?;
+        for (file, slots) in all.with_slots() {
+            match file.load() {
+                Ok(state) => transfer.run(&state, &slots, copied),
+                Err(error) => copied.failure = Some(error),
+            }
+            if copied.failure.is_some() {
+                break;
+            }
+        }
+        return Ok(None);
+    }
+    let (state, (Contents { shard, .. }, findings)) = load(args, [0; 32])?;
+    if let Some(shard) = shard.as_ref().filter(|_| args.shard.is_none()) {
+        shard.warn_if_partial(if findings.is_some() { USE_ALL_ARCHIVES } else { USE_ALL_SHARDS });
+    }
+    transfer.run(&state, &shard.as_ref().map_or_else(Slots::all, SavedShard::complete_slots), copied);
+    Ok(findings)
+}
+
 /// `findings` are those of an archive's replay.
-fn print_restored(summary: &BackupSummary, findings: Option<&Findings>, settings: &[(String, String)], as_json: bool) {
+fn print_restored(contents: &Contents, findings: Option<&Findings>, settings: &[(String, String)], as_json: bool) {
     if as_json {
-        let mut json = summary_to_json(summary);
+        let mut json = contents.to_json();
         if !settings.is_empty() {
             json["settings"] = settings.iter().cloned().collect();
         }
@@ -201,7 +236,7 @@ fn print_restored(summary: &BackupSummary, findings: Option<&Findings>, settings
         }
         return print_line(json);
     }
-    print_summary(summary, false);
+    print_line(contents);
     settings.iter().for_each(|(name, value)| print_line(format_args!("setting  {name} {}", value.escape_debug())));
     findings.iter().for_each(|findings| print_line(hash_line(findings.matches_at)));
 }
@@ -218,11 +253,36 @@ fn doubts(findings: &Findings) -> Option<String> {
     Some(format!("{differs}. `kv-node backup verify` shows where the difference begins"))
 }
 
-/// Reads the state, which gets this secret.
+/// Reads one state, which gets this secret.
 fn load(args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError> {
-    if let Some(archive) = address_of(&args.file)? {
-        return replay(&archive, args, secret);
+    let (store, (contents, findings)) = if let Some(all) = ShardFiles::open(&args.file)? {
+        let file = all.choose(args.shard)?;
+        for problem in all.problems() {
+            print_error(format_args!("warning: the directory is not a backup of a whole cluster: {problem}"));
+        }
+        read_file(&file.path, args, secret)?
+    } else if let Some(archive) = address_of(&args.file)? {
+        replay(&archive, args, secret)?
+    } else {
+        read_file(&args.file, args, secret)?
+    };
+    match (args.shard, &contents.shard) {
+        (Some(wanted), Some(found)) if found.number() != wanted => {
+            Err(format!("--shard is {wanted}, but this is {found}").into())
+        }
+        (Some(wanted), None) => Err(format!("--shard is {wanted}, but this state is not that of a shard").into()),
+        _ => Ok((store, (contents, findings))),
     }
+}
+
+fn read_file(path: &Path, args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError> {
+    refuse_options_of_archives(args)?;
+    let (store, summary) = kv_store::backup::read(&mut *open(path)?, secret)?;
+    let shard = SavedShard::of(&store);
+    Ok((store, (Contents { summary, shard }, None)))
+}
+
+fn refuse_options_of_archives(args: &RestoreArgs) -> Result<(), BoxError> {
     if args.to_index.is_some() || args.to_time.is_some() || args.history.is_some() {
         return Err("a backup file holds a single state: --to-index, --to-time and --history are for archives".into());
     }
@@ -232,8 +292,7 @@ fn load(args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError>
     if args.with_users {
         return Err("a backup file has no users: use --users-from with the file of kv-node backup --users-to".into());
     }
-    let (store, summary) = kv_store::backup::read(&mut *open(&args.file)?, secret)?;
-    Ok((store, (summary, None)))
+    Ok(())
 }
 
 fn replay(archive: &Address, args: &RestoreArgs, secret: [u8; 32]) -> Result<(Store, Read), BoxError> {
@@ -243,7 +302,8 @@ fn replay(archive: &Address, args: &RestoreArgs, secret: [u8; 32]) -> Result<(St
         (None, None) => Target::Newest,
     };
     let reader = Reader::open(archive)?;
-    let (id, history) = choose(reader.histories()?, args.history.as_deref())?;
+    let covers = |history: &History| target != Target::Newest && target.is_in(history);
+    let (id, history) = choose(reader.histories()?, args.history.as_deref(), covers)?;
     let mut seen = Seen::default();
     let hints = Hints {
         secret: args.secret_from.as_deref().map(|dir| read_secret(dir, id)).transpose()?,
@@ -258,5 +318,6 @@ fn replay(archive: &Address, args: &RestoreArgs, secret: [u8; 32]) -> Result<(St
         let advice = "Restore an earlier state with --to-index, or accept this one with --allow-unverified";
         return Err(format!("the state may be wrong: {doubts}.\n{advice}").into());
     }
-    Ok((store, (summary, Some(findings))))
+    let shard = SavedShard::of(&store);
+    Ok((store, (Contents { summary, shard }, Some(findings))))
 }

@@ -11,6 +11,7 @@
 //! element, so it needs no memory beyond its view.
 
 mod encoder;
+pub(crate) mod joined;
 mod listpack;
 mod stream;
 mod value;
@@ -89,34 +90,46 @@ impl Snapshot {
         }
 
         let out = &mut Encoder::new(out);
-        let magic =
-            if version < VERSION_OF_VALKEY { format!("REDIS{version:04}") } else { format!("VALKEY{version:03}") };
-        out.raw(magic.as_bytes())?;
-        libraries().try_for_each(|source| out.byte(FUNCTION).and_then(|()| out.string(source)))?;
+        write_head(out, version, libraries())?;
         for (space, sizes) in databases {
-            self.write_database(out, space, sizes)?;
+            write_selection(out, space, sizes)?;
+            for (key, stored) in &self.view.space(space) {
+                write_pair(out, key, stored, self.dialect)?;
+            }
         }
         out.byte(END)?;
         out.checksum()
     }
+}
 
-    fn write_database(&self, out: &mut Encoder<'_>, space: Space, sizes: Sizes) -> io::Result<()> {
-        out.byte(DATABASE)?;
-        out.length(space.get().into())?;
-        out.byte(SIZES)?;
-        out.lengths([sizes.keys_count, sizes.expiring_count])?;
-        for (key, stored) in &self.view.space(space) {
-            if let Some(deadline_ms) = stored.deadline_ms {
-                out.byte(EXPIRY_TIME)?;
-                out.time(deadline_ms)?;
-            }
-            let encoding = Encoding::of(stored, self.dialect)?;
-            out.byte(encoding as u8)?;
-            out.string(key)?;
-            encoding.write(out, stored, self.dialect)?;
-        }
-        Ok(())
+/// Writes the magic, the version and the sources of the function libraries.
+fn write_head<'a>(
+    out: &mut Encoder<'_>,
+    version: u16,
+    mut libraries: impl Iterator<Item = &'a [u8]>,
+) -> io::Result<()> {
+    let magic = if version < VERSION_OF_VALKEY { format!("REDIS{version:04}") } else { format!("VALKEY{version:03}") };
+    out.raw(magic.as_bytes())?;
+    libraries.try_for_each(|source| out.byte(FUNCTION).and_then(|()| out.string(source)))
+}
+
+/// Selects the database of the following keys.
+fn write_selection(out: &mut Encoder<'_>, space: Space, sizes: Sizes) -> io::Result<()> {
+    out.byte(DATABASE)?;
+    out.length(space.get().into())?;
+    out.byte(SIZES)?;
+    out.lengths([sizes.keys_count, sizes.expiring_count])
+}
+
+fn write_pair(out: &mut Encoder<'_>, key: &[u8], stored: StoredValueRef<'_>, dialect: Dialect) -> io::Result<()> {
+    if let Some(deadline_ms) = stored.deadline_ms {
+        out.byte(EXPIRY_TIME)?;
+        out.time(deadline_ms)?;
     }
+    let encoding = Encoding::of(stored, dialect)?;
+    out.byte(encoding as u8)?;
+    out.string(key)?;
+    encoding.write(out, stored, dialect)
 }
 
 /// The sources of libraries as `FUNCTION DUMP` returns them.

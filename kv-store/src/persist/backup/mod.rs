@@ -21,7 +21,7 @@ use crate::keyspace::read_view::ReadView;
 use crate::storage::digest::Secret;
 
 pub use format::FORMAT_VERSION;
-pub use reader::{inspect, read, verify};
+pub use reader::{inspect, read, read_settings, verify};
 pub use writer::Backup;
 
 impl ReadView {

@@ -60,6 +60,22 @@ pub fn verify(input: &mut dyn Read) -> Result<BackupSummary, BackupError> {
     scan(input, &header, |_| true).map(|(summary, _)| summary)
 }
 
+/// Reads only the beginning of a backup. Returns a view without keys that has its
+/// [settings](ReadView::setting). It may consume more of `input` than those take.
+///
+/// # Errors
+///
+/// As for [`read`], as far as the beginning shows it.
+pub fn read_settings(input: &mut dyn Read) -> Result<ReadView, BackupError> {
+    let mut input = Input::new(input);
+    let Header { summary, mut crc, has_settings, .. } = input.header()?;
+    let mut view = ReadView::empty(None, summary.clock_ms, summary.memory_limit_bytes);
+    if has_settings {
+        view.settings = Some(Arc::new(input.settings(&mut crc)?));
+    }
+    Ok(view)
+}
+
 /// Reads only the first and the last bytes of a backup, which say what is in it. The pairs may be
 /// corrupt: [`verify`] finds out.
 ///

@@ -1,0 +1,39 @@
+//! Records the slots of a shard in its archive, so that a reader can tell which part of a cluster
+//! the archive holds. A full copy has them too, but it may be a day old.
+
+use bytes::Bytes;
+use kv_repl::Replica;
+use kv_store::{Index, SLOTS_SETTING, Store};
+
+use super::format::SlotsRecord;
+use super::names::{HistoryId, Object};
+use super::place::Location;
+use super::writer::WriteError;
+
+#[derive(Default)]
+pub(super) struct SlotsRecorder {
+    /// The history that this node has last written a record to, and the setting in that record.
+    recorded: Option<(HistoryId, Bytes)>,
+}
+
+impl SlotsRecorder {
+    /// Uploads the setting if it has changed, once the archive has the entry of that change.
+    pub(super) async fn upload(
+        &mut self,
+        replica: &Replica<Store>,
+        place: &Location,
+        history: HistoryId,
+        archived: Index,
+    ) -> Result<(), WriteError> {
+        let (setting, changed) = replica.local(|store, _| (store.setting(SLOTS_SETTING).cloned(), store.rules()));
+        let is_unsharded = setting.is_none() && self.recorded.is_none();
+        let current = (history, setting.unwrap_or_default());
+        if is_unsharded || changed > archived || self.recorded.as_ref() == Some(&current) {
+            return Ok(());
+        }
+        let record = SlotsRecord { setting: current.1.clone() };
+        place.put(&format!("{history}/{}", Object::Slots(changed)), record.encode()).await?;
+        self.recorded = Some(current);
+        Ok(())
+    }
+}
