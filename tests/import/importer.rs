@@ -44,10 +44,14 @@ impl Importer {
         eventually("its end", || self.child.try_wait().expect("a child").ok_or("it runs")).code()
     }
 
+    pub(super) fn printed(&self) -> String {
+        fs::read_to_string(self.log.path()).expect("text")
+    }
+
     pub(super) fn await_text(&mut self, text: &str) {
         eventually(text, || {
             let has_ended = self.has_ended();
-            let printed = fs::read_to_string(self.log.path()).expect("text");
+            let printed = self.printed();
             assert!(printed.contains(text) || !has_ended, "the import has ended without {text:?}");
             if printed.contains(text) { Ok(()) } else { Err(printed) }
         });

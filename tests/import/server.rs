@@ -59,6 +59,10 @@ impl Redis {
         let all = buses.map(|bus| {
             Redis::start(&format!("--cluster-enabled yes --cluster-port {bus} --notify-keyspace-events EA"))
         });
+        // Equal epochs would change later, and could then beat that of a failover.
+        for (epoch, redis) in (1..).zip(&all) {
+            assert!(!redis.connect().ask(&format!("CLUSTER SET-CONFIG-EPOCH {epoch}")).is_error());
+        }
         for (redis, slots) in all.iter().zip(["0 4999", "5000 9999", "10000 16383"]) {
             let requests =
                 format!("CLUSTER ADDSLOTSRANGE {slots}; CLUSTER MEET 127.0.0.1 {} {}", all[0].port, buses[0]);
@@ -66,6 +70,20 @@ impl Redis {
         }
         all.iter().for_each(|redis| redis.await_info_of("CLUSTER INFO", &["cluster_state:ok", "cluster_size:3"]));
         all
+    }
+
+    /// A replica for this primary of a Redis Cluster with these nodes.
+    pub(super) fn cluster_replica(&self, all: &[Redis]) -> Redis {
+        let bus = free_port();
+        let replica = Redis::start(&format!("--cluster-enabled yes --cluster-port {bus}"));
+        for redis in all {
+            redis.connect().ask(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", replica.port));
+        }
+        let id = self.connect().ask("CLUSTER MYID").text().expect("an id");
+        replica.await_info_of("CLUSTER INFO", &["cluster_state:ok", "cluster_size:3"]);
+        assert!(!replica.connect().ask(&format!("CLUSTER REPLICATE {id}")).is_error());
+        replica.await_info("replication", &["master_link_status:up"]);
+        replica
     }
 
     pub(super) fn connect(&self) -> Connection {
@@ -91,7 +109,7 @@ impl Redis {
         self.await_info_of(&format!("INFO {section}"), texts);
     }
 
-    fn await_info_of(&self, request: &str, texts: &[&str]) {
+    pub(super) fn await_info_of(&self, request: &str, texts: &[&str]) {
         eventually(&format!("{texts:?}"), || {
             let info = self.connect().ask(request).text().unwrap_or_default();
             if texts.iter().all(|text| info.contains(text)) { Ok(()) } else { Err(info) }

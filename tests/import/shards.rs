@@ -1,11 +1,13 @@
 //! Imports into a sharded cluster.
 
+use rustix::process::Signal;
+
 use super::data::fill;
 use super::import;
 use super::importer::Importer;
 use super::server::Redis;
 use super::{connect, one_node};
-use crate::cluster::resp::several;
+use crate::cluster::resp::{several, words};
 use crate::cluster::{Cluster, Setup, eventually};
 use crate::shards::Sharded;
 
@@ -77,4 +79,33 @@ fn a_redis_cluster_and_an_unsharded_cluster_move_in() {
     import(&address, &["--from", &url, "--compare"], 0, "both sides are equal");
     drop(importer);
     import(&address, &["--finish"], 0, "the import has ended");
+}
+
+#[test]
+fn an_import_from_kv_shows_its_lag_and_what_it_leaves_behind() {
+    let (unsharded, cluster) = (one_node(), Sharded::start(&[1]));
+    let (address, url) = (cluster.address(0, 0), format!("redis://{}", unsharded.address(1)));
+    let mut source = connect(&unsharded, 1);
+    source.ask_all(&several("CONFIG SET maxmemory-policy allkeys-lru; CONFIG SET timeout 900; ACL SETUSER ada"));
+    assert_eq!(cluster.ask(0, 0, "CONFIG SET timeout 900"), "+OK");
+    let printed = import(&address, &["--from", &url, "--dry-run"], 0, "CONFIG SET maxmemory-policy \"allkeys-lru\"");
+    assert!(printed.contains("lacks the users \"ada\":") && !printed.contains("timeout"), "{printed}");
+
+    let mut importer = Importer::start(&address, &["--from", &url]);
+    importer.await_text("following: lag 0 bytes, 0 commands applied, 0 log entries behind");
+    // The import applies about 1 MiB between two looks at its lag, which are a second apart. So it
+    // is stopped until one is due, and has more than that to apply then.
+    importer.signal(Signal::STOP);
+    let value = "x".repeat(100_000);
+    source.ask_all(&vec![words(&format!("SET a {value}")); 40]);
+    eventually("a silent replica", || {
+        let info = source.ask("INFO replication").text().expect("a text");
+        if info.contains(",lag=0,") || info.contains(",lag=1,") { Err(info) } else { Ok(()) }
+    });
+    importer.signal(Signal::CONT);
+    importer.await_text("lag 0 bytes, 40 commands applied, 0 log entries behind");
+    let printed = importer.printed();
+    let is_behind = |line: &str| line.starts_with("following") && !line.contains("lag 0 ") && !line.contains(", 0 log");
+    let mut after_first = printed.lines().skip_while(|line| !line.contains(", 0 log entries behind"));
+    assert!(after_first.any(is_behind), "{printed}");
 }

@@ -76,6 +76,33 @@ fn all_primaries_of_a_redis_cluster_are_followed() {
 }
 
 #[test]
+fn an_import_outlives_the_node_that_it_was_given() {
+    let (shards, cluster) = (Redis::cluster(), one_node());
+    let (address, mut node) = (cluster.address(1), connect(&cluster, 1));
+    let [replica, spare] = [0, 2].map(|shard| shards[shard].cluster_replica(&shards));
+    let [first, _second, third] = shards;
+    let mut importer = Importer::start(&address, &["--from", &first.url()]);
+    importer.await_text("following");
+    // A replica that is behind the import cannot resume it, so the primary sends nothing more.
+    let mut writer = first.connect();
+    let replies = writer.ask_all(&several("CONFIG SET repl-ping-replica-period 3600; SET b before; WAIT 2 0"));
+    assert_eq!(replies[2].integer(), Some(2));
+    drop(first);
+    assert!(!replica.connect().ask("CLUSTER FAILOVER TAKEOVER").is_error());
+    for (redis, key) in [(&replica, "b"), (&third, "a")] {
+        eventually("a write", || {
+            Some(redis.connect().ask(&format!("SET {key} after"))).filter(|reply| !reply.is_error()).ok_or("refused")
+        });
+        await_value(&mut node, key, "after");
+    }
+
+    replica.await_info_of("CLUSTER NODES", &["slave"]);
+    let printed = import(&address, &["--from", &replica.url(), "--cut-over"], 0, "would end the pause");
+    let advised: Vec<&str> = printed.lines().filter(|line| line.contains("cluster-replica-no-failover")).collect();
+    assert_eq!(advised, [format!("  on 127.0.0.1:{}: CONFIG SET cluster-replica-no-failover yes", spare.port)]);
+}
+
+#[test]
 fn an_import_stops_when_slots_move() {
     let (shards, cluster) = (Redis::cluster(), one_node());
     let (address, url) = (cluster.address(1), shards[0].url());

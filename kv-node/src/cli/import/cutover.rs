@@ -117,6 +117,9 @@ fn attempt<M: Migration>(migration: &mut M, source: &Source, standby: &mut Stand
         print_line(format_args!(
             "{seconds:.2} s after the pause began; Redis stays paused for 24 hours, or until CLIENT UNPAUSE"
         ));
+        if let Some(warning) = standby.failover_warning() {
+            print_error(warning);
+        }
     }
     print_line("the cutover is complete: point your clients at the cluster");
     // A signal that has waited must not turn the success into a failure.

@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::backlog::{Backlog, Lag};
 use super::error::Error;
 use super::link::{Idle, Link, Start};
 use super::load::{Loader, OnUnfit, Options, Tally};
 use super::rewrite::is;
 use super::shards::{Primary, position_text};
-use super::source::{Source, field, replication_offset};
+use super::source::{Server, Source, field, replication_offset};
 use super::spool::Spooled;
 use super::target::Target;
 use super::{ImportArgs, reconnecting};
@@ -43,7 +44,7 @@ pub(super) struct Follower<'a> {
     /// How often this process has begun the load that is unfinished. It may begin its own again.
     begins_count: u32,
     /// When it has last printed its lag, with that and the number of commands.
-    reported: Option<(Instant, (u64, u64))>,
+    reported: Option<(Instant, (Lag, u64))>,
 }
 
 /// The connections to one server.
@@ -188,7 +189,7 @@ impl<'a> Follower<'a> {
     /// Removes all keys, once the first primary has promised a snapshot. Returns the link to it.
     fn begin(&mut self) -> Result<(Link, Start), Error> {
         let mut primaries = self.source.primaries()?;
-        let first = Link::open(self.source.connect(&primaries[0].server)?, &self.source.psync_command, None)?;
+        let first = self.open_link(&primaries[0].server, None)?;
         let version = field(&mut primaries[0].client, "server", "redis_version")?.unwrap_or_default();
         let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
         (self.begins_count, self.loader.tally) = (self.begins_count + 1, Tally::default());
@@ -237,7 +238,7 @@ impl<'a> Follower<'a> {
         let (number, address) = (self.shards.len(), &primary.server.address);
         let stream = self.replication().streams.get(number).cloned();
         let after = stream.as_ref().map(|stream| (&stream.replication_id[..], stream.offset));
-        let open = || Link::open(self.source.connect(&primary.server)?, &self.source.psync_command, after);
+        let open = || self.open_link(&primary.server, after);
         let (mut link, start) = opened.map_or_else(open, Ok)?;
         match (start, stream) {
             (Start::Continue { new_id }, Some(stream)) => {
@@ -264,6 +265,14 @@ impl<'a> Follower<'a> {
             self.catch_up_once()?;
         }
         Ok(None)
+    }
+
+    fn open_link(&self, server: &Server, after: Option<(&str, u64)>) -> Result<(Link, Start), Error> {
+        let mut client = self.source.connect(server)?;
+        let backlog = if self.source.is_kv(&mut client)? { Some(Backlog::announce(&mut client)?) } else { None };
+        let (mut link, start) = Link::open(client, &self.source.psync_command, after)?;
+        link.backlog = backlog;
+        Ok((link, start))
     }
 
     fn load_snapshot(&mut self, link: &mut Link, stream: Stream) -> Result<(), Error> {
@@ -304,14 +313,28 @@ impl<'a> Follower<'a> {
         if self.reported.is_some_and(|(at, _)| at.elapsed() < REPORT_INTERVAL) {
             return Ok(());
         }
-        let ends = self.ends()?;
-        let now = (self.lag_bytes(&ends), self.loader.tally.commands_count);
-        if self.reported.replace((Instant::now(), now)).is_none_or(|(_, before)| before != now) {
-            print_line(format_args!("following: lag {} bytes, {} commands applied", now.0, now.1));
-            self.loader.target().lag_bytes = Some(now.0);
+        let measured_at = Instant::now();
+        let Some(lag) = self.lag()? else { return Ok(()) };
+        let commands_count = self.loader.tally.commands_count;
+        let now = (lag, commands_count);
+        if self.reported.replace((measured_at, now)).is_none_or(|(_, before)| before != now) {
+            let entries = lag.entries_count.map(|count| format!(", {count} log entries behind")).unwrap_or_default();
+            print_line(format_args!("following: lag {} bytes, {commands_count} commands applied{entries}", lag.bytes));
+            self.loader.target().lag_bytes = Some(lag.bytes);
             self.loader.target().commit()?;
         }
         Ok(())
+    }
+
+    /// `None` while the source does not know it.
+    fn lag(&mut self) -> Result<Option<Lag>, Error> {
+        if let [Shard { link, primary }] = &mut self.shards[..]
+            && let Some(backlog) = &mut link.backlog
+        {
+            return backlog.measure(&mut primary.client);
+        }
+        let ends = self.ends()?;
+        Ok(Some(Lag { bytes: self.lag_bytes(&ends), entries_count: None }))
     }
 
     /// The ends of the replication streams, up to which no slot has moved.

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 
+use super::backlog::Backlog;
 use super::error::Error;
 use super::load::{Loader, progress_bar};
 use super::source::SILENCE_TIME_MAX;
@@ -36,6 +37,8 @@ pub(super) struct Link {
     last_heard: Instant,
     /// The line that begins a snapshot, if it has been read.
     snapshot_line: Option<String>,
+    /// Present if the server is a node of kv.
+    pub(super) backlog: Option<Backlog>,
 }
 
 /// The answer to `PSYNC`.
@@ -59,7 +62,8 @@ impl Link {
         }
         let (address, stream) = (client.address().to_owned(), client.into_stream());
         let (decoder, received) = Default::default();
-        let mut link = Link { address, stream, decoder, received, last_heard: Instant::now(), snapshot_line: None };
+        let mut link =
+            Link { address, stream, decoder, received, last_heard: Instant::now(), snapshot_line: None, backlog: None };
         let (id, next) = after.map_or(("?", "-1".to_owned()), |(id, offset)| (id, (offset + 1).to_string()));
         link.send(&[psync, id, &next])?;
         let line = link.line()?;

@@ -8,6 +8,7 @@
 //!
 //! [`cutover`] ends the last two.
 
+mod backlog;
 mod batch;
 mod compare;
 mod cutover;
@@ -25,6 +26,7 @@ mod pause;
 mod producers;
 mod rewrite;
 mod scan;
+mod settings;
 mod shards;
 mod sorter;
 mod source;
@@ -130,12 +132,18 @@ fn import(args: &ImportArgs) -> Result<(), Error> {
     if let Some(path) = &args.file {
         return files::import(args, path, target);
     }
+    if args.finish {
+        return finish(target.ok_or_else(|| Error::fatal("--finish needs --addr"))?);
+    }
+    let source = source()?;
+    if let Some(target) = &mut target {
+        settings::warn_of_differences(&source, target)?;
+    }
     match target {
-        Some(target) if args.finish => finish(target),
-        Some(mut target) if args.compare => compare::run(&source()?, &mut target),
-        Some(target) if !args.dry_run => migrate(args, &source()?, target),
-        target if args.scan => scan::dry_run(&source()?, target),
-        target => follow::dry_run(&source()?, target),
+        Some(mut target) if args.compare => compare::run(&source, &mut target),
+        Some(target) if !args.dry_run => migrate(args, &source, target),
+        target if args.scan => scan::dry_run(&source, target),
+        target => follow::dry_run(&source, target),
     }
 }
 

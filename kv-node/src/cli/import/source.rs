@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use parking_lot::Mutex;
 
 use super::error::{Error, code_of};
-use super::shards::{self, Primary};
+use super::shards::{Primary, Topology};
 use crate::cli::client::{Client, ClientError};
 use crate::cli::remote::access::{Access, TlsAccess};
 use crate::node::status::NodeStatus;
@@ -48,6 +49,9 @@ pub(super) struct Source {
     /// Why a kv-node cannot be the source. It could be the target itself, which would be flushed.
     refuses_kv: Option<&'static str>,
     servers: Vec<Server>,
+    /// The nodes of a Redis Cluster with their ids, in the order in which they are asked for its
+    /// primaries. So the import does not depend on the node in `--from`.
+    known_nodes: Mutex<Vec<(String, Server)>>,
     access: Access,
     passwords: Vec<Vec<u8>>,
     pub(super) psync_command: String,
@@ -58,7 +62,7 @@ pub(super) struct Server {
     pub(super) address: String,
     user: Option<String>,
     password: Option<Vec<u8>>,
-    encrypts: bool,
+    pub(super) encrypts: bool,
 }
 
 impl Source {
@@ -74,7 +78,14 @@ impl Source {
             TlsAccess::new(args.from_tls_authority.clone(), args.from_tls_cert.clone(), args.from_tls_key.clone());
         let passwords = Access::new(TlsAccess::default(), args.from_password_file.clone()).passwords();
         let (passwords, psync_command) = (passwords.map_err(Error::fatal)?, args.psync_command.clone());
-        Ok(Source { servers, access: Access::new(tls, None), passwords, psync_command, refuses_kv: Some(USE_BACKUP) })
+        Ok(Source {
+            servers,
+            known_nodes: Mutex::default(),
+            access: Access::new(tls, None),
+            passwords,
+            psync_command,
+            refuses_kv: Some(USE_BACKUP),
+        })
     }
 
     /// Lets an unsharded kv be the source, because the target is sharded.
@@ -84,17 +95,53 @@ impl Source {
         self.refuses_kv = cuts_over.then_some(advice);
     }
 
+    /// Whether a server is a node of kv.
+    pub(super) fn is_kv(&self, client: &mut Client) -> Result<bool, Error> {
+        Ok(self.may_be_kv() && field(client, "raft", "raft_role")?.is_some())
+    }
+
+    pub(super) fn may_be_kv(&self) -> bool {
+        self.refuses_kv.is_none()
+    }
+
     /// Connects to the server with the data, or to each primary of a Redis Cluster.
     pub(super) fn primaries(&self) -> Result<Vec<Primary>, Error> {
+        if let Some(topology) = self.ask_known_nodes() {
+            return self.connect_to_primaries(&topology);
+        }
         let (server, mut client) = self.find()?;
         if field(&mut client, "cluster", "cluster_enabled")?.as_deref() != Some("1") {
             return Ok(vec![Primary { server: server.clone(), client, slots: Default::default() }]);
         }
-        let connect = |(address, slots)| {
-            let server = server.at(address);
-            Ok(Primary { client: self.connect(&server)?, server, slots })
-        };
-        shards::list(&mut client, server.encrypts)?.into_iter().map(connect).collect()
+        self.connect_to_primaries(&Topology::ask(server, &mut client)?)
+    }
+
+    /// The topology from the first known node that answers. A node with another id may belong to
+    /// another cluster that has got its address.
+    fn ask_known_nodes(&self) -> Option<Topology> {
+        let mut known = self.known_nodes.lock();
+        for _ in 0..known.len() {
+            let (id, server) = &known[0];
+            match self.connect(server).and_then(|mut client| Topology::ask(server, &mut client)) {
+                Ok(topology) if topology.own_id() == Some(id.as_str()) => return Some(topology),
+                _ => known.rotate_left(1),
+            }
+        }
+        None
+    }
+
+    fn connect_to_primaries(&self, topology: &Topology) -> Result<Vec<Primary>, Error> {
+        let connect = |(server, slots)| Ok(Primary { client: self.connect(&server)?, server, slots });
+        let connected: Result<Vec<_>, Error> =
+            topology.primaries().and_then(|all| all.into_iter().map(connect).collect());
+        let mut known = self.known_nodes.lock();
+        if connected.is_ok() {
+            *known = topology.nodes();
+        } else if !known.is_empty() {
+            // The node may be cut off and have missed a failover, so another one is asked next.
+            known.rotate_left(1);
+        }
+        connected
     }
 
     /// Connects to the first server that is a primary, or else to the first replica that works.
@@ -113,7 +160,7 @@ impl Source {
 
     /// Whether a server is the primary. A follower of kv may report itself as one.
     fn leads(&self, client: &mut Client) -> Result<bool, Error> {
-        if self.refuses_kv.is_none()
+        if self.may_be_kv()
             && let Some(role) = field(client, "raft", "raft_role")?
         {
             return Ok(role == "leader");

@@ -2,11 +2,14 @@
 //!
 //! A pause also blocks the messages that Sentinels publish. They then take the primary for dead and
 //! promote a replica, to which their clients would write. They pass over replicas of priority 0.
+//!
+//! The pause does not cause a failover in a Redis Cluster, so its replicas only get a warning. They
+//! are not paused: they would stop replicating, also after `CLIENT UNPAUSE` on their primary.
 
 use std::time::{Duration, Instant};
 
 use super::error::Error;
-use super::shards::Primary;
+use super::shards::{Primary, Topology};
 use super::source::{Source, call_if_offered, field, info, is_primary, number_of};
 use crate::cli::client::Client;
 use crate::node::options::join_address;
@@ -24,6 +27,8 @@ pub(super) struct Standby {
     seen: Vec<Seen>,
     /// When their Sentinels know that no replica may be promoted; `None` if they have none.
     pub(super) safe_at: Option<Instant>,
+    /// The replicas that a Redis Cluster promotes if their primary fails.
+    promotable: Vec<String>,
 }
 
 struct Seen {
@@ -34,7 +39,8 @@ struct Seen {
 impl Standby {
     /// Fails, with the steps to take, if a pause is not safe.
     pub(super) fn inspect(source: &Source) -> Result<Standby, Error> {
-        let mut standby = Standby { primaries: source.primaries()?, seen: Vec::new(), safe_at: None };
+        let mut standby =
+            Standby { primaries: source.primaries()?, seen: Vec::new(), safe_at: None, promotable: Vec::new() };
         for primary in &mut standby.primaries {
             if !is_primary(&mut primary.client)? {
                 let address = &primary.server.address;
@@ -47,7 +53,23 @@ impl Standby {
             }
             standby.seen.push(seen);
         }
+        if let Some(first) = standby.primaries.first_mut().filter(|first| !first.slots.is_empty()) {
+            standby.promotable = Topology::ask(&first.server, &mut first.client)?.promotable_replicas();
+        }
         Ok(standby)
+    }
+
+    /// Says how a failover can end the pause after the cutover, if it can.
+    pub(super) fn failover_warning(&self) -> Option<String> {
+        if self.promotable.is_empty() {
+            return None;
+        }
+        let on_each = |replica: &String| format!("\n  on {replica}: CONFIG SET cluster-replica-no-failover yes");
+        Some(format!(
+            "a failover in the Redis Cluster would end the pause: a promoted replica takes writes, and they do not \
+             reach the new cluster. To prevent that until all clients have switched:{}",
+            self.promotable.iter().map(on_each).collect::<String>()
+        ))
     }
 
     /// Also expects the replicas that the same primaries had `earlier`.
