@@ -1,10 +1,10 @@
 //! What operators and their tools ask a node: the page of the cluster, `/livez`, `/readyz`,
 //! `/metrics`, `kv-node health` and `kv-node status --check`.
 
-mod browser;
+pub(crate) mod browser;
 mod conditions;
 mod deploy;
-mod page;
+pub(crate) mod page;
 mod pictures;
 mod prometheus;
 mod readiness;

@@ -14,6 +14,7 @@ mod mistakes;
 mod moves;
 mod obstacles;
 mod operations;
+mod overview;
 mod requests;
 mod upgrade;
 mod writer;

@@ -13,11 +13,11 @@ use crate::command;
 use crate::monitor::certificates;
 use crate::monitor::counters::memory_corruptions;
 use crate::node::Node;
+use crate::node::clients::counts::Clients;
 use crate::node::shards::map::unavailable_slots;
 use crate::node::status::conditions;
 use crate::node::status::health::{checks, is_disk_full, lag_entries};
 use crate::node::status::import::{ImportStatus, STATES};
-use crate::node::status::usage::Clients;
 
 /// All metrics of a node. It holds no lock for longer than it takes to copy some numbers.
 pub(super) async fn page(source: &Source) -> String {
@@ -163,7 +163,7 @@ fn requests(page: &mut Page, node: &Node) {
     let counters = &node.counters;
     page.gauge("kv_clients_connected", "Connected clients.", counters.connections_open.load(Relaxed));
     page.gauge("kv_clients_max", "Maximum number of connected clients.", node.options.clients_count_max);
-    let Clients { blocked, subscribers, .. } = Clients::of(node);
+    let Clients { blocked, subscribers, .. } = Clients::of(&node.connections);
     page.gauge("kv_clients_blocked", "Clients that wait in a blocking command.", blocked);
     page.gauge("kv_clients_subscribed", "Clients with a Pub/Sub subscription.", subscribers);
     page.counter("kv_logins_failed_total", "Logins with a wrong user or password.", node.access.failed_logins.total());

@@ -62,6 +62,7 @@ use self::replication::presence::Presence;
 use self::sentinel::Sentinel;
 use self::shards::Shards;
 use self::shards::map::Shard;
+use self::status::board::Board;
 use self::status::conditions::Incidents;
 use self::status::history::History;
 use crate::archive::Turns;
@@ -129,6 +130,8 @@ pub struct Node {
     pub(crate) latencies: Latencies,
     /// Empty unless a task [records](status::history::record) it.
     pub(crate) history: History,
+    /// The figures of this node's shard, which the same task records.
+    pub(crate) board: Board,
     pub(crate) incidents: Incidents,
     pub(crate) process: Process,
     /// True once the node accepts no more clients.
@@ -181,6 +184,7 @@ impl Node {
                 slow: Slow::default(),
                 latencies: Latencies::new(catalog.by_number().len()),
                 history: History::default(),
+                board: Board::default(),
                 incidents: Incidents::default(),
                 process: Process::default(),
                 is_stopping: AtomicBool::new(false),
@@ -255,6 +259,7 @@ impl Node {
             [calls::KILL_SCRIPT] => self.jobs.answer_kill(),
             [calls::LOG_POSITIONS] => self.replication.answer_about_logs().await,
             [calls::OVERVIEW] => status::overview::answer_call(&self).await,
+            [calls::FIGURES] => self.board.answer_call(),
             [calls::CURSOR, cursor @ ..] => self.cursors.answer_call(cursor).unwrap_or_default(),
             [calls::PRESENCE, counts @ ..] => self.presence.answer_call(counts),
             [calls::CLIENT_LIST] => own_lines(self.catalog, &self.connections).into(),
@@ -314,7 +319,8 @@ impl Node {
 
     /// This node's Raft cluster, as if it had all slots.
     pub(crate) fn whole_shard(&self) -> Shard {
-        Shard::whole(&self.backend.status(), self.client_address(), &self.about.peer_address)
+        let whole = Shard::whole(&self.backend.status(), self.client_address(), &self.about.peer_address);
+        Shard { figures: self.board.figures(), ..whole }
     }
 
     /// Whether all other shards have a feature. Users and settings that need it spread to each.

@@ -10,6 +10,7 @@ use super::access::Access;
 use super::client::{Client, ClientError};
 use crate::node::options::join_address;
 use crate::node::ownership::{Claims, Roster, Stage};
+use crate::node::shards::map::Member;
 use crate::node::status::shard::ShardStatus;
 use crate::resp::Frame;
 
@@ -36,6 +37,8 @@ pub(crate) struct Fleet<'a> {
     access: &'a Access,
     /// The client addresses of each shard, its leader first.
     addresses: BTreeMap<u64, Vec<String>>,
+    /// The members of each shard, as the latest answer has shown them.
+    pub(crate) members: BTreeMap<u64, Vec<Member>>,
     /// The shards that may have slots.
     pub(crate) registered: BTreeSet<u64>,
     /// That of the first node, if its cluster has one.
@@ -64,10 +67,18 @@ impl<'a> Fleet<'a> {
     pub(crate) fn discover(address: &str, access: &'a Access) -> Result<Fleet<'a>, ClientError> {
         let status = ask(address, access)?;
         let roster = status.ownership.as_ref().and_then(|own| own.roster.clone());
-        let (addresses, registered, claims, outsiders, strangers) = Default::default();
-        let replaced = (status.stage == Some(Stage::Replaced)).then_some(status.shard);
-        let mut fleet =
-            Fleet { access, addresses, registered, roster, claims, outsiders, replaced, undivided: None, strangers };
+        let mut fleet = Fleet {
+            access,
+            addresses: BTreeMap::new(),
+            members: BTreeMap::new(),
+            registered: BTreeSet::new(),
+            roster,
+            claims: Claims::default(),
+            outsiders: BTreeMap::new(),
+            replaced: (status.stage == Some(Stage::Replaced)).then_some(status.shard),
+            undivided: None,
+            strangers: BTreeSet::new(),
+        };
         fleet.learn(&status, address);
         fleet.outsiders.extend(status.stage.filter(|stage| stage.is_outside()).map(|stage| (status.shard, stage)));
         fleet.registered = match status.ownership {
@@ -93,6 +104,7 @@ impl<'a> Fleet<'a> {
             let members = shard.members.iter().filter(|member| member.port > 0);
             let addresses = members.map(|member| join_address(&member.host, member.port));
             self.addresses.insert(shard.number, addresses.collect());
+            self.members.insert(shard.number, shard.members.clone());
         }
         // The address that a node announces may not work from this machine; this one does.
         let own = self.addresses.entry(status.shard).or_default();

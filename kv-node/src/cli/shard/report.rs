@@ -8,7 +8,9 @@ use serde::Serialize;
 
 use crate::cli::remote::shards::Fleet;
 use crate::cli::status::table;
+use crate::node::options::join_address;
 use crate::node::ownership::{CONTESTED, Outgoing, Ownership, Stage, as_text};
+use crate::node::shards::map::Member;
 use crate::node::shards::moves::progress::Progress;
 
 #[derive(Serialize)]
@@ -48,6 +50,16 @@ pub(in crate::cli) struct ShardReport {
     stage: Option<Stage>,
     #[serde(with = "as_text")]
     withheld: Slots,
+    /// As the shard's leader sees them, or else as the other shards do.
+    unreachable_nodes: Vec<UnreachableNode>,
+}
+
+#[derive(Serialize)]
+struct UnreachableNode {
+    id: u64,
+    /// Absent if the reporting node has never met it.
+    addr: Option<String>,
+    peer_addr: String,
 }
 
 impl Report {
@@ -122,6 +134,7 @@ impl Report {
     pub(in crate::cli) fn lines(&self) -> Vec<String> {
         let rows: Vec<_> = self.shards.iter().map(ShardReport::row).collect();
         let mut lines = table(["shard", "leader", "keys", "memory", "slots", "ranges"], &rows);
+        lines.extend(self.shards.iter().flat_map(ShardReport::unreachable_lines));
         lines.extend(self.shards.iter().filter_map(ShardReport::remark));
         lines.extend(self.strangers.iter().cloned());
         lines.extend(self.faults());
@@ -137,8 +150,21 @@ impl ShardReport {
         let status = fleet.status(shard);
         let registered = fleet.registered.contains(&shard);
         let stage = fleet.outsiders.get(&shard).copied();
-        let report =
-            ShardReport { shard, addr: fleet.address_list(shard), registered, stage, ..ShardReport::default() };
+        let members = fleet.members.get(&shard).into_iter().flatten();
+        let mut unreachable_nodes: Vec<_> = members.filter_map(UnreachableNode::of).collect();
+        unreachable_nodes.sort_by_key(|node| node.id);
+        // A shard outside of the cluster answers, although the others have no connection to it.
+        if stage.is_some() {
+            unreachable_nodes.clear();
+        }
+        let report = ShardReport {
+            shard,
+            addr: fleet.address_list(shard),
+            registered,
+            stage,
+            unreachable_nodes,
+            ..ShardReport::default()
+        };
         let Some(status) = status else { return report };
         let Ownership { slots, outgoing: moving, failure, withheld, .. } = status.ownership.unwrap_or_default();
         ShardReport {
@@ -185,6 +211,13 @@ impl ShardReport {
         ]
     }
 
+    fn unreachable_lines(&self) -> impl Iterator<Item = String> {
+        self.unreachable_nodes.iter().map(|UnreachableNode { id, addr, peer_addr }| {
+            let place = addr.clone().unwrap_or_else(|| format!("peer address {peer_addr}"));
+            format!("node {id} of shard {} ({place}) is unreachable", self.shard)
+        })
+    }
+
     fn remark(&self) -> Option<String> {
         let shard = self.shard;
         match (self.moving.as_ref().zip(self.progress.as_ref()), &self.failure) {
@@ -195,6 +228,16 @@ impl ShardReport {
             _ => (!self.registered)
                 .then(|| format!("shard {shard} runs, but is not in the cluster: see kv-node shard add")),
         }
+    }
+}
+
+impl UnreachableNode {
+    fn of(member: &Member) -> Option<UnreachableNode> {
+        if member.is_connected {
+            return None;
+        }
+        let addr = (member.port > 0).then(|| join_address(&member.host, member.port));
+        Some(UnreachableNode { id: member.node_id()?, addr, peer_addr: member.peer_address.clone() })
     }
 }
 

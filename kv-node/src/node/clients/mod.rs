@@ -3,6 +3,7 @@
 
 pub(crate) mod buffers;
 pub(crate) mod connections;
+pub(crate) mod counts;
 pub(crate) mod cursors;
 pub(crate) mod lease;
 pub(crate) mod list;

@@ -5,6 +5,7 @@ use kv_store::Slots;
 use serde::{Deserialize, Serialize};
 
 use super::Shards;
+use super::figures::Figures;
 use crate::node::options::split_address;
 use crate::node::ownership::{Ownership, Released, as_text};
 use crate::util::hex::hex;
@@ -29,6 +30,9 @@ pub(crate) struct Shard {
     /// The feature level of its store. Release 0.1.3 does not report it.
     #[serde(default)]
     pub(crate) store_level: u16,
+    /// For the status page. Release 0.1.3 does not report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) figures: Option<Figures>,
     /// The master comes first.
     pub(crate) members: Vec<Member>,
 }
@@ -52,6 +56,13 @@ pub(crate) struct Member {
 /// An id of the length that clients expect. It differs between nodes, and between clusters.
 pub(crate) fn long_id(status: &ReplicaStatus, id: NodeId) -> String {
     format!("{}{:016x}", hex(&status.cluster.unwrap_or_default()[..12]), id.get())
+}
+
+impl Member {
+    /// The id of the node within its shard, which is the end of its [long id](long_id).
+    pub(crate) fn node_id(&self) -> Option<u64> {
+        u64::from_str_radix(self.id.get(self.id.len().checked_sub(16)?..)?, 16).ok()
+    }
 }
 
 impl Shard {
@@ -84,6 +95,7 @@ impl Shard {
             term: status.term.get(),
             has_leader: status.leader.is_some(),
             store_level: status.configuration.levels().machine,
+            figures: None,
             members: others.chain([member(status.me.id, client_address, peer_address, !is_removed)]).collect(),
         };
         shard.sort();
@@ -219,6 +231,7 @@ mod tests {
                 term: 1,
                 has_leader: true,
                 store_level: 6,
+                figures: None,
                 members,
             }
         };

@@ -11,6 +11,7 @@ pub(crate) mod calls;
 pub(crate) mod census;
 pub(crate) mod common;
 pub(crate) mod directory;
+pub(crate) mod figures;
 pub(crate) mod growth;
 pub(crate) mod host;
 mod link;

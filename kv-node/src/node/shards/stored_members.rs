@@ -57,6 +57,7 @@ pub(super) fn report_of(state: &ReadView, own: &Ownership, shard: u64) -> Option
         term: 0,
         has_leader: false,
         store_level: Feature::ShardRoster.level(),
+        figures: None,
         members,
     })
 }

@@ -1,6 +1,7 @@
 //! The status of a node as JSON: the reply to `KV.STATUS`, which `kv-node status` and `kv-node
 //! verify` read.
 
+pub(crate) mod board;
 pub(crate) mod conditions;
 pub(crate) mod halt;
 pub(crate) mod health;
@@ -9,6 +10,7 @@ pub(crate) mod import;
 pub(crate) mod memory;
 pub(crate) mod overview;
 pub(crate) mod shard;
+mod totals;
 pub(crate) mod usage;
 
 use std::collections::BTreeMap;

@@ -16,6 +16,7 @@ use crate::backend::Backend;
 use crate::node::shards::map::Shard;
 use crate::node::status::NodeStatus;
 use crate::node::status::history::{Event, Series};
+use crate::node::status::totals::Totals;
 use crate::node::status::usage::Usage;
 use crate::node::{Node, calls};
 use crate::util::hex::hex;
@@ -51,6 +52,9 @@ pub(crate) struct ClusterOverview {
     /// All shards, in a sharded cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     shards: Option<Vec<Shard>>,
+    /// The sums over these shards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    totals: Option<Totals>,
 }
 
 /// State hashes that were taken after the same entry.
@@ -128,8 +132,9 @@ impl ClusterOverview {
         nodes.push(own);
         nodes.sort_by_key(|node| node.id);
         let shards = node.shards.is_some().then(|| node.shard_map());
+        let totals = shards.as_ref().map(|map| Totals::of(map, node.board.total_writes_per_s()));
         let answers = nodes.iter().filter_map(|node| Some((node.id, &node.overview.as_ref()?.state_hashes)));
-        ClusterOverview { answered_by: me, compared: compare(&answers.collect::<Vec<_>>()), nodes, shards }
+        ClusterOverview { answered_by: me, compared: compare(&answers.collect::<Vec<_>>()), nodes, shards, totals }
     }
 }
 

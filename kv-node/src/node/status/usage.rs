@@ -6,7 +6,7 @@ use kv_store::{Kind, ReadView, Space};
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
-use crate::node::clients::connections::is_subscriber;
+use crate::node::clients::counts::Clients;
 use crate::spec::{Flags, Spec};
 
 /// About how many keys are looked at for their types. The store does not count types.
@@ -30,13 +30,6 @@ pub(crate) struct Usage {
     slowest_commands: Vec<CommandLatency>,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Clients {
-    pub(crate) connected: usize,
-    pub(crate) blocked: usize,
-    pub(crate) subscribers: usize,
-}
-
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct CommandLatency {
     name: String,
@@ -46,7 +39,8 @@ struct CommandLatency {
 
 impl Usage {
     pub(super) fn of(node: &Node) -> Usage {
-        let mut usage = Usage { clients: Clients::of(node), slowest_commands: slowest(node), ..Usage::default() };
+        let mut usage =
+            Usage { clients: Clients::of(&node.connections), slowest_commands: slowest(node), ..Usage::default() };
         // On a copy, so that apply does not wait for the sample.
         usage.add_data(&node.replication.local_view());
         usage
@@ -74,14 +68,6 @@ impl Usage {
         }
         databases.truncate(DATABASES_SHOWN_MAX);
         self.keys_by_database = databases.into_iter().map(|(space, count)| (space.get(), count)).collect();
-    }
-}
-
-impl Clients {
-    pub(crate) fn of(node: &Node) -> Clients {
-        let all = node.connections.all();
-        let blocked = all.iter().filter(|one| one.is_blocked()).count();
-        Clients { connected: all.len(), blocked, subscribers: all.iter().filter(|one| is_subscriber(one)).count() }
     }
 }
 

@@ -19,12 +19,13 @@ use tokio::time::{MissedTickBehavior, interval};
 use self::events::View;
 use self::times::Times;
 use crate::node::Node;
+use crate::node::status::board;
 use crate::node::status::conditions::{self, Logged};
 
 /// Time between two samples.
-const INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 /// Samples that are kept: five minutes.
-const SAMPLES_MAX: usize = 150;
+pub(super) const SAMPLES_MAX: usize = 150;
 /// Events that are kept.
 const EVENTS_MAX: usize = 50;
 
@@ -93,6 +94,11 @@ impl History {
         self.0.lock().samples.back().map_or(0, |sample| sample.requests_per_s)
     }
 
+    /// The writes a second in the last interval; 0 if none has ended yet.
+    pub(super) fn writes_per_second(&self) -> u64 {
+        self.0.lock().samples.back().map_or(0, |sample| sample.writes_per_s)
+    }
+
     /// The events, newest first.
     pub(crate) fn events(&self) -> Vec<Event> {
         let event =
@@ -147,20 +153,25 @@ impl Counts {
     }
 }
 
-/// Records the history of a node, and logs its conditions, until it is dropped.
+/// Records the history of a node and the figures of its shard, and logs its conditions, until it is
+/// dropped.
 pub(crate) async fn record(node: Arc<Node>) {
+    tokio::join!(record_samples(&node), board::record(&node));
+}
+
+async fn record_samples(node: &Node) {
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut counts, mut view) = (Counts::of(&node), View::default());
+    let (mut counts, mut view) = (Counts::of(node), View::default());
     let mut logged = Logged::default();
     ticks.tick().await;
     loop {
         ticks.tick().await;
         let (status, followers_lag, next) =
-            (node.backend.status(), node.replication.followers_lag().await, Counts::of(&node));
-        let next_view = View::of(&node, &status);
+            (node.backend.status(), node.replication.followers_lag().await, Counts::of(node));
+        let next_view = View::of(node, &status);
         let mut events = next_view.since(&view);
-        events.extend(logged.update(conditions::of(&node), Instant::now()));
+        events.extend(logged.update(conditions::of(node), Instant::now()));
         node.history.add(next.since(&counts, followers_lag), events);
         (counts, view) = (next, next_view);
     }
