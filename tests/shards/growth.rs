@@ -149,3 +149,39 @@ fn the_backup_of_an_undivided_shard_runs_unsharded_and_can_grow() {
     cluster.restart_undivided(0, &cluster.shard_options(0, 1));
     cluster.command("shard status --check");
 }
+
+#[test]
+fn a_shard_that_holds_its_first_upgrade_checks_in_after_a_restart() {
+    let mut cluster = Sharded::prepare(&[1]);
+    let options = [cluster.shard_options(0, 1), vec!["--hold-upgrade".to_owned()]].concat();
+    for _ in 0..2 {
+        cluster.run_with(0, 0, &options);
+        // Before its check-in, a node has another refusal.
+        cluster.expect_soon(0, 0, "GET a", "Hash slot not served");
+    }
+}
+
+#[test]
+fn a_shard_that_is_restored_with_another_database_moves_nothing_until_that_is_discarded() {
+    let mut cluster = Sharded::start_unsharded(&[1, 1]);
+    cluster.command("shard enable");
+    cluster.restart_undivided(0, &cluster.shard_options(0, 2));
+    let mut selected = cluster.connect(0, 0);
+    assert_eq!(["SELECT 3", "SET other 1"].map(|request| shown(&mut selected, request)), ["+OK"; 2]);
+    let [file, dir] = ["backup", "0-0"].map(|name| cluster.dir.path().join(name).display().to_string());
+    cluster.command(&format!("backup --to {file}"));
+    assert_eq!(shown(&mut selected, "FLUSHDB"), "+OK");
+    cluster.run(1, 0);
+    cluster.add(1);
+    cluster.command("shard move 1 --to 2 --yes");
+
+    cluster.kill(0, 0);
+    std::fs::remove_dir_all(&dir).expect("it is removed");
+    assert!(crate::cluster::run_kv_node(&["restore", &file, "--dir", &dir]).status.success());
+    cluster.run(0, 0);
+    cluster.expect_soon(0, 0, "GET b:1", "2");
+    cluster.expect_soon(0, 0, "MSET a:1 1 b:1 2", "-CROSSSLOT");
+    cluster.expect_refusal("shard move 2 --to 2", &["database 3 has keys", "shard discard 1"]);
+    cluster.command("shard discard 1");
+    cluster.command("shard move 2 --to 2");
+}

@@ -99,7 +99,7 @@ enum ShardCommand {
         #[command(flatten)]
         cluster: Cluster,
     },
-    /// Delete the keys that a shard keeps of slots that it has stopped serving
+    /// Delete the keys that a shard keeps but does not serve
     Discard {
         /// The shard's number
         shard: u64,

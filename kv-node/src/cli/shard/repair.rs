@@ -127,7 +127,7 @@ pub(super) fn discard(cluster: &Cluster, shard: u64) -> Result<(), ShardError> {
         Frame::Bulk(slots) if !slots.is_empty() => {
             print_line(format_args!("shard {shard} deletes its keys of the slots {}", String::from_utf8_lossy(&slots)));
         }
-        _ => print_line(format_args!("shard {shard} keeps no keys of slots that it does not serve")),
+        _ => print_line(format_args!("shard {shard} now keeps no keys that it does not serve")),
     }
     Ok(())
 }

@@ -12,13 +12,14 @@
 //! Slots move only after it is divided. The roster is never removed: without it, a shard that was
 //! given up could come back with its claims.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kv_store::{Outcome, ReadView, SLOTS_COUNT, Slots, Space};
+use kv_store::{Op, Outcome, ReadView, SLOTS_COUNT, Slots, Space};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -27,6 +28,7 @@ use super::Shards;
 use super::calls::Failure;
 use super::host::{CALL_TIME_MAX, Host, starting};
 use super::membership::seats::check_member;
+use super::moves::source::parked;
 use crate::node::access::Access;
 use crate::node::access::rules::Rules;
 use crate::node::calls;
@@ -70,20 +72,43 @@ pub(crate) async fn enable(replication: &Replication) -> Result<u64, Failure> {
     }
 }
 
-/// The other databases than 0 that have keys, with the number of these.
+/// The other databases than 0 that have keys, with the number of these. The elements of a parked
+/// pop count as a key, because they may return.
 pub(crate) fn other_databases(state: &ReadView) -> Vec<(u32, u64)> {
-    let others = state.spaces().filter(|(space, all)| ![Space::ZERO, Space::SYSTEM].contains(space) && all.count > 0);
-    others.map(|(space, all)| (space.get(), all.count)).collect()
+    let stored = state.spaces().map(|(space, all)| (space, all.count));
+    let mut counts = BTreeMap::new();
+    for (space, count) in stored.chain(parked(state).into_iter().map(|(_, space, _)| (space, 1))) {
+        if ![Space::ZERO, Space::SYSTEM].contains(&space) && count > 0 {
+            *counts.entry(space.get()).or_default() += count;
+        }
+    }
+    counts.into_iter().collect()
 }
 
 /// An error while another database than 0 has keys. No move would take them along.
-pub(super) fn check_databases(state: &ReadView) -> Result<(), Failure> {
-    match other_databases(state).first() {
-        Some((number, _)) => Err(Failure::Refused(format!(
-            "database {number} has keys, but shards have only database 0: move or delete them first"
-        ))),
-        None => Ok(()),
+pub(super) fn check_databases(own: &Ownership, state: &ReadView) -> Result<(), Failure> {
+    let Some((number, _)) = other_databases(state).first().copied() else { return Ok(()) };
+    let advice = match own.is_undivided {
+        true => "move or delete them first".to_owned(),
+        false => format!("save them with kv-node backup, and delete them with kv-node shard discard {}", own.shard),
+    };
+    Err(Failure::Refused(format!("database {number} has keys, but shards have only database 0: {advice}")))
+}
+
+/// Empties the other databases of a divided shard. It has them from a backup of an earlier time.
+pub(super) async fn discard_databases(host: &dyn Host) -> Result<(), Failure> {
+    let state = host.current().await?;
+    if host.live_in(&state)?.is_undivided {
+        return Ok(());
     }
+    let clear = |(number, _)| Op::Clear.in_space(Space::new(number)).encode().expect("it is short").into();
+    let ops: Vec<Bytes> = other_databases(&state).into_iter().map(clear).collect();
+    drop(state);
+    let check = |own: &Ownership, _: &ReadView| match own.is_undivided {
+        true => Err(Failure::Refused("the shard is undivided now".to_owned())),
+        false => Ok(()),
+    };
+    host.submit_while(&ops, check).await.map(drop)
 }
 
 /// Returns when a node without `--shard` has the state of a divided shard, and says so.
@@ -129,9 +154,27 @@ impl Shards {
 
     /// Lets slots move. From now on, the keys of a request must be in one slot of database 0.
     pub(crate) async fn divide(&self) -> Result<(), Failure> {
-        if !self.host().current_ownership().await?.is_undivided {
-            return Ok(());
+        if self.host().current_ownership().await?.is_undivided {
+            self.check_all_have_option().await?;
+            let divide = |own: &mut Ownership, state: &ReadView| {
+                check_databases(own, state)?;
+                own.is_undivided = false;
+                Ok(())
+            };
+            self.host().update(divide).await?;
         }
+        // A write can come between the check and the change. None comes after it.
+        let undo_if_overtaken = |own: &mut Ownership, state: &ReadView| {
+            let has_all_slots = own.slots.len() == usize::from(SLOTS_COUNT) && own.outgoing.is_none();
+            own.is_undivided |= has_all_slots && !other_databases(state).is_empty();
+            Ok(check_databases(own, state))
+        };
+        self.host().update(undo_if_overtaken).await??;
+        info!("this shard is divided: it refuses requests with keys of several slots");
+        Ok(())
+    }
+
+    async fn check_all_have_option(&self) -> Result<(), Failure> {
         for (id, is_sharded) in self.ask_nodes().await {
             let problem = match is_sharded {
                 Some(true) => continue,
@@ -140,14 +183,6 @@ impl Shards {
             };
             return Err(Failure::Refused(format!("node {id} {problem}")));
         }
-        let divide = |own: &mut Ownership, state: &ReadView| check_databases(state).map(|()| own.is_undivided = false);
-        self.host().update(divide).await?;
-        // A write can come between the check and the change. None comes after it.
-        if let Err(refusal) = check_databases(&self.current().await?) {
-            self.host().update(|own, _| Ok(own.is_undivided = own.outgoing.is_none())).await?;
-            return Err(refusal);
-        }
-        info!("this shard is divided: it refuses requests with keys of several slots");
         Ok(())
     }
 
@@ -175,11 +210,14 @@ impl Shards {
     /// cluster. That would stop the other nodes.
     pub(super) async fn check_other_nodes(&self) -> Result<(), String> {
         while !self.needs_option() && self.host().ownership().is_none() {
-            match self.current().await.map(|state| Ownership::of(&state)) {
-                Ok(None) if self.ask_nodes().await.iter().any(|(_, is_sharded)| *is_sharded == Some(false)) => {
-                    return Err(format!("this node belongs to an unsharded cluster: {NOT_ENABLED}"));
+            match self.current().await {
+                Ok(state) if Ownership::of(&state).is_some() => break,
+                // A shard that holds its first upgrade is busy until an operator ends that.
+                Ok(_) | Err(Failure::Busy(_)) => {
+                    let is_mistake = self.ask_nodes().await.iter().any(|(_, is_sharded)| *is_sharded == Some(false));
+                    let refusal = || format!("this node belongs to an unsharded cluster: {NOT_ENABLED}");
+                    return if is_mistake { Err(refusal()) } else { Ok(()) };
                 }
-                Ok(_) => break,
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
         }

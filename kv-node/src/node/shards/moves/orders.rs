@@ -5,7 +5,7 @@ use kv_store::{ReadView, Slots, Space};
 use crate::node::ownership::{CONTESTED, Outgoing, Ownership, Phase};
 use crate::node::shards::calls::Failure;
 use crate::node::shards::directory::registered;
-use crate::node::shards::growth::check_databases;
+use crate::node::shards::growth::{check_databases, discard_databases};
 use crate::node::shards::host::Host;
 use crate::node::shards::membership::seats::check_member;
 use crate::rdb::position::POSITION_KEY;
@@ -38,7 +38,7 @@ pub(crate) async fn begin_move(host: &dyn Host, slots: &Slots, to: u64, rate: Op
         }
         _ if own.is_undivided => refuse("the first move must be confirmed: use kv-node shard move".to_owned()),
         _ => {
-            check_databases(state)?;
+            check_databases(own, state)?;
             let outgoing = Outgoing {
                 to,
                 slots: slots.clone(),
@@ -85,7 +85,8 @@ pub(crate) async fn want(host: &dyn Host, slots: &Slots) -> Result<(), Failure> 
     host.update(want).await
 }
 
-/// Deletes the keys of the withheld slots, and returns these.
+/// Deletes the keys of the withheld slots, and returns these. A divided shard also deletes the keys
+/// of other databases.
 pub(crate) async fn discard(host: &dyn Host) -> Result<Slots, Failure> {
     let discard = |own: &mut Ownership, _: &ReadView| {
         let contested = &own.withheld & &own.claims.held_by(CONTESTED);
@@ -99,5 +100,6 @@ pub(crate) async fn discard(host: &dyn Host) -> Result<Slots, Failure> {
         own.leftovers = &own.leftovers | &own.withheld;
         Ok(std::mem::take(&mut own.withheld))
     };
-    host.update(discard).await
+    let slots = host.update(discard).await?;
+    discard_databases(host).await.map(|()| slots)
 }

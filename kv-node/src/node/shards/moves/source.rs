@@ -290,16 +290,18 @@ impl Source<'_> {
     }
 }
 
-/// The names of the parked pops of keys in these slots.
-fn parked_in(state: &ReadView, slots: &Slots) -> Vec<Bytes> {
+/// The name of each parked pop, with the database and the slot of its key.
+pub(in crate::node::shards) fn parked(state: &ReadView) -> Vec<(Bytes, Space, u16)> {
     let system = state.space(Space::SYSTEM);
     let all = [AT_LEAST_ONCE, AT_MOST_ONCE].map(|prefix| system.range(prefix, end_of_prefix(prefix).as_deref()));
-    let is_moving = |copy| Parked::of(copy).is_some_and(|from| slots.contains(slot_of(from.key)));
-    all.into_iter()
-        .flatten()
-        .filter(|(_, copy)| is_moving(*copy))
-        .map(|(name, _)| Bytes::copy_from_slice(name))
-        .collect()
+    let describe =
+        |(name, copy)| Parked::of(copy).map(|from| (Bytes::copy_from_slice(name), from.space, slot_of(from.key)));
+    all.into_iter().flatten().filter_map(describe).collect()
+}
+
+/// The names of the parked pops of keys in these slots.
+fn parked_in(state: &ReadView, slots: &Slots) -> Vec<Bytes> {
+    parked(state).into_iter().filter(|(_, _, slot)| slots.contains(*slot)).map(|(name, ..)| name).collect()
 }
 
 /// Tells the target that the slots of `own` are released. They come back only if the target has
