@@ -1,9 +1,9 @@
-//! A move ends, or says why it cannot.
+//! A move ends, or says why it cannot, and no client misses that it has happened.
 
 use rustix::process::Signal;
 
-use super::Sharded;
 use super::moves::SLOT;
+use super::{Sharded, shown};
 use crate::cluster::eventually;
 use crate::cluster::resp::words;
 use crate::survival::full_disk::SmallDisk;
@@ -59,4 +59,33 @@ fn a_move_leaves_the_reserve_of_a_full_disk_to_deletions() {
     let refusal = cluster.try_command(&format!("shard move {SLOT} --to 2")).expect_err("it is rolled back");
     assert!(refusal.contains("the target's disk is full"), "{refusal}");
     cluster.expect_soon(1, 0, "DEL a", ":1");
+}
+
+#[test]
+fn a_slot_that_moves_away_and_back_ends_watches_and_subscriptions() {
+    let cluster = Sharded::start(&[3, 1]);
+    let leader = cluster.leader(0);
+    let follower = (leader + 1) % 3;
+    let mut watcher = cluster.connect(0, leader);
+    let mut subscriber = cluster.connect(0, follower);
+    assert_eq!(shown(&mut watcher, "WATCH b"), "+OK");
+    subscriber.ask("SSUBSCRIBE b");
+    let carry = |from: usize, node: usize| {
+        let order = format!("KV.SHARD MOVE {SLOT} {}", 2 - from);
+        cluster.expect_soon(from, node, &order, "+OK");
+        eventually("its end", || {
+            cluster.status(from, node)["ownership"]["outgoing"].is_null().then_some(()).ok_or("it runs")
+        });
+    };
+    // The follower applies both moves at once.
+    cluster.signal(0, follower, Signal::STOP);
+    carry(0, leader);
+    assert_eq!([cluster.ask(1, 0, "SET b 1"), cluster.ask(1, 0, "DEL b")], ["+OK", ":1"]);
+    carry(1, 0);
+    cluster.signal(0, follower, Signal::CONT);
+
+    assert_eq!(cluster.ask(0, leader, "EXISTS b"), ":0");
+    ["MULTI", "SET b guarded", "EXEC"].into_iter().for_each(|request| drop(watcher.ask(request)));
+    assert_eq!(cluster.ask(0, leader, "EXISTS b"), ":0");
+    assert_eq!(subscriber.receive().items()[0].text().as_deref(), Some("sunsubscribe"));
 }

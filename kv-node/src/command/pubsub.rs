@@ -215,12 +215,17 @@ pub(crate) fn may_listen(client: &mut Client) -> bool {
     may
 }
 
-/// Ends the subscriptions to shard channels whose slots have left, and tells the client, as Redis
-/// does.
+/// Ends the subscriptions to shard channels whose slots have left, even if they are back, and tells
+/// the client, as Redis does.
 fn leave_lost_channels(client: &mut Client) {
-    let is_lost =
-        |name: &&Bytes| client.node.shards.is_some() && super::slots::has_left(&client.rules, kv_store::slot_of(name));
-    for name in client.subscriptions.names(Kind::ShardChannel).filter(is_lost).cloned().collect::<Vec<_>>() {
+    let is_lost = |(name, epoch): &(&Bytes, u64)| {
+        let slot = kv_store::slot_of(name);
+        client.node.shards.is_some()
+            && (super::slots::has_left(&client.rules, slot) || client.rules.epoch_of(slot) > *epoch)
+    };
+    let lost: Vec<Bytes> =
+        client.subscriptions.shard_channels().filter(is_lost).map(|(name, _)| name.clone()).collect();
+    for name in lost {
         client.subscriptions.remove(Kind::ShardChannel, &name);
         let letter = Letter::at(Letter::UNLOGGED, confirmation(client, Kind::ShardChannel, "unsubscribe", Some(&name)));
         client.node.connections.post(&client.connection, &letter);

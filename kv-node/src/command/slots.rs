@@ -141,8 +141,11 @@ fn check_transaction(client: &mut Client) -> Result<(), CommandError> {
         Some(UsedSlots::Several) if client.transaction.as_ref().is_some_and(is_of_import) => {}
         Some(UsedSlots::Several) => return Err(CommandError::other(CROSSSLOT)),
     }
-    // This node would not see a write to such a key.
-    let has_lost_key = client.watched.iter().any(|one| client.rules.state_of(slot_of(&one.key)) != SlotState::Served);
+    // This node would not have seen a write while the slot was elsewhere.
+    let was_elsewhere = |(slot, epoch): (&u16, &u64)| {
+        client.rules.state_of(*slot) != SlotState::Served || client.rules.epoch_of(*slot) > *epoch
+    };
+    let has_lost_key = client.watched.epochs.iter().any(was_elsewhere);
     client.watched.is_incomplete |= has_lost_key;
     Ok(())
 }

@@ -53,6 +53,11 @@ impl Rules {
         self.ownership.as_ref().map_or(SlotState::Elsewhere, |ownership| ownership.state_of(slot))
     }
 
+    /// It rises when the slot moves, so it shows one that has left and come back.
+    pub(crate) fn epoch_of(&self, slot: u16) -> u64 {
+        self.ownership.as_ref().map_or(0, |ownership| ownership.claims.epoch_of(slot))
+    }
+
     /// Whether this is a shard that takes every request that an unsharded cluster takes.
     pub(crate) fn is_undivided(&self) -> bool {
         self.ownership.as_ref().is_some_and(|ownership| ownership.is_undivided)

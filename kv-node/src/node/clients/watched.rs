@@ -29,6 +29,8 @@ pub(crate) struct Watched {
 #[derive(Clone, Default)]
 pub(crate) struct Watches {
     keys: BTreeMap<(Space, Bytes), Watch>,
+    /// On a shard: the epoch of each slot when its first key was watched.
+    pub(crate) epochs: BTreeMap<u16, u64>,
     /// About how much memory they take.
     pub(crate) held_bytes: usize,
     /// Whether a `WATCH` has failed. A transaction that was sent behind it must not run unguarded.

@@ -90,6 +90,11 @@ impl Claims {
         self.combine(other, |own, other| own.filter(|own| other.is_none_or(|other| other.epoch < own.epoch))).slots()
     }
 
+    /// 0 if the slot has never moved, or has no claim.
+    pub(crate) fn epoch_of(&self, slot: u16) -> u64 {
+        self.claim_to(slot).map_or(0, |claim| claim.epoch)
+    }
+
     fn claim_to(&self, slot: u16) -> Option<Claim> {
         let Run(first, _, epoch, shard) = *self.0.get(self.0.partition_point(|run| run.1 < slot))?;
         (first <= slot).then_some(Claim { epoch, shard })

@@ -249,6 +249,14 @@ impl Ownership {
         self.paused().map_or_else(|| self.slots.clone(), |paused| &self.slots | paused)
     }
 
+    /// Whether slots have left it by the time of a later state, even if they have come back.
+    pub(crate) fn has_lost_slots(&self, later: Option<&Ownership>) -> bool {
+        let held = self.claim();
+        let Some(later) = later else { return !held.is_empty() };
+        let moved = &later.claims.later_than(&self.claims) & &self.claims.slots();
+        !(&held - &later.claim()).is_empty() || !(&held & &moved).is_empty()
+    }
+
     /// The released slots that other nodes may not know at their new owner yet.
     pub(crate) fn released_lately(&self, now_ms: u64) -> impl Iterator<Item = &Released> {
         let waiting = self.outgoing.as_ref().filter(|outgoing| matches!(outgoing.phase, Phase::Released { .. }));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kv_store::Index;
+use kv_store::{Index, slot_of};
 
 use super::PubSub;
 use crate::node::clients::connections::Connection;
@@ -50,6 +50,8 @@ struct Subscription {
     topic: Bytes,
     connection: u64,
     source: Source,
+    /// For a shard channel: the epoch of its slot at first.
+    epoch: u64,
     _present: Option<Present>,
 }
 
@@ -80,6 +82,11 @@ impl Subscriptions {
         self.by_kind[kind as usize].keys()
     }
 
+    /// The shard channels, each with the epoch that its slot had at the subscription.
+    pub(crate) fn shard_channels(&self) -> impl Iterator<Item = (&Bytes, u64)> {
+        self.by_kind[Kind::ShardChannel as usize].iter().map(|(name, subscription)| (name, subscription.epoch))
+    }
+
     /// Whether any of them gets messages of the log.
     pub(crate) fn follow_log(&self) -> bool {
         self.by_kind.iter().flat_map(BTreeMap::values).any(|subscription| subscription.source == Source::Log)
@@ -93,7 +100,9 @@ impl Subscriptions {
             self.bytes += name.len();
             pubsub.listeners.lock().subscribers(source).0.insert((topic.clone(), connection.id), subscriber.clone());
             let _present = (!connection.is_sentinel()).then(|| pubsub.presence.add(topic.clone()));
-            Subscription { pubsub: Arc::clone(pubsub), topic, connection: connection.id, source, _present }
+            let epoch =
+                if kind == Kind::ShardChannel { pubsub.access.rules.current().epoch_of(slot_of(name)) } else { 0 };
+            Subscription { pubsub: Arc::clone(pubsub), topic, connection: connection.id, source, epoch, _present }
         });
     }
 

@@ -32,7 +32,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_store::Slots;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::calls::Failure;
@@ -181,11 +180,10 @@ impl Shards {
 
     /// When slots have left, subscribers and client-side caches get no more news of them here.
     async fn tell_listeners(&self) -> Infallible {
-        let claim = |rules: &Rules| rules.ownership.as_ref().map(Ownership::claim).unwrap_or_default();
-        let mut before = Slots::default();
+        let mut before = self.access.rules.current();
         loop {
-            let now = claim(&*self.access.rules.wait_for(|rules| claim(rules) != before).await);
-            if !(&before - &now).is_empty() {
+            let now = self.access.rules.wait_for(|rules| rules.version != before.version).await;
+            if before.ownership.as_ref().is_some_and(|before| before.has_lost_slots(now.ownership.as_ref())) {
                 self.pubsub.report_lost_slots();
             }
             before = now;
