@@ -5,6 +5,7 @@ mod applications;
 mod halted;
 pub(crate) mod machine;
 pub(crate) mod pages;
+mod shards;
 
 use std::path::Path;
 
