@@ -107,6 +107,7 @@ fn the_procedures_of_operations_work() {
     let (home, mut page, mut password) = (home(), Page::read("backup.md"), String::new());
     let first = Site::new(home.path(), "first");
     let expected = run_a_cluster(&mut page, &first, &mut password);
+    page.next(shards::SHARDED_BACKUP);
 
     let second = Site::new(home.path(), "second");
     equip(&second, 1, &password);

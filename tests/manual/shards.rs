@@ -5,6 +5,9 @@ use super::pages::Page;
 use super::{home, wait_until_ready};
 use crate::cluster::{eventually, require};
 
+/// The section of `docs/backup.md` that this test runs.
+pub(super) const SHARDED_BACKUP: &str = "Back up a sharded cluster";
+
 /// Commands for machine 4 as its reader changes them for another one of its shard.
 fn for_second_shard(number: usize, text: &str) -> String {
     text.replace("--id 4", &format!("--id {number}")).replace("listen 10.0.0.4", &format!("listen 10.0.0.{number}"))
@@ -40,11 +43,13 @@ fn the_runbooks_of_shards_work() {
     let [enable, start_sharded, look] = [(); 3].map(|()| page.next("Grow into shards"));
     let [disable, start_unsharded] = [(); 2].map(|()| page.next("And back"));
     let [start_second, add, remove] = [(); 3].map(|()| page.next("Resharding"));
-    let back_up = page.next("Operations");
     let give_up = page.next("Lose a shard for good");
     let restore_one = page.next("Restore one shard");
     let [restore_first, restore_second, check] = [(); 3].map(|()| page.next("Restore all shards"));
     page.expect_end();
+    let mut backups = Page::read("backup.md");
+    backups.next("Backups");
+    let back_up = backups.next(SHARDED_BACKUP);
 
     let home = home();
     let site = Site::new(home.path(), "production");
@@ -61,7 +66,7 @@ fn the_runbooks_of_shards_work() {
     wait_until_ready(&mut second[0], 4);
     first[0].run(&add);
     assert_eq!(second[0].run("redis-cli -h 10.0.0.4 -p 7001 get a").trim(), "second");
-    first[0].run(&back_up);
+    Terminal::open(&site, 7).run(&back_up);
 
     // A drill beside production, and the same steps after a disaster.
     {
