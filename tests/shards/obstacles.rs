@@ -5,39 +5,7 @@ use rustix::process::Signal;
 use super::moves::SLOT;
 use super::{Sharded, shown};
 use crate::cluster::eventually;
-use crate::cluster::resp::words;
 use crate::survival::full_disk::SmallDisk;
-
-#[test]
-fn a_large_hash_is_sent_once_although_a_field_expires_at_the_target() {
-    const HASH_BYTES: u64 = 1_000_000;
-    let cluster = Sharded::start(&[1, 1]);
-    let fields = (0..100).map(|field| words(&format!("HSET {{b}}a {field} {}", "x".repeat(HASH_BYTES as usize / 100))));
-    cluster.connect(0, 0).ask_all(&fields.collect::<Vec<_>>());
-    assert_eq!(cluster.ask(0, 0, "SET {b}last 1"), "+OK");
-    // The hash is the first page, and at this rate the second one is never due.
-    assert_eq!(cluster.ask(0, 0, &format!("KV.SHARD MOVE {SLOT} 2 100")), "+OK");
-    let sent_bytes = || cluster.status(0, 0)["progress"]["bytes_sent"].as_u64().expect("a number");
-    let await_more_than =
-        |bytes| eventually("a round", || Some(sent_bytes()).filter(|sent| *sent > bytes).ok_or("none"));
-    let with_hash = await_more_than(HASH_BYTES);
-    cluster.ask(0, 0, "HPEXPIRE {b}a 3000 FIELDS 1 7");
-    await_more_than(with_hash);
-
-    // The source waits for the answer about another field, so the renewal arrives too late.
-    cluster.signal(1, 0, Signal::STOP);
-    cluster.ask(0, 0, "HSET {b}a other 1");
-    cluster.ask(0, 0, "HPEXPIRE {b}a 9000000 FIELDS 1 7");
-    assert_eq!(cluster.ask(0, 0, "SET c 1 PX 3000"), "+OK");
-    cluster.expect_soon(0, 0, "EXISTS c", ":0");
-    cluster.signal(1, 0, Signal::CONT);
-    for round in 0..3 {
-        let before = sent_bytes();
-        cluster.ask(0, 0, &format!("HSET {{b}}a round {round}"));
-        await_more_than(before);
-    }
-    assert!(sent_bytes() < 2 * HASH_BYTES, "{}", sent_bytes());
-}
 
 #[test]
 fn a_move_leaves_the_reserve_of_a_full_disk_to_deletions() {

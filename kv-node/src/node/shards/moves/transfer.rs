@@ -395,3 +395,56 @@ fn encode(mutation: &Mutation, shift_ms: i64, emit: &mut dyn FnMut(Bytes) -> boo
         if emit(op.into()) { Ok(()) } else { Err(Failure::interrupted("the transfer has ended")) }
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use kv_store::{GroupEdit, Index, Store, StreamEdit, StreamId};
+
+    use super::*;
+
+    fn ops_of(edit: Edit, shift_ms: i64) -> Vec<Bytes> {
+        let mut ops = Vec::new();
+        let mut emit = |op| {
+            ops.push(op);
+            true
+        };
+        encode(&Mutation::Key { space: Space::ZERO, key: "key".into(), edit }, shift_ms, &mut emit).unwrap();
+        ops
+    }
+
+    /// A store after these edits of one key, each with the time at which it is applied.
+    fn store_after(edits: impl IntoIterator<Item = (u64, Edit)>) -> Store {
+        let mut store = Store::new([7; 32]);
+        store.set_level(Store::LEVEL_MAX);
+        let ops = edits.into_iter().flat_map(|(at_ms, edit)| ops_of(edit, 0).into_iter().map(move |op| (at_ms, op)));
+        (1..).zip(ops).for_each(|(index, (at_ms, op))| drop(store.apply(Index::new(index), at_ms, &op)));
+        store
+    }
+
+    #[test]
+    fn a_renewal_that_arrives_after_its_field_has_expired_brings_the_field_back() {
+        let expiry = |at_ms| Edit::FieldExpiry("worker".into(), Some(at_ms), ExpirySource::Fixed);
+        let fields = Edit::Fields(vec![("other".into(), "stays".into()), ("worker".into(), "alive".into())]);
+        let copied = [(0, fields), (0, expiry(100))];
+        let source = store_after(copied.clone().into_iter().chain([(50, expiry(900))]));
+        let digest_after = |edits: Vec<Edit>| {
+            let target = store_after(copied.clone().into_iter().chain(edits.into_iter().map(|edit| (200, edit))));
+            digest::of(target.get(b"key"), Depth::Whole, 0)
+        };
+        let expected = digest::of(source.get(b"key"), Depth::Whole, 0);
+        assert_ne!(digest_after(vec![expiry(900)]), expected);
+        assert_eq!(digest_after(with_renewed_fields(vec![expiry(900)], source.get(b"key"))), expected);
+    }
+
+    #[test]
+    fn the_times_of_deliveries_and_consumers_shift_with_the_clocks_and_ids_stay() {
+        let edits = |at_ms| {
+            let id = StreamId { ms: 1000, sequence: 0 };
+            let pending = GroupEdit::Pending { id, consumer: "ada".into(), delivered_ms: at_ms, deliveries_count: 2 };
+            let consumer =
+                GroupEdit::Consumer { name: "ada".into(), seen_ms: at_ms, active_ms: Some(at_ms), is_new: false };
+            [pending, consumer].map(|edit| Edit::Stream(StreamEdit::Group("group".into(), edit).into()))
+        };
+        assert_eq!(edits(2000).map(|edit| ops_of(edit, 500)), edits(2500).map(|edit| ops_of(edit, 0)));
+    }
+}
