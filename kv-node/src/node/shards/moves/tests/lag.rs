@@ -13,7 +13,8 @@ use super::{key, number, settle, simulate};
 use crate::node::shards::host::Host;
 use crate::node::shards::moves::orders;
 
-const TTL_MS: u64 = 6000;
+/// It outlasts the pauses between a few failed attempts.
+const TTL_MS: u64 = 15_000;
 const LAG_MS_MIN: u64 = 1100;
 
 /// Keeps the last node of a shard down for a while. `last` is any of its processes so far.
