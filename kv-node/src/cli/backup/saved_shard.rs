@@ -26,8 +26,7 @@ impl SavedShard {
 
     /// The same for the value of the setting [`kv_store::SLOTS_SETTING`].
     pub(in crate::cli) fn of_setting(setting: &[u8]) -> Option<SavedShard> {
-        let json = setting.splitn(2, |byte| *byte == b'\n').nth(1)?;
-        serde_json::from_slice(json).ok().map(SavedShard::new)
+        Ownership::of_setting(setting).map(SavedShard::new)
     }
 
     pub(in crate::cli) fn number(&self) -> u64 {

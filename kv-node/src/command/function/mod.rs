@@ -207,10 +207,10 @@ fn load(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> 
     }
     let (source, policy) = (source.clone(), if options.is_empty() { Policy::Append } else { Policy::Replace });
     let name = Library::name_of(&source).map_err(CommandError::other)?;
-    let is_sharded = client.node.is_divided();
+    let is_divided = client.node.is_divided();
     change(client, move |libraries, limits| {
         // A cluster client sends it to every shard, and the first one passes it on.
-        if is_sharded && libraries.source(name.as_bytes()) == Some(&source) {
+        if is_divided && libraries.source(name.as_bytes()) == Some(&source) {
             return Ok((Vec::new(), Frame::text(name)));
         }
         if policy == Policy::Append && libraries.has(name.as_bytes()) {
@@ -235,11 +235,11 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
             ));
         }
     };
-    let (payload, is_sharded) = (request[2].clone(), client.node.is_divided());
+    let (payload, is_divided) = (request[2].clone(), client.node.is_divided());
     change(client, move |libraries, limits| {
         let sources = payload::decode(&payload)?;
         let added = Library::load_all(sources.iter().map(Vec::as_slice), limits).map_err(refusal)?;
-        if is_sharded
+        if is_divided
             && policy == Policy::Append
             && added.iter().all(|(one, source)| libraries.source(one.name.as_bytes()) == Some(source))
         {
@@ -254,8 +254,8 @@ fn restore(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandErro
 }
 
 fn delete(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let (name, is_sharded) = (request[2].clone(), client.node.is_divided());
-    change(client, move |libraries, _| match is_sharded || libraries.has(&name) {
+    let (name, is_divided) = (request[2].clone(), client.node.is_divided());
+    change(client, move |libraries, _| match is_divided || libraries.has(&name) {
         true => Ok((libraries.remove(&HashSet::from([&name[..]]))?, Frame::OK)),
         false => Err(CommandError::other("ERR Library not found")),
     })

@@ -159,7 +159,12 @@ impl Ownership {
 
     /// `None` if the state is not that of a shard.
     pub(crate) fn of(state: &ReadView) -> Option<Ownership> {
-        serde_json::from_slice(state.setting(SLOTS_SETTING)?.splitn(2, |byte| *byte == b'\n').nth(1)?).ok()
+        Ownership::of_setting(state.setting(SLOTS_SETTING)?)
+    }
+
+    /// The same for the value of [`SLOTS_SETTING`].
+    pub(crate) fn of_setting(text: &[u8]) -> Option<Ownership> {
+        serde_json::from_slice(text.splitn(2, |byte| *byte == b'\n').nth(1)?).ok()
     }
 
     /// The op that stores it.
@@ -213,6 +218,10 @@ impl Ownership {
     /// Whether it has no slots, and none are on their way to it.
     pub(crate) fn is_empty(&self) -> bool {
         self.claim().is_empty() && self.wanted.is_empty() && self.incoming.is_none() && self.withheld.is_empty()
+    }
+
+    pub(crate) fn has_all_slots(&self) -> bool {
+        self.slots.len() == usize::from(SLOTS_COUNT)
     }
 
     /// The slots of another shard of which it has a complete copy.

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kv_store::{Op, Outcome, ReadView, SLOTS_COUNT, Slots, Space};
+use kv_store::{Op, Outcome, ReadView, Slots, Space};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -165,8 +165,8 @@ impl Shards {
         }
         // A write can come between the check and the change. None comes after it.
         let undo_if_overtaken = |own: &mut Ownership, state: &ReadView| {
-            let has_all_slots = own.slots.len() == usize::from(SLOTS_COUNT) && own.outgoing.is_none();
-            own.is_undivided |= has_all_slots && !other_databases(state).is_empty();
+            let keeps_all_slots = own.has_all_slots() && own.outgoing.is_none();
+            own.is_undivided |= keeps_all_slots && !other_databases(state).is_empty();
             Ok(check_databases(own, state))
         };
         self.host().update(undo_if_overtaken).await??;
@@ -193,7 +193,7 @@ impl Shards {
             let reason = match own.roster.as_ref().map(|roster| roster.registered().find(|other| *other != own.shard)) {
                 None => "the upgrade is not complete: see kv-node status".to_owned(),
                 Some(Some(other)) => format!("shard {other} is still in the cluster: use kv-node shard remove"),
-                Some(None) if own.slots.len() < usize::from(SLOTS_COUNT) || own.outgoing.is_some() => {
+                Some(None) if !own.has_all_slots() || own.outgoing.is_some() => {
                     "the shard does not serve all slots: see kv-node shard status".to_owned()
                 }
                 Some(None) => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kv_store::{Corruption, Index, Mutation, Outcome, ReadView, SLOTS_COUNT};
+use kv_store::{Corruption, Index, Mutation, Outcome, ReadView};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -236,7 +236,7 @@ impl dyn Host + '_ {
             let mut after = Ownership::clone(&before);
             let rules = state.rules();
             let result = change(&mut after, &state)?;
-            after.is_undivided &= after.slots.len() == usize::from(SLOTS_COUNT);
+            after.is_undivided &= after.has_all_slots();
             drop(state);
             if after == *before || self.replace(&after, rules).await? {
                 return Ok(result);

@@ -206,12 +206,13 @@ async fn hear(host: &dyn Host, heard: &[Heard<'_>]) -> Result<(), Failure> {
                         continue;
                     }
                     own.hear_seats(&raft, &roster.seats);
-                    let claims = claims.cloned().unwrap_or_default();
+                    let none = Claims::default();
+                    let claims = claims.unwrap_or(&none);
                     match own.stage(&raft) {
                         Stage::Member if planted::is(Mistake::LaterClaimIgnored) => {
-                            own.claims = own.claims.merged(&claims)
+                            own.claims = own.claims.merged(claims)
                         }
-                        Stage::Member => own.hear_claims(&claims),
+                        Stage::Member => own.hear_claims(claims),
                         _ => {}
                     }
                 }
