@@ -15,6 +15,7 @@ mod types;
 
 pub use base::decimal::{DECIMAL_SCALE_MAX, DECIMAL_TEXT_BYTES_MAX, Decimal, DecimalError};
 pub use base::expiry::{Expiry, ExpiryCondition};
+pub use base::hand_over::HandOver;
 pub use base::kind::{Kind, WrongType};
 pub use base::limits::{
     DELETE_RANGE_MAX, KEY_BYTES_MAX, OP_BYTES_MAX, OP_KEYS_MAX, OUTCOME_BYTES_MAX, OpError, SCAN_KEYS_MAX,
@@ -63,7 +64,7 @@ pub use persist::durable::{
 pub use persist::{backup, checkpoint};
 pub use storage::corruption::{AuditedSlice, Corruption};
 pub use storage::digest::{RangeDigest, Sum};
-pub use storage::stream_records::{Consumer, Deduplication, Group, IdempotencyKey, Pending};
+pub use storage::stream_records::{Consumer, Deduplication, Group, IdShift, IdempotencyKey, Pending};
 pub use storage::tree::Range;
 pub use storage::value::KEY_OVERHEAD_BYTES;
 pub use storage::value::{StoredValue, StoredValueRef};

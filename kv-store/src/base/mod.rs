@@ -3,6 +3,7 @@
 pub(crate) mod decimal;
 pub(crate) mod expiry;
 pub(crate) mod fields;
+pub(crate) mod hand_over;
 pub(crate) mod integer;
 pub(crate) mod kind;
 pub(crate) mod limits;

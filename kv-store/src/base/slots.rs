@@ -10,8 +10,9 @@ use thiserror::Error;
 pub const SLOTS_COUNT: u16 = 16_384;
 
 /// The name of the [setting](crate::Op::SetSetting) whose first line has the [`Slots`] that a store
-/// [owns](crate::ReadView::owns). Further lines are the program's. Write it only at
-/// [level 5](crate::Op#levels) or later: earlier releases ignore it.
+/// [owns](crate::ReadView::owns). Further lines are the program's, and the last one can be a
+/// [`HandOver`](crate::HandOver). Write it only at [level 5](crate::Op#levels) or later: earlier
+/// releases ignore it.
 pub const SLOTS_SETTING: &[u8] = b"slots";
 
 const WORDS_COUNT: usize = SLOTS_COUNT as usize / 64;

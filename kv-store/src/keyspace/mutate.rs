@@ -223,17 +223,15 @@ impl Store {
     /// Reports a key with these expiry times that is no longer stored, if it had expired. Returns
     /// whether it had. Unlike its event, this waits for its removal, which has a budget.
     fn report_if_expired(&mut self, key: &[u8], due: Due, expired_fields: &[Bytes]) -> bool {
-        let has_expired = due.end_ms.is_some_and(|end_ms| end_ms <= self.state.clock_ms);
-        if has_expired {
-            if due.field_ms.is_some_and(|field_ms| Some(field_ms) <= due.end_ms) {
-                self.send_notice(key, "hexpired", expired_fields);
-                self.send_notice(key, "del", &[]);
-            } else {
-                self.send_notice(key, "expired", &[]);
-            }
-            self.record_edit(key, Edit::Expired);
+        let Some(end_ms) = due.end_ms.filter(|end_ms| *end_ms <= self.state.clock_ms) else { return false };
+        if let Some(field_ms) = due.field_ms.filter(|field_ms| *field_ms <= end_ms) {
+            self.send_expiry_notice(key, "hexpired", expired_fields, field_ms..=end_ms);
+            self.send_expiry_notice(key, "del", &[], end_ms..=end_ms);
+        } else {
+            self.send_expiry_notice(key, "expired", &[], end_ms..=end_ms);
         }
-        has_expired
+        self.record_edit(key, Edit::Expired);
+        true
     }
 
     /// Adds an edit of a key in the selected space to the journal.
@@ -279,6 +277,9 @@ impl Store {
             || hash.by_expiry().take(count as usize).map(|(_, field)| owned(&field[NAME_HASH_BYTES..])).collect();
         let edit = self.journal.mutations.is_some().then(|| Edit::FieldsExpired(fields()));
         let named = if self.wants_field_notices() { fields() } else { Vec::new() };
+        let mut times = hash.by_expiry().take(count as usize).map(|(at_ms, _)| at_ms);
+        let first_ms = times.next().expect("a field has expired");
+        let expiry_ms = first_ms..=times.last().unwrap_or(first_ms);
         let was_automatic = self.journal.set_automatic(true);
         self.change_collection(key, |mut hash| {
             hash.remove_earliest(count);
@@ -286,7 +287,7 @@ impl Store {
         });
         self.journal.set_automatic(was_automatic);
         edit.into_iter().for_each(|edit| self.record_edit(key, edit));
-        self.send_notice(key, "hexpired", &named);
+        self.send_expiry_notice(key, "hexpired", &named, expiry_ms);
         count as usize
     }
 }

@@ -9,7 +9,7 @@ use kv_wal::Index;
 
 use super::settings::Settings;
 use crate::base::kind::Kind;
-use crate::base::slots::slot_of;
+use crate::base::slots::{Slots, slot_of};
 use crate::base::space::{Space, SpaceMap};
 use crate::storage::digest::{RangeDigest, Secret, spaces_hash, state_hash, with_spaces};
 use crate::storage::key_tree::KeyTree;
@@ -230,9 +230,15 @@ impl ReadView {
     /// such setting. Other keys are on their way from or to another store: ops treat them like all
     /// keys, but they are never evicted, and cause no [notices](crate::Message::Notice).
     pub fn owns(&self, key: &[u8]) -> bool {
-        let slots =
-            self.settings.as_ref().and_then(|settings| settings.slots.as_ref()).filter(|_| self.has_level_5_settings);
-        slots.is_none_or(|slots| slots.contains(slot_of(key)))
+        self.owned_slots().is_none_or(|slots| slots.contains(slot_of(key)))
+    }
+
+    pub(crate) fn owns_slot(&self, slot: u16) -> bool {
+        self.owned_slots().is_none_or(|slots| slots.contains(slot))
+    }
+
+    fn owned_slots(&self) -> Option<&Slots> {
+        self.settings.as_ref().and_then(|settings| settings.slots.as_ref()).filter(|_| self.has_level_5_settings)
     }
 
     /// The entry that last changed a rule; [`Index::ZERO`] if there has never been one. Ops name

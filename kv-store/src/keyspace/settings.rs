@@ -22,6 +22,7 @@ use kv_wal::Index;
 use sha2::{Digest as _, Sha256};
 
 use super::formula::{MEMORY_FORMULA_SETTING, MemoryFormula};
+use crate::base::hand_over::HandOver;
 use crate::base::limits::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::base::slots::{SLOTS_SETTING, Slots};
 use crate::base::wire::Reader;
@@ -46,6 +47,8 @@ pub(crate) struct Settings {
     pub(super) formula: MemoryFormula,
     /// Those of [`SLOTS_SETTING`], if it is valid.
     pub(super) slots: Option<Slots>,
+    /// The last line of that setting, if it is one.
+    pub(super) hand_over: Option<HandOver>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,9 +63,11 @@ impl Settings {
             return None;
         }
         let formula = all.get(MEMORY_FORMULA_SETTING).and_then(|setting| MemoryFormula::of_name(&setting.value));
-        let first_line = all.get(SLOTS_SETTING).and_then(|setting| setting.value.split(|byte| *byte == b'\n').next());
-        let slots = first_line.and_then(|line| str::from_utf8(line).ok()?.parse().ok());
-        let mut settings = Settings { all, rules, hash: [0; 32], formula: formula.unwrap_or_default(), slots };
+        let lines = || all.get(SLOTS_SETTING).into_iter().flat_map(|slots| slots.value.split(|byte| *byte == b'\n'));
+        let slots = lines().next().and_then(|line| str::from_utf8(line).ok()?.parse().ok());
+        let hand_over = lines().next_back().and_then(|line| HandOver::parse(str::from_utf8(line).ok()?));
+        let formula = formula.unwrap_or_default();
+        let mut settings = Settings { all, rules, hash: [0; 32], formula, slots, hand_over };
         settings.hash = settings.computed_hash();
         Some(settings)
     }

@@ -8,12 +8,13 @@
 //! | group | 17, group | `last delivered:id  optional(entries read:varint)` |
 //! | consumer | 18, `name(group)`, consumer | `seen:varint  optional(active:varint)` |
 //! | pending entry | 19, `name(group)`, id | `bytes(consumer)  delivered:varint  deliveries:varint` |
-//! | deduplication | 20 | `seconds:varint  count:varint  added:varint  repeated:varint` |
+//! | deduplication | 20 | `seconds:varint  count:varint  added:varint  repeated:varint  [id  shift:zigzag]` |
 //! | idempotency key | 21, `name(producer)`, message | `id` |
 //! | the same by age | 22, `name(producer)`, id, message | `id  bytes(message)` |
 //!
-//! The last three exist since level 5. `name(x)` is the length as a big-endian u32, and `x`. The
-//! index has a key `name(group)`, `name(consumer)`, id for each pending entry.
+//! The last three exist since level 5, and the shift since level 6. `name(x)` is the length as a
+//! big-endian u32, and `x`. The index has a key `name(group)`, `name(consumer)`, id for each
+//! pending entry.
 
 use crate::base::fields::{Fields, Source};
 use crate::base::limits::OpError;
@@ -88,6 +89,18 @@ pub struct Deduplication {
     pub added_count: u64,
     /// How many entries were recognized as repeated.
     pub repeated_count: u64,
+    /// Present if the stream has come from a store with another clock.
+    pub shift: Option<IdShift>,
+}
+
+/// How far a store's clock is ahead of the one that has made some ids of a stream. The age of an
+/// [idempotency key](IdempotencyKey) is corrected by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdShift {
+    /// The last of these ids.
+    pub last: StreamId,
+    /// The difference between the clocks.
+    pub by_ms: i64,
 }
 
 /// What a stream remembers of entries that may be gone.
@@ -228,25 +241,48 @@ pub(crate) fn decode_id(value: &[u8]) -> Option<StreamId> {
 /// As in Redis.
 impl Default for Deduplication {
     fn default() -> Self {
-        Deduplication { seconds: 100, count: 100, added_count: 0, repeated_count: 0 }
+        Deduplication { seconds: 100, count: 100, added_count: 0, repeated_count: 0, shift: None }
     }
 }
 
 impl Deduplication {
     /// Whether the key of the entry with this id is forgotten at this time.
     pub fn has_expired(self, id: StreamId, now_ms: u64) -> bool {
-        now_ms.saturating_sub(id.ms) > self.seconds.saturating_mul(1000)
+        let shift_ms = self.shift.filter(|shift| id <= shift.last).map_or(0, |shift| shift.by_ms);
+        now_ms.saturating_sub(id.ms.saturating_add_signed(shift_ms)) > self.seconds.saturating_mul(1000)
+    }
+
+    /// Its form in a store whose clock is ahead by `by_ms`, if the stream ends with `last` at
+    /// `now_ms`. If keys from before an earlier shift are still remembered, all get the longer one.
+    #[must_use]
+    pub fn shifted(self, by_ms: i64, last: StreamId, now_ms: u64) -> Deduplication {
+        let earlier_ms = match self.shift {
+            Some(earlier) if earlier.last >= last => earlier.by_ms,
+            Some(earlier) if !self.has_expired(earlier.last, now_ms) => earlier.by_ms.max(0),
+            _ => 0,
+        };
+        let by_ms = by_ms.saturating_add(earlier_ms);
+        Deduplication { shift: (by_ms != 0).then_some(IdShift { last, by_ms }), ..self }
     }
 
     pub(crate) fn encode(self) -> Vec<u8> {
-        encode(|out| out.number(self.seconds).number(self.count).number(self.added_count).number(self.repeated_count))
+        encode(|out| {
+            out.number(self.seconds).number(self.count).number(self.added_count).number(self.repeated_count);
+            self.shift.into_iter().fold(out, |out, shift| out.id(shift.last).signed(shift.by_ms))
+        })
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<Deduplication> {
-        decode(value, |from| {
-            let (seconds, count) = (from.number()?, from.number()?);
-            Ok(Deduplication { seconds, count, added_count: from.number()?, repeated_count: from.number()? })
-        })
+        let read = |from: &mut Source<'_, '_>, has_shift: bool| {
+            Ok(Deduplication {
+                seconds: from.number()?,
+                count: from.number()?,
+                added_count: from.number()?,
+                repeated_count: from.number()?,
+                shift: if has_shift { Some(IdShift { last: from.id()?, by_ms: from.signed()? }) } else { None },
+            })
+        };
+        decode(value, |from| read(from, false)).or_else(|| decode(value, |from| read(from, true)))
     }
 }
 

@@ -179,8 +179,15 @@ mod tests {
     fn check(slots_of_target: &str, expected: [&str; 2]) {
         let slots = |text: &str| text.parse::<Slots>().expect("valid");
         let phase = Phase::Released { not_before_ms: 0 };
-        let outgoing =
-            Outgoing { to: 2, slots: slots("9"), bytes_per_second: None, attempt: 1, phase, is_sealed: true };
+        let outgoing = Outgoing {
+            to: 2,
+            slots: slots("9"),
+            bytes_per_second: None,
+            attempt: 1,
+            phase,
+            is_sealed: true,
+            announced_ms: None,
+        };
         let source = Ownership { shard: 1, slots: slots("0-8"), outgoing: Some(outgoing), ..Ownership::default() };
         let target = Ownership { shard: 2, slots: slots(slots_of_target), ..Ownership::default() };
         let file = |ownership| ShardFile { path: PathBuf::new(), shard: SavedShard::new(ownership), modified: None };

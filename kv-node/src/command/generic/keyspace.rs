@@ -366,7 +366,15 @@ mod tests {
     fn a_random_key_is_a_long_read_while_the_shard_has_keys_of_other_slots() {
         let (own, slots) = (Ownership::founding(1, vec![1, 2]), || "9000".parse().unwrap());
         let phase = Phase::Released { not_before_ms: 0 };
-        let released = Outgoing { to: 2, slots: slots(), bytes_per_second: None, attempt: 1, phase, is_sealed: false };
+        let released = Outgoing {
+            to: 2,
+            slots: slots(),
+            bytes_per_second: None,
+            attempt: 1,
+            phase,
+            is_sealed: false,
+            announced_ms: None,
+        };
         let table = [
             (
                 Ownership {

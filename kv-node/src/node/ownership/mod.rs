@@ -5,7 +5,7 @@
 //! compare-and-set, and no op takes effect that was checked against an earlier state.
 //!
 //! ```text
-//! setting := owned slots  "\n"  JSON of `Ownership`
+//! setting := owned slots  "\n"  JSON of `Ownership`  ["\n"  `HandOver`]
 //! ```
 //!
 //! Release 0.1.3 drops the fields that it does not know. They stay empty, and are left out, until
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_store::{Op, ReadView, SLOTS_COUNT, SLOTS_SETTING, Slots};
+use kv_store::{HandOver, Op, ReadView, SLOTS_COUNT, SLOTS_SETTING, Slots};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::claims::{CONTESTED, Claims};
@@ -70,6 +70,13 @@ pub(crate) struct Ownership {
     /// Whether it has all slots, and takes every request that an unsharded cluster takes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_undivided: bool,
+    /// The slots of its last move as a source, and until when it announces their expired keys.
+    #[serde(skip)]
+    pub(crate) last_released: Option<(u64, Slots)>,
+    /// The slots of its last move as a target, and until when the source announces their expired
+    /// keys.
+    #[serde(skip)]
+    pub(crate) last_gained: Option<(u64, Slots)>,
 }
 
 /// What an empty shard has found in place of a seat.
@@ -102,6 +109,9 @@ pub(crate) struct Outgoing {
     /// Whether the target had sealed its copy when the slots were released.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_sealed: bool,
+    /// Until when the source announces the expired keys of released slots, by the target's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) announced_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,14 +174,32 @@ impl Ownership {
 
     /// The same for the value of [`SLOTS_SETTING`].
     pub(crate) fn of_setting(text: &[u8]) -> Option<Ownership> {
-        serde_json::from_slice(text.splitn(2, |byte| *byte == b'\n').nth(1)?).ok()
+        let mut lines = str::from_utf8(text).ok()?.split('\n').skip(1);
+        let ownership = serde_json::from_str(lines.next()?).ok()?;
+        let hand_over = lines.next().and_then(HandOver::parse).unwrap_or_default();
+        Some(Ownership { last_released: hand_over.released, last_gained: hand_over.gained, ..ownership })
     }
 
     /// The op that stores it.
     pub(crate) fn to_op(&self) -> Bytes {
-        let text = format!("{}\n{}", self.slots, serde_json::to_string(self).expect("its keys are numbers"));
+        let mut text = format!("{}\n{}", self.slots, serde_json::to_string(self).expect("its keys are numbers"));
+        let hand_over = self.hand_over();
+        if self.has_epochs() && hand_over != HandOver::default() {
+            text = format!("{text}\n{hand_over}");
+        }
         let op = Op::SetSetting { name: SLOTS_SETTING, value: Some(text.as_bytes()), is_rule: true };
         op.encode().expect("within all limits").into()
+    }
+
+    /// Tells the store which expired keys it announces. Until the source has released the slots or
+    /// goes on serving them, neither shard knows that.
+    fn hand_over(&self) -> HandOver {
+        let frozen = self.outgoing.as_ref().filter(|outgoing| outgoing.phase == Phase::Frozen);
+        let mut hand_over = HandOver::default();
+        hand_over.held = frozen.map_or_else(|| self.sealed(), |frozen| &frozen.slots | &self.sealed());
+        hand_over.released = self.last_released.clone();
+        hand_over.gained = self.last_gained.clone();
+        hand_over
     }
 
     pub(crate) fn is_confirmed_by(&self, cluster: Option<&str>) -> bool {
@@ -301,6 +329,8 @@ impl Ownership {
         self.wanted = Slots::default();
         self.outgoing = None;
         self.released = Vec::new();
+        self.last_released = None;
+        self.last_gained = None;
         self.waiting = None;
     }
 
@@ -427,8 +457,15 @@ mod tests {
     fn it_is_stored_as_text() {
         let mut ownership = Ownership::founding(2, vec![1, 2]);
         let (slots, phase) = ("9000".parse().expect("valid"), Phase::Released { not_before_ms: 5 });
-        ownership.outgoing =
-            Some(Outgoing { to: 1, slots, bytes_per_second: None, attempt: 7, phase, is_sealed: false });
+        ownership.outgoing = Some(Outgoing {
+            to: 1,
+            slots,
+            bytes_per_second: None,
+            attempt: 7,
+            phase,
+            is_sealed: false,
+            announced_ms: None,
+        });
         let mut store = kv_store::Store::new([7; 32]);
         store.set_level(kv_store::Store::LEVEL_MAX);
         store.apply(kv_store::Index::new(1), 0, &ownership.to_op());

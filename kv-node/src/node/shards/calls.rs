@@ -54,6 +54,8 @@ pub(crate) enum Request {
         not_before_ms: u64,
         #[serde(default)]
         is_sealed: bool,
+        #[serde(default)]
+        announced_ms: Option<u64>,
     },
     /// The items are those of [`common`](crate::node::shards::common), or none if `digest` stands
     /// for them. Answer: `Done`, with the other side's items if they differ.

@@ -114,13 +114,28 @@ impl Store {
     /// Sends a notice about a key of the selected space, and one about its `fields` if any are
     /// given.
     pub(crate) fn send_notice(&mut self, key: &[u8], name: &'static str, fields: &[Bytes]) {
-        let Some(setting) = self.notices_setting().filter(|_| self.owns(key)).cloned() else { return };
+        if self.notices_setting().is_some() && self.owns(key) {
+            self.notices(key, name, fields).for_each(|message| self.send(message));
+        }
+    }
+
+    /// The messages of [`Store::send_notice`]; none unless notices are recorded.
+    pub(super) fn notices(
+        &self,
+        key: &[u8],
+        name: &'static str,
+        fields: &[Bytes],
+    ) -> impl Iterator<Item = Message> + use<> {
+        let Some(setting) = self.notices_setting().cloned() else { return [None, None].into_iter().flatten() };
         let space = self.state.selected;
         let key = Bytes::copy_from_slice(key);
-        if fields.is_empty() {
-            return self.send(Message::Notice { space, key, name, setting });
-        }
-        self.send(Message::Notice { space, key: key.clone(), name, setting: setting.clone() });
-        self.send(Message::FieldNotice { space, key, name, fields: fields.to_vec(), setting });
+        let about_fields = (!fields.is_empty()).then(|| Message::FieldNotice {
+            space,
+            key: key.clone(),
+            name,
+            fields: fields.to_vec(),
+            setting: setting.clone(),
+        });
+        [Some(Message::Notice { space, key, name, setting }), about_fields].into_iter().flatten()
     }
 }

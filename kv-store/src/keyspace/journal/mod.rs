@@ -11,16 +11,19 @@
 //! it has undone.
 
 pub(crate) mod events;
+mod expiry_notices;
 pub(crate) mod message;
 pub(crate) mod mutation;
 
 use self::events::{EventsPosition, Recorder};
+use self::expiry_notices::HeldNotice;
 use self::mutation::Mutation;
 
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     /// Records events and messages.
     pub(crate) recorder: Option<Box<Recorder>>,
+    held_notices: Vec<HeldNotice>,
     pub(crate) mutations: Option<Vec<Mutation>>,
     /// The size of the mutations since they were last taken, including those that were undone.
     mutations_bytes: usize,
@@ -32,6 +35,7 @@ pub(crate) struct Journal {
 pub(crate) struct JournalPosition {
     events: EventsPosition,
     messages_count: usize,
+    held_count: usize,
     mutations_count: usize,
 }
 
@@ -39,7 +43,8 @@ impl Journal {
     pub(crate) fn end(&self) -> JournalPosition {
         let ends = self.recorder.as_ref().map(|recorder| (recorder.events.end(), recorder.messages.len()));
         let (events, messages_count) = ends.unwrap_or_default();
-        JournalPosition { events, messages_count, mutations_count: self.mutations.as_ref().map_or(0, Vec::len) }
+        let mutations_count = self.mutations.as_ref().map_or(0, Vec::len);
+        JournalPosition { events, messages_count, held_count: self.held_notices.len(), mutations_count }
     }
 
     /// Drops everything after `end`.
@@ -48,6 +53,7 @@ impl Journal {
             recorder.undo(end.events);
             recorder.messages.truncate(end.messages_count);
         }
+        self.held_notices.truncate(end.held_count);
         self.mutations.iter_mut().for_each(|mutations| mutations.truncate(end.mutations_count));
     }
 

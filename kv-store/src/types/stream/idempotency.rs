@@ -13,7 +13,7 @@ use crate::base::stream_id::StreamId;
 use crate::keyspace::editor::Editor;
 use crate::keyspace::journal::mutation::{StreamEdit, owned};
 use crate::outcome::stream::StreamError;
-use crate::storage::stream_records::{self, BY_AGE, DEDUPLICATION, Deduplication, IdempotencyKey};
+use crate::storage::stream_records::{self, BY_AGE, DEDUPLICATION, Deduplication, IdShift, IdempotencyKey};
 
 /// With so many looks for each new key, at most a third of the keys have expired in the long run.
 const LOOKS_COUNT: usize = 3;
@@ -144,6 +144,12 @@ impl Editor {
         }
         self.set_deduplication(Deduplication { seconds, count, ..before });
         self.note_stream(|| StreamEdit::Deduplicated(seconds, count));
+    }
+
+    pub(super) fn restore_deduplication(&mut self, added_count: u64, repeated_count: u64, shift: Option<IdShift>) {
+        let before = self.stream().deduplication().unwrap_or_default();
+        self.set_deduplication(Deduplication { added_count, repeated_count, shift, ..before });
+        self.note_stream(|| StreamEdit::Deduplicated(before.seconds, before.count));
     }
 
     fn set_deduplication(&mut self, deduplication: Deduplication) {

@@ -12,6 +12,7 @@
 //! Remember    := 8  once  id  if present:u8
 //! Deduplicate := 9  optional(seconds:varint)  optional(count:varint)
 //! AddAnew     := 10  references  once  the fields of Add
+//! RestoreDeduplication := 11  added:varint  repeated:varint  optional(id  shift:zigzag)
 //! references  := 0 (keep) | 1 (remove) | 2 (respect)
 //! once        := bytes(producer)  bytes(message)
 //! new id  := 0 | 1 ms:varint | 2 id
@@ -29,7 +30,7 @@ use crate::keyspace::editor::Editor;
 use crate::keyspace::journal::mutation::{Edit, StreamEdit, owned};
 use crate::outcome::Outcome;
 use crate::outcome::stream::{StreamError, StreamOutcome};
-use crate::storage::stream_records::{self, Head, IdempotencyKey};
+use crate::storage::stream_records::{self, Head, IdShift, IdempotencyKey};
 use crate::types::shared::Reach;
 
 /// A trim with this limit is quick. It is the one that Redis has unless it is given.
@@ -165,6 +166,16 @@ pub enum StreamOp<'a> {
         /// The key that names the new entry from now on.
         once: IdempotencyKey<'a>,
     },
+    /// Sets the other parts of the [`Deduplication`](crate::Deduplication) in a copy of a stream.
+    /// Outcome `Done`. Since [level 6](crate::Op#levels).
+    RestoreDeduplication {
+        /// How many keys were ever added.
+        added_count: u64,
+        /// How many entries were recognized as repeated.
+        repeated_count: u64,
+        /// The correction of the age of the keys.
+        shift: Option<IdShift>,
+    },
 }
 
 impl<'a> StreamOp<'a> {
@@ -184,6 +195,10 @@ impl<'a> StreamOp<'a> {
             StreamOp::Remember { once, id, if_present } => out.u8(8).once(*once).id(*id).u8((*if_present).into()),
             StreamOp::Deduplicate { seconds, count } => {
                 out.u8(9).optional(*seconds, Fields::number).optional(*count, Fields::number)
+            }
+            StreamOp::RestoreDeduplication { added_count, repeated_count, shift } => {
+                out.u8(11).number(*added_count).number(*repeated_count);
+                out.optional(*shift, |out, shift| out.id(shift.last).signed(shift.by_ms))
             }
             StreamOp::Trim(trim) => out.u8(1).trim(*trim),
             StreamOp::Remove { ids } => out.u8(2).many(ids, |out, id| out.id(*id)),
@@ -242,6 +257,11 @@ impl<'a> StreamOp<'a> {
                 trim: from.optional(Source::trim)?,
                 fields: from.many(|from| Ok((from.value()?, from.value()?)))?,
             },
+            11 => StreamOp::RestoreDeduplication {
+                added_count: from.number()?,
+                repeated_count: from.number()?,
+                shift: from.optional(|from| Ok(IdShift { last: from.id()?, by_ms: from.signed()? }))?,
+            },
             found => return Err(OpError::UnknownTag { found }),
         })
     }
@@ -261,7 +281,9 @@ impl<'a> StreamOp<'a> {
                 Reach::QUICK
             }
             StreamOp::AddWith { .. } | StreamOp::TrimWith(..) | StreamOp::Discard { .. } => Reach::QUICK,
-            StreamOp::Remember { .. } | StreamOp::AddAnew { .. } => Reach::QUICK,
+            StreamOp::Remember { .. } | StreamOp::AddAnew { .. } | StreamOp::RestoreDeduplication { .. } => {
+                Reach::QUICK
+            }
             StreamOp::Deduplicate { .. } => Reach::SLOW,
             StreamOp::Group { op, .. } => op.reach(),
         }
@@ -273,7 +295,7 @@ impl<'a> StreamOp<'a> {
             StreamOp::Add { .. } | StreamOp::Trim(_) | StreamOp::Remove { .. } | StreamOp::SetLast { .. } => 4,
             StreamOp::AddWith { .. } | StreamOp::TrimWith(..) | StreamOp::Discard { .. } => 5,
             StreamOp::Remember { .. } | StreamOp::Deduplicate { .. } => 5,
-            StreamOp::AddAnew { .. } => 6,
+            StreamOp::AddAnew { .. } | StreamOp::RestoreDeduplication { .. } => 6,
             StreamOp::Group { op, .. } => op.level(),
         }
     }
@@ -322,6 +344,11 @@ impl<'a> StreamOp<'a> {
             StreamOp::Deduplicate { seconds, count } => {
                 require(stream.exists(), StreamError::NoStream)?;
                 entry.edit(key, Kind::Stream, &[], |stream| stream.deduplicate(seconds, count)).map(|()| Outcome::Done)
+            }
+            StreamOp::RestoreDeduplication { added_count, repeated_count, shift } => {
+                require(stream.exists(), StreamError::NoStream)?;
+                let restore = |stream: &mut Editor| stream.restore_deduplication(added_count, repeated_count, shift);
+                entry.edit(key, Kind::Stream, &[], restore).map(|()| Outcome::Done)
             }
             StreamOp::SetLast { last, added_count, greatest_removed } => {
                 let head = stream.head();

@@ -344,7 +344,10 @@ fn the_ops_that_import_idempotency_keys_need_level_6() {
     let add = StreamOp::AddAnew { id: NewId::Auto, fields, if_present: false, trim: None, references, once }.on(b"s");
     assert!(add.encode().unwrap().ends_with(b"\x0a\x00\x01p\x01m\x00\x00\x00\x01\x01f\x01v"));
     let ops = vec![StreamOp::Deduplicate { seconds: Some(9), count: None }.on(b"s")];
-    for op in [add, Op::Rebuild { key: b"s", origin: Origin::Restore, if_absent: false, ops }] {
+    let shift = Some(crate::IdShift { last: crate::StreamId { ms: 5, sequence: 1 }, by_ms: -2 });
+    let restore = StreamOp::RestoreDeduplication { added_count: 7, repeated_count: 3, shift }.on(b"s");
+    assert!(restore.encode().unwrap().ends_with(b"\x0b\x07\x03\x01\x05\x01\x03"));
+    for op in [add, restore, Op::Rebuild { key: b"s", origin: Origin::Restore, if_absent: false, ops }] {
         let encoded = op.encode().unwrap();
         assert_eq!((Op::decode(&encoded).unwrap(), Op::level_of(&encoded)), (op, 6));
     }

@@ -46,6 +46,7 @@ pub(crate) async fn begin_move(host: &dyn Host, slots: &Slots, to: u64, rate: Op
                 attempt: 0,
                 phase: Phase::Copying,
                 is_sealed: false,
+                announced_ms: None,
             };
             (own.outgoing, own.failure) = (Some(outgoing), None);
             Ok(())

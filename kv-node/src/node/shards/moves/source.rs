@@ -280,7 +280,11 @@ impl Source<'_> {
             // No read has seen these slots at a later time than that of the frozen state.
             let not_before_ms = state.clock_ms().saturating_add_signed(shift_ms);
             own.note_release(slots, *to, self.host.clock_ms());
+            // Both shards have held their notices back since before this time.
+            let announced_ms = is_sealed.then(|| state.clock_ms().max(self.host.clock_ms()));
+            own.last_released = announced_ms.map(|at_ms| (at_ms, slots.clone()));
             let outgoing = self.own_in(own)?;
+            outgoing.announced_ms = announced_ms.map(|at_ms| at_ms.saturating_add_signed(shift_ms));
             outgoing.phase = Phase::Released { not_before_ms };
             outgoing.is_sealed = is_sealed;
             (own.slots, own.epoch) = (&own.slots - slots, own.epoch + 1);
@@ -315,8 +319,8 @@ pub(in crate::node::shards) async fn finish(
         return Ok(());
     };
     let attempt = Attempt { from: own.shard, number: outgoing.attempt };
-    let request =
-        Request::Own { attempt, epoch: own.epoch, not_before_ms: *not_before_ms, is_sealed: outgoing.is_sealed };
+    let Outgoing { is_sealed, announced_ms, .. } = *outgoing;
+    let request = Request::Own { attempt, epoch: own.epoch, not_before_ms: *not_before_ms, is_sealed, announced_ms };
     let mut target = Ownership::default();
     if registered(&host.local(), own).contains(to) {
         match host.call(*to, request.into(), time_max).await {

@@ -49,12 +49,12 @@ pub(in crate::node::shards) async fn answer(host: &dyn Host, Message { head, ite
             list(host, attempt, at_ms, items.first().ok_or_else(Failure::malformed)?)
         }
         Request::Seal { attempt, claim } => set_seal(host, attempt, Some(claim)).await.map(|()| Answer::Done.into()),
-        Request::Own { attempt, epoch, not_before_ms, is_sealed } => {
+        Request::Own { attempt, epoch, not_before_ms, is_sealed, announced_ms } => {
             // A shard that has replaced the target has no copy, and another clock.
             if not_before_ms <= host.clock_ms() || incoming_of(&*host.current_ownership().await?, attempt).is_ok() {
                 await_clock(host, not_before_ms).await?;
             }
-            own(host, attempt, epoch, is_sealed).await
+            own(host, attempt, epoch, is_sealed, announced_ms).await
         }
         _ => Err(Failure::malformed()),
     }
@@ -215,7 +215,7 @@ async fn await_clock(host: &dyn Host, not_before_ms: u64) -> Result<(), Failure>
     Ok(())
 }
 
-async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, is_sealed: bool) -> Reply {
+async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, is_sealed: bool, announced_ms: Option<u64>) -> Reply {
     let taken = host.update(|own, _| {
         let Ok(Incoming { slots, seal, .. }) = incoming_of(own, attempt).cloned() else {
             // If its `Begin` is still on the way, it must not count.
@@ -231,6 +231,7 @@ async fn own(host: &dyn Host, attempt: Attempt, epoch: u64, is_sealed: bool) -> 
             return Ok(None);
         }
         own.incoming = None;
+        own.last_gained = announced_ms.map(|at_ms| (at_ms, slots.clone()));
         own.gain(&slots, epoch, &seal.unwrap_or_default());
         Ok(Some(slots))
     });

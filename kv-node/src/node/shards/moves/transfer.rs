@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_store::{
-    CollectionOp, Edit, Expiry, ExpirySource, GroupOp, HashOp, HashRef, Mutation, Op, ReadView, Slots, Space,
-    StoredValueRef, StreamOp, slot_of,
+    CollectionOp, Deduplication, Edit, Expiry, ExpirySource, GroupOp, HashOp, HashRef, Mutation, Op, ReadView, Slots,
+    Space, StoredValueRef, StreamOp, StreamRef, slot_of,
 };
 use tokio::sync::mpsc;
 
@@ -44,6 +44,8 @@ pub(super) struct Transfer<'a> {
     slots: &'a Slots,
     /// How far the target's clock is ahead. Expiry and delivery times are later there by as much.
     pub(super) shift_ms: i64,
+    /// Whether the target has store level 6, which copies the whole deduplication of a stream.
+    restores_deduplication: bool,
     changes: Changes,
     /// The state that the target has after a round.
     pub(super) state: ReadView,
@@ -94,6 +96,7 @@ impl<'a> Transfer<'a> {
             attempt,
             slots,
             shift_ms: if are_equal { 0 } else { most_ms + 1 },
+            restores_deduplication: host.live_in(&state)?.has_epochs(),
             changes,
             newest: state.clone(),
             state,
@@ -172,9 +175,12 @@ impl<'a> Transfer<'a> {
             let stored = state.get(&key);
             let depth = match edits.filter(|_| is_large(stored)) {
                 Some(edits) => {
+                    let restore = self.restore_of(&key, stored)?;
+                    self.push_all(restore.clone()).await?;
                     for edit in with_renewed_fields(edits, stored) {
-                        self.send(Mutation::Key { space: Space::ZERO, key: key.clone(), edit }).await?;
+                        self.send(Mutation::Key { space: Space::ZERO, key: key.clone(), edit }, None).await?;
                     }
+                    self.push_all(restore).await?;
                     Depth::Outline
                 }
                 None => self.send_whole(key.clone(), stored).await.map(|()| Depth::Whole)?,
@@ -254,31 +260,45 @@ impl<'a> Transfer<'a> {
     async fn send_whole(&mut self, key: Bytes, stored: Option<StoredValueRef<'_>>) -> Result<(), Failure> {
         let replaced =
             |stored: StoredValueRef<'_>| Edit::Replaced(stored.to_stored_with_elements(), ExpirySource::Fixed);
-        self.send(Mutation::Key { space: Space::ZERO, key, edit: stored.map_or(Edit::Removed, replaced) }).await
+        let restore = self.restore_of(&key, stored)?;
+        let edit = stored.map_or(Edit::Removed, replaced);
+        self.send(Mutation::Key { space: Space::ZERO, key, edit }, restore.clone()).await?;
+        self.push_all(restore).await
     }
 
-    async fn send(&mut self, mutation: Mutation) -> Result<(), Failure> {
+    /// The op that gives the copy of a stream its counters, and the right age to its idempotency
+    /// keys. Copying these keys changes the counters, so it is sent before and after them.
+    fn restore_of(&self, key: &[u8], stored: Option<StoredValueRef<'_>>) -> Result<Option<Bytes>, Failure> {
+        let op = restore_deduplication(stored, self.shift_ms, self.state.clock_ms());
+        op.filter(|_| self.restores_deduplication).map(|op| encoded(&op.on(key))).transpose()
+    }
+
+    async fn send(&mut self, mutation: Mutation, restore: Option<Bytes>) -> Result<(), Failure> {
         let shift_ms = self.shift_ms;
         if mutation.bytes() <= BATCH_BYTES_MAX {
             let mut ops = Vec::new();
-            encode(&mutation, shift_ms, &mut |op| {
+            encode(&mutation, shift_ms, restore.as_ref(), &mut |op| {
                 ops.push(op);
                 true
             })?;
-            for op in ops {
-                self.push(op).await?;
-            }
-            return Ok(());
+            return self.push_all(ops).await;
         }
         // A huge value is encoded while it is sent.
         let (sender, mut ops) = mpsc::channel(4);
         let encoding = tokio::task::spawn_blocking(move || {
-            encode(&mutation, shift_ms, &mut |op| sender.blocking_send(op).is_ok())
+            encode(&mutation, shift_ms, restore.as_ref(), &mut |op| sender.blocking_send(op).is_ok())
         });
         while let Some(op) = ops.recv().await {
             self.push(op).await?;
         }
         encoding.await.map_err(Failure::interrupted)?
+    }
+
+    async fn push_all(&mut self, ops: impl IntoIterator<Item = Bytes>) -> Result<(), Failure> {
+        for op in ops {
+            self.push(op).await?;
+        }
+        Ok(())
     }
 
     async fn push(&mut self, op: Bytes) -> Result<(), Failure> {
@@ -358,8 +378,25 @@ fn is_large(stored: Option<StoredValueRef<'_>>) -> bool {
     stored.is_some_and(|stored| stored.size_bytes() > SMALL_BYTES_MAX)
 }
 
-/// Gives `emit` the ops that repeat a mutation at the target, until it returns `false`.
-fn encode(mutation: &Mutation, shift_ms: i64, emit: &mut dyn FnMut(Bytes) -> bool) -> Result<(), Failure> {
+fn restore_deduplication(stored: Option<StoredValueRef<'_>>, shift_ms: i64, now_ms: u64) -> Option<StreamOp<'static>> {
+    let stream = StreamRef::of(stored).ok()?;
+    let Deduplication { added_count, repeated_count, shift, .. } =
+        stream.deduplication()?.shifted(shift_ms, stream.last_id(), now_ms);
+    Some(StreamOp::RestoreDeduplication { added_count, repeated_count, shift })
+}
+
+fn encoded(op: &Op<'_>) -> Result<Bytes, Failure> {
+    op.encode().map(Bytes::from).map_err(|error| Failure::Refused(format!("a key cannot be sent: {error}")))
+}
+
+/// Gives `emit` the ops that repeat a mutation at the target, until it returns `false`. `restore`
+/// precedes the idempotency keys of a stream, or the target would take them for older.
+fn encode(
+    mutation: &Mutation,
+    shift_ms: i64,
+    restore: Option<&Bytes>,
+    emit: &mut dyn FnMut(Bytes) -> bool,
+) -> Result<(), Failure> {
     // Counted from time zero, a TTL is its expiry time.
     let shift = |expiry: &mut Expiry| {
         if let Expiry::At(at_ms) | Expiry::In(at_ms) = *expiry {
@@ -391,14 +428,16 @@ fn encode(mutation: &Mutation, shift_ms: i64, emit: &mut dyn FnMut(Bytes) -> boo
             }
             _ => {}
         }
-        let op = op.encode().map_err(|error| Failure::Refused(format!("a key cannot be sent: {error}")))?;
-        if emit(op.into()) { Ok(()) } else { Err(Failure::interrupted("the transfer has ended")) }
+        let precedes_keys =
+            matches!(op, Op::Collection { op: CollectionOp::Stream { op: StreamOp::Deduplicate { .. }, .. }, .. });
+        let mut ops = [encoded(&op)?].into_iter().chain(restore.filter(|_| precedes_keys).cloned());
+        if ops.all(&mut *emit) { Ok(()) } else { Err(Failure::interrupted("the transfer has ended")) }
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use kv_store::{GroupEdit, Index, Store, StreamEdit, StreamId};
+    use kv_store::{GroupEdit, IdempotencyKey, Index, NewId, References, Store, StreamEdit, StreamId};
 
     use super::*;
 
@@ -408,7 +447,7 @@ mod tests {
             ops.push(op);
             true
         };
-        encode(&Mutation::Key { space: Space::ZERO, key: "key".into(), edit }, shift_ms, &mut emit).unwrap();
+        encode(&Mutation::Key { space: Space::ZERO, key: "key".into(), edit }, shift_ms, None, &mut emit).unwrap();
         ops
     }
 
@@ -434,6 +473,41 @@ mod tests {
         let expected = digest::of(source.get(b"key"), Depth::Whole, 0);
         assert_ne!(digest_after(vec![expiry(900)]), expected);
         assert_eq!(digest_after(with_renewed_fields(vec![expiry(900)], source.get(b"key"))), expected);
+    }
+
+    #[test]
+    fn the_copy_of_a_stream_keeps_its_counters_and_remembers_its_keys_for_as_long() {
+        let add = |store: &mut Store, at_ms, message: &[u8]| {
+            let (once, fields) = (Some(IdempotencyKey { producer: b"p", message }), vec![(&b"f"[..], &b"v"[..])]);
+            let references = References::Keep;
+            let op = StreamOp::AddWith { id: NewId::Auto, fields, if_present: false, trim: None, references, once };
+            store.apply(Index::new(at_ms), at_ms, &op.on(b"key").encode().unwrap())
+        };
+        let copy = |source: &Store, shift_ms: i64| {
+            let (stored, now_ms) = (source.get(b"key").unwrap(), source.clock_ms());
+            let restore = encoded(&restore_deduplication(Some(stored), shift_ms, now_ms).unwrap().on(b"key")).unwrap();
+            let edit = Edit::Replaced(stored.to_stored_with_elements(), ExpirySource::Fixed);
+            let (mut target, mut indexes) = (store_after([]), (1..).map(Index::new));
+            let mut apply = |op: Bytes| {
+                !target.apply(indexes.next().unwrap(), now_ms.saturating_add_signed(shift_ms), &op).is_failure()
+            };
+            let mutation = Mutation::Key { space: Space::ZERO, key: "key".into(), edit };
+            encode(&mutation, shift_ms, Some(&restore), &mut apply).unwrap();
+            assert!(apply(restore));
+            target
+        };
+        let mut source = store_after([]);
+        let first = add(&mut source, 900_000, b"first");
+        add(&mut source, 900_001, b"second");
+        add(&mut source, 900_002, b"second");
+        for shifts_ms in [&[500_000][..], &[-500_000], &[500_000, -200_000], &[-500_000, 500_000]] {
+            let mut target = shifts_ms.iter().fold(source.fork(), |store, shift_ms| copy(&store, *shift_ms));
+            let counters = StreamRef::of(target.get(b"key")).unwrap().deduplication().unwrap();
+            assert_eq!((counters.added_count, counters.repeated_count), (2, 1));
+            let end_ms = 1_000_000u64.saturating_add_signed(shifts_ms.iter().sum());
+            assert_eq!(add(&mut target, end_ms, b"first"), first, "{shifts_ms:?}");
+            assert_ne!(add(&mut target, end_ms + 1, b"first"), first, "{shifts_ms:?}");
+        }
     }
 
     #[test]

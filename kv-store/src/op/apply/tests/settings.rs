@@ -61,3 +61,50 @@ fn settings_outlive_pairs_and_have_a_limit() {
     assert_eq!(replica.run(set(b"a", None, false)), Done);
     assert_eq!(replica.store.digest(), Replica::new().store.digest(), "as if there had never been any");
 }
+
+/// A store with a key for each of these expiry times, which is also its name.
+fn store_with_expiring_keys(times_ms: &[u64]) -> Store {
+    let mut store = Store::new([7; 32]);
+    store.set_level(Store::LEVEL_MAX);
+    store.record_events(1 << 20, Default::default());
+    store.apply(Index::new(1), 0, &set(crate::NOTICES_SETTING, Some(b"Ex"), false).encode().unwrap());
+    for at_ms in times_ms {
+        let (key, deadline) = (at_ms.to_string(), Expiry::At(*at_ms));
+        let put =
+            Op::Put { key: key.as_bytes(), value: b"", condition: Condition::Always, deadline, want_previous: false };
+        store.apply(Index::new(*at_ms), 0, &put.encode().unwrap());
+    }
+    store.take_messages();
+    store
+}
+
+/// Sets the slots at these times. Returns the keys that each entry announces.
+fn announced(steps: &[(u64, &str)]) -> Vec<String> {
+    let mut store = store_with_expiring_keys(&[10, 20, 30, 40, 50]);
+    let key_of = |message| match message {
+        crate::Message::Notice { key, name: "expired", .. } => String::from_utf8(key.to_vec()).unwrap(),
+        other => panic!("{other:?}"),
+    };
+    let step = |(at_ms, slots): &(u64, &str)| {
+        let op = set(crate::SLOTS_SETTING, Some(slots.as_bytes()), false);
+        store.apply(Index::new(100 + at_ms), *at_ms, &op.encode().unwrap());
+        store.take_messages().into_iter().map(key_of).collect::<Vec<_>>().join(" ")
+    };
+    steps.iter().map(step).collect()
+}
+
+#[test]
+fn source_and_target_of_a_hand_over_together_announce_each_expired_key_once() {
+    let (frozen, released) = ("0-16383\nexpiry-notices;0-16383;;", "\nexpiry-notices;;25@0-16383;");
+    let source = announced(&[(1, "0-16383"), (15, frozen), (35, released), (60, released)]);
+    assert_eq!(source, ["", "10", "20", ""]);
+    let (sealed, gained) = ("\nexpiry-notices;0-16383;;", "0-16383\nexpiry-notices;;;25@0-16383");
+    let target = announced(&[(1, ""), (18, sealed), (45, gained), (60, gained)]);
+    assert_eq!(target, ["", "", "30 40", "50"]);
+}
+
+#[test]
+fn only_the_source_announces_the_keys_of_a_hand_over_that_is_given_up() {
+    assert_eq!(announced(&[(1, "0-16383\nexpiry-notices;0-16383;;"), (25, "0-16383")]), ["", "10 20"]);
+    assert_eq!(announced(&[(1, "\nexpiry-notices;0-16383;;"), (25, ""), (26, "0-16383")]), ["", "", ""]);
+}
