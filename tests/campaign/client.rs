@@ -2,6 +2,8 @@
 //!
 //! On shards it follows `MOVED` and `ASK`, and repeats no other request. It learns the owner of a
 //! slot only from these errors, so it often asks a shard that has given the slot away.
+//!
+//! With `--grow`, it is one of two [kinds](ClientKind) instead, and changes with the phase.
 
 use std::collections::HashMap;
 use std::io;
@@ -14,6 +16,8 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 
 use crate::cluster::PATIENCE;
+use crate::phases::ClientKind;
+use crate::resharding::master_of;
 use crate::slots::slot_in;
 use crate::stage::Stage;
 use crate::wire::{Reply, Wire, words};
@@ -81,12 +85,16 @@ pub(crate) struct Client<'a> {
     tally: &'a Tally,
     name: String,
     wire: Option<Wire>,
-    /// The server that the last `MOVED` has named for each slot.
+    /// The server that the last `MOVED` or map has named for each slot.
     owners: HashMap<u16, SocketAddr>,
     /// The slot of the last request with a key.
     slot: Option<u16>,
     /// The redirection among the last replies.
     redirection: Option<Redirection>,
+    /// Only with `--grow`.
+    kind: Option<ClientKind>,
+    /// Its number in its workload, if it follows the phases.
+    number: Option<usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -114,12 +122,45 @@ impl Redirection {
 impl<'a> Client<'a> {
     pub(crate) fn new(stage: &'a Stage, tally: &'a Tally, name: String, seed: u64) -> Client<'a> {
         let random = Rng::with_seed(seed);
-        Client { stage, random, tally, name, wire: None, owners: HashMap::new(), slot: None, redirection: None }
+        let kind = stage.growth.as_ref().map(|growth| growth.lock().kind_for(0));
+        let owners = HashMap::new();
+        Client { stage, random, tally, name, wire: None, owners, slot: None, redirection: None, kind, number: None }
     }
 
     /// A client of the same workload, with another connection.
     pub(crate) fn another(&mut self) -> Client<'a> {
-        Client::new(self.stage, self.tally, format!("{}b", self.name), self.random.u64(..))
+        let other = Client::new(self.stage, self.tally, format!("{}b", self.name), self.random.u64(..));
+        Client { kind: self.kind, ..other }
+    }
+
+    pub(crate) fn kind(&self) -> Option<ClientKind> {
+        self.kind
+    }
+
+    /// Takes the kind that the phase has for this number, now and after each [rest](Client::rest).
+    pub(crate) fn follow_phases(&mut self, number: usize) {
+        let Some(growth) = &self.stage.growth else { return };
+        let kind = Some(growth.lock().switch(&self.name, number));
+        self.number = Some(number);
+        if self.kind != kind {
+            self.kind = kind;
+            self.owners.clear();
+            self.disconnect();
+        }
+    }
+
+    fn must_switch(&self) -> bool {
+        let (Some(growth), Some(number)) = (&self.stage.growth, self.number) else { return false };
+        self.kind != Some(growth.lock().kind_for(number))
+    }
+
+    /// Counts a confirmed write that was sent at this time, if that was in the present phase.
+    pub(crate) fn count_for_phase(&self, called: u64) {
+        let (Some(growth), Some(kind)) = (&self.stage.growth, self.kind) else { return };
+        let growth = growth.lock();
+        if called >= growth.since && growth.phase.client_kinds().contains(&kind) {
+            self.stage.count(&growth.phase.writes(kind), 1);
+        }
     }
 
     /// Waits before the next operation, and sometimes moves to another server. Returns false when
@@ -128,6 +169,9 @@ impl<'a> Client<'a> {
         sleep(Duration::from_millis(self.random.u64(..PAUSE_MS_MAX + self.stage.backoff_ms.load(Relaxed))));
         if self.random.u8(..50) == 0 {
             self.disconnect();
+        }
+        if let Some(number) = self.number {
+            self.follow_phases(number);
         }
         !self.stage.is_over.load(Relaxed)
     }
@@ -203,6 +247,10 @@ impl<'a> Client<'a> {
 
     /// The next pushed message, or `None` after a quiet while. Fails if the connection has ended.
     pub(crate) fn listen(&mut self) -> Result<Option<Reply>, Failure> {
+        // A listener would not rest for a long time.
+        if self.must_switch() {
+            self.disconnect();
+        }
         let wire = self.wire.as_mut().ok_or(Failure::Unknown)?;
         let message = wire.listen();
         self.stage.note(&format!("{} at {} hears {message:?}", self.name, wire.address));
@@ -247,7 +295,7 @@ impl<'a> Client<'a> {
         let Some(mut wire) = wire else { return Call::new(called, called, Err(Failure::Refused)) };
         let replies = exchange(&mut wire, requests);
         let returned = self.stage.now();
-        self.redirection = replies.iter().flatten().find_map(Redirection::of);
+        self.redirection = replies.iter().flatten().find_map(|reply| self.redirection_in(reply));
         let reply = replies.map(|mut replies| replies.pop().expect("one for each request"));
         let shown = |word: &&str| format!("{:.48}", word.lines().next().unwrap_or(""));
         let shown = requests.iter().map(|words| words.iter().map(shown).collect::<Vec<_>>().join(" "));
@@ -279,12 +327,17 @@ impl<'a> Client<'a> {
         Call::new(called, returned, result)
     }
 
+    /// To a plain client, a redirection is an error like any other.
+    fn redirection_in(&self, reply: &Reply) -> Option<Redirection> {
+        Redirection::of(reply).filter(|_| self.kind != Some(ClientKind::Plain))
+    }
+
     fn classify(&self, reply: Reply, request: &str) -> Result<Reply, Failure> {
         let Some(error) = reply.error().or_else(|| reply.items().iter().find_map(Reply::error)) else {
             return Ok(reply);
         };
         let code = error.split(' ').next().unwrap_or("");
-        if REFUSALS.contains(&code) || Redirection::of(&reply).is_some() {
+        if REFUSALS.contains(&code) || self.redirection_in(&reply).is_some() {
             // Within the reply of `EXEC`, it says nothing of the other commands.
             return Err(if reply.error().is_some() { Failure::Refused } else { Failure::Unknown });
         }
@@ -300,12 +353,27 @@ impl<'a> Client<'a> {
             return wire.exchange(&[vec!["ASKING"]]).ok().map(|_| wire);
         }
         let entrance = self.stage.entrance.lock().clone();
-        let server = entrance.choose(self.owner(), &mut self.random)?;
+        let mut server = entrance.choose(self.owner(), &mut self.random)?;
+        if self.kind == Some(ClientKind::Cluster) && self.owner().is_none() {
+            server = self.look_up_master(server)?;
+        }
         if self.stage.avoided.lock().contains(&server) {
             self.count_failure(server);
             return None;
         }
         Wire::open(server).inspect_err(|_| self.count_failure(server)).ok()
+    }
+
+    /// Asks a server for the map of slots, and returns the master of this client's slot.
+    fn look_up_master(&mut self, server: SocketAddr) -> Option<SocketAddr> {
+        let slot = self.slot.unwrap_or(0);
+        let master = master_of(slot, server);
+        self.stage.note(&format!("{} at {server} finds slot {slot} at {master:?}", self.name));
+        match master {
+            Some(master) => _ = self.owners.insert(slot, master),
+            None => self.count_failure(server),
+        }
+        master
     }
 
     /// The owner may be gone for good, so the next request goes to any server.

@@ -11,6 +11,7 @@
 //! | `servers` | the system under test |
 //! | `resharding` | the operator of a sharded cluster, who moves slots all the time |
 //! | `faults` | aims and makes faults, and observes whether they bite |
+//! | `phases` | the way from an unsharded cluster to shards and back, and the clients on it |
 //! | `stage` | what the threads of a run share, such as the history |
 //! | `client`, `wire` | requests and their outcomes |
 //! | `entrance`, `slots` | how a request finds its server |
@@ -27,6 +28,7 @@ mod faults;
 mod hosts;
 mod inspection;
 mod options;
+mod phases;
 mod report;
 mod resharding;
 mod restore;

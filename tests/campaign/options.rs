@@ -24,6 +24,9 @@ pub(crate) struct Options {
     /// Number of shards, each of three servers. Slots then move all the time. By default, unsharded
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(2..=16))]
     pub(crate) shards: Option<u64>,
+    /// Start unsharded, grow to that number of shards for --seconds, and become unsharded again
+    #[arg(long, requires = "shards")]
+    pub(crate) grow: bool,
     /// Start the nodes with --drop-in. It is the default for this source tree
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
@@ -65,6 +68,15 @@ impl Options {
         if options.is_sharded() && options.system == System::Release {
             refuse("release 0.1.1 has no shards");
         }
+        if options.grow && options.system != System::This {
+            refuse("only --system this has --grow");
+        }
+        if options.grow && options.faults.iter().any(|fault| fault.is_mistake()) {
+            refuse("--grow does not go with the mistakes of an operator");
+        }
+        if options.grow && !or_all(&options.workloads).contains(&Kind::Pairs) {
+            refuse("--grow needs the workload pairs, which shows that each kind of client works");
+        }
         options
     }
 
@@ -81,6 +93,8 @@ impl Options {
         let mut faults = or_all(&self.faults);
         if self.faults.is_empty() {
             faults.retain(|fault| !fault.is_mistake() && (self.is_sharded() || !fault.needs_shards()));
+            // A growing cluster adds and removes shards anyway.
+            faults.retain(|fault| !self.grow || *fault != Fault::Shards);
         }
         faults
     }

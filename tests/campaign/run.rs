@@ -12,6 +12,7 @@ use crate::cluster::PATIENCE;
 use crate::faults::{DURING_MOVES, Fault, Faults};
 use crate::hosts::Hosts;
 use crate::options::{Options, System, name};
+use crate::phases::Phase;
 use crate::report::{Check, Report, Verdict};
 use crate::resharding::{MOVES, Operator};
 use crate::servers::{SHARD_SIZE, Servers};
@@ -41,7 +42,7 @@ pub(crate) fn run(options: &Options, is_isolated: bool) -> Report {
     let hosts_count = SHARD_SIZE * options.shards.unwrap_or(1) as usize + spare_count;
     let hosts = Hosts::new(&dir, hosts_count, is_isolated, options.faults.contains(&Fault::Clock));
     let mut servers = Servers::start(options, &hosts);
-    let stage = Stage::new(&dir.join("history.txt"), servers.entrance());
+    let stage = Stage::new(&dir.join("history.txt"), servers.entrance(), options.grow);
     let operator = options.is_sharded().then(|| Operator::new(&servers, &stage));
 
     let (kinds, unsupported): (Vec<Kind>, _) = options.workloads.iter().partition(|kind| kind.applies_to(options));
@@ -56,9 +57,14 @@ pub(crate) fn run(options: &Options, is_isolated: bool) -> Report {
     // Without a final state, most checkers would take every write for lost.
     if recovery.is_ok() {
         if let Some(operator) = &operator {
-            let settled = servers.await_ok(PATIENCE, |_| operator.check_settled());
-            report.add_inspection("slots", settled.and_then(|()| servers.await_ok(PATIENCE, inspection::count_keys)));
             report.required_events = vec![MOVES.into(), DURING_MOVES.into()];
+            if options.grow {
+                report.required_events.extend(Phase::required_events());
+            } else {
+                let settled = servers.await_ok(PATIENCE, |_| operator.check_settled());
+                let keys_count = settled.and_then(|()| servers.await_ok(PATIENCE, inspection::count_keys));
+                report.add_inspection("slots", keys_count);
+            }
             operator.read_logs();
         }
         report.checks.extend(all.iter().map(|one| judge(one, &mut servers, &stage)));
@@ -103,11 +109,13 @@ fn work_under_faults(
     let mut random = Rng::with_seed(options.seed);
     let tallies = all.iter().map(|one| (one.kind, &one.tally)).collect();
     let bites = Default::default();
-    let mut faults = Faults { servers, stage, operator, tallies, kinds, random: random.fork(), bites };
+    let mut faults =
+        Faults { servers, stage, operator, tallies, kinds, random: random.fork(), bites, held_order: None };
     thread::scope(|scope| {
         for Running { kind, workload, tally } in all {
             for number in 0..workload.clients() {
                 let mut client = Client::new(stage, tally, format!("{}-{number}", name(kind)), random.u64(..));
+                client.follow_phases(number);
                 scope.spawn(move || {
                     while client.rest() {
                         workload.step(number, &mut client);
@@ -120,7 +128,7 @@ fn work_under_faults(
             let random = random.fork();
             scope.spawn(move || operator.work(random));
         }
-        let recovery = faults.make_for(Duration::from_secs(options.seconds));
+        let recovery = faults.make_for(Duration::from_secs(options.seconds), options.shards.filter(|_| options.grow));
         stage.is_over.store(true, Relaxed);
         report.faults = faults.bites;
         recovery
@@ -134,6 +142,7 @@ fn pad(stage: &Stage, seed: u64) {
     let mut client = Client::new(stage, &tally, "padding".into(), seed);
     let mut last_ms = 0;
     while !stage.is_over.load(Relaxed) {
+        client.follow_phases(0);
         let tag = Tag(client.random.u16(..16) * (SLOTS_COUNT / 16) + 512);
         let call = client.call(&format!("SET {tag}padding {}", "x".repeat(PADDING_BYTES)));
         if call.result.is_ok() {

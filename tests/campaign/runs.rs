@@ -34,7 +34,11 @@ pub(crate) fn run_all(options: &Options) -> Vec<Report> {
         System::Redis => PathBuf::from(if Path::new(REDIS).exists() { REDIS } else { "redis-server" }),
     });
     let version = execute(Command::new(&program).arg("--version")).unwrap_or_else(|error| panic!("{error}"));
-    let shards = options.shards.map_or(String::new(), |count| format!(", {count} shards"));
+    let shards = match options.shards {
+        Some(count) if options.grow => format!(", from unsharded to {count} shards and back"),
+        Some(count) => format!(", {count} shards"),
+        None => String::new(),
+    };
     print(&format!("testing {}{shards}{}", version.trim(), if options.is_drop_in() { ", --drop-in" } else { "" }));
     let is_isolated = execute(unshare().arg("true")).is_ok();
     let (next, reports) = (AtomicU64::new(0), Mutex::new(Vec::new()));
@@ -71,6 +75,7 @@ fn run_one(options: &Options, program: &Path, seed: u64, is_isolated: bool) -> R
     command.args(or_all(&options.workloads).iter().map(|kind| format!("--workloads={}", name(kind))));
     command.arg(format!("--drop-in={}", options.is_drop_in()));
     command.args(options.shards.map(|count| format!("--shards={count}")));
+    command.args(options.grow.then_some("--grow"));
     command.args(options.chosen_faults().iter().map(|fault| format!("--faults={}", name(fault))));
     // Settings of the user's own cluster must not reach these nodes.
     for (variable, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"KV_")) {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::entrance::Entrance;
+use crate::phases::Growth;
 
 pub(crate) struct Stage {
     started: Instant,
@@ -23,6 +24,8 @@ pub(crate) struct Stage {
     /// How often the things have happened that the report counts, such as moves of slots.
     pub(crate) events: Mutex<BTreeMap<String, u64>>,
     pub(crate) entrance: Mutex<Entrance>,
+    /// Only a run with `--grow` has phases.
+    pub(crate) growth: Option<Mutex<Growth>>,
     /// The servers to which no client connects, because a fault will roll them back.
     pub(crate) avoided: Mutex<Vec<SocketAddr>>,
     /// By how much clients may prolong their pauses, because the machine is overloaded.
@@ -31,7 +34,7 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    pub(crate) fn new(history: &Path, entrance: Entrance) -> Stage {
+    pub(crate) fn new(history: &Path, entrance: Entrance, grows: bool) -> Stage {
         Stage {
             started: Instant::now(),
             history: Mutex::new(LineWriter::new(File::create(history).expect("a file for the history"))),
@@ -40,6 +43,7 @@ impl Stage {
             waiting_fault: Mutex::default(),
             events: Mutex::default(),
             entrance: Mutex::new(entrance),
+            growth: grows.then(|| Mutex::new(Growth::new())),
             avoided: Mutex::default(),
             backoff_ms: AtomicU64::new(0),
             is_over: AtomicBool::new(false),

@@ -2,6 +2,7 @@
 //!
 //! On shards, a fault waits for a move, mostly for its hand-over, and hits its source or target.
 //! Some kills and stops wait for a worker to fetch a job instead, and hit the worker's node.
+//! A fault for which an order is held back hits a leader.
 
 use std::collections::BTreeMap;
 use std::thread::sleep;
@@ -44,9 +45,10 @@ impl Faults<'_, '_> {
         let nth_kill = (fault == Fault::Kill && self.servers.is_sharded && bites.made < 3).then_some(bites.made);
         let hits_source = nth_kill.map_or(random.bool(), |nth| nth != 1);
         let hits_all = nth_kill.map_or(random.u8(..4) == 0, |nth| nth == 2);
-        let hits_leader = nth_kill.is_some() || bites.bitten == 0 || random.bool();
+        let hits_order = self.held_order.is_some();
+        let hits_leader = hits_order || nth_kill.is_some() || bites.bitten == 0 || random.bool();
         let hits_worker = match fault {
-            Fault::Stop => bites.made == 0 || random.bool(),
+            Fault::Stop => !hits_order && (bites.made == 0 || random.bool()),
             Fault::Kill => !hits_leader && random.bool(),
             _ => false,
         };
@@ -73,7 +75,7 @@ impl Faults<'_, '_> {
 
     /// A move that does not reach its hand-over in time will do as well.
     fn await_move(&self, leaders: &BTreeMap<u64, usize>, wants_handover: bool) -> Option<Move> {
-        let operator = self.operator?;
+        let operator = self.operator.filter(|operator| !operator.is_idle())?;
         let layout = self.servers.layout();
         let started = Instant::now();
         loop {

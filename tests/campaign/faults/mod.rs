@@ -5,9 +5,11 @@
 //! again, so it often meets a node that is still catching up.
 //!
 //! A new kind is a variant of [`Fault`], and a method in `nodes`, `shards` or `mistakes` that
-//! makes and heals it. `aim` chooses its victims and its moment.
+//! makes and heals it. `aim` chooses its victims and its moment. With `--grow`, `growth` decides
+//! when faults come.
 
 mod aim;
+mod growth;
 mod mistakes;
 mod nodes;
 mod shards;
@@ -21,6 +23,7 @@ use clap::ValueEnum;
 use fastrand::Rng;
 
 use self::aim::Aim;
+use self::growth::HeldOrder;
 use crate::client::Tally;
 use crate::options::name;
 use crate::report::Bites;
@@ -133,16 +136,25 @@ pub(crate) struct Faults<'a, 'h> {
     pub(crate) kinds: Vec<Fault>,
     pub(crate) random: Rng,
     pub(crate) bites: BTreeMap<String, Bites>,
+    pub(crate) held_order: Option<HeldOrder>,
 }
 
 impl<'a> Faults<'a, '_> {
     /// Makes faults for this long, and then those that have not bitten yet. Leaves a whole cluster.
-    pub(crate) fn make_for(&mut self, duration: Duration) -> Result<(), String> {
+    /// With `grows_to`, an unsharded cluster grows to so many shards first, and shrinks afterwards.
+    pub(crate) fn make_for(&mut self, duration: Duration, grows_to: Option<u64>) -> Result<(), String> {
         self.bites = self.kinds.iter().map(|fault| (name(fault), Bites::default())).collect();
         self.await_progress()?;
         if self.kinds.iter().any(|fault| fault.is_mistake()) {
             self.prepare_mistakes()?;
         }
+        match grows_to {
+            Some(shards_count) => self.grow_and_shrink(shards_count, duration),
+            None => self.make_rounds(duration),
+        }
+    }
+
+    fn make_rounds(&mut self, duration: Duration) -> Result<(), String> {
         if self.operator.is_some() {
             self.servers.await_that("the first move", |_| (self.stage.count_of(MOVES) > 0).then_some(()))?;
         }
@@ -159,6 +171,10 @@ impl<'a> Faults<'a, '_> {
                 }
             }
         }
+        self.await_whole()
+    }
+
+    fn await_whole(&mut self) -> Result<(), String> {
         self.servers.await_that("every member catches up", |servers| servers.is_whole().then_some(()))
     }
 
@@ -189,6 +205,8 @@ impl<'a> Faults<'a, '_> {
 
     fn make(&mut self, fault: Fault) -> Result<(), String> {
         let Aim { leader, victim, victims, source, target } = self.aim(fault)?;
+        self.release_order();
+        let phase = self.phase_under_fault();
         self.stage.note(&format!("FAULT {} begins; the leader is {}", name(&fault), self.servers.address(leader)));
         let shard = self.servers.shard_of(victim);
         let has_bitten = match fault {
@@ -219,17 +237,25 @@ impl<'a> Faults<'a, '_> {
         let bites = self.bites.entry(name(&fault)).or_default();
         bites.made += 1;
         bites.bitten += u64::from(has_bitten);
+        if let Some(phase) = phase {
+            self.stage.count(&phase.faults(), u64::from(has_bitten));
+        }
         Ok(())
     }
 
     /// Makes a fault during another one, if the run has any of these kinds.
     fn make_one_of(&mut self, fitting: &[Fault]) -> Result<(), String> {
-        let chosen: Vec<Fault> = fitting.iter().copied().filter(|fault| self.kinds.contains(fault)).collect();
-        match self.random.choice(chosen) {
+        match self.choose(fitting) {
             // Under heavy packet loss there may be no leader to aim at.
             Some(fault) if self.servers.leaders().is_some() => self.make(fault),
             _ => Ok(()),
         }
+    }
+
+    /// One of these kinds that the run has.
+    fn choose(&mut self, fitting: &[Fault]) -> Option<Fault> {
+        let chosen: Vec<Fault> = fitting.iter().copied().filter(|fault| self.kinds.contains(fault)).collect();
+        self.random.choice(chosen)
     }
 
     /// A test of whether, from now on, the leader has changed or a request to a victim has failed.

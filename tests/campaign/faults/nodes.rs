@@ -9,7 +9,7 @@ use super::{Fault, Faults};
 use crate::servers::Servers;
 
 /// The faults that can come during one that leaves all servers running.
-const SECOND_FAULTS: [Fault; 5] = [Fault::Kill, Fault::Stop, Fault::Pause, Fault::Partition, Fault::Power];
+pub(super) const SECOND_FAULTS: [Fault; 5] = [Fault::Kill, Fault::Stop, Fault::Pause, Fault::Partition, Fault::Power];
 
 impl Faults<'_, '_> {
     pub(super) fn kill(&mut self, victims: &[usize], leader: usize) -> Result<bool, String> {

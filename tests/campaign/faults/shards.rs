@@ -11,7 +11,7 @@ use crate::servers::Servers;
 /// Thousands of slots move, in several moves.
 const ORDERS_TIME_MAX: Duration = Duration::from_secs(240);
 /// The faults that can come while a shard is filled or emptied.
-const SECOND_FAULTS: [Fault; 8] = [
+pub(super) const SECOND_FAULTS: [Fault; 8] = [
     Fault::Kill,
     Fault::Stop,
     Fault::Pause,
@@ -63,11 +63,7 @@ impl<'a> Faults<'a, '_> {
 
     /// Adds a shard and gives it its share of the slots. Then removes any shard, also the new one.
     pub(super) fn replace_shard(&mut self) -> Result<bool, String> {
-        let new = self.servers.plan_shard();
-        let hosts = self.servers.shards[&new].clone();
-        self.note(&format!("adds shard {new} on"), &hosts);
-        hosts.iter().for_each(|host| self.servers.run(*host));
-        self.servers.await_that("the new shard elects a leader", |servers| servers.leaders())?;
+        let hosts = self.start_shard()?;
         self.operator().order(format!("shard add {}", self.servers.as_shard_peers(&hosts)));
         self.operator().order("shard rebalance".to_owned());
         self.disturb_orders()?;
@@ -78,12 +74,28 @@ impl<'a> Faults<'a, '_> {
         self.note(&format!("removes shard {old} on"), &hosts);
         self.operator().order(format!("shard remove {old}"));
         self.disturb_orders()?;
-        self.servers.shards.remove(&old);
+        self.retire_shard(old)?;
+        Ok(true)
+    }
+
+    /// Starts the nodes of a new shard, and returns their hosts. Clients do not know them yet.
+    pub(super) fn start_shard(&mut self) -> Result<Vec<usize>, String> {
+        let new = self.servers.plan_shard();
+        let hosts = self.servers.shards[&new].clone();
+        self.note(&format!("adds shard {new} on"), &hosts);
+        hosts.iter().for_each(|host| self.servers.run(*host));
+        self.servers.await_that("the new shard elects a leader", |servers| servers.leaders())?;
+        Ok(hosts)
+    }
+
+    /// Ends the nodes of a shard that `kv-node shard remove` has removed.
+    pub(super) fn retire_shard(&mut self, old: u64) -> Result<(), String> {
+        let hosts = self.servers.shards.remove(&old).expect("a shard of the layout");
         *self.stage.entrance.lock() = self.servers.entrance();
         // The removed shard still has clients.
         self.hold(2000, |_| true)?;
         self.servers.kill(&hosts);
-        Ok(true)
+        Ok(())
     }
 
     /// Makes another fault, and waits until the operator's orders have succeeded.

@@ -9,7 +9,7 @@ use std::io::{Read, Seek, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use crate::entrance::{Layout, shard_at};
 use crate::servers::{POLL_INTERVAL, Servers};
 use crate::slots::BUSY_SLOTS;
 use crate::stage::Stage;
-use crate::wire::probe;
+use crate::wire::{Reply, probe};
 
 pub(crate) const MOVES: &str = "commands that moved slots";
 const REBALANCE_EVERY: u64 = 6;
@@ -83,6 +83,8 @@ pub(crate) struct Operator<'a> {
     dir: PathBuf,
     /// The arguments of `kv-node`. The first order is repeated until it succeeds.
     orders: Mutex<VecDeque<String>>,
+    /// How often it has started the command of an order.
+    pub(crate) attempts_count: AtomicU64,
     pub(crate) freedom: Mutex<Freedom>,
     /// Set it to have the running command killed. The operator clears it when it has done that.
     pub(crate) must_interrupt: AtomicBool,
@@ -96,7 +98,8 @@ impl<'a> Operator<'a> {
             program: servers.program.clone(),
             dir: servers.dir.clone(),
             orders: Mutex::default(),
-            freedom: Mutex::new(Freedom::Full),
+            attempts_count: AtomicU64::new(0),
+            freedom: Mutex::new(if stage.growth.is_some() { Freedom::OrdersOnly } else { Freedom::Full }),
             must_interrupt: AtomicBool::new(false),
         }
     }
@@ -113,6 +116,7 @@ impl<'a> Operator<'a> {
                 None if freedom == Freedom::Full && number % REBALANCE_EVERY == 0 => self.tools.rebalance_command(self),
                 None => self.plan(&mut random).and_then(|plan| self.tools.move_command(self, &plan)),
             };
+            self.attempts_count.fetch_add(u64::from(order.is_some()), Relaxed);
             let Some(Ok(output)) = command.map(|command| self.execute(command, must_end)) else {
                 sleep(POLL_INTERVAL);
                 self.tools.repair(self);
@@ -133,6 +137,11 @@ impl<'a> Operator<'a> {
     /// The first order that has not succeeded yet.
     pub(crate) fn open_order(&self) -> Option<String> {
         self.orders.lock().front().cloned()
+    }
+
+    /// Whether it runs no command, and will start none without an order.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.open_order().is_none() && *self.freedom.lock() == Freedom::OrdersOnly
     }
 
     pub(crate) fn move_from(&self, layout: &Layout, leader: SocketAddr) -> Option<Move> {
@@ -194,9 +203,19 @@ impl<'a> Operator<'a> {
 pub(crate) fn owners(layout: &Layout, server: SocketAddr) -> Option<BTreeMap<u16, u64>> {
     let mut owners = BTreeMap::new();
     for range in probe(server, "CLUSTER SLOTS")?.items() {
-        let leader = format!("{}:{}", range.at(2).at(0).text(), range.at(2).at(1).text());
-        let Some(shard) = leader.parse().ok().and_then(|leader| shard_at(layout, leader)) else { continue };
+        let Some(shard) = master_in(range).and_then(|leader| shard_at(layout, leader)) else { continue };
         owners.extend((range.at(0).number()..=range.at(1).number()).map(|slot| (slot as u16, shard)));
     }
     Some(owners)
+}
+
+/// The master of a slot, as this server sees it.
+pub(crate) fn master_of(slot: u16, server: SocketAddr) -> Option<SocketAddr> {
+    let has_slot = |range: &&Reply| (range.at(0).number()..=range.at(1).number()).contains(&u64::from(slot));
+    master_in(probe(server, "CLUSTER SLOTS")?.items().iter().find(has_slot)?)
+}
+
+/// The master in an item of the reply to `CLUSTER SLOTS`.
+fn master_in(range: &Reply) -> Option<SocketAddr> {
+    format!("{}:{}", range.at(2).at(0).text(), range.at(2).at(1).text()).parse().ok()
 }

@@ -31,13 +31,13 @@ impl Servers<'_> {
 
     /// `peers` are the hosts of the node's own shard, and `everyone` those of all shards.
     fn add_serve(&self, command: &mut Command, host: usize, dir: &Path, peers: &[usize], everyone: &[usize]) {
-        let Server { id, shard, address, second_address, .. } = self.servers[&host];
+        let Server { id, shard, address, second_address, has_shard_option, .. } = self.servers[&host];
         let peers: Vec<String> = peers.iter().map(|peer| self.as_peer(*peer)).collect();
         command.args(["serve", "--id", &id.to_string(), "--peers", &peers.join(",")]);
         command.args(["--listen", &address.to_string(), "--peer-listen", &second_address.to_string()]);
         command.arg("--dir").arg(dir).args(NODE_SETTINGS.split(' '));
         command.args(self.is_drop_in.then_some("--drop-in"));
-        if self.is_sharded {
+        if has_shard_option {
             command.args(["--shard", &shard.to_string(), "--shard-peers", &self.as_shard_peers(everyone)]);
         }
     }
@@ -90,7 +90,7 @@ impl Servers<'_> {
 
     /// Whether a node has caught up with its leader, and knows its slots.
     pub(crate) fn is_serving(&self, host: usize) -> bool {
-        if !self.is_sharded {
+        if !self.servers[&host].has_shard_option {
             return probe(self.address(host), "GET absent").is_some();
         }
         let status = probe_json(self.address(host), "KV.SHARD STATUS");

@@ -50,6 +50,8 @@ struct Server {
     address: SocketAddr,
     /// The address for peers, or that of the host's Sentinel.
     second_address: SocketAddr,
+    /// Whether kv-node runs with `--shard`.
+    has_shard_option: bool,
     process: Option<Process>,
 }
 
@@ -62,6 +64,8 @@ pub(crate) struct Servers<'a> {
     pub(crate) shards: BTreeMap<u64, Vec<usize>>,
     pub(crate) is_redis: bool,
     pub(crate) is_sharded: bool,
+    /// Whether new nodes get `--shard`. With `--grow`, they follow the last restarted node.
+    gives_shard_option: bool,
     is_drop_in: bool,
     last_id: usize,
     last_shard: u64,
@@ -79,13 +83,14 @@ impl<'a> Servers<'a> {
             shards: BTreeMap::new(),
             is_redis: options.system == System::Redis,
             is_sharded: options.is_sharded(),
+            gives_shard_option: options.is_sharded() && !options.grow,
             is_drop_in: options.is_drop_in(),
             last_id: 0,
             last_shard: 0,
             servers: BTreeMap::new(),
             sentinels: Vec::new(),
         };
-        for _ in 0..options.shards.unwrap_or(1) {
+        for _ in 0..options.shards.filter(|_| !options.grow).unwrap_or(1) {
             servers.plan_shard();
         }
         for host in servers.members() {
@@ -122,7 +127,9 @@ impl<'a> Servers<'a> {
         }
         self.last_id += 1;
         let [address, second_address] = [(); 2].map(|()| SocketAddr::from((self.hosts.ip(host), free_port())));
-        self.servers.insert(host, Server { id: self.last_id, shard, address, second_address, process: None });
+        let has_shard_option = self.gives_shard_option;
+        let server = Server { id: self.last_id, shard, address, second_address, has_shard_option, process: None };
+        self.servers.insert(host, server);
         host
     }
 
@@ -157,6 +164,15 @@ impl<'a> Servers<'a> {
         let mut command = if self.is_redis { self.redis_command(host) } else { self.node_command(host) };
         let server = self.servers.get_mut(&host).expect("a planned server");
         server.process = Some(Process::start(&mut command, &self.dir.join(format!("node{}.log", server.id))));
+    }
+
+    /// Stops a node, and starts it with or without `--shard`. It keeps that through later faults.
+    pub(crate) fn restart(&mut self, host: usize, has_shard_option: bool) -> Result<(), String> {
+        self.stop(&[host])?;
+        self.servers.get_mut(&host).expect("a planned server").has_shard_option = has_shard_option;
+        self.gives_shard_option = has_shard_option;
+        self.run(host);
+        Ok(())
     }
 
     fn data(&self, host: usize) -> PathBuf {

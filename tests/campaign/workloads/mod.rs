@@ -12,6 +12,7 @@ mod jobs;
 mod lists;
 mod locks;
 mod objects;
+mod pairs;
 mod streams;
 mod writes;
 
@@ -50,6 +51,8 @@ pub(crate) enum Kind {
     Watches,
     /// On shards, keys that never change, so that every move has something to copy
     Ballast,
+    /// With --grow, two keys at once, which plain clients put into different slots
+    Pairs,
     /// A restore of what the other workloads have written
     Archive,
 }
@@ -65,6 +68,7 @@ impl Kind {
             Kind::Jobs => options.is_drop_in(),
             Kind::Watches => system != System::Redis && !options.is_sharded(),
             Kind::Ballast => options.is_sharded(),
+            Kind::Pairs => options.grow,
             Kind::Archive => system != System::Redis,
         }
     }
@@ -86,6 +90,7 @@ impl Kind {
             Kind::Pubsub => Box::new(feeds::Feed::new(feeds::Style::Channel)),
             Kind::Watches => Box::new(feeds::Feed::new(feeds::Style::Watch)),
             Kind::Ballast => Box::new(ballast::Ballast::default()),
+            Kind::Pairs => Box::new(pairs::Pairs::default()),
             Kind::Archive => return None,
         })
     }
@@ -178,6 +183,7 @@ pub(crate) fn test_checkers() -> usize {
     lists::test_checker(&mut cases);
     jobs::test_checker(&mut cases);
     ballast::test_checker(&mut cases);
+    pairs::test_checker(&mut cases);
     streams::test_checker(&mut cases);
     feeds::test_checker(&mut cases);
     crate::inspection::test_checker(&mut cases);

@@ -65,7 +65,7 @@ impl Faults<'_, '_> {
     }
 
     /// Returns when the operator has ended its own command, and no move is under way.
-    fn hold_moves(&mut self) -> Result<(), String> {
+    pub(super) fn hold_moves(&mut self) -> Result<(), String> {
         let operator = self.operator();
         *operator.freedom.lock() = Freedom::OrdersOnly;
         self.carry_out("shard status")?;
@@ -109,7 +109,7 @@ impl Faults<'_, '_> {
     }
 
     /// The shard of each slot, from the first map in which every slot has one.
-    fn await_owners(&mut self) -> Result<Vec<u64>, String> {
+    pub(super) fn await_owners(&mut self) -> Result<Vec<u64>, String> {
         self.servers.await_that("every slot has an owner", |servers| {
             let layout = servers.layout();
             let mut maps = addresses(&layout).into_iter().filter_map(|node| owners(&layout, node));
