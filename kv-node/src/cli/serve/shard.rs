@@ -104,12 +104,15 @@ pub(super) async fn start(
     Ok((replica, duty.boxed()))
 }
 
+/// The change is durable: a marker that returned after a power loss would keep the node from
+/// starting without `--shard`.
 fn mark(marker: &Path, is_divided: bool) -> std::io::Result<()> {
     match (is_divided, marker.try_exists()?) {
-        (true, false) => std::fs::write(marker, ""),
-        (false, true) => std::fs::remove_file(marker),
-        _ => Ok(()),
+        (true, false) => std::fs::write(marker, "")?,
+        (false, true) => std::fs::remove_file(marker)?,
+        _ => {}
     }
+    std::fs::File::open(marker.with_file_name("."))?.sync_all()
 }
 
 async fn open(joins: bool, config: ReplicaConfig, over: impl Transport) -> Result<Replica<Store>, StartError> {
