@@ -14,9 +14,9 @@ PEER_PORT_OFFSET = 100
 
 
 @contextlib.contextmanager
-def sharded_cluster(root):
-    """Yields the addresses of the first shard's nodes, and the directory with the logs."""
-    port, directory = free_port_block(), tempfile.mkdtemp(prefix="kv-shards-")
+def sharded_cluster(root, port=None):
+    """Yields the addresses of the first shard's nodes, and the directory with the logs. `port` is that of the first node."""
+    port, directory = port or free_port_block(), tempfile.mkdtemp(prefix="kv-shards-")
     with open(f"{directory}/cluster.log", "w") as log:
         process = subprocess.Popen(
             [binary(root), "cluster", "--shards=3", "--drop-in", f"--port={port}", f"--dir={directory}/data"],

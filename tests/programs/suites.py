@@ -1,17 +1,25 @@
 #!/usr/bin/env python3
-"""Runs the test suites of redis-py, RQ and kombu against Redis 7.4 and against a follower.
+"""Runs the test suites of client libraries against kv, and against Redis or Valkey as the control.
 
-    tests/programs/suites.py          all of them; needs a network, and Redis from .ci/setup
+    tests/programs/suites.py          all of them; needs a network, and the servers from .ci/setup
     tests/programs/suites.py rq       one of them
 
-It fails if a test passes only on Redis and is not in suites.txt, or if a line of that file is no longer needed.
-The suites come from their source packages, and stay below target/. They expect port 6379, so each run has a
-network namespace of its own.
+    redis, rq, kombu     the suites of redis-py, RQ and kombu, on a follower and on Redis 7.4
+    redis-cluster        the suite of redis-py in cluster mode, on three shards and on a Redis Cluster 7.4
+    glide-cluster        our own tests with the cluster client of Valkey GLIDE, on three shards and on a Valkey Cluster 9.1
+
+It fails if a test passes only on the control and is not in suites.txt, or if a test in that file passes. For the
+clusters, the file must also list the tests that fail on both.
+The libraries' suites come from their source packages, and stay below target/. They expect fixed ports, so each run
+has a network namespace of its own.
 """
 
 import contextlib
+import dataclasses
 import fnmatch
 import os
+import pathlib
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -22,78 +30,164 @@ from xml.etree import ElementTree
 
 from cluster import Cluster, binary
 from run import HERE, INSTALLED, ROOT, install_python
+from sharded import NODES, sharded_cluster
 
 REDIS = "/usr/local/lib/redis-7.4/bin/redis-server"
+VALKEY = "/usr/local/lib/valkey-9.1/bin/valkey-server"
 PORT = 6379
+CLUSTER_PORT = 16379
 REQUIREMENTS = HERE / "suites-requirements.txt"
-# The arguments of pytest. The other files of redis-py test its modules, its cluster client, or no server at all.
+PLACE = INSTALLED / "suites"
+
+
+@dataclasses.dataclass
+class Suite:
+    # The source package that has the tests; None if they are ours.
+    package: str | None
+    # The arguments of pytest.
+    arguments: list
+    # The keys in SERVERS of the control, and of kv.
+    servers: tuple = ("redis", "kv")
+    # Whether suites.txt must also list the tests that fail on both.
+    lists_all: bool = False
+
+
+# The other files of redis-py test its modules, its other clients, or no server at all.
+REDIS_PY = [f"tests/test_{name}.py" for name in (
+    "cache", "commands", "credentials", "encoding", "function", "hash", "keyspace_notifications", "lock", "pipeline", "pubsub",
+    "scripting")]
+REDIS_PY_MARKS = "not redismod and not replica and not ssl and not cp_integration"
 SUITES = {
-    "redis": [
-        *(f"tests/test_{name}.py" for name in (
-            "cache", "commands", "connection_pool", "credentials", "encoding", "function", "hash", "keyspace_notifications",
-            "lock", "monitor", "pipeline", "pubsub", "scripting")),
-        "-m", "not onlycluster and not redismod and not replica and not ssl and not cp_integration",
-    ],
-    "rq": ["tests"],
-    "kombu": ["t/integration/test_redis.py", "t/integration/test_redis_brpop_qos.py"],
+    "redis": Suite("redis", [
+        *sorted([*REDIS_PY, "tests/test_connection_pool.py", "tests/test_monitor.py"]), "-m", f"not onlycluster and {REDIS_PY_MARKS}"]),
+    "rq": Suite("rq", ["tests"]),
+    "kombu": Suite("kombu", ["t/integration/test_redis.py", "t/integration/test_redis_brpop_qos.py"]),
+    "redis-cluster": Suite("redis", [
+        *REDIS_PY, *(f"tests/test_{name}.py" for name in ("cluster", "cluster_transaction", "command_parser", "command_policies")),
+        "-m", f"not onlynoncluster and {REDIS_PY_MARKS}", f"--redis-url=redis://localhost:{CLUSTER_PORT}/0",
+        f"--redis-cluster-nodes={NODES}"], ("redis-cluster", "shards"), lists_all=True),
+    "glide-cluster": Suite(None, [HERE / "glide_cluster.py"], ("valkey-cluster", "shards"), lists_all=True),
 }
 
 
-def source(python, name):
-    """Downloads the suite in the version that is installed. Returns its directory."""
-    pinned = next(line for line in REQUIREMENTS.read_text().split() if line.startswith(f"{name}=="))
-    place = INSTALLED / "suites" / pinned.replace("==", "-")
+def source(python, package):
+    """Downloads a suite in the version that is installed. Returns its directory."""
+    pinned = next(line for line in REQUIREMENTS.read_text().split() if line.startswith(f"{package}=="))
+    place = PLACE / pinned.replace("==", "-")
     if not place.exists():
-        subprocess.run([python, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", name, "-d", place.parent, pinned], check=True)
+        subprocess.run([python, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", package, "-d", PLACE, pinned], check=True)
         with tarfile.open(f"{place}.tar.gz") as archive:
-            archive.extractall(place.parent)
+            archive.extractall(PLACE)
     return place
 
 
+def wait_for(text, *command, port=PORT):
+    """Repeats a command until its reply has a line that starts with the text."""
+    until = time.monotonic() + 60
+    while True:
+        reply = subprocess.run(["redis-cli", "-p", str(port), *command], capture_output=True, text=True).stdout
+        if any(line.startswith(text) for line in reply.splitlines()):
+            return
+        if time.monotonic() > until:
+            raise TimeoutError(f"port {port} replies to {command} with {reply!r}")
+        time.sleep(0.1)
+
+
 @contextlib.contextmanager
-def serving(server):
-    if server == "redis":
-        with tempfile.TemporaryDirectory() as place:
-            process = subprocess.Popen([REDIS, "--bind", "127.0.0.1", "::1", "--save", ""], cwd=place, stdout=subprocess.DEVNULL)
-            try:
-                yield
-            finally:
-                process.kill()
-                process.wait()
-        return
+def redis(program=REDIS, port=PORT, options=()):
+    with tempfile.TemporaryDirectory() as place:
+        command = [program, "--bind", "127.0.0.1", "::1", "--port", str(port), "--save", "", *options]
+        process = subprocess.Popen(command, cwd=place, stdout=subprocess.DEVNULL)
+        try:
+            wait_for("PONG", "ping", port=port)
+            yield
+        finally:
+            process.kill()
+            process.wait()
+
+
+@contextlib.contextmanager
+def redis_cluster(program):
+    """Three masters with two replicas each, like the shards of kv."""
+    ports = range(CLUSTER_PORT, CLUSTER_PORT + NODES)
+    options = ["--cluster-enabled", "yes", "--cluster-node-timeout", "5000", "--repl-diskless-sync-delay", "0",
+               # A replica shows in CLUSTER SLOTS only once it has replicated something, such as a ping.
+               "--repl-ping-replica-period", "1"]
+    with contextlib.ExitStack() as stack:
+        for port in ports:
+            stack.enter_context(redis(program, port, options))
+        subprocess.run([program.replace("-server", "-cli"), "--cluster", "create", *(f"127.0.0.1:{port}" for port in ports),
+                        "--cluster-replicas", "2", "--cluster-yes"], stdout=subprocess.DEVNULL, check=True)
+        for port in ports:
+            wait_for("cluster_state:ok", "cluster", "info", port=port)
+            for other in ports:
+                wait_for(str(other), "cluster", "slots", port=port)
+        yield
+
+
+@contextlib.contextmanager
+def follower():
     cluster = Cluster(ROOT, options=["--drop-in"])
     try:
-        follower = cluster.leader() % 3 + 1
-        process = cluster.processes.pop(follower)
+        node = cluster.leader() % 3 + 1
+        process = cluster.processes.pop(node)
         process.terminate()
         process.wait()
-        cluster.ports[follower] = PORT
+        cluster.ports[node] = PORT
         cluster.restart()
+        wait_for("0", "dbsize")
         yield
     finally:
         cluster.close()
 
 
+@contextlib.contextmanager
+def shards():
+    with sharded_cluster(ROOT, CLUSTER_PORT) as (_, directory):
+        yield
+    shutil.rmtree(directory)
+
+
+SERVERS = {
+    "redis": redis,
+    "redis-cluster": lambda: redis_cluster(REDIS),
+    "valkey-cluster": lambda: redis_cluster(VALKEY),
+    "kv": follower,
+    "shards": shards,
+}
+
+
 def inside(server, *command):
     """Runs in the namespace."""
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    with serving(server):
-        while subprocess.run(["redis-cli", "dbsize"], capture_output=True, text=True).stdout.strip() != "0":
-            time.sleep(0.1)
+    with SERVERS[server]():
         subprocess.run(command)
 
 
-def passed(python, name, server, more=()):
-    """Returns whether each test has passed. The output of pytest is in a file beside the suite."""
-    place = source(python, name)
-    report, cache = (f"{place}.{server}.{suffix}" for suffix in ("xml", "cache"))
-    pytest = [python, "-m", "pytest", "-q", "--timeout=60", f"--junitxml={report}", "-o", f"cache_dir={cache}", *SUITES[name], *more]
+def outcomes(python, name, server, more=()):
+    """Returns "passed", "skipped" or "failed" for each test. The output of pytest is in a file beside the suites."""
+    suite = SUITES[name]
+    report, cache, log = (pathlib.Path(f"{PLACE}/{name}.{server}.{suffix}") for suffix in ("xml", "cache", "log"))
+    report.unlink(missing_ok=True)
+    pytest = [python, "-m", "pytest", "-q", "--timeout=60", f"--junitxml={report}", "-o", f"cache_dir={cache}", *suite.arguments, *more]
     environment = {**os.environ, "PATH": f"{python.parent}:{os.environ['PATH']}", "KV_NODE_BINARY": os.path.abspath(binary(ROOT))}
-    with open(f"{place}.{server}.log", "a" if more else "w") as log:
+    with open(log, "a" if more else "w") as output:
         subprocess.run(["unshare", "--net", "--map-root-user", sys.executable, os.path.abspath(__file__), "--inside", server, *pytest],
-                       cwd=place, env=environment, stdout=log, stderr=log, check=True)
-    cases = ElementTree.parse(report).iter("testcase")
-    return {f"{case.get('classname')}.{case.get('name')}": all(part.tag.startswith("system-") for part in case) for case in cases}
+                       cwd=source(python, suite.package) if suite.package else HERE, env=environment, stdout=output, stderr=output,
+                       check=True)
+    return {f"{case.get('classname')}.{case.get('name')}": outcome(case) for case in ElementTree.parse(report).iter("testcase")}
+
+
+def outcome(case):
+    tags = {part.tag for part in case if not part.tag.startswith("system-")}
+    if not tags:
+        return "passed"
+    return "skipped" if tags == {"skipped"} else "failed"
+
+
+def having(wanted, results):
+    """The tests with this outcome."""
+    return [test for test, result in results.items() if result == wanted]
 
 
 def exceptions(name):
@@ -104,21 +198,30 @@ def exceptions(name):
 
 def compare(python, name):
     """Prints the result of a suite, and returns whether it is as expected."""
-    source(python, name)
+    suite = SUITES[name]
+    if suite.package:
+        source(python, suite.package)
     with ThreadPoolExecutor() as pool:
-        theirs, ours = pool.map(lambda server: passed(python, name, server), ["redis", "kv"])
-    wanted = [test for test, has_passed in theirs.items() if has_passed]
-    # Some tests depend on timing, so a failure gets a second run.
-    if not all(ours.get(test) for test in wanted):
-        ours |= {test: True for test, has_passed in passed(python, name, "kv", ["--last-failed"]).items() if has_passed}
-    failed, listed = [test for test in wanted if not ours.get(test)], exceptions(name)
-    print(f"{name}: {len(wanted) - len(failed)} of the {len(wanted)} tests that pass on Redis", flush=True)
-    problems = [] if wanted else ["no test passes on Redis"]
+        theirs, ours = pool.map(lambda server: outcomes(python, name, server), suite.servers)
+    wanted, passed = having("passed", theirs), set(having("passed", ours))
+    problems = [] if wanted else ["no test passes on the control"]
+    if not suite.package:
+        problems += [f"does not pass on the control: {test}" for test in theirs if test not in wanted]
+    elif not passed.issuperset(wanted):
+        # Some tests of the libraries depend on timing, so a failure gets a second run.
+        passed.update(having("passed", outcomes(python, name, suite.servers[1], ["--last-failed"])))
+    failed, listed = [test for test in wanted if test not in passed], exceptions(name)
+    print(f"{name}: {len(wanted) - len(failed)} of the {len(wanted)} tests that pass on the control, where "
+          f"{len(having('failed', theirs))} more fail and {len(having('skipped', theirs))} are skipped", flush=True)
+    if suite.lists_all:
+        failed += [test for test in having("failed", ours) if test not in passed and test not in wanted]
     for pattern, reason in listed.items():
         count = len(fnmatch.filter(failed, pattern))
         print(f"    {count} x {pattern}: {reason}")
         problems += [] if count else [f"no longer needed: {pattern}"]
-    problems += [f"passes only on Redis: {test}" for test in failed if not any(fnmatch.fnmatch(test, pattern) for pattern in listed)]
+        problems += [f"is listed, but passes: {test}" for test in fnmatch.filter(sorted(passed), pattern)]
+    problems += [f"is not listed, and does not pass: {test}" for test in failed
+                 if not any(fnmatch.fnmatch(test, pattern) for pattern in listed)]
     print(*(f"    FAILED: {problem}\n" for problem in problems), sep="", end="", flush=True)
     return not problems
 
@@ -129,6 +232,7 @@ def main():
     if not set(sys.argv[1:]) <= set(SUITES):
         sys.exit(__doc__)
     python = install_python(REQUIREMENTS)
+    PLACE.mkdir(exist_ok=True)
     results = [compare(python, name) for name in sys.argv[1:] or SUITES]
     sys.exit(not all(results))
 
