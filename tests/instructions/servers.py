@@ -1,0 +1,181 @@
+#!/usr/bin/env python3
+"""Counts the instructions that a whole optimized leader and follower need for each request.
+
+Fails if a count is over a tenth above the one in tests/testdata/server_instructions.json, which is
+that of `cargo build --profile bench -p kv-node`. A busy machine makes smaller batches, so a row
+that is too high is measured again. Checkpoints and the kernel's work are not counted, and valgrind
+hides SHA instructions.
+"""
+
+import argparse
+import collections
+import contextlib
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+RECORDED = Path(__file__).parent.parent / "testdata/server_instructions.json"
+MARGIN = 1.1
+ATTEMPTS_COUNT = 3
+CLIENTS_COUNT = 64
+KEYS_COUNT = 5000
+START_SECONDS_MAX = 180
+
+KEY = "key:__rand_int__"
+VALUE = "v" * 128
+LIMITER = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 600) end return n"
+JOB = """
+local job = cmsgpack.unpack(cmsgpack.pack({a = ARGV[1], n = 3}))
+local id = redis.call('INCR', KEYS[1])
+redis.call('HSET', 'job:' .. id % 500, 'data', cjson.encode(job), 'at', id)
+redis.call('LPUSH', 'wait', id)
+redis.call('RPOP', 'wait')
+redis.call('ZADD', 'done', id, id % 500)
+redis.call('XADD', 'events', 'MAXLEN', '~', 1000, '*', 'id', id)
+return id
+"""
+
+
+class Row(NamedTuple):
+    command: list[str]
+    requests_count: int = 6400
+    pipeline: int = 1
+
+
+FILL = Row(["SET", KEY, VALUE], 20480, 16)
+ROWS = {
+    "set": Row(["SET", KEY, VALUE]),
+    "set-pipelined": FILL,
+    "get": Row(["GET", KEY]),
+    "get-pipelined": Row(["GET", KEY], 40960, 16),
+    "hset": Row(["HSET", "h", KEY, "v"]),
+    "zadd": Row(["ZADD", "z", "__rand_int__", KEY]),
+    "increx": Row(["INCREX", "m:__rand_int__", "UBOUND", "1000", "EX", "600", "ENX"]),
+    "limiter": Row(["EVAL", LIMITER, "1", "n:__rand_int__"]),
+    "job-script": Row(["EVAL", JOB, "1", "id", VALUE], 1920),
+}
+
+
+def run(*words: object) -> str:
+    return subprocess.run([str(word) for word in words], capture_output=True, text=True, timeout=600, check=False).stdout
+
+
+def free_ports(count: int) -> list[int]:
+    with contextlib.ExitStack() as stack:
+        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+
+
+def own_costs(profile: Path) -> collections.Counter[str]:
+    """The instructions of each function in a file of callgrind, without those of its callees."""
+    names: dict[str, str] = {}
+    costs: collections.Counter[str] = collections.Counter()
+    function = ""
+    lines = iter(profile.read_text(errors="replace").splitlines())
+    for line in lines:
+        if found := re.fullmatch(r"(c?fn)=\((\d+)\) ?(.*)", line):
+            kind, number, name = found.groups()
+            names.setdefault(number, name)
+            if kind == "fn":
+                function = names[number]
+        elif line.startswith("calls="):
+            next(lines)  # The cost of the callee.
+        elif found := re.fullmatch(r"[-+*\d]\S* (\d+)", line):
+            costs[function] += int(found[1])
+    return costs
+
+
+class Cluster:
+    """Three nodes. The first leads, and the first two run under callgrind."""
+
+    def __init__(self, program: Path, stack: contextlib.ExitStack) -> None:
+        self.program = program
+        self.dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        ports = free_ports(6)
+        self.port = ports[0]
+        peers = ",".join(f"{number}=127.0.0.1:{port}" for number, port in enumerate(ports[3:], 1))
+        self.counted: dict[str, int] = {}
+        for number, role in enumerate(["leader", "follower", None], 1):
+            words = [program, "serve", "--id", number, "--dir", self.dir / str(number), "--peers", peers]
+            words += ["--listen", f"127.0.0.1:{ports[number - 1]}", "--peer-listen", f"127.0.0.1:{ports[number + 2]}"]
+            words += ["--election-timeout-ms=5000", "--audit-bytes-per-second=0", "--checkpoint-log-bytes=100gb"]
+            if role:
+                output = f"--callgrind-out-file={self.dir}/{role}"
+                words = ["valgrind", "--tool=callgrind", "--fair-sched=yes", "--trace-children=yes", output, *words]
+            node = subprocess.Popen([str(word) for word in words], stderr=subprocess.DEVNULL)
+            stack.callback(node.wait)
+            stack.callback(node.kill)
+            if role:
+                self.counted[role] = node.pid
+        self.await_readiness()
+
+    def await_readiness(self) -> None:
+        deadline = time.monotonic() + START_SECONDS_MAX
+        while time.monotonic() < deadline:
+            if not run("redis-cli", "-p", self.port, "ROLE").startswith("master"):
+                run(self.program, "leader", "transfer", 1, "--addr", f"127.0.0.1:{self.port}")
+            elif "highway128" in run("redis-cli", "-p", self.port, "KV.REHASH", "DRYRUN"):
+                return
+            time.sleep(0.5)
+        sys.exit("node 1 has not become the leader of a cluster with all features")
+
+    def load(self, row: Row) -> None:
+        options = ["-c", CLIENTS_COUNT, "-P", row.pipeline, "-n", row.requests_count, "-r", KEYS_COUNT, "-q"]
+        if "requests per second" not in run("redis-benchmark", "-p", self.port, *options, *row.command):
+            sys.exit(f"{row.command[0]} has failed")
+
+    def measure(self, row: Row) -> dict[str, collections.Counter[str]]:
+        for pid in self.counted.values():
+            run("callgrind_control", "--zero", pid)
+        self.load(row)
+        for pid in self.counted.values():
+            run("callgrind_control", "--dump", pid)
+        return {role: own_costs(max(self.dir.glob(f"{role}.*"), key=os.path.getmtime)) for role in self.counted}
+
+
+def is_within(counts: dict[str, int], recorded: dict[str, int]) -> bool:
+    """A follower has next to no work for reads, so its margin is a share of the leader's count."""
+    floor = recorded["leader"] // 10
+    return counts["leader"] > 0 and all(count <= max(recorded[role], floor) * MARGIN for role, count in counts.items())
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", type=Path, help="kv-node")
+    parser.add_argument("rows", nargs="*", help=f"of: {' '.join(ROWS)}")
+    parser.add_argument("--top", type=int, default=0, help="list so many of the leader's costliest functions")
+    parser.add_argument("--update", action="store_true", help="record the counts")
+    args = parser.parse_args()
+    recorded = json.loads(RECORDED.read_text())
+    names, failed_count = args.rows or list(ROWS), 0
+    with contextlib.ExitStack() as stack:
+        cluster = Cluster(args.program, stack)
+        cluster.load(FILL)
+        for name in names:
+            row = ROWS[name]
+            cluster.load(row)  # It creates the keys.
+            for _ in range(ATTEMPTS_COUNT):
+                costs = cluster.measure(row)
+                counts = {role: one.total() // row.requests_count for role, one in costs.items()}
+                if args.update:
+                    recorded[name] = counts
+                if has_passed := is_within(counts, recorded[name]):
+                    break
+            failed_count += not has_passed
+            print(f"{'ok' if has_passed else 'FAILED':6} {name:14} {counts}, recorded {recorded[name]}", flush=True)
+            for function, count in costs["leader"].most_common(args.top):
+                print(f"{count // row.requests_count:14,}  {function[:140]}")
+    if args.update:
+        RECORDED.write_text(json.dumps(recorded, indent=2) + "\n")
+    print(f"{len(names) - failed_count} passed, {failed_count} failed")
+    return int(failed_count > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
