@@ -40,6 +40,7 @@ pub use keyspace::journal::mutation::{Edit, ExpirySource, GroupEdit, ListEdit, M
 pub use keyspace::leases::{LEASE_PREFIX, RESERVED_PREFIX};
 pub use keyspace::page::{PAGE_BYTES_MAX, Page};
 pub use keyspace::read_view::{CLOCK_HOLD_KEY, LiveRange, ReadView, end_of_prefix};
+pub use keyspace::rehash::HASH_FUNCTION_SETTING;
 pub use keyspace::results::Prepared;
 pub use keyspace::store::{EXPIRED_REMOVED_MAX, Store};
 pub use keyspace::store_id::StoreId;
@@ -63,7 +64,7 @@ pub use persist::durable::{
 };
 pub use persist::{backup, checkpoint};
 pub use storage::corruption::{AuditedSlice, Corruption};
-pub use storage::digest::{RangeDigest, Sum};
+pub use storage::digest::{HashFunction, RangeDigest, Sum};
 pub use storage::stream_records::{Consumer, Deduplication, Group, IdShift, IdempotencyKey, Pending};
 pub use storage::tree::Range;
 pub use storage::value::KEY_OVERHEAD_BYTES;

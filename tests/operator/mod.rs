@@ -3,6 +3,7 @@
 
 mod access;
 mod openssl;
+mod rehash;
 mod spellings;
 mod two_disks;
 

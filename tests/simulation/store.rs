@@ -15,8 +15,8 @@ use bytes::Bytes;
 use kv_repl::testing::linearizability::Model;
 use kv_repl::testing::sim::{CLOCK_BEGIN_MS, Random, Request, Workload};
 use kv_store::{
-    Compare, Condition, Deadline, DeadlineCondition, Decimal, Failure, Op, Outcome, PutManyCondition, Relation, Store,
-    Target, Version,
+    Compare, Condition, Deadline, DeadlineCondition, Decimal, Failure, HASH_FUNCTION_SETTING, HashFunction, Op,
+    Outcome, PutManyCondition, Relation, Store, Target, Version,
 };
 
 use crate::collections::model::{Action, Collections, Command, Element, Type, Value};
@@ -37,6 +37,8 @@ const NOISE_KEYS: u64 = 40;
 const CROWD_KEYS: u64 = 400;
 /// One in so many ops sets them.
 const CROWD_ONCE_IN: u64 = 200;
+/// One in so many ops of the first kind of noise chooses the function of the sums instead.
+const REHASH_ONCE_IN: u64 = 3;
 const DEADLINE_MS_MAX: u64 = 25_000;
 /// Some locks expire while their holder still uses them, some while a leader is elected.
 const LOCK_MS: [u64; 4] = [30, 300, 900, 5000];
@@ -405,6 +407,11 @@ impl Workload for StoreWorkload {
         let [key, other] = [0, 1].map(|at| names[at].as_bytes());
         let (value, deadline_ms) = (&b"12.5"[..], CLOCK_BEGIN_MS + random.below(DEADLINE_MS_MAX));
         let op = match random.below(12) {
+            // Both ways, so that checkpoints and conditions meet several switches.
+            0 if !self.is_simple && deadline_ms.is_multiple_of(REHASH_ONCE_IN) => {
+                let value = (key < other).then_some(HashFunction::Highway.name().as_bytes());
+                Op::SetSetting { name: HASH_FUNCTION_SETTING, value, is_rule: false }
+            }
             0..3 => put(key, value, Deadline::At(deadline_ms)),
             3 => put(key, value, Deadline::Keep),
             4 => Op::SetDeadline {

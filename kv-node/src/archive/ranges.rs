@@ -7,6 +7,7 @@
 //! |---|---|
 //! | the replay has the cluster's secret | the sum says |
 //! | the range is empty now, or was then | the sum says: it is zero under every secret |
+//! | the cluster has changed its hash function since | changed, as it did there |
 //! | the transaction has a [witness](crate::archive::witness) | the witness says |
 //! | the operator has chosen to skip the entry | changed |
 //! | otherwise | unchanged; if the transaction then writes, the entry is [undecided](Undecided) |
@@ -19,7 +20,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use kv_repl::{BoxError, StateMachine};
-use kv_store::{Compare, Effect, Index, OP_BYTES_MAX, Op, Outcome, Parts, ReadView, Store, Sum, Target};
+use kv_store::{Compare, Effect, HashFunction, Index, OP_BYTES_MAX, Op, Outcome, Parts, ReadView, Store, Sum, Target};
 
 use super::Point;
 use super::writes::{Expected, Write};
@@ -113,6 +114,9 @@ impl Machine {
         for (number, (from, to, sum)) in ranges.enumerate() {
             let now = state.range_digest(from, to);
             if now.count == 0 || *sum == Sum::ZERO {
+                continue;
+            }
+            if HashFunction::of_sum(*sum) != state.hash_function() {
                 continue;
             }
             let is_unchanged = witness.as_ref().and_then(|witness| match *witness.counts.get(number)? == now.count {
@@ -340,6 +344,24 @@ mod tests {
         assert_eq!((both.undecided(), both.are_equal()), (vec![], true));
         let both = one_holds_and_one_does_not(Hints { skipped: [Index::new(4)].into(), ..Hints::default() });
         assert_eq!((both.undecided(), both.are_equal()), (vec![2, 4], true));
+    }
+
+    #[test]
+    fn a_condition_from_before_a_change_of_the_hash_function_does_not_hold() {
+        for (secret, has_witness) in [(None, true), (None, false), (Some([7; 32]), true)] {
+            let mut both = Both::new(Hints { secret, ..Hints::default() });
+            if secret.is_none() {
+                both.replay.store.keep_hash_function();
+            }
+            both.run(&put(b"a", Expiry::None));
+            let before = both.base();
+            let value = Some(HashFunction::Highway.name().as_bytes());
+            both.run(&Op::SetSetting { name: kv_store::HASH_FUNCTION_SETTING, value, is_rule: false });
+            both.put_if_unchanged(b"not held", &before, b"", has_witness);
+            both.put_if_unchanged(b"held", &both.base(), b"", true);
+            assert_eq!([&b"not held"[..], b"held"].map(|key| both.cluster.get(key).is_some()), [false, true]);
+            assert_eq!((both.undecided(), both.are_equal()), (vec![], true));
+        }
     }
 
     proptest! {

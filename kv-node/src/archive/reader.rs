@@ -165,6 +165,7 @@ impl Reader {
         if hints.secret.is_some() {
             let settings = store.settings_bytes();
             (store, _) = backup::read(&mut Made::of(&store, last, id), secret).expect("a new backup is whole");
+            store.keep_hash_function();
             store.replace_settings(&settings);
         }
         Ok(Restored { store, summary, findings })
@@ -361,6 +362,9 @@ impl Reader {
             backup::read(backup, hints.secret.unwrap_or(secret))
         })?;
         let damaged = |reason: &str| self.damaged(id, Object::Whole(name), reason);
+        if hints.secret.is_none() {
+            store.keep_hash_function();
+        }
         if !store.replace_settings(&settings) {
             return Err(damaged("malformed settings"));
         }

@@ -21,6 +21,7 @@ mod man;
 mod member;
 mod member_set;
 mod recover;
+mod rehash;
 mod remote;
 mod reset_admin;
 mod restore;
@@ -78,6 +79,9 @@ enum Command {
     /// Finalize a rolling upgrade: enable all features that the nodes support. Older releases
     /// cannot read the data afterwards
     Upgrade(upgrade::UpgradeArgs),
+    /// Switch a large store of an earlier release to the faster state hash, after an estimate of the
+    /// pause
+    Rehash(rehash::RehashArgs),
     /// Back up a running cluster to a file
     Backup(backup::BackupArgs),
     /// Restore a backup or an archive (point-in-time recovery) to a data directory for a new
@@ -142,6 +146,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Shard(args) => shard::run(&args),
         Command::Leader(args) => leader::run(&args),
         Command::Upgrade(args) => upgrade::run(&args),
+        Command::Rehash(args) => rehash::run(&args),
         Command::Backup(args) => backup::run(&args),
         Command::Restore(args) => restore::run(&args),
         Command::Import(args) => import::run(&args),

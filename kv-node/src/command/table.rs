@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::collection::{blocking, field_expiry, hash, list, set, sorted_algebra, sorted_range, sorted_set};
 use super::connection::{self, client};
 use super::generic::{dump, expiry, keyspace, migrate, object, restore, sort};
-use super::kv::{admin, backup, import, members, skip, watch};
+use super::kv::{admin, backup, import, members, rehash, skip, watch};
 use super::server::{acl, command_info, config, info, process, replicas, saving, sentinel, slow, sync};
 use super::string::{self, bitfield, bits, conditional, lcs, numbers, put};
 use super::{Action, Handler, cluster, function, geo, hyperloglog, pubsub, scripting, stream, transaction};
@@ -97,6 +97,7 @@ static FAMILIES: &[&[Command]] = &[
     members::COMMANDS,
     super::kv::shards::COMMANDS,
     skip::COMMANDS,
+    rehash::COMMANDS,
     watch::COMMANDS,
     transaction::COMMANDS,
     scripting::COMMANDS,

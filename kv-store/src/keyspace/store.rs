@@ -63,6 +63,7 @@ pub struct Store {
     pub(crate) trial_limit_bytes: Option<u64>,
     /// Whether large values are written as chunks, once the level allows it.
     may_chunk: bool,
+    pub(crate) keeps_hash_function: bool,
     pub(crate) expired_count: u64,
     pub(crate) evicted_count: u64,
     pub(crate) changes_count: u64,
@@ -94,6 +95,7 @@ impl Store {
             stamp_ms: 0,
             trial_limit_bytes: None,
             may_chunk,
+            keeps_hash_function: false,
             expired_count: 0,
             evicted_count: 0,
             changes_count: 0,
@@ -140,7 +142,8 @@ impl Store {
 
     /// Replaces all settings by those of another store, as [`ReadView::settings_bytes`] has given
     /// them; no bytes remove all. Returns whether they are valid. Replicas must do the same at the
-    /// same position in the log.
+    /// same position in the log. It takes O(bytes) if they choose another
+    /// [`HashFunction`](crate::HashFunction).
     ///
     /// ```
     /// use kv_store::{Index, Op, Store};
@@ -158,6 +161,7 @@ impl Store {
         let is_valid = bytes.is_empty() || settings.is_some();
         if is_valid {
             self.state.settings = settings.map(Arc::new);
+            self.rehash_if_needed();
         }
         is_valid
     }

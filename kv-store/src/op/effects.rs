@@ -5,6 +5,7 @@ use super::Op;
 use super::collection::CollectionOp;
 use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::space::Space;
+use crate::keyspace::rehash::HASH_FUNCTION_SETTING;
 use crate::outcome::Outcome;
 use crate::types::stream::StreamOp;
 use crate::types::string::put::{Condition, PutManyCondition};
@@ -160,7 +161,7 @@ impl<'a> Op<'a> {
         match self {
             Op::Clear | Op::ClearAll | Op::SwapSpaces { .. } | Op::DeleteRange { .. } | Op::Scan { .. } => true,
             Op::Part { number: 0, is_last: true, ops } => ops.iter().any(Op::is_slow),
-            Op::CombineBits { .. } | Op::Part { .. } => true,
+            Op::CombineBits { .. } | Op::Part { .. } | Op::SetSetting { name: HASH_FUNCTION_SETTING, .. } => true,
             // These can add much, and a cache may have to evict as much.
             Op::SetRange { offset, .. } => *offset >= SLOW_OFFSET_BYTES_MIN,
             Op::ChangeBits { steps, .. } => {

@@ -7,11 +7,13 @@
 //! | 3 | 0.1.1 | `SetSetting`, `UnderRules` |
 //! | 4 | 0.1.2 | spaces; collections; `Publish`; eviction; chunked values; ops on bits; `PutManyUntil`; two `Failure`s; two conditions; transactions of more than 65,536 ops |
 //! | 5 | 0.1.3 | `Part`; `GetElements`; `Rebuild`; `Requirement`; HyperLogLogs; the ops and options of Redis 8 on hashes, streams, bits and sorted sets; decimal sums that are rounded; the budget of an entry; writes that evict; ranges of members in sorted sets with several scores |
-//! | 6 | 0.1.4 | `StreamOp::AddAnew` and `RestoreDeduplication`; `StreamOp::Deduplicate` in a `Rebuild`; Redis' hash for automatic idempotency keys; eviction that leaves the keys of leases and locks |
+//! | 6 | 0.1.4 | `HashFunction::Highway`; `StreamOp::AddAnew` and `RestoreDeduplication`; `StreamOp::Deduplicate` in a `Rebuild`; Redis' hash for automatic idempotency keys; eviction that leaves the keys of leases and locks |
 
 use super::Op;
 use super::condition::{Failure, Target};
 use crate::base::expiry::{Expiry, ExpiryCondition};
+use crate::keyspace::rehash::HASH_FUNCTION_SETTING;
+use crate::storage::digest::HashFunction;
 use crate::types::string::put::PutManyCondition;
 
 /// Most ops of a transaction below level 4.
@@ -43,6 +45,11 @@ impl Op<'_> {
             | Op::ExpireIn { condition: ExpiryCondition::IfAnyAndEarlier, .. }
             | Op::SetDeadline { condition: ExpiryCondition::IfAnyAndEarlier, .. } => 4,
             Op::UnderRules { op, .. } => op.level().max(3),
+            Op::SetSetting { name: HASH_FUNCTION_SETTING, value: Some(value), .. }
+                if HashFunction::of_name(value) == Some(HashFunction::Highway) =>
+            {
+                6
+            }
             Op::SetSetting { .. } => 3,
             Op::ExpireIn { .. } | Op::Clock | Op::Put { deadline: Expiry::In(_), .. } => 2,
             Op::Transaction { conditions, then, otherwise, failure } => {

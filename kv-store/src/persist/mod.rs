@@ -4,5 +4,3 @@ pub mod backup;
 pub mod checkpoint;
 #[cfg(feature = "durable")]
 pub(crate) mod durable;
-pub(crate) mod item;
-pub(crate) mod loading;

@@ -1,7 +1,7 @@
 //! The state hash: a sum over all pairs, so that it is always current and independent of the shape
 //! of the tree.
 //!
-//! Each pair contributes the SHA-256 of the secret and the canonical encoding of the pair. The
+//! Each pair contributes a [keyed hash](HashFunction) of its canonical encoding. The
 //! contributions are added modulo 2^256 (the AdHash of Bellare and Micciancio, "A new paradigm for
 //! collision-free hashing", 1997). Addition is commutative, so neither the order of writes nor the
 //! shape of the tree changes the sum. A replica that was restored from a checkpoint therefore
@@ -20,6 +20,8 @@
 //!  +------------+---------+---------+--------+------------+-----------+-------------+-------+---------+
 //!      32           u64       u64      u32       u64           u32         u32
 //! ```
+//!
+//! HighwayHash has the secret as its key, so its input begins after it.
 //!
 //! All integers are little-endian. `index` and `op` are the version of the pair. A pair without a
 //! expiry time has 0 there. For a [chunked](crate::storage::chunks) value, the highest bit of
@@ -48,6 +50,7 @@
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 
+use highway::{HighwayHash, HighwayHasher, Key};
 use sha2::{Digest as _, Sha256};
 
 use super::chunks;
@@ -74,27 +77,92 @@ pub(crate) fn length_and_form(stored: &StoredValueRef<'_>) -> u32 {
 /// Size of the hashed state. With padding it is one block. It is shorter than any contribution's
 /// input, so the two cannot be confused.
 const STATE_BYTES: usize = 55;
-const _: () = assert!(STATE_BYTES < PREFIX_BYTES && 2 * 32 < PREFIX_BYTES && STATE_BYTES != 2 * 32);
+const _: () = assert!(STATE_BYTES < 32 + FIELDS_BYTES && 2 * 32 < 32 + FIELDS_BYTES && STATE_BYTES != 2 * 32);
 
 /// The last byte: the version of this hash, and a flag for the memory limit.
 const STATE_VERSION: u8 = 3;
 const IS_LIMITED: u8 = 0x80;
 
-/// Size of the hashed fields before the key, including the secret.
-const PREFIX_BYTES: usize = 68;
+/// Size of the hashed fields between the secret and the key.
+const FIELDS_BYTES: usize = 36;
 
-/// The key of the contributions. Without it, clients cannot choose pairs whose contributions cancel
-/// out.
+/// The keyed hash of which the [sums](Sum) of a store are made. Replicas must have the same one, so
+/// it is a setting: [`HASH_FUNCTION_SETTING`](crate::HASH_FUNCTION_SETTING), since
+/// [level 6](crate::Op#levels).
+///
+/// The state hash itself, and the hashes of backups, are SHA-256 with either function. A
+/// [condition](crate::Target::Range) whose sum was made by another function does not hold, unless
+/// its range is empty.
+///
+/// ```
+/// use kv_store::{HASH_FUNCTION_SETTING, HashFunction, Index, Op, Store};
+///
+/// let mut store = Store::new([7; 32]);
+/// store.set_level(Store::LEVEL_MAX);
+/// store.apply(Index::new(1), 0, &Op::Append { key: b"k", value: b"v" }.encode()?);
+/// let before = store.range_digest(b"", None).sum;
+///
+/// let value = Some(HashFunction::Highway.name().as_bytes());
+/// store.apply(Index::new(2), 0, &Op::SetSetting { name: HASH_FUNCTION_SETTING, value, is_rule: false }.encode()?);
+/// assert_eq!(store.hash_function(), HashFunction::Highway);
+/// assert_ne!(store.range_digest(b"", None).sum, before);
+/// # Ok::<(), kv_store::OpError>(())
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HashFunction {
+    /// SHA-256 of the secret and the data.
+    #[default]
+    Sha256,
+    /// HighwayHash with 128 bits (Alakuijala, Cox and Wassenberg, 2016), a pseudorandom function.
+    /// It is several times faster, most of all on processors without SHA instructions.
+    Highway,
+}
+
+impl HashFunction {
+    /// Its name: `sha256` or `highway128`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Sha256 => "sha256",
+            Self::Highway => "highway128",
+        }
+    }
+
+    /// The function with this name.
+    pub fn of_name(name: &[u8]) -> Option<HashFunction> {
+        [Self::Sha256, Self::Highway].into_iter().find(|function| function.name().as_bytes() == name)
+    }
+
+    /// The function that has made the sum of at least one key. Terms of 128 bits never reach the
+    /// highest 64 bits, which are zero in one of 2^64 other sums.
+    pub fn of_sum(sum: Sum) -> HashFunction {
+        if sum.0[3] == 0 { Self::Highway } else { Self::Sha256 }
+    }
+}
+
+/// The key of the contributions, and their function. Without the key, clients cannot choose pairs
+/// whose contributions cancel out.
 #[derive(Clone)]
-pub(crate) struct Secret([u8; 32]);
+pub(crate) struct Secret {
+    bytes: [u8; 32],
+    function: HashFunction,
+}
 
 impl Secret {
     pub(crate) fn new(bytes: [u8; 32]) -> Self {
-        Secret(bytes)
+        Secret { bytes, function: HashFunction::default() }
+    }
+
+    pub(crate) fn with_function(&self, function: HashFunction) -> Self {
+        Secret { bytes: self.bytes, function }
     }
 
     pub(crate) fn bytes(&self) -> &[u8; 32] {
-        &self.0
+        &self.bytes
+    }
+
+    pub(crate) fn function(&self) -> HashFunction {
+        self.function
     }
 
     /// The contribution of `pair` under `key` to the sum, computed from its bytes.
@@ -117,37 +185,48 @@ impl Secret {
 
     /// The hash of one chunk of a value.
     pub(crate) fn chunk_hash(&self, number: usize, chunk: &[u8]) -> Sum {
-        let mut prefix = [0; PREFIX_BYTES];
-        prefix[..32].copy_from_slice(&self.0);
-        prefix[40..48].copy_from_slice(&(number as u64).to_le_bytes());
-        prefix[60..64].fill(u8::MAX);
-        prefix[64..68].copy_from_slice(&(chunk.len() as u32).to_le_bytes());
-        hash(&prefix, b"", chunk)
+        let mut fields = [0; FIELDS_BYTES];
+        fields[8..16].copy_from_slice(&(number as u64).to_le_bytes());
+        fields[28..32].fill(u8::MAX);
+        fields[32..].copy_from_slice(&(chunk.len() as u32).to_le_bytes());
+        self.hash(&fields, b"", chunk)
     }
 
     fn contribution_with(&self, key: &[u8], stored: &StoredValueRef<'_>, parts_sum: Option<Sum>) -> Sum {
-        let mut prefix = [0; PREFIX_BYTES];
-        prefix[..32].copy_from_slice(&self.0);
-        prefix[32..40].copy_from_slice(&stored.created.get().to_le_bytes());
-        prefix[40..48].copy_from_slice(&stored.version.index.get().to_le_bytes());
-        prefix[48..52].copy_from_slice(&stored.version.op.to_le_bytes());
-        prefix[52..60].copy_from_slice(&stored.deadline_ms.unwrap_or(0).to_le_bytes());
-        prefix[60..64].copy_from_slice(&(key.len() as u32).to_le_bytes());
-        prefix[64..68].copy_from_slice(&length_and_form(stored).to_le_bytes());
+        let mut fields = [0; FIELDS_BYTES];
+        fields[..8].copy_from_slice(&stored.created.get().to_le_bytes());
+        fields[8..16].copy_from_slice(&stored.version.index.get().to_le_bytes());
+        fields[16..20].copy_from_slice(&stored.version.op.to_le_bytes());
+        fields[20..28].copy_from_slice(&stored.deadline_ms.unwrap_or(0).to_le_bytes());
+        fields[28..32].copy_from_slice(&(key.len() as u32).to_le_bytes());
+        fields[32..].copy_from_slice(&length_and_form(stored).to_le_bytes());
         match parts_sum {
-            Some(sum) => hash(&prefix, key, &sum.to_bytes()),
-            None => hash(&prefix, key, stored.stored_bytes()),
+            Some(sum) => self.hash(&fields, key, &sum.to_bytes()),
+            None => self.hash(&fields, key, stored.stored_bytes()),
         }
     }
-}
 
-fn hash(prefix: &[u8; PREFIX_BYTES], key: &[u8], value: &[u8]) -> Sum {
-    #[cfg(test)]
-    crate::base::work::note_hashed(key.len() + value.len());
-    // `finalize` fills its result byte by byte first, which takes long in test builds.
-    let mut hash = [0; 32];
-    Sha256::new().chain_update(prefix).chain_update(key).chain_update(value).finalize_into((&mut hash).into());
-    Sum::from_bytes(hash)
+    fn hash(&self, fields: &[u8; FIELDS_BYTES], key: &[u8], value: &[u8]) -> Sum {
+        #[cfg(test)]
+        crate::base::work::note_hashed(key.len() + value.len());
+        match self.function {
+            HashFunction::Sha256 => {
+                // `finalize` fills its result byte by byte first, which takes long in test builds.
+                let mut hash = [0; 32];
+                let hasher = Sha256::new().chain_update(self.bytes).chain_update(fields);
+                hasher.chain_update(key).chain_update(value).finalize_into((&mut hash).into());
+                Sum::from_bytes(hash)
+            }
+            HashFunction::Highway => {
+                let mut hasher = HighwayHasher::new(Key(Sum::from_bytes(self.bytes).0));
+                hasher.append(fields);
+                hasher.append(key);
+                hasher.append(value);
+                let [low, high] = hasher.finalize128();
+                Sum([low, high, 0, 0])
+            }
+        }
+    }
 }
 
 impl fmt::Debug for Secret {
@@ -337,6 +416,26 @@ mod tests {
         let mut for_ever = stored(b"value");
         for_ever.deadline_ms = None;
         assert_ne!(Secret::new([7; 32]).contribution(b"key", &for_ever), expected);
+    }
+
+    /// Every processor must give the bits of the portable code, whose published vectors the crate
+    /// `highway` tests.
+    #[test]
+    fn highway_hashes_the_same_encoding_under_the_secret() {
+        let secret = Secret::new(std::array::from_fn(|at| at as u8)).with_function(HashFunction::Highway);
+        let key = Key([0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908, 0x1716_1514_1312_1110, 0x1f1e_1d1c_1b1a_1918]);
+        static VALUE: [u8; 100] = [0xa5; 100];
+        for length in 0..VALUE.len() {
+            let mut encoding = 0x1112_1314_1516_1718u64.to_le_bytes().to_vec();
+            encoding.extend([8, 7, 6, 5, 4, 3, 2, 1, 0x0c, 0x0b, 0x0a, 0x09]);
+            encoding.extend(0x2122_2324_2526_2728u64.to_le_bytes());
+            encoding.extend([3, 0, 0, 0, length as u8, 0, 0, 0]);
+            encoding.extend(b"key".iter().chain(&VALUE[..length]));
+            let [low, high] = highway::PortableHash::new(key).hash128(&encoding);
+            let contribution = secret.contribution(b"key", &stored(&VALUE[..length]));
+            assert_eq!(contribution, Sum([low, high, 0, 0]));
+            assert_eq!(HashFunction::of_sum(contribution), HashFunction::Highway);
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use std::ops::Deref;
 
-use super::digest::RangeDigest;
+use super::digest::{RangeDigest, Sum};
 use super::expiry::Due;
 use super::tree::{Change, Observe, Tree};
 use super::value::StoredValueRef;
@@ -94,6 +94,11 @@ impl KeyTree {
     pub(crate) fn change_body(&mut self, key: &[u8], change: impl Change) {
         let (before, after) = self.tree.change_body(key, change);
         self.account(key, before, after);
+    }
+
+    /// See [`Tree::add_to_sum`].
+    pub(crate) fn add_to_sum(&mut self, difference: Sum) {
+        self.tree.add_to_sum(difference);
     }
 
     pub(crate) fn compact(&mut self, window: &mut Window) {

@@ -62,6 +62,7 @@ use crate::monitor::counters::EARLIER_CORRUPTIONS;
 use crate::node::Node;
 use crate::node::access::protection::is_loopback;
 use crate::node::options::{About, CLIENTS_COUNT_MAX, FollowerMode, NodeOptions};
+use crate::node::replication::hash_function::switch_if_small;
 use crate::node::status::history;
 use servers::Server;
 
@@ -378,6 +379,7 @@ async fn serve(args: &ServeArgs, signals: &mut Signals) -> Result<(), ServeError
         tokio::spawn(warn_if_open(node.clone(), replica.clone()));
     }
     tokio::spawn(args.first_settings.clone().apply(replica.clone(), is_restored, node.shards.clone()));
+    tokio::spawn(switch_if_small(replica.clone()));
     monitoring.spawn(defrag::run(replica.clone().into()));
     let archiving = node.options.archive.as_ref().map(|archive| archive.start(&replica, node.turns.clone()));
     info!(id, clients = node.client_address(), peers = node.about.peer_address, "ready");

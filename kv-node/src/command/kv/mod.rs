@@ -4,6 +4,7 @@ pub(super) mod admin;
 pub(super) mod backup;
 pub(super) mod import;
 pub(super) mod members;
+pub(super) mod rehash;
 pub(super) mod shards;
 pub(super) mod skip;
 pub(super) mod watch;

@@ -66,6 +66,8 @@ pub(crate) enum Feature {
     PortableIdempotency,
     /// The id and the roster of a sharded cluster, and an epoch for each slot.
     ShardRoster,
+    /// HighwayHash in the sums of the state hash.
+    FastHash,
 }
 
 impl Feature {
@@ -78,7 +80,7 @@ impl Feature {
             Feature::BackupSettings | Feature::HeldClock | Feature::MemoryFormulas | Feature::Redis8Commands => 5,
             Feature::DatabaseRules => 6,
             Feature::Redis8Notifications | Feature::NewerForms => 6,
-            Feature::PortableIdempotency | Feature::ShardRoster => 6,
+            Feature::PortableIdempotency | Feature::ShardRoster | Feature::FastHash => 6,
         }
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod availability;
 pub(crate) mod errors;
 pub(crate) mod first_values;
 pub(crate) mod followers;
+pub(crate) mod hash_function;
 pub(crate) mod levels;
 mod preparation;
 pub(crate) mod presence;

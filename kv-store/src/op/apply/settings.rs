@@ -11,6 +11,7 @@ impl Applying<'_> {
         match Settings::with(self.store.state.settings.as_deref(), self.index, name, value, is_rule) {
             Ok(settings) => {
                 self.store.state.settings = settings.map(Arc::new);
+                self.store.rehash_if_needed();
                 self.store.settle_held_notices();
                 Outcome::Done
             }

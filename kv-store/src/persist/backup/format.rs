@@ -43,7 +43,7 @@ use crate::backup::{BackupError, BackupSummary};
 use crate::base::kind::Kind;
 use crate::base::space::Space;
 use crate::base::wire::Reader;
-use crate::persist::item::Item;
+use crate::keyspace::item::Item;
 
 /// The newest version of this format. This release reads all versions.
 pub const FORMAT_VERSION: u32 = 3;

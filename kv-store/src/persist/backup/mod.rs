@@ -25,9 +25,9 @@ pub use reader::{inspect, read, read_settings, verify};
 pub use writer::Backup;
 
 impl ReadView {
-    /// The [state hash](ReadView::digest) as it would be under a secret of zeros. It reveals
-    /// nothing of the secret, and compares states that have different ones. O(bytes), or O(1) if
-    /// the secret is zeros.
+    /// The [state hash](ReadView::digest) as it would be with SHA-256 and a secret of zeros. It
+    /// reveals nothing of the secret, and compares states that have different ones. O(bytes), or
+    /// O(1) if the store hashes in that way.
     ///
     /// ```
     /// use kv_store::{Index, Op, Store};
@@ -42,7 +42,11 @@ impl ReadView {
     /// ```
     pub fn portable_digest(&self) -> [u8; 32] {
         let zeros = Secret::new([0; 32]);
-        if self.tree.secret().is_some_and(|secret| secret.bytes() == zeros.bytes()) {
+        if self
+            .tree
+            .secret()
+            .is_some_and(|secret| (secret.bytes(), secret.function()) == (zeros.bytes(), zeros.function()))
+        {
             return self.digest();
         }
         self.digest_under(Some(&zeros))

@@ -14,11 +14,11 @@ use crate::backup::{BackupError, BackupSummary};
 use crate::base::space::Space;
 use crate::base::wire::Reader;
 use crate::checkpoint::format::BLOCK_BYTES_MAX;
+use crate::keyspace::item::Item;
+use crate::keyspace::loading::Loading;
 use crate::keyspace::read_view::ReadView;
 use crate::keyspace::settings::Settings;
 use crate::keyspace::store::Store;
-use crate::persist::item::Item;
-use crate::persist::loading::Loading;
 use crate::storage::digest::Secret;
 
 /// Size of the read buffer.
@@ -45,6 +45,7 @@ pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSumm
     })?;
     let mut store = loading.finish();
     store.state.settings = settings.map(Arc::new);
+    store.rehash_if_needed();
     Ok((store, summary))
 }
 

@@ -11,8 +11,8 @@ use crate::backup::format::{self, BLOCK_HEADER_BYTES, Content, KIND_PAIRS, KIND_
 use crate::base::space::Space;
 use crate::checkpoint::format::BLOCK_BYTES;
 use crate::keyspace::audit::verify_total;
+use crate::keyspace::item::Item;
 use crate::keyspace::read_view::ReadView;
-use crate::persist::item::Item;
 use crate::storage::corruption::Corruption;
 use crate::storage::digest::RangeDigest;
 

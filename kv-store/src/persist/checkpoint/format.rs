@@ -34,20 +34,25 @@
 //! (u32) precedes its pairs, unless that is 0. The footer has count and sum of space 0, and its
 //! SHA-256 ends with the hash of the other spaces. Values may be chunked, or be collections.
 //!
-//! `item.rs` has the encoding of pairs.
+//! Version 5 is the same, but its sums are made with HighwayHash.
+//!
+//! `keyspace/item.rs` has the encoding of pairs.
 
 use kv_wal::{EntryId, Index, Term};
 use sha2::{Digest as _, Sha256};
 
 use crate::base::wire::Reader;
 use crate::checkpoint::{CheckpointError, Part};
+use crate::keyspace::item::ITEM_BYTES_MAX;
 use crate::keyspace::read_view::ReadView;
-use crate::persist::item::ITEM_BYTES_MAX;
-use crate::storage::digest::{RangeDigest, Secret, Sum};
+use crate::storage::digest::{HashFunction, RangeDigest, Secret, Sum};
 
 /// The newest version of this format that this release reads. It writes the lowest one that has
 /// room for the state.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
+
+/// The version for a state with something of level 4, and sums of SHA-256.
+const FORMAT_VERSION_EXTENDED: u32 = 4;
 
 /// The version for a state with settings, but with nothing of level 4.
 const FORMAT_VERSION_WITH_SETTINGS: u32 = 3;
@@ -121,7 +126,8 @@ pub(super) fn header(last: EntryId, view: &ReadView) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
     let version = match view.settings {
-        _ if view.is_extended => FORMAT_VERSION,
+        _ if view.secret().function() == HashFunction::Highway => FORMAT_VERSION,
+        _ if view.is_extended => FORMAT_VERSION_EXTENDED,
         Some(_) => FORMAT_VERSION_WITH_SETTINGS,
         None => FORMAT_VERSION_PLAIN,
     };
@@ -158,7 +164,7 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, Checkpo
     if fields.magic != MAGIC {
         return Err(CheckpointError::NotACheckpoint { found: fields.magic });
     }
-    let versions = [FORMAT_VERSION_PLAIN, FORMAT_VERSION_WITH_SETTINGS, FORMAT_VERSION];
+    let versions = [FORMAT_VERSION_PLAIN, FORMAT_VERSION_WITH_SETTINGS, FORMAT_VERSION_EXTENDED, FORMAT_VERSION];
     if !versions.contains(&fields.version) {
         // If only the version differs, the version is corrupt. It is not another format.
         let is_damaged = versions.iter().any(|ours| header_checksum(&with_version(header, *ours)) == fields.crc);
@@ -174,11 +180,17 @@ pub(super) fn read_header(header: &[u8; HEADER_BYTES]) -> Result<Header, Checkpo
         (1, bytes) => Some(bytes),
         _ => return Err(CheckpointError::Malformed { part: Part::Header }),
     };
-    let secret = Secret::new(fields.secret);
-    let mut empty = ReadView::empty(Some(secret), fields.clock_ms, memory_limit_bytes);
-    empty.is_extended = fields.version == FORMAT_VERSION;
+    let mut empty = ReadView::empty(Some(secret_of(header)), fields.clock_ms, memory_limit_bytes);
+    empty.is_extended = fields.version >= FORMAT_VERSION_EXTENDED;
     let last = EntryId::new(Term::new(fields.term), Index::new(fields.index));
     Ok(Header { last, empty, has_settings: fields.version == FORMAT_VERSION_WITH_SETTINGS })
+}
+
+/// The secret in a header, with the function of its version.
+pub(super) fn secret_of(header: &[u8; HEADER_BYTES]) -> Secret {
+    let fields = HeaderFields::read(&mut Reader::new(header)).expect("the header is as long as its fields");
+    let function = if fields.version == FORMAT_VERSION { HashFunction::Highway } else { HashFunction::Sha256 };
+    Secret::new(fields.secret).with_function(function)
 }
 
 fn with_version(header: &[u8; HEADER_BYTES], version: u32) -> [u8; HEADER_BYTES] {
@@ -256,7 +268,7 @@ pub(super) fn footer_body(total: &RangeDigest) -> [u8; FOOTER_BODY_BYTES] {
 }
 
 /// Computes the hash over header, blob, settings, count and sum. It covers the pairs through the
-/// sum, which consists of a SHA-256 of each pair. The settings are empty if there are none.
+/// sum, which consists of a hash of each pair. The settings are empty if there are none.
 pub(super) fn hash(
     header: &[u8; HEADER_BYTES],
     blob: &[u8],

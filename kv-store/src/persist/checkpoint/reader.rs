@@ -14,10 +14,10 @@ use crate::checkpoint::format::{
     self, BLOB_BYTES_MAX, BLOCK_BYTES_MAX, BLOCK_HEADER_BYTES, FOOTER_BODY_BYTES, Header, Kind,
 };
 use crate::checkpoint::{CheckpointError, CheckpointMeta, Part};
+use crate::keyspace::item::Item;
+use crate::keyspace::loading::Loading;
 use crate::keyspace::settings::Settings;
 use crate::keyspace::store::Store;
-use crate::persist::item::Item;
-use crate::persist::loading::Loading;
 use crate::storage::digest::spaces_hash;
 
 /// Size of the read buffer.

@@ -3,7 +3,7 @@
 use crate::base::space::Space;
 use crate::base::wire::Reader;
 use crate::checkpoint::format::{self, BLOCK_HEADER_BYTES, FOOTER_BODY_BYTES, HEADER_BYTES, Kind};
-use crate::persist::item::Item;
+use crate::keyspace::item::Item;
 use crate::storage::digest::{RangeDigest, Secret, spaces_hash};
 use crate::storage::tree;
 
@@ -12,7 +12,7 @@ use crate::storage::tree;
 pub(crate) fn reseal(bytes: &mut [u8]) {
     let Some((header, mut rest)) = bytes.split_first_chunk_mut::<HEADER_BYTES>() else { return };
     format::seal_header(header);
-    let secret = Secret::new(header[32..64].try_into().expect("32 bytes"));
+    let secret = format::secret_of(header);
     let (mut blob, mut settings, mut totals) = (Vec::new(), Vec::new(), vec![(Space::ZERO, RangeDigest::default())]);
     while let Some(kind) = rest.first().and_then(|kind| Kind::of_byte(*kind)) {
         if kind == Kind::Footer {

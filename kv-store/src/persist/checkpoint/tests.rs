@@ -155,7 +155,7 @@ fn every_cut_is_reported_as_an_early_end() {
 
 #[test]
 fn foreign_bytes_and_other_versions_are_told_apart() {
-    for version in [1, 5] {
+    for version in [1, 6] {
         let mut other = small();
         other[8] = version;
         let error = read(&mut &other[..]).unwrap_err();
@@ -188,7 +188,7 @@ fn structure_is_checked_even_if_checksums_match() {
     assert!(matches!(read(&mut &huge_key[..]), Err(CheckpointError::Malformed { part: p }) if p == part));
 
     // The third key is "b". It becomes less than the second key, and then equal to it.
-    let third = first_key_bytes + 3 * crate::persist::item::PAIR_HEADER_BYTES + b"the empty key".len() + b"a1".len();
+    let third = first_key_bytes + 3 * crate::keyspace::item::PAIR_HEADER_BYTES + b"the empty key".len() + b"a1".len();
     for key in [b'A', b'a'] {
         let mut unsorted = good.clone();
         unsorted[third] = key;

@@ -45,7 +45,7 @@ impl Builder {
         // It is hashed with its leaf.
         let chunks = pair.is_chunked().then(|| Chunks::new(pair.value.to_vec(), None));
         let pair = chunks.as_ref().map_or(*pair, |chunks| pair.with_chunks(chunks));
-        self.open.push(key, &pair);
+        self.open.push(key, &pair, self.secret.as_ref());
         true
     }
 

@@ -111,7 +111,7 @@ mod tests {
         let mut leaf = Leaf::new();
         for at in 0..3 {
             let stored = StoredValueRef::new(&value[..at * 240], Version::default(), Index::new(number), None);
-            leaf.insert(at, &(3 * number + at as u64).to_be_bytes(), &stored, Sum::ZERO);
+            leaf.insert(at, &(3 * number + at as u64).to_be_bytes(), &stored, (at == 2).then_some(Sum::ZERO));
         }
         let node = Node::Leaf(leaf);
         Subtree { from: node.from(), digest: RangeDigest::default(), node: Arc::new(node) }

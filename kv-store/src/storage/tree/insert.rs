@@ -4,7 +4,7 @@ use triomphe::Arc;
 
 use super::leaf::Leaf;
 use super::sorted::Sorted;
-use super::{INNER_CHILDREN_MAX, Node, Subtree, Tree, kept_digest_of};
+use super::{INNER_CHILDREN_MAX, Node, Subtree, Tree, kept_digest_of, record};
 use crate::storage::digest::{RangeDigest, Secret};
 use crate::storage::key_tree::Footprint;
 use crate::storage::value::StoredValueRef;
@@ -94,13 +94,14 @@ fn insert_pair(leaf: &mut Leaf, mut digest: RangeDigest, insertion: &mut Inserti
             insertion.replaced = Some(Footprint::of(&present));
             insertion.removed = leaf.digest_at(at, secret);
             insertion.added = kept_digest_of(key, &stored, secret);
-            leaf.replace(at, key, &stored, insertion.added.sum);
+            leaf.replace(at, key, &stored, record::kept(key, &stored, secret, insertion.added.sum));
             None
         }
         Err(at) => {
             insertion.observe.iter_mut().for_each(|observe| observe(None, stored));
             insertion.added = kept_digest_of(key, &stored, secret);
-            let right = leaf.insert_or_split(at, key, &stored, insertion.added.sum)?;
+            let right =
+                leaf.insert_or_split(at, key, &stored, record::kept(key, &stored, secret, insertion.added.sum))?;
             if right.count() <= leaf.count() {
                 return Some(Subtree::new(Node::Leaf(right), secret));
             }

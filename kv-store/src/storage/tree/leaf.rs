@@ -177,8 +177,8 @@ impl Leaf {
     }
 
     /// Replaces the pair at `at` with another one of the same key. `contribution` is its share of
-    /// the sum.
-    pub(super) fn replace(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum) {
+    /// the sum, if that is [kept](record::kept).
+    pub(super) fn replace(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Option<Sum>) {
         self.put(at, key, stored, contribution);
     }
 
@@ -198,12 +198,12 @@ impl Leaf {
         stored.version = version.unwrap_or(stored.version);
         let stored = stored.with_body(&body);
         let digest = super::kept_digest_of(key, &stored, secret);
-        self.put(at, key, &stored, digest.sum);
+        self.put(at, key, &stored, Some(digest.sum));
         digest
     }
 
     /// Inserts a pair at `at`, as returned by [`Leaf::find`]. The leaf must not be full.
-    pub(super) fn insert(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum) {
+    pub(super) fn insert(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Option<Sum>) {
         assert!(self.count() < LEAF_PAIRS_MAX, "there is room");
         let count = self.count();
         self.ends.copy_within(at..count, at + 1);
@@ -222,7 +222,7 @@ impl Leaf {
         at: usize,
         key: &[u8],
         stored: &StoredValueRef<'_>,
-        contribution: Sum,
+        contribution: Option<Sum>,
     ) -> Option<Leaf> {
         if self.count() < LEAF_PAIRS_MAX {
             self.insert(at, key, stored, contribution);
@@ -309,8 +309,8 @@ impl Leaf {
     }
 
     /// Writes the record of a pair at `at`, replacing the record there.
-    fn put(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum) {
-        let (bytes, body) = (record::bytes(key, stored), stored.body());
+    fn put(&mut self, at: usize, key: &[u8], stored: &StoredValueRef<'_>, contribution: Option<Sum>) {
+        let (bytes, body) = (record::bytes(key, stored, contribution), stored.body());
         let write = |out: &mut [u8]| record::write(key, stored, contribution, out);
         let is_small = fits_into_leaf(bytes, body.as_ref());
         if (is_small || !self.span(at).is_empty()) && !self.defers(if is_small { bytes } else { 0 }) {
@@ -441,11 +441,11 @@ mod tests {
         let stored = |bytes| StoredValueRef::new(&value[..bytes], Version::default(), Index::ZERO, None);
         let mut leaf = Leaf::new();
         for at in 0..LEAF_PAIRS_MAX {
-            leaf.insert(at, &[at as u8], &stored(300), Sum::ZERO);
+            leaf.insert(at, &[at as u8], &stored(300), None);
         }
         assert!(leaf.records.capacity() >= 300 * LEAF_PAIRS_MAX);
         for at in 0..LEAF_PAIRS_MAX {
-            leaf.replace(at, &[at as u8], &stored(1), Sum::ZERO);
+            leaf.replace(at, &[at as u8], &stored(1), None);
         }
         assert!(leaf.records.capacity() <= 2 * leaf.records.len() + 128, "{}", leaf.records.capacity());
     }
@@ -456,11 +456,7 @@ mod tests {
 
     fn set(leaf: &mut Leaf, at: usize, value: &[u8]) {
         let (key, stored) = ([at as u8], StoredValueRef::new(value, Version::default(), Index::ZERO, None));
-        if at < leaf.count() {
-            leaf.replace(at, &key, &stored, Sum::ZERO)
-        } else {
-            leaf.insert(at, &key, &stored, Sum::ZERO)
-        }
+        if at < leaf.count() { leaf.replace(at, &key, &stored, None) } else { leaf.insert(at, &key, &stored, None) }
     }
 
     #[test]

@@ -14,9 +14,9 @@
 //! Each pair adds a hash to the sum of its tree, and takes it away when it is replaced. Splitting
 //! or merging a leaf needs the hashes of all its pairs, and a series of small writes can split the
 //! same leaf again and again. So the record of a large pair holds this contribution. For a small
-//! pair, hashing again is cheap on a processor that has instructions for SHA-256, and storing the
-//! contribution would double the metadata. On other processors a hash takes ten times as long, and
-//! is stored unless the pair is very small. A small collection gets it with its first change.
+//! pair, hashing again is cheap, and storing the contribution would double the metadata. Only
+//! SHA-256 on a processor without instructions for it takes ten times as long. Its contribution is
+//! stored unless the pair is very small. A small collection gets it with its first change.
 //!
 //! All integers are little-endian. The length of the key is one byte, or 255 followed by a u32.
 //! Records exist only in memory, so their format may change with any release.
@@ -26,7 +26,7 @@ use std::ops::Range;
 use kv_wal::Index;
 
 use crate::base::version::Version;
-use crate::storage::digest::Sum;
+use crate::storage::digest::{HashFunction, Secret, Sum};
 use crate::storage::value::StoredValueRef;
 
 const WIDTH: u8 = 0b111;
@@ -36,12 +36,19 @@ const HAS_EXPIRY: u8 = 1 << 5;
 const HAS_CONTRIBUTION: u8 = 1 << 6;
 const IS_PACKED: u8 = 1 << 7;
 
+/// The contribution of a pair, if its record stores it.
+pub(super) fn kept(key: &[u8], stored: &StoredValueRef<'_>, secret: Option<&Secret>, contribution: Sum) -> Option<Sum> {
+    let is_costly =
+        |secret: &Secret| key.len() + inline_value(stored).len() >= kept_bytes_min(stored, secret.function());
+    (stored.has_body() || secret.is_some_and(is_costly)).then_some(contribution)
+}
+
 /// The contribution is stored if key and value have at least this many bytes together.
-fn kept_bytes_min(stored: &StoredValueRef<'_>) -> usize {
+fn kept_bytes_min(stored: &StoredValueRef<'_>, function: HashFunction) -> usize {
     if cfg!(test) {
         // Low, so that many pairs reach it, inside and outside of their leaf.
         350
-    } else if hashes_fast() {
+    } else if function == HashFunction::Highway || has_sha_instructions() {
         4096
     } else if stored.created == stored.version.index && stored.inline_collection().is_some() {
         384
@@ -50,8 +57,7 @@ fn kept_bytes_min(stored: &StoredValueRef<'_>) -> usize {
     }
 }
 
-/// Whether the processor has instructions for SHA-256.
-fn hashes_fast() -> bool {
+fn has_sha_instructions() -> bool {
     #[cfg(any(target_arch = "x86", target_arch = "x86_64"))]
     return std::arch::is_x86_feature_detected!("sha");
     #[cfg(target_arch = "aarch64")]
@@ -83,16 +89,15 @@ impl Layout {
         Layout { flags, width, key_length_at: 1 + width + optional }
     }
 
-    fn of(key: &[u8], stored: &StoredValueRef<'_>) -> Layout {
+    fn of(stored: &StoredValueRef<'_>, has_contribution: bool) -> Layout {
         let greatest = stored.version.index.get().max(stored.created.get());
         let width = (u64::BITS - (greatest | 1).leading_zeros()).div_ceil(8) as u8;
         let if_so = |holds: bool, flag: u8| if holds { flag } else { 0 };
         let created = if_so(stored.created != stored.version.index, HAS_CREATED);
         let op = if_so(stored.version.op != 0, HAS_OP);
         let deadline = if_so(stored.deadline_ms.is_some(), HAS_EXPIRY);
-        let is_kept = stored.has_body() || key.len() + inline_value(stored).len() >= kept_bytes_min(stored);
-        let (contribution, packed) =
-            (if_so(is_kept, HAS_CONTRIBUTION), if_so(stored.inline_collection().is_some(), IS_PACKED));
+        let contribution = if_so(has_contribution, HAS_CONTRIBUTION);
+        let packed = if_so(stored.inline_collection().is_some(), IS_PACKED);
         Layout::of_flags((width - 1) | created | op | deadline | contribution | packed)
     }
 
@@ -107,9 +112,9 @@ impl Layout {
 }
 
 /// The length of the record of a pair.
-pub(super) fn bytes(key: &[u8], stored: &StoredValueRef<'_>) -> usize {
+pub(super) fn bytes(key: &[u8], stored: &StoredValueRef<'_>, contribution: Option<Sum>) -> usize {
     let length_bytes = if key.len() < usize::from(LONG_KEY) { 1 } else { 5 };
-    Layout::of(key, stored).key_length_at + length_bytes + key.len() + inline_value(stored).len()
+    Layout::of(stored, contribution.is_some()).key_length_at + length_bytes + key.len() + inline_value(stored).len()
 }
 
 fn inline_value<'a>(stored: &StoredValueRef<'a>) -> &'a [u8] {
@@ -117,8 +122,8 @@ fn inline_value<'a>(stored: &StoredValueRef<'a>) -> &'a [u8] {
 }
 
 /// Writes the record of a pair to `out`, whose length must be that returned by [`bytes`].
-pub(super) fn write(key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum, out: &mut [u8]) {
-    let layout = Layout::of(key, stored);
+pub(super) fn write(key: &[u8], stored: &StoredValueRef<'_>, contribution: Option<Sum>, out: &mut [u8]) {
+    let layout = Layout::of(stored, contribution.is_some());
     let mut rest = out;
     let mut put = |bytes: &[u8]| {
         let (place, after) = std::mem::take(&mut rest).split_at_mut(bytes.len());
@@ -136,7 +141,7 @@ pub(super) fn write(key: &[u8], stored: &StoredValueRef<'_>, contribution: Sum, 
     if let Some(deadline_ms) = stored.deadline_ms {
         put(&deadline_ms.to_le_bytes());
     }
-    if layout.has(HAS_CONTRIBUTION) {
+    if let Some(contribution) = contribution {
         put(&contribution.to_bytes());
     }
     if key.len() < usize::from(LONG_KEY) {
@@ -225,6 +230,7 @@ mod tests {
             value in proptest::collection::vec(any::<u8>(), 0..9),
             numbers in proptest::array::uniform2(prop_oneof![Just(0u64), any::<u64>(), (0u32..64).prop_map(|bit| 1 << bit)]),
             is_new in any::<bool>(),
+            is_kept in any::<bool>(),
             op in prop_oneof![Just(0), any::<u32>()],
             deadline_ms in proptest::option::of(any::<u64>()),
         ) {
@@ -233,11 +239,10 @@ mod tests {
             let created = if is_new { index } else { created };
             let stored = StoredValueRef::new(&value, Version { index, op }, created, deadline_ms);
             let [sum, other] = [1, 2].map(|byte| Sum::from_bytes([byte; 32]));
-            let mut record = vec![0xaa; bytes(&key, &stored)];
-            write(&key, &stored, sum, &mut record);
+            let mut record = vec![0xaa; bytes(&key, &stored, is_kept.then_some(sum))];
+            write(&key, &stored, is_kept.then_some(sum), &mut record);
             prop_assert_eq!(super::key(&record), &key[..]);
             prop_assert_eq!(read(&record), (&key[..], stored));
-            let is_kept = key.len() + value.len() >= kept_bytes_min(&stored);
             prop_assert_eq!(contribution(&record), is_kept.then_some(sum));
             set_contribution(&mut record, other);
             prop_assert_eq!(contribution(&record), is_kept.then_some(other));
@@ -250,8 +255,8 @@ mod tests {
     fn a_record_has_few_bytes_besides_key_and_value() {
         let index = Index::new(3_000_000_000);
         let stored = StoredValueRef::new(b"", Version { index, op: 0 }, index, None);
-        assert_eq!(bytes(b"", &stored), 6);
+        assert_eq!(bytes(b"", &stored, None), 6);
         let again = StoredValueRef::new(b"", stored.version, Index::new(5), None);
-        assert_eq!(bytes(b"", &again), 10);
+        assert_eq!(bytes(b"", &again, None), 10);
     }
 }

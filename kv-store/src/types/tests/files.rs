@@ -5,8 +5,8 @@ use super::*;
 use crate::base::kind::Kind;
 use crate::base::score::Score;
 use crate::checkpoint::format::BLOCK_BYTES;
-use crate::persist::item::Item;
-use crate::persist::loading::Loading;
+use crate::keyspace::item::Item;
+use crate::keyspace::loading::Loading;
 use crate::storage::{large, packed};
 use crate::{Corruption, Space};
 

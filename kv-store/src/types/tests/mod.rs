@@ -6,6 +6,7 @@ mod member_ranges;
 mod memory;
 mod model;
 mod random;
+mod rehash;
 mod streams;
 
 use std::ops::Bound;
@@ -126,7 +127,7 @@ fn from_checkpoint(store: &Store) -> Store {
 }
 
 fn backup_of(view: ReadView) -> Backup {
-    Backup::new(view, EntryId::new(Term::new(1), Index::new(1000)), [0; 32])
+    Backup::new(view, EntryId::new(Term::new(1), Index::new(100_000)), [0; 32])
 }
 
 fn from_backup(view: ReadView) -> Store {

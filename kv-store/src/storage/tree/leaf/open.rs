@@ -4,7 +4,7 @@
 use std::mem;
 
 use super::{Leaf, fits_into_leaf};
-use crate::storage::digest::Sum;
+use crate::storage::digest::{Secret, Sum};
 use crate::storage::tree::buffer::Buffer;
 use crate::storage::tree::{Large, record};
 use crate::storage::value::StoredValueRef;
@@ -35,9 +35,10 @@ impl OpenLeaf {
     }
 
     /// Appends a pair. Its contribution is zero until [`Leaf::hash`].
-    pub(in crate::storage::tree) fn push(&mut self, key: &[u8], stored: &StoredValueRef<'_>) {
-        let (bytes, body) = (record::bytes(key, stored), stored.body());
-        let write = |out: &mut [u8]| record::write(key, stored, Sum::ZERO, out);
+    pub(in crate::storage::tree) fn push(&mut self, key: &[u8], stored: &StoredValueRef<'_>, secret: Option<&Secret>) {
+        let contribution = record::kept(key, stored, secret, Sum::ZERO);
+        let (bytes, body) = (record::bytes(key, stored, contribution), stored.body());
+        let write = |out: &mut [u8]| record::write(key, stored, contribution, out);
         if fits_into_leaf(bytes, body.as_ref()) {
             let start = self.records.len();
             self.records.resize(start + bytes, 0);

@@ -12,6 +12,7 @@ mod faults;
 mod lag;
 mod node;
 mod parked;
+mod rehash;
 mod workload;
 mod world;
 

@@ -1,4 +1,4 @@
-//! Builds a store from the pairs of a checkpoint or a backup, which come in order of space and key.
+//! Builds a store from pairs that come in order of space and key, as in a checkpoint or a backup.
 
 use std::mem;
 

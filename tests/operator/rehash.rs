@@ -1,0 +1,54 @@
+//! `kv-node rehash`, on a cluster that is too large to switch by itself.
+
+use std::thread;
+
+use super::text;
+use crate::cluster::{Cluster, Setup, eventually, run_kv_node};
+
+/// It reads all keys, and so depends on their sum.
+const SCRIPT: &str = "local count = #redis.call('keys', 'big*') return redis.call('incrby', 'total', count)";
+const SCRIPTS_COUNT: u64 = 200;
+const KEYS_COUNT: u64 = 10;
+
+#[test]
+fn a_large_cluster_switches_its_hash_on_request_beside_scripts_and_marks() {
+    let mut cluster = Cluster::prepare(Setup::default());
+    (1..=3).for_each(|id| cluster.run_with(id, &["--hold-upgrade"]));
+    let follower = cluster.leader() % 3 + 1;
+    let (mut client, address) = (cluster.client(follower), cluster.address(follower));
+    for number in 0..KEYS_COUNT {
+        redis::cmd("SETRANGE").arg((format!("big{number}"), 1 << 20, "x")).exec(&mut client).expect("confirmed");
+    }
+    let command = |words: &[&str]| text(&run_kv_node(&[words, &["--addr", &address]].concat()));
+    assert!(command(&["rehash"]).contains("until the rolling upgrade is complete"));
+    assert!(command(&["upgrade"]).contains("finished"));
+    eventually("advice", || cluster.log(follower).contains("see kv-node rehash").then_some(()).ok_or("none"));
+    let estimate = command(&["rehash"]);
+    assert!(estimate.contains("pauses all requests") && estimate.contains("nothing was changed"), "{estimate}");
+
+    let mark: u64 = redis::cmd("KV.MARK").query(&mut client).expect("confirmed");
+    let hash_at_mark = |client: &mut redis::Connection| {
+        redis::cmd("KV.HASH").arg((mark, "AUDIT")).query::<redis::Value>(client).expect("it is kept")
+    };
+    let before = hash_at_mark(&mut client);
+    thread::scope(|scope| {
+        let mut client = cluster.client(follower);
+        scope.spawn(move || {
+            for number in 1..=SCRIPTS_COUNT {
+                assert_eq!(redis::cmd("EVAL").arg((SCRIPT, 0)).query(&mut client), Ok(number * KEYS_COUNT));
+            }
+        });
+        let switched = command(&["rehash", "--yes"]);
+        assert!(switched.contains("has the faster state hash now"), "{switched}");
+    });
+    assert_eq!(hash_at_mark(&mut client), before);
+    cluster.expect_match();
+
+    // The node starts from a checkpoint with the new sums.
+    redis::cmd("SAVE").exec(&mut client).expect("it is written");
+    cluster.kill(follower);
+    cluster.run(follower);
+    cluster.leader();
+    eventually("its answer", || command(&["rehash"]).contains("already has").then_some(()).ok_or("another one"));
+    cluster.expect_match();
+}
