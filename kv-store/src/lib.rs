@@ -84,6 +84,7 @@ pub use types::sorted_set::{
 };
 pub use types::stream::{Claim, Deliveries, GroupOp, NewId, References, StreamOp, StreamRef, Trim, TrimBy};
 pub use types::string::bit_field::{BitField, BitOperator, BitStep, FieldChange, FieldOverflow};
+pub use types::string::conditional::{BoundedIncrement, Comparison, ConditionalOp};
 pub use types::string::put::{Condition, PutManyCondition};
 
 // The names of earlier releases.

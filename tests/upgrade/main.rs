@@ -14,6 +14,7 @@ mod groups_node;
 mod importer;
 mod level_4;
 mod level_5;
+mod level_6;
 mod moves;
 mod nodes;
 mod shards;

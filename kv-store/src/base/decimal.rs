@@ -131,6 +131,11 @@ impl Decimal {
         self.mantissa.checked_mul(10i128.checked_pow(u32::from(scale - self.scale))?)
     }
 
+    /// The same number as an integer of 64 bits, if it is one.
+    pub fn to_integer(self) -> Option<i64> {
+        i64::try_from(self.mantissa).ok().filter(|_| self.scale == 0)
+    }
+
     pub(crate) fn write(self, out: &mut impl Sink) {
         out.signed128(self.mantissa);
         out.u8(self.scale);

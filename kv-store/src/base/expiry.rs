@@ -12,6 +12,10 @@
 //! | `IfEarlier` | unless the new one is none | no | no | yes |
 //! | `IfAnyAndEarlier` | no | no | no | yes |
 
+use super::fields::{Fields, Source};
+use super::limits::OpError;
+use super::wire::Sink;
+
 use std::cmp::Ordering;
 
 /// What a put does to the expiry time of its key. Expiry times are in milliseconds of the
@@ -74,6 +78,29 @@ pub(crate) fn expiry_condition_holds(condition: ExpiryCondition, before: Option<
 /// Compares two expiry times. No expiry time comes last.
 fn order(a: Option<u64>, b: Option<u64>) -> Ordering {
     (a.is_none(), a).cmp(&(b.is_none(), b))
+}
+
+impl<S: Sink> Fields<'_, S> {
+    pub(crate) fn expiry(&mut self, deadline: Expiry) -> &mut Self {
+        match deadline {
+            Expiry::None => self.u8(0),
+            Expiry::Keep => self.u8(1),
+            Expiry::At(at_ms) => self.u8(2).number(at_ms),
+            Expiry::In(after_ms) => self.u8(3).number(after_ms),
+        }
+    }
+}
+
+impl Source<'_, '_> {
+    pub(crate) fn expiry(&mut self) -> Result<Expiry, OpError> {
+        match self.u8()? {
+            0 => Ok(Expiry::None),
+            1 => Ok(Expiry::Keep),
+            2 => self.number().map(Expiry::At),
+            3 => self.number().map(Expiry::In),
+            found => Err(OpError::UnknownFlags { found }),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //!     | 0  op of `parking`
 //!     | 6  op of a HyperLogLog
 //!     | 7  requirement
+//!     | 8  conditional op of a string
 //! optional(x) := 0 | 1 x
 //! ```
 
@@ -27,11 +28,13 @@ use crate::types::set::op::SetOp;
 use crate::types::shared::{QUICK_COUNT_MAX, Reach};
 use crate::types::sorted_set::SortedSetOp;
 use crate::types::stream::{GroupOp, StreamOp};
+use crate::types::string::conditional::ConditionalOp;
 
 /// These stand in place of a kind.
 const PARKING: u8 = Kind::String as u8;
 const HYPERLOGLOG: u8 = 6;
 const REQUIREMENT: u8 = 7;
+const CONDITIONAL: u8 = 8;
 
 /// An op on a collection: see [`Op::Collection`]. `on` of each type makes the whole op.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +61,8 @@ pub enum CollectionOp<'a> {
     HyperLogLog(HyperLogLogOp<'a>),
     /// A condition on an element.
     Require(Requirement<'a>),
+    /// On a string, depending on its value.
+    Conditional(ConditionalOp<'a>),
 }
 
 impl<'a> CollectionOp<'a> {
@@ -87,6 +92,7 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::Park(op) => op.write(out.u8(PARKING)),
             CollectionOp::HyperLogLog(op) => op.write(out.u8(HYPERLOGLOG)),
             CollectionOp::Require(op) => op.write(out.u8(REQUIREMENT)),
+            CollectionOp::Conditional(op) => op.write(out.u8(CONDITIONAL)),
         }
     }
 
@@ -95,6 +101,7 @@ impl<'a> CollectionOp<'a> {
         match found {
             HYPERLOGLOG => return Ok(CollectionOp::HyperLogLog(HyperLogLogOp::read(from.u8()?, from)?)),
             REQUIREMENT => return Ok(CollectionOp::Require(Requirement::read(from.u8()?, from)?)),
+            CONDITIONAL => return Ok(CollectionOp::Conditional(ConditionalOp::read(from.u8()?, from)?)),
             _ => {}
         }
         Ok(match Kind::of_byte(found).ok_or(OpError::UnknownFlags { found })? {
@@ -119,12 +126,13 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::Park(op) => op.level(),
             CollectionOp::HyperLogLog(op) => op.level(),
             CollectionOp::Require(_) => 5,
+            CollectionOp::Conditional(_) => 6,
         }
     }
 
     pub(crate) fn reach(&self) -> Reach<'_, 'a> {
         match self {
-            CollectionOp::Hash(_) | CollectionOp::Require(_) => Reach::QUICK,
+            CollectionOp::Hash(_) | CollectionOp::Require(_) | CollectionOp::Conditional(_) => Reach::QUICK,
             CollectionOp::List(op) => op.reach(),
             CollectionOp::Set(op) => op.reach(),
             CollectionOp::SortedSet(op) => op.reach(),
@@ -140,6 +148,7 @@ impl<'a> CollectionOp<'a> {
         let deadline = match self {
             CollectionOp::Require(_) => return,
             CollectionOp::Hash(op) if op.has_fixed_expiry() => NewExpiry::Fixed,
+            CollectionOp::Conditional(op) => op.expiry().into(),
             _ if replaces => NewExpiry::None,
             _ => NewExpiry::Kept,
         };
@@ -175,6 +184,7 @@ impl<'a> CollectionOp<'a> {
             CollectionOp::Park(op) => op.apply(entry, key),
             CollectionOp::HyperLogLog(op) => op.apply(entry, key),
             CollectionOp::Require(op) => op.apply(entry.live(key)),
+            CollectionOp::Conditional(op) => op.apply(entry, key),
         };
         applied.unwrap_or_else(|failure| failure)
     }
@@ -240,5 +250,12 @@ impl<'a> Requirement<'a> {
     /// The op for the collection of this key.
     pub fn on(self, key: &'a [u8]) -> Op<'a> {
         CollectionOp::Require(self).on(key)
+    }
+}
+
+impl<'a> ConditionalOp<'a> {
+    /// The op for the string of this key.
+    pub fn on(self, key: &'a [u8]) -> Op<'a> {
+        CollectionOp::Conditional(self).on(key)
     }
 }

@@ -212,6 +212,7 @@ impl<'a> Op<'a> {
         match self {
             Op::Put { deadline, .. } | Op::PutManyUntil { deadline, .. } => change_expiry(deadline),
             Op::Collection { op: CollectionOp::Hash(op), .. } => op.expiry_mut().is_some_and(change_expiry),
+            Op::Collection { op: CollectionOp::Conditional(op), .. } => op.expiry_mut().is_some_and(change_expiry),
             Op::ExpireIn { after_ms: after_ms @ 1.., .. } => {
                 *after_ms = i64::try_from(change(after_ms.unsigned_abs())).unwrap_or(i64::MAX);
                 true

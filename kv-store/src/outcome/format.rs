@@ -12,6 +12,7 @@
 //! Integers    := tag 19  count:varint  count x (flags:u8  [number:signed])    flags: bit 0 has a number
 //! Length      := tag 5   bytes:varint
 //! Decimal     := tag 13  mantissa:signed  scale:u8
+//! Decimals    := tag 25  count:varint  count x (mantissa:signed  scale:u8)
 //! Value       := tag 14  flags:u8  [pair]                  flags: bit 0 has a pair
 //! Pairs       := tag 15  count:varint  count x (bytes(key)  pair)
 //! Score       := tag 21  score:8
@@ -68,6 +69,7 @@ const TAG_SCORE: u8 = 21;
 const TAG_POPPED: u8 = 22;
 const TAG_STREAM: u8 = 23;
 const TAG_NOT_HYPERLOGLOG: u8 = 24;
+const TAG_DECIMALS: u8 = 25;
 
 impl Outcome {
     /// Appends the encoded outcome to `out`.
@@ -127,6 +129,7 @@ impl Outcome {
             }),
             Outcome::Length(bytes) => out.byte(TAG_LENGTH).varint(*bytes),
             Outcome::Decimal(number) => number.write(out.byte(TAG_DECIMAL)),
+            Outcome::Decimals(numbers) => out.byte(TAG_DECIMALS).many(numbers, |out, number| number.write(out)),
             Outcome::Value(stored) => {
                 out.put(&[TAG_VALUE, u8::from(stored.is_some())]);
                 stored.iter().for_each(|stored| write_pair(out, &stored.as_ref()));
@@ -216,6 +219,7 @@ impl Source<'_> {
             })?),
             TAG_LENGTH => Outcome::Length(self.reader.varint()?),
             TAG_DECIMAL => Outcome::Decimal(Decimal::read(&mut self.reader)?),
+            TAG_DECIMALS => Outcome::Decimals(self.many(OP_KEYS_MAX, |source| Decimal::read(&mut source.reader))?),
             TAG_VALUE => Outcome::Value(if self.flags(1)? != 0 { Some(self.stored()?) } else { None }),
             TAG_PAIRS => {
                 Outcome::Pairs(self.many(OUTCOME_BYTES_MAX, |source| Some((source.slice()?, source.stored()?)))?)

@@ -52,6 +52,8 @@ pub enum Outcome {
     Integers(Vec<Option<i64>>),
     /// The number after a decimal increment.
     Decimal(Decimal),
+    /// The number after a [bounded increment](crate::BoundedIncrement), and what was added.
+    Decimals(Vec<Decimal>),
     /// The length of the value after an append or a write to a part of it, in bytes.
     Length(u64),
     /// The pair of a key, if it is present.
@@ -144,6 +146,7 @@ impl Outcome {
             | Outcome::Integer(_)
             | Outcome::Integers(_)
             | Outcome::Decimal(_)
+            | Outcome::Decimals(_)
             | Outcome::Length(_)
             | Outcome::Value(_)
             | Outcome::Pairs(_)

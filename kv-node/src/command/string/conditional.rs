@@ -1,9 +1,7 @@
-//! Commands of Redis 8 and Valkey 9 that write a string depending on its value. The leader decides,
-//! and logs plain ops.
+//! Commands of Redis 8 and Valkey 9 that write a string depending on its value.
 
 use bytes::Bytes;
-use kv_store::{Condition, Decimal, Expiry, ExpiryCondition, Op, Outcome, StoredValueRef};
-use xxhash_rust::xxh3::xxh3_64;
+use kv_store::{BoundedIncrement, Comparison, ConditionalOp, Decimal, Expiry, KEY_BYTES_MAX, Op, Outcome};
 
 use super::numbers::{OUT_OF_RANGE, decimal};
 use super::put::time_or;
@@ -48,10 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "9.0.0",
         summary: "Deletes a key if it has this value.",
         arguments: &[KEY, VALUE],
-        run: |client, request| {
-            let comparison = Comparison::of(b"IFEQ").map(|comparison| (comparison, request[2].clone()));
-            delete_if(client, &request[1], comparison, reply_to_write(Outcome::WrongType))
-        },
+        run: |client, request| delete_if(client, &request[1], Comparison::equal(&request[2]), reply_to_comparison),
         ..WRITE_ONE
     },
     Command {
@@ -65,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arguments: &[KEY],
         run: |_, request| {
             Ok(Action::read_string(&request[1], |stored| {
-                stored.map_or(Frame::Null, |stored| Frame::text(digest(stored.value)))
+                stored.map_or(Frame::Null, |stored| Frame::text(Comparison::digest_of(stored.value)))
             }))
         },
         ..WRITE_ONE
@@ -93,102 +88,69 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn digest(value: &[u8]) -> String {
-    format!("{:016x}", xxh3_64(value))
+const NOT_A_STRING: &str = "ERR Key should be of string type if conditions are specified";
+
+/// The comparison of an option among [`COMPARISONS`], in upper case.
+pub(super) fn comparison_of<'a>(option: &[u8], operand: &'a [u8]) -> Option<Comparison<'a>> {
+    let at = [&b"IFEQ"[..], b"IFNE", b"IFDEQ", b"IFDNE"].iter().position(|name| *name == option)?;
+    Some(Comparison { operand, is_by_digest: at >= 2, wants_equal: at % 2 == 0 })
 }
 
-/// One of [`COMPARISONS`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Comparison {
-    is_by_digest: bool,
-    wants_equal: bool,
-}
-
-impl Comparison {
-    pub(super) fn of(option: &[u8]) -> Option<Comparison> {
-        let at = [&b"IFEQ"[..], b"IFNE", b"IFDEQ", b"IFDNE"].iter().position(|name| *name == option)?;
-        Some(Comparison { is_by_digest: at >= 2, wants_equal: at % 2 == 0 })
-    }
-
-    fn holds(self, stored: Option<StoredValueRef<'_>>, operand: &[u8]) -> Result<bool, CommandError> {
-        let is_equal = match stored {
-            None => false,
-            Some(stored) if !self.is_by_digest => stored.value == operand,
-            Some(stored) if operand.len() == 16 => digest(stored.value).as_bytes().eq_ignore_ascii_case(operand),
-            Some(_) => return Err(CommandError::other("ERR must be exactly 16 hexadecimal characters")),
-        };
-        Ok(is_equal == self.wants_equal)
+fn reply_to_comparison(outcome: Outcome) -> Frame {
+    match outcome {
+        Outcome::NotANumber => Frame::error("ERR must be exactly 16 hexadecimal characters"),
+        outcome => reply_to_write(outcome),
     }
 }
 
-/// `SET` with a comparison that [`Condition`] lacks.
+/// `SET` with a comparison that [`Condition`](kv_store::Condition) lacks.
 pub(super) fn set_if(
     client: &Client,
     request: &[Bytes],
-    (comparison, operand): (Comparison, &Bytes),
+    comparison: Comparison<'_>,
     deadline: Expiry,
-    wants_previous: bool,
+    want_previous: bool,
 ) -> Result<Action, CommandError> {
     client.node.replication.require(Feature::Redis8Commands)?;
-    let (space, key, value, operand) = (client.database, request[1].clone(), request[2].clone(), operand.clone());
-    Ok(Action::derive(space, move |view| {
-        let stored = view.string(&key)?;
-        let put = Op::Put { key: &key, value: &value, condition: Condition::Always, deadline, want_previous: false };
-        let put = comparison.holds(stored, &operand)?.then_some(put);
-        let reply = match wants_previous {
-            true => stored.map(|stored| Frame::Bulk(stored.value_bytes())),
-            false => put.is_some().then_some(Frame::OK),
-        };
-        Ok((Action::encode_all(space, put)?, reply.unwrap_or(Frame::Null)))
-    }))
+    let (key, value) = (&request[1], &request[2]);
+    if key.len() > KEY_BYTES_MAX && comparison.wants_equal {
+        // Such a key cannot exist, and this comparison does not create one.
+        return Ok(Action::Reply(Frame::Null));
+    }
+    Action::write(&ConditionalOp::Put { comparison, value, deadline, want_previous }.on(key), reply_to_comparison)
 }
 
 fn delex(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    match request {
-        [_, key] => Action::write_present(&Op::Delete { keys: vec![key] }, key, Outcome::Count(0), reply_to_write),
-        [_, key, option, operand] => {
-            let comparison =
-                Comparison::of(Keyword::new(option).upper()).map(|comparison| (comparison, operand.clone()));
-            delete_if(
-                client,
-                key,
-                comparison,
-                Frame::error("ERR Key should be of string type if conditions are specified"),
-            )
+    let (key, option, operand) = match request {
+        [_, key] => {
+            return Action::write_present(&Op::Delete { keys: vec![key] }, key, Outcome::Count(0), reply_to_write);
         }
-        _ => Err(CommandError::Arity("delex")),
-    }
+        [_, key, option, operand] => (key, option, operand),
+        _ => return Err(CommandError::Arity("delex")),
+    };
+    let Some(comparison) = comparison_of(Keyword::new(option).upper(), operand) else {
+        // As in Redis, an unknown comparison is an error only if there is a string to compare.
+        let key = key.clone();
+        return Ok(Action::read(1, move |view| match view.string(&key) {
+            Ok(None) => Frame::Integer(0),
+            Ok(Some(_)) => Frame::error("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"),
+            Err(_) => Frame::error(NOT_A_STRING),
+        }));
+    };
+    delete_if(client, key, comparison, |outcome| match outcome {
+        Outcome::WrongType => Frame::error(NOT_A_STRING),
+        outcome => reply_to_comparison(outcome),
+    })
 }
 
-/// As in Redis, an unknown comparison is an error only if there is a string to compare.
 fn delete_if(
     client: &Client,
-    key: &Bytes,
-    comparison: Option<(Comparison, Bytes)>,
-    wrong_type: Frame,
+    key: &[u8],
+    comparison: Comparison<'_>,
+    reply: fn(Outcome) -> Frame,
 ) -> Result<Action, CommandError> {
     client.node.replication.require(Feature::Redis8Commands)?;
-    let (space, key) = (client.database, key.clone());
-    Ok(Action::derive(space, move |view| {
-        let holds = match (view.string(&key), comparison) {
-            (Err(_), _) => return Ok((Vec::new(), wrong_type)),
-            (Ok(None), _) => false,
-            (Ok(stored), Some((comparison, operand))) => comparison.holds(stored, &operand)?,
-            (Ok(_), None) => return Err(CommandError::other("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")),
-        };
-        Ok((Action::encode_all(space, holds.then(|| Op::Delete { keys: vec![&key] }))?, Frame::Integer(holds.into())))
-    }))
-}
-
-/// The arguments of `INCREX`. Integers are decimals too.
-struct Increment {
-    is_float: bool,
-    by: Decimal,
-    /// The lower and the upper one.
-    bounds: [Option<Decimal>; 2],
-    saturates: bool,
-    deadline: Expiry,
-    condition: ExpiryCondition,
+    Action::write_present(&ConditionalOp::Delete(comparison).on(key), key, Outcome::Count(0), reply)
 }
 
 fn whole(number: i64) -> Decimal {
@@ -199,92 +161,60 @@ fn sum(a: Decimal, b: Decimal) -> Result<Decimal, CommandError> {
     a.rounded_add(b).ok_or(CommandError::other(OUT_OF_RANGE))
 }
 
-impl Increment {
-    fn read(mut arguments: Arguments<'_>) -> Result<Increment, CommandError> {
-        let ([mut by, mut lower, mut upper], mut time) = ([None; 3], None);
-        let [mut is_float, mut saturates, mut if_none, mut persists] = [false; 4];
-        while let Some(option) = arguments.keyword() {
-            match (option.upper(), Unit::of_option(option.upper())) {
-                (_, Some(unit)) if time.is_none() && !persists => time = Some((unit, arguments.value()?)),
-                (b"PERSIST", _) if time.is_none() && !persists && !if_none => persists = true,
-                (b"ENX", _) if !if_none && !persists => if_none = true,
-                (b"SATURATE", _) if !saturates => saturates = true,
-                (name @ (b"BYINT" | b"BYFLOAT"), _) if by.is_none() => {
-                    (by, is_float) = (Some(arguments.value()?), name == b"BYFLOAT")
-                }
-                (b"LBOUND", _) if lower.is_none() => lower = Some(arguments.value()?),
-                (b"UBOUND", _) if upper.is_none() => upper = Some(arguments.value()?),
-                _ => return Err(CommandError::Syntax),
+/// Reads the options of `INCREX`.
+fn increment_of(mut arguments: Arguments<'_>) -> Result<BoundedIncrement, CommandError> {
+    let ([mut by, mut lower, mut upper], mut time) = ([None; 3], None);
+    let [mut is_float, mut saturates, mut if_none, mut persists] = [false; 4];
+    while let Some(option) = arguments.keyword() {
+        match (option.upper(), Unit::of_option(option.upper())) {
+            (_, Some(unit)) if time.is_none() && !persists => time = Some((unit, arguments.value()?)),
+            (b"PERSIST", _) if time.is_none() && !persists && !if_none => persists = true,
+            (b"ENX", _) if !if_none && !persists => if_none = true,
+            (b"SATURATE", _) if !saturates => saturates = true,
+            (name @ (b"BYINT" | b"BYFLOAT"), _) if by.is_none() => {
+                (by, is_float) = (Some(arguments.value()?), name == b"BYFLOAT")
             }
+            (b"LBOUND", _) if lower.is_none() => lower = Some(arguments.value()?),
+            (b"UBOUND", _) if upper.is_none() => upper = Some(arguments.value()?),
+            _ => return Err(CommandError::Syntax),
         }
-        let number = |text: Option<&Bytes>, name: &str| {
-            let (parsed, problem) = match is_float {
-                true => (text.map(|text| decimal(text, "").ok()), "is not a valid float"),
-                false => (text.map(|text| parse_integer(text).map(whole)), "is not an integer or out of range"),
-            };
-            parsed.map(|number| number.ok_or_else(|| CommandError::other(format!("ERR {name} {problem}")))).transpose()
-        };
-        let (by, limit) = (number(by, "Increment")?.unwrap_or(whole(1)), |limit| (!is_float).then(|| whole(limit)));
-        let bounds = [number(lower, "LBOUND")?.or(limit(i64::MIN)), number(upper, "UBOUND")?.or(limit(i64::MAX))];
-        if let [Some(lower), Some(upper)] = bounds
-            && sum(upper, -lower)?.is_negative()
-        {
-            return Err(CommandError::other("ERR LBOUND can't be greater than UBOUND"));
-        }
-        let deadline = match time {
-            Some((unit, time)) => unit.deadline(time, "increx")?,
-            None if if_none => return Err(CommandError::other("ERR ENX flag requires an expiration")),
-            None if persists => Expiry::None,
-            None => Expiry::Keep,
-        };
-        let condition = if if_none { ExpiryCondition::IfNone } else { ExpiryCondition::Always };
-        Ok(Increment { is_float, by, bounds, saturates, deadline, condition })
     }
-
-    /// What it adds to a number; `None` if that would exceed a bound.
-    fn step(&self, number: Decimal) -> Result<Option<Decimal>, CommandError> {
-        let wanted = sum(number, self.by)?;
-        let exceeded = match self.bounds {
-            [Some(lower), _] if sum(wanted, -lower)?.is_negative() => lower,
-            [_, Some(upper)] if sum(upper, -wanted)?.is_negative() => upper,
-            _ => return Ok(Some(self.by)),
+    let number = |text: Option<&Bytes>, name: &str| {
+        let (parsed, problem) = match is_float {
+            true => (text.map(|text| decimal(text, "").ok()), "is not a valid float"),
+            false => (text.map(|text| parse_integer(text).map(whole)), "is not an integer or out of range"),
         };
-        self.saturates.then(|| sum(exceeded, -number)).transpose()
+        parsed.map(|number| number.ok_or_else(|| CommandError::other(format!("ERR {name} {problem}")))).transpose()
+    };
+    let (by, limit) = (number(by, "Increment")?.unwrap_or(whole(1)), |limit| (!is_float).then(|| whole(limit)));
+    let bounds = [number(lower, "LBOUND")?.or(limit(i64::MIN)), number(upper, "UBOUND")?.or(limit(i64::MAX))];
+    if let [Some(lower), Some(upper)] = bounds
+        && sum(upper, -lower)?.is_negative()
+    {
+        return Err(CommandError::other("ERR LBOUND can't be greater than UBOUND"));
     }
-
-    fn expiry_op<'a>(&self, key: &'a [u8]) -> Option<Op<'a>> {
-        let (condition, want_value) = (self.condition, false);
-        Some(match self.deadline {
-            Expiry::In(ms) => Op::ExpireIn { key, after_ms: ms.cast_signed(), condition, want_value },
-            Expiry::At(ms) => Op::SetDeadline { key, deadline: Some(ms), condition, want_value },
-            Expiry::None => Op::SetDeadline { key, deadline: None, condition: ExpiryCondition::IfAny, want_value },
-            _ => return None,
-        })
-    }
+    let deadline = match time {
+        Some((unit, time)) => unit.deadline(time, "increx")?,
+        None if if_none => return Err(CommandError::other("ERR ENX flag requires an expiration")),
+        None if persists => Expiry::None,
+        None => Expiry::Keep,
+    };
+    let [least, greatest] = bounds;
+    Ok(BoundedIncrement { by, is_integer: !is_float, least, greatest, saturates, deadline, if_no_expiry: if_none })
 }
 
 fn increx(client: &mut Client, request: &[Bytes]) -> Result<Action, CommandError> {
-    let increment = Increment::read(Arguments::new(&request[2..]))?;
+    let increment = increment_of(Arguments::new(&request[2..]))?;
     client.node.replication.require(Feature::Redis8Commands)?;
-    let (space, key) = (client.database, request[1].clone());
-    Ok(Action::derive(space, move |view| {
-        let number = match view.string(&key)? {
-            None => Decimal::default(),
-            Some(stored) if increment.is_float => Decimal::parse_rounded(stored.value)
-                .map_err(|_| CommandError::other("ERR value is not a valid float"))?,
-            Some(stored) => whole(parse_integer(stored.value).ok_or(CommandError::NotAnInteger)?),
-        };
-        let step = increment.step(number)?;
-        let by = step.unwrap_or_default();
-        let texts = [sum(number, by)?, by].map(|number| number.to_string());
-        let (op, reply) = match texts.each_ref().map(|text| parse_integer(text.as_bytes())) {
-            _ if increment.is_float => {
-                (Op::IncrementDecimal { key: &key, by }, texts.map(|text| Frame::Double(text.into())))
-            }
-            [Some(after), Some(by)] => (Op::Increment { key: &key, by }, [after, by].map(Frame::Integer)),
-            _ => return Err(CommandError::other("ERR applied increment would overflow")),
-        };
-        let ops = [op].into_iter().chain(increment.expiry_op(&key)).filter(|_| step.is_some());
-        Ok((Action::encode_all(space, ops)?, Frame::Array(reply.into())))
-    }))
+    let is_integer = increment.is_integer;
+    let frame_of = move |number: Decimal| match number.to_integer() {
+        Some(number) if is_integer => Frame::Integer(number),
+        _ => Frame::Double(number.to_string().into()),
+    };
+    Action::write(&ConditionalOp::Increment(increment.into()).on(&request[1]), move |outcome| match outcome {
+        Outcome::Decimals(numbers) => Frame::Array(numbers.into_iter().map(frame_of).collect()),
+        Outcome::Overflow if is_integer => Frame::error("ERR applied increment would overflow"),
+        Outcome::Overflow => Frame::error(OUT_OF_RANGE),
+        outcome => reply_to_write(outcome),
+    })
 }

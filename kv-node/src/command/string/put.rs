@@ -1,9 +1,9 @@
 //! `SET` and the commands that are like one of its forms, and `GETEX`, which shares its options.
 
 use bytes::Bytes;
-use kv_store::{Condition, Expiry, ExpiryCondition, KEY_BYTES_MAX, Op, Outcome, PutManyCondition};
+use kv_store::{Comparison, Condition, Expiry, ExpiryCondition, KEY_BYTES_MAX, Op, Outcome, PutManyCondition};
 
-use super::conditional::{COMPARISONS, Comparison, set_if};
+use super::conditional::{COMPARISONS, comparison_of, set_if};
 use super::{KEY, VALUE, WRITE_ONE, get, one_if_done};
 use crate::command::Action;
 use crate::command::args::Arguments;
@@ -140,7 +140,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 struct Options<'a> {
     condition: Condition<'a>,
     /// In place of a condition.
-    comparison: Option<(Comparison, &'a Bytes)>,
+    comparison: Option<Comparison<'a>>,
     wants_previous: bool,
     time: Option<Time<'a>>,
 }
@@ -177,9 +177,11 @@ impl<'a> Options<'a> {
                 (b"KEEPTTL", true) => found.set_time(Time::Kept)?,
                 (b"PERSIST", false) => found.set_time(Time::Removed)?,
                 (_, true) => {
-                    let is_only = |new: &Comparison| found.comparison.is_none_or(|(before, _)| before == *new);
-                    let comparison = Comparison::of(name).filter(is_only).ok_or(CommandError::Syntax)?;
-                    found.comparison = Some((comparison, options.value()?));
+                    let new = comparison_of(name, options.value()?).ok_or(CommandError::Syntax)?;
+                    if found.comparison.is_some_and(|before| Comparison { operand: new.operand, ..before } != new) {
+                        return Err(CommandError::Syntax);
+                    }
+                    found.comparison = Some(new);
                 }
                 _ => return Err(CommandError::Syntax),
             }

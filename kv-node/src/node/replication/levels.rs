@@ -188,7 +188,10 @@ impl Replication {
 pub(crate) fn can_lower(op: &Op<'_>, level: u16) -> bool {
     if Feature::NewerCommands.exists_at(level) {
         let op = if let Op::InSpace { op, .. } = op { op } else { op };
-        return matches!(op, Op::Rebuild { .. } | Op::Collection { op: CollectionOp::HyperLogLog(_), .. });
+        return matches!(
+            op,
+            Op::Rebuild { .. } | Op::Collection { op: CollectionOp::HyperLogLog(_) | CollectionOp::Conditional(_), .. }
+        );
     }
     // It may change only strings in database 0.
     let mut can_lower = match op {

@@ -2,7 +2,8 @@
 //! [halted](kv_repl::Replica::halt) at one.
 
 use kv_store::{
-    CollectionOp, Effect, End, Failure, GroupOp, HashOp, ListOp, Op, ParkOp, SetOp, SetOperator, SortedSetOp, StreamOp,
+    CollectionOp, ConditionalOp, Effect, End, Failure, GroupOp, HashOp, ListOp, Op, ParkOp, SetOp, SetOperator,
+    SortedSetOp, StreamOp,
 };
 
 use crate::spec::quote;
@@ -129,6 +130,9 @@ fn name_on_collection(op: &CollectionOp<'_>) -> &'static str {
             _ => "XGROUP",
         },
         CollectionOp::HyperLogLog(_) => "PFADD",
+        CollectionOp::Conditional(ConditionalOp::Put { .. }) => "SET",
+        CollectionOp::Conditional(ConditionalOp::Delete(_)) => "DELEX",
+        CollectionOp::Conditional(ConditionalOp::Increment(_)) => "INCREX",
         CollectionOp::Park(ParkOp::Pop { .. }) => "a blocking pop",
         _ => "another write",
     }

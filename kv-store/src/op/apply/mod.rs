@@ -19,8 +19,10 @@ use crate::keyspace::journal::message::Message;
 use crate::keyspace::journal::mutation::{ExpirySource, Mutation};
 use crate::keyspace::store::Store;
 use crate::op::Op;
+use crate::op::collection::CollectionOp;
 use crate::op::condition::Failure;
 use crate::outcome::Outcome;
+use crate::types::string::conditional::ConditionalOp;
 
 impl Store {
     /// Applies the op encoded in `command`, as the entry at `index` with this timestamp, and
@@ -168,7 +170,12 @@ impl Applying<'_> {
 }
 
 fn only_removes(op: &Op<'_>) -> bool {
-    matches!(if let Op::InSpace { op, .. } = op { op } else { op }, Op::Evict { .. } | Op::Delete { .. })
+    matches!(
+        if let Op::InSpace { op, .. } = op { op } else { op },
+        Op::Evict { .. }
+            | Op::Delete { .. }
+            | Op::Collection { op: CollectionOp::Conditional(ConditionalOp::Delete(_)), .. }
+    )
 }
 
 #[cfg(test)]

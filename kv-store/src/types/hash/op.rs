@@ -291,26 +291,3 @@ fn get_until(entry: &mut Applying<'_>, key: &[u8], fields: &[&[u8]], deadline: E
         Outcome::Popped { key: 0, elements, scores: Vec::new() }
     })
 }
-
-impl<S: Sink> Fields<'_, S> {
-    fn expiry(&mut self, deadline: Expiry) -> &mut Self {
-        match deadline {
-            Expiry::None => self.u8(0),
-            Expiry::Keep => self.u8(1),
-            Expiry::At(at_ms) => self.u8(2).number(at_ms),
-            Expiry::In(after_ms) => self.u8(3).number(after_ms),
-        }
-    }
-}
-
-impl Source<'_, '_> {
-    fn expiry(&mut self) -> Result<Expiry, OpError> {
-        match self.u8()? {
-            0 => Ok(Expiry::None),
-            1 => Ok(Expiry::Keep),
-            2 => self.number().map(Expiry::At),
-            3 => self.number().map(Expiry::In),
-            found => Err(OpError::UnknownFlags { found }),
-        }
-    }
-}

@@ -2,6 +2,7 @@
 
 pub(crate) mod bit_field;
 mod bits;
+pub(crate) mod conditional;
 pub(crate) mod numbers;
 mod parts;
 pub(crate) mod put;
