@@ -425,6 +425,7 @@ const STARTED: &[(&str, &str)] = &[
     ("kv-node/src/cli/log/lines.rs", "its queue closes, and lines are counted as lost"),
     ("kv-node/src/command/kv/admin.rs", "awaited"),
     ("kv-node/src/command/kv/backup.rs", "awaited"),
+    ("kv-node/src/command/kv/rehash.rs", "awaited"),
     ("kv-node/src/command/server/saving.rs", "awaited"),
     ("kv-node/src/http/disk.rs", "awaited"),
     ("kv-node/src/node/shards/moves/transfer.rs", "awaited"),

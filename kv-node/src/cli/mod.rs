@@ -79,8 +79,8 @@ enum Command {
     /// Finalize a rolling upgrade: enable all features that the nodes support. Older releases
     /// cannot read the data afterwards
     Upgrade(upgrade::UpgradeArgs),
-    /// Switch a large store of an earlier release to the faster state hash, after an estimate of the
-    /// pause
+    /// Switch a large store of an earlier release to the faster state hash, after an estimate of
+    /// the pause
     Rehash(rehash::RehashArgs),
     /// Back up a running cluster to a file
     Backup(backup::BackupArgs),

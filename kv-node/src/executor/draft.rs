@@ -58,6 +58,9 @@ pub(super) struct Draft {
     /// Whether the keys of reads are added to `traced_reads`.
     pub(super) traces_reads: bool,
     pub(super) traced_reads: ReadKeys,
+    /// Whether its writes hash nothing. Only conditions and a slow job that has read unnamed keys
+    /// need sums, and those are the ones before the job.
+    pub(super) skips_sums: bool,
     /// Whether it may leave the state above the memory limit.
     is_exempt: bool,
     /// What the job holds beside the state.
@@ -101,6 +104,7 @@ impl Draft {
             has_delivered: false,
             traces_reads: false,
             traced_reads: ReadKeys::default(),
+            skips_sums: false,
             is_exempt: false,
             held_bytes: 0,
             waited: Duration::ZERO,
@@ -228,6 +232,9 @@ impl Draft {
         }
         let (level, changes_count) = (self.state.level(), self.state.changes_count());
         let is_lowered = level < Store::LEVEL_MAX && op.level() > level && can_lower(&op, level);
+        if self.skips_sums {
+            self.state.stop_hashing();
+        }
         self.index = self.index.next();
         self.state.set_level(if is_lowered { op.level() } else { level });
         let (outcome, weight) = self.state.apply_and_weigh(self.index, 0, &encoded);
@@ -308,7 +315,7 @@ impl Draft {
         let is_all_same = |space: &Space| {
             let has_expired = now.next_expiry_ms().is_some_and(|deadline_ms| deadline_ms <= now.clock_ms());
             let sum = |state: &ReadView| state.space(*space).range_digest(b"", None).sum;
-            !has_expired && sum(self.before()) == sum(now)
+            !has_expired && self.before().has_sums() && now.has_sums() && sum(self.before()) == sum(now)
         };
         (self.before().rules(), self.state.level()) == (now.rules(), now.level())
             && self.read_keys.iter().all(is_same)

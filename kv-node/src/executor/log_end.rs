@@ -161,7 +161,8 @@ impl Rounds {
         queues.take_arrivals();
         queues.cancel(lock.term());
         let (state, applied) = replica.local(|store, applied| (store.fork(), applied));
-        let tip = Tip::new(state, applied, lock.stamp_ms());
+        let mut tip = Tip::new(state, applied, lock.stamp_ms());
+        tip.skips_sums = true;
         Some((lock, tip, 0))
     }
 

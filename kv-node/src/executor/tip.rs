@@ -63,6 +63,8 @@ pub(super) struct Tip {
     index: Index,
     /// Whether replicas may have another state after the last command.
     pub(super) is_spoiled: bool,
+    /// Whether its jobs hash nothing. Then none of them can have [`Guard::Conditions`].
+    pub(super) skips_sums: bool,
 }
 
 /// The commands of a job.
@@ -102,6 +104,7 @@ impl Tip {
             applied,
             index: applied,
             is_spoiled: false,
+            skips_sums: false,
         };
         tip.advance_clock(now_ms);
         tip
@@ -170,7 +173,9 @@ impl Tip {
     /// A draft for [`Tip::add_in_place`].
     pub(super) fn draft_in_place(&mut self, bytes_max: usize) -> Draft {
         let state = self.ahead.take().unwrap_or_else(|| self.state().fork());
-        Draft::new(state, self.applied, self.index, bytes_max)
+        let mut draft = Draft::new(state, self.applied, self.index, bytes_max);
+        draft.skips_sums = self.skips_sums;
+        draft
     }
 
     /// Makes the last draft fit for [`Tip::add`].

@@ -14,6 +14,7 @@ use crate::base::kind::Kind;
 use crate::base::space::Space;
 use crate::base::version::Version;
 use crate::storage::chunks::Chunks;
+use crate::storage::digest::Secret;
 use crate::storage::elements::Elements;
 use crate::storage::expiry::{Due, ExpiryIndex, Subject};
 use crate::storage::key_tree::Footprint;
@@ -78,37 +79,36 @@ impl Store {
         });
     }
 
-    /// Edits the value of `key`, which must be live and a large collection. `change` returns its
-    /// new version if it has changed anything.
+    /// Edits the value of `key`, which must be live. `change` returns its new version if it has
+    /// changed anything.
     pub(crate) fn change_collection(
         &mut self,
         key: &[u8],
+        found: FoundCollection,
         change: impl FnOnce(LargeBuf) -> (LargeBuf, Option<Version>),
     ) {
         self.before_change_of(key);
-        let stored = self.state.tree.get(key).expect("the key is live");
-        let (old, due) = (stored.metadata().with_kind(stored.kind()), stored.due());
-        let (large, version) = match stored.large().expect("the value is a large collection") {
-            flat @ LargeRef::Flat(_) => {
-                let (large, version) = change(flat.to_buf(self.secret()));
-                (Some(large), version)
-            }
-            LargeRef::Trees(_) => self.change_trees(key, change),
+        let FoundCollection { old, due, flat } = found;
+        let clock_ms = self.state.clock_ms;
+        let mut changed = None;
+        let noting = |large| {
+            let (large, version) = change(large);
+            changed = version.map(|version| Changed::of(old, version, large.as_ref(), clock_ms));
+            (large, version)
         };
-        let Some(mut version) = version else { return };
-        if let Some(large) = large {
-            let mut new = old.with_large(large.as_ref(), 0);
-            new.version = version;
-            self.state.tree.insert(key, new);
+        let flat = match flat {
+            Some(flat) => Some(noting(flat).0),
+            None => self.change_trees(key, noting),
+        };
+        let Some(changed) = changed else { return };
+        let mut new = old;
+        if let Some(large) = flat {
+            new.version = changed.version;
+            self.state.tree.insert(key, new.with_large(large.as_ref(), 0));
         }
-        if old.kind() == Kind::Hash {
-            let stored = self.state.tree.get(key).expect("it is still stored");
-            version = stored.seen_at(self.state.clock_ms).map_or(version, |seen| seen.version);
-            self.expiry.change(key, due, stored.due());
-        }
+        self.expiry.change(key, due, changed.due);
         if let Some(recorder) = &mut self.journal.recorder {
-            let mut new = old;
-            new.version = version;
+            new.version = changed.seen_version;
             recorder.changed(self.state.selected, key, Some(old), Some(new));
         }
     }
@@ -118,15 +118,19 @@ impl Store {
         &mut self,
         key: &[u8],
         change: impl FnOnce(LargeBuf) -> (LargeBuf, Option<Version>),
-    ) -> (Option<LargeBuf>, Option<Version>) {
-        let mut result = (None, None);
+    ) -> Option<LargeBuf> {
+        let has_sums = self.has_sums();
+        let mut flat = None;
         self.state.tree.change_body(key, |body| {
-            let Body::Collection(trees) = body else { unreachable!("the value is a large collection") };
+            let Body::Collection(mut trees) = body else { unreachable!("the value is a large collection") };
+            if !has_sums {
+                trees.stop_hashing();
+            }
             let (LargeBuf::Trees(trees), version) = change(LargeBuf::Trees(trees)) else { unreachable!("trees stay") };
-            result = (version.and_then(|_| trees.to_flat_if_small()).map(LargeBuf::Flat), version);
+            flat = version.and_then(|_| trees.to_flat_if_small()).map(LargeBuf::Flat);
             (Body::Collection(trees), version)
         });
-        result
+        flat
     }
 
     /// Removes and returns the pair of `key`, even if it has expired. Also says whether it has not.
@@ -280,8 +284,9 @@ impl Store {
         let mut times = hash.by_expiry().take(count as usize).map(|(at_ms, _)| at_ms);
         let first_ms = times.next().expect("a field has expired");
         let expiry_ms = first_ms..=times.last().unwrap_or(first_ms);
+        let found = FoundCollection::of(stored, self.secret());
         let was_automatic = self.journal.set_automatic(true);
-        self.change_collection(key, |mut hash| {
+        self.change_collection(key, found, |mut hash| {
             hash.remove_earliest(count);
             (hash, Some(version))
         });
@@ -289,6 +294,42 @@ impl Store {
         edit.into_iter().for_each(|edit| self.record_edit(key, edit));
         self.send_expiry_notice(key, "hexpired", &named, expiry_ms);
         count as usize
+    }
+}
+
+/// What the lookup of a large collection has found, so that its change needs no other one.
+pub(crate) struct FoundCollection {
+    /// The metadata and the kind.
+    old: StoredValueRef<'static>,
+    due: Due,
+    /// A copy, unless it is in trees, which change in place.
+    flat: Option<LargeBuf>,
+}
+
+impl FoundCollection {
+    /// `stored` must be a large collection as the tree has it.
+    pub(crate) fn of(stored: StoredValueRef<'_>, secret: &Secret) -> FoundCollection {
+        let flat = match stored.large().expect("the value is a large collection") {
+            flat @ LargeRef::Flat(_) => Some(flat.to_buf(secret)),
+            LargeRef::Trees(_) => None,
+        };
+        FoundCollection { old: stored.metadata().with_kind(stored.kind()), due: stored.due(), flat }
+    }
+}
+
+/// A large collection after its change.
+struct Changed {
+    version: Version,
+    /// The version that reads see, which counts the expired fields of a hash.
+    seen_version: Version,
+    due: Due,
+}
+
+impl Changed {
+    fn of(old: StoredValueRef<'_>, version: Version, large: LargeRef<'_>, clock_ms: u64) -> Changed {
+        let mut new = old.with_large(large, 0);
+        new.version = version;
+        Changed { version, seen_version: new.seen_at(clock_ms).map_or(version, |seen| seen.version), due: new.due() }
     }
 }
 

@@ -166,7 +166,10 @@ impl ReadView {
 
     /// Replaces `tree` by that of the space `from`, and stores it as that of the space `to`.
     pub(crate) fn exchange(&mut self, from: Space, to: Space) {
-        let taken = self.others.replace(from, None).unwrap_or_else(|| self.tree.emptied());
+        let mut taken = self.others.replace(from, None).unwrap_or_else(|| self.tree.emptied());
+        if self.tree.secret().is_some_and(Secret::is_stopped) {
+            taken.stop_hashing();
+        }
         let tree = std::mem::replace(&mut self.tree, taken);
         self.others.replace(to, (tree.total().count > 0).then_some(tree));
     }
@@ -294,6 +297,12 @@ impl ReadView {
     /// the secret of the store.
     pub fn range_digest(&self, from: &[u8], to: Option<&[u8]>) -> RangeDigest {
         self.tree.digest(from, to)
+    }
+
+    /// Whether its sums and its state hash describe its keys. They do not in a view that was made
+    /// [of pairs](ReadView::of_pairs), or after [`Store::stop_hashing`](crate::Store::stop_hashing).
+    pub fn has_sums(&self) -> bool {
+        self.tree.secret().is_some_and(|secret| !secret.is_stopped())
     }
 
     /// The state hash, in O(spaces). For two stores with the same secret it is equal if and only if

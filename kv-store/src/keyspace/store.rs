@@ -179,6 +179,13 @@ impl Store {
         self.trial_limit_bytes = Some(bytes);
     }
 
+    /// From now on, writes hash nothing. This is for a [`fork`](Store::fork) on which ops are tried.
+    /// Its digests mean nothing afterwards, no [condition on a range](crate::Target::Range) holds,
+    /// and it cannot become a checkpoint.
+    pub fn stop_hashing(&mut self) {
+        self.state.tree.stop_hashing();
+    }
+
     /// Ends a [trial limit](Store::set_trial_limit): the memory limit applies again.
     pub fn clear_trial_limit(&mut self) {
         self.trial_limit_bytes = None;

@@ -50,9 +50,14 @@ impl ReadView {
 
     fn targets<'a>(&'a self, commands: &[&'a [u8]]) -> Vec<Target<'a>> {
         let mut pops = BTreeMap::<_, u64>::new();
+        // Consecutive ops often have the same key, such as that of a queue.
+        let mut last: Option<(&[u8], Option<LargeRef<'a>>)> = None;
         let target = |command: &&'a [u8]| {
             let (key, mut rest) = Op::collection_key_of(command)?;
-            let LargeRef::Trees(collection) = self.tree.get(key)?.large()? else { return None };
+            if last.is_none_or(|(last_key, _)| last_key != key) {
+                last = Some((key, self.tree.get(key).and_then(|stored| stored.large())));
+            }
+            let Some((_, Some(LargeRef::Trees(collection)))) = last else { return None };
             let (kind, elements) = (collection.kind(), collection.keyed()?);
             if matches!(kind, Kind::List | Kind::Stream) || elements.fits_in_cache() {
                 return None;

@@ -146,15 +146,17 @@ impl HashFunction {
 pub(crate) struct Secret {
     bytes: [u8; 32],
     function: HashFunction,
+    /// Whether new contributions are zero, so that sums mean nothing.
+    is_stopped: bool,
 }
 
 impl Secret {
     pub(crate) fn new(bytes: [u8; 32]) -> Self {
-        Secret { bytes, function: HashFunction::default() }
+        Secret { bytes, function: HashFunction::default(), is_stopped: false }
     }
 
     pub(crate) fn with_function(&self, function: HashFunction) -> Self {
-        Secret { bytes: self.bytes, function }
+        Secret { function, ..*self }
     }
 
     pub(crate) fn bytes(&self) -> &[u8; 32] {
@@ -163,6 +165,14 @@ impl Secret {
 
     pub(crate) fn function(&self) -> HashFunction {
         self.function
+    }
+
+    pub(crate) fn stop_hashing(&mut self) {
+        self.is_stopped = true;
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped
     }
 
     /// The contribution of `pair` under `key` to the sum, computed from its bytes.
@@ -207,6 +217,9 @@ impl Secret {
     }
 
     fn hash(&self, fields: &[u8; FIELDS_BYTES], key: &[u8], value: &[u8]) -> Sum {
+        if self.is_stopped {
+            return Sum::ZERO;
+        }
         #[cfg(test)]
         crate::base::work::note_hashed(key.len() + value.len());
         match self.function {

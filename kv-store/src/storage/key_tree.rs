@@ -101,6 +101,11 @@ impl KeyTree {
         self.tree.add_to_sum(difference);
     }
 
+    /// See [`Tree::stop_hashing`].
+    pub(crate) fn stop_hashing(&mut self) {
+        self.tree.stop_hashing();
+    }
+
     pub(crate) fn compact(&mut self, window: &mut Window) {
         self.tree.compact(window);
     }

@@ -130,11 +130,13 @@ impl Applying<'_> {
         self.replace(key, notices, result)
     }
 
-    /// `None` if no source is large, or one is a string.
+    /// `None` if no source is large, one is a string, or the store has no sums.
     fn fingerprint(&self, sources: &[&[u8]], write: impl FnOnce(&mut Fields<'_, Vec<u8>>)) -> Option<Fingerprint> {
         let sources = sources.iter().map(|key| self.live(key).map_or(Some(None), |stored| stored.elements().map(Some)));
         let sources: Vec<Option<Elements<'_>>> = sources.collect::<Option<_>>()?;
-        sources.iter().find(|source| matches!(source, Some(Elements::Large(_))))?;
+        if !self.store.has_sums() || !sources.iter().any(|source| matches!(source, Some(Elements::Large(_)))) {
+            return None;
+        }
         let mut encoded = Vec::new();
         write(&mut Fields::new(&mut encoded));
         let mut hash = Sha256::new().chain_update(self.level().to_le_bytes()).chain_update(encoded);

@@ -6,6 +6,7 @@ use super::{Applying, Draft, Value, memory};
 use crate::base::kind::Kind;
 use crate::keyspace::editor::{Content, Editor};
 use crate::keyspace::journal::mutation::ExpirySource;
+use crate::keyspace::mutate::FoundCollection;
 use crate::keyspace::results::Results;
 use crate::outcome::Outcome;
 use crate::storage::digest::Secret;
@@ -64,7 +65,10 @@ impl Applying<'_> {
         notices: Notices,
         change: impl FnOnce(&mut Editor) -> T,
     ) -> Result<T, Outcome> {
-        let (present, secret, wants_edits) = (self.live(key), self.store.secret().clone(), self.wants_edits());
+        let stored = self.store.state.tree.get(key);
+        let present = stored.and_then(|stored| stored.seen_at(self.clock_ms()));
+        let secret = self.store.secret().clone();
+        let wants_edits = self.wants_edits();
         let deadline_ms = present.and_then(|stored| stored.deadline_ms);
         let wants_fields = kind == Kind::Hash && self.store.wants_field_notices();
         let editor_of = |content| Editor::new(content, secret).reporting(notices, wants_edits, wants_fields);
@@ -80,7 +84,8 @@ impl Applying<'_> {
             return Ok(result);
         }
         let (version, mut changed) = (self.version(), None);
-        self.store.change_collection(key, |collection| {
+        let found = FoundCollection::of(stored.expect("the key is live"), self.store.secret());
+        self.store.change_collection(key, found, |collection| {
             let mut editor = editor_of(Content::Large(collection));
             let result = change(&mut editor);
             changed = Some((result, editor.is_changed, editor.elements().len(), editor.take_report()));

@@ -42,7 +42,7 @@ impl Applying<'_> {
     /// show. So no expired key may be stored at all: finding those of the range could take long.
     fn is_unchanged(&self, from: &[u8], to: Option<&[u8]>, sum: Sum) -> bool {
         let has_expired = self.store.next_expiry_ms().is_some_and(|first| self.has_passed(Some(first)));
-        !has_expired && self.store.range_digest(from, to).sum == sum
+        !has_expired && self.store.has_sums() && self.store.range_digest(from, to).sum == sum
     }
 
     pub(super) fn transaction(&mut self, held: bool, ops: &[Op<'_>], failure: Failure) -> Outcome {

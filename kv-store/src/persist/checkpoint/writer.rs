@@ -34,9 +34,10 @@ use crate::storage::tree::{Tree, digest_of};
 ///
 /// # Errors
 ///
-/// Writing failed. Or the blob is longer than [`BLOB_BYTES_MAX`], or the view comes from
-/// [`ReadView::of_pairs`] ([`io::ErrorKind::InvalidInput`]). Or the memory of the view is corrupt:
-/// the error is then of the kind [`io::ErrorKind::InvalidData`] and holds a [`Corruption`].
+/// Writing failed. Or the blob is longer than [`BLOB_BYTES_MAX`], or the view has
+/// [no sums](ReadView::has_sums) ([`io::ErrorKind::InvalidInput`]). Or the memory of the view is
+/// corrupt: the error is then of the kind [`io::ErrorKind::InvalidData`] and holds a
+/// [`Corruption`].
 pub fn write(view: &ReadView, meta: &CheckpointMeta, out: &mut dyn Write) -> io::Result<()> {
     write_owned(view.clone(), meta, out)
 }
@@ -52,8 +53,8 @@ pub fn write_owned(mut view: ReadView, meta: &CheckpointMeta, out: &mut dyn Writ
     if meta.blob.len() > BLOB_BYTES_MAX {
         return invalid("the checkpoint's blob is too large");
     }
-    let Some(secret) = view.tree.secret().cloned() else {
-        return invalid("the view does not belong to a store");
+    let Some(secret) = view.tree.secret().filter(|_| view.has_sums()).cloned() else {
+        return invalid("the view has no sums");
     };
     let corrupt = |found: Corruption| io::Error::new(io::ErrorKind::InvalidData, found);
     view.verify_settings().map_err(corrupt)?;

@@ -145,6 +145,15 @@ impl Collection {
         }
     }
 
+    /// From now on, its sums mean nothing.
+    pub(crate) fn stop_hashing(&mut self) {
+        if !self.0.secret.is_stopped() {
+            let trees = Arc::make_mut(&mut self.0);
+            trees.secret.stop_hashing();
+            trees.keyed.iter_mut().for_each(Tree::stop_hashing);
+        }
+    }
+
     /// The flat layout, if it has shrunk to a fraction of what that holds.
     pub(crate) fn to_flat_if_small(&self) -> Option<FlatBuf> {
         let RangeDigest { count, bytes, .. } = self.total();

@@ -106,6 +106,11 @@ impl Tree {
         self.root.digest.sum = self.root.digest.sum + difference;
     }
 
+    /// From now on, its sums mean nothing.
+    pub(crate) fn stop_hashing(&mut self) {
+        self.secret.iter_mut().for_each(Secret::stop_hashing);
+    }
+
     /// Whether at least `count` pairs are in leaves that no other tree shares.
     pub(crate) fn owns_at_least(&self, count: u64) -> bool {
         self.total().count >= count && self.root.owned_count(count) >= count

@@ -200,57 +200,66 @@ impl<'a> HashOp<'a> {
     }
 
     pub(crate) fn apply(&self, entry: &mut Applying<'_>, key: &[u8]) -> Result<Outcome, Outcome> {
-        let (field, number, notices, outcome): (_, _, Notices, _) = match self {
+        match self {
             HashOp::Set { fields, if_absent } => {
                 allow_fields(entry, key, fields)?;
-                return entry.edit_hash(key, &["hset"], |hash| {
+                entry.edit_hash(key, &["hset"], |hash| {
                     let is_new = |(field, value): &&(&[u8], &[u8])| hash.set(field, value, *if_absent);
                     Outcome::Count(fields.iter().filter(is_new).count() as u64)
-                });
+                })
             }
-            HashOp::Remove { fields } => {
-                return entry.edit_hash(key, &["hdel"], |hash| {
-                    Outcome::Count(fields.iter().filter(|field| hash.remove(field)).count() as u64)
-                });
-            }
+            HashOp::Remove { fields } => entry.edit_hash(key, &["hdel"], |hash| {
+                Outcome::Count(fields.iter().filter(|field| hash.remove(field)).count() as u64)
+            }),
             HashOp::SetUntil { fields, deadline, condition, if_key_present } => {
-                let (stored, hash) = (entry.live(key), HashRef::of(entry.live(key))?);
+                let stored = entry.live(key);
+                let hash = HashRef::of(stored)?;
                 let holds = condition.holds(fields.iter().map(|(field, _)| hash.get(field).is_some()));
                 if !holds || if_key_present.is_some_and(|is_present| is_present != stored.is_some()) {
                     return Ok(Outcome::NotDone);
                 }
                 allow_fields(entry, key, fields)?;
-                return entry.edit_hash(key, &[], |hash| hash.set_until(fields, *deadline)).map(|()| Outcome::Done);
+                entry.edit_hash(key, &[], |hash| hash.set_until(fields, *deadline)).map(|()| Outcome::Done)
             }
-            HashOp::GetUntil { fields, deadline } => return get_until(entry, key, fields, *deadline),
-            HashOp::Take { fields } => return entry.edit_hash(key, &["hdel"], |hash| take(hash, fields)),
+            HashOp::GetUntil { fields, deadline } => get_until(entry, key, fields, *deadline),
+            HashOp::Take { fields } => entry.edit_hash(key, &["hdel"], |hash| take(hash, fields)),
             HashOp::Expire { fields, deadline, condition } => {
                 let notices: Notices = if *deadline == Expiry::None { &["hpersist"] } else { &["hexpire"] };
-                return entry.edit_hash(key, notices, |hash| {
+                entry.edit_hash(key, notices, |hash| {
                     Outcome::Integers(
                         fields.iter().map(|field| Some(hash.expire(field, *deadline, *condition))).collect(),
                     )
-                });
+                })
             }
             HashOp::Increment { field, by } => {
-                let sum = add_integer(HashRef::of(entry.live(key))?.get(field), *by)?;
-                (field, sum.to_string(), &["hincrby"], Outcome::Integer(sum))
+                write_number(entry, key, field, &["hincrby"], |old| add_integer(old, *by)).map(Outcome::Integer)
             }
             HashOp::IncrementDecimal { field, by } => {
-                let sum = add_decimal(HashRef::of(entry.live(key))?.get(field), *by, entry.level())?;
-                (field, sum.to_string(), &["hincrbyfloat"], Outcome::Decimal(sum))
+                let level = entry.level();
+                write_number(entry, key, field, &["hincrbyfloat"], |old| add_decimal(old, *by, level))
+                    .map(Outcome::Decimal)
             }
-        };
-        let before =
-            HashRef::of(entry.live(key))?.get_with_expiry(field).map(|(old, deadline_ms)| (old.len(), deadline_ms));
-        if before.is_none_or(|(old_bytes, _)| number.len() > old_bytes) {
-            entry.allow_growth(key, [field.len() + number.len()])?;
         }
-        entry.edit_hash(key, notices, |hash| {
-            hash.put(field, number.as_bytes(), before.and_then(|(_, deadline_ms)| deadline_ms))
-        })?;
-        Ok(outcome)
     }
+}
+
+/// Replaces a field by the number that `add` makes of its value. Its expiry time stays.
+fn write_number<N: ToString>(
+    entry: &mut Applying<'_>,
+    key: &[u8],
+    field: &[u8],
+    notices: Notices,
+    add: impl FnOnce(Option<&[u8]>) -> Result<N, Outcome>,
+) -> Result<N, Outcome> {
+    let before = HashRef::of(entry.live(key))?.get_with_expiry(field);
+    let sum = add(before.map(|(old, _)| old))?;
+    let text = sum.to_string();
+    if before.is_none_or(|(old, _)| text.len() > old.len()) {
+        entry.allow_growth(key, [field.len() + text.len()])?;
+    }
+    let deadline_ms = before.and_then(|(_, deadline_ms)| deadline_ms);
+    entry.edit_hash(key, notices, |hash| hash.put(field, text.as_bytes(), deadline_ms))?;
+    Ok(sum)
 }
 
 /// Copies before it removes, so that nothing has changed if the outcome is too large.

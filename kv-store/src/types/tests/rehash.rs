@@ -1,4 +1,4 @@
-//! A change of the function that makes the sums.
+//! A change of the function that makes the sums, and a copy that makes none.
 
 use super::*;
 use crate::{Compare, Corruption, HASH_FUNCTION_SETTING, HashFunction, NewId, Relation, Space, StreamOp, Sum, Target};
@@ -106,4 +106,28 @@ fn the_switch_does_not_hide_a_flipped_bit() {
         assert_eq!(replica.store.audit_slice(b"", u64::MAX).err(), Some(Corruption::Pairs), "{kind:?}");
         assert!(checkpoint::write(&replica.store, &CheckpointMeta::default(), &mut Vec::new()).is_err());
     }
+}
+
+#[test]
+fn a_copy_that_has_stopped_hashing_has_the_same_keys_and_hashes_nothing() {
+    let mut replica = Replica::new();
+    fill(&mut replica);
+    let mut copy = Replica { store: replica.store.fork(), ..replica };
+    copy.store.stop_hashing();
+    assert_eq!(hashed_bytes(|| fill(&mut copy)), 0);
+    fill(&mut replica);
+    replica.store.invariants();
+    assert_eq!(copy.store.portable_digest(), replica.store.portable_digest());
+    assert_eq!(copy.store.memory_bytes(), replica.store.memory_bytes());
+    assert!(checkpoint::write(&copy.store, &CheckpointMeta::default(), &mut Vec::new()).is_err());
+}
+
+#[test]
+fn a_copy_without_sums_takes_no_result_that_was_prepared_for_other_members() {
+    let mut replica = Replica::with(Kind::Set, 200);
+    let union = SetOp::Combine { operator: SetOperator::Union, sources: vec![b"k", b"absent"] }.on(b"result");
+    let _prepared = replica.store.prepare(&union.encode().unwrap());
+    replica.store.stop_hashing();
+    replica.run(&add(Kind::Set, b"k", vec![b"one more"]));
+    assert_eq!(replica.run(&union), Outcome::Length(201));
 }
