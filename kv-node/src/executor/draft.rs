@@ -246,7 +246,11 @@ impl Draft {
         self.has_written = true;
         self.weight = self.weight.saturating_add(if outcome.is_failure() || is_lowered { u64::MAX } else { weight });
         if is_lowered {
-            self.keep_result(&mutations);
+            // The result would have the expiry time of this copy, which is later on the replicas.
+            match op.without_condition(&outcome) {
+                Some(ops) => ops.iter().for_each(|op| self.keep(op.encode().expect("it is no longer").into())),
+                None => self.keep_result(&mutations),
+            }
         } else {
             // It must do the same on the replicas, although its entry may have a later time or
             // longer TTLs.

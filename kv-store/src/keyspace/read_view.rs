@@ -300,7 +300,7 @@ impl ReadView {
     }
 
     /// Whether its sums and its state hash describe its keys. They do not in a view that was made
-    /// [of pairs](ReadView::of_pairs), or after [`Store::stop_hashing`](crate::Store::stop_hashing).
+    /// [of pairs](ReadView::of_pairs), or after [`stop_hashing`](crate::Store::stop_hashing).
     pub fn has_sums(&self) -> bool {
         self.tree.secret().is_some_and(|secret| !secret.is_stopped())
     }

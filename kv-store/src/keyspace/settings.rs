@@ -22,6 +22,7 @@ use kv_wal::Index;
 use sha2::{Digest as _, Sha256};
 
 use super::formula::{MEMORY_FORMULA_SETTING, MemoryFormula};
+use super::rehash::HASH_FUNCTION_SETTING;
 use crate::base::hand_over::HandOver;
 use crate::base::limits::{SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::base::slots::{SLOTS_SETTING, Slots};
@@ -99,11 +100,16 @@ impl Settings {
         self.all.get(name).map(|setting| &setting.value)
     }
 
-    /// Those with these names, none of them as a rule.
-    pub(crate) fn only(&self, names: &[&[u8]]) -> Option<Settings> {
-        let chosen = self.all.iter().filter(|(name, _)| names.contains(&&name[..]));
-        let plain = chosen.map(|(name, setting)| (name.clone(), Setting { is_rule: false, ..setting.clone() }));
-        Settings::new(plain.collect(), Index::ZERO)
+    /// Those with these names as a backup has them: none is a rule, and none is about the sums or
+    /// the notices of a running store.
+    pub(crate) fn for_backup(&self, names: &[&[u8]]) -> Option<Settings> {
+        let chosen = self.all.iter().filter(|(name, _)| names.contains(&&name[..]) && *name != HASH_FUNCTION_SETTING);
+        let plain = |(name, Setting { value, .. }): (&Bytes, &Setting)| {
+            let has_hand_over = name == SLOTS_SETTING && self.hand_over.is_some();
+            let last_break = value.iter().rposition(|byte| *byte == b'\n').filter(|_| has_hand_over);
+            (name.clone(), Setting { value: value.slice(..last_break.unwrap_or(value.len())), is_rule: false })
+        };
+        Settings::new(chosen.map(plain).collect(), Index::ZERO)
     }
 
     pub(crate) fn rules(&self) -> Index {
@@ -180,6 +186,17 @@ mod tests {
         assert!(with(Some(&without_rule), 8, b"a", None, false).is_some(), "rules never go back");
         let plain = with(None, 3, b"a", Some(b""), false);
         assert_eq!(with(plain.as_ref(), 4, b"a", None, false), None);
+    }
+
+    /// Release 0.1.3 reads such a backup, and takes all after the first line of the slots for JSON.
+    #[test]
+    fn a_backup_has_neither_a_hand_over_nor_a_hash_function() {
+        let set =
+            |before: Option<&Settings>, name, value| Settings::with(before, Index::new(1), name, Some(value), false);
+        let slots = set(None, SLOTS_SETTING, b"0-9\n{}\nexpiry-notices;3;;").unwrap();
+        let both = set(slots.as_ref(), HASH_FUNCTION_SETTING, b"highway128").unwrap().unwrap();
+        let expected = set(None, SLOTS_SETTING, b"0-9\n{}").unwrap();
+        assert_eq!(both.for_backup(&[SLOTS_SETTING, HASH_FUNCTION_SETTING]), expected);
     }
 
     #[test]

@@ -179,9 +179,9 @@ impl Store {
         self.trial_limit_bytes = Some(bytes);
     }
 
-    /// From now on, writes hash nothing. This is for a [`fork`](Store::fork) on which ops are tried.
-    /// Its digests mean nothing afterwards, no [condition on a range](crate::Target::Range) holds,
-    /// and it cannot become a checkpoint.
+    /// From now on, writes hash nothing. This is for a [`fork`](Store::fork) on which ops are
+    /// tried. Its digests mean nothing afterwards, no [condition on a range](crate::Target::Range)
+    /// holds, and it cannot become a checkpoint.
     pub fn stop_hashing(&mut self) {
         self.state.tree.stop_hashing();
     }

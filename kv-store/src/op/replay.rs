@@ -1,14 +1,16 @@
-//! Turns [mutations](Mutation) back into ops.
+//! Turns [mutations](Mutation) and outcomes back into ops.
 
 use bytes::Bytes;
 
 use super::Op;
+use super::collection::CollectionOp;
 use crate::base::expiry::{Expiry, ExpiryCondition};
 use crate::base::kind::Kind;
 use crate::base::ranks::End;
 use crate::base::score::Score;
 use crate::base::stream_id::StreamId;
 use crate::keyspace::journal::mutation::{Edit, ExpirySource, GroupEdit, ListEdit, Mutation, StreamEdit};
+use crate::outcome::Outcome;
 use crate::storage::stream_records::{Consumer, Deduplication, Group, IdempotencyKey};
 use crate::storage::value::StoredValueRef;
 use crate::types::hash::HashRef;
@@ -17,6 +19,7 @@ use crate::types::list::op::ListOp;
 use crate::types::set::op::SetOp;
 use crate::types::sorted_set::{ScoreCondition, SortedRange, SortedSetOp};
 use crate::types::stream::{GroupOp, NewId, StreamOp, StreamRef, Trim, TrimBy};
+use crate::types::string::conditional::ConditionalOp;
 use crate::types::string::put::Condition;
 
 /// Most elements of a whole value in one op, and most bytes unless it has only one.
@@ -45,6 +48,36 @@ impl Mutation {
                 visit(Op::Publish { channel, text, is_sharded: *is_sharded })
             }
         }
+    }
+}
+
+impl<'a> Op<'a> {
+    /// Ops of earlier levels that do what a [`ConditionalOp`] has done, if it has written its key
+    /// with this outcome. `None` for other ops.
+    pub fn without_condition(&self, outcome: &Outcome) -> Option<Vec<Op<'a>>> {
+        let (key, op) = match self {
+            Op::InSpace { space, op } => {
+                return Some(op.without_condition(outcome)?.into_iter().map(|op| op.in_space(*space)).collect());
+            }
+            Op::Collection { key, op: CollectionOp::Conditional(op) } => (*key, op),
+            _ => return None,
+        };
+        Some(match *op {
+            ConditionalOp::Put { value, deadline, .. } => {
+                vec![Op::Put { key, value, condition: Condition::Always, deadline, want_previous: false }]
+            }
+            ConditionalOp::Delete(_) => vec![Op::Delete { keys: vec![key] }],
+            ConditionalOp::Increment(ref increment) => {
+                let Outcome::Decimals(numbers) = outcome else { return None };
+                let by = *numbers.last()?;
+                let add = match increment.is_integer {
+                    true => Op::Increment { key, by: by.to_integer()? },
+                    false => Op::IncrementDecimal { key, by },
+                };
+                let expiry = increment.expiry_change().map(|(deadline, condition)| expire_if(key, deadline, condition));
+                [add].into_iter().chain(expiry).collect()
+            }
+        })
     }
 }
 
@@ -195,7 +228,11 @@ fn add_entry<'a>(id: StreamId, fields: Vec<(&'a [u8], &'a [u8])>, trim: Option<T
 }
 
 fn expire(key: &[u8], deadline: Expiry) -> Op<'_> {
-    let (condition, want_value) = (ExpiryCondition::Always, false);
+    expire_if(key, deadline, ExpiryCondition::Always)
+}
+
+fn expire_if(key: &[u8], deadline: Expiry, condition: ExpiryCondition) -> Op<'_> {
+    let want_value = false;
     match deadline {
         Expiry::In(after_ms) => {
             Op::ExpireIn { key, after_ms: i64::try_from(after_ms).unwrap_or(i64::MAX), condition, want_value }

@@ -142,7 +142,7 @@ impl HashFunction {
 
 /// The key of the contributions, and their function. Without the key, clients cannot choose pairs
 /// whose contributions cancel out.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Secret {
     bytes: [u8; 32],
     function: HashFunction,

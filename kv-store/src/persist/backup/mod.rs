@@ -42,12 +42,7 @@ impl ReadView {
     /// ```
     pub fn portable_digest(&self) -> [u8; 32] {
         let zeros = Secret::new([0; 32]);
-        if self.has_sums()
-            && self
-                .tree
-                .secret()
-                .is_some_and(|secret| (secret.bytes(), secret.function()) == (zeros.bytes(), zeros.function()))
-        {
+        if self.tree.secret() == Some(&zeros) {
             return self.digest();
         }
         self.digest_under(Some(&zeros))

@@ -45,7 +45,6 @@ pub fn read(input: &mut dyn Read, secret: [u8; 32]) -> Result<(Store, BackupSumm
     })?;
     let mut store = loading.finish();
     store.state.settings = settings.map(Arc::new);
-    store.rehash_if_needed();
     Ok((store, summary))
 }
 

@@ -88,10 +88,11 @@ impl Backup {
 
     /// Adds those of these [settings](crate::Op::SetSetting) that the view has. They are no rules
     /// in the store that is [read](super::read). Releases before 0.1.3 cannot read a backup that
-    /// has any.
+    /// has any. A backup has no sums and sends no notices, so it has neither a
+    /// [`HashFunction`](crate::HashFunction) nor a [`HandOver`](crate::HandOver).
     #[must_use]
     pub fn with_settings(self, names: &[&[u8]]) -> Backup {
-        let chosen = self.view.settings.as_ref().and_then(|settings| settings.only(names));
+        let chosen = self.view.settings.as_ref().and_then(|settings| settings.for_backup(names));
         Backup { settings: chosen.map(|settings| settings.encode()), ..self }
     }
 

@@ -136,6 +136,9 @@ impl<'a> ConditionalOp<'a> {
         match self {
             ConditionalOp::Put { deadline, .. } => *deadline,
             ConditionalOp::Delete(_) => Expiry::None,
+            ConditionalOp::Increment(increment) if increment.if_no_expiry && increment.deadline == Expiry::None => {
+                Expiry::Keep
+            }
             ConditionalOp::Increment(increment) => increment.deadline,
         }
     }
@@ -229,17 +232,24 @@ impl BoundedIncrement {
 
     /// The memory limit never refuses this.
     fn set_expiry(&self, entry: &mut Applying<'_>, key: &[u8]) {
-        let unless_kept = if self.if_no_expiry { ExpiryCondition::IfNone } else { ExpiryCondition::Always };
-        let (expiry, condition) = match self.deadline {
-            Expiry::Keep => return,
-            Expiry::None if self.if_no_expiry => return,
-            Expiry::None => ((None, ExpirySource::Fixed), ExpiryCondition::IfAny),
-            Expiry::At(at_ms) => ((Some(at_ms), ExpirySource::Fixed), unless_kept),
-            Expiry::In(after_ms) => {
-                ((Some(entry.now_ms().saturating_add(after_ms)), ExpirySource::Relative), unless_kept)
-            }
+        let Some((deadline, condition)) = self.expiry_change() else { return };
+        let at_ms = match deadline {
+            Expiry::At(at_ms) => Some(at_ms),
+            Expiry::In(after_ms) => Some(entry.now_ms().saturating_add(after_ms)),
+            Expiry::None | Expiry::Keep => None,
         };
-        entry.set_expiry(key, expiry, condition, false);
+        let source = if matches!(deadline, Expiry::In(_)) { ExpirySource::Relative } else { ExpirySource::Fixed };
+        entry.set_expiry(key, (at_ms, source), condition, false);
+    }
+
+    /// The expiry time that it gives a key after the increment, and when; `None` if that stays.
+    pub(crate) fn expiry_change(&self) -> Option<(Expiry, ExpiryCondition)> {
+        match (self.deadline, self.if_no_expiry) {
+            (Expiry::Keep, _) | (Expiry::None, true) => None,
+            (Expiry::None, false) => Some((Expiry::None, ExpiryCondition::IfAny)),
+            (deadline, true) => Some((deadline, ExpiryCondition::IfNone)),
+            (deadline, false) => Some((deadline, ExpiryCondition::Always)),
+        }
     }
 }
 
@@ -312,6 +322,15 @@ mod tests {
         expected[1].encode(&mut bytes);
         assert_eq!(bytes, [25, 2, 4, 0, 2, 0]);
         assert_eq!(Outcome::decode(&bytes.into()).as_ref(), Ok(&expected[1]));
+    }
+
+    #[test]
+    fn ops_of_earlier_levels_repeat_an_increment_without_naming_the_time_of_its_key() {
+        let space = crate::Space::new(2);
+        let op = ConditionalOp::Increment(limiter().into()).on(b"k").in_space(space);
+        let expire = Op::ExpireIn { key: b"k", after_ms: 1000, condition: ExpiryCondition::IfNone, want_value: false };
+        let plain = [Op::Increment { key: b"k", by: 1 }, expire].map(|op| op.in_space(space));
+        assert_eq!(op.without_condition(&Outcome::Decimals(vec![whole(2), whole(1)])), Some(plain.into()));
     }
 
     #[test]
