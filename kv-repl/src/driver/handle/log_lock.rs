@@ -67,8 +67,8 @@ impl<S: StateMachine> Replica<S> {
             let (request, grant) = LockRequest::send(&self.inner.core, hold_max, None);
             Some(LogLock { replica: self.clone(), grant: grant.await.ok()?, request })
         };
-        let deadline = tokio::time::Instant::now() + self.inner.write_timeout;
-        match self.unless_hopeless(deadline, locked, || true).await {
+        let now = tokio::time::Instant::now();
+        match self.unless_hopeless(now, now + self.inner.write_timeout, std::pin::pin!(locked), || true).await {
             Some(lock) => lock.ok_or(LockError::NotLeader),
             None if self.inner.shared.core.borrow().is_disk_full => Err(LockError::DiskFull),
             None => Err(LockError::NoQuorum),

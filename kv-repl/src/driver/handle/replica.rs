@@ -1,6 +1,7 @@
 //! The handle to a running node.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use futures::stream::{self, BoxStream};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::slow::{SLOW, log_slow_read, log_slow_write};
+use super::slow::{is_logged, log_slow_read, log_slow_write};
 use crate::driver::changes::{self, Change};
 use crate::driver::config::COMMAND_BYTES_MAX;
 use crate::driver::error::{ChangesError, ReadError, ReplicaCheckpointError, WriteError};
@@ -112,9 +113,21 @@ fn room_for(bytes: usize) -> u32 {
     bytes.div_ceil(1024).clamp(1, ROOM_KIB) as u32
 }
 
-struct AbandonOnDrop(Ticket);
+/// The entries for the commands that are within the limit, and the positions of the others.
+fn split_off_too_large(commands: impl IntoIterator<Item = impl Into<Bytes>>) -> (Vec<(Kind, Bytes)>, Vec<usize>) {
+    let commands = commands.into_iter();
+    let mut entries = Vec::with_capacity(commands.size_hint().0);
+    let mut too_large = Vec::new();
+    for (at, command) in commands.enumerate() {
+        let command: Bytes = command.into();
+        if command.len() <= COMMAND_BYTES_MAX { entries.push((kind::COMMAND, command)) } else { too_large.push(at) }
+    }
+    (entries, too_large)
+}
 
-impl Drop for AbandonOnDrop {
+struct AbandonOnDrop<'a>(&'a Ticket);
+
+impl Drop for AbandonOnDrop<'_> {
     fn drop(&mut self) {
         self.0.give_up();
     }
@@ -194,10 +207,8 @@ impl<S: StateMachine> Replica<S> {
         commands: impl IntoIterator<Item = S::Command>,
         map: impl Fn(S::Outcome, Index) -> T,
     ) -> Vec<Result<T, WriteError>> {
-        let mut commands: Vec<(Kind, Bytes)> = commands.into_iter().map(|one| (kind::COMMAND, one.into())).collect();
-        let (count, fits) = (commands.len(), |(_, command): &(Kind, Bytes)| command.len() <= COMMAND_BYTES_MAX);
-        let too_large: Vec<usize> = (0..count).filter(|at| !fits(&commands[*at])).collect();
-        commands.retain(fits);
+        let (commands, too_large) = split_off_too_large(commands);
+        let count = commands.len() + too_large.len();
         let result =
             if self.inner.shared.may_serve() { self.replicate(commands).await } else { Err(WriteError::Diverged) };
         let mut answers = result.map(Vec::into_iter);
@@ -217,23 +228,27 @@ impl<S: StateMachine> Replica<S> {
         }
         let started = Instant::now();
         let deadline = started + self.inner.write_timeout;
-        let bytes: usize = commands.iter().map(|(_, command)| command.len()).sum();
-        let room = timeout_at(deadline, self.inner.room.clone().acquire_many_owned(room_for(bytes))).await;
-        let room = room.map_err(|_| self.refusal())?.expect("it is never closed");
+        let permits = room_for(commands.iter().map(|(_, command)| command.len()).sum());
+        let (room, now) = match self.inner.room.clone().try_acquire_many_owned(permits) {
+            Ok(room) => (room, started),
+            Err(_) => {
+                let room = Box::pin(timeout_at(deadline, self.inner.room.clone().acquire_many_owned(permits))).await;
+                (room.map_err(|_| self.refusal())?.expect("it is never closed"), Instant::now())
+            }
+        };
         let (reply, answers) = oneshot::channel();
         let ticket = Ticket::new(commands, room);
         let submission = Submission { reply, ticket: ticket.clone() };
         // Also gives up the submission if the caller drops this future.
-        let abandon = AbandonOnDrop(ticket.clone());
+        let abandon = AbandonOnDrop(&ticket);
         let answers = async {
-            self.pass_gate().await.ok_or(WriteError::Stopped)?;
-            self.inner.submissions.send(submission).await.map_err(|_| WriteError::Stopped)?;
+            self.enqueue(&self.inner.submissions, submission).await.ok_or(WriteError::Stopped)?;
             answers.await.map_err(|_| WriteError::Stopped)
         };
         // A write that was sent may still be executed, whatever this node knows. So it waits until
         // the deadline.
-        let result = self.unless_hopeless(deadline, answers, || ticket.is_queued()).await;
-        if started.elapsed() >= SLOW {
+        let result = self.unless_hopeless(now, deadline, pin!(answers), || ticket.is_queued()).await;
+        if is_logged(started) {
             log_slow_write(started, ticket.taken_at(), result.is_some());
         }
         drop(abandon);
@@ -274,14 +289,14 @@ impl<S: StateMachine> Replica<S> {
         }
         let (reply, ready) = oneshot::channel();
         let ready = async {
-            self.pass_gate().await.ok_or(ReadError::Stopped)?;
-            self.inner.reads.send(ReadRequest { reply, consistency }).await.map_err(|_| ReadError::Stopped)?;
+            self.enqueue(&self.inner.reads, ReadRequest { reply, consistency }).await.ok_or(ReadError::Stopped)?;
             ready.await.map_err(|_| ReadError::Stopped)
         };
         let started = Instant::now();
         let deadline = started + self.inner.read_timeout;
-        let ready = self.unless_hopeless(deadline, ready, || true).await.unwrap_or(Err(ReadError::NoLeader));
-        if started.elapsed() >= SLOW {
+        let ready =
+            self.unless_hopeless(started, deadline, pin!(ready), || true).await.unwrap_or(Err(ReadError::NoLeader));
+        if is_logged(started) {
             log_slow_read(started, ready.ok(), self.obstacle());
         }
         let applied = ready?.applied;

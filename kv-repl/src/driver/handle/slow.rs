@@ -3,13 +3,18 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::debug;
+use tracing::{Level, debug, enabled};
 
 use crate::driver::obstacle::Obstacle;
 use crate::driver::reads::Ready;
 
 /// Requests that take longer are logged at the level debug, with the cause.
-pub(super) const SLOW: Duration = Duration::from_millis(100);
+const SLOW: Duration = Duration::from_millis(100);
+
+/// Whether a request that began at `started` is logged. Reads the clock only at the level debug.
+pub(super) fn is_logged(started: Instant) -> bool {
+    enabled!(Level::DEBUG) && started.elapsed() >= SLOW
+}
 
 pub(super) fn log_slow_write(started: Instant, taken_at: Option<std::time::Instant>, is_answered: bool) {
     let queued_ms = taken_at.map(|at| at.saturating_duration_since(started.into_std()).as_millis());

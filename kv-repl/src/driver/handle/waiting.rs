@@ -1,9 +1,10 @@
 //! How long a request waits, and the obstacle that keeps a node from answering it.
 
-use std::pin::pin;
+use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::replica::Replica;
@@ -151,21 +152,37 @@ impl<S: StateMachine> Replica<S> {
         .await
     }
 
-    /// Waits for an answer until `deadline`. While this node has a lasting obstacle, it waits only
-    /// for `hopeless_timeout`, provided that `may_give_up` allows it. A removed node does not wait
-    /// at all.
+    /// Gives a request to the event loop, once the gate is open and the queue has room. `None` if
+    /// the node stops.
+    pub(super) async fn enqueue<T>(&self, queue: &mpsc::Sender<T>, request: T) -> Option<()> {
+        if self.inner.gate.is_open()
+            && let Ok(place) = queue.try_reserve()
+        {
+            place.send(request);
+            return Some(());
+        }
+        Box::pin(async move {
+            self.pass_gate().await?;
+            queue.send(request).await.ok()
+        })
+        .await
+    }
+
+    /// Waits for an answer from `now` until `deadline`. While this node has a lasting obstacle, it
+    /// waits only for `hopeless_timeout`, provided that `may_give_up` allows it. A removed node
+    /// does not wait at all.
     pub(crate) async fn unless_hopeless<T>(
         &self,
+        mut now: Instant,
         deadline: Instant,
-        answer: impl Future<Output = T>,
+        mut answer: Pin<&mut impl Future<Output = T>>,
         may_give_up: impl Fn() -> bool,
     ) -> Option<T> {
-        let mut answer = pin!(answer);
         let is_removed = self.inner.shared.is_removed.load(Ordering::Acquire);
         let mut patience = if is_removed { Duration::ZERO } else { self.inner.hopeless_timeout };
         loop {
-            let look_at = Instant::now().checked_add(patience).map_or(deadline, |at| at.min(deadline));
-            if let Ok(answer) = timeout_at(look_at, &mut answer).await {
+            let look_at = now.checked_add(patience).map_or(deadline, |at| at.min(deadline));
+            if let Ok(answer) = timeout_at(look_at, answer.as_mut()).await {
                 return Some(answer);
             }
             let is_hopeless = || self.obstacle().is_some_and(Obstacle::is_lasting) && may_give_up();
@@ -173,6 +190,7 @@ impl<S: StateMachine> Replica<S> {
                 return None;
             }
             patience = patience.max(LOOK_AGAIN_MIN);
+            now = Instant::now();
         }
     }
 }
